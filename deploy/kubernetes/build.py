@@ -62,6 +62,7 @@ def template(part: str) -> str:
     if part == "namespace":
         text = text.replace("  name: weavemesh\n", "  name: {{ .Values.namespace | quote }}\n", 1)
     if part == "agent":
+        text = with_probes(text)
         text = text.replace("value: 0.0.0.0:6782", "value: {{ .Values.metricsAddr | quote }}")
         # After `helm upgrade --reuse-values` from an older chart, there are no such values.
         for name, path in (("binDir", "/opt/cni/bin"), ("confDir", "/etc/cni/net.d")):
@@ -73,6 +74,21 @@ def template(part: str) -> str:
     if part in CONDITIONS:
         text = f"{{{{- if .Values.{CONDITIONS[part]} }}}}\n{text}{{{{- end }}}}\n"
     return TEMPLATE_HEAD + text
+
+
+def with_probes(text: str) -> str:
+    """The agent's template with the port of the probes as a value, and with exec probes for images that need them.
+
+    `helm upgrade --reuse-values` keeps the former image, and images before 0.5.0 do not answer HTTP probes.
+    """
+    indent = " " * 12
+    if_http = indent + '{{- if not (regexMatch ":0[.][1-4][.][^/]*$" (toString .Values.image)) }}\n'
+    end = indent + "{{- end }}\n"
+    text = re.sub(r".*\n.*WEAVEMESH_HEALTH_ADDR\n.*\n", rf"{if_http}\g<0>{end}", text)
+    for path, command in (("readyz", "ready"), ("livez", "alive")):
+        otherwise = f"{indent}{{{{- else }}}}\n{indent}exec: {{command: [weavemesh, kubernetes, {command}]}}\n"
+        text = re.sub(rf".*httpGet.*{path}.*\n", rf"{if_http}\g<0>{otherwise}{end}", text)
+    return text.replace("6788", "{{ .Values.healthPort | default 6788 }}")
 
 
 def policy() -> str:

@@ -26,11 +26,14 @@ spec:
         'authentication.kubernetes.io/node-name' in request.userInfo.extra &&
         request.userInfo.extra['authentication.kubernetes.io/node-name'] == [request.name]
       message: an agent of weavemesh may change only its own node, and its token must name that node
-    # Labels decide where pods run. Even a kubelet may not change all labels of its node.
+    # Labels decide where pods run. Even a kubelet may not change all labels of its node. The one exception decides only
+    # whether the node has a pod of weavemesh-wireguard.
     - expression: >-
-        (has(object.metadata.labels) ? object.metadata.labels : {}) ==
-        (has(oldObject.metadata.labels) ? oldObject.metadata.labels : {})
-      message: an agent of weavemesh may not change labels
+        [[object.metadata, oldObject.metadata], [oldObject.metadata, object.metadata]].all(pair,
+          !has(pair[0].labels) || pair[0].labels.all(key,
+            key == 'weavemesh.io/kernel-wireguard' ||
+            (has(pair[1].labels) && key in pair[1].labels && pair[1].labels[key] == pair[0].labels[key])))
+      message: an agent of weavemesh may not change labels, except weavemesh.io/kernel-wireguard
 ---
 apiVersion: admissionregistration.k8s.io/v1
 kind: ValidatingAdmissionPolicyBinding

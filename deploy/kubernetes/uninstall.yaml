@@ -8,6 +8,7 @@
 #   5. kubectl delete namespace weavemesh        (this also stops weavemesh-wireguard and removes its device)
 #      kubectl delete clusterrole,clusterrolebinding weavemesh
 #      kubectl annotate nodes --all weavemesh.io/peer- weavemesh.io/address- weavemesh.io/ring-
+#      kubectl label nodes --all weavemesh.io/kernel-wireguard-
 apiVersion: apps/v1
 kind: DaemonSet
 metadata:

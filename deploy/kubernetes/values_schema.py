@@ -51,6 +51,8 @@ def options() -> Schema:
     """Return the schema of `options`. The template turns each name into upper case, and dashes into underscores."""
     kinds = {name: {str: "text", bool: "switch"}.get(hint, "list") for name, hint in TYPES.items()}
     kinds |= dict.fromkeys(NOT_OPTIONS, "text")
+    # The value healthPort sets this variable together with the probes.
+    del kinds["health_addr"]
     return {
         "type": ["object", "null"],
         "patternProperties": {f"^{any_spelling(name)}$": kind(kinds[name]) for name in kinds},
@@ -70,6 +72,7 @@ def generated() -> str:
     """Return the content of values.schema.json."""
     special: dict[str, Schema] = {
         "options": options(),
+        "healthPort": {"type": ["integer", "null"], "minimum": 1, "maximum": 65535},
         "resources": {"type": ["object", "null"]},
         "clusterName": {"type": ["string", "integer", "null"], "pattern": f"^({CLUSTER_NAME.pattern})?$"},
     }

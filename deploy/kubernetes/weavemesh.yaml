@@ -63,10 +63,10 @@ rules:
   - apiGroups: [networking.k8s.io]
     resources: [servicecidrs]
     verbs: [list]
-  # patch: write the annotations weavemesh.io/peer, /address and /ring of the agent's own node, and set its condition
-  # NetworkUnavailable to false. Some clouds set this condition so that no pods start before the network works. The
-  # permission is for the status only, so that agents cannot taint nodes. RBAC cannot limit it to the own node;
-  # own-node.yaml does this.
+  # patch: write the annotations weavemesh.io/peer, /address and /ring and the label weavemesh.io/kernel-wireguard of the
+  # agent's own node, and set its condition NetworkUnavailable to false. Some clouds set this condition so that no pods
+  # start before the network works. The permission is for the status only, so that agents cannot taint nodes. RBAC cannot
+  # limit it to the own node; own-node.yaml does this.
   - apiGroups: [""]
     resources: [nodes/status]
     verbs: [patch]
@@ -186,11 +186,15 @@ spec:
             # them only on the node itself, or none to switch them off.
             - name: WEAVEMESH_METRICS_ADDR
               value: 0.0.0.0:6782
+            # The agent answers the probes below at this address.
+            - name: WEAVEMESH_HEALTH_ADDR
+              value: 127.0.0.1:6788
             # Options of `weavemesh up` are variables: --ipalloc-range is WEAVEMESH_IPALLOC_RANGE.
+          # On a full node, the agent gets no more CPU time than this (docs/reference/kubernetes.md).
           resources:
             requests:
-              cpu: 20m
-              memory: 80Mi
+              cpu: 50m
+              memory: 128Mi
             # There are no limits, because all pods of the node depend on the agent.
           securityContext:
             # The files, sockets and interfaces of the host belong to root. The agent gets only the capabilities below.
@@ -220,21 +224,19 @@ spec:
               type: RuntimeDefault
           # The agent may have to wait for the API server or for other nodes. So it is restarted only after an hour.
           startupProbe:
-            exec:
-              command: [weavemesh, kubernetes, ready]
-            # An earlier probe would always fail, and slow the start down.
+            httpGet: {host: 127.0.0.1, port: 6788, path: /readyz}
+            # An earlier probe would always fail.
             initialDelaySeconds: 3
             periodSeconds: 2
             timeoutSeconds: 10
             failureThreshold: 1800
           # This checks only that the agent answers. A restart would not help if other nodes are down. There is no readiness
-          # probe, because an agent stays ready, and each probe takes about 0.15 s of processor time.
+          # probe, because an agent stays ready.
           livenessProbe:
-            exec:
-              command: [weavemesh, kubernetes, alive]
-            periodSeconds: 60
-            timeoutSeconds: 20
-            failureThreshold: 3
+            httpGet: {host: 127.0.0.1, port: 6788, path: /livez}
+            periodSeconds: 30
+            timeoutSeconds: 30
+            failureThreshold: 4
           volumeMounts:
             # The cluster secret, and a second one while it is being replaced.
             - name: secret
@@ -317,8 +319,8 @@ spec:
             medium: Memory
             sizeLimit: 16Mi
 ---
-# Runs wireguard-go on nodes whose kernel has no WireGuard, so that the tunnels outlive the agent's pods. On other nodes
-# it is idle. Its pods are replaced only when you delete them, because this interrupts the tunnels of the node.
+# Runs wireguard-go on nodes whose kernel has no WireGuard, so that the tunnels outlive the agent's pods.
+# Its pods are replaced only when you delete them, because this interrupts the tunnels of the node.
 apiVersion: apps/v1
 kind: DaemonSet
 metadata:
@@ -348,6 +350,13 @@ spec:
       priorityClassName: system-node-critical
       nodeSelector:
         kubernetes.io/os: linux
+      # An agent that uses kernel WireGuard sets this label. The idle pod is then deleted, and reserves nothing.
+      affinity:
+        nodeAffinity:
+          requiredDuringSchedulingIgnoredDuringExecution:
+            nodeSelectorTerms:
+              - matchExpressions:
+                  - {key: weavemesh.io/kernel-wireguard, operator: DoesNotExist}
       tolerations:
         - operator: Exists
       # As PID 1, the container would ignore a SIGTERM while it starts. It would then be killed, and leave its socket.
@@ -360,10 +369,11 @@ spec:
           command: [weavemesh, kubernetes, wireguard]
           # `kubectl describe pod` then shows why it has failed. On some clusters, `kubectl logs` needs this network.
           terminationMessagePolicy: FallbackToLogsOnError
+          # On a full node, the CPU request limits the throughput of the tunnels.
           resources:
             requests:
-              cpu: 10m
-              memory: 20Mi
+              cpu: 250m
+              memory: 64Mi
           securityContext:
             # Only root can use /dev/net/tun and the folder of the control socket.
             runAsUser: 0
@@ -375,6 +385,8 @@ spec:
               add:
                 # Creates the TUN device.
                 - NET_ADMIN
+                # Listens at a port below 1024, such as WEAVEMESH_PORT=443.
+                - NET_BIND_SERVICE
             seLinuxOptions:
               type: spc_t
             seccompProfile:

@@ -119,11 +119,28 @@ def test_a_cluster_cannot_have_two_names():
         rendered(clusterName="west", options={"cluster-name": "east"})
 
 
+def test_the_port_of_the_probes_is_one_value():
+    assert variables(healthPort=7000) == {"HEALTH_ADDR": "127.0.0.1:7000"}
+    container = agent(rendered(healthPort=7000))
+    assert {container[probe]["httpGet"]["port"] for probe in ("startupProbe", "livenessProbe")} == {7000}
+
+
+def test_an_image_without_http_probes_keeps_its_exec_probes():
+    """`helm upgrade --reuse-values` keeps the former image."""
+    container = agent(rendered(image="ghcr.io/weavemesh/weavemesh:0.4.0"))
+    assert [container[probe]["exec"]["command"][-1] for probe in ("startupProbe", "livenessProbe")] == [
+        "ready",
+        "alive",
+    ]
+    assert "6788" not in str(container)
+    assert "httpGet" in agent(rendered(image="weavemesh:0.10.0"))["livenessProbe"]
+
+
 def test_the_values_of_an_older_chart_are_enough(tmp_path):
     """With `helm upgrade --reuse-values`, the older chart's defaults replace those of this chart."""
     folder = shutil.copytree(CHART, tmp_path / "weavemesh")
     values = yaml.safe_load((CHART / "values.yaml").read_text())
-    older = {name: value for name, value in values.items() if name not in ("clusterName", "join", "cni")}
+    older = {name: value for name, value in values.items() if name not in ("clusterName", "join", "cni", "healthPort")}
     (folder / "values.yaml").write_text(yaml.safe_dump(older))
     assert rendered(folder) == plain()
 

@@ -1,4 +1,4 @@
-"""The policy for Kubernetes 1.30 and newer, its expressions evaluated: an agent changes its own node and no label."""
+"""The policy for Kubernetes 1.30 and newer, its expressions evaluated: an agent changes only its own node."""
 
 from pathlib import Path
 
@@ -46,12 +46,21 @@ def test_a_token_that_does_not_name_the_node_changes_none(token):
     assert not admits(token=token)
 
 
-def test_an_agent_changes_no_label_of_its_own_node():
+def test_an_agent_changes_no_other_label_of_its_own_node():
     token = {CLAIM: ["n1"]}
     assert not admits(token=token, after={**LABELS, "node-restriction.kubernetes.io/trusted": "yes"})
     assert not admits(token=token, after=None)
     assert not admits(token=token, before=None)
     assert admits(token=token, before=None, after=None)
+
+
+@pytest.mark.parametrize("labels", [LABELS, {}])
+def test_an_agent_sets_and_removes_the_label_for_kernel_wireguard(labels):
+    token, labelled = {CLAIM: ["n1"]}, {**labels, "weavemesh.io/kernel-wireguard": "true"}
+    assert admits(token=token, before=labels, after=labelled)
+    assert admits(token=token, before=labelled, after=labels)
+    assert not admits(token=token, before=labels, after={**labelled, "kubernetes.io/hostname": "n2"})
+    assert not admits(token={CLAIM: ["n2"]}, before=labels, after=labelled)
 
 
 def test_others_are_left_alone():

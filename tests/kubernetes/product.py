@@ -95,7 +95,7 @@ class Mesh:
         return json.loads(done.stdout)
 
     def is_ready(self, node: str) -> bool:
-        """Whether the startup probe of the agent succeeds."""
+        """Whether the agent has joined the mesh."""
         return self.run_on_node(node, "kubernetes", "ready").returncode == 0
 
     def agent_pid(self, node: str) -> int:

@@ -81,11 +81,11 @@ def test_apparmor_confines_the_agent(mesh, stock):
     assert profile.strip() == "cri-containerd.apparmor.d (enforce)"
 
 
-def test_the_wireguard_pod_is_idle(mesh, stock):
+def test_the_node_keeps_no_wireguard_pod(mesh, stock):
     assert stock
     select = (f"--field-selector=spec.nodeName={NAME}", "-l", "app.kubernetes.io/component=wireguard", "-o", "name")
-    (pod,) = mesh.cluster.kubectl("-n", NAMESPACE, "get", "pods", *select).split()
-    assert "so this pod has nothing to do" in mesh.cluster.kubectl("-n", NAMESPACE, "logs", pod)
+    pods = partial(mesh.cluster.kubectl, "-n", NAMESPACE, "get", "pods", *select)
+    wait_until(lambda: not pods(), seconds=TIMEOUT_S, what="the idle pod to be deleted")
 
 
 def test_pods_on_the_node_and_all_others_reach_each_other(mesh, stock, near, far, tmp_path):

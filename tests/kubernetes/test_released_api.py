@@ -69,10 +69,10 @@ def test_unknown_fields_are_named(api):
     ]
     container = agent["spec"]["template"]["spec"]["containers"][0]
     container["securityContext"]["privilegd"] = True
-    container["startupProbe"]["exec"]["comand"] = []
+    container["startupProbe"]["httpGet"]["paht"] = "/"
     assert sorted(api.unknown_fields(agent)) == [
         "DaemonSet.spec.template.spec.containers.securityContext.privilegd",
-        "DaemonSet.spec.template.spec.containers.startupProbe.exec.comand",
+        "DaemonSet.spec.template.spec.containers.startupProbe.httpGet.paht",
     ]
 
 

@@ -15,6 +15,7 @@ from weavemesh.access.kubelets.service import KubeletService
 from weavemesh.access.routes.gateways import Gateways
 from weavemesh.access.routes.service import RouteService
 from weavemesh.agent.assembly import Assembly, assemble
+from weavemesh.agent.health import HealthService
 from weavemesh.agent.leftovers import Leftovers
 from weavemesh.agent.lifecycle import Lifecycle
 from weavemesh.agent.lost_files import LostFiles
@@ -212,6 +213,7 @@ def build_services(mesh: Assembly, *, on_ready: Callable[[str], None]) -> tuple[
         MetricsService(config.metrics_addr, report=status.report),
         lifecycle,
         process,
+        HealthService(config.health_addr, progress=process.progress),
         ApiServer(config.run_dir / SOCKET_NAME, services),
     ]
     return services, lifecycle, process

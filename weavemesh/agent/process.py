@@ -40,7 +40,7 @@ class AgentProcess(Service):
         self.stopped = asyncio.Event()
 
     def answers(self) -> Answers:
-        return {READY: self._progress, STOP: self._stop, RESET: self._reset}
+        return {READY: self.progress, STOP: self._stop, RESET: self._reset}
 
     async def status(self) -> Mapping[str, object]:
         config, own, waits_for = self._host.config, self._host.mesh.own, await self._waits_for()
@@ -75,7 +75,7 @@ class AgentProcess(Service):
         problem = self._readiness.obstacle or NOT_READY(step, remedy="wait some seconds, then see the agent's log")
         return replace(problem, sentence=f"this host is not ready: {problem.sentence}")
 
-    async def _progress(self, poll: Poll) -> Readiness:
+    async def progress(self, poll: Poll) -> Readiness:
         """Return the startup progress.
 
         Even after startup has completed, the host can be reported as not ready, for example while its tunnel device is

@@ -1,4 +1,4 @@
-"""A small HTTP server for the local API and the metrics endpoint. Each connection carries one request.
+"""A small HTTP server for the local API, the metrics and the probes. Each connection carries one request.
 
 Clients may be hostile, so the server limits the size and duration of a request and the number of connections.
 """
@@ -18,6 +18,7 @@ from weavemesh.base import codes, supervision
 from weavemesh.base.connection_limit import oldest_of_largest_user, remote_network
 from weavemesh.base.problem import Problem
 from weavemesh.base.request import WAIT_S_MAX
+from weavemesh.base.types import Endpoint
 
 HEAD_BYTES_MAX = 16 * 1024
 """Maximum size of the request line and headers. curl and Prometheus send about 300 bytes."""
@@ -76,6 +77,22 @@ class Refused(Exception):
 def failure(status: int, problem: Problem) -> Answer:
     """Return an error response that has the problem as its JSON body."""
     return Answer(msgspec.json.encode(FailureAnswer(error=problem)), status)
+
+
+def listen_tcp(address: Endpoint) -> socket.socket:
+    """Return a non-blocking listening socket. At `[::]`, it also accepts IPv4. Raises OSError."""
+    listener = socket.socket(socket.AF_INET6 if address.address.version == 6 else socket.AF_INET)
+    try:
+        listener.setblocking(False)
+        listener.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+        if listener.family == socket.AF_INET6:
+            listener.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 0)
+        listener.bind((str(address.address), address.port))
+        listener.listen()
+    except OSError:
+        listener.close()
+        raise
+    return listener
 
 
 class _Phase(Enum):

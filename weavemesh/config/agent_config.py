@@ -145,6 +145,8 @@ class AgentConfig(Struct, frozen=True, kw_only=True):
     """Value of `--admin`. The key that the host actually trusts is decided in `weavemesh.access.admin.trust`."""
     node: str | None = None
     """Cluster and node of this peer, as formatted by `weavemesh.kube.decisions.node_id`. None outside Kubernetes."""
+    health_addr: Endpoint | None = None
+    """Address and TCP port for the kubelet's HTTP probes, or None if there are no such probes."""
     cluster_name: str | None = None
     """Name that the operator gave to this node's Kubernetes cluster. It is ignored if `node` is None."""
     place: str | None = None

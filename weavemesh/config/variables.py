@@ -19,6 +19,7 @@ NOT_OPTIONS: Final = (
     "admin_key_file",
     "cni_socket",
     "cni_tombstones",
+    "health_addr",
     "host_pipes",
     "invitation",
     "no_advice",

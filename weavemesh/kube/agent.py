@@ -29,6 +29,7 @@ from weavemesh.base import logs
 from weavemesh.base.errors import UserError
 from weavemesh.base.own_pod import NODE_VARIABLE
 from weavemesh.base.state_directory import StateDirectory
+from weavemesh.base.types import Endpoint
 from weavemesh.config.agent_config import AgentConfig, check
 from weavemesh.config.options import Options
 from weavemesh.config.variables import reject_misspelt_mesh_options
@@ -45,6 +46,7 @@ from weavemesh.kube.node_controller import NodeController, OwnNode, RestartReaso
 from weavemesh.kube.state_origin import NEW_CA_WAIT_S, OriginCheck, ca_digest, read_stored_state
 
 NAMESPACE: Final = "WEAVEMESH_POD_NAMESPACE"
+HEALTH_ADDR: Final = "WEAVEMESH_HEALTH_ADDR"
 API_SERVER: Final = "KUBERNETES_SERVICE_HOST"
 LEASE: Final = "30m"
 """Default address lease on Kubernetes. It is shorter than on other hosts, because nodes are replaced often and
@@ -92,6 +94,7 @@ def run_on_node(
     node, namespace = _required(environment, NODE_VARIABLE), _required(environment, NAMESPACE)
     config = check(options, state_dir=folders.state, run_dir=folders.run, environment=environment)
     ClusterSecret.load(config.secret_file, environment=dict(environment), force=config.force_weak_secret)
+    health_addr = _health_addr(environment.get(HEALTH_ADDR))
     installer.executables()
     with StateDirectory.open(folders.state) as folder:
         peer = Identity.load_or_create(folder.path, nickname=node).name
@@ -138,7 +141,7 @@ def run_on_node(
     # Configure logging now, because the controller may log before the agent starts.
     logs.configure(level=config.log_level)
     node_controller.start()
-    config = replace(config, node=node_id(cache.cluster, node), place=cache.place)
+    config = replace(config, node=node_id(cache.cluster, node), place=cache.place, health_addr=health_addr)
     try:
         run_in_foreground(config, options, run_agent, environment=environment, say=say)
     except UserError:
@@ -240,6 +243,14 @@ def _complete(options: Options, cache: ClusterCache, *, node: str, is_founder: b
         initial_peers="1" if is_founder else None,
         observer=not is_founder,
     )
+
+
+def _health_addr(text: str | None) -> Endpoint | None:
+    try:
+        return Endpoint.parse(text) if text else None
+    except ValueError as error:
+        sentence = f"{HEALTH_ADDR}: {text!r} is not an address with a port"
+        raise UserError(sentence, remedy="write it like 127.0.0.1:6788", exit_status=2) from error
 
 
 def _required(environment: MutableMapping[str, str], name: str) -> str:

@@ -5,6 +5,7 @@ the fields that are needed, because the client's model classes use several times
 releases. The manifests in `deploy/kubernetes` grant exactly the permissions that these requests need.
 """
 
+import random
 import socket
 import ssl
 from collections.abc import Callable, Iterator, Mapping
@@ -103,13 +104,18 @@ def pods_on(node: str) -> Resource:
 
 
 def services_in(namespace: str) -> Resource:
-    """Return the API path and selector for listing or watching the Services in a namespace."""
-    return Resource(SERVICES.path, f"metadata.namespace={namespace}")
+    """Return the resource for the Services in a namespace."""
+    return Resource(f"{NAMESPACES.path}/{namespace}/services")
 
 
 def endpoint_slices(namespace: str, *, version: str = "v1") -> Resource:
     """Return the resource for the EndpointSlices in a namespace."""
     return Resource(f"/apis/discovery.k8s.io/{version}/namespaces/{namespace}/endpointslices")
+
+
+def jittered(delay_s: float) -> float:
+    """Shorten a delay by up to half at random, so that the agents do not all retry at once after an outage."""
+    return delay_s * random.uniform(0.5, 1.0)
 
 
 class Cluster:
@@ -143,14 +149,14 @@ class Cluster:
         """Return all nodes. Raises ClusterError if the request fails."""
         return tuple(map(read_node, self.list(NODES).items))
 
-    def list(self, resource: Resource) -> ObjectList:
-        """List a resource.
+    def list(self, resource: Resource, *, not_older_than: str = "") -> ObjectList:
+        """List the current objects of a resource.
 
-        Raises Missing if the API server does not serve the kind, and ClusterError on other failures.
+        With a resource version in `not_older_than`, any state since that version will do, so the API server need not
+        read from etcd. Raises Missing if it does not serve the kind, and ClusterError on other failures.
         """
-        # resourceVersion=0 lets the API server answer from its cache. Otherwise, it would read all objects of the kind
-        # from etcd before filtering them.
-        query = f"?{'&'.join(filters)}&resourceVersion=0" if (filters := resource.filters()) else ""
+        parameters = resource.filters() + ([f"resourceVersion={not_older_than}"] if not_older_than else [])
+        query = f"?{'&'.join(parameters)}" if parameters else ""
         return self._read("GET", resource.path + query, ObjectList)
 
     def versions(self, group: str) -> tuple[str, ...]:
@@ -229,6 +235,10 @@ class Cluster:
         }
         change = {"metadata": {"annotations": dict(annotations)}, "status": {"conditions": [condition]}}
         _body(self._request("PATCH", f"{NODES.path}/{node}/status", change))
+
+    def label(self, node: str, labels: Mapping[str, str | None]) -> None:
+        """Set a node's labels, and remove those whose value is None. Raises ClusterError if the request fails."""
+        _body(self._request("PATCH", f"{NODES.path}/{node}/status", {"metadata": {"labels": dict(labels)}}))
 
     def close(self) -> None:
         """Close all connections."""

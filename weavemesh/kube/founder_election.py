@@ -10,7 +10,7 @@ from typing import Final
 
 from msgspec import Struct
 
-from weavemesh.kube.cluster_api import Cluster, ClusterError, Conflict
+from weavemesh.kube.cluster_api import Cluster, ClusterError, Conflict, jittered
 from weavemesh.kube.decisions import choose_founder, founder_is_lost
 from weavemesh.kube.founder_record import FounderRecord
 from weavemesh.kube.node import PEER, RING, Node
@@ -72,7 +72,7 @@ def elect_founder(
             if str(error) != last_reason:
                 last_reason = str(error)
                 say(f"waiting for the API server: {last_reason}")
-        sleep(backoff_s)
+        sleep(jittered(backoff_s))
         backoff_s = min(2 * backoff_s, RETRY_S_MAX)
 
 

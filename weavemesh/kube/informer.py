@@ -10,7 +10,7 @@ from typing import Final, Generic, TypeVar
 import msgspec
 
 from weavemesh.base.logs import Event, FailureLog
-from weavemesh.kube.cluster_api import Cluster, ClusterError, Gone, Missing, Resource
+from weavemesh.kube.cluster_api import Cluster, ClusterError, Gone, Missing, Resource, jittered
 from weavemesh.kube.objects import WatchEvent, meta_of
 
 RETRY_S: Final = 1.0
@@ -51,6 +51,7 @@ class Informer(Generic[T]):
         self._by_uid: dict[str, T] = {}
         self._version: str | None = None
         """The resource version from which to resume watching, or None if the objects must be listed first."""
+        self._expired_version = ""
         self.is_missing = False
         """True if the kind is optional and the API server does not serve it."""
         self._backoff_s = RETRY_S
@@ -68,11 +69,11 @@ class Informer(Generic[T]):
             try:
                 self._list_and_watch(self._connected())
             except Gone:
-                self._version = None
-                time.sleep(RETRY_S)
+                self._expired_version, self._version = self._version or "", None
+                time.sleep(jittered(RETRY_S))
             except (ClusterError, msgspec.DecodeError) as error:
                 self._failed(error)
-                time.sleep(self._backoff_s)
+                time.sleep(jittered(self._backoff_s))
                 self._backoff_s = min(2 * self._backoff_s, RETRY_S_MAX)
 
     def _failed(self, error: ClusterError | msgspec.DecodeError) -> None:
@@ -109,11 +110,13 @@ class Informer(Generic[T]):
             # Clear the objects only after a second 404, because a server that just started may not serve all kinds yet.
             if self.is_missing:
                 self._set({})
-            time.sleep(MISSING_S if self.is_missing else RETRY_S)
+            time.sleep(jittered(MISSING_S) if self.is_missing else RETRY_S)
             self.is_missing = True
 
     def _list(self, cluster: Cluster) -> None:
-        listed = cluster.list(self._resource)
+        # Try the last version only once, because the server refuses it after etcd has been restored from a backup.
+        version, self._expired_version = self._expired_version, ""
+        listed = cluster.list(self._resource, not_older_than=version)
         by_uid = {meta_of(content).uid: self._read(content) for content in listed.items}
         self._set({uid: value for uid, value in by_uid.items() if value is not None})
         self._version, self.is_missing = listed.metadata.resource_version, False

@@ -23,6 +23,8 @@ RING: Final = "weavemesh.io/ring"
 ENDPOINT: Final = "weavemesh.io/endpoint"
 """Annotation with which users set a node's endpoints, overriding the addresses in its status."""
 
+KERNEL_WIREGUARD: Final = "weavemesh.io/kernel-wireguard"
+"""Label with which an agent keeps the pod for wireguard-go, and its CPU request, off a node that does not need it."""
 REGION: Final = "topology.kubernetes.io/region"
 """Well-known label in which the cloud provider sets a node's region."""
 ZONE: Final = "topology.kubernetes.io/zone"
@@ -120,5 +122,6 @@ def _ip_addresses(texts: Iterable[str]) -> Iterator[str]:
 
 def _strip_metadata(node: Node) -> Node:
     ours = {name: value for name in (PEER, ADDRESS, RING, ENDPOINT) if (value := node.annotation(name))}
-    labels = {name: value for name in (REGION, ZONE) if (value := (node.metadata.labels or {}).get(name))}
+    used = (REGION, ZONE, KERNEL_WIREGUARD)
+    labels = {name: value for name in used if (value := (node.metadata.labels or {}).get(name))}
     return replace(node, metadata=Meta(name=node.name, annotations=ours, labels=labels or None))

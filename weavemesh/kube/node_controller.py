@@ -6,7 +6,9 @@ is logged once and retried, and does not stop the agent. The decision logic is i
 
 import threading
 import time
+from collections import defaultdict
 from collections.abc import Callable, Collection, Mapping
+from functools import partial
 from logging import INFO, WARNING
 from typing import Final, Literal
 
@@ -20,10 +22,10 @@ from weavemesh.base.logs import Event, FailureLog, log
 from weavemesh.containers.ipam.requests import REMOVE, RemoveRequest
 from weavemesh.kube import decisions
 from weavemesh.kube.agent_updates import AgentUpdates, NodeSetup
-from weavemesh.kube.cluster_api import Cluster, ClusterError
+from weavemesh.kube.cluster_api import Cluster, ClusterError, jittered
 from weavemesh.kube.decisions import Member
 from weavemesh.kube.founder_election import FounderWatch
-from weavemesh.kube.node import ADDRESS, PEER, RING, Node
+from weavemesh.kube.node import ADDRESS, KERNEL_WIREGUARD, PEER, RING, Node
 from weavemesh.kube.state_origin import OriginCheck
 from weavemesh.mesh.control.requests import CONNECT, ConnectRequest
 from weavemesh.operations.status.report import StatusReport
@@ -109,6 +111,7 @@ class NodeController:
         self._still_running: frozenset[str] = frozenset()
         self._next_status_at = 0.0
         self._failures = FailureLog(Event.CLUSTER_FAILED)
+        self._attempt_failures = defaultdict[str, FailureLog](partial(FailureLog, Event.CLUSTER_FAILED))
         self.restart_reason: RestartReason | None = None
         """The reason why this controller stopped the agent, or None if it has not stopped it."""
 
@@ -141,7 +144,7 @@ class NodeController:
                 wait_s = RETRY_S
             except ClusterError as error:
                 self._failures.failed(f"the API server: {error}")
-                wait_s = RETRY_S_MAX if self._is_ready else RETRY_S
+                wait_s = jittered(RETRY_S_MAX if self._is_ready else RETRY_S)
 
     def _step(self, now: float) -> float:
         """Reconcile the agent with the cluster once, and return the number of seconds until the next step."""
@@ -174,8 +177,7 @@ class NodeController:
             if self._own.is_new and not self._updates.has_policies:
                 # Delay readiness, because pods would otherwise start without the policies that apply to them.
                 return START_POLL_S
-            self._on_ready()
-            self._is_ready = True
+            self._is_ready = self._attempt("installing the CNI configuration", self._on_ready)
         if self._nodes is None or (self._nodes is self._saved_nodes and now < self._next_status_at):
             return IDLE_POLL_S
         if not self._origin.is_done:
@@ -183,16 +185,27 @@ class NodeController:
         status = self._agent.ask(STATUS, BRIEF)
         members = [Member(peer.name, peer.node, peer.ourselves or peer.reachable) for peer in status.peers if peer.node]
         cluster = decisions.agreed_cluster(members, self._nodes, own=self._own.node, cluster=self._own.cluster)
-        if self._nodes is not self._saved_nodes or cluster != self._own.cluster:
-            self._save_nodes(self._nodes, cluster)
+        must_save = self._nodes is not self._saved_nodes or cluster != self._own.cluster
+        if must_save and self._attempt("saving the nodes", partial(self._save_nodes, self._nodes, cluster)):
             self._saved_nodes = self._nodes
-        if cluster != self._own.cluster:
-            self._restart("cluster-id")
-            return START_POLL_S
+            if cluster != self._own.cluster:
+                self._restart("cluster-id")
+                return START_POLL_S
         self._publish(status, self._nodes)
-        is_waiting = self._remove_deleted(members, self._nodes, now)
+        self._attempt("labelling this node", partial(self._label, status, self._nodes))
+        is_waiting = cluster != self._own.cluster or self._remove_deleted(members, self._nodes, now)
         self._next_status_at = now if is_waiting else now + STATUS_INTERVAL_S
         return BUSY_POLL_S if is_waiting else IDLE_POLL_S
+
+    def _attempt(self, action: str, work: Callable[[], None]) -> bool:
+        """Do work whose failure, as on a full disk, must not hold up the rest. Return whether it succeeded."""
+        try:
+            work()
+        except (UserError, ClusterError) as error:
+            self._attempt_failures[action].failed(f"{action}: {error}")
+            return False
+        self._attempt_failures[action].succeeded()
+        return True
 
     def _connect(self) -> None:
         """Tell the agent which nodes to connect to."""
@@ -232,6 +245,13 @@ class NodeController:
         self._published = annotations
         log(INFO, Event.NODE_PUBLISHED, node=self._own.node, peer=status.agent.name)
         self._failures.succeeded()
+
+    def _label(self, status: StatusReport, nodes: tuple[Node, ...]) -> None:
+        """Label this node while it uses kernel WireGuard. The admission policy of 0.4.0 and earlier refuses this."""
+        wanted = "true" if status.encryption.datapath == "kernel" else None
+        for node in nodes:
+            if node.name == self._own.node and (node.metadata.labels or {}).get(KERNEL_WIREGUARD) != wanted:
+                self._connected().label(node.name, {KERNEL_WIREGUARD: wanted})
 
     def _remove_deleted(self, members: Collection[Member], nodes: tuple[Node, ...], now: float) -> bool:
         """Remove the peers of deleted nodes from the mesh, and return whether to check again soon.

@@ -11,7 +11,7 @@ from typing import Final
 
 from weavemesh.base.problem import Problem
 from weavemesh.kube import cluster_api
-from weavemesh.kube.cluster_api import POLICY_GROUP, POLICY_VERSION, Cluster, ClusterError, Missing
+from weavemesh.kube.cluster_api import POLICY_GROUP, POLICY_VERSION, Cluster, ClusterError, Missing, jittered
 from weavemesh.kube.informer import Informer
 from weavemesh.policy.codes import POLICY_VERSION_UNSUPPORTED
 
@@ -45,7 +45,7 @@ class PolicyVersions:
                 if problem != self.problem:
                     self.problem = problem
                     self._changed()
-            time.sleep(CHECK_S)
+            time.sleep(jittered(CHECK_S))
 
 
 def _unread_policies(cluster: Cluster) -> Problem | None:

@@ -15,7 +15,7 @@ import msgspec
 
 from weavemesh.base.logs import Event, FailureLog
 from weavemesh.base.problem import Problem
-from weavemesh.kube.cluster_api import WATCH_S, Cluster, ClusterError, Forbidden, services_in
+from weavemesh.kube.cluster_api import WATCH_S, Cluster, ClusterError, Forbidden, jittered, services_in
 from weavemesh.kube.services import Service
 from weavemesh.policy.codes import CLUSTER_DNS_UNKNOWN
 from weavemesh.policy.domains.node_dns_cache import cache_addresses
@@ -68,7 +68,7 @@ class Resolvers:
             if (self.addresses, self.problem()) != before:
                 self._changed()
             if self.needed.is_set():
-                time.sleep(CHECK_S)
+                time.sleep(jittered(CHECK_S))
             else:
                 self.needed.wait(SERVICES_S)
 

@@ -21,7 +21,7 @@ from ipam_crdt import SnapshotCorrupt
 from ipam_crdt.snapshot import read_snapshot
 from weavemesh.base.state_directory import RING_FILE, StateDirectory
 from weavemesh.kube import cluster_cache
-from weavemesh.kube.cluster_api import SYSTEM_NAMESPACE, Cluster, ClusterError, Forbidden, Missing
+from weavemesh.kube.cluster_api import SYSTEM_NAMESPACE, Cluster, ClusterError, Forbidden, Missing, jittered
 from weavemesh.kube.cluster_cache import ClusterCache
 from weavemesh.kube.founder_record import FounderRecord
 from weavemesh.kube.node import PEER, RING, Node
@@ -139,7 +139,7 @@ class OriginCheck:
                 if str(error) != last_reason:
                     last_reason = str(error)
                     say(f"waiting for the API server: {last_reason}")
-            sleep(RETRY_S)
+            sleep(jittered(RETRY_S))
 
     def _find_evidence(self, cluster: Cluster, system: SystemNamespace) -> str | None:
         if self.cluster_uid:

@@ -2,7 +2,7 @@
 
 If wireguard-go ran in the agent's pod, it would be terminated whenever that pod is replaced. The option `--datapath
 held` tells the agent to use the separate process (`weavemesh.linux.wireguard.datapath`). If the kernel has WireGuard,
-the separate pod is idle.
+the separate pod is idle until the agent's node label removes it.
 """
 
 import asyncio

@@ -161,6 +161,7 @@ def test_every_container_has_minimal_permissions(name):
     assert rights["readOnlyRootFilesystem"] is True
     assert rights["capabilities"]["drop"] == ["ALL"]
     more = {
+        "weavemesh-wireguard/wireguard": ["NET_BIND_SERVICE"],
         "weavemesh/agent": ["NET_RAW", "NET_BIND_SERVICE", "SYS_ADMIN", "SETGID", "DAC_OVERRIDE"],
         "weavemesh-uninstall/uninstall": ["NET_RAW", "DAC_OVERRIDE"],
         "weavemesh-uninstall/done": ["NET_RAW", "DAC_OVERRIDE"],
@@ -200,6 +201,13 @@ def test_every_capability_and_every_mount_has_a_comment():
         assert len(found) > 2
         for before, right in found:
             assert before.strip().startswith("#"), f"{part}: {right}"
+
+
+def test_all_probes_ask_the_agent_over_http_on_loopback():
+    env = {entry["name"]: entry.get("value") for entry in CONTAINERS["weavemesh/agent"]["env"]}
+    probes = [value for container in CONTAINERS.values() for key, value in container.items() if key.endswith("Probe")]
+    addresses = {"{host}:{port}".format(**probe["httpGet"]) for probe in probes}
+    assert addresses == {env["WEAVEMESH_HEALTH_ADDR"]} == {"127.0.0.1:6788"}
 
 
 def test_the_secret_is_required_and_private():

@@ -86,6 +86,7 @@ def used():
         "replace_founder_record": lambda: cluster.replace_founder_record(
             record, founder="f", node="n", namespace="weavemesh"
         ),
+        "label": lambda: cluster.label("n", {"weavemesh.io/kernel-wireguard": None}),
         "publish": lambda: cluster.publish("n", {"weavemesh.io/peer": "p"}),
     }
     public = {name for name in vars(Cluster) if not name.startswith("_")}

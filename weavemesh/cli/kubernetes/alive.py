@@ -1,4 +1,4 @@
-"""The liveness probe of the agent's pod."""
+"""The liveness probe in the manifests of 0.4.0 and earlier."""
 
 import click
 

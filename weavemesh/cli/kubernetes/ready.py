@@ -1,4 +1,4 @@
-"""The startup probe of the agent's pod."""
+"""The startup probe in the manifests of 0.4.0 and earlier."""
 
 import click
 

@@ -14,7 +14,7 @@ from prometheus_client import CONTENT_TYPE_LATEST, CollectorRegistry, ProcessCol
 from prometheus_client.core import Metric
 from prometheus_client.registry import Collector
 
-from weavemesh.api.http_server import Answer, HttpRequest, HttpServer, Refused
+from weavemesh.api.http_server import Answer, HttpRequest, HttpServer, Refused, listen_tcp
 from weavemesh.base.errors import UserError
 from weavemesh.base.service import Service
 from weavemesh.base.types import Endpoint
@@ -27,8 +27,6 @@ from weavemesh.operations.status.service import Reporter
 PATH: Final = "/metrics"
 CACHE_TTL_S: Final = 1.0
 """Time for which a rendered response is cached. Prometheus typically scrapes every 15 to 60 s."""
-
-_BACKLOG: Final = 128
 
 
 class MetricsService(Service):
@@ -66,25 +64,14 @@ class MetricsService(Service):
 
 
 def _listen(address: Endpoint) -> socket.socket:
-    family = socket.AF_INET6 if address.address.version == 6 else socket.AF_INET
-    listener: socket.socket | None = None
     try:
-        listener = socket.socket(family, socket.SOCK_STREAM)
-        listener.setblocking(False)
-        listener.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-        if family == socket.AF_INET6:
-            listener.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 0)
-        listener.bind((str(address.address), address.port))
-        listener.listen(_BACKLOG)
+        return listen_tcp(address)
     except OSError as error:
-        if listener is not None:
-            listener.close()
         raise UserError(
             f"metrics cannot be served at {address.text()}: {error.strerror or error}",
             remedy="choose another address or port with --metrics-addr (WEAVEMESH_METRICS_ADDR), or none",
             code=codes.METRICS_PORT_TAKEN,
         ) from error
-    return listener
 
 
 class StatusCollector(Collector):

@@ -64,11 +64,15 @@ spec:
             # them only on the node itself, or none to switch them off.
             - name: WEAVEMESH_METRICS_ADDR
               value: 0.0.0.0:6782
+            # The agent answers the probes below at this address.
+            - name: WEAVEMESH_HEALTH_ADDR
+              value: 127.0.0.1:6788
             # Options of `weavemesh up` are variables: --ipalloc-range is WEAVEMESH_IPALLOC_RANGE.
+          # On a full node, the agent gets no more CPU time than this (docs/reference/kubernetes.md).
           resources:
             requests:
-              cpu: 20m
-              memory: 80Mi
+              cpu: 50m
+              memory: 128Mi
             # There are no limits, because all pods of the node depend on the agent.
           securityContext:
             # The files, sockets and interfaces of the host belong to root. The agent gets only the capabilities below.
@@ -98,21 +102,19 @@ spec:
               type: RuntimeDefault
           # The agent may have to wait for the API server or for other nodes. So it is restarted only after an hour.
           startupProbe:
-            exec:
-              command: [weavemesh, kubernetes, ready]
-            # An earlier probe would always fail, and slow the start down.
+            httpGet: {host: 127.0.0.1, port: 6788, path: /readyz}
+            # An earlier probe would always fail.
             initialDelaySeconds: 3
             periodSeconds: 2
             timeoutSeconds: 10
             failureThreshold: 1800
           # This checks only that the agent answers. A restart would not help if other nodes are down. There is no readiness
-          # probe, because an agent stays ready, and each probe takes about 0.15 s of processor time.
+          # probe, because an agent stays ready.
           livenessProbe:
-            exec:
-              command: [weavemesh, kubernetes, alive]
-            periodSeconds: 60
-            timeoutSeconds: 20
-            failureThreshold: 3
+            httpGet: {host: 127.0.0.1, port: 6788, path: /livez}
+            periodSeconds: 30
+            timeoutSeconds: 30
+            failureThreshold: 4
           volumeMounts:
             # The cluster secret, and a second one while it is being replaced.
             - name: secret

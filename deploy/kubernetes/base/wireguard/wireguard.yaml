@@ -1,5 +1,5 @@
-# Runs wireguard-go on nodes whose kernel has no WireGuard, so that the tunnels outlive the agent's pods. On other nodes
-# it is idle. Its pods are replaced only when you delete them, because this interrupts the tunnels of the node.
+# Runs wireguard-go on nodes whose kernel has no WireGuard, so that the tunnels outlive the agent's pods.
+# Its pods are replaced only when you delete them, because this interrupts the tunnels of the node.
 apiVersion: apps/v1
 kind: DaemonSet
 metadata:
@@ -29,6 +29,13 @@ spec:
       priorityClassName: system-node-critical
       nodeSelector:
         kubernetes.io/os: linux
+      # An agent that uses kernel WireGuard sets this label. The idle pod is then deleted, and reserves nothing.
+      affinity:
+        nodeAffinity:
+          requiredDuringSchedulingIgnoredDuringExecution:
+            nodeSelectorTerms:
+              - matchExpressions:
+                  - {key: weavemesh.io/kernel-wireguard, operator: DoesNotExist}
       tolerations:
         - operator: Exists
       # As PID 1, the container would ignore a SIGTERM while it starts. It would then be killed, and leave its socket.
@@ -41,10 +48,11 @@ spec:
           command: [weavemesh, kubernetes, wireguard]
           # `kubectl describe pod` then shows why it has failed. On some clusters, `kubectl logs` needs this network.
           terminationMessagePolicy: FallbackToLogsOnError
+          # On a full node, the CPU request limits the throughput of the tunnels.
           resources:
             requests:
-              cpu: 10m
-              memory: 20Mi
+              cpu: 250m
+              memory: 64Mi
           securityContext:
             # Only root can use /dev/net/tun and the folder of the control socket.
             runAsUser: 0
@@ -56,6 +64,8 @@ spec:
               add:
                 # Creates the TUN device.
                 - NET_ADMIN
+                # Listens at a port below 1024, such as WEAVEMESH_PORT=443.
+                - NET_BIND_SERVICE
             seLinuxOptions:
               type: spc_t
             seccompProfile:

@@ -25,6 +25,8 @@ cni:
 
 # Address and port of the metrics on each node, or none.
 metricsAddr: 0.0.0.0:6782
+# The TCP port at 127.0.0.1 where each agent answers the kubelet's probes.
+healthPort: 6788
 
 # Whether to add a PodMonitor and alerts for the Prometheus Operator (docs/guides/monitoring.md).
 prometheusOperator: false
@@ -36,13 +38,13 @@ ownNodePolicy: false
 agent:
   resources:
     requests:
-      cpu: 20m
-      memory: 80Mi
+      cpu: 50m
+      memory: 128Mi
 
 wireguard:
-  # Whether to run wireguard-go on nodes whose kernel has no WireGuard.
+  # Whether to run wireguard-go on nodes whose kernel has no WireGuard. Only those nodes keep its pod and its requests.
   enabled: true
   resources:
     requests:
-      cpu: 10m
-      memory: 20Mi
+      cpu: 250m
+      memory: 64Mi

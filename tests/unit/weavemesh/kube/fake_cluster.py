@@ -39,6 +39,7 @@ class FakeCluster(Cluster):
         self._has_ended = False
         self.available: set[str] = set()
         self.lists = 0
+        self.list_versions: list[str] = []
         self._version = self._oldest = 1
         self._lock = threading.RLock()
         """Makes each change atomic with respect to lists and to the start of a watch."""
@@ -91,10 +92,13 @@ class FakeCluster(Cluster):
         self._version += 1
         self._oldest = self._version
 
-    def list(self, resource: Resource) -> ObjectList:
+    def list(self, resource: Resource, *, not_older_than: str = "") -> ObjectList:
         with self._lock:
             self._refuse_if_down()
             self.lists += 1
+            self.list_versions.append(not_older_than)
+            if int(not_older_than or 0) > self._version:
+                raise ClusterError("504 Too large resource version")
             self._refuse_if_missing(resource)
             objects = self.objects if resource == NODES else self.others[resource]
             items = tuple(msgspec.Raw(msgspec.json.encode(one)) for one in objects.values())
@@ -143,6 +147,12 @@ class FakeCluster(Cluster):
         merged = {**(before.metadata.annotations or {}), **annotations}
         self.put(msgspec.structs.replace(before, metadata=msgspec.structs.replace(before.metadata, annotations=merged)))
         self.available.add(node)
+
+    def label(self, node: str, labels: Mapping[str, str | None]) -> None:
+        self._refuse_if_down()
+        before = self.objects[node]
+        merged = {key: value for key, value in {**(before.metadata.labels or {}), **labels}.items() if value}
+        self.put(msgspec.structs.replace(before, metadata=msgspec.structs.replace(before.metadata, labels=merged)))
 
     def close(self) -> None:
         """Do nothing, because the fake has no connections."""

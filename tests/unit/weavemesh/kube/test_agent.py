@@ -97,6 +97,16 @@ def test_the_first_agent_becomes_the_founder(tmp_path):
     assert ENVIRONMENT in host.environment
 
 
+def test_probes_are_answered_only_if_the_manifest_asks_for_it(tmp_path):
+    host, cluster = Host(tmp_path), FakeCluster(*NODES)
+    assert host.run(cluster).health_addr is None
+    host.environment[agent.HEALTH_ADDR] = "127.0.0.1:6788"
+    assert host.run(cluster).health_addr.text() == "127.0.0.1:6788"
+    host.environment[agent.HEALTH_ADDR] = "6788"
+    with pytest.raises(UserError, match=agent.HEALTH_ADDR):
+        host.run(cluster)
+
+
 def test_other_agents_only_join(tmp_path):
     host, cluster = Host(tmp_path), FakeCluster(*NODES)
     cluster.record = FounderRecord(founder="p2", node="n2", cluster="cluster1", version="1")

@@ -140,13 +140,19 @@ def test_a_watch_returns_events_until_the_server_ends_it():
         assert server.requests[0][1].startswith("/api/v1/nodes?watch=1&resourceVersion=9&allowWatchBookmarks=true")
 
 
+def test_a_list_can_require_a_minimum_version():
+    with cluster_of((200, b'{"metadata": {}}')) as (cluster, server):
+        cluster.list(pods_on("n1"), not_older_than="9")
+        assert server.requests[0][1] == "/api/v1/pods?fieldSelector=spec.nodeName%3Dn1&resourceVersion=9"
+
+
 def test_only_the_pods_of_a_node_are_read():
     pods = b'{"metadata": {"resourceVersion": "9"}, "items": []}'
     with cluster_of((200, pods), (200, b"")) as (cluster, server):
         assert cluster.list(pods_on("n1")).metadata.resource_version == "9"
         assert list(cluster.watch(pods_on("n1"), "9")) == []
         (listed, watched) = [requests[1] for requests in server.requests]
-        assert listed == "/api/v1/pods?fieldSelector=spec.nodeName%3Dn1&resourceVersion=0"
+        assert listed == "/api/v1/pods?fieldSelector=spec.nodeName%3Dn1"
         assert watched.startswith("/api/v1/pods?watch=1&resourceVersion=9&")
         assert watched.endswith("&fieldSelector=spec.nodeName%3Dn1")
 

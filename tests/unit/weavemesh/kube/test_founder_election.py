@@ -77,7 +77,8 @@ def test_the_election_waits_for_the_api_server_and_for_its_own_node():
         "waiting for the API server: no connection (Connection refused)",
         "waiting for the API server: there is no node n1 yet",
     ]
-    assert pauses == [0.5, 1.0, 2.0, 4.0, 8.0, 10.0, 10.0]
+    assert all(limit / 2 <= pause <= limit for pause, limit in zip(pauses, [0.5, 1, 2, 4, 8, 10, 10], strict=True))
+    assert pauses[-1] != pauses[-2], "retries have jitter"
 
 
 def watch_for(cluster):

@@ -3,13 +3,14 @@
 import threading
 import time
 from types import SimpleNamespace
+from unittest.mock import Mock
 
 import pytest
 
 from tests.toolkit.waiting import block_until
 from tests.unit.weavemesh.kube.fake_cluster import FakeCluster
 from weavemesh.kube import informer
-from weavemesh.kube.cluster_api import CLUSTER_NETWORK_POLICIES, NAMESPACES, ClusterError
+from weavemesh.kube.cluster_api import CLUSTER_NETWORK_POLICIES, NAMESPACES, ClusterError, Gone
 from weavemesh.kube.informer import Informer
 from weavemesh.kube.objects import meta_of
 
@@ -80,6 +81,34 @@ def test_an_outdated_watch_lists_the_objects_again(cluster):
     cluster.forget_history()
     cluster.is_down = False
     block_until(lambda: names.objects == ())
+    assert cluster.list_versions == ["", "2"], "no list may be older than what is known"
+
+
+@pytest.mark.usefixtures("fast")
+def test_a_server_with_a_restored_backup_is_listed_without_the_last_version(cluster):
+    cluster.put_other(NAMESPACES, metadata={"name": "a"})
+    restored = FakeCluster()
+    restored.others[NAMESPACES] = {}
+    cluster.watch = Mock(side_effect=Gone("the version is too old"))
+    servers = iter([cluster])
+    names = Informer(NAMESPACES, _name, lambda: next(servers, restored), lambda: None)
+    threading.Thread(target=names.run, daemon=True).start()
+    block_until(lambda: names.objects == ())
+    assert restored.list_versions == ["2", ""]
+
+
+def test_retries_have_jitter(cluster, monkeypatch):
+    pauses = []
+
+    def sleep(seconds):
+        pauses.append(seconds)
+        cluster.is_down = len(pauses) < 20
+
+    cluster.is_down = True
+    monkeypatch.setattr(informer, "time", SimpleNamespace(sleep=sleep))
+    names = Names(cluster)
+    block_until(lambda: names.objects == ())
+    assert len(set(pauses)) > 10 and max(pauses) <= informer.RETRY_S_MAX
 
 
 @pytest.mark.usefixtures("fast")

@@ -3,6 +3,7 @@
 import time
 from dataclasses import dataclass, field
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 from msgspec.structs import replace
@@ -22,7 +23,7 @@ from weavemesh.kube.cluster_api import NAMESPACES, NETWORK_POLICIES, SYSTEM_NAME
 from weavemesh.kube.cluster_cache import ClusterCache
 from weavemesh.kube.founder_election import FounderWatch
 from weavemesh.kube.founder_record import FounderRecord
-from weavemesh.kube.node import ADDRESS, PEER, RING, Node
+from weavemesh.kube.node import ADDRESS, KERNEL_WIREGUARD, PEER, RING, Node
 from weavemesh.kube.node_controller import NodeController, OwnNode
 from weavemesh.kube.state_origin import OriginCheck, StoredState
 from weavemesh.policy.requests import ClusterPoliciesRequest
@@ -44,6 +45,7 @@ class FakeAgent(DirectClient):
     cluster_policies: list[ClusterPoliciesRequest] = field(default_factory=list)
     removed: list[str | None] = field(default_factory=list)
     stopped: list[str] = field(default_factory=list)
+    datapath: str = "kernel"
     refuses_stop: bool = False
     refuses_removal: bool = False
 
@@ -54,6 +56,7 @@ class FakeAgent(DirectClient):
 
     def status(self, _):
         report = sound_report()
+        report = replace(report, encryption=replace(report.encryption, datapath=self.datapath))
         peers = tuple(
             replace(peer, node=self.members.get(peer.name), reachable=peer.ourselves or peer.name in self.reachable)
             for peer in report.peers
@@ -114,7 +117,7 @@ def begin(monkeypatch):
     monkeypatch.setattr(node_controller, "DELETED_S", 0.1)
     setups = []
 
-    def start(*nodes, founder_watch=None, own=OWN, state=NEW_STATE):
+    def start(*nodes, founder_watch=None, own=OWN, state=NEW_STATE, write=lambda: None):
         cluster, agent, ready, saved_nodes = FakeCluster(*nodes), FakeAgent(), list[str](), list[tuple[Node, ...]]()
         one = NodeController(
             own,
@@ -123,8 +126,12 @@ def begin(monkeypatch):
             agent=agent,
             founder_watch=founder_watch,
             origin=OriginCheck(state, namespace="weavemesh"),
-            on_ready=lambda: ready.append("ready"),
-            save_nodes=lambda nodes, cluster: (saved_nodes.append(nodes), setups[-1].saved_ids.append(cluster)),
+            on_ready=lambda: (write(), ready.append("ready")),
+            save_nodes=lambda nodes, cluster: (
+                write(),
+                saved_nodes.append(nodes),
+                setups[-1].saved_ids.append(cluster),
+            ),
         )
         setups.append(Setup(cluster, agent, one, ready, saved_nodes))
         return setups[-1]
@@ -343,3 +350,31 @@ def test_a_new_node_adopts_the_cluster_id_of_the_others_before_it_is_published(b
     setup.node_controller.start()
     block_until(lambda: setup.agent.stopped == ["cluster-id"])
     assert setup.saved_ids == ["older"] and not setup.cluster.available
+
+
+def test_a_full_disk_delays_only_the_files(begin):
+    write = Mock(side_effect=UserError("the disk is full", remedy="make room"))
+    setup = begin(node("n1", "10.0.0.1"), write=write)
+    setup.agent.members = {B: "cluster1/n2"}
+    setup.node_controller.start()
+    block_until(lambda: setup.cluster.available and setup.agent.removed == [B])
+    write.side_effect = None
+    block_until(lambda: setup.ready and setup.saved_nodes)
+
+
+def test_a_node_is_labelled_only_while_it_uses_kernel_wireguard(begin):
+    setup = begin(node("n1", "10.0.0.1"), node("n2", "10.0.0.2"))
+    setup.node_controller.start()
+    block_until(lambda: setup.cluster.objects["n1"].metadata.labels == {KERNEL_WIREGUARD: "true"})
+    assert not setup.cluster.objects["n2"].metadata.labels
+    setup.agent.datapath = "userspace (wireguard-go)"
+    block_until(lambda: not setup.cluster.objects["n1"].metadata.labels)
+
+
+def test_a_released_admission_policy_blocks_only_the_label(begin, caplog):
+    setup = begin(node("n1", "10.0.0.1"))
+    setup.cluster.label = Mock(side_effect=ClusterError("422 an agent of weavemesh may not change labels"))
+    setup.agent.members = {B: "cluster1/n2"}
+    setup.node_controller.start()
+    block_until(lambda: setup.cluster.available and setup.agent.removed == [B] and setup.cluster.label.call_count > 2)
+    assert sum("may not change labels" in str(vars(record)) for record in caplog.records) == 1

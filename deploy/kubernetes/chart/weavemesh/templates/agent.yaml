@@ -65,11 +65,17 @@ spec:
             # them only on the node itself, or none to switch them off.
             - name: WEAVEMESH_METRICS_ADDR
               value: {{ .Values.metricsAddr | quote }}
+            {{- if not (regexMatch ":0[.][1-4][.][^/]*$" (toString .Values.image)) }}
+            # The agent answers the probes below at this address.
+            - name: WEAVEMESH_HEALTH_ADDR
+              value: 127.0.0.1:{{ .Values.healthPort | default 6788 }}
+            {{- end }}
             # Options of `weavemesh up` are variables: --ipalloc-range is WEAVEMESH_IPALLOC_RANGE.
             {{- range $name, $value := include "weavemesh.variables" . | fromJson }}
             - name: {{ $name }}
               value: {{ $value | quote }}
             {{- end }}
+          # On a full node, the agent gets no more CPU time than this (docs/reference/kubernetes.md).
           resources:
             {{- toYaml .Values.agent.resources | nindent 12 }}
             # There are no limits, because all pods of the node depend on the agent.
@@ -101,21 +107,27 @@ spec:
               type: RuntimeDefault
           # The agent may have to wait for the API server or for other nodes. So it is restarted only after an hour.
           startupProbe:
-            exec:
-              command: [weavemesh, kubernetes, ready]
-            # An earlier probe would always fail, and slow the start down.
+            {{- if not (regexMatch ":0[.][1-4][.][^/]*$" (toString .Values.image)) }}
+            httpGet: {host: 127.0.0.1, port: {{ .Values.healthPort | default 6788 }}, path: /readyz}
+            {{- else }}
+            exec: {command: [weavemesh, kubernetes, ready]}
+            {{- end }}
+            # An earlier probe would always fail.
             initialDelaySeconds: 3
             periodSeconds: 2
             timeoutSeconds: 10
             failureThreshold: 1800
           # This checks only that the agent answers. A restart would not help if other nodes are down. There is no readiness
-          # probe, because an agent stays ready, and each probe takes about 0.15 s of processor time.
+          # probe, because an agent stays ready.
           livenessProbe:
-            exec:
-              command: [weavemesh, kubernetes, alive]
-            periodSeconds: 60
-            timeoutSeconds: 20
-            failureThreshold: 3
+            {{- if not (regexMatch ":0[.][1-4][.][^/]*$" (toString .Values.image)) }}
+            httpGet: {host: 127.0.0.1, port: {{ .Values.healthPort | default 6788 }}, path: /livez}
+            {{- else }}
+            exec: {command: [weavemesh, kubernetes, alive]}
+            {{- end }}
+            periodSeconds: 30
+            timeoutSeconds: 30
+            failureThreshold: 4
           volumeMounts:
             # The cluster secret, and a second one while it is being replaced.
             - name: secret

@@ -47,10 +47,10 @@ rules:
   - apiGroups: [networking.k8s.io]
     resources: [servicecidrs]
     verbs: [list]
-  # patch: write the annotations weavemesh.io/peer, /address and /ring of the agent's own node, and set its condition
-  # NetworkUnavailable to false. Some clouds set this condition so that no pods start before the network works. The
-  # permission is for the status only, so that agents cannot taint nodes. RBAC cannot limit it to the own node;
-  # own-node.yaml does this.
+  # patch: write the annotations weavemesh.io/peer, /address and /ring and the label weavemesh.io/kernel-wireguard of the
+  # agent's own node, and set its condition NetworkUnavailable to false. Some clouds set this condition so that no pods
+  # start before the network works. The permission is for the status only, so that agents cannot taint nodes. RBAC cannot
+  # limit it to the own node; own-node.yaml does this.
   - apiGroups: [""]
     resources: [nodes/status]
     verbs: [patch]

@@ -1,0 +1,53 @@
+"""Answers the kubelet's HTTP probes: `/livez` while the agent responds, and `/readyz` once it has joined the mesh.
+
+The agent's event loop answers them, so a hung agent fails its probes. An exec probe would start Python each time, which
+takes more CPU time than the agent gets on a full node.
+"""
+
+import socket
+from collections.abc import Awaitable, Callable
+from functools import partial
+
+from weavemesh.api.http_server import Answer, HttpRequest, HttpServer, Refused, listen_tcp
+from weavemesh.api.requests import Readiness
+from weavemesh.base.errors import UserError
+from weavemesh.base.request import Poll
+from weavemesh.base.service import Service
+from weavemesh.base.types import Endpoint
+from weavemesh.base.unix_socket import accept_connection
+
+
+class HealthService(Service):
+    """Runs the HTTP server for probes. It does nothing if `address` is None."""
+
+    def __init__(self, address: Endpoint | None, *, progress: Callable[[Poll], Awaitable[Readiness]]) -> None:
+        self._address, self._progress = address, progress
+        self._listener: socket.socket | None = None
+
+    async def open(self) -> None:
+        if self._address is None:
+            return
+        try:
+            self._listener = listen_tcp(self._address)
+        except OSError as error:
+            raise UserError(
+                f"the kubelet's probes cannot be answered at {self._address.text()}: {error.strerror or error}",
+                remedy="free that port, or change it in WEAVEMESH_HEALTH_ADDR and both probes (with Helm: healthPort)",
+            ) from error
+
+    async def run(self) -> None:
+        if self._listener is not None:
+            await HttpServer(self._answer, body_bytes_max=0).serve(partial(accept_connection, self._listener))
+
+    async def close(self) -> None:
+        if self._listener is not None:
+            self._listener.close()
+
+    async def _answer(self, request: HttpRequest) -> Answer:
+        if request.path not in ("/livez", "/readyz"):
+            raise Refused(404, f"there is no {request.path} here", "ask for /livez or /readyz")
+        # This needs a worker thread, so the liveness probe also fails if all of them hang.
+        readiness = await self._progress(Poll())
+        if request.path == "/readyz" and (not readiness.ready or readiness.refusal is not None):
+            raise Refused(503, "this node is not ready", "run `weavemesh status`")
+        return Answer(b"ok\n", content_type="text/plain")

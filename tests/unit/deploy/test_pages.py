@@ -66,7 +66,8 @@ def test_the_metrics_and_variables_in_guides_exist(name):
     named = set(re.findall(r"\bweave(?:mesh)?_[a-z_]*[a-z]\b", PAGES[name].read_text()))
     assert named - metrics <= {"weave_dns_entries", "weave_flows"}  # these exist only in Weave Net
     without_option = {"WEAVEMESH_PROC_SYS", "WEAVEMESH_SERVICE", ssh.VARIABLE, token.VARIABLE, KEY_VARIABLE}
-    variables = {variable(option) for option in Options.__struct_fields__} | without_option | {PASSWORD_VARIABLE}
+    variables = {variable(option) for option in Options.__struct_fields__} | without_option
+    variables |= {PASSWORD_VARIABLE, "WEAVEMESH_HEALTH_ADDR"}
     assert set(re.findall(r"\bWEAVEMESH_[A-Z_]*[A-Z]\b", PAGES[name].read_text())) <= variables
 
 

@@ -113,6 +113,15 @@ def test_the_released_options_for_joining_work_alone_and_beside_join():
     assert variables(options=options, join="n3") == {"OBSERVER": "yes", "TARGETS": "n3 n1,n2"}
 
 
+def test_a_private_admin_key_is_refused():
+    key = "a2" * 28
+    assert variables(options={"admin": f"wma1-{key}@3"}) == {"ADMIN": f"wma1-{key}@3"}
+    for options in ({"admin": f"wma1private-{key}"}, {"admin-key-file": f"wma1private-{key}"}):
+        with pytest.raises(Exception, match="weavemesh admin show") as refusal:
+            rendered(options=options)
+        assert key not in str(refusal.value)
+
+
 def test_a_cluster_cannot_have_two_names():
     assert variables(clusterName="west", options={"cluster-name": "west"}) == {"CLUSTER_NAME": "west"}
     with pytest.raises(Exception, match="remove one of them"):

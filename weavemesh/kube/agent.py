@@ -117,7 +117,10 @@ def run_on_node(
     if (wait_s := _origin_wait_s(saved)) is not None and origin.ask(connect, wait_s=wait_s, say=say):
         return restart("other-cluster")
     setup = NodeSetup(
-        ranges=config.ranges, api_server=environment.get(API_SERVER, ""), missing_plugins=installer.missing_plugins
+        ranges=config.ranges,
+        api_server=environment.get(API_SERVER, ""),
+        missing_plugins=installer.missing_plugins,
+        follows_mesh_file=config.admin is not None,
     )
     is_founder, founder_watch = False, None
     if saved is None:

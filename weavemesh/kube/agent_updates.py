@@ -52,6 +52,7 @@ class NodeSetup(Struct, frozen=True, kw_only=True):
     """The name or address at which this node reaches the API server."""
     missing_plugins: Collection[str] = ()
     """The standard CNI plugins that are not installed on this node."""
+    follows_mesh_file: bool = False
 
 
 class AgentUpdates:
@@ -83,6 +84,8 @@ class AgentUpdates:
         self._namespaces = Informer(cluster_api.NAMESPACES, read_namespace, connected, changed)
         self._nodes = Informer(cluster_api.NODES, read_watched_node, connected, self._nodes_changed)
         self._exports = Informer(EXPORTED_SLICES, partial(read_export, node=node), connected, changed)
+        self._api_servers = Informer(ranges.API_SERVER_SLICES, ranges.read_api_servers, connected, changed)
+        self._sent_api_servers: tuple[str, ...] = ()
         self._needs_nodes = False
         self._connected = connected
         self._service_ranges: tuple[str, ...] | None = None
@@ -110,6 +113,7 @@ class AgentUpdates:
             "exports": self._exports.run,
             "resolvers": self._resolvers.run,
             "updates": self._run,
+            **({"api-servers": self._api_servers.run} if self._setup.follows_mesh_file else {}),
         }
 
     @property
@@ -172,8 +176,8 @@ class AgentUpdates:
             self._sent_pods = pods
 
     def _send_nodes(self) -> None:
-        nodes = self.nodes()
-        if nodes is None or nodes == self._sent_nodes:
+        nodes, api_servers = self.nodes(), next(iter(self._api_servers.objects or ()), ())
+        if nodes is None or (nodes, api_servers) == (self._sent_nodes, self._sent_api_servers):
             return
         used = list(ranges.used_by_nodes(nodes, api_server=self._setup.api_server))
         self._collision = ranges.collision_problem(self._setup.ranges, used)
@@ -181,8 +185,9 @@ class AgentUpdates:
             with suppress(cluster_api.ClusterError):
                 self._service_ranges = tuple(map(str, ranges.service_ranges(self._connected())))
         addresses = {node.name: _addresses_of(node) for node in nodes}
-        self._agent.ask(SET_NODES, NodesRequest(nodes=addresses, service_ranges=self._service_ranges or ()))
-        self._sent_nodes = nodes
+        request = NodesRequest(nodes=addresses, service_ranges=self._service_ranges or (), api_servers=api_servers)
+        self._agent.ask(SET_NODES, request)
+        self._sent_nodes, self._sent_api_servers = nodes, api_servers
 
     def _missing_plugins(self) -> Iterator[Problem]:
         for plugin in self._setup.missing_plugins:

@@ -17,11 +17,14 @@ from msgspec import Struct
 from weavemesh.base.errors import UserError
 from weavemesh.base.problem import Problem
 from weavemesh.base.types import IPNetwork, overlap
-from weavemesh.kube.cluster_api import SERVICE_CIDRS, SERVICES, Cluster, Forbidden, Missing
+from weavemesh.kube.cluster_api import SERVICE_CIDRS, SERVICES, Cluster, Forbidden, Missing, Resource, endpoint_slices
 from weavemesh.kube.node import ADDRESS, Node
-from weavemesh.kube.services import Service
+from weavemesh.kube.services import SERVICE_NAME, EndpointSlice, Service
 from weavemesh.mesh.control.codes import RANGE_OVERLAP
 
+API_SERVER_SLICES: Final = Resource(
+    endpoint_slices("default").path, is_optional=True, labels=f"{SERVICE_NAME}=kubernetes"
+)
 _PRIVATE: Final = (IPv4Network("10.0.0.0/8"), IPv4Network("100.64.0.0/10"))
 _SUGGESTED_PREFIX: Final = 12
 """Prefix length of the alternative ranges that are suggested to the user. The default range has the same length.
@@ -58,6 +61,14 @@ def service_ranges(cluster: Cluster) -> Iterator[IPNetwork]:
         for content in cluster.list(SERVICE_CIDRS).items:
             for cidr in msgspec.json.decode(content, type=_ServiceCidr).spec.cidrs:
                 yield ip_network(cidr, strict=False)
+
+
+def read_api_servers(content: msgspec.Raw) -> tuple[str, ...] | None:
+    """Return the addresses in an EndpointSlice, or None if it is not the one that the API servers maintain."""
+    listed = msgspec.json.decode(content, type=EndpointSlice)
+    if listed.metadata.name != "kubernetes" or listed.address_type == "FQDN":
+        return None
+    return tuple(address for endpoint in listed.endpoints or () for address in endpoint.addresses)
 
 
 def used_by_services(cluster: Cluster) -> Iterator[Used]:

@@ -109,6 +109,8 @@ class Facts(Struct, frozen=True, kw_only=True):
     """The addresses that the host depends on, such as its DNS servers, and that it would lose if the whole routed
     network went through the mesh.
     """
+    services: tuple[IPNetwork, ...] = ()
+    """The Service ranges of this node's cluster that the route must leave out."""
     conflict: str | None = None
     """The reason why the route conflicts with the mesh or the cluster. None if there is no conflict."""
 
@@ -169,11 +171,14 @@ def _without_serving(facts: Facts, host: HostNetworks) -> Decision:
         if own in network and interface not in bridges and interface not in host.down:
             reason = f"it has the address {own} on {interface}, and depends on {facts.needed[0]}"
             return Decision(_direct(RoutedNetwork(network, "inside"), host), reason)
-    return _client(network, host, needed=facts.needed)
+    return _client(network, host, needed=facts.needed, services=facts.services)
 
 
-def _client(network: IPNetwork, host: HostNetworks, *, needed: Iterable[IPAddress]) -> Decision:
+def _client(
+    network: IPNetwork, host: HostNetworks, *, needed: Iterable[IPAddress], services: Iterable[IPNetwork]
+) -> Decision:
     exceptions = [LocalPrefix(route.destination, route.interface) for route in host.winning(network)]
+    exceptions += (LocalPrefix(prefix, None) for prefix in services)
     losing = [route for route in host.overlapping(network) if route.is_live and not within(route.destination, network)]
     kept: dict[IPAddress, str | None] = {**dict.fromkeys(needed), **host.routers(network)}
     kept |= {address: route.interface for route in losing for address in route.containers if address in network}

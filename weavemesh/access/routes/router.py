@@ -10,9 +10,11 @@ from ipaddress import ip_address
 from logging import INFO
 from typing import Final
 
+import msgspec
 from msgspec.structs import replace
 
 from weavemesh.access.routes import codes, dependencies, host_routes, report, saved
+from weavemesh.access.routes.cluster import LEFT_OUT_MAX, STORED_AS, ClusterAddresses
 from weavemesh.access.routes.decision import Decision, Facts, HostNetworks, choose_gateway, decide
 from weavemesh.access.routes.gateways import Gateways
 from weavemesh.access.routes.requests import RouteStatus, Source, State
@@ -22,7 +24,7 @@ from weavemesh.base.errors import UserError
 from weavemesh.base.logs import Event, log
 from weavemesh.base.problem import Problem
 from weavemesh.base.reconciler import Reconciler
-from weavemesh.base.types import IPAddress, IPNetwork, overlap
+from weavemesh.base.types import IPAddress, IPNetwork, overlap, within
 from weavemesh.linux.firewalls.other_firewalls import OtherFilters
 from weavemesh.linux.netlink.host_monitor import HostWatch
 from weavemesh.mesh.host import Host
@@ -55,6 +57,7 @@ class Router:
         guarded = host.guard.saved.route_files
         self.local = saved.read(host.folder, guarded=guarded, options=host.config.routes)
         self.signed = saved.read_file(host.folder, name=saved.SIGNED_FILE, guarded=guarded)
+        self._cluster = ClusterAddresses.decode(guarded.get(STORED_AS, b"") if host.config.node else b"")
         self._of_options: dependencies.Dependencies = {}
         self._until_joined: dict[IPAddress, str] = {}
         """What a new host depends on so far. It applies to the routes that are not checked yet."""
@@ -73,6 +76,12 @@ class Router:
         for notifier in (gateways.changed, host.nodes.changed, firewalls.checked):
             notifier.watch(self._reconciler.wake)
         host.peers.watch(self._reconciler.wake)
+        host.nodes.changed.watch(self._follow_cluster)
+
+    def _follow_cluster(self) -> None:
+        if self._host.config.admin and (cluster := self._cluster.updated(self._host.nodes)) != self._cluster:
+            self._cluster = cluster
+            self._decide()
 
     async def open(self) -> None:
         """Find the addresses that the routes must leave out with the options of this start."""
@@ -231,6 +240,14 @@ class Router:
             if address in network and not self._networks.keeps(address, against=network)
         }
 
+    def _of_cluster(self, network: IPNetwork) -> dict[str, str]:
+        """Return the nodes and API servers that a route of the mesh file leaves out, each with the reason."""
+        return {
+            str(address): role
+            for address, role in (self._cluster.roles.items() if network in self.signed else ())
+            if address in network and not self._networks.keeps(address, against=network)
+        }
+
     async def _reconcile(self) -> None:
         self._decide()
 
@@ -258,24 +275,28 @@ class Router:
         used = (self.routes[routed.network] for routed in table if routed.role == "client")
         peers = frozenset(peer for route in used for peer in route.gateways.values() if peer)
         self._gateways.watch(peers - {self._host.identity.name})
-        self.problems = list(self._shadowed())
+        self.problems = [*self._shadowed(), *self._skipped_on_node(decisions)]
         for network, route in self.routes.items():
             is_any_up = any(map(self._gateways.is_up, route.gateways.values()))
-            self.problems += report.problems_of(
-                decisions[network], statuses[network], kept=self._kept(network, route), is_any_up=is_any_up
-            )
+            kept = self._kept(network, route) | self._of_cluster(network)
+            self.problems += report.problems_of(decisions[network], statuses[network], kept=kept, is_any_up=is_any_up)
         self._local_file.update(self.local)
         self._signed_file.update(self.signed)
         files = {saved.FILE: self._local_file.content, saved.SIGNED_FILE: self._signed_file.content}
+        if self._cluster.nodes:
+            files[STORED_AS] = msgspec.json.encode(self._cluster)
         self._host.guard.set_routes(table, files=files)
 
     def _decision(self, network: IPNetwork, route: Route) -> Decision:
+        of_cluster = self._of_cluster(network)
+        services = self._cluster.services_in(network) if network in self.signed else ()
         facts = Facts(
             network=network,
             is_gateway=self._is_gateway(route),
             had_own_route=route.had_own_route,
-            needed=tuple(map(ip_address, self._kept(network, route))),
-            conflict=self._conflict(network),
+            needed=tuple(map(ip_address, self._kept(network, route) | of_cluster)),
+            services=services,
+            conflict=self._conflict(network, services=services, left_out=len(of_cluster)),
         )
         return decide(facts, self._networks)
 
@@ -329,6 +350,17 @@ class Router:
                 sentence = f"this host's own route to {network} has no effect, because the mesh file routes {signed}"
                 yield codes.ROUTE_SHADOWED(sentence, remedy=f"{how}, or change the mesh file", subject=str(network))
 
+    def _skipped_on_node(self, decisions: Mapping[IPNetwork, Decision]) -> Iterable[Problem]:
+        """Yield a problem for each route of the mesh file that a node skips, unless it leads to its own Services."""
+        nodes = {node.peer for node in (self._host.nodes.nodes or {}).values()}
+        for network, route in self.signed.items() if nodes else ():
+            decision = decisions[network]
+            is_skipped = decision.routed.role == "skipped" and decision.reason and not decision.collision
+            if is_skipped and (nodes.isdisjoint(route.gateways.values()) or self._of_cluster(network)):
+                sentence = f"this node skips the route to {network}, whose packets stay unencrypted: {decision.reason}"
+                remedy = "route smaller networks that leave out the cluster's addresses"
+                yield codes.ROUTE_UNSAFE(sentence, remedy=remedy, subject=str(network))
+
     def _sources(self, network: IPNetwork) -> tuple[Source, ...]:
         local = self.local.get(network)
         sources: list[Source] = ["mesh file"] if network in self.signed else []
@@ -339,9 +371,13 @@ class Router:
     def _is_gateway(self, route: Route) -> bool:
         return self._host.identity.name in route.gateways.values()
 
-    def _conflict(self, network: IPNetwork) -> str | None:
+    def _conflict(self, network: IPNetwork, *, services: Collection[IPNetwork], left_out: int) -> str | None:
         if any(overlap(network, mesh) for mesh in self._host.pool.networks()):
             return "it overlaps the mesh's range"
-        if self._host.config.node and (service := dependencies.api_service()) and service in network:
+        if any(within(network, service_range) for service_range in services):
+            return "its cluster's Services have these addresses"
+        if left_out > LEFT_OUT_MAX and not any(own in network for own in self._networks.addresses):
+            return f"its cluster has more than {LEFT_OUT_MAX} addresses there"
+        if self._host.config.node and not services and (service := dependencies.api_service()) and service in network:
             return f"its API server is at {service}"
         return None

@@ -49,6 +49,7 @@ class NodeTable(Service):
         self.nodes: Mapping[str, NodeAddresses] | None = None
         """The nodes of the cluster by name. None until the API server has listed them."""
         self.service_ranges: tuple[str, ...] = ()
+        self.api_servers: tuple[str, ...] = ()
         self._confirmed: dict[str, NodePeer] = {}
         self.changed = Notifier[()]("a change of the nodes")
 
@@ -86,7 +87,7 @@ class NodeTable(Service):
             raise UserError(str(error), remedy="send only the IP addresses of nodes", exit_status=2) from error
         for name in (self.nodes or {}).keys() - request.nodes.keys():
             self._confirmed.pop(name, None)
-        self.nodes, self.service_ranges = request.nodes, request.service_ranges
+        self.nodes, self.service_ranges, self.api_servers = request.nodes, request.service_ranges, request.api_servers
         self.changed.notify()
         return Changed()
 

@@ -81,6 +81,8 @@ class NodesRequest(Struct, frozen=True, kw_only=True):
     nodes: Mapping[str, NodeAddresses]
     service_ranges: tuple[str, ...] = ()
     """The cluster's Service CIDRs, which Kubernetes reports from version 1.33 on."""
+    api_servers: tuple[str, ...] = ()
+    """The addresses behind the `kubernetes` Service, if they are known."""
 
 
 SET_NODES = Request("POST", "/v1/kubelets/nodes", NodesRequest, Changed)

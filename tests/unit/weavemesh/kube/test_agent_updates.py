@@ -18,6 +18,7 @@ from weavemesh.kube.cluster_api import CLUSTER_NETWORK_POLICIES, NAMESPACES, NET
 from weavemesh.kube.exports import EXPORTED_SLICES, HEADLESS, read_export, with_exports
 from weavemesh.kube.node import ADDRESS, PEER
 from weavemesh.kube.pod import read_pod
+from weavemesh.kube.ranges import API_SERVER_SLICES
 from weavemesh.mesh.directory.model import Endpoint, NamedPort, PodDetails
 from weavemesh.policy.requests import NodeDetails
 
@@ -40,10 +41,10 @@ class Agent(DirectClient):
         self.cluster_policies = []
         self.is_starting = True
         self.problems = ()
-        self.nodes = {}
+        self.nodes, self.api_servers = {}, ()
 
     def kubelets_nodes(self, request):
-        self.nodes = request.nodes
+        self.nodes, self.api_servers = request.nodes, request.api_servers
         return Changed()
 
     def policies_failures(self, request):
@@ -93,6 +94,16 @@ def put_pod(cluster, *, labels, uid="u1", **status):
 def put_policy(cluster, name, selected):
     metadata = {"name": name, "namespace": "shop", "managedFields": [{"manager": "kubectl"}]}
     cluster.put_other(NETWORK_POLICIES, metadata=metadata, spec={"podSelector": {"matchLabels": {selected: "x"}}})
+
+
+def test_the_api_servers_are_followed_only_in_their_own_slice(cluster):
+    cluster.others[API_SERVER_SLICES] = {}
+    agent = begin(cluster, NodeSetup(follows_mesh_file=True))
+    for address in ("192.0.2.1", "192.0.2.2"):
+        for name, listed in (("forged", "172.20.0.9"), ("kubernetes", address)):
+            endpoints = [{"addresses": [listed]}]
+            cluster.put_other(API_SERVER_SLICES, metadata={"name": name}, addressType="IPv4", endpoints=endpoints)
+        block_until(lambda address=address: agent.api_servers == (address,))
 
 
 def test_pods_are_sent_if_something_has_changed_that_matters(cluster):

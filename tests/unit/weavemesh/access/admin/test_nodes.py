@@ -1,6 +1,7 @@
 """A Kubernetes node takes the routes and names of the mesh file, and nothing in it can block or isolate its pods."""
 
 import zlib
+from types import SimpleNamespace
 
 import pytest
 from dns.message import make_query
@@ -16,6 +17,8 @@ from weavemesh.base.state_directory import StateDirectory
 from weavemesh.containers.dns.requests import REPLICAS
 from weavemesh.containers.dns.wire import Question
 from weavemesh.credentials.admin_key import AdminKey, TrustAnchor
+from weavemesh.mesh.peers.config_summary import ConfigSummary
+from weavemesh.operations.status.config_drift import keyless_nodes
 from weavemesh.policy.sources import Source
 
 KEY, OTHER_KEY = AdminKey.generate(), AdminKey.generate()
@@ -88,3 +91,18 @@ async def test_only_the_manifest_decides_which_key_is_trusted(tmp_path):
             await assert_pods_work(agent, *codes)
             assert bool([*agent.host.peers.routes]) == applies
             assert bool((await agent.ask(REPLICAS, name="wiki.example.com")).addresses) == applies
+
+
+@pytest.mark.parametrize(
+    ("config", "is_problem", "is_old"),
+    [
+        (None, True, True),
+        (ConfigSummary(), True, True),
+        (ConfigSummary(has_routes=True), False, True),
+        (ConfigSummary(has_routes=True, routes="other"), True, False),
+    ],
+)
+def test_nodes_of_older_releases_or_with_other_routes_are_named(config, is_problem, is_old):
+    node = SimpleNamespace(name="b" * 16, host="n1", node="uid/n1", config=config)
+    ((problem, matters),) = keyless_nodes(ConfigSummary(file_routes="some"), [node])
+    assert (problem.peers, matters, "upgrade" in problem.remedy) == ((node.name,), is_problem, is_old)

@@ -56,6 +56,7 @@ rules:
     verbs: [list]
   # list, watch: publish DNS names for the ready pods of Services with the label weavemesh.io/export=true. RBAC cannot
   # limit it to that label. list: `weavemesh why` finds the pods behind a Service.
+  # With an admin key, the agent also watches the addresses of the API servers, to keep them out of routes.
   - apiGroups: [discovery.k8s.io]
     resources: [endpointslices]
     verbs: [list, watch]

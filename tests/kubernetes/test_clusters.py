@@ -14,7 +14,7 @@ from tests.kubernetes.administrator import Administrator
 from tests.kubernetes.kubeadm_images import REPOSITORY, tags
 from tests.kubernetes.pod import apply, look_up, pods_of, start_pods, web
 from tests.kubernetes.product import NAMESPACE, Mesh
-from tests.kubernetes.programs import programs_folder
+from tests.kubernetes.programs import program, programs_folder
 from tests.kubernetes.two_clusters import host_volume, set_ready, shop, two_clusters
 from tests.kubernetes.waiting import wait_until
 from tests.toolkit.agent import SECRET_FILE, resolve
@@ -192,7 +192,8 @@ def test_etcd_spans_both_clusters_and_takes_writes_while_the_agents_are_replaced
             (west, reverse, "PTR", "etcd-0.etcd.shop.svc.cluster.local."),
         ):
             wait_until(lambda: look_up(one.cluster, one.web, query, kind=kind) == {wanted}, what=wanted)  # noqa: B023
-        health = etcd.replace("put greeting hello", "endpoint health") + " 2>&1"
+        # This command ignores --discovery-srv.
+        health = f"{program('etcdctl')} --endpoints={name}:2379 --command-timeout=30s endpoint health --cluster 2>&1"
         wait_until(lambda: run(health).stdout.count("is healthy") == 3, what="three healthy members")
 
     def update():
@@ -214,7 +215,6 @@ def test_etcd_spans_both_clusters_and_takes_writes_while_the_agents_are_replaced
     wait_for_members()
     stored = json.loads(run(etcd.replace("put greeting hello", "get greeting -w json")).stdout)
     assert stored["kvs"][0]["version"] >= len(writes) > 20
-    print("WRITES", len(writes))
 
 
 def test_a_plain_host_its_container_and_its_device_resolve_them(both):

@@ -19,6 +19,7 @@ from tests.kubernetes.two_clusters import host_volume, set_ready, shop, two_clus
 from tests.kubernetes.waiting import wait_until
 from tests.toolkit.agent import SECRET_FILE, resolve
 from tests.toolkit.device import bring_up_device
+from tests.toolkit.mesh_file import apply as apply_mesh_file
 from tests.toolkit.pages import blocks
 from tests.toolkit.pings import Pings
 
@@ -217,7 +218,7 @@ def test_etcd_spans_both_clusters_and_takes_writes_while_the_agents_are_replaced
     assert stored["kvs"][0]["version"] >= len(writes) > 20
 
 
-def test_a_plain_host_its_container_and_its_device_resolve_them(both):
+def test_a_plain_host_resolves_them_and_policies_select_in_both_directions(both):
     east, west = both
     host, laptop = east.cluster.add_host("host9"), east.cluster.add_host("laptop")
     host.write_file(SECRET_FILE, east.mesh.secret)
@@ -238,6 +239,18 @@ def test_a_plain_host_its_container_and_its_device_resolve_them(both):
     query = partial(laptop.run, "dig", "+short", f"@{server}", "db.shop.west.svc.mesh.internal", check=False)
     wait_until(lambda: query().stdout.split() == [west.db.address], what="the device's answer")
     wait_until(partial(laptop.answers, west.db.address, seconds=1), what="the device's packets")
+
+    mesh_file, policy = blocks("docs/guides/network-policy.md", "Between pods and containers")
+    assert not container.answers(east.db.address, seconds=1)
+    east.cluster.apply(policy.text.replace("name: db,", "name: tool,"))
+    wait_until(partial(container.answers, east.db.address, seconds=1), what="the cluster to admit the container")
+    assert not laptop.answers(east.db.address, seconds=1)
+    _, (database, *_) = host.add_container("db")
+    wait_until(partial(west.web.answers, database), what="an answer from the plain host")
+    host.weavemesh("admin", "create")
+    apply_mesh_file(host, mesh_file.text.replace("ports: tcp/5432", ""))
+    wait_until(partial(east.web.answers, database), what="the mesh file to admit the pod")
+    assert not west.web.answers(database) and not east.db.answers(database)
     host.weavemesh("down", "--leave")
 
 

@@ -283,6 +283,8 @@ class PolicySources(Service):
                 return policies
         if not config.fingerprint:
             return "cannot apply its policies"
+        if self.is_node:
+            return "has policies that Kubernetes nodes do not read"
         return "has policies of its own" if config.has_local_policies else "does not apply the same mesh file"
 
     async def run(self) -> None:

@@ -14,6 +14,7 @@ from weavemesh.access.admin.requests import SUBMIT, TRUST
 from weavemesh.access.admin.revision import Content, Revision
 from weavemesh.access.admin.service import AdminService
 from weavemesh.base.errors import UserError
+from weavemesh.base.state_directory import StateDirectory
 from weavemesh.containers.dns.requests import REPLICAS
 from weavemesh.containers.dns.wire import Question
 from weavemesh.credentials.admin_key import AdminKey, TrustAnchor
@@ -70,7 +71,9 @@ async def test_a_host_that_has_lost_its_mesh_file_denies_everything(tmp_path, is
         empty = await submit(agent, 2, body=b"")
         await submit(agent, 3, parent=empty)
         await agent.ask(TRUST, anchor=KEY.public if is_trusted else None)
-        saved.write(agent.host.folder, saved.Saved(empty if is_backup else None))
+    # A stopping agent may store its revision again, so the file is lost only afterwards.
+    with StateDirectory.open(tmp_path) as folder:
+        saved.write(folder, saved.Saved(empty if is_backup else None))
     for _restart in range(2):
         async with running_agent(tmp_path) as agent:
             with pytest.raises(UserError):

@@ -83,6 +83,8 @@ def test_the_mesh_file_admits_the_pods_that_it_names(mesh):
     advice = re.search("rule for (.*?) and tcp", why(mesh.clients["west"], mesh.db))[1]
     apply(mesh.plain, DATABASE.replace("app=web", advice))
     assert_admitted(mesh, mesh.db, "west")
+    assert "no node has: eats" in " ".join(apply(mesh.plain, MESH_FILE.replace("east", "eats")).stderr.split())
+    assert "eats" in mesh.plain.weavemesh("status", check=False).stdout
     assert not apply(mesh.plain, MESH_FILE).stderr
     assert_admitted(mesh, mesh.db, "east")
     assert "database unchanged" in apply(mesh.plain, mesh.plain.weavemesh("apply", "--show").stdout).stdout

@@ -26,8 +26,11 @@ class Recipe(Struct, frozen=True):
 
 
 def recipes() -> list[Recipe]:
-    """All files of the guide."""
-    return [Recipe(block.heading, yaml.safe_load(block.text)) for block in blocks(PAGE) if block.language == "yaml"]
+    """The files of the guide, except those that tests/e2e/test_pods_and_containers.py tries in a mixed mesh."""
+    files = (
+        block for block in blocks(PAGE) if block.language == "yaml" and block.heading != "Between pods and containers"
+    )
+    return [Recipe(block.heading, yaml.safe_load(block.text)) for block in files]
 
 
 PODS: Final[Mapping[str, tuple[str, Mapping[str, str]]]] = {

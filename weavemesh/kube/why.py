@@ -8,7 +8,7 @@ from weavemesh.base.errors import UserError
 from weavemesh.base.formatting import protocol_and_port
 from weavemesh.kube.cluster_api import Cluster, ClusterError, Forbidden
 from weavemesh.kube.services import Backend, Port, backends_of, find_service
-from weavemesh.mesh.directory.requests import ask_names
+from weavemesh.mesh.directory.requests import ask_names, names_called
 from weavemesh.operations.status.requests import STATUS
 from weavemesh.operations.status.why import BACKENDS_MAX, explain
 from weavemesh.operations.status.why_service import is_export, wrong_port
@@ -29,9 +29,10 @@ def explain_on_node(
     """
     if is_export(agent, server):
         return explain(agent, client, server, port)
+    names = ask_names(agent, client, server)
     namespaces = {
         text: entry.namespace
-        for entry in ask_names(agent, client, server)
+        for entry in names
         if not entry.is_foreign
         for text in (entry.name, f"{entry.namespace}/{entry.name}", entry.peer, *entry.addresses)
     }
@@ -57,6 +58,12 @@ def explain_on_node(
         sentences += [f"  {line}" for line in lines]
     if rest := backends[BACKENDS_MAX:]:
         sentences.append(f"it leads to {len(rest)} more, such as {rest[0].display_name}; ask about them by name")
+    sources = names_called(names, client, domain=None)
+    if any(source.is_foreign or (source.kind == "container" and not source.namespace) for source in sources):
+        sentences.append(
+            f"but {client} reaches the Service's own address only through a gateway, which policies may see as the "
+            "client; export the Service, and use its name in the mesh"
+        )
     return sentences
 
 

@@ -5,7 +5,7 @@ containers. Rules that block traffic, such as `deny` rules, match the pods of al
 giving a cluster a name would allow traffic that was denied before.
 """
 
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from typing import Final
 
 from msgspec.structs import replace
@@ -65,6 +65,13 @@ def with_plain_hosts(pods: Pods) -> Iterator[Pods]:
         yield pods
     if Selector.of(*on_cluster).matches({CLUSTER_LABEL: PLAIN_HOSTS}) and rest.namespaces.matches({}):
         yield Pods(rest.pods, namespace="")
+
+
+def named_clusters(policies: Iterable[Policy]) -> set[str]:
+    """Return the clusters whose pods the rules of these scoped policies select by name."""
+    selectors = (peer.pods for policy in policies for peer in policy.pod_peers if peer.namespace != "")
+    parts = (part for selector in selectors for part in selector.requirements if part.key == CLUSTER_LABEL)
+    return {name for part in parts for name in part.values} - {PLAIN_HOSTS}
 
 
 def _split(pods: Pods) -> tuple[list[Requirement], Pods]:

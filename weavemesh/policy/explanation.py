@@ -210,7 +210,8 @@ class Explanation:
         if self._directory.clusters.is_foreign(host):
             everywhere += " in its cluster"
         sentence = f"{subject.display_name} runs on {name}, which {reason}"
-        return Decision(None, (), sentence, f"run the same command on {name}, or with {everywhere}")
+        is_alike = self._sources.is_node == bool(self._directory.clusters.of(host))
+        return Decision(None, (), sentence, f"run the same command on {name}" + f", or with {everywhere}" * is_alike)
 
     def _display_name(self, host: PeerName) -> str:
         return self._directory.display_name(host)

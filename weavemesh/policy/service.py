@@ -1,13 +1,14 @@
 """Handles API requests that change or list network policies, report denials, and explain decisions."""
 
 import asyncio
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from contextlib import suppress
 from typing import Protocol
 
 from gossip import PeerName
 from weavemesh.base.autosave import warnings
 from weavemesh.base.errors import UserError
+from weavemesh.base.formatting import abridged, printable
 from weavemesh.base.problem import Problem
 from weavemesh.base.request import WAIT_S_MAX, Changed, Nothing, Poll
 from weavemesh.base.service import Answers, Service
@@ -15,6 +16,7 @@ from weavemesh.base.types import IPAddress
 from weavemesh.mesh.control.address_pool import AddressPool
 from weavemesh.mesh.directory.service import Directory
 from weavemesh.policy import codes, requests
+from weavemesh.policy.cluster_scope import named_clusters
 from weavemesh.policy.domain_check import DomainCheck
 from weavemesh.policy.domains.service import DomainService
 from weavemesh.policy.endpoints import Endpoint, Endpoints
@@ -103,6 +105,15 @@ class PolicyService(Service):
             mesh_file_selects_pods=self._sources.mesh_file_selects_pods,
         )
         return {"policy": status}
+
+    def status_lines(self) -> Iterator[tuple[str, str]]:
+        return (("Note", note) for note in self.notes())
+
+    def notes(self) -> Iterator[str]:
+        """Yield a note if rules name a cluster that is misspelt, was renamed, or has yet to join."""
+        if unknown := self._directory.clusters.unknown(named_clusters(self._sources.policies.policies)):
+            names = printable(abridged(sorted(unknown), at_most=3))
+            yield f"policies select by a cluster name that no node has: {names}; compare them with --cluster-name"
 
     async def _denied(self, direction: Direction) -> int:
         return await self._enforcer.denied(direction) + await self._groups.denied(direction)

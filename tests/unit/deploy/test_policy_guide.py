@@ -6,6 +6,7 @@ import pytest
 
 from tests.toolkit.policy_recipes import ALLOWED, DENIED, OUTSIDE, PODS, recipes
 from weavemesh.mesh.directory.model import Entry
+from weavemesh.policy.cluster_scope import scoped
 from weavemesh.policy.endpoints import Endpoint
 from weavemesh.policy.evaluation import evaluate
 from weavemesh.policy.formats.read import read
@@ -32,6 +33,12 @@ def test_a_network_policy_replaces_the_baseline():
     both = files["A baseline for a cluster, ClusterNetworkPolicy"], files["A database, NetworkPolicy"]
     assert all(one.allowed for one in decisions("web → db tcp/5432", *both))
     assert not all(one.allowed for one in decisions("prometheus → db tcp/5432", *both))
+
+
+def test_the_baseline_also_denies_the_containers_of_plain_hosts():
+    (baseline,) = read(next(recipe.document for recipe in RECIPES if recipe.heading == "A baseline for a cluster"))
+    ends = end("tool", is_kubernetes=False), end("db", is_kubernetes=True)
+    assert not evaluate(Policies((scoped(baseline, None),)), *ends, "tcp", 5432, "ingress").allowed
 
 
 def decisions(connection, *applied):

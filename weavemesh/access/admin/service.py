@@ -336,7 +336,7 @@ class AdminService(Service):
                 "this host does not accept the revision, because of its key, its number or its mesh",
                 remedy="`weavemesh admin show` prints the key that it trusts",
             )
-        return Changed(sentences=tuple(map(str, await self._reconciler.wait_attempted())))
+        return Changed(sentences=(*map(str, await self._reconciler.wait_attempted()), *self._policy.notes()))
 
     async def _change_trust(self, request: requests.TrustRequest) -> Changed:
         if self._is_node:

@@ -41,8 +41,8 @@ require TCP.
 
 _VERSIONS: Final[dict[int, int]] = {RdataType.A: 4, RdataType.AAAA: 6}
 """The IP version of each address record type."""
-_SRV_NAME: Final = re.compile(r"(?:_([^.]+)\.)?_(tcp|udp|sctp)\.(.+\.svc)")
-"""Matches the name of an exported Service's SRV records, and its parent, which lacks the port."""
+_SRV_NAME: Final = re.compile(r"(?:(?:_([^.]+)\.)?_(tcp|udp|sctp)\.)?(.+\.svc)")
+"""Matches the name of an exported Service's SRV records, and its parents, which lack the port or also the protocol."""
 _LOCALHOST: Final = "localhost"
 """The bare name `localhost`, which is never resolved in the mesh even though some hosts are called that."""
 _COMMON_TLDS: Final = frozenset(("com", "net", "org", "edu", "gov"))
@@ -104,7 +104,8 @@ class Zone:
         if (lookup := self._find(question, client)) is not None:
             if lookup.is_down and self._is_in_domain(question.name):
                 return Records(is_down=True)
-            if question.name.startswith("_") and not lookup.addresses and (records := self._of_port(question)):
+            is_for_ports = question.kind == RdataType.SRV if lookup.addresses else question.name.startswith("_")
+            if is_for_ports and (records := self._of_port(question)):
                 return records
             version = _VERSIONS.get(question.kind)
             addresses = [address for address in lookup.addresses if address.version == version]
@@ -239,17 +240,23 @@ class Zone:
         return self._of_entries(entries, is_down=is_down)
 
     def _of_port(self, question: Question) -> Records | None:
-        """Return the records of _PORT._PROTOCOL.SERVICE or its parent, or None if no exported Service has that port."""
+        """Return the records of _PORT._PROTOCOL.SERVICE or a parent, or None if no exported Service has that port.
+
+        SERVICE alone has a record for the first port of each pod, because databases find their members that way.
+        """
         if not (match := _SRV_NAME.fullmatch(self._name(question) or "")):
             return None
         port_name, protocol, service = match.groups()
         values = set()
         for target, ports in self._directory.exports.targets(service):
             named = (port for port in ports if port.name and port_name in (None, port.name))
-            port = next((port for port in named if port.protocol.lower() == protocol), None)
+            port = next(
+                (port for port in named if port.protocol.lower() == protocol) if protocol else iter(ports), None
+            )
             if port and (full_name := self._full_name(target)):
                 values.add(f"0 1 {port.number} {full_name}")
-        return Records(frozenset(values if port_name and question.kind == RdataType.SRV else ())) if values else None
+        has_records = question.kind == RdataType.SRV and (port_name or not protocol)
+        return Records(frozenset(values if has_records else ())) if values else None
 
     def _of_signed(self, name: str) -> _Lookup:
         target = self.signed.target_of(name)

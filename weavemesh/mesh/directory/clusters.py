@@ -115,6 +115,17 @@ class Clusters(Service):
         cluster = self.of(peer) if self.are_several else None
         return None if cluster is None else cluster.display_name
 
+    def name_of(self, peer: PeerName) -> str | None:
+        """Return the name of a host's cluster, or None if it has none."""
+        cluster = self.of(peer)
+        return cluster and cluster.name
+
+    def unknown(self, names: set[str]) -> set[str]:
+        """Return the values of CLUSTER_LABEL that this host gives to no pod, because no cluster has that name."""
+        return (
+            names.difference([self.own_name], map(self.name_of, self._owners)) if names and self._sets_label else set()
+        )
+
     def is_unconfirmed(self, peer: PeerName) -> bool:
         """Return whether a host may belong to this host's cluster although no Node object confirms that it does.
 
@@ -165,9 +176,9 @@ class Clusters(Service):
             await self._file.save_now()
 
     def status_lines(self) -> Iterator[tuple[str, str]]:
-        reachable = self._mesh.reachable() if self.are_several else ()
+        reachable = self._mesh.reachable() if self.exist else ()
         nodes = Counter(filter(None, map(self.of, self._owners.intersection((self._peers.own_name, *reachable)))))
-        if len({cluster.id for cluster in nodes}) < 2:
+        if len({cluster.id for cluster in nodes}) < (2 if self.own else 1):
             return
         counted = [
             f"{cluster.display_name} ({'this one, ' * (cluster == self.own)}{count} "

@@ -70,6 +70,7 @@ def _names_of(directory: Directory, peer: PeerName, *, added: bool) -> list[Name
         return []
     nickname, exports = directory.nickname(peer), directory.exports.on(peer)
     cluster, is_foreign = directory.clusters.shown(peer), directory.clusters.is_foreign(peer)
+    cluster_name = directory.clusters.name_of(peer)
     names = (
         NameStatus(
             name=entry.name,
@@ -82,6 +83,7 @@ def _names_of(directory: Directory, peer: PeerName, *, added: bool) -> list[Name
             nickname=nickname,
             conflict=directory.conflict(entry),
             cluster=cluster,
+            cluster_name=cluster_name,
             is_foreign=is_foreign,
             exports=tuple(name for pod in exported for name in (*pod.services, *pod.names)),
             export_ports=tuple(dict.fromkeys(port for pod in exported for port in pod.ports)),

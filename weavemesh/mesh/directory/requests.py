@@ -43,10 +43,13 @@ class NameStatus(Struct, frozen=True, kw_only=True):
     """
     export_ports: tuple[NamedPort, ...] = ()
     """The target ports of these Services on this pod."""
+    cluster_name: str | None = None
+    """The name of the peer's Kubernetes cluster, even if it is the only one. None if it has no name."""
 
     def named(self) -> Named:
         """Return the fields that are needed to decide whether a name typed by a user refers to this directory entry."""
-        return Named(self.name, self.namespace, self.kind, self.peer, self.nickname, self.cluster, self.is_foreign)
+        cluster = self.cluster or self.cluster_name
+        return Named(self.name, self.namespace, self.kind, self.peer, self.nickname, cluster, self.is_foreign)
 
 
 class PodsRequest(Struct, frozen=True, kw_only=True):

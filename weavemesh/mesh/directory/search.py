@@ -22,7 +22,8 @@ async def entries_called(directory: Directory, text: str) -> list[Found]:
 
     def names(published: Found) -> Named:
         peer, entry = published
-        cluster, is_foreign = directory.clusters.shown(peer), directory.clusters.is_foreign(peer)
+        clusters = directory.clusters
+        cluster, is_foreign = clusters.shown(peer) or clusters.name_of(peer), clusters.is_foreign(peer)
         return Named(entry.name, entry.namespace, entry.kind, peer, directory.nickname(peer), cluster, is_foreign)
 
     entries: list[Found] = []

@@ -213,7 +213,8 @@ def find_peer(report: StatusReport, text: str) -> PeerStatus:
     for peer in report.peers:
         if text in peer.addresses or any(address in ip_network(block) for block in peer.owned):
             return peer
-    raise UserError(f"no host owns {text}", remedy="run `weavemesh status ipam` to see the owners")
+    remedy = "run `weavemesh status ipam` to see the owners, or `weavemesh status` if a route should lead there"
+    raise UserError(f"no host owns {text}", remedy=remedy)
 
 
 def peers_called(report: StatusReport, text: str) -> list[PeerStatus]:

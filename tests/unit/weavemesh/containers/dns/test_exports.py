@@ -80,6 +80,7 @@ def play(tmp_path):
         ("_sql._tcp.db.shop", "SRV", ["0 1 5432 db-0.db.shop", "0 1 5432 db-0.db.shop.west"]),
         ("_sql._tcp.db.shop.west", "SRV", ["0 1 5432 db-0.db.shop.west"]),
         ("_sql._tcp.api.shop", "SRV", ["0 1 5432 api.shop.west"]),
+        ("db.shop.west", "SRV", ["0 1 5432 db-0.db.shop.west"]),
         ("_sql._tcp.db.shop", "A", []),
         ("_tcp.db.shop", "SRV", []),
         ("_udp.db.shop", "SRV", None),

@@ -11,6 +11,7 @@ from weavemesh.mesh.directory import clusters, document, presence
 from weavemesh.mesh.directory.clusters import Cluster
 from weavemesh.mesh.directory.model import CLUSTER_LABEL, Entry, PodDetails
 from weavemesh.mesh.directory.requests import SET_NODES, NodeAddresses, NodesRequest
+from weavemesh.mesh.directory.search import entries_called
 
 WEB = Entry(FAR, "web", "pod", "shop", {"app": "web", CLUSTER_LABEL: "east"})
 """A pod on another host that has been given this cluster's label by its owner."""
@@ -103,6 +104,8 @@ def test_a_plain_host_labels_pods_with_their_cluster_and_leaves_containers_alone
             changed.clear()
             claim(host, Cluster("other", name))
             assert seen(directory) == name and OTHER in changed
+            assert len(await entries_called(directory, "west/shop/web")) == (name == "west")
+            assert [*directory.clusters.status_lines()] == [("Clusters", f"{name or 'other'} (1 node)")]
         host.say(OTHER, replace(WEB, kind="container", namespace=""))
         assert seen(directory) == "east"
 

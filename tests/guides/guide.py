@@ -92,7 +92,9 @@ class Guide:
     def _run(self, command: Command, status: int, varying: Sequence[str]) -> str:
         with self._start(command) as terminal:
             assert terminal.wait() == status, f"exit status {terminal.wait()}: {terminal}"
-            assert command.shows(terminal.printed, *varying), _difference(command, terminal)
+            # Commands name the hosts that answer slowly, which depends on the machine.
+            printed = re.sub(r"(?m)^waiting for .* …\r?\n", "", terminal.printed)
+            assert command.shows(printed, *varying), _difference(command, terminal)
             self._clipboard.copy(terminal.printed)
             return terminal.printed
 

@@ -55,7 +55,8 @@ class Mesh:
 
     def wait(self) -> None:
         """Wait until all nodes and all agents are ready. Kubernetes may show the agents as ready only later."""
-        self.cluster.kubectl("wait", "--for=condition=Ready", "nodes", "--all", f"--timeout={READY_S:g}s")
+        words = ("wait", "--for=condition=Ready", "nodes", "--all", f"--timeout={READY_S:g}s")
+        self.cluster.kubectl(*words, timeout_s=READY_S + 10)
         for name in self.cluster.nodes:
             wait_until(partial(self.is_ready, name), seconds=READY_S, what=f"the agent of {name}")
 

@@ -19,7 +19,9 @@ class SampleDirectory(Directory):
         self.held: dict[str, Entry] = {}
         self.own_changed = Notifier("a name")
         self.is_node, self.domain = False, None
-        self.clusters = SimpleNamespace(are_several=False, shown=lambda _: None, is_foreign=lambda _: False)
+        self.clusters = SimpleNamespace(
+            are_several=False, shown=lambda _: None, name_of=lambda _: None, is_foreign=lambda _: False
+        )
         self.exports = SimpleNamespace(on=lambda _: {})
         self.details: tuple[PodDetails, ...] = ()
 

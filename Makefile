@@ -23,7 +23,7 @@
 .PHONY: install demo demo-shell demo-vm setup lint check test test-system test-platforms test-helm test-kernel test-kubernetes test-nat fuzz \
 	test-kernel-smoke test-kubernetes-smoke dist deb image release docs screenshots bench bench-kernel bench-kubernetes \
 	test-long test-histories constraints clean test-all coverage audit setup-system setup-long test-image test-guests \
-	setup-kubernetes setup-kubernetes-suite test-kubernetes-clusters test-kubernetes-emulated bench-apps
+	setup-kubernetes setup-kubernetes-suite test-kubernetes-clusters test-kubernetes-emulated bench-apps test-docker
 
 BIN := .venv/bin
 
@@ -82,6 +82,12 @@ test-system: setup-system
 
 test-long: setup-long
 	@$(BY_FILE) -m long $(call shard,$(SYSTEM) $(QUICK))
+
+# The other targets use the host's Docker and Compose 2. This one uses Debian sid's Docker and Compose 5.
+DOCKER := $(wildcard $(foreach name,docker compose traefik,$(SYSTEM:%=%/test_$(name)*.py))) tests/guides/test_containers.py
+test-docker: setup-long
+	@sh scripts/packages.sh /usr/share/keyrings/debian-archive-keyring.gpg:debian-archive-keyring
+	@WM_TEST_DOCKER=current WM_TEST_COMPOSE=5 WEAVEMESH_STRICT_SKIPS=1 $(BY_FILE) $(call shard,$(DOCKER))
 
 test-all: setup
 	@$(BIN)/python -m tests.all $(PARTS)

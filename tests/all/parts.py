@@ -11,6 +11,7 @@ PARTS = {
     "quick": "make demo test",
     **_shards("system", 2),
     **_shards("long", 4),
+    "docker": "make test-docker",
     "nat": "make test-nat",
     "histories": "make test-histories",
     "fuzz": "make fuzz",

@@ -1,6 +1,7 @@
 """Runs Docker on a machine of the lab, with the test image."""
 
 import json
+import os
 import subprocess
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -9,6 +10,7 @@ from pathlib import Path
 from typing import Any
 
 from tests.toolkit.containerimage import build_root
+from tests.toolkit.current_docker import assert_current, current_programs
 from tests.toolkit.lab import Machine, Pod, running, wait_until
 from tests.toolkit.skips import require
 
@@ -72,12 +74,21 @@ class Docker:
 
 @contextmanager
 def dockerd(machine: Machine, *options: str) -> Iterator[Docker]:
-    """A running dockerd. A later one on the same machine finds the same data."""
+    """A running dockerd. A later one on the same machine finds the same data.
+
+    It is the host's, or Debian sid's with WM_TEST_DOCKER=current.
+    """
     require("dockerd")
+    choice = os.environ.get("WM_TEST_DOCKER", "")
+    assert choice in {"", "current"}, f"WM_TEST_DOCKER must be empty or current, not {choice}"
+    if choice:
+        machine.environment["PATH"] = f"{current_programs()}:{machine.run('printenv', 'PATH').stdout.strip()}"
     with running(machine.start("sh", "-c", _DAEMON, "sh", f"--cgroup-parent=/{machine.cgroup}", *options)):
         docker = Docker(machine)
         # It waits for missing plugins for minutes before it answers.
         wait_until(lambda: docker("info", check=False, timeout_s=600).returncode == 0, what="dockerd")
+        if choice:
+            assert_current(json.loads(docker("version", "--format={{json .Server.Components}}").stdout))
         if not docker("images", "-q", IMAGE).stdout:
             Path(f"/proc/{machine.init_pid}/root/run/image.tar").write_bytes(build_root())
             docker("import", "/run/image.tar", IMAGE)

@@ -1,6 +1,7 @@
 """Unchanged Compose files run on two hosts with `weavemesh compose`, beside projects with the same service names."""
 
 import json
+import re
 import sys
 from pathlib import Path
 
@@ -216,3 +217,78 @@ def test_a_project_comes_back_after_the_mesh_was_down(dockers, blog):
     dockers[1].machine.weavemesh("down")
     dockers[1].machine.weavemesh("up")
     assert_fetches(blog[0], "wordpress", "db", "blog db")
+
+
+def flat(text):
+    return " ".join(text.split())
+
+
+def test_a_service_with_data_does_not_run_twice_unnoticed(dockers, blog):
+    def noted():
+        statuses = (flat(docker.machine.weavemesh("status", check=False).stdout) for docker in dockers)
+        return [re.findall(r"(\w+) of the Compose project blog also runs on (\w+)", status) for status in statuses]
+
+    assert_fetches(blog[0], "wordpress", "db.blog_default", "blog db")
+    assert noted() == [[], []] and "also runs" not in blog[1].prepare("--all").stderr
+    blog[1].prepare("db")
+    blog[0]("-f", "compose.yaml", "up", "--wait", "db")
+    wait_until(lambda: noted() == [[("db", "other")], []], what="a note on the database outside the mesh")
+    assert "outside the mesh" in flat(dockers[0].machine.weavemesh("status", check=False).stdout)
+    assert "db also runs on other" in blog[0].prepare("--all").stderr
+    blog[0]("up", "--wait")
+    wait_until(lambda: noted() == [[("db", "other")], [("db", "one")]], what="a note on both hosts")
+    wait_until_well(*(docker.machine for docker in dockers))
+    blog[0].run("sed", "-i", "s|expose: .*|labels: [weavemesh.io/replicated=true]|", "compose.yaml")
+    assert "also runs" not in blog[0].prepare().stderr
+    blog[0]("up", "--wait")
+    wait_until(lambda: len(resolve(dockers[1].machine, "blog-db")) == 2, what="both replicas")
+    assert noted() == [[], []]
+    blog[0]("rm", "-sf", "db")
+    blog[0].prepare("wordpress")
+
+
+@pytest.mark.long
+def test_the_notes_cover_files_that_compose_reads(dockers):
+    text = f"""{SERVER}include: [db.yaml]
+services:
+  web: {{<<: *server, env_file: web.env, volumes: [./media:/media, "./shared:/shared:ro"]}}
+"""
+    database = f"""{SERVER}networks: {{back: {{ipam: {{config: [{{subnet: 172.29.0.0/24}}]}}}}}}
+services:
+  db: {{<<: *server, volumes: [./media:/media, "./shared:/shared:ro"], networks: {{back: {{ipv4_address: 172.29.0.9}}}}}}
+"""
+    files = {"prod.yaml": text, "db.yaml": database, "web.env": "# OLD=172.29.0.9\r\nDB=me:hunter2@172.29.0.9\r\n"}
+    project = ComposeProject(dockers[0], "noted", files)
+    said = flat(project.prepare("-f", "prod.yaml", "web").stderr)
+    assert "noted/media with db" in said and "172.29.0.9 in DB of web leads" in said
+    assert "hunter2" not in said and "noted/shared" not in said
+    options = re.search(r"use `docker compose (.*?)`", said)[1].split()
+    assert project(*options, "config", "--services").stdout == "web\n"
+
+
+@pytest.mark.long
+def test_one_host_works_as_before(dockers):
+    docker = dockers[0]
+    docker.machine.write_file("/etc/resolv.conf", f"nameserver {OUTSIDE}\nsearch com\n")
+    docker("network", "create", "--driver=macvlan", "--opt=parent=eth0", "--subnet=198.51.100.0/24", "wm-lan")
+    project = ComposeProject(docker, "same", {"compose.yaml": SERVER + (FILES / "one-host.yaml").read_text()})
+
+    def assert_works():
+        for host in ("db", "db.same_back", "same-db-1.same_back"):
+            assert_fetches(project, "web", host, "db")
+        assert "(172.28.0.9)" in project.execute("web", "ping", "-c1", "-W10", "fixed.same_wired").stdout
+        assert "(192.0.2.80)" in project.execute("web", "ping", "-c1", "-W1", "example").stdout
+        assert "dev eth0" in project.execute("router", "ip", "route", "get", OUTSIDE).stdout
+        assert (
+            "172.28.0.9 dev" in (seen := project.execute("web", "ip", "neigh").stdout) and "02:00:00:00:00:09" in seen
+        )
+        assert dockers[1].machine.run("busybox", "wget", "-T10", "-qO-", "192.0.2.1:8005").stdout == "printer\n"
+        assert docker("exec", "outsider", "busybox", "wget", "-qO-", "web").stdout == "web\n"
+
+    project("up", "--wait")
+    docker.start("outsider", network="same_front")
+    assert_works()
+    assert project.prepare().stderr.startswith("nothing is isolated yet")
+    project("up", "--wait")
+    wait_until(lambda: resolve(docker.machine, "same-web"), what="the service in the mesh")
+    assert_works()

@@ -17,13 +17,17 @@ from weavemesh.cli.shared.command import Command
 from weavemesh.cli.shared.invocation import Invocation
 from weavemesh.cli.shared.result import Result
 from weavemesh.containers.compose.files import Files, find_files
-from weavemesh.containers.compose.override import Mesh, notes, override
+from weavemesh.containers.compose.host import inspect_host
+from weavemesh.containers.compose.notes import notes
+from weavemesh.containers.compose.override import override
 from weavemesh.containers.compose.policies import policies
 from weavemesh.containers.compose.program import Compose
 from weavemesh.containers.compose.project import Project
 from weavemesh.containers.compose.results import PreparedProject, ProjectPolicies
 from weavemesh.containers.docker import engine_api
+from weavemesh.containers.docker.own_data import holds_data, is_replicated, runs_twice, single_service
 from weavemesh.mesh.directory.model import PROJECT_LABEL, SERVICE_LABEL
+from weavemesh.mesh.directory.requests import ask_names
 from weavemesh.operations.status.explain import domain_of
 from weavemesh.operations.status.requests import BRIEF, STATUS
 from weavemesh.policy.requests import POLICIES
@@ -68,16 +72,19 @@ def compose(
         remedy = "list the profiles by name there"
         raise UserError("COMPOSE_PROFILES=* would also start the services of other hosts here", remedy=remedy)
     agent, local_services = cli.agent(), named or list(project.services)
-    domain = domain_of(agent.ask(STATUS, BRIEF))
+    status = agent.ask(STATUS, BRIEF)
+    domain = domain_of(status)
     if domain is None:
         raise UserError("this host runs no DNS server, which the services need", remedy="start it without --no-dns")
-    network, containers = asyncio.run(_ask_docker())
-    files.write(
-        override(project, local_services, Mesh(network.subnets, domain)), named, name=project_name and project.name
-    )
+    host = asyncio.run(inspect_host(domain))
+    text = override(project, local_services, host)
+    program.check(files.users, text, name=project_name)
+    files.write(text, named, name=project_name and project.name)
     warnings = [
-        *notes(project, local_services),
-        *_stale_container_warnings(project, local_services, containers),
+        *_duplicate_warnings(agent, project, local_services, own=status.agent.name),
+        *notes(project, local_services, host),
+        *_file_option_warnings(files),
+        *_stale_container_warnings(project, local_services, host.containers),
         *_missing_policy_warnings(agent, project),
     ]
     return _written(files, project, local_services)._replace(notes=warnings)
@@ -110,19 +117,27 @@ def _written(files: Files, project: Project, local_services: list[str]) -> Resul
     return Result(value, [paragraphs(sentences), f"{variable}\n" if variable else ""])
 
 
-async def _ask_docker() -> tuple[engine_api.Network, list[engine_api.ListedContainer]]:
-    try:
-        network = await engine_api.network(engine_api.NETWORK)
-        containers = await engine_api.containers(with_stopped=True)
-    except OSError as error:
-        raise UserError(f"dockerd does not answer: {error}", remedy="start Docker, and try again") from error
-    if network is None or network.driver != engine_api.NETWORK:
-        raise UserError("the agent has not created its Docker network", remedy="see `weavemesh status`")
-    return network, containers
+def _file_option_warnings(files: Files) -> Iterator[str]:
+    if not files.is_automatic:
+        options = shlex.join(word for path in (*files.users, files.target) for word in ("-f", str(path)))
+        yield (
+            "`docker compose -f` ignores COMPOSE_FILE, and would start all services here, outside the mesh; "
+            f"omit -f, or use `docker compose {options}`"
+        )
+
+
+def _duplicate_warnings(agent: ApiClient, project: Project, local_services: list[str], *, own: str) -> Iterator[str]:
+    others = [name for name in ask_names(agent) if name.peer != own]
+    for name in local_services:
+        service = project.services[name]
+        has_data = any(is_written and holds_data(source) for source, is_written in project.storage(service))
+        hosts = {other.nickname for other in others if single_service(other.labels) == (project.name, name)}
+        if hosts and has_data and not is_replicated(service.labels):
+            yield runs_twice(name, hosts, remedy="stop it there, name only the other services here")
 
 
 def _stale_container_warnings(
-    project: Project, local_services: Collection[str], containers: list[engine_api.ListedContainer]
+    project: Project, local_services: Collection[str], containers: Collection[engine_api.ListedContainer]
 ) -> Iterator[str]:
     """Yield a warning for each local container whose service has moved to another host.
 
@@ -138,7 +153,7 @@ def _stale_container_warnings(
 
 def _missing_policy_warnings(agent: ApiClient, project: Project) -> Iterator[str]:
     missing = policies(project).keys() - {policy.name for policy in agent.ask(POLICIES)}
-    if project.name in missing:
+    if next(iter(policies(project))) in missing:
         yield (
             "nothing is isolated yet: the whole mesh can connect to all services, until you apply the output of "
             "`weavemesh compose --policies`"

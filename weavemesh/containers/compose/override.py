@@ -7,12 +7,13 @@ The project's mesh network replaces its plain bridge networks. Otherwise, a prog
 advertise or bind to a bridge address, which other hosts cannot reach. This module does no I/O.
 """
 
-from collections.abc import Collection, Iterator, Sequence
+from collections.abc import Collection, Sequence
 from typing import Any, Final, NamedTuple
 
 import yaml
 
 from weavemesh.base.types import IPNetwork
+from weavemesh.containers.compose.host import Host
 from weavemesh.containers.compose.policies import network_labels
 from weavemesh.containers.compose.project import DRIVER, Project, Service
 from weavemesh.containers.dns.client_options import NDOTS
@@ -23,13 +24,7 @@ ELSEWHERE: Final = "weavemesh-elsewhere"
 """Compose profile for the services that run on other hosts. It is never enabled, so they do not start on this host."""
 _NETWORKS: Final = {False: "weavemesh-project", True: "weavemesh-internal"}
 """Names of the two networks that the generated Compose override file adds. The key is True for the internal network."""
-
-
-class Mesh(NamedTuple):
-    """The mesh's subnets and DNS domain, which are needed to generate a Compose override file."""
-
-    subnets: Sequence[IPNetwork]
-    domain: str
+_TRAEFIK_LABEL: Final = "traefik.docker.network"
 
 
 class _Replacing(NamedTuple):
@@ -56,63 +51,34 @@ class _Dumper(yaml.SafeDumper):  # type: ignore[misc]
         return node
 
 
-def override(project: Project, local_services: Collection[str], mesh: Mesh) -> str:
+def override(project: Project, local_services: Collection[str], host: Host) -> str:
     """Return the override file as YAML. `local_services` lists the services that run on this host."""
     aliases, _ = project.aliases()
-    names = _names(project)
+    names = project.names()
     services = {name: _placement(service, name, local_services) for name, service in project.services.items()}
-    replaced = project.replaced_networks()
+    replaced = {key for key in project.replaced_networks() if not host.outsiders(project, key)}
     for name, service in project.in_mesh().items():
         resolvers = [server for server in service.dns if server != str(GATEWAY_IPV4)]
         labels = {SERVICES_LABEL: ",".join(names), **network_labels(project, service)}
+        kept = _kept_networks(project, service, host, replaced=replaced)
+        if kept and (network := _proxy_network(project, service, host, replaced=replaced)):
+            labels[_TRAEFIK_LABEL] = network
         services[name] |= {
-            "networks": _Replacing(_attachments(project, service, aliases=aliases[name], replaced=replaced)),
+            "networks": _Replacing(_attachments(project, service, aliases=aliases[name], kept=kept)),
             "dns": _Replacing([str(GATEWAY_IPV4), *resolvers]),
-            "dns_search": _Replacing(list(dict.fromkeys((mesh.domain, *service.dns_search)))),
+            "dns_search": _Replacing(list(dict.fromkeys((host.domain, *(service.dns_search or host.search))))),
             "dns_opt": _Replacing([NDOTS, *(option for option in service.dns_opt if not option.startswith("ndots:"))]),
             "labels": labels | ({OWN_RESOLVERS_LABEL: "true"} if resolvers and resolvers[0] == service.dns[0] else {}),
         }
     used = {key for name in project.in_mesh() for key in services[name]["networks"].value}
     # Use IPv6 only if the project does. Compose networks default to IPv4 only, and many images listen only on IPv4.
     has_ipv6 = any(network.enable_ipv6 for network in project.networks.values())
-    subnets = [subnet for subnet in mesh.subnets if subnet.version == 4 or has_ipv6]
+    subnets = [subnet for subnet in host.subnets if subnet.version == 4 or has_ipv6]
     networks = {
         key: _network(subnets, is_internal=is_internal) for is_internal, key in _NETWORKS.items() if key in used
     }
     document = {"services": {name: settings for name, settings in services.items() if settings}, "networks": networks}
     return str(yaml.dump(document, Dumper=_Dumper, sort_keys=False, default_flow_style=None, width=10_000))
-
-
-def notes(project: Project, local_services: Collection[str]) -> Iterator[str]:
-    """Yield a note for each difference between the project's behaviour in the mesh and on a single host."""
-    volumes = {
-        name: {mount.source for mount in service.volumes if mount.type == "volume" and mount.source}
-        for name, service in project.services.items()
-    }
-    for name in local_services:
-        service = project.services[name]
-        if service.network_mode:
-            yield f"{name} has `network_mode`, so its network is left alone, and it has no name in the mesh"
-        if remote := [other for other in service.depends_on if other not in local_services]:
-            yield f"{name} starts without waiting for {' and '.join(remote)}, so it must retry its connections"
-        if service.profiles:
-            yield f"{name} still starts only with `--profile {service.profiles[0]}`"
-        for other in (other for other in project.services if other not in local_services):
-            for volume in sorted(volumes[name] & volumes[other]):
-                yield f"{name} does not share the volume {volume} with {other}, because each host has its own"
-        builders = [key for key, other in project.services.items() if other.build and other.image == service.image]
-        if service.image and builders and set(builders).isdisjoint(local_services):
-            yield f"{name} needs the image of {builders[0]}; build it here with `docker compose build {builders[0]}`"
-    for alias in project.aliases()[1]:
-        yield f"the alias {alias} means several services, so it works only within one host"
-    for name in (name for name in _names(project) if name.count(".") == 1):
-        yield f"{name} leads to this project for all containers in the mesh, even if it is also a public domain"
-
-
-def _names(project: Project) -> list[str]:
-    aliases = (alias for service_aliases in project.aliases()[0].values() for alias in service_aliases)
-    own_names = (name for service in project.in_mesh().values() for name in (service.container_name, service.hostname))
-    return sorted({*project.services, *aliases, *own_names} - {""})
 
 
 def _placement(service: Service, name: str, local_services: Collection[str]) -> dict[str, Any]:
@@ -128,12 +94,33 @@ def _placement(service: Service, name: str, local_services: Collection[str]) -> 
     return settings
 
 
-def _attachments(project: Project, service: Service, *, aliases: list[str], replaced: set[str]) -> dict[str, Any]:
+def _kept_networks(project: Project, service: Service, host: Host, *, replaced: set[str]) -> set[str]:
+    """Return the networks that a service stays in."""
+    drivers = {host.driver(project.networks[key]) for key in service.networks}
+    # Without its bridge, a VPN's default route would not use eth0, and a macvlan would take over the published ports.
+    needs_bridges = service.manages_network or not drivers <= {"bridge", DRIVER}
+    return set(service.networks) if needs_bridges else service.networks.keys() - replaced
+
+
+def _attachments(project: Project, service: Service, *, aliases: list[str], kept: set[str]) -> dict[str, Any]:
     # A container can be in only one mesh network, so reuse the mesh network that the user's file already specifies.
     present = (key for key in service.networks if project.networks[key].is_mesh)
     key = next(present, _NETWORKS[project.is_internal(service)])
-    kept = {name: settings or {} for name, settings in service.networks.items() if name not in replaced}
-    return kept | {key: kept.get(key, {}) | ({"aliases": aliases} if aliases else {})}
+    networks = {name: settings or {} for name, settings in service.networks.items() if name in kept}
+    # The first network gets `mac_address`, and usually the name eth0.
+    added = {"priority": -1} if kept and (service.mac_address or service.manages_network) else {}
+    return networks | {key: networks.get(key, added) | ({"aliases": aliases} if aliases else {})}
+
+
+def _proxy_network(project: Project, service: Service, host: Host, *, replaced: set[str]) -> str | None:
+    """Return the network in which Traefik must reach a service. Among several, it would choose at random."""
+    first, *others = service.networks
+    if not others and first not in replaced:
+        return project.networks[first].name
+    is_open = any(project.is_shared(key) or host.outsiders(project, key) for key in service.networks)
+    if others and (is_open or _TRAEFIK_LABEL in service.labels):
+        return None
+    return f"{project.name}_{_NETWORKS[project.is_internal(service)]}"
 
 
 def _network(subnets: Sequence[IPNetwork], *, is_internal: bool) -> dict[str, Any]:

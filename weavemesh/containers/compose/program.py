@@ -4,6 +4,7 @@ import os
 import re
 import subprocess
 from collections.abc import Sequence
+from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
@@ -53,20 +54,33 @@ class Compose:
 
     def project(self, files: Sequence[Path], *, name: str | None) -> Project:
         """Parse `files` into a project with the services of all profiles. `name` is passed as `--project-name`."""
-        options = ["--profile=*", *(f"--file={path}" for path in files), *[f"--project-name={name}"] * bool(name)]
         try:
-            # Do not read the services' `env_file`s, which may exist only on the host that runs the service. Older
-            # versions of Compose reject `--no-env-resolution`, so retry without it.
-            described = self._config(*options, flags=("--no-env-resolution",))
-        except UserError:
-            described = self._config(*options)
-        try:
-            return msgspec.json.decode(described, type=Project)
+            project = msgspec.json.decode(self._merge(files, name=name), type=Project)
         except msgspec.DecodeError as error:
             remedy = "report this with the output of `docker compose version`"
             raise UserError(
                 f"Compose's description of the project is not understood: {error}", remedy=remedy
             ) from error
+        for service in project.services.values():
+            service.environment.update(_variables_in(service.env_file) | service.environment)
+        return project
+
+    def check(self, files: Sequence[Path], override: str, *, name: str | None) -> None:
+        """Let Compose merge the override before it is written, because a rejected one would block the project."""
+        try:
+            self._merge([*files, Path("-")], name=name, stdin=override)
+        except UserError as error:
+            remedy = "upgrade Compose, because some releases cannot override the services of an `include`"
+            raise UserError(f"with the override, {error.problem.sentence}", remedy=remedy) from error
+
+    def _merge(self, files: Sequence[Path], *, name: str | None, stdin: str = "") -> str:
+        options = ["--profile=*", *(f"--file={path}" for path in files), *[f"--project-name={name}"] * bool(name)]
+        try:
+            # Do not require the services' `env_file`s, which may exist only on the host that runs the service. Older
+            # versions of Compose reject `--no-env-resolution`, so retry without it.
+            return self._config(*options, flags=("--no-env-resolution",), stdin=stdin)
+        except UserError:
+            return self._config(*options, stdin=stdin)
 
     def _config(self, *options: str, flags: Sequence[str] = (), stdin: str = "") -> str:
         process = _run([*self._words, *options, "config", "--format=json", *flags], stdin)
@@ -74,6 +88,16 @@ class Compose:
             reason = printable((process.stderr.strip().splitlines() or ["no reason"])[-1])
             raise UserError(f"Compose cannot read the project: {reason}", remedy="correct that, and try again")
         return process.stdout
+
+
+def _variables_in(env_files: Sequence[str | dict[str, str]]) -> dict[str, str | None]:
+    """Return the unexpanded variables of those files that exist on this host."""
+    variables: dict[str, str | None] = {}
+    for path in (Path(entry if isinstance(entry, str) else entry["path"]) for entry in env_files):
+        with suppress(OSError):
+            text = path.read_text("utf-8-sig", errors="replace") if path.is_file() else ""
+            variables.update(re.findall(r"(?m)^\s*(?:export +)?([\w.-]+) *[=:](.*)", text))
+    return variables
 
 
 def _program() -> Sequence[str]:

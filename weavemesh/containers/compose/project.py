@@ -1,10 +1,11 @@
 """The parts of a Compose project that the mesh needs, as `docker compose config` prints them.
 
-Compose has already merged the files and resolved `extends`, `include` and variables. The environment of the services is
-never decoded, so no secret can end up in a file that weavemesh writes. This module does no I/O.
+Compose has already merged the files and resolved `extends`, `include` and variables. The environment and the
+commands may contain secrets, so they are only searched, and never written or printed. This module does no I/O.
 """
 
-from collections.abc import Collection, Mapping
+import re
+from collections.abc import Collection, Iterator, Mapping
 from difflib import get_close_matches
 from typing import Any, Final
 
@@ -14,6 +15,8 @@ from weavemesh.base.errors import UserError
 
 DRIVER: Final = "weavemesh"
 """The name of the mesh's Docker drivers, and of the network that the agent creates."""
+_NETWORK_STORAGE: Final = ("nfs", "nfs4", "cifs", "smb3", "ceph", "glusterfs")
+_SEARCHED: Final = ("command", "entrypoint", "healthcheck", "post_start", "pre_stop", "dns", "extra_hosts", "logging")
 
 
 class Network(Struct, frozen=True):
@@ -24,15 +27,40 @@ class Network(Struct, frozen=True):
     driver_opts: Mapping[str, Any] = {}
     ipam: Mapping[str, Any] = {}
     enable_ipv6: bool = False
+    attachable: bool = False
 
     @property
     def is_mesh(self) -> bool:
         return DRIVER in (self.name, self.driver)
 
+    @property
+    def is_bridge(self) -> bool:
+        return self.driver in ("", "bridge") and not self.is_mesh
+
+    def local_addresses(self, attachment: Mapping[str, Any]) -> list[str]:
+        """Return a service's fixed addresses in this network, if only its own host can reach them."""
+        fixed = [attachment.get(key) for key in ("ipv4_address", "ipv6_address", "link_local_ips")]
+        return _text(fixed).split() if self.is_bridge else []
+
+
+class Resource(Struct, frozen=True):
+    """A volume, config or secret."""
+
+    driver: str = "local"
+    driver_opts: Mapping[str, Any] = {}
+    file: str = ""
+    content: str = ""
+
 
 class Mount(Struct, frozen=True):
     type: str = ""
     source: str = ""
+    read_only: bool = False
+    volume: Mapping[str, Any] = {}
+
+
+class Port(Struct, frozen=True):
+    published: str | int = ""
 
 
 class Build(Struct, frozen=True):
@@ -58,6 +86,35 @@ class Service(Struct, frozen=True):
     ipc: str = ""
     image: str = ""
     build: Build | None = None
+    external_links: tuple[str, ...] = ()
+    ports: tuple[Port, ...] = ()
+    configs: tuple[Mount, ...] = ()
+    secrets: tuple[Mount, ...] = ()
+    cap_add: tuple[str, ...] = ()
+    mac_address: str = ""
+    use_api_socket: bool = False
+    labels: Mapping[str, str] = {}
+    environment: dict[str, str | None] = {}
+    env_file: tuple[Any, ...] = ()
+    command: object = None
+    entrypoint: object = None
+    healthcheck: object = None
+    extra_hosts: object = None
+    logging: object = None
+    pre_start: object = None
+    post_start: object = None
+    pre_stop: object = None
+    provider: object = None
+
+    @property
+    def manages_network(self) -> bool:
+        return any(capability.upper().endswith("NET_ADMIN") for capability in self.cap_add)
+
+    def used_containers(self) -> set[str]:
+        """Return the containers that the service refers to by their own names."""
+        modes = (self.network_mode, self.pid, self.ipc, *self.volumes_from)
+        names = {mode.split(":")[1] for mode in modes if mode.startswith("container:")}
+        return names | {link.partition(":")[0] for link in self.external_links}
 
     def colocated_services(self) -> set[str]:
         """Return the services whose namespaces, mounts or images this service uses. They must run on the same host."""
@@ -71,10 +128,53 @@ class Project(Struct, frozen=True):
     name: str
     services: Mapping[str, Service] = {}
     networks: Mapping[str, Network] = {}
+    volumes: Mapping[str, Resource] = {}
+    configs: Mapping[str, Resource] = {}
+    secrets: Mapping[str, Resource] = {}
 
     def in_mesh(self) -> dict[str, Service]:
         """Return the services that can join the mesh."""
-        return {name: service for name, service in self.services.items() if not service.network_mode}
+        return {
+            name: service for name, service in self.services.items() if not (service.network_mode or service.provider)
+        }
+
+    def names(self) -> list[str]:
+        """Return the DNS names of all services."""
+        aliases = (alias for service_aliases in self.aliases()[0].values() for alias in service_aliases)
+        own_names = (name for service in self.in_mesh().values() for name in (service.container_name, service.hostname))
+        return sorted({*self.services, *aliases, *own_names} - {""})
+
+    def image(self, name: str) -> str:
+        return self.services[name].image.removesuffix(":latest") or f"{self.name}-{name}"
+
+    def settings(self, service: Service) -> Iterator[tuple[str, str]]:
+        """Yield the name and text of each setting that can refer to another service."""
+        yield from ((key, text or "") for key, text in (*service.environment.items(), *service.labels.items()))
+        yield from ((f"`{key}`", _text(getattr(service, key))) for key in _SEARCHED)
+        yield from ((f"the config {mount.source}", self.configs[mount.source].content) for mount in service.configs)
+
+    def mentions(self, service: Service, pattern: str) -> list[str]:
+        """Return the settings that contain `pattern`, but not as part of a longer name or address."""
+        search = re.compile(rf"(?<![\w.-]){pattern}(?!\.?[\w-])", re.IGNORECASE).search
+        return [key for key, text in self.settings(service) if search(text)]
+
+    def storage(self, service: Service) -> Iterator[tuple[str, bool]]:
+        """Yield each absolute path or local volume that a service mounts, and whether the mount is writable.
+
+        An anonymous volume has an empty name.
+        """
+        for mount in service.volumes:
+            volume = self.volumes.get(mount.source, Resource())
+            options = volume.driver_opts
+            if (
+                mount.type in ("bind", "volume")
+                and volume.driver == "local"
+                and options.get("type") not in _NETWORK_STORAGE
+            ):
+                source = options.get("device", "") if "bind" in options.get("o", "") else mount.source
+                yield f"{source}/{mount.volume.get('subpath', '')}".rstrip("/") or source, not mount.read_only
+        for mounts, files in ((service.configs, self.configs), (service.secrets, self.secrets)):
+            yield from ((files[mount.source].file, False) for mount in mounts)
 
     def is_internal(self, service: Service) -> bool:
         """Return whether all of the service's networks are internal, so that it has no external connectivity."""
@@ -93,10 +193,21 @@ class Project(Struct, frozen=True):
             for key, attachment in service.networks.items()
             if attachment and (attachment.keys() - {"aliases"} or set(ambiguous) & set(attachment.get("aliases", ())))
         }
+        # A service that is told a network's name usually starts containers in it, or looks up their addresses there.
+        special.update(
+            key
+            for key, network in self.networks.items()
+            for service in self.services.values()
+            if service.network_mode == network.name or self.mentions(service, re.escape(network.name))
+        )
+        # A `pre_start` container has only Docker's DNS, which would not find a service in the mesh's internal network.
+        hooked = (key for service in self.services.values() if service.pre_start for key in service.networks)
+        special.update(key for key in hooked if self.networks[key].internal)
         return {
             key
             for key, network in self.networks.items()
-            if network.driver in ("", "bridge") and not (network.driver_opts or network.ipam or network.enable_ipv6)
+            if network.is_bridge
+            and not (network.driver_opts or network.ipam or network.enable_ipv6 or network.attachable)
             if key not in special and not self.is_shared(key)
         }
 
@@ -137,6 +248,11 @@ class Project(Struct, frozen=True):
                     remedy=f"name {missing[0]} too",
                     exit_status=2,
                 )
+
+
+def _text(value: object) -> str:
+    value = list(value.values()) if isinstance(value, dict) else value
+    return " ".join(map(_text, value)) if isinstance(value, list | tuple) else str(value or "")
 
 
 def _share_no_network(networks_by_service: Mapping[str, set[str]]) -> bool:

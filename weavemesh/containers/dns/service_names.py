@@ -110,6 +110,8 @@ class ServiceNames:
                 case "project":
                     if docker and docker.project and (own := self.in_project(name, docker.project)) is not None:
                         is_private = client is None or any(name in names for names in client.siblings)
+                        # On a bridge that both share, SERVICE.NETWORK means the address on that bridge.
+                        own = [] if client and is_private and f".{docker.project}_" in name else own
                         return Resolution(own, source, is_down=not (own or is_private))
                 case "mesh file" if name in signed:
                     return Resolution([], source)
@@ -134,6 +136,11 @@ class ServiceNames:
             # The name has the form SERVICE.HOST, but the project has no such replica. `db.host2` may still resolve to a
             # container named db on host2, but not to another project's service.
             return self._directory.resolve(name)
+        if service and host.startswith(f"{project}_"):
+            # The name has Docker's form SERVICE.NETWORK or CONTAINER.NETWORK, with a network of the project.
+            return self.in_project(service, project) or (
+                self._directory.resolve(service) if service.startswith(f"{project}-") else None
+            )
         return None
 
     def _of_other_projects(self, name: str, client: DockerClient | None) -> list[Entry]:

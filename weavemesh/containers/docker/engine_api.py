@@ -75,6 +75,14 @@ class _Config(Struct, rename="pascal"):
     stop_signal: str | None = None
 
 
+class _Mount(Struct, rename="pascal"):
+    type: str = ""
+    name: str = ""
+    source: str = ""
+    driver: str = ""
+    is_writable: bool = field(default=False, name="RW")
+
+
 class _ContainerBase(Struct, rename="pascal", kw_only=True):
     id: str
     """The full container ID, which has 64 hexadecimal digits."""
@@ -107,6 +115,13 @@ class Container(_ContainerBase):
     slashed_name: str = field(name="Name")
     state: _State
     config: _Config = field(default_factory=_Config)
+    mounts: list[_Mount] | None = None
+
+    @property
+    def written(self) -> list[str]:
+        """The host's paths and the names of the local volumes that the container can write to."""
+        local = (mount for mount in self.mounts or () if mount.type == "bind" or mount.driver == "local")
+        return [mount.name or mount.source for mount in local if mount.is_writable]
 
     @property
     def labels(self) -> dict[str, str]:

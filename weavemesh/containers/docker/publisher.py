@@ -183,7 +183,9 @@ def dns_clients(
             if name != _DEFAULT_BRIDGE and name in networks and networks[name].driver != NETWORK:
                 names = container.name, *(endpoint.get("Aliases") or ()), *(endpoint.get("DNSNames") or ())
                 private[name].update(map(str.lower, names))
-                by_project[name, project_of(container)].update(map(str.lower, names))
+                by_project[name, project_of(container)].update(
+                    form.lower() for alias in names for form in (alias, f"{alias}.{name}")
+                )
     clients = {}
     for container in members:
         details = describe(container, networks)

@@ -11,7 +11,7 @@ from weavemesh.base.problem import Problem
 from weavemesh.base.service import Service
 from weavemesh.containers.cni.frame import Answer, Call
 from weavemesh.containers.dns.service_names import ServiceNames
-from weavemesh.containers.docker import cutoff, daemon
+from weavemesh.containers.docker import cutoff, daemon, own_data
 from weavemesh.containers.docker.bridge_ports import BridgePorts
 from weavemesh.containers.docker.container_routes import ContainerRoutes
 from weavemesh.containers.docker.containers import Containers
@@ -43,7 +43,7 @@ class DockerService(Service):
         """Create the service. `perform` executes the CNI calls for containers that were connected with `weavemesh
         attach`.
         """
-        self._containers = Containers()
+        self._containers, self._directory = Containers(), directory
         self._publisher = Publisher(self._containers, pods=pods, directory=directory, service_names=service_names)
         self._routes = ContainerRoutes(self._containers, directory=directory, routes=routes)
         self.ports = BridgePorts(directory, enforcer=enforcer, wait_filtered=pods.wait_filtered)
@@ -74,6 +74,10 @@ class DockerService(Service):
     async def serving(self) -> None:
         if self._has_docker:
             await self._network.was_checked.wait()
+
+    def status_lines(self) -> Iterable[tuple[str, str]]:
+        running = self._containers.running.values() if self._containers.is_current else ()
+        return (("Note", note) for note in own_data.notes(running, self._directory))
 
     async def problems(self) -> Iterable[Problem]:
         parts = self._network, self._containers, self._publisher, self.ports

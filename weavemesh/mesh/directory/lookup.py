@@ -134,6 +134,11 @@ class Lookup:
                 return _entries(name, addresses)
         return []
 
+    def hosts_of_service(self, name: str, *, project: str) -> set[PeerName]:
+        """Return the hosts that may have a container of this Compose service, healthy or not."""
+        keys = (service_key(name, kind=kind, project=project) for kind in SERVICE_KINDS)
+        return {peer for key in keys for peer in self._index.candidates(key)}
+
     def is_name_of(self, name: str, *, project: str) -> bool:
         """Return whether any host, even one that is down, lists `name` as a service of this Compose project.
 

@@ -1,37 +1,25 @@
 """What the override and the policies say about a project, as Compose describes it."""
 
-from ipaddress import IPv4Address, ip_network
+from ipaddress import IPv4Address
 
-import msgspec
 import pytest
 import yaml
 
+from tests.toolkit.compose_projects import HOST, on, project, with_container
 from weavemesh.base.errors import UserError
-from weavemesh.containers.compose.override import ELSEWHERE, Mesh, notes, override
+from weavemesh.containers.compose.override import ELSEWHERE, override
 from weavemesh.containers.compose.policies import policies
-from weavemesh.containers.compose.project import Project
 from weavemesh.mesh.directory.model import PROJECT_LABEL, SERVICES_LABEL, Entry
 from weavemesh.policy.endpoints import Endpoint
 from weavemesh.policy.evaluation import evaluate
 from weavemesh.policy.formats.read import read
 from weavemesh.policy.model import DIRECTIONS, Policies
 
-MESH = Mesh([ip_network("10.32.0.0/12")], "mesh.internal")
+TRAEFIK = "traefik.docker.network"
 
 
-def project(name="shop", **services):
-    networks = {key: {"name": f"{name}_{key}"} for key in ("default", "front", "back")}
-    networks["back"]["internal"] = True
-    networks |= {"edge": {"name": "proxy", "external": True}, "all": {"name": "weavemesh", "external": True}}
-    return msgspec.convert({"name": name, "services": services, "networks": networks}, Project)
-
-
-def on(*keys, **settings):
-    return {"networks": dict.fromkeys(keys), **settings}
-
-
-def written(described, *here):
-    text = override(described, here or described.services, MESH)
+def written(described, *here, host=HOST):
+    text = override(described, here or described.services, host)
     return yaml.safe_load(text.replace("!override", ""))["services"]
 
 
@@ -47,24 +35,55 @@ def test_a_service_of_another_host_is_neither_started_nor_awaited():
     assert services["web"]["labels"][SERVICES_LABEL] == "cache,db,sql,web"
 
 
-def test_a_service_with_a_network_mode_is_left_alone_with_a_note():
-    described = project(web=on("front"), probe={"network_mode": "service:web"})
+def test_a_service_with_a_network_mode_or_a_provider_is_left_alone():
+    described = project(web=on("front"), probe={"network_mode": "service:web"}, cloud={"provider": {"type": "sql"}})
     assert list(written(described)) == ["web"]
-    assert ["probe has `network_mode`" in note for note in notes(described, ["web", "probe"])] == [True]
     with pytest.raises(UserError, match="must run on one host"):
         described.check_placement(["probe"])
     with pytest.raises(UserError, match="write web"):
         described.check_placement(["wbe"])
 
 
-def test_what_cannot_follow_a_service_to_another_host_is_named():
-    base = on("front", image="shop", build={}, hostname="example.com")
+def test_a_service_cannot_leave_the_image_that_it_builds_on():
     derived = on("front", build={"additional_contexts": {"parent": "service:base"}})
-    described = project(base=base, worker=on("front", image="shop"), derived=derived)
-    image, domain = notes(described, ["worker"])
-    assert "docker compose build base" in image and domain.startswith("example.com leads to this project")
     with pytest.raises(UserError, match="the image of base"):
-        described.check_placement(["derived"])
+        project(base=on("front", build={}), derived=derived).check_placement(["derived"])
+
+
+@pytest.mark.parametrize(
+    ("service", "network"),
+    [
+        (on("edge"), "proxy"),
+        (on("edge", labels={TRAEFIK: "misspelt"}), "proxy"),
+        (on("default", labels={TRAEFIK: "shop_default"}), "shop_default"),
+        (on("default", cap_add=["NET_ADMIN"]), "shop_weavemesh-project"),
+        (on("default", "fixed"), "shop_weavemesh-project"),
+        (on("default", "fixed", labels={TRAEFIK: "shop_fixed"}), None),
+        (on("default", "edge"), None),
+        (on("default"), None),
+    ],
+)
+def test_traefik_is_told_the_network_where_the_mesh_adds_a_choice(service, network):
+    assert written(project(web=service))["web"]["labels"].get(TRAEFIK) == network
+
+
+@pytest.mark.parametrize(
+    ("service", "host"),
+    [
+        (on("back", environment={"DOCKER_NETWORK": "shop_back"}), HOST),
+        (on("back", pre_start=[{"command": "migrate"}]), HOST),
+        (on("back"), with_container("backup", network="shop_back")),
+        (on("back", "edge"), HOST._replace(drivers={"proxy": "macvlan"})),
+    ],
+)
+def test_a_bridge_stays_if_something_needs_it(service, host):
+    assert "back" in written(project(web=service), host=host)["web"]["networks"]
+
+
+def test_the_search_domains_of_the_host_apply_unless_a_service_has_its_own():
+    described = project(web=on("default"), db=on("default", dns_search=["own.lan"]))
+    services = written(described, host=HOST._replace(search=["home.lan"]))
+    assert [service["dns_search"][1:] for service in services.values()] == [["home.lan"], ["own.lan"]]
 
 
 def test_a_service_joins_one_network_of_the_mesh_and_keeps_those_with_settings():
@@ -87,7 +106,7 @@ def test_an_alias_with_two_meanings_stays_local():
 def test_texts_stay_texts_and_nothing_comes_from_the_environment():
     service = on("default", environment={"PASSWORD": "hunter2"}, dns_search=["a$b"], dns_opt=["ndots:5", "rotate"])
     described = project(**{"no": service, "1.10": service})
-    assert "hunter2" not in override(described, ["no"], MESH)
+    assert "hunter2" not in override(described, ["no"], HOST)
     services = written(described)
     assert list(services) == ["no", "1.10"]
     assert (services["no"]["dns_search"], services["no"]["dns_opt"]) == (

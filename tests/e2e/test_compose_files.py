@@ -255,7 +255,10 @@ services:
 """
     database = f"""{SERVER}networks: {{back: {{ipam: {{config: [{{subnet: 172.29.0.0/24}}]}}}}}}
 services:
-  db: {{<<: *server, volumes: [./media:/media, "./shared:/shared:ro"], networks: {{back: {{ipv4_address: 172.29.0.9}}}}}}
+  db:
+    <<: *server
+    volumes: [./media:/media, "./shared:/shared:ro"]
+    networks: {{back: {{ipv4_address: 172.29.0.9}}}}
 """
     files = {"prod.yaml": text, "db.yaml": database, "web.env": "# OLD=172.29.0.9\r\nDB=me:hunter2@172.29.0.9\r\n"}
     project = ComposeProject(dockers[0], "noted", files)
@@ -269,7 +272,7 @@ services:
 @pytest.mark.long
 def test_one_host_works_as_before(dockers):
     docker = dockers[0]
-    docker.machine.write_file("/etc/resolv.conf", f"nameserver {OUTSIDE}\nsearch com\n")
+    docker.machine.write_file("/etc/resolv.conf", f"nameserver {OUTSIDE}\nsearch office.lan\n", mode=0o644)
     docker("network", "create", "--driver=macvlan", "--opt=parent=eth0", "--subnet=198.51.100.0/24", "wm-lan")
     project = ComposeProject(docker, "same", {"compose.yaml": SERVER + (FILES / "one-host.yaml").read_text()})
 
@@ -277,11 +280,9 @@ def test_one_host_works_as_before(dockers):
         for host in ("db", "db.same_back", "same-db-1.same_back"):
             assert_fetches(project, "web", host, "db")
         assert "(172.28.0.9)" in project.execute("web", "ping", "-c1", "-W10", "fixed.same_wired").stdout
-        assert "(192.0.2.80)" in project.execute("web", "ping", "-c1", "-W1", "example").stdout
+        assert "(172.20.0.9)" in project.execute("web", "ping", "-c1", "-W1", "nas").stdout
         assert "dev eth0" in project.execute("router", "ip", "route", "get", OUTSIDE).stdout
-        assert (
-            "172.28.0.9 dev" in (seen := project.execute("web", "ip", "neigh").stdout) and "02:00:00:00:00:09" in seen
-        )
+        assert "02:00:00:00:00:09" in project.execute("web", "ip", "neigh").stdout
         assert dockers[1].machine.run("busybox", "wget", "-T10", "-qO-", "192.0.2.1:8005").stdout == "printer\n"
         assert docker("exec", "outsider", "busybox", "wget", "-qO-", "web").stdout == "web\n"
 

@@ -11,7 +11,9 @@ from tests.toolkit.skips import require
 # runc remains the host's, because sid's needs a newer glibc.
 _UNPACK = """
 mkdir -p lists/partial bin
-echo 'deb [signed-by=/usr/share/keyrings/debian-archive-keyring.gpg] http://deb.debian.org/debian sid main' >sid.list
+mirror=$(apt-get indextargets --format '$(REPO_URI)' 'Label: Debian' | head -n 1)
+: "${mirror:?apt knows no Debian mirror: use a Debian host, and run apt-get update}"
+echo "deb [signed-by=/usr/share/keyrings/debian-archive-keyring.gpg] $mirror sid main" >sid.list
 set -- -qq -o Dir::Etc::SourceList="$PWD/sid.list" -o Dir::Etc::SourceParts=- -o Dir::Cache="$PWD" \
     -o Dir::State="$PWD" -o Dir::State::status=/dev/null
 apt-get "$@" update --error-on=any

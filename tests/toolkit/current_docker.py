@@ -8,17 +8,12 @@ from pathlib import Path
 
 from tests.toolkit.skips import require
 
+# mmdebstrap has its own apt state, and finds Debian's archive on Ubuntu, too. This variant runs no package's scripts.
 # runc remains the host's, because sid's needs a newer glibc.
 _UNPACK = """
-mkdir -p lists/partial bin
-mirror=$(apt-get indextargets --format '$(REPO_URI)' 'Label: Debian' | head -n 1)
-: "${mirror:?apt knows no Debian mirror: use a Debian host, and run apt-get update}"
-echo "deb [signed-by=/usr/share/keyrings/debian-archive-keyring.gpg] $mirror sid main" >sid.list
-set -- -qq -o Dir::Etc::SourceList="$PWD/sid.list" -o Dir::Etc::SourceParts=- -o Dir::Cache="$PWD" \
-    -o Dir::State="$PWD" -o Dir::State::status=/dev/null
-apt-get "$@" update --error-on=any
-apt-get "$@" download docker.io docker-cli containerd
-for package in *.deb; do dpkg-deb -x "$package" root; done
+apt-config dump --no-empty Acquire::http Acquire::https Acquire::Check-Valid-Until Acquire::Check-Date >apt.conf
+mmdebstrap --variant=extract --aptopt=apt.conf --include=docker.io,docker-cli,containerd sid root
+mkdir bin
 for name in docker dockerd docker-proxy containerd containerd-shim-runc-v2; do mv root/usr/*bin/$name bin; done
 """
 
@@ -31,7 +26,7 @@ def current_programs():
     with open(cache / "docker-current.lock", "w") as lock:
         fcntl.flock(lock, fcntl.LOCK_EX)
         if not programs.exists():
-            require("apt-get", "dpkg-deb")
+            require("mmdebstrap")
             with tempfile.TemporaryDirectory(dir=cache) as work:
                 subprocess.run(["sh", "-ec", _UNPACK], cwd=work, check=True)
                 Path(work, "bin").rename(programs)

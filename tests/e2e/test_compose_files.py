@@ -283,7 +283,7 @@ def test_one_host_works_as_before(dockers):
         assert "(172.20.0.9)" in project.execute("web", "ping", "-c1", "-W1", "nas").stdout
         assert "dev eth0" in project.execute("router", "ip", "route", "get", OUTSIDE).stdout
         assert "02:00:00:00:00:09" in project.execute("web", "ip", "neigh").stdout
-        assert dockers[1].machine.run("busybox", "wget", "-T10", "-qO-", "192.0.2.1:8005").stdout == "printer\n"
+        assert dockers[1].machine.run("curl", "-sm30", "192.0.2.1:8005").stdout == "printer\n"
         assert docker("exec", "outsider", "busybox", "wget", "-qO-", "web").stdout == "web\n"
 
     project("up", "--wait")

@@ -15,7 +15,7 @@ from weavemesh.policy.model import NAMESPACE_NAME, Domains, Network, Nodes, Peer
 from weavemesh.policy.selector import EVERYTHING
 from weavemesh.policy.stable_labels import CONTROLLER_LABELS
 
-_NAME = re.compile(r"[a-z0-9]([a-z0-9.-]{0,251}[a-z0-9])?")
+POLICY_NAME = re.compile(r"[a-z0-9]([a-z0-9.-]{0,251}[a-z0-9])?")
 """Matches valid policy names. As in Kubernetes, these are DNS subdomain names."""
 
 
@@ -81,7 +81,7 @@ def display_name(document: Mapping[str, Any]) -> str:
 
 def _local_policy(policy: Policy) -> Policy:
     """Adapt a policy to hosts without Kubernetes. Raises PolicyInvalid if they cannot enforce it."""
-    if not _NAME.fullmatch(policy.name.rpartition("/")[2]):
+    if not POLICY_NAME.fullmatch(policy.name.rpartition("/")[2]):
         raise PolicyInvalid(
             f"{policy.name!r} cannot be the name of a policy", remedy="use lower-case letters, digits, `-` and `.`"
         )

@@ -20,7 +20,7 @@ from weavemesh.config.routes import check_addition, parse_gateways, parse_networ
 from weavemesh.containers.dns.signed import SignedDns
 from weavemesh.mesh.directory.names import relative
 from weavemesh.policy.formats.file_syntax import Table
-from weavemesh.policy.formats.files import PolicyFiles
+from weavemesh.policy.formats.files import PolicyFiles, as_number
 from weavemesh.policy.formats.read import read, split
 
 _SECTIONS: Final = Content.__struct_fields__
@@ -176,8 +176,7 @@ def as_text(content: Content) -> str:
         line = _yaml({network: [gateway.name for gateway in gateways]}).rstrip()
         text += f"  {line}  # {', '.join(gateway.peer for gateway in gateways)}\n"
     for section, entries in (("resolvers", content.resolvers), ("names", content.names)):
-        text += f"{section}:\n" if entries else ""
-        text += "".join(f"  {_yaml({name: list(values)})}" for name, values in entries.items())
+        text += _yaml({section: {name: list(values) for name, values in entries.items()}}) if entries else ""
     return text
 
 
@@ -202,5 +201,12 @@ def _entries(content: Content) -> dict[str, object]:
     return {f"{kind}/{name}": entry for kind, entries in sections.items() for name, entry in entries.items()}
 
 
+class _Dumper(yaml.SafeDumper):  # type: ignore[misc]
+    def resolve(self, kind: type, value: Any, implicit: Any) -> Any:
+        """Make PyYAML quote texts such as 089 and 1e3, which `apply` can read as numbers."""
+        is_number = kind is yaml.ScalarNode and implicit[0] and as_number(value) != value
+        return "tag:yaml.org,2002:int" if is_number else super().resolve(kind, value, implicit)
+
+
 def _yaml(document: Mapping[str, Any]) -> str:
-    return str(yaml.safe_dump(document, sort_keys=False, default_flow_style=None, width=10_000))
+    return str(yaml.dump(document, Dumper=_Dumper, sort_keys=False, default_flow_style=None, width=10_000))

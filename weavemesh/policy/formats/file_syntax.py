@@ -187,7 +187,7 @@ class _Loader(Composer, BaseConstructor, BaseResolver):  # type: ignore[misc]
             value = self.construct_object(value_node)
             if not isinstance(key, yaml.ScalarNode):
                 raise _invalid("a key is not text", key)
-            if key.value == "<<":
+            if key.value == "<<" and not (key.tag == _TEXT_TAG and isinstance(value, str)):
                 sources = value if isinstance(value, list) else [value]
                 if not all(isinstance(source, Table) for source in sources):
                     raise _invalid("<< needs a mapping or a list of mappings", key)

@@ -190,7 +190,7 @@ class PolicyFiles:
             self._check_text(value, outer.lines.get(key), is_free=key == "name" and "action" in outer)
             if key == "port" and isinstance(value, file_syntax.Unquoted) and re.fullmatch(r"\d{4}-\d\d-\d\d", value):
                 raise self.error(f"{value} is no port", "write its number or its name", outer.lines.get(key))
-            return _number(value) if isinstance(value, file_syntax.Unquoted) and key in _NUMBERS else str(value)
+            return as_number(value) if isinstance(value, file_syntax.Unquoted) and key in _NUMBERS else str(value)
         return int(value) if isinstance(value, float) and value.is_integer() else value
 
     def check_keys(self, table: file_syntax.Table) -> None:
@@ -253,7 +253,7 @@ def _has_verdict(value: object) -> bool:
     return isinstance(value, list) and any(map(_has_verdict, value))
 
 
-def _number(text: str) -> int | float | str:
+def as_number(text: str) -> int | float | str:
     """Parse a number as kubectl does, or return the text if it is not a number."""
     digits = text.replace("_", "")
     with suppress(ValueError):

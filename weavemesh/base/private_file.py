@@ -5,6 +5,7 @@ The state directory, the host's identity and the cluster secret are stored this 
 
 import errno
 import os
+import shlex
 import stat
 import tempfile
 from contextlib import suppress
@@ -200,11 +201,13 @@ def _check_private(path: Path, what: str, status: os.stat_result) -> None:
     mode = stat.S_IMODE(status.st_mode)
     if mode & 0o077:
         can = "readable" if mode & 0o044 else "writable" if mode & 0o022 else "executable"
-        raise UserError(f"{what} in {path} is {can} by others (mode {mode:04o})", remedy=f"chmod 600 {path}")
+        raise UserError(
+            f"{what} in {path} is {can} by others (mode {mode:04o})", remedy=f"chmod 600 {shlex.quote(str(path))}"
+        )
     if status.st_uid not in (0, os.geteuid()):
         raise UserError(
             f"{what} in {path} belongs to user {status.st_uid}, not to root or to the user that runs weavemesh",
-            remedy=f"run `chown {os.geteuid()} {path}` if you trust its content",
+            remedy=f"run `chown {os.geteuid()} {shlex.quote(str(path))}` if you trust its content",
         )
 
 

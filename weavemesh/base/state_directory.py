@@ -11,6 +11,7 @@ another name. If there is no usable copy, the reader continues as if the file di
 import fcntl
 import hashlib
 import os
+import shlex
 import stat
 from collections.abc import Callable
 from contextlib import suppress
@@ -362,13 +363,16 @@ def _restrict_access(path: Path) -> None:
     if status.st_uid not in (0, os.geteuid()):
         raise UserError(
             f"the state directory {path} belongs to user {status.st_uid}, not to root or to the user running weavemesh",
-            remedy=f"run `chown {os.geteuid()} {path}` if you trust its content, or choose another with --state-dir",
+            remedy=f"run `chown {os.geteuid()} {shlex.quote(str(path))}` if you trust its content, "
+            "or choose another with --state-dir",
         )
     if stat.S_IMODE(status.st_mode) & 0o077:
         try:
             path.chmod(PRIVATE_DIR_MODE)
         except OSError as error:
-            raise UserError(f"other users can access the state directory {path}", remedy=f"chmod 700 {path}") from error
+            raise UserError(
+                f"other users can access the state directory {path}", remedy=f"chmod 700 {shlex.quote(str(path))}"
+            ) from error
 
 
 def _lock(path: Path) -> int:

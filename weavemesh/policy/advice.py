@@ -11,6 +11,7 @@ from weavemesh.mesh.directory.model import CLUSTER_LABEL, Entry
 from weavemesh.policy import model
 from weavemesh.policy.cluster_scope import PLAIN_HOSTS
 from weavemesh.policy.endpoints import Endpoint
+from weavemesh.policy.formats.fields import DOMAIN_NAME
 from weavemesh.policy.requests import Decision
 from weavemesh.policy.stable_labels import stable_labels
 
@@ -95,6 +96,8 @@ def node_at(policies: model.Policies, end: Endpoint) -> model.Node | None:
 
 def _for_domain(name: str, port: str, denying: list[model.Policy]) -> str:
     best = min(denying, key=lambda policy: (not policy.domains, not policy.egress, policy.name))
+    if not DOMAIN_NAME.fullmatch(name):
+        return f"allow the address of {name} and {port} in {best.name}, because a domain rule cannot have that name"
     if best.tier != "namespace":
         return f"accept `domainNames: [{name}]` and {port} in an earlier rule"
     if not isinstance(best, model.ShortFormPolicy):

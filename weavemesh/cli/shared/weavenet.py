@@ -4,6 +4,7 @@
 """
 
 import re
+import shlex
 from collections.abc import Sequence
 from typing import Final
 
@@ -69,11 +70,12 @@ def counterpart(arguments: Sequence[str]) -> tuple[str, str] | None:
     ('weavemesh up host1 --initial-peers 3', '`launch` is called `up`, and `consensus` is called `--initial-peers`')
     """
     # Replace whitespace inside arguments, such as a password, so that each argument remains a single word.
-    line = " ".join(re.sub(r"\s", "_", argument) for argument in arguments)
+    line = " ".join(re.sub(r"\s", "\0", argument) for argument in arguments)
     reasons = []
     for pattern, replacement, reason in _REPLACEMENTS:
         if match := re.search(pattern, line):
             line = line[: match.start()] + match.expand(replacement) + line[match.end() :]
             reasons.append(match.expand(reason))
+    line = " ".join(word if word == "&&" else shlex.quote(word.replace("\0", " ")) for word in line.split())
     command = line if line.startswith(("docker ", "journalctl ")) else f"weavemesh {line}"
     return (command, ", and ".join(reasons)) if reasons else None

@@ -33,7 +33,7 @@ _CHOICES: Final = {
     "out": "any, none or a list of rules",
 }
 _LABEL: Final = r"[a-z0-9_]([-a-z0-9_]{0,61}[a-z0-9])?"
-_DOMAIN = re.compile(rf"(\*\.)?({_LABEL}\.)+{_LABEL}")
+DOMAIN_NAME = re.compile(rf"(\*\.)?({_LABEL}\.)+{_LABEL}")
 """Matches the domain names that ClusterNetworkPolicy accepts, with the label length limit of DNS."""
 _DOMAIN_CHARACTERS_MAX: Final = 253
 _PATH = re.compile(r" - at .*`\$([^`]*)`$")
@@ -111,7 +111,7 @@ def domain(text: str) -> str:
     name = plain_name(text)
     if not text.isascii():
         remedy = "write it as DNS has it, like xn--bcher-kva.example"
-    elif len(name) <= _DOMAIN_CHARACTERS_MAX and _DOMAIN.fullmatch(name):
+    elif len(name) <= _DOMAIN_CHARACTERS_MAX and DOMAIN_NAME.fullmatch(name):
         return name
     elif "/" in name or ":" in name:
         remedy = "write only the name, like api.example.com; ports and networks have fields of their own"

@@ -54,14 +54,14 @@ def test_existing_file_is_kept_unless_overwrite_is_set(tmp_path):
 
 @pytest.mark.parametrize("mode", [0o640, 0o604, 0o620, 0o602, 0o644, 0o666])
 def test_file_that_others_can_access_is_refused(tmp_path, mode):
-    path = tmp_path / "thing"
+    path = tmp_path / "my thing"
     path.write_bytes(b"one")
     path.chmod(mode)
     with pytest.raises(UserError) as failure:
         read(path)
     assert str(path) in failure.value.sentence
     assert f"{mode:04o}" in failure.value.sentence
-    assert failure.value.remedy == f"chmod 600 {path}"
+    assert failure.value.remedy == f"chmod 600 '{path}'"
 
 
 @pytest.mark.parametrize("kind", ["folder", "pipe"])

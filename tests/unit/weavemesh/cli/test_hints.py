@@ -22,5 +22,10 @@ def test_a_command_of_another_tool_gets_its_counterpart(line, advice):
     assert counterpart(line.split())[0] == advice
 
 
+def test_a_counterpart_keeps_its_arguments_in_a_shell():
+    advice, _ = counterpart(["launch", "--password=a $b", "--state-dir", "/srv/my mesh", "[fd00::1]:6783"])
+    assert advice == "weavemesh up --state-dir '/srv/my mesh' '[fd00::1]:6783'"
+
+
 def test_a_port_can_be_written_as_for_docker():
     assert port("5432") == port("5432/tcp") == port("tcp/5432") != port("5432/udp")

@@ -207,3 +207,5 @@ def test_a_domain_is_advised_in_a_form_that_has_domains(document, advice):
     policies, ends = Policies(read(document, is_local=True)), (end(), Endpoint(IPv4Address("203.0.113.1")))
     denied = evaluate(policies, *ends, "tcp", 80, "egress")
     assert advice in advised(denied, policies, ends, ("tcp", 80), name="a.io").remedy
+    for name in ("nas", "a-.io"):
+        assert f"the address of {name}" in advised(denied, policies, ends, ("tcp", 80), name=name).remedy

@@ -95,7 +95,7 @@ def _policies(project: Project) -> Result:
     head = (
         f"# The networks of the Compose project {project.name}. Apply this together with the rest of the mesh file.\n"
     )
-    text = yaml.safe_dump({"policies": written}, sort_keys=False, width=10_000)
+    text = yaml.safe_dump({"policies": written}, sort_keys=False, width=10_000, explicit_start=True)
     return Result(
         ProjectPolicies(policies=written),
         [head + text],

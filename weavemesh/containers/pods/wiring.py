@@ -58,6 +58,8 @@ class PodWiring:
         self._threads = ThreadPoolExecutor(THREADS, thread_name_prefix="weavemesh-pod")
         self._links: dict[int, PodLink] = {}
         """Cached host interfaces of pods, by interface index."""
+        self._cache_lock = asyncio.Lock()
+        """Keeps a concurrent listing from caching a label that is being replaced."""
         self._without_ipv6: set[int] = set()
         self.last_steps: list[Callable[[AttachmentSpec, WiredPod | None], Awaitable[None]]] = []
         """Hooks that other services run for each new pod before the runtime gets its response.
@@ -95,8 +97,9 @@ class PodWiring:
 
     async def set_label(self, ident: str, label: str) -> None:
         """Store the pod's name in the alias of its host interface. Raises WiringFailed if the kernel refuses."""
-        self._links = {index: link for index, link in self._links.items() if link.ident != ident}
-        await self._run(partial(set_label, ident, label))
+        async with self._cache_lock:
+            self._links = {index: link for index, link in self._links.items() if link.ident != ident}
+            await self._run(partial(set_label, ident, label))
 
     async def detach(self, name: str) -> bool:
         """Delete the veth pair whose host end is `name`, along with its routes, and return whether it existed.
@@ -120,7 +123,8 @@ class PodWiring:
         """Return the host ends of all pods' veth pairs, by interface index."""
         # Avoid starting a worker thread on a host without pods.
         if self._links or has_pod_links():
-            self._links = await self._run(partial(list_pod_links, self._links))
+            async with self._cache_lock:
+                self._links = await self._run(partial(list_pod_links, self._links))
         return self._links
 
     async def repair(self, address_of: Callable[[str], PodAddress | None]) -> bool:

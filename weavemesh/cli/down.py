@@ -35,7 +35,7 @@ def down(cli: Invocation, *, leave: bool, state_dir: str | None, interface: str 
     installed = removal.Installed(cli, state_dir, interface)
     if not leave:
         # Containers keep their interfaces, but the interfaces are brought down so that no packet can leave unencrypted.
-        return sentences(removal.down(installed, keep_pods=True), notes=[removal.UNENCRYPTED])
+        return sentences(removal.down(installed, keep_pods=True), notes=removal.notes())
     removal.refuse_foreign_files(installed.state_dir)
     if full_disk(installed.state_dir):
         # Refuse to leave the mesh on a full disk, because the agent would tear down its tunnels without being able to
@@ -46,4 +46,4 @@ def down(cli: Invocation, *, leave: bool, state_dir: str | None, interface: str 
             code=DISK_FULL,
         )
     left = cli.agent().ask(LEAVE)
-    return sentences([*left.sentences, *removal.remove_from_host(installed)], notes=[removal.UNENCRYPTED])
+    return sentences([*left.sentences, *removal.remove_from_host(installed)], notes=removal.notes())

@@ -29,4 +29,4 @@ def reset(cli: Invocation, state_dir: str | None, interface: str | None) -> Resu
         return reset_agent(cli.agent())
     installed = removal.Installed(cli, state_dir, interface)
     removal.refuse_foreign_files(installed.state_dir)
-    return sentences(removal.remove_from_host(installed), notes=[removal.UNENCRYPTED])
+    return sentences(removal.remove_from_host(installed), notes=removal.notes())

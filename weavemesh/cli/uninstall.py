@@ -38,4 +38,4 @@ def uninstall(cli: Invocation, state_dir: str | None, interface: str | None) -> 
         installed = removal.Installed(cli, state_dir, interface)
         done += removal.remove_network(installed, keep_pods=False, all_docker_networks=True)
     done += removal.remove_run_files(cli.run_dir) + removal.remove_deferred_deletes()
-    return sentences(done, notes=[removal.UNENCRYPTED])
+    return sentences(done, notes=removal.notes())

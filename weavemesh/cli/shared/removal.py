@@ -27,7 +27,8 @@ from weavemesh.config.kept import last_options
 from weavemesh.config.options import OPTIONS_FILE, environment_options
 from weavemesh.config.proxy import REJECTION_FILE
 from weavemesh.containers.cni import deferred_deletes
-from weavemesh.containers.docker import cutoff
+from weavemesh.containers.compose.files import has_header
+from weavemesh.containers.docker import cutoff, engine_api
 from weavemesh.containers.docker import driver as docker
 from weavemesh.mesh.guard import saved as guard
 
@@ -54,6 +55,8 @@ UNENCRYPTED = (
     "until the next `weavemesh up`, packets from this host to addresses of the mesh and of routed networks follow "
     "its other routes, unencrypted"
 )
+_DOCKER_TIMEOUT_S = 10.0
+_COMPOSE_FILES_LABEL = "com.docker.compose.project.config_files"
 _SOCKETS = ("agent.sock", "agent.sock.new", "cni.sock", "cni.sock.new")
 
 
@@ -146,6 +149,18 @@ def remove_network(installed: Installed, *, keep_pods: bool, all_docker_networks
     for name in _SOCKETS:
         (installed.cli.run_dir / name).unlink(missing_ok=True)
     return removed or ["there were no tunnels, routes or rules to remove"]
+
+
+def notes() -> list[str]:
+    """Return warnings about what no longer works without the mesh, such as the projects of `weavemesh compose`."""
+    paths: set[str] = set()
+    with suppress(OSError):
+        for container in asyncio.run(asyncio.wait_for(engine_api.containers(with_stopped=True), _DOCKER_TIMEOUT_S)):
+            paths.update((container.labels or {}).get(_COMPOSE_FILES_LABEL, "").split(","))
+    if not (overrides := ", ".join(sorted(path for path in paths if has_header(Path(path))))):
+        return [UNENCRYPTED]
+    remedy = f"delete {overrides} (also from COMPOSE_FILE, if set), and run `docker compose up`"
+    return [UNENCRYPTED, f"to start Compose projects without the mesh, {remedy}"]
 
 
 def _foreign_files(state: Path) -> list[str]:

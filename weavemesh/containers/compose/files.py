@@ -108,6 +108,11 @@ def _discovered() -> list[Path]:
     return []
 
 
+def has_header(path: Path) -> bool:
+    """Return whether `weavemesh compose` wrote the file, even if it was edited since."""
+    return _text(path).startswith(_HEADER)
+
+
 def _is_generated(path: Path) -> bool:
     """Return whether `weavemesh compose` wrote the file. Raises UserError if it did, but the file was edited since."""
     if not (text := _text(path)).startswith(_HEADER):

@@ -66,7 +66,11 @@ def test_a_service_is_in_its_project_and_in_the_mesh(pair, tmp_path):
             for name, address in (("cache", cache), ("far", str(far.ipv4))):
                 assert all(address in docker("exec", "web", client, name).stdout.split() for client in CLIENTS)
                 assert docker.answers("web", address)
+        one.run(*COMPOSE, "stop", timeout_s=300)
+        claim = ("ipam", "claim", "wm-test", FIXED)
+        assert "in use" in other.weavemesh(*claim, check=False).stderr
         wait_until_well(one, other)
         one.run(*COMPOSE, "down", timeout_s=300)
         assert "weavemesh" in docker.networks()
         wait_until(lambda: not pod_leftovers(one), what="the address and the interface to be removed")
+        wait_until(lambda: other.weavemesh(*claim, check=False).returncode == 0, what="the end of the reservation")

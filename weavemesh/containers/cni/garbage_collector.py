@@ -67,7 +67,7 @@ class GarbageCollector:
         try:
             links = await self._links()
             held = {host_ifname(ident): ident for ident in self._addresses.idents() if _ends_with_container(ident)}
-            suspects = {name for name in held if name not in links}
+            suspects = {name for name in held if name not in links and not self._addresses.is_reserved(held[name])}
             suspects |= {name for name, link in links.items() if not link.is_complete}
             for name in sorted(suspects):
                 await self._collect_one(name, held.get(name))
@@ -90,7 +90,7 @@ class GarbageCollector:
         loop = asyncio.get_running_loop()
         deadline = loop.time() + NETNS_TEARDOWN_S
         for ident in self._conflicting_attachments(request):
-            while self._addresses.address_of(ident) is not None:
+            while self._addresses.address_of(ident) is not None and not self._addresses.is_reserved(ident):
                 link = (await self._links()).get(host_ifname(ident))
                 if link is None and _ends_with_container(ident):
                     await self._collect_one(host_ifname(ident), ident)

@@ -25,7 +25,7 @@ class Containers:
         self.running: dict[str, Container] = {}
         """The running containers, by ID."""
         self.stopped: dict[str, Container] = {}
-        """The stopped containers that belong to a Compose project, by ID."""
+        """The stopped containers that belong to a Compose project or have a fixed address, by ID."""
         self._signals: dict[str, set[str]] = {}
         """The numbers of the signals that dockerd has sent to each running container, by ID."""
         self.is_current = False
@@ -71,7 +71,8 @@ class Containers:
     async def _inspect_all(self) -> None:
         self.running, self.stopped, self._signals = {}, {}, {}
         for listed in await engine_api.containers(with_stopped=True):
-            if listed.state not in ("created", "exited", "dead") or PROJECT_LABEL in (listed.labels or {}):
+            is_stopped = listed.state in ("created", "exited", "dead")
+            if not is_stopped or PROJECT_LABEL in (listed.labels or {}) or listed.fixed_addresses:
                 await self._inspect(listed.id)
         self.is_current, self.problems = True, ()
         self.changed.notify()
@@ -81,7 +82,7 @@ class Containers:
             container = await engine_api.inspect(container_id)
             self.running.pop(container_id, None)
             self.stopped.pop(container_id, None)
-            if container is not None and (container.state.pid or PROJECT_LABEL in container.labels):
+            if container and (container.state.pid or PROJECT_LABEL in container.labels or container.fixed_addresses):
                 (self.running if container.state.pid else self.stopped)[container_id] = container
         self.changed.notify()
 

@@ -95,6 +95,11 @@ class _ContainerBase(Struct, rename="pascal", kw_only=True):
         networks = self.network_settings.networks if self.network_settings else None
         return {name: endpoint or {} for name, endpoint in (networks or {}).items()}
 
+    @property
+    def fixed_addresses(self) -> set[str]:
+        """The addresses that were chosen with `--ip`, in any network."""
+        return {(end.get("IPAMConfig") or {}).get("IPv4Address") or "" for end in self.endpoints.values()} - {""}
+
 
 class ListedContainer(_ContainerBase):
     """A container as `docker ps` lists it, with fewer details than `docker inspect` gives."""
@@ -132,11 +137,6 @@ class Container(_ContainerBase):
         """True unless the container is paused, or its health check is still starting or is failing."""
         is_healthy = self.state.health is None or self.state.health.status not in ("starting", "unhealthy")
         return is_healthy and not self.state.paused
-
-    @property
-    def has_fixed_address(self) -> bool:
-        """True if the container was created with `--ip`."""
-        return any((endpoint.get("IPAMConfig") or {}).get("IPv4Address") for endpoint in self.endpoints.values())
 
     @property
     def name(self) -> str:

@@ -2,8 +2,8 @@
 
 dockerd first requests an address, and passes the MAC address of the future container. That one call does all the work:
 it allocates the address, saves it to disk, creates a veth pair and configures the host end. Join returns the name of
-the other end, which dockerd moves into the container and configures. Releasing the address undoes everything. As with
-other pods, the address and the interface therefore exist either together or not at all.
+the other end, which dockerd moves into the container and configures. Releasing the address undoes everything, except
+that an address from `--ip` stays reserved until its container is removed (`reservations`).
 
 The container's default route does not use the mesh. For that route, dockerd adds an interface on its own bridge, which
 also serves published ports.
@@ -35,7 +35,7 @@ from weavemesh.containers.multicast.routes import PRELIMINARY
 from weavemesh.containers.pods import model
 from weavemesh.containers.pods.addresses import PodAddresses
 from weavemesh.containers.pods.display_names import display_name_of
-from weavemesh.containers.pods.model import DOCKER_IDENT, WiringFailed, gateway_of, host_ifname
+from weavemesh.containers.pods.model import DOCKER_IDENT, FIXED_IDENT, WiringFailed, gateway_of, host_ifname
 from weavemesh.containers.pods.wiring import PodWiring
 from weavemesh.mesh.control.address_pool import AllocationRefused, NotDurable
 from weavemesh.policy.enforce.enforcer import NotEnforced
@@ -116,7 +116,7 @@ class Plugin:
                 )
 
     def _is_attached(self, ident: str) -> bool:
-        return self._addresses.address_of(ident) is not None
+        return self._addresses.entry_of(ident) is not None
 
     async def answer(self, request: HttpRequest) -> Answer:
         """Handle a call from dockerd. Methods that the plugin does not implement succeed without doing anything."""
@@ -198,14 +198,16 @@ class Plugin:
                 "Address": f"{self._ipv6_address(self._last_ident_by_mac.get(mac, ''), request.address)}/128",
                 "Data": {},
             }
-        await self._free_requested(request.address)
-        async with self._lock.take(mac):
+        async with self._lock.take(request.address or mac):
             ident = _ident_of(mac)
-            if self._addresses.address_of(ident) is not None:
+            if request.address:
+                ident = f"{FIXED_IDENT}{ip_address(request.address).packed.hex()}/eth"
+                await self._free_requested(request.address, ident=self._ident_at(request.address) or ident)
+            elif self._addresses.address_of(ident) is not None:
                 # The ident is normally derived from the MAC address, but another container already has this one, so use
                 # a random ident. Duplicate MAC addresses are harmless, because each container has its own
                 # point-to-point link.
-                ident = _ident_of(secrets.token_hex(6))
+                ident = _ident_of(f"02{secrets.token_hex(5)}")
             async with self._lock.take(host_ifname(ident)):
                 try:
                     address = await self._attach(ident, mac=mac, wanted=request.address or self._last_released())
@@ -216,14 +218,11 @@ class Plugin:
                 self._last_ident_by_mac[mac] = ident
         return {"Address": f"{address.ipv4}/32", "Data": {}}
 
-    async def _free_requested(self, address: str) -> None:
-        """Release `address` if its container exited while no agent was running.
+    async def _free_requested(self, address: str, *, ident: str) -> None:
+        """Release `address` if the container `ident` exited while no agent was running.
 
         Raises UserError if the container is still running.
         """
-        ident = self._ident_at(address)
-        if ident is None:
-            return
         entry = self._addresses.entry_of(ident)
         is_starting = ident in self._attached and not (entry and entry.is_described)
         if not is_starting and _container_ifname(ident) in _container_ifnames_on_host():
@@ -252,6 +251,9 @@ class Plugin:
 
     async def _attach(self, ident: str, *, mac: str, wanted: str) -> model.PodAddress:
         """Allocate an address and create the veth pair. If either step fails, both are rolled back."""
+        if self._addresses.is_reserved(ident):
+            # Claim the address again, because another host may have reclaimed its block while this host was off.
+            self._addresses.forget(ident)
         try:
             address = await self._addresses.allocate(
                 ident, (ip_address(wanted),) if wanted else (), deadline_s=ALLOCATION_DEADLINE_S
@@ -287,7 +289,8 @@ class Plugin:
         address = msgspec.json.decode(body, type=messages.AddressRequest).address
         if (ident := self._ident_at(address)) is not None:
             await self._release(ident)
-            self._released[ip_address(address)] = asyncio.get_running_loop().time()
+            if not ident.startswith(FIXED_IDENT):
+                self._released[ip_address(address)] = asyncio.get_running_loop().time()
         return {}
 
     async def _release(self, ident: str) -> None:

@@ -43,6 +43,8 @@ class Publisher:
         has been published in the directory.
         """
         self._idents: set[str] = set()
+        self._listed: set[str] = set()
+        """The idents that have existed throughout the current pass. A restarted container can get the same ident."""
         self._reconciler = Reconciler(self._reconcile)
         containers.changed.watch(self._reconciler.wake)
         directory.own_changed.watch(self._on_pods_changed)
@@ -62,6 +64,7 @@ class Publisher:
 
     def _on_pods_changed(self) -> None:
         before, self._idents = self._idents, set(self._directory.pods())
+        self._listed &= self._idents
         for ident in before - self._idents:
             self._joined_at.pop(ident, None)
         if self._idents - before:
@@ -77,7 +80,7 @@ class Publisher:
         return ()
 
     async def _publish(self, running: Mapping[str, Container]) -> None:
-        pods = self._directory.pods()
+        self._listed = set(self._directory.pods())
         members = await self._members(running)
         containers = [*running.values(), *self._containers.stopped.values()]
         networks = await _networks(members.values()) if members or any(map(project_of, containers)) else {}
@@ -86,8 +89,8 @@ class Publisher:
         in_mesh = (*members.values(), *(other for other in containers if _mesh_networks(other, networks)))
         self._directory.set_projects(project_names(containers, projects=map(project_of, in_mesh)))
         for ident, pod in self._directory.pods().items():
-            if ident not in pods or pods[ident].address != pod.address:
-                # Skip a pod that was added or changed after the running containers were listed.
+            if ident not in self._listed:
+                # Skip a pod that was added after the running containers were listed.
                 continue
             if container := members.get(ident):
                 if ident.startswith(DOCKER_IDENT) and self._pods.addresses.address_of(ident) is not None:

@@ -65,7 +65,7 @@ async def _start_all() -> tuple[Problem, ...]:
     failed = await _failed_containers(mesh_networks)
     problems = []
     # Start containers with a fixed `--ip` first, so that no other container takes their address.
-    for container in sorted(failed, key=lambda container: not container.has_fixed_address):
+    for container in sorted(failed, key=lambda container: not container.fixed_addresses):
         if not _OUR_FAILURE.search(container.state.error):
             continue
         try:

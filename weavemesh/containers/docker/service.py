@@ -19,6 +19,7 @@ from weavemesh.containers.docker.driver import DockerNetwork
 from weavemesh.containers.docker.plugin import Plugin
 from weavemesh.containers.docker.publisher import Publisher
 from weavemesh.containers.docker.reattachment import Reattachment
+from weavemesh.containers.docker.reservations import reservation_collector
 from weavemesh.containers.pods.service import PodService
 from weavemesh.linux.firewalls import bridges
 from weavemesh.mesh.directory.service import Directory
@@ -52,6 +53,7 @@ class DockerService(Service):
         )
         self._network = DockerNetwork(plugin, pods.addresses, run_dir=run_dir)
         self._reattachment = Reattachment(pods, perform)
+        self._reservations = reservation_collector(self._containers, pods=pods, directory=directory)
         self._has_docker = False
 
     async def run(self) -> None:
@@ -62,6 +64,7 @@ class DockerService(Service):
             self._network.run,
             self._reattachment.run,
             self._containers.run,
+            self._reservations.run,
             self._publisher.run,
             self._routes.run,
             self.ports.run,

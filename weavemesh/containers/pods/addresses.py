@@ -13,7 +13,7 @@ from weavemesh.base.errors import UserError
 from weavemesh.base.problem import Problem
 from weavemesh.base.types import EXPOSED_IDENT, HOST_IDENT, IPAddress, IPNetwork
 from weavemesh.containers.pods.display_names import in_use
-from weavemesh.containers.pods.model import PodAddress, short_container_id
+from weavemesh.containers.pods.model import FIXED_IDENT, PodAddress, short_container_id
 from weavemesh.containers.pods.requests import RING_SUBJECT
 from weavemesh.mesh.control.address_pool import AddressPool, AllocationRefused
 from weavemesh.mesh.control.codes import LEFT
@@ -141,10 +141,16 @@ class PodAddresses:
     async def release(self, ident: str) -> None:
         """Release the address of `ident`, cancel any pending allocation for it, and wait until the change is on disk.
 
+        The fixed address of a Docker container stays reserved until `forget` is called.
         Raises NotDurable if the change cannot be written. The address is still released, but a crash would undo that.
         """
         self._directory.withdraw(ident)
-        await self._pool.release(ident)
+        if not self.is_reserved(ident):
+            await self._pool.release(ident)
+
+    def is_reserved(self, ident: str) -> bool:
+        """Return whether `ident` holds the fixed address of a stopped Docker container."""
+        return ident.startswith(FIXED_IDENT) and self.entry_of(ident) is None and self.address_of(ident) is not None
 
     def unstored(self) -> tuple[Problem, ...]:
         """Return a problem if the ring cannot be written to disk. A crash would then undo the freeing of addresses."""

@@ -5,7 +5,7 @@ from ipaddress import IPv4Address
 from weavemesh.base.codes import REFUSED
 from weavemesh.base.problem import Problem
 from weavemesh.base.types import DEVICE_IDENT, EXPOSED_IDENT, HOST_IDENT
-from weavemesh.containers.pods.model import DOCKER_IDENT, short_container_id
+from weavemesh.containers.pods.model import DOCKER_IDENT, FIXED_IDENT, short_container_id
 from weavemesh.mesh.control.address_pool import AddressPool
 from weavemesh.mesh.directory.model import Entry
 from weavemesh.mesh.directory.service import Directory
@@ -23,7 +23,7 @@ def display_name_of(ident: str, entry: Entry | None = None) -> str:
     name = short_container_id(ident) if entry is None else entry.display_name
     if ident.startswith(DOCKER_IDENT) and name == short_container_id(ident):
         # dockerd reveals a container's name only after the container has started.
-        return "a Docker container"
+        return "a stopped Docker container" if entry is None and ident.startswith(FIXED_IDENT) else "a Docker container"
     if entry is None and ident.count("/") < 2:
         return ident
     return f"the {'container' if entry is None else entry.kind} {name}"

@@ -157,6 +157,8 @@ IPAM_PREFIX: Final = "ipam:"
 """Prefix of the idents that the IPAM plugin allocates, which have the form "ipam:network/container/interface"."""
 DOCKER_IDENT: Final = "_docker/"
 """Ident prefix for containers in the Docker network `weavemesh`. It cannot clash with a valid CNI network name."""
+FIXED_IDENT: Final = f"{DOCKER_IDENT}ffff"
+"""Ident prefix for Docker containers with `--ip`. The others have a MAC address here, which cannot begin with ff."""
 WITHOUT_DEFAULT_ROUTE: Final = (DOCKER_IDENT, "attached/")
 """Ident prefixes of the containers that use the mesh only to reach mesh addresses, and not as their default route."""
 CHECK_NETWORK: Final = "weavemesh-check"

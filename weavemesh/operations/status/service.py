@@ -128,7 +128,8 @@ class StatusService(Service):
         allocations = self._pool.allocator.allocations()
         waiting_for = self._host.readiness.last or "waiting for a host with an address ring"
         ipam = collect.ipam_status(inputs, waiting_for=waiting_for, allocations=allocations)
-        addresses = {ident: ipv4 for ident, ipv4 in allocations.items() if ident not in (HOST_IDENT, EXPOSED_IDENT)}
+        unlisted = {HOST_IDENT, EXPOSED_IDENT, *filter(self._pods.addresses.is_reserved, allocations)}
+        addresses = {ident: ipv4 for ident, ipv4 in allocations.items() if ident not in unlisted}
         links = await self._pod_links(findings)
         # Until the tunnel device is up, the agent has not configured the host, so there is nothing to check.
         if device is not None and device.up:

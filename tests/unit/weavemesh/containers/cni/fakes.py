@@ -93,6 +93,9 @@ class FakeAddresses:
     def address_of(self, ident: str) -> PodAddress | None:
         return self.held.get(ident)
 
+    def is_reserved(self, _ident: str) -> bool:
+        return False
+
     def idents(self) -> tuple[str, ...]:
         return tuple(self.held)
 

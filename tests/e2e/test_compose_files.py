@@ -281,7 +281,6 @@ def test_one_host_works_as_before(dockers):
             assert_fetches(project, "web", host, "db")
         assert "(172.28.0.9)" in project.execute("web", "ping", "-c1", "-W10", "fixed.same_wired").stdout
         assert "(172.20.0.9)" in project.execute("web", "ping", "-c1", "-W1", "nas").stdout
-        assert "dev eth0" in project.execute("router", "ip", "route", "get", OUTSIDE).stdout
         assert "02:00:00:00:00:09" in project.execute("web", "ip", "neigh").stdout
         assert dockers[1].machine.run("curl", "-sm30", "192.0.2.1:8005").stdout == "printer\n"
         assert docker("exec", "outsider", "busybox", "wget", "-qO-", "web").stdout == "web\n"

@@ -3,7 +3,6 @@ services:
   web: {<<: *server, environment: [ANSWER=web], networks: [front, back, wired]}
   db: {<<: *server, environment: [ANSWER=db], networks: [back]}
   fixed: {<<: *server, mac_address: "02:00:00:00:00:09", networks: {wired: {ipv4_address: 172.28.0.9}}}
-  router: {<<: *server, cap_add: [NET_ADMIN]}
   printer: {<<: *server, environment: [ANSWER=printer], networks: [default, lan], ports: ["8005:80"]}
 networks:
   front:

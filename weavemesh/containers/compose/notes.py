@@ -49,6 +49,12 @@ def _on_any_host(project: Project, here: dict[str, Service], host: Host) -> Iter
             f"the `pre_start` containers of {_listed(hooks)} get no DNS settings or labels from Compose, so they find "
             "no other host, and no policy selects them; make each a service, and wait for it with `depends_on`"
         )
+    if routers := [name for name, service in here.items() if "NET_ADMIN" in str(service.cap_add).upper()]:
+        yield f"the default route of {_listed(routers)} may leave eth0; write eth+ in any iptables rule for eth0 there"
+    for name, service in here.items():
+        interfaces = (attachment.get("interface_name", "") for attachment in filter(None, service.networks.values()))
+        if any(re.fullmatch(r"eth\d+", interface) for interface in interfaces):
+            yield f"{name} may not start, as Docker can give its `interface_name` to the mesh; use one such as lan0"
     subnets = [
         _DOCKER_POOL,
         *_ranges(str([network.ipam for network in project.networks.values() if network.is_bridge])),

@@ -61,7 +61,7 @@ def override(project: Project, local_services: Collection[str], host: Host) -> s
         resolvers = [server for server in service.dns if server != str(GATEWAY_IPV4)]
         labels = {SERVICES_LABEL: ",".join(names), **network_labels(project, service)}
         kept = _kept_networks(project, service, host, replaced=replaced)
-        if kept and (network := _proxy_network(project, service, host, replaced=replaced)):
+        if kept and (network := _proxy_network(project, service, host)):
             labels[_TRAEFIK_LABEL] = network
         services[name] |= {
             "networks": _Replacing(_attachments(project, service, aliases=aliases[name], kept=kept)),
@@ -97,9 +97,8 @@ def _placement(service: Service, name: str, local_services: Collection[str]) -> 
 def _kept_networks(project: Project, service: Service, host: Host, *, replaced: set[str]) -> set[str]:
     """Return the networks that a service stays in."""
     drivers = {host.driver(project.networks[key]) for key in service.networks}
-    # Without its bridge, a VPN's default route would not use eth0, and a macvlan would take over the published ports.
-    needs_bridges = service.manages_network or not drivers <= {"bridge", DRIVER}
-    return set(service.networks) if needs_bridges else service.networks.keys() - replaced
+    # Without the service's bridge, a macvlan would become its gateway, and Docker would publish no ports.
+    return service.networks.keys() - replaced if drivers <= {"bridge", DRIVER} else set(service.networks)
 
 
 def _attachments(project: Project, service: Service, *, aliases: list[str], kept: set[str]) -> dict[str, Any]:
@@ -107,18 +106,18 @@ def _attachments(project: Project, service: Service, *, aliases: list[str], kept
     present = (key for key in service.networks if project.networks[key].is_mesh)
     key = next(present, _NETWORKS[project.is_internal(service)])
     networks = {name: settings or {} for name, settings in service.networks.items() if name in kept}
-    # The first network gets `mac_address`, and usually the name eth0.
-    added = {"priority": -1} if kept and (service.mac_address or service.manages_network) else {}
+    # The first network gets `mac_address`.
+    added = {"priority": -1} if kept and service.mac_address else {}
     return networks | {key: networks.get(key, added) | ({"aliases": aliases} if aliases else {})}
 
 
-def _proxy_network(project: Project, service: Service, host: Host, *, replaced: set[str]) -> str | None:
+def _proxy_network(project: Project, service: Service, host: Host) -> str | None:
     """Return the network in which Traefik must reach a service. Among several, it would choose at random."""
     first, *others = service.networks
-    if not others and first not in replaced:
+    if not others:
         return project.networks[first].name
     is_open = any(project.is_shared(key) or host.outsiders(project, key) for key in service.networks)
-    if others and (is_open or _TRAEFIK_LABEL in service.labels):
+    if is_open or _TRAEFIK_LABEL in service.labels:
         return None
     return f"{project.name}_{_NETWORKS[project.is_internal(service)]}"
 

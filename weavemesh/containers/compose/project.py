@@ -106,10 +106,6 @@ class Service(Struct, frozen=True):
     pre_stop: object = None
     provider: object = None
 
-    @property
-    def manages_network(self) -> bool:
-        return any(capability.upper().endswith("NET_ADMIN") for capability in self.cap_add)
-
     def used_containers(self) -> set[str]:
         """Return the containers that the service refers to by their own names."""
         modes = (self.network_mode, self.pid, self.ipc, *self.volumes_from)

@@ -81,6 +81,8 @@ def test_what_works_across_hosts_gets_no_note(web, db):
         ({"pre_start": [{"command": "migrate"}]}, "`pre_start` containers of web"),
         ({"environment": {"TRUSTED_PROXIES": "172.16.0.0/12"}}, "add that range to TRUSTED_PROXIES of web"),
         ({"command": ["--allow", "192.168.77.0/24"]}, "add that range to `command` of web"),
+        ({"cap_add": ["NET_ADMIN"]}, "default route of web"),
+        ({"networks": {"default": {"interface_name": "eth0"}}}, "its `interface_name`"),
         ({"hostname": "example.com"}, "example.com leads to this project"),
     ],
 )

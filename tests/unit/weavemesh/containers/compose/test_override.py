@@ -56,7 +56,6 @@ def test_a_service_cannot_leave_the_image_that_it_builds_on():
         (on("edge"), "proxy"),
         (on("edge", labels={TRAEFIK: "misspelt"}), "proxy"),
         (on("default", labels={TRAEFIK: "shop_default"}), "shop_default"),
-        (on("default", cap_add=["NET_ADMIN"]), "shop_weavemesh-project"),
         (on("default", "fixed"), "shop_weavemesh-project"),
         (on("default", "fixed", labels={TRAEFIK: "shop_fixed"}), None),
         (on("default", "edge"), None),

@@ -86,7 +86,7 @@ test-long: setup-long
 # The other targets use the host's Docker and Compose 2. This one uses Debian sid's Docker and Compose 5.
 DOCKER := $(wildcard $(foreach name,docker compose traefik,$(SYSTEM:%=%/test_$(name)*.py))) tests/guides/test_containers.py
 test-docker: setup-system
-	@sh scripts/packages.sh mmdebstrap:mmdebstrap docker-compose:docker-compose go:golang-go
+	@sh scripts/packages.sh mmdebstrap:mmdebstrap go:golang-go
 	@WM_TEST_DOCKER=current WM_TEST_COMPOSE=5 WEAVEMESH_STRICT_SKIPS=1 $(BY_FILE) $(call shard,$(DOCKER))
 
 test-all: setup

@@ -1,19 +1,17 @@
 """A project of Compose whose services are in its own network and in the mesh."""
 
-import shutil
+import os
 
 import pytest
 
 from tests.toolkit.agent import pod_leftovers, resolve, wait_until_well
+from tests.toolkit.compose import compose_program
 from tests.toolkit.docker import IMAGE, dockerd
 from tests.toolkit.lab import wait_until
 from tests.toolkit.resolvers import CLIENTS, build_clients
+from tests.toolkit.skips import require
 
-pytestmark = [
-    pytest.mark.root,
-    pytest.mark.timeout(600),
-    pytest.mark.skipif(shutil.which("docker-compose") is None, reason="needs Compose: apt-get install docker-compose"),
-]
+pytestmark = [pytest.mark.root, pytest.mark.timeout(600)]
 
 FIXED = "10.32.1.7"
 PROJECT = f"""
@@ -39,7 +37,15 @@ services:
 networks:
   weavemesh: {{external: true}}
 """
-COMPOSE = ("docker-compose", "-f", "/run/shop/compose.yaml")
+FILE = "/run/shop/compose.yaml"
+
+
+@pytest.fixture
+def compose():
+    # Debian's Compose 1 cannot recreate containers on a current Docker.
+    program = str(compose_program()) if os.environ.get("WM_TEST_DOCKER") else "docker-compose"
+    require(program)
+    return program, "-f", FILE
 
 
 def serves(place, address, port):
@@ -48,17 +54,17 @@ def serves(place, address, port):
 
 
 @pytest.mark.long
-def test_a_service_is_in_its_project_and_in_the_mesh(pair, tmp_path):
+def test_a_service_is_in_its_project_and_in_the_mesh(pair, compose, tmp_path):
     one, other = pair
     one.environment["VOLUME"] = build_clients(tmp_path).removeprefix("--volume=")
-    one.write_file(COMPOSE[-1], PROJECT)
+    one.write_file(FILE, PROJECT)
     other.weavemesh("up")
     one.weavemesh("up", "192.0.2.2")
     far = other.add_pod("far")
     with dockerd(one) as docker:
         docker.wait_for_network()
         for options in ((), ("--force-recreate",)):
-            one.run(*COMPOSE, "up", "-d", *options, timeout_s=300)
+            one.run(*compose, "up", "-d", *options, timeout_s=300)
             wait_until(lambda: serves(far, FIXED, 80), what="the fixed address")
             assert serves(other, "192.0.2.1", 8080)
             wait_until(lambda: resolve(far, "web") == [FIXED], what="the name of the service in the mesh")
@@ -66,11 +72,11 @@ def test_a_service_is_in_its_project_and_in_the_mesh(pair, tmp_path):
             for name, address in (("cache", cache), ("far", str(far.ipv4))):
                 assert all(address in docker("exec", "web", client, name).stdout.split() for client in CLIENTS)
                 assert docker.answers("web", address)
-        one.run(*COMPOSE, "stop", timeout_s=300)
+        one.run(*compose, "stop", timeout_s=300)
         claim = ("ipam", "claim", "wm-test", FIXED)
         assert "in use" in other.weavemesh(*claim, check=False).stderr
         wait_until_well(one, other)
-        one.run(*COMPOSE, "down", timeout_s=300)
+        one.run(*compose, "down", timeout_s=300)
         assert "weavemesh" in docker.networks()
         wait_until(lambda: not pod_leftovers(one), what="the address and the interface to be removed")
         wait_until(lambda: other.weavemesh(*claim, check=False).returncode == 0, what="the end of the reservation")

@@ -270,6 +270,21 @@ services:
 
 
 @pytest.mark.long
+def test_a_server_that_binds_its_hostname_is_reported(dockers):
+    def is_reported():
+        return "port-not-published" in dockers[0].machine.weavemesh("status", "--json", check=False).stdout
+
+    command = "sh -c 'exec httpd -f -p $$(busybox hostname -i):80'"
+    text = f'{SERVER}services:\n  web: {{<<: *server, ports: ["8006:80"], command: "{command}"}}\n'
+    (project,) = deploy(dockers[:1], "bound", "web", files={"compose.yaml": text})
+    wait_until(is_reported, what="the closed port")
+    project.run("sed", "-i", "s/$$(busybox hostname -i)/0.0.0.0/", "compose.yaml")
+    project("up", "--wait")
+    wait_until(lambda: dockers[1].machine.run("curl", "192.0.2.1:8006", check=False).stdout, what="the open port")
+    assert not is_reported()
+
+
+@pytest.mark.long
 def test_one_host_works_as_before(dockers):
     docker = dockers[0]
     docker.machine.write_file("/etc/resolv.conf", f"nameserver {OUTSIDE}\nsearch office.lan\n", mode=0o644)

@@ -15,10 +15,11 @@ from typing import Final
 from weavemesh.containers.compose.host import Host
 from weavemesh.containers.compose.project import Project, Service
 from weavemesh.containers.docker.own_data import is_shareable
+from weavemesh.containers.pods.model import GATEWAY_IPV4
 
 _DOCKER_POOL: Final = IPv4Network("172.16.0.0/12")
 """The range from which Docker takes its first subnets."""
-_DOCKER_FILES: Final = re.compile(r".*/docker\.sock|/var/lib/docker(/containers)?")
+_DOCKER_FILES: Final = re.compile(r".*/docker\.sock|/var/lib/docker(/containers|/volumes)?")
 _TOGETHER: Final = "run them on one host"
 
 
@@ -32,6 +33,12 @@ def notes(project: Project, local_services: Collection[str], host: Host) -> Iter
     for name, service in here.items():
         yield from _start(name, service, project, away)
         yield from _host_resources(name, service, away)
+        yield from _published_ports(name, service, project, away)
+    if watchers := [name for name, service in here.items() if _watches_docker(service)]:
+        yield (
+            f"Docker shows {_listed(watchers)} only the containers of this host, and not {_listed(away)}; if that "
+            f"matters, {_TOGETHER}, or use their names, as in docs/guides/traefik.md"
+        )
     yield from _mounts(project, here, away)
     yield from _addresses(project, here, away)
     yield from _other_containers(project, here, away, host)
@@ -40,6 +47,14 @@ def notes(project: Project, local_services: Collection[str], host: Host) -> Iter
 def _listed(names: Iterable[str]) -> str:
     *rest, last = sorted(set(names))
     return f"{', '.join(rest)} and {last}" if rest else last
+
+
+def _uses(project: Project, here: dict[str, Service], pattern: str) -> list[str]:
+    return [f"{key} of {name}" for name, service in here.items() for key in project.mentions(service, pattern)]
+
+
+def _watches_docker(service: Service) -> bool:
+    return service.use_api_socket or any(_DOCKER_FILES.fullmatch(mount.source) for mount in service.volumes)
 
 
 def _on_any_host(project: Project, here: dict[str, Service], host: Host) -> Iterator[str]:
@@ -55,25 +70,33 @@ def _on_any_host(project: Project, here: dict[str, Service], host: Host) -> Iter
         interfaces = (attachment.get("interface_name", "") for attachment in filter(None, service.networks.values()))
         if any(re.fullmatch(r"eth\d+", interface) for interface in interfaces):
             yield f"{name} may not start, as Docker can give its `interface_name` to the mesh; use one such as lan0"
-    subnets = [
-        _DOCKER_POOL,
-        *_ranges(str([network.ipam for network in project.networks.values() if network.is_bridge])),
-    ]
-    mesh = next(subnet for subnet in host.subnets if subnet.version == 4)
+    # Docker's DNS server knows only this host, and only one of the project's two mesh networks.
+    is_divided = here.keys() != project.in_mesh().keys() or len(set(map(project.is_internal, here.values()))) > 1
+    if is_divided and (places := _uses(project, here, r"127\.0\.0\.11")):
+        yield f"the resolver 127.0.0.11 in {_listed(places)} does not find all services; write {GATEWAY_IPV4}"
+    for name in (name for name in project.names() if re.fullmatch(r"[^.]+\.[a-zA-Z]+", name)):
+        yield f"{name} leads to this project for all containers in the mesh; rename it if it is also a public domain"
+    yield from _subnets(project, here, next(subnet for subnet in host.subnets if subnet.version == 4))
+
+
+def _subnets(project: Project, here: dict[str, Service], mesh: IPv4Network) -> Iterator[str]:
+    own = set(_ranges(str([network.ipam for network in project.networks.values() if network.is_bridge])))
+    for subnet in sorted(filter(mesh.overlaps, own)):
+        yield f"the subnet {subnet} overlaps the mesh's {mesh}, so its services may not start; choose another"
     stale = []
     for name, service in here.items():
         for key, text in project.settings(service):
             ranges = list(_ranges(text))
-            if any(a.overlaps(b) for a, b in product(ranges, subnets)) and not any(map(mesh.subnet_of, ranges)):
+            names_bridge = any(a.overlaps(b) for a, b in product(ranges, (_DOCKER_POOL, *own)))
+            if names_bridge and not any(map(mesh.subnet_of, ranges)):
                 stale.append(f"{key} of {name}")
     if stale:
-        yield f"services now connect from {mesh}, not from Docker's subnets; add that range to {_listed(stale)}"
-    for name in (name for name in project.names() if name.count(".") == 1):
-        yield f"{name} leads to this project for all containers in the mesh; rename it if it is also a public domain"
+        yield f"services now connect from {mesh}, not from the Docker subnet in {_listed(stale)}; trust that range too"
 
 
 def _ranges(text: str) -> Iterator[IPv4Network]:
-    for cidr in re.findall(r"\d+(?:\.\d+){3}/\d+", text):
+    # A setting can also be a bare prefix, such as 172.22.1.
+    for cidr in (f"{text}.0/24", *re.findall(r"\b\d+(?:\.\d+){3}/[\d.]+", text)):
         with suppress(ValueError):
             yield IPv4Network(cidr, strict=False)
 
@@ -105,11 +128,6 @@ def _host_resources(name: str, service: Service, away: dict[str, Service]) -> It
     for key in ("ipc", "pid"):
         if others := [other for other in away if getattr(service, key) == getattr(away[other], key) == "host"]:
             yield f"{name} no longer shares `{key}: host` with {_listed(others)}; {_TOGETHER}"
-    if service.use_api_socket or any(_DOCKER_FILES.fullmatch(mount.source) for mount in service.volumes):
-        yield (
-            f"{name} asks Docker for containers, and finds only those of this host; run it on each host, or configure "
-            "the other services by name, as in docs/guides/traefik.md"
-        )
 
 
 def _mounts(project: Project, here: dict[str, Service], away: dict[str, Service]) -> Iterator[str]:
@@ -137,31 +155,37 @@ def _mounts(project: Project, here: dict[str, Service], away: dict[str, Service]
 
 
 def _addresses(project: Project, here: dict[str, Service], away: dict[str, Service]) -> Iterator[str]:
-    def uses(pattern: str) -> list[str]:
-        return [f"{key} of {name}" for name, service in here.items() for key in project.mentions(service, pattern)]
-
-    aliases, ambiguous = project.aliases()
+    (aliases, ambiguous), unnamed = project.aliases(), []
     for other, service in away.items():
         for key, attachment in service.networks.items():
-            network, is_near = project.networks[key], any(key in local.networks for local in here.values())
+            network = project.networks[key]
             for address in network.local_addresses(attachment or {}):
-                if (places := uses(re.escape(address))) or is_near:
-                    where = f" in {_listed(places)}" if places else ""
-                    yield f"{address}{where} leads to {other} only on its own host; use its name, or {_TOGETHER}"
-            for name in filter(None, {other, service.container_name, *aliases[other]}):
-                if project.is_shared(key) and (places := uses(re.escape(f"{name}.{network.name}"))):
+                if places := _uses(project, here, re.escape(address)):
+                    remedy = f"{_TOGETHER}, or use its name where a name is allowed"
+                    yield f"{address} in {_listed(places)} leads to {other} only on its own host; {remedy}"
+                elif any(key in local.networks for local in here.values()):
+                    unnamed.append(other)
+            for name in sorted({other, service.container_name, *aliases[other]} - {""}):
+                if project.is_shared(key) and (places := _uses(project, here, re.escape(f"{name}.{network.name}"))):
                     yield f"{name}.{network.name} in {_listed(places)} resolves only on its own host; write {name}"
-        for port in dict.fromkeys(str(port.published) for port in service.ports if port.published):
-            places = uses(rf"(host\.docker\.internal|172\.17\.0\.1):{port}") + [
-                f"{key} of {name}"
-                for name, local in here.items()
-                for key in project.mentions(local, rf"(localhost|127\.0\.0\.1):{port}")
-                if local.network_mode == "host" or key == "`logging`"
-            ]
-            if places:
-                yield f"{other} publishes port {port} only on its own host; correct {_listed(places)}, or {_TOGETHER}"
+    if unnamed:
+        yield f"this host cannot reach {_listed(unnamed)} at a fixed address; use names in all configuration files"
     for alias in ambiguous:
         yield f"the alias {alias} means several services, so it works only within one host; use the services' names"
+
+
+def _published_ports(name: str, service: Service, project: Project, away: dict[str, Service]) -> Iterator[str]:
+    gateways = "host.docker.internal", "172.17.0.1", *re.findall(r"([\w.-]+)[=:]host-gateway", str(service.extra_hosts))
+    for other, port in sorted(
+        {(key, str(port.published)) for key in away for port in away[key].ports if port.published}
+    ):
+        # The port may have a setting of its own.
+        ending = f"(:{port})?(?![:=])" if port in service.environment.values() else f":{port}"
+        places = project.mentions(service, f"({'|'.join(map(re.escape, gateways))}){ending}")
+        loopback = project.mentions(service, rf"(localhost|127\.0\.0\.1){ending}")
+        if places := places + [key for key in loopback if service.network_mode == "host" or key == "`logging`"]:
+            remedy = f"correct {_listed(places)} of {name}, or {_TOGETHER}"
+            yield f"{other} publishes port {port} only on its own host; {remedy}"
 
 
 def _other_containers(

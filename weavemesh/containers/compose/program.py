@@ -12,10 +12,12 @@ import msgspec
 
 from weavemesh.base.errors import UserError
 from weavemesh.base.formatting import printable
-from weavemesh.containers.compose.project import Project
+from weavemesh.containers.compose.project import Project, Service
 
 VERSION_MIN: Final = (2, 24, 4)
 """Minimum version of Compose, which is the first release that supports `!override`."""
+_FILE_BYTES_MAX: Final = 256 * 1024
+"""A larger mounted file is taken for data, and is not searched for addresses."""
 _PROGRAMS: Final = (("docker", "compose"), ("docker-compose",))
 _VARIABLES: Final = """
 name: probe
@@ -62,7 +64,7 @@ class Compose:
                 f"Compose's description of the project is not understood: {error}", remedy=remedy
             ) from error
         for service in project.services.values():
-            service.environment.update(_variables_in(service.env_file) | service.environment)
+            _read_files(project, service)
         return project
 
     def check(self, files: Sequence[Path], override: str, *, name: str | None) -> None:
@@ -85,19 +87,32 @@ class Compose:
     def _config(self, *options: str, flags: Sequence[str] = (), stdin: str = "") -> str:
         process = _run([*self._words, *options, "config", "--format=json", *flags], stdin)
         if process.returncode:
-            reason = printable((process.stderr.strip().splitlines() or ["no reason"])[-1])
+            reason = _reason(process.stderr)
             raise UserError(f"Compose cannot read the project: {reason}", remedy="correct that, and try again")
         return process.stdout
 
 
-def _variables_in(env_files: Sequence[str | dict[str, str]]) -> dict[str, str | None]:
-    """Return the unexpanded variables of those files that exist on this host."""
-    variables: dict[str, str | None] = {}
-    for path in (Path(entry if isinstance(entry, str) else entry["path"]) for entry in env_files):
-        with suppress(OSError):
-            text = path.read_text("utf-8-sig", errors="replace") if path.is_file() else ""
-            variables.update(re.findall(r"(?m)^\s*(?:export +)?([\w.-]+) *[=:](.*)", text))
-    return variables
+def _read_files(project: Project, service: Service) -> None:
+    """Add the service's unexpanded `env_file`s and its mounted files, as far as they exist on this host."""
+    paths = (entry if isinstance(entry, str) else entry["path"] for entry in service.env_file)
+    variables = re.findall(r"(?m)^ *(?:export +)?([\w.-]+) *[=:](.*)", "\n".join(map(_without_comments, paths)))
+    service.environment.update(dict(variables) | service.environment)
+    for path in (source for source, _ in project.storage(service) if source.startswith("/")):
+        service.mounted_files[path] = _without_comments(path)
+
+
+def _without_comments(path: str) -> str:
+    with suppress(OSError):
+        if Path(path).is_file() and 0 < Path(path).stat().st_size <= _FILE_BYTES_MAX:
+            return re.sub(r"(?m)(^|\s)#.*", "", Path(path).read_text("utf-8-sig", errors="replace"))
+    return ""
+
+
+def _reason(stderr: str) -> str:
+    """Return Compose's error without its warnings, and without the invalid value, which may be a secret."""
+    lines = [line for line in stderr.splitlines() if line.strip() and not line.startswith(("time=", "WARN"))]
+    text = " ".join(map(str.strip, lines)) or "no reason"
+    return printable(re.sub(r"(with another \$|unterminated quoted value|in variable name).*", r"\1", text))
 
 
 def _program() -> Sequence[str]:

@@ -46,6 +46,7 @@ class Network(Struct, frozen=True):
 class Resource(Struct, frozen=True):
     """A volume, config or secret."""
 
+    name: str = ""
     driver: str = "local"
     driver_opts: Mapping[str, Any] = {}
     file: str = ""
@@ -105,6 +106,8 @@ class Service(Struct, frozen=True):
     post_start: object = None
     pre_stop: object = None
     provider: object = None
+    mounted_files: dict[str, str] = {}
+    """The text of the small files that the service mounts, by path. It does not come from Compose."""
 
     def used_containers(self) -> set[str]:
         """Return the containers that the service refers to by their own names."""
@@ -146,6 +149,7 @@ class Project(Struct, frozen=True):
     def settings(self, service: Service) -> Iterator[tuple[str, str]]:
         """Yield the name and text of each setting that can refer to another service."""
         yield from ((key, text or "") for key, text in (*service.environment.items(), *service.labels.items()))
+        yield from service.mounted_files.items()
         yield from ((f"`{key}`", _text(getattr(service, key))) for key in _SEARCHED)
         yield from ((f"the config {mount.source}", self.configs[mount.source].content) for mount in service.configs)
 
@@ -167,7 +171,11 @@ class Project(Struct, frozen=True):
                 and volume.driver == "local"
                 and options.get("type") not in _NETWORK_STORAGE
             ):
-                source = options.get("device", "") if "bind" in options.get("o", "") else mount.source
+                source = (
+                    options.get("device", "")
+                    if "bind" in options.get("o", "")
+                    else volume.name.removeprefix(f"{self.name}_") or mount.source
+                )
                 yield f"{source}/{mount.volume.get('subpath', '')}".rstrip("/") or source, not mount.read_only
         for mounts, files in ((service.configs, self.configs), (service.secrets, self.secrets)):
             yield from ((files[mount.source].file, False) for mount in mounts)

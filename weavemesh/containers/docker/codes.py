@@ -46,3 +46,9 @@ CONTAINER_NOT_STARTED = Code(
     cause="The message has dockerd's error. Often another container has taken the address of `--ip`.",
     remedy="Remove that cause. The agent tries again until you run `docker update --restart no NAME`.",
 )
+PORT_NOT_PUBLISHED = Code(
+    name="port-not-published",
+    meaning="A container listens only at its mesh address, which Docker's published ports do not reach.",
+    cause="Its server usually binds its own hostname.",
+    remedy="Let the server listen at 0.0.0.0.",
+)

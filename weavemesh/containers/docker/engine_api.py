@@ -62,6 +62,7 @@ class _Named(Struct, rename="pascal"):
 class _HostConfig(Struct, rename="pascal"):
     network: str = field(default="", name="NetworkMode")
     restart_policy: _Named = field(default_factory=_Named)
+    port_bindings: dict[str, Any] | None = None
 
 
 class _NetworkSettings(Struct, rename="pascal"):

@@ -17,7 +17,7 @@ _NO_DATA: Final = re.compile(
     r"|/(dev(?!/shm)|proc|sys|lib/modules|usr/share/zoneinfo|var/lib/docker|(var/)?run/(dbus|udev|docker\.sock))(/.*)?"
     r"|.*(\.(cfg|cnf|conf|env|ini|sh|sql|template|toml|xml|ya?ml)|/Caddyfile)"
 )
-_TRANSIENT: Final = re.compile(r"(/var)?/run(/.*)?|.*\.sock(et)?")
+_TRANSIENT: Final = re.compile(r"(/var)?/run(/[^/]+)?|.*\.sock(et)?")
 
 
 def is_shareable(source: str) -> bool:

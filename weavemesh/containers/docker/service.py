@@ -11,7 +11,7 @@ from weavemesh.base.problem import Problem
 from weavemesh.base.service import Service
 from weavemesh.containers.cni.frame import Answer, Call
 from weavemesh.containers.dns.service_names import ServiceNames
-from weavemesh.containers.docker import cutoff, daemon, own_data
+from weavemesh.containers.docker import cutoff, daemon, own_data, published_ports
 from weavemesh.containers.docker.bridge_ports import BridgePorts
 from weavemesh.containers.docker.container_routes import ContainerRoutes
 from weavemesh.containers.docker.containers import Containers
@@ -88,5 +88,7 @@ class DockerService(Service):
         # `OtherFilters` reports rules that cannot be read.
         with suppress(UserError, OSError):
             if self._has_docker:
+                ports = published_ports.problems(list(self._directory.pods().values()), dict(self._containers.running))
+                problems += await asyncio.to_thread(list, ports)
                 problems += await asyncio.to_thread(lambda: [*cutoff.problems(), *bridges.blocked()])
         return problems

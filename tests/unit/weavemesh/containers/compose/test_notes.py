@@ -1,5 +1,7 @@
 """Whatever breaks when web and db run on different hosts gets one note, and nothing else gets any."""
 
+from ipaddress import ip_network
+
 import pytest
 
 from tests.toolkit.compose_projects import HOST, on, project, with_container
@@ -27,15 +29,21 @@ def noted(web, db, *here, host=HOST):
         (mounts("a", "b"), mounts("a", "b", read_only=True), "the volume a and the volume b"),
         (mounts("bound"), mounts("/srv/media"), "share /srv/media with"),
         ({"secrets": [{"source": "key"}]}, mounts("/srv/certs"), "share /srv/certs/key with"),
-        (mounts("/var/run/docker.sock"), mounts("/var/run/docker.sock"), "web asks Docker"),
-        ({"use_api_socket": True}, {}, "web asks Docker"),
+        (mounts("/var/run/docker.sock"), mounts("/var/run/docker.sock"), "Docker shows web"),
+        ({"use_api_socket": True}, {}, "Docker shows web"),
         ({"dns": ["192.168.77.5"]}, FIXED, "192.168.77.5 in `dns` of web leads to db"),
         ({"environment": {"URL": "sql://me:hunter2@192.168.77.5:1"}}, FIXED, "in URL of web"),
         ({"extra_hosts": ["sql=192.168.77.5"]}, FIXED, "in `extra_hosts` of web"),
-        (on("fixed"), FIXED, "192.168.77.5 leads to db"),
+        (on("fixed"), FIXED, "db at a fixed address"),
         ({"command": ["--db=db.mail"]}, on("named"), "db.mail in `command` of web"),
         ({"configs": [{"source": "inline"}]}, on("named"), "db.mail in the config inline"),
         ({"environment": {"DB": "host.docker.internal:5432"}}, PUBLISHED, "db publishes port 5432"),
+        (
+            {"environment": {"HOST": "me", "PORT": "5432"}, "extra_hosts": ["me=host-gateway"]},
+            PUBLISHED,
+            "correct HOST of",
+        ),
+        ({"mounted_files": {"nginx.conf": "resolver 127.0.0.11;"}}, {}, "write 169.254.1.1"),
         ({"logging": {"options": {"fluentd-address": "localhost:5432"}}}, PUBLISHED, "`logging` of web"),
         ({"network_mode": "host"}, {}, "web has `network_mode`"),
         ({"ipc": "host"}, {"ipc": "host"}, "`ipc: host`"),
@@ -79,16 +87,22 @@ def test_what_works_across_hosts_gets_no_note(web, db):
     ("web", "words"),
     [
         ({"pre_start": [{"command": "migrate"}]}, "`pre_start` containers of web"),
-        ({"environment": {"TRUSTED_PROXIES": "172.16.0.0/12"}}, "add that range to TRUSTED_PROXIES of web"),
-        ({"command": ["--allow", "192.168.77.0/24"]}, "add that range to `command` of web"),
+        ({"environment": {"TRUSTED_PROXIES": "172.16.0.0/12"}}, "subnet in TRUSTED_PROXIES of web"),
+        ({"command": ["--allow", "192.168.77.0/24"]}, "subnet in `command` of web"),
         ({"cap_add": ["NET_ADMIN"]}, "default route of web"),
         ({"networks": {"default": {"interface_name": "eth0"}}}, "its `interface_name`"),
+        ({"environment": {"IPV4_NETWORK": "192.168.77"}}, "subnet in IPV4_NETWORK"),
         ({"hostname": "example.com"}, "example.com leads to this project"),
     ],
 )
 def test_what_changes_on_one_host_is_named_there_too(web, words):
     (note,) = noted(web, {}, "web", "db")
     assert words in note
+
+
+def test_a_subnet_inside_the_mesh_is_named():
+    (note,) = noted(FIXED, {}, "web", "db", host=HOST._replace(subnets=[ip_network("192.168.0.0/16")]))
+    assert "192.168.77.0/24 overlaps" in note
 
 
 def test_a_volume_of_many_services_is_named_once():

@@ -1,4 +1,4 @@
-"""An override that Compose rejects is reported before it can block the project."""
+"""The real Compose reads the project, and its errors are passed on without secrets."""
 
 import pytest
 
@@ -9,10 +9,29 @@ from weavemesh.containers.compose.program import Compose
 pytestmark = pytest.mark.long
 
 
-def test_compose_checks_the_override_together_with_the_project(tmp_path, monkeypatch):
+@pytest.fixture
+def program(monkeypatch):
     monkeypatch.setenv("PATH", str(compose_program().parent))
+    return Compose(env_files=())
+
+
+def test_an_invalid_value_is_named_but_not_shown(tmp_path, program):
+    (main := tmp_path / "compose.yaml").write_text('services: {web: {image: box, environment: {KEY: "hunter2${1"}}}')
+    with pytest.raises(UserError, match=r"environment\.KEY") as caught:
+        program.project([main], name="shop")
+    assert "hunter2" not in str(caught.value)
+
+
+def test_mounted_files_are_searched_without_their_comments(tmp_path, program):
+    (main := tmp_path / "compose.yaml").write_text("services: {web: {image: box, volumes: [./a:/a, ./b:/b, .:/c]}}")
+    (tmp_path / "a").write_text("resolver 127.0.0.11;")
+    (tmp_path / "b").write_text("# resolver 127.0.0.11;")
+    project = program.project([main], name="shop")
+    assert project.mentions(project.services["web"], "127.0.0.11") == [str(tmp_path / "a")]
+
+
+def test_compose_checks_the_override_together_with_the_project(tmp_path, program):
     (main := tmp_path / "compose.yaml").write_text("services: {web: {image: box}}")
-    program = Compose(env_files=())
     program.check([main], "services: {web: {dns: 192.0.2.1}}", name="shop")
     with pytest.raises(UserError, match=r"with the override.*absent"):
         program.check([main], "services: {web: {networks: [absent]}}", name="shop")

@@ -13,13 +13,13 @@ from pathlib import PurePath
 from typing import Final
 
 from weavemesh.containers.compose.host import Host
+from weavemesh.containers.compose.override import TRAEFIK_LABEL
 from weavemesh.containers.compose.project import Project, Service
 from weavemesh.containers.docker.own_data import is_shareable
 from weavemesh.containers.pods.model import GATEWAY_IPV4
 
 _DOCKER_POOL: Final = IPv4Network("172.16.0.0/12")
 """The range from which Docker takes its first subnets."""
-_DOCKER_FILES: Final = re.compile(r".*/docker\.sock|/var/lib/docker(/containers|/volumes)?")
 _TOGETHER: Final = "run them on one host"
 
 
@@ -34,7 +34,7 @@ def notes(project: Project, local_services: Collection[str], host: Host) -> Iter
         yield from _start(name, service, project, away)
         yield from _host_resources(name, service, away)
         yield from _published_ports(name, service, project, away)
-    if watchers := [name for name, service in here.items() if _watches_docker(service)]:
+    if watchers := [name for name, service in here.items() if service.watches_docker]:
         yield (
             f"Docker shows {_listed(watchers)} only the containers of this host, and not {_listed(away)}; if that "
             f"matters, {_TOGETHER}, or use their names, as in docs/guides/traefik.md"
@@ -53,10 +53,6 @@ def _uses(project: Project, here: dict[str, Service], pattern: str) -> list[str]
     return [f"{key} of {name}" for name, service in here.items() for key in project.mentions(service, pattern)]
 
 
-def _watches_docker(service: Service) -> bool:
-    return service.use_api_socket or any(_DOCKER_FILES.fullmatch(mount.source) for mount in service.volumes)
-
-
 def _on_any_host(project: Project, here: dict[str, Service], host: Host) -> Iterator[str]:
     here = {name: service for name, service in project.in_mesh().items() if name in here}
     if hooks := [name for name, service in here.items() if service.pre_start]:
@@ -70,6 +66,9 @@ def _on_any_host(project: Project, here: dict[str, Service], host: Host) -> Iter
         interfaces = (attachment.get("interface_name", "") for attachment in filter(None, service.networks.values()))
         if any(re.fullmatch(r"eth\d+", interface) for interface in interfaces):
             yield f"{name} may not start, as Docker can give its `interface_name` to the mesh; use one such as lan0"
+        is_proxied = "traefik.enable" in service.labels and TRAEFIK_LABEL not in service.labels
+        if is_proxied and len(service.networks) > 1 and all(project.networks[key].external for key in service.networks):
+            yield f"Traefik may now choose the mesh address of {name}; name its network in the label {TRAEFIK_LABEL}"
     # Docker's DNS server knows only this host, and only one of the project's two mesh networks.
     is_divided = here.keys() != project.in_mesh().keys() or len(set(map(project.is_internal, here.values()))) > 1
     if is_divided and (places := _uses(project, here, r"127\.0\.0\.11")):

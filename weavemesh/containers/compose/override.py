@@ -24,7 +24,7 @@ ELSEWHERE: Final = "weavemesh-elsewhere"
 """Compose profile for the services that run on other hosts. It is never enabled, so they do not start on this host."""
 _NETWORKS: Final = {False: "weavemesh-project", True: "weavemesh-internal"}
 """Names of the two networks that the generated Compose override file adds. The key is True for the internal network."""
-_TRAEFIK_LABEL: Final = "traefik.docker.network"
+TRAEFIK_LABEL: Final = "traefik.docker.network"
 
 
 class _Replacing(NamedTuple):
@@ -61,8 +61,8 @@ def override(project: Project, local_services: Collection[str], host: Host) -> s
         resolvers = [server for server in service.dns if server != str(GATEWAY_IPV4)]
         labels = {SERVICES_LABEL: ",".join(names), **network_labels(project, service)}
         kept = _kept_networks(project, service, host, replaced=replaced)
-        if kept and (network := _proxy_network(project, service, host)):
-            labels[_TRAEFIK_LABEL] = network
+        if kept and (network := _proxy_network(project, service, host, replaced=replaced)):
+            labels[TRAEFIK_LABEL] = network
         services[name] |= {
             "networks": _Replacing(_attachments(project, service, aliases=aliases[name], kept=kept)),
             "dns": _Replacing([str(GATEWAY_IPV4), *resolvers]),
@@ -97,8 +97,10 @@ def _placement(service: Service, name: str, local_services: Collection[str]) -> 
 def _kept_networks(project: Project, service: Service, host: Host, *, replaced: set[str]) -> set[str]:
     """Return the networks that a service stays in."""
     drivers = {host.driver(project.networks[key]) for key in service.networks}
-    # Without the service's bridge, a macvlan would become its gateway, and Docker would publish no ports.
-    return service.networks.keys() - replaced if drivers <= {"bridge", DRIVER} else set(service.networks)
+    # Other projects often join a proxy's bridge. Without a bridge, a macvlan would become the gateway, and Docker would
+    # publish no ports.
+    needs_bridges = service.watches_docker or not drivers <= {"bridge", DRIVER}
+    return set(service.networks) if needs_bridges else service.networks.keys() - replaced
 
 
 def _attachments(project: Project, service: Service, *, aliases: list[str], kept: set[str]) -> dict[str, Any]:
@@ -111,13 +113,13 @@ def _attachments(project: Project, service: Service, *, aliases: list[str], kept
     return networks | {key: networks.get(key, added) | ({"aliases": aliases} if aliases else {})}
 
 
-def _proxy_network(project: Project, service: Service, host: Host) -> str | None:
+def _proxy_network(project: Project, service: Service, host: Host, *, replaced: set[str]) -> str | None:
     """Return the network in which Traefik must reach a service. Among several, it would choose at random."""
     first, *others = service.networks
-    if not others:
+    if not others and first not in replaced:
         return project.networks[first].name
     is_open = any(project.is_shared(key) or host.outsiders(project, key) for key in service.networks)
-    if is_open or _TRAEFIK_LABEL in service.labels:
+    if others and (is_open or TRAEFIK_LABEL in service.labels):
         return None
     return f"{project.name}_{_NETWORKS[project.is_internal(service)]}"
 

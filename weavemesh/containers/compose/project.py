@@ -15,6 +15,7 @@ from weavemesh.base.errors import UserError
 
 DRIVER: Final = "weavemesh"
 """The name of the mesh's Docker drivers, and of the network that the agent creates."""
+_DOCKER_FILES: Final = re.compile(r".*/docker\.sock|/var/lib/docker(/containers|/volumes)?")
 _NETWORK_STORAGE: Final = ("nfs", "nfs4", "cifs", "smb3", "ceph", "glusterfs")
 _SEARCHED: Final = ("command", "entrypoint", "healthcheck", "post_start", "pre_stop", "dns", "extra_hosts", "logging")
 
@@ -108,6 +109,10 @@ class Service(Struct, frozen=True):
     provider: object = None
     mounted_files: dict[str, str] = {}
     """The text of the small files that the service mounts, by path. It does not come from Compose."""
+
+    @property
+    def watches_docker(self) -> bool:
+        return self.use_api_socket or any(_DOCKER_FILES.fullmatch(mount.source) for mount in self.volumes)
 
     def used_containers(self) -> set[str]:
         """Return the containers that the service refers to by their own names."""

@@ -92,6 +92,7 @@ def test_what_works_across_hosts_gets_no_note(web, db):
         ({"cap_add": ["NET_ADMIN"]}, "default route of web"),
         ({"networks": {"default": {"interface_name": "eth0"}}}, "its `interface_name`"),
         ({"environment": {"IPV4_NETWORK": "192.168.77"}}, "subnet in IPV4_NETWORK"),
+        (on("edge", "all", labels={"traefik.enable": "true"}), "Traefik may now choose"),
         ({"hostname": "example.com"}, "example.com leads to this project"),
     ],
 )

@@ -58,6 +58,7 @@ def test_a_service_cannot_leave_the_image_that_it_builds_on():
         (on("default", labels={TRAEFIK: "shop_default"}), "shop_default"),
         (on("default", "fixed"), "shop_weavemesh-project"),
         (on("default", "fixed", labels={TRAEFIK: "shop_fixed"}), None),
+        (on("default", use_api_socket=True), "shop_weavemesh-project"),
         (on("default", "edge"), None),
         (on("default"), None),
     ],
@@ -70,6 +71,7 @@ def test_traefik_is_told_the_network_where_the_mesh_adds_a_choice(service, netwo
     ("service", "host"),
     [
         (on("back", environment={"DOCKER_NETWORK": "shop_back"}), HOST),
+        (on("back", volumes=[{"source": "/var/run/docker.sock"}]), HOST),
         (on("back", pre_start=[{"command": "migrate"}]), HOST),
         (on("back"), with_container("backup", network="shop_back")),
         (on("back", "edge"), HOST._replace(drivers={"proxy": "macvlan"})),

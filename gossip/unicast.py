@@ -1,6 +1,6 @@
-"""Unicasts: messages that are signed by their source and accepted at most once by their destination.
+"""Unicasts: messages that are signed by their source and accepted at most once in each run of their destination.
 
-The peers on the route can drop a unicast, but can neither modify nor replay it. Every peer on the route keeps a window
+The peers on the route can read or drop a unicast, but cannot modify it. Each of them keeps, in memory only, a window
 of the sequence numbers received from each source (the anti-replay window of RFC 4303 section 3.4.3). Replays are thus
 dropped at the first hop, and do not count against the CPU budget of their source.
 """

@@ -2,8 +2,8 @@
 
 These packets travel between the UDP ports of WireGuard devices. WireGuard ignores them, because its own messages begin
 with a little-endian type from 1 to 4. Checks and responses have the same length, so they cannot be used for
-amplification. They are authenticated with a key that only the two peers know. They are not encrypted, since an
-eavesdropper sees the same addresses anyway.
+amplification. Their MAC keeps out strangers, but any member can derive its key. They are not encrypted, so an
+eavesdropper sees the peers' names.
 """
 
 import hashlib

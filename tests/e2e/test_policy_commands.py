@@ -43,7 +43,7 @@ def test_policies_are_applied_explained_and_deleted(pair):
     one.write_file("/etc/db.yaml", DATABASE.replace("tcp/5432", "5432"))
     refused = one.weavemesh("policy", "apply", "/etc/db.yaml", check=False)
     assert refused.returncode == 1
-    assert "`policies.database.in[0].ports` is a number; put it in quotes" in refused.stderr
+    assert "`policies.database.in[0].ports` is a number; write it like tcp/80" in refused.stderr
 
     assert one.weavemesh("policy", "delete", "database").stdout == "policy/database deleted\n"
     assert one.weavemesh("policy", "list").stdout == ""

@@ -89,6 +89,8 @@ def parse_targets(written: object) -> tuple[str, ...]:
 
 def _texts(written: object, *, example: str) -> list[str]:
     texts: list[Any] = written if isinstance(written, list) else [written]
+    if all(isinstance(text, str) for text in texts):
+        texts = " ".join(texts).replace(",", " ").split()
     if not 1 <= len(texts) <= VALUES_MAX or not all(isinstance(text, str) and text for text in texts):
         raise UserError(f"it needs 1 to {VALUES_MAX} values, each a text", remedy=f"write it like {example}")
     return texts

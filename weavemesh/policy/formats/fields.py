@@ -31,7 +31,9 @@ _CHOICES: Final = {
     "tier": "Admin or Baseline",
     "in": "any, none or a list of rules",
     "out": "any, none or a list of rules",
+    "ports": "it like tcp/80, udp/53 or tcp/5000-5999",
 }
+_BRACKETS: Final = "put a list in brackets, like [a, b]"
 _LABEL: Final = r"[a-z0-9_]([-a-z0-9_]{0,61}[a-z0-9])?"
 DOMAIN_NAME = re.compile(rf"(\*\.)?({_LABEL}\.)+{_LABEL}")
 """Matches the domain names that ClusterNetworkPolicy accepts, with the label length limit of DNS."""
@@ -78,24 +80,33 @@ def convert(document: object, kind: type[T], *, at: str = "") -> T:
 def _explained(text: str, at: str, *, cause: BaseException | None) -> PolicyInvalid:
     """Translate msgspec's error message `text` into an error with a remedy."""
     subject = f"`{at}`" if at else "the document"
+    choices = _CHOICES.get(re.sub(r"\[\d+\]$", "", at).rpartition(".")[2])
     if isinstance(cause, InvalidValue):
         return PolicyInvalid(f"{subject}: {cause}", remedy=cause.remedy)
     if words := _WRONG_TYPE.match(text):
         wanted = " or ".join(_WORDS.get(kind, kind) for kind in words[1].split(" | ") if kind != "null")
         can_be_quoted = "str" in words[1] and words[2] in ("int", "float", "bool")
-        remedy = "put it in quotes" if can_be_quoted else f"write {wanted} there"
+        as_text = f"write {choices}" if choices else "put it in quotes"
+        remedy = as_text if can_be_quoted else f"write {wanted} there"
         return PolicyInvalid(f"{subject} is {_WORDS.get(words[2], words[2])}", remedy=remedy)
     if words := _OUT_OF_RANGE.match(text):
         size, bound = ("large", "most") if words[1] == "<=" else ("small", "least")
         return PolicyInvalid(f"{subject} is too {size}", remedy=f"the limit is at {bound} {words[2]}")
     if words := _UNKNOWN_FIELD.match(text):
-        return PolicyInvalid(f"{subject} has an unknown field {words[1]}", remedy="correct its name or remove it")
+        # Between braces, YAML reads the second item of a list without brackets as a field.
+        remedy = _BRACKETS if re.search(r"[=:]|/\d", words[1]) else "correct its name or remove it"
+        return PolicyInvalid(f"{subject} has an unknown field {words[1]}", remedy=remedy)
     if words := _MISSING_FIELD.match(text):
         return PolicyInvalid(f"{subject} has no field {words[1]}", remedy="add it")
-    choices = _CHOICES.get(re.sub(r"\[.*\]$", "", at).rpartition(".")[2])
     if text.startswith("Invalid enum value") and choices:
         return PolicyInvalid(f"{subject} is {text.removeprefix('Invalid enum value ')}", remedy=f"write {choices}")
     return PolicyInvalid(f"{subject}: {text}", remedy="correct it")
+
+
+def refuse_list(text: str) -> None:
+    """Raise InvalidValue if `text` is a list without brackets, which hosts of earlier releases could not read."""
+    if "," in text:
+        raise InvalidValue(f"{text!r} is read as a single value", remedy=_BRACKETS)
 
 
 def network(text: str) -> str:

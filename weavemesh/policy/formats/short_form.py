@@ -27,7 +27,7 @@ from weavemesh.base.types import CLUSTER_NAME
 from weavemesh.mesh.directory.model import CLUSTER_LABEL
 from weavemesh.policy import model
 from weavemesh.policy.cluster_scope import PLAIN_HOSTS
-from weavemesh.policy.formats.fields import InvalidValue, convert, domain, is_proper_subnet, network
+from weavemesh.policy.formats.fields import InvalidValue, convert, domain, is_proper_subnet, network, refuse_list
 from weavemesh.policy.model import Domains, Network, Peer, Pods, Policy, PortRange, Protocol, Resolvers, Rule
 from weavemesh.policy.selector import EVERYTHING, Requirement, Selector
 
@@ -146,6 +146,7 @@ def _list(given: T | tuple[T, ...]) -> tuple[T, ...]:
 def _names(given: _Texts, what: str) -> tuple[str, ...]:
     """Return the names of namespaces or clusters. Raises InvalidValue if there is none, or one is malformed."""
     for name in _list(given) or ("",):
+        refuse_list(name)
         # The names of namespaces have the same form as those of clusters.
         if not CLUSTER_NAME.fullmatch(name) and (what, name) != ("cluster", PLAIN_HOSTS):
             remedy = f"write a name in lower case, or a list of names; without `{what}`, any {what} matches"
@@ -167,6 +168,9 @@ def _pods(text: str) -> Pods:
 
 def _peers(texts: Sequence[str]) -> tuple[Peer, ...] | None:
     """Parse the `from` or `to` list of a rule; None means any peer. Raises InvalidValue if an item is invalid."""
+    for text in texts:
+        if text.startswith(DOMAIN) or _NETWORK.fullmatch(text):
+            refuse_list(text)
     if any(text.startswith(f"!{DOMAIN}") for text in texts):
         raise InvalidValue("a domain cannot be excepted", remedy="name only the domains that are allowed")
     names = tuple(dict.fromkeys(_domain(text.removeprefix(DOMAIN)) for text in texts if text.startswith(DOMAIN)))
@@ -199,8 +203,9 @@ def _domain(text: str) -> str:
 
 def _ports(text: str) -> PortRange:
     """Parse a port range such as `tcp/80` or `udp/5000-5999`. Raises InvalidValue if it is malformed."""
+    refuse_list(text)
     parts = _PORTS.fullmatch(text)
     first, last = (int(parts[2] or 0), int(parts[3] or parts[2] or 65535)) if parts else (1, 0)
     if parts is None or not first <= last <= 65535:
-        raise InvalidValue(f"{text!r} is no port", remedy="write it like tcp/80, udp/53 or tcp/5000-5999")
+        raise InvalidValue(f"{text!r} is not a port", remedy="write it like tcp/80, udp/53 or tcp/5000-5999")
     return PortRange(cast("Protocol", parts[1]), first, last)

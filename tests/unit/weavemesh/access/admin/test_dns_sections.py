@@ -62,3 +62,9 @@ def test_entries_are_normalised_and_printed_as_a_file_with_the_same_content(read
 def test_a_wrong_entry_is_refused_with_its_line(read, section, entry, cause):
     with pytest.raises(UserError, match=f"line 3.*{cause}"):
         read(f"policies: {{}}\n{section}:\n  {entry}\n")
+
+
+@pytest.mark.parametrize("section", ["resolvers", "names"])
+def test_a_list_needs_no_brackets(read, section):
+    content = read(f"{section}:\n  office.lan: 172.20.0.53, 172.20.0.54,fd20::1\n")
+    assert getattr(content, section) == {"office.lan": ("172.20.0.53", "172.20.0.54", "fd20::1")}

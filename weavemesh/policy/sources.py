@@ -462,8 +462,9 @@ class PolicySources(Service):
 
         A peer name refers to exactly that peer. A nickname refers to every other reachable member that uses it.
         """
-        if is_peer_name(name):
-            return [PeerName(name)]
+        return [PeerName(name)] if is_peer_name(name) else self._with_nickname(name)
+
+    def _with_nickname(self, name: str) -> list[PeerName]:
         return [
             view.name
             for view in self._mesh.peers()
@@ -531,9 +532,12 @@ class PolicySources(Service):
                 remedy="rename the other one, or name it in --policy-from if it has replaced the first one",
             )
         if name not in self._sources:
+            meant = abridged(self._with_nickname(name), at_most=1) if host == name else ""
             return codes.POLICY_HOST_UNKNOWN(
                 f"the network policies of {name} are unknown, because it has not joined the mesh",
-                remedy="start it",
+                remedy=f"this is read as an ID; if you mean the host of that name, give {meant}"
+                if meant
+                else "start it",
                 subject=name,
             )
         return None

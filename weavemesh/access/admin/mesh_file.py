@@ -67,7 +67,8 @@ class MeshFiles(PolicyFiles):
         UserError, with the line number, if a route is invalid or a gateway cannot be resolved.
         """
         known = {gateway.name: gateway.peer for gateways in before.routes.values() for gateway in gateways}
-        known |= {name: PeerName(peer) for name, peer in peers.items() if peer}
+        # An ID stays an ID, even if its host is gone and another has taken it as a name.
+        known |= {name: PeerName(peer) for name, peer in peers.items() if peer and known.get(name) != name}
         for network, route in self._routes.items():
             try:
                 check_addition(network, routes=(), mesh=mesh)

@@ -30,7 +30,7 @@ class Gateways:
     """Resolves gateway names and monitors the gateways' health."""
 
     def __init__(self, host: Host, *, probes: TunnelProbes) -> None:
-        self._directory = host.directory
+        self._directory, self._host = host.directory, host
         self._probes, self._nodes = probes, host.nodes
         self._watched: frozenset[PeerName] = frozenset()
         self._watched_since: dict[PeerName, float] = {}
@@ -55,6 +55,21 @@ class Gateways:
             return PeerName(name)
         hosts = self._directory.host_names.find(name.lower())
         return next(iter(hosts)) if len(hosts) == 1 else None
+
+    def find_typed(self, name: str) -> PeerName | None:
+        """Resolve the argument of a command like `find`, but also accept a host name that has the form of an ID.
+
+        Options must use `find`: a new host does not know all IDs yet, so a member could pose as one by its name.
+        """
+        peer = self.find(name)
+        if peer == name and (hosts := self._namesakes(PeerName(name))):
+            return hosts[0] if len(hosts) == 1 else None
+        return peer
+
+    def _namesakes(self, peer: PeerName) -> list[PeerName]:
+        """Return the hosts whose name is this ID, unless a known host has the ID."""
+        is_known = peer in self._host.peers.ranges or self._host.mesh.core.peer(peer) is not None
+        return [] if is_known else [host for host in self._directory.host_names.find(peer) if host != peer]
 
     def similar(self, name: str) -> list[str]:
         """Return host names that are similar to `name`, as suggestions for a typo."""
@@ -88,6 +103,8 @@ class Gateways:
         """Return why the gateway is unusable for the network, such as "does not answer", or None if it is usable."""
         if peer is None:
             return "is not the name of one host in the mesh"
+        if self._namesakes(peer):
+            return "is read as an ID (for the host of that name, give its ID instead)"
         if peer in self._down:
             return "does not answer"
         if peer not in self._served:

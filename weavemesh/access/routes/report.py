@@ -2,6 +2,7 @@
 mesh. This module does no I/O.
 """
 
+import shlex
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Final
 
@@ -68,7 +69,7 @@ def _no_gateway_remedy(status: RouteStatus, *, is_any_up: bool) -> str:
         names = (
             peer if peer and peer in name else name for name, peer in zip(status.gateways, status.peers, strict=True)
         )
-        command = f"weavemesh route add {status.network} --via {','.join(names)}"
+        command = shlex.join(["weavemesh", "route", "add", status.network, "--via", ",".join(names)])
         return (
             f"a gateway needs the route too, so run `{command}` there; if it has it, `weavemesh status` there says why"
         )

@@ -88,7 +88,7 @@ class RouteService(Service):
 
     def find_gateway(self, name: str) -> PeerName | None:
         """Resolve a host name or peer ID to a member of the mesh. Return None if it matches no host, or several."""
-        peer = self._gateways.find(name)
+        peer = self._gateways.find_typed(name)
         return peer if peer in self._peers.ranges else None
 
     async def set_signed(self, wanted: Mapping[str, Mapping[str, PeerName]]) -> None:
@@ -111,7 +111,7 @@ class RouteService(Service):
 
     async def _add(self, request: requests.AddRouteRequest) -> Changed:
         network = parse_network(request.network)
-        gateways = {name: self._gateways.find(name) for name in parse_gateways(request.gateways)}
+        gateways = {name: self._gateways.find_typed(name) for name in parse_gateways(request.gateways)}
         for name in (name for name, peer in gateways.items() if peer is None):
             suggestion = "".join(f"did you mean {similar}? " for similar in self._gateways.similar(name)[:1])
             raise UserError(

@@ -1,5 +1,6 @@
 """Describes the holders of addresses in messages for users, because the address pool knows only idents."""
 
+import shlex
 from ipaddress import IPv4Address
 
 from weavemesh.base.codes import REFUSED
@@ -44,7 +45,9 @@ def in_use(address: IPv4Address | None, pool: AddressPool, directory: Directory,
     if holder in (HOST_IDENT, EXPOSED_IDENT):
         remedy = ", or run `weavemesh hide`" if holder == EXPOSED_IDENT else ""
         return REFUSED(f"{address} is in use by this host itself", remedy=f"choose another address{remedy}")
-    remedy = f"run `weavemesh ipam release {holder}`" if display_name == holder else f"remove {display_name}"
+    remedy = (
+        f"run `weavemesh ipam release {shlex.quote(holder)}`" if display_name == holder else f"remove {display_name}"
+    )
     return REFUSED(f"{address} is in use here by {display_name}", remedy=f"choose another address, or {remedy}")
 
 

@@ -430,6 +430,15 @@ def test_cached_document_replaces_saved_policies_only_when_it_is_confirmed(host)
     play(host, restarted, policy_from=["admin"])
 
 
+def test_nickname_in_the_form_of_an_id_is_reported_with_the_real_id(host):
+    async def scenario(agent):
+        host.documents.members = {OTHER: "productionrouter"}
+        (problem,) = await agent.parts.problems()
+        assert problem.code == "policy-host-unknown" and OTHER in problem.remedy
+
+    play(host, scenario, policy_from=["productionrouter"])
+
+
 def test_nickname_of_two_hosts_lets_none_of_them_in(host):
     async def scenario(agent):
         for peer in (OTHER, LIAR):

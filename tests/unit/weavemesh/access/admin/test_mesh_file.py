@@ -11,6 +11,7 @@ from weavemesh.access.admin.mesh_file import MeshFiles, as_text, changes
 from weavemesh.access.admin.revision import Content, Gateway, Revision
 from weavemesh.base import user_text
 from weavemesh.base.errors import UserError
+from weavemesh.cli.shared.policy_files import read_into
 from weavemesh.credentials.admin_key import AdminKey
 from weavemesh.policy.formats.files import PolicyFiles
 
@@ -124,3 +125,11 @@ def test_a_file_that_is_too_large_is_refused():
     many = "".join(f"  p{number}: {{for: app=a{number}, in: none}}\n" for number in range(5000))
     with pytest.raises(UserError, match="larger than"):
         read(f"policies:\n{many}").pack()
+
+
+def test_a_gateway_that_was_given_by_id_does_not_move_to_a_host_of_that_name(tmp_path):
+    gone, namesake, files = 16 * "a", 16 * "b", MeshFiles()
+    (tmp_path / "mesh.yaml").write_text(f"routes: {{172.20.0.0/24: {gone}}}")
+    read_into(files, [str(tmp_path / "mesh.yaml")], is_recursive=False)
+    before = files.content(peers={gone: gone}, before=Content(), mesh=[])
+    assert files.content(peers={gone: namesake}, before=before, mesh=[]) == before

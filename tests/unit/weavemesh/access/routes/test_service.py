@@ -110,3 +110,20 @@ def test_a_route_change_keeps_flows_to_the_addresses_of_this_host(monkeypatch, s
     _delete_stale(before=[ip_network(server)], now=[], mesh=[ip_network("10.32.0.0/12")])
     (selects,) = delete.call_args.args
     assert selects(Mock(server=ip_address(server).packed, source=ip_address("10.32.0.2").packed)) == is_deleted
+
+
+async def test_a_name_in_the_form_of_an_id_is_a_name_unless_a_host_has_that_id(tmp_path):
+    async with running_agent(tmp_path) as agent:
+        routes, own = agent.services["RouteService"], agent.host.identity.name
+        agent.host.peers.set_ranges({own: (ip_network("10.32.0.0/25"),), OTHER: (ip_network("10.32.0.128/25"),)})
+        agent.patch.setattr(agent.host.directory.host_names, "find", lambda name: {own: name})
+        for name, peer in (("productionrouter", own), (OTHER, OTHER)):
+            await agent.ask(ADD_ROUTE, network=LAN, gateways=(name,))
+            assert routes.statuses()[0].peers == (routes.find_gateway(name),) == (peer,)
+
+
+async def test_an_id_in_an_option_is_never_taken_for_a_name(tmp_path, monkeypatch):
+    monkeypatch.setattr(HostNames, "find", Mock(return_value={LIAR: OTHER}))
+    async with running_agent(tmp_path, routes={ip_network(OFFICE): (OTHER,)}) as agent:
+        (status,) = agent.services["RouteService"].statuses()
+        assert status.peers == (OTHER,) and "read as an ID" in str(status)

@@ -11,7 +11,7 @@ import pytest
 
 from tests.toolkit.agent import SECRET_FILE, addresses_of, leftovers, resolve, share_secret, start_mesh, wait_until_well
 from tests.toolkit.device import FILE, bring_up_device
-from tests.toolkit.lab import PROJECT, running
+from tests.toolkit.lab import PROJECT, running, wait_until
 from tests.toolkit.office import NETWORK, PRINTER, office_behind, wait_for_answer
 from tests.toolkit.pings import every_ping_answered
 
@@ -65,6 +65,47 @@ def test_it_reaches_containers_and_routes_and_is_shown_as_a_device(shared):
     (listed,) = devices(shared.one)
     assert listed["endpoint"].startswith("192.0.2.3:") and listed["last_seen_s"] is not None
     wait_until_well(shared.one, shared.two)
+
+
+def said(host, *words):
+    result = host.weavemesh(*words)
+    return " ".join((result.stdout + result.stderr).split())
+
+
+def test_commands_say_where_it_is_and_what_keeps_its_packets_from_arriving(shared):
+    one, two = shared.one, shared.two
+    assert "other hosts with devices: one" in said(two, "device", "list")
+    assert "last handshake" in (answer := said(one, "why", "laptop", "web")) and "do not arrive" not in answer
+    added = said(two, "device", "add", "phone", "--internet", "--no-ipv6", "--no-dns")
+    try:
+        assert "IPv6 traffic bypasses" in added and "DNS queries" in added
+        for ends in (("phone", "web"), ("web", "phone"), ("phone", PRINTER), ("phone", "198.51.100.7", "tcp/80")):
+            assert "phone has not connected" in said(two, "why", *ends), ends
+        assert "belongs to the device's host" in said(two, "why", "phone", "192.0.2.2", "tcp/443")
+        assert "IPv6 traffic bypasses" in said(two, "why", "phone", "2001:db8::7", "tcp/443")
+    finally:
+        two.weavemesh("device", "remove", "phone")
+
+
+@pytest.mark.long
+def test_no_remedy_names_an_option_that_does_not_apply_to_devices(lab):
+    (host,) = lab.lan("one")
+    host.weavemesh("up", "--init")
+    host.weavemesh("device", "add", "phone")
+    host.weavemesh("down")
+    host.ip("link", "add", "wmdevices", "type", "bridge")
+
+    def wait_for_remedy(text):
+        wait_until(lambda: any(text in problem["remedy"] for problem in host.status()["problems"]), what=text)
+        assert not re.search("--port|--interface", str(host.status()["problems"]))
+
+    with host.call(lambda: socket.socket(type=socket.SOCK_DGRAM)) as holder:
+        holder.bind(("", 6787))
+        host.weavemesh("up")
+        wait_for_remedy("wmdevices")
+        host.ip("link", "delete", "wmdevices")
+        wait_for_remedy("port for devices")
+    wait_until_well(host)
 
 
 def widen_tunnel(laptop):

@@ -14,7 +14,7 @@ from weavemesh.access.devices import requests
 from weavemesh.access.devices.config_file import config_text, parse_endpoint, qr_code
 from weavemesh.api.client import ApiClient
 from weavemesh.base.errors import UserError
-from weavemesh.base.formatting import duration, printable
+from weavemesh.base.formatting import abridged, duration, printable
 from weavemesh.base.table import Column, Cut, Drop, Table
 from weavemesh.base.terminal import width
 from weavemesh.base.types import PrivateKey, PublicKey
@@ -23,6 +23,8 @@ from weavemesh.cli.shared.invocation import Invocation
 from weavemesh.cli.shared.parameters import label
 from weavemesh.cli.shared.result import Output, Result, sentences
 from weavemesh.config.routes import parse_network
+from weavemesh.mesh.directory.model import DEVICE_LABEL
+from weavemesh.mesh.directory.requests import ask_names
 
 _COLUMNS = (
     Column("NAME", Cut(9, to=24, tail=5)),
@@ -102,6 +104,10 @@ def add(
     text, notes = config, list(map(printable, settings.notes))
     if internet and not settings.has_internet:
         notes.append("that host's release ignores --internet; upgrade it, remove the device, and add it again")
+    if internet and no_ipv6:
+        notes.append("warning: the device's IPv6 traffic bypasses the tunnel; disable IPv6 there, or omit --no-ipv6")
+    if internet and (no_dns or not settings.dns):
+        notes.append("warning: the device keeps its own resolvers, so its DNS queries may bypass the tunnel or fail")
     if private_key and sys.stdout.isatty() and not cli.as_json:
         code = qr_code(config, columns=width() or 0)
         narrow = "this window is too narrow for the QR code; import the text, or remove the device and add it again"
@@ -144,10 +150,20 @@ def list_devices(cli: Invocation) -> Output:
         ]
         is_lacking = any(status.missing_networks for status in devices)
         hints = ["add the networks that a file lacks to its AllowedIPs"] if is_lacking else []
-        empty_note = f"there are no devices; add one with `{cli.program.name} device add`"
+        empty_note = f"no device joins here; add one with `{cli.program.name} device add`"
+        is_single = cli.hosts is None or len(cli.hosts) == 1
+        if is_single and not (devices or cli.as_json) and (others := _hosts_with_devices(agent)):
+            empty_note = (
+                f"no device joins here; other hosts with devices: {others}; list them there, or with `--on all`"
+            )
         return Result(devices, [Table(_COLUMNS, rows)], hints=hints, if_empty=empty_note)
 
     return cli.ask(ask)
+
+
+def _hosts_with_devices(agent: ApiClient) -> str:
+    hosts = {name.nickname or name.peer for name in ask_names(agent) if DEVICE_LABEL in name.labels}
+    return printable(abridged(sorted(hosts), at_most=4))
 
 
 def _make_output_private() -> None:

@@ -85,7 +85,7 @@ def list_routes(cli: Invocation) -> Output:
             for status in routes
         ]
         how = f"`{cli.program.name} route add`" if cli.program.is_plugin else "`weavemesh apply`"
-        empty_note = f"there are no routes; add one with {how}"
+        empty_note = f"there are no routes here; add one with {how}"
         return Result(routes, [Table(_COLUMNS, rows)], if_empty=empty_note)
 
     return cli.ask(ask)

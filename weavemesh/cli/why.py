@@ -62,12 +62,12 @@ def why(cli: Invocation, source: str, destination: str | None, port: Port | None
 
     if cli.hosts is None or destination is None:
         return cli.ask(ask)
-    # Run the diagnosis on the host where the source runs. The destination's host is asked only whether its policies
-    # allow the connection.
+    # Run the diagnosis on the host where the source runs. The destination's host is asked only about its policies,
+    # firewalls and devices.
     of_source = cli.hosts.only(cli.hosts.running(source))
     if cli.hosts.are_nodes:
         return HostResults(of_source, partial(_in_pod, words=command_words(with_json=True)))
-    other = cli.hosts.running(destination).agent if port else None
+    other = cli.hosts.running(destination).agent
     return HostResults(of_source, lambda host: ask(host.agent, other))
 
 

@@ -13,7 +13,7 @@ from weavemesh.base.errors import UserError
 from weavemesh.base.formatting import abridged
 from weavemesh.base.types import IPAddress, IPNetwork
 from weavemesh.linux.firewalls.iptables import DNS_SERVER
-from weavemesh.linux.internet import non_public_networks
+from weavemesh.linux.internet import NOT_PUBLIC, non_public_networks
 from weavemesh.linux.netlink import conntrack
 from weavemesh.linux.resolv_conf import has_route
 from weavemesh.mesh.control.address_pool import AddressPool
@@ -150,9 +150,7 @@ class Explanation:
                 if not self._endpoints.is_routed_on(host, server.address):
                     return self._unknown(client, "decides by its own routes where devices may connect")
             elif not self._is_open_to_devices(server, is_local=host is None):
-                others = " and routed networks" if self._closed is None else ", routed networks and the internet"
-                sentence = f"{client.display_name} is a device, and reaches only containers, Services{others}"
-                return Decision(False, (), sentence)
+                return self._closed_to_device(client, server)
         return self._by_rules(policies, client, server, direction, name=name)
 
     def _by_rules(
@@ -177,6 +175,15 @@ class Explanation:
                 decision, sentence=f"{decision.sentence}, but with `--policy observe` nothing is dropped"
             )
         return decision
+
+    def _closed_to_device(self, client: Endpoint, server: Endpoint) -> Decision:
+        if any(server.address in network for network in self._closed or () if network not in NOT_PUBLIC):
+            sentence = f"{server.address} belongs to the device's host or its LAN, which --internet does not open"
+            return Decision(
+                False, (), sentence, "point the site's name to its container under `names` in the mesh file"
+            )
+        others = " and routed networks" if self._closed is None else ", routed networks and public addresses"
+        return Decision(False, (), f"{client.display_name} is a device, and reaches only containers, Services{others}")
 
     def _is_open_to_devices(self, server: Endpoint, *, is_local: bool) -> bool:
         if not server.is_mesh:

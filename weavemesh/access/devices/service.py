@@ -37,6 +37,10 @@ from weavemesh.policy.enforce.enforcer import Enforcer
 DEVICES_MAX: Final = 500
 """Maximum number of devices per host. This is half the number of names that a host can publish."""
 _EVERYTHING: Final = (ip_network("0.0.0.0/0"), ip_network("::/0"))
+_SPLIT_INTERNET: Final = (*types.without(_EVERYTHING[0], [ip_network("0.0.0.0/8")]), *_EVERYTHING[1].subnets())
+"""Replaces the default routes in a file with exclusions. Windows blocks all other traffic if a /0 remains, and macOS
+mishandles any other route that covers 0.0.0.0/8.
+"""
 _LABEL: Final = re.compile(r"[a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?")
 
 
@@ -139,8 +143,7 @@ class DeviceService(Service):
                     "with --internet and --exclude, the file must leave out the endpoint, and a name can change",
                     remedy="give --endpoint an address, or omit --exclude",
                 )
-            with_gaps = {network.version for network in chosen}
-            inside, excluded = [], (*chosen, *(ip_network(ip) for ip in outer if ip.version in with_gaps))
+            inside, excluded = [], (*chosen, *map(ip_network, outer)) if chosen else ()
         async with self._changing:
             self._check_addition(full_name)
             notes = list(self._notes(full_name, endpoint, inside=inside))
@@ -150,7 +153,8 @@ class DeviceService(Service):
                 1, "that address is private; if this host is behind a NAT, name its public address with --endpoint"
             )
         domain = self._host.config.dns_domain
-        offered = (network for network in map(ip_network, device.networks) if device.has_ipv6 or network.version == 4)
+        networks = _SPLIT_INTERNET if device.has_internet and excluded else map(ip_network, device.networks)
+        offered = (network for network in networks if device.has_ipv6 or network.version == 4)
         return requests.DeviceSettings(
             addresses=self._addresses_of(device),
             networks=tuple(str(part) for network in offered for part in types.without(network, excluded)),

@@ -5,6 +5,7 @@ from typing import Final, Literal
 
 from weavemesh.base.errors import UserError, permission_remedy
 from weavemesh.linux import codes
+from weavemesh.linux.interface_names import DEVICES_INTERFACE
 from weavemesh.linux.netlink import rtnetlink
 from weavemesh.linux.netlink.rtnetlink import Link
 from weavemesh.linux.netlink.sockets import KernelError
@@ -74,7 +75,7 @@ def name_is_taken(link: Link) -> UserError:
     """Return the error to raise when an interface of another type has the tunnel device's name."""
     return UserError(
         f"{link.name} exists and is {f'a {link.kind}' if link.kind else 'hardware'}, not a WireGuard device",
-        remedy="remove it, or choose another name with --interface",
+        remedy=f"remove {link.name}" + ", or choose another name with --interface" * (link.name != DEVICES_INTERFACE),
         code=codes.INTERFACE_TAKEN,
     )
 

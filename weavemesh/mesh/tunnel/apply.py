@@ -321,7 +321,11 @@ class Kernel:
                 await self._perform(action)
                 outcomes.append(None)
             except FAILURES as error:
-                outcomes.append(_problem(action, error))
+                problem = _problem(action, error)
+                is_taken = isinstance(error, UserError) and error.problem.code == codes.UDP_PORT_TAKEN.name
+                if is_taken and not self._is_primary:
+                    problem = replace(problem, remedy="end that process, because the port for devices is fixed")
+                outcomes.append(problem)
         return outcomes
 
     async def _set_peers(self, changes: Sequence[SetPeer]) -> None:

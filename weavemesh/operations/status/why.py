@@ -7,7 +7,6 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from weavemesh.access.devices.requests import LIST_DEVICES, DeviceStatus
 from weavemesh.access.routes.requests import RouteStatus
 from weavemesh.api.client import ApiClient
 from weavemesh.base.errors import UserError
@@ -21,6 +20,7 @@ from weavemesh.operations.status.explain import domain_of, find_peer, own_cluste
 from weavemesh.operations.status.report import PeerStatus, StatusReport
 from weavemesh.operations.status.requests import OBSTACLES, STATED, HostQuery, ObstacleQuery
 from weavemesh.operations.status.settled_status import settled_status
+from weavemesh.operations.status.why_device import device_notes
 from weavemesh.operations.status.why_service import Resolution, resolve_destination, wrong_port
 from weavemesh.policy.requests import EVALUATE, ConnectionRequest
 
@@ -170,11 +170,11 @@ def _obstacles(
 
     `other` is the agent on the destination's host, or on the `gateway`.
     """
-    if destination is None:
-        return []
     try:
         start = _address(report, _resolve_end(client, report, start, {}))
         source = find_peer(report, start)
+        if destination is None:
+            return device_notes(client, start, None)
         server = ip_address(_address(report, destination))
     except (UserError, ValueError):
         return []
@@ -185,7 +185,8 @@ def _obstacles(
     target = None
     with suppress(UserError):
         target = find_peer(report, str(server))
-    sentences, is_answered = _device_warnings(client, query), False
+    sentences, is_answered = device_notes(client, start, server), False
+    sentences += device_notes(other, start, server) if other else ()
     # Another host's packets to the outside need not pass this host, even if it is one of their gateways.
     is_involved = source.ourselves or target is not None
     for agent in filter(None, (client, other) if is_involved else ()):
@@ -223,26 +224,6 @@ def _in_family(report: StatusReport, text: str, server: IPAddress) -> str:
     if server.version == 4 or not report.ipam.ipv6_range:
         return str(ipv4)
     return str(ip_address(ip_network(report.ipam.ipv6_range)[0].packed[:-4] + ipv4.packed))
-
-
-def _device_warnings(client: ApiClient, query: ObstacleQuery) -> list[str]:
-    """Return a warning if the client is a device whose WireGuard configuration does not route the destination.
-
-    That configuration determines what the device sends into the tunnel. The host knows only the configuration that it
-    originally printed, and the user may have edited it since.
-    """
-    devices: tuple[DeviceStatus, ...] = ()
-    with suppress(UserError):
-        devices = client.ask(LIST_DEVICES)
-    server = ip_address(query.server)
-    return [
-        f"the printed file of {device.name} lacks {network}, so the device uses the tunnel for it only if you have "
-        "added it to AllowedIPs"
-        for device in devices
-        if query.client in device.addresses
-        for network in (*device.missing_networks, *device.excluded_networks)
-        if server in ip_network(network)
-    ]
 
 
 def _outside_address(report: StatusReport, names: Sequence[NameStatus], text: str) -> str | None:
@@ -314,7 +295,8 @@ def _end_warning(client: ApiClient, report: StatusReport, end: str, *, is_ipv6: 
             return f"{users[0].name} is a device without IPv6, so packets do not arrive"
         return (
             f"{users[0].name} is a device that connects through {peer.host}, and cannot connect to hosts; packets "
-            "arrive only while it is connected, which `weavemesh device list` shows there"
+            "arrive only while it is connected"
+            + ("" if peer.ourselves else ", which `weavemesh device list` shows there")
         )
     if users:
         has_ipv6 = text in users[0].addresses if ":" in text else len(users[0].addresses) > 1

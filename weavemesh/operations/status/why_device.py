@@ -1,0 +1,45 @@
+"""Explains for `weavemesh why` whether a laptop or phone is connected, and what its file keeps out of the tunnel."""
+
+from contextlib import suppress
+from ipaddress import ip_network
+from typing import Final
+
+from weavemesh.access.devices.requests import LIST_DEVICES, PORT, DeviceStatus
+from weavemesh.api.client import ApiClient
+from weavemesh.base.errors import UserError
+from weavemesh.base.formatting import duration, printable
+from weavemesh.base.types import IPAddress
+
+SESSION_S: Final = 180
+"""WireGuard rejects a session this long after its handshake. A connected device renews it earlier."""
+
+
+def device_notes(agent: ApiClient, client: str, server: IPAddress | None) -> list[str]:
+    """Return sentences about the ends that are devices of this agent. `server` is None for a domain."""
+    notes = []
+    # Agents of older releases have no devices.
+    with suppress(UserError):
+        for device in agent.ask(LIST_DEVICES):
+            notes += [_state(device)] if {client, str(server)} & {*device.addresses} else []
+            notes += _left_out(device, server) if server and client in device.addresses else []
+    return [*map(printable, notes)]
+
+
+def _state(device: DeviceStatus) -> str:
+    lost = f"so packets do not arrive; activate its tunnel, and check that it reaches UDP port {PORT} of its host"
+    if device.last_seen_s is None:
+        return f"{device.name} has not connected since it was added or its host came up, {lost}"
+    seen = f"the last handshake of {device.name} was {duration(device.last_seen_s)} ago"
+    return f"{seen}, from {device.endpoint}" if device.last_seen_s <= SESSION_S else f"{seen} and has expired, {lost}"
+
+
+def _left_out(device: DeviceStatus, server: IPAddress) -> list[str]:
+    """Return a warning if the device's file did not route `server`. The user may have edited the file since."""
+    if server.version == 6 and len(device.addresses) == 1:
+        return [f"{device.name} has no IPv6 address in the mesh, so its IPv6 traffic bypasses the tunnel"]
+    return [
+        f"the printed file of {device.name} lacks {network}, so the device uses the tunnel for it only if you have "
+        "added it to AllowedIPs"
+        for network in (*device.missing_networks, *device.excluded_networks)
+        if server in ip_network(network)
+    ]

@@ -230,6 +230,8 @@ bench: setup
 	@$(BIN)/python -m tests.bench.tcp_fallback
 	@$(BIN)/python -m tests.bench.lossy_paths
 	@$(BIN)/python -m tests.bench.mesh_file
+	@sh scripts/packages.sh nebula:nebula
+	@$(BIN)/python -m tests.bench.nebula
 	@$(BIN)/python -m tests.bench.growing_mesh
 	@$(BIN)/python -m tests.bench.slow_agent
 	@$(BIN)/python -m tests.bench.light_peers

@@ -17,7 +17,8 @@ PINGS_PER_SECOND = 1000
 class PairPings:
     """Has a raw socket on each host. A pair is pinged again and again until it has answered once."""
 
-    def __init__(self, machines):
+    def __init__(self, machines, interface="wm0"):
+        self._interface = interface
         self._sockets = {machine: machine.call(_open) for machine in machines}
         self._addresses = {}
         self._machines = {}
@@ -27,6 +28,11 @@ class PairPings:
         for opened in self._sockets.values():
             opened.close()
 
+    def address_of(self, machine):
+        """Return the machine's address in the mesh. Raises OSError if it has none yet."""
+        request = struct.pack("40s", self._interface.encode())
+        return socket.inet_ntoa(fcntl.ioctl(self._sockets[machine], _SIOCGIFADDR, request)[20:24])
+
     def expect_all(self, machines, *, and_with=()):
         """Wait for all pairs of these machines, and for each of them with each machine of `and_with`."""
         self.missing = {*combinations(machines, 2), *product(machines, and_with)}
@@ -35,8 +41,7 @@ class PairPings:
         """Ping the missing pairs whose hosts have addresses, wait for the answers, and return whether none is left."""
         for machine in {machine for pair in self.missing for machine in pair} - self._addresses.keys():
             with suppress(OSError):
-                address = fcntl.ioctl(self._sockets[machine], _SIOCGIFADDR, struct.pack("40s", b"wm0"))[20:24]
-                self._addresses[machine] = socket.inet_ntoa(address)
+                self._addresses[machine] = self.address_of(machine)
                 self._machines[self._addresses[machine]] = machine
         sent = 0
         for one, other in self.missing:

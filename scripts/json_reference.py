@@ -19,6 +19,7 @@ from weavemesh.access.kubelets.requests import ForwardedKubelet
 from weavemesh.access.routes.requests import RouteStatus
 from weavemesh.base.problem import Problem
 from weavemesh.base.request import Changed
+from weavemesh.config.options import OptionValue
 from weavemesh.containers.compose.results import PreparedProject, ProjectPolicies
 from weavemesh.containers.ipam.requests import Holder
 from weavemesh.containers.multicast.requests import Groups, MulticastStatus
@@ -128,7 +129,7 @@ _CHANGING = (
     "cni install", "cni uninstall", "connect", "detach", "device remove", "dns add", "dns remove", "down",
     "expel", "forget", "hide", "invite --revoke",
     "ipam release", "ipam yield", "mirror POD", "policy delete", "reset", "rmpeer", "rotate-key", "secret --write",
-    "route add", "route remove", "secret rotate", "stop", "uninstall", "up",
+    "route add", "route remove", "secret rotate", "set --mtu N", "stop", "uninstall", "up",
 )  # fmt: skip
 OUTPUTS: Mapping[str, Any] = {
     **dict.fromkeys(("admin create", "admin show"), Trusted),
@@ -158,6 +159,7 @@ OUTPUTS: Mapping[str, Any] = {
     "route list": list[RouteStatus],
     "secret": Secret,
     "secret fingerprint": Fingerprint,
+    "set": list[OptionValue],
     "status": Status,
     "status connections": list[report.ConnectionStatus],
     "status ipam": report.IpamStatus,

@@ -26,29 +26,32 @@ MANUAL = FOLDER.parents[1] / "deploy" / "weavemesh.8"
 COMMANDS = """\
 # Commands
 
-`weavemesh help COMMAND` shows the same text. Most commands need root.
+`weavemesh help COMMAND` shows the same text. Most commands need root. All take `--run-dir` to choose the agent and
+[`--on`](remote.md) to run elsewhere, and [most](json.md) take `--json`.
 
-The exit status is 0 if all is well, 1 if there is a problem, 2 if the command was used wrongly, and 3 if no agent runs
-on this host.
+The exit status is 0 if all is well, 1 if there is a problem, 2 for a usage error, and 3 if no agent is running.
 """
 OPTIONS = """\
 # Options
 
-These are the options of `weavemesh up`. Each can also be set as an environment variable: on Kubernetes in the agent's
-container, and for the systemd service in `/etc/weavemesh/options`. Set a variable to `yes` if its option has no value.
+`weavemesh set --mtu 1380` checks an option, and stores it in `/etc/weavemesh/options` for every later start.
+`weavemesh set --unset mtu` removes it, and `weavemesh set` lists the options with their sources. On Kubernetes, set the
+variables in the DaemonSet instead. The variable of an option without a value is `yes` or `no`.
 
-To change an option of a running agent, run `weavemesh stop` first. Pods stay connected, except for some seconds after a
-change of port, interface or data path. Pods that exist keep their MTU. Tunnels over TCP and relaying between IPv4 and
-IPv6 pause while the agent is stopped.
+`weavemesh stop` and `weavemesh up` apply a change. Containers stay connected, except for some seconds after a change of
+port, interface or data path, and keep their MTU. Tunnels over TCP and relaying between IPv4 and IPv6 pause meanwhile.
 
-Some changes can cut hosts off, and `weavemesh up` warns about them:
+Some changes can cut hosts off, and `set` warns about them:
 [another port](../guides/blocked-udp.md#change-the-port-of-a-host), a removed `--advertise` or `--proxy`, and a new
 `--no-relay` or `--no-discovery`.
 
 ## What is kept
 
-An option applies only if it is given for this start. `weavemesh up` names those that the last start had and this one
-lacks. Only these are kept until you give another value:
+Arguments of `up` take precedence over variables, these over the options file, and the file over kept values. With the
+systemd service, `up` refuses an option that the next boot would lose. Without it, the agent reads the file only once
+`set` was used for it, and takes no secrets from it. The file belongs to one agent, and survives `reset`.
+
+An argument or variable applies to one start. Only these are kept without `set`:
 
 - the hosts to connect to, with the changes by `weavemesh connect` and `weavemesh forget`
 - `--ipalloc-range`, `--ipalloc-range6` and `--ipalloc-default-subnet`
@@ -56,11 +59,9 @@ lacks. Only these are kept until you give another value:
 - `--state-dir`. A `--run-dir` says which agent you mean, so each command needs it. With your own run directory, the
   state directory is kept as long as that directory exists.
 - `--admin`, until [`weavemesh admin`](mesh-file.md#which-revision-a-host-accepts) changes it
-- all options that were given with an invitation, until `weavemesh up --unset OPTION` removes one. With the service,
-  they are in the options file. A `--route` among them becomes an ordinary route; `weavemesh route remove` removes it.
+- the options that were given with an invitation. A `--route` among them becomes a route of `weavemesh route`.
 
-`weavemesh status --details` shows what was kept. `weavemesh up --no-resume` drops the first three kinds. On
-Kubernetes nothing is kept: the DaemonSet has all options.
+`weavemesh up --no-resume` drops the first three kinds. On Kubernetes nothing is kept.
 
 Options are kept when the agent is ready, so a start that fails keeps nothing. If the very first start is stopped while
 it still waits for its hosts, `weavemesh up` without hosts continues it.
@@ -68,8 +69,8 @@ it still waits for its hosts, `weavemesh up` without hosts continues it.
 METRICS = """\
 # Metrics
 
-`weavemesh up --metrics-addr 0.0.0.0:6782` serves these metrics for Prometheus at `/metrics`. On Kubernetes the
-metrics are on by default.
+After `weavemesh set --metrics-addr 0.0.0.0:6782`, the agent serves these metrics for Prometheus at `/metrics`.
+On Kubernetes they are on by default.
 
 Metrics named `weave_…` have the same meaning as in Weave Net.
 
@@ -93,14 +94,14 @@ weavemesh \- encrypted network for containers on many hosts
 .SH COMMANDS
 """
 MANUAL_TAIL = r""".SH EXIT STATUS
-0 all is well, 1 there is a problem, 2 the command was used wrongly, 3 no agent runs on this host.
+0 all is well, 1 there is a problem, 2 usage error, 3 no agent is running on this host.
 .SH FILES
 .TP
 .B /etc/weavemesh/secret
 The cluster secret. Only root can read it.
 .TP
 .B /etc/weavemesh/options
-Options of the service as variables, such as WEAVEMESH_TARGETS="host1 host2".
+The options that weavemesh set has stored.
 .TP
 .B /var/lib/weavemesh
 Identity and addresses of this host, and what it knows of the mesh.
@@ -112,9 +113,9 @@ The first two hosts of a mesh:
 .PP
 .in +4n
 .EX
-host1# weavemesh secret \-\-write      # copy /etc/weavemesh/secret to host2
-host1# weavemesh up
-host2# weavemesh up host1
+host1# weavemesh up \-\-init
+host1# weavemesh invite
+host2# weavemesh up \-\-invitation ...
 .EE
 .in
 .SH SEE ALSO
@@ -154,8 +155,17 @@ def leaves() -> list[click.Context]:
 
 def commands_page() -> str:
     """The help of each command."""
-    helps = {context.command_path: context.get_help().partition("\nExit status:")[0] for context in leaves()}
+    helps = {context.command_path: _own_help(context) for context in leaves()}
     return COMMANDS + "".join(f"\n## {name}\n\n```text\n{text}```\n" for name, text in helps.items())
+
+
+def _own_help(context: click.Context) -> str:
+    """The help of a command, without what the introduction and the page of options already say."""
+    text = context.get_help().partition("\nExit status:")[0]
+    text = re.sub(r"(?m)^  (--json|--run-dir DIR|-h, --help)  .*\n( {5}.*\n)*", "", text).replace("Options:\n\n", "")
+    if context.info_name in ("up", "set"):
+        return re.sub(r"(?ms)^Network:.*(?=^Example:)", "options.md lists the agent's options.\n\n", text)
+    return text
 
 
 def manual_page() -> str:

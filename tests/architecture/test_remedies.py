@@ -47,7 +47,7 @@ TEXTS = [(path.relative_to(PROJECT), text) for path in MODULES for text in texts
 def usage_error(line):
     """Return why the command line refuses a line. A text may leave out arguments, and may use placeholders."""
     line = re.sub(r"^weavemesh (--on \S+) (.*)", r"weavemesh \2 \1", line).replace(" --help", "")
-    line = line.replace(f" --{VARIABLE} {VARIABLE}", "")
+    line = line.replace(f" --{VARIABLE} {VARIABLE}", "").replace(f" set {VARIABLE}", " set")
     path = max((path for path in CONTEXTS if f"{line} ".startswith(f"{path} ")), key=len)
     rest = line.removeprefix(path).split()
     if isinstance(CONTEXTS[path].command, click.Group) and rest and not rest[0].startswith(("-", VARIABLE)):

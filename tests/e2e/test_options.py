@@ -10,7 +10,6 @@ import pytest
 from tests.toolkit.agent import SECRET_FILE, bring_up, kill_agent, leftovers, wait_until_well
 from tests.toolkit.lab import BIN, running, wait_until
 from tests.toolkit.systemd import OPTIONS_FILE, systemd_machine
-from weavemesh.config import options_file
 from weavemesh.config.options import Options, merge
 from weavemesh.credentials.cluster_secret import ClusterSecret
 
@@ -57,13 +56,14 @@ def host(request, lab):
     """A machine, and a function that restarts its agent with options in one of the places."""
 
     def restart(options):
+        lines = [f'{name}="{value}"' for name, value in options.variables().items()]
         if request.param == "options file":
-            machine.write_file(OPTIONS_FILE, "\n".join(options_file.lines(options)))
+            machine.write_file(OPTIONS_FILE, "\n".join(lines))
             machine.run("systemctl", "restart", "weavemesh")
             return
         machine.weavemesh("stop")
         if request.param == "variables":
-            machine.run("sh", "-c", " ".join((*options_file.lines(options), str(BIN / "weavemesh"), "up")))
+            machine.run("sh", "-c", " ".join((*lines, str(BIN / "weavemesh"), "up")))
         else:
             machine.weavemesh("up", *options.arguments())
 

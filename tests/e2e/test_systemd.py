@@ -85,7 +85,7 @@ def test_the_service_replaces_an_agent_that_was_started_by_hand(host):
 def test_options_come_from_the_file_and_a_change_asks_for_a_restart(host):
     host.run("systemctl", "enable", "weavemesh")
     refused = host.weavemesh("up", "--policy=observe", check=False)
-    assert f"{OPTIONS_FILE}; run `weavemesh up --enable --policy=observe`, or write WEAVEMESH_POLICY=" in refused.stderr
+    assert f"{OPTIONS_FILE}; run `weavemesh set --policy=observe`" in refused.stderr
     assert_stopped(host)
     host.write_file(OPTIONS_FILE, "WEAVEMESH_POLICY=observe\n")
     host.weavemesh("up", "--policy=observe")

@@ -75,9 +75,7 @@ def test_a_forwarded_port(guide, lab, service_host):
     install({host1: "198.51.100.2", host2: "10.101.0.2"})
     found_mesh(host1)
     host2.weavemesh(*invite(host1), "--enable")
-    assert (
-        "`weavemesh up --enable --advertise=" in host2.weavemesh("up", "--advertise=198.51.100.7", check=False).stderr
-    )
+    assert "`weavemesh set --advertise=" in host2.weavemesh("up", "--advertise=198.51.100.7", check=False).stderr
     router.nft(NO_OTHER_UDP)
     guide.run()
     connections = partial(host1.weavemesh, "status", "connections", check=False)

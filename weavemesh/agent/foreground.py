@@ -178,6 +178,8 @@ class _SavedOptions:
             # newer release knows.
             self._previous_content = None if self.last is None else (self._state_dir / OPTIONS_FILE).read_bytes()
             before = None if self.last is None else self.last.succeeded
+            if self.last is not None and before is not None:
+                before = before.without(self.last.unset or ())
             try:
                 save_start(self._state_dir, LastStart(options=self._options, was_ready=False, before=before))
             except UserError as error:

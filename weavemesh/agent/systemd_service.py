@@ -98,9 +98,8 @@ class Service:
         return str(self.unit.variable_files[-1]) if self.unit.variable_files else f"the unit {self.unit.name}"
 
     @property
-    def takes_enable(self) -> bool:
-        """Whether this is weavemesh's own unit and reads the options file that `weavemesh up --enable` writes."""
-        return self.unit.name == UNIT and options_file.PATH in self.unit.variable_files
+    def reads_options_file(self) -> bool:
+        return options_file.PATH in self.unit.variable_files
 
     @property
     def is_failing(self) -> bool:

@@ -21,6 +21,7 @@ _NEW_HOST: Final = "the agent starts again as a new host by itself; then delete 
 
 INSTEAD: Final = {
     "up": _DAEMONSET,
+    "set": _DAEMONSET,
     "stop": f"the DaemonSet keeps the agents running; {_RESTART}",
     "down": _UNINSTALL,
     "uninstall": _UNINSTALL,

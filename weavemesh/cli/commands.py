@@ -6,52 +6,53 @@ COMMANDS: Final = {
     "Set up a mesh": {
         "up": "start the agent and join the mesh, or connect it to more hosts",
         "invite": "print a command that lets a new host join the mesh",
-        "apply": "give all hosts the policies and routes of a mesh file",
-        "status": "show the hosts of the mesh, and all problems",
+        "apply": "apply the policies, routes and names of a mesh file to all hosts",
+        "status": "show the hosts of the mesh, and any problems",
+        "set": "store, remove or list the options of this host",
     },
     "Find problems": {
-        "check": "send test packets between pods, and show where they stop",
-        "why": "explain the path and the policies between two hosts or pods",
-        "netcheck": "show how other hosts see this host, and the type of its NAT",
-        "ui": "show hosts, pods and their connections in a browser",
+        "check": "send test packets, and show where they are lost",
+        "why": "explain the path of a connection, and what allows or denies it",
+        "netcheck": "show how other hosts see this host, and its NAT type",
+        "ui": "serve a live map of the mesh",
         "report": "print the data for a bug report as JSON, without secrets",
         "help": "explain a command, or a problem by its code",
         "version": "print the version",
     },
     "Connect containers, and manage names and addresses": {
-        "ps": "list the pods and containers of this host",
+        "ps": "list this host's containers or pods",
         "compose": "prepare a Compose project for the mesh, without editing it",
         "attach": "connect a container, process or network namespace to the mesh",
-        "detach": "disconnect it again",
+        "detach": "undo `attach`",
         "cni": "install or remove the CNI plugin for container runtimes",
-        "dns": "add, remove or list names in the mesh",
+        "dns": "list DNS names, or manage those outside the mesh file",
         "dns-args": "print the DNS options for `docker run`",
         "device": "let laptops and phones join with the WireGuard app",
-        "route": "reach the networks behind hosts, through gateways",
-        "expose": "give this host one more address in the mesh, and print it",
+        "route": "list routes, or manage those outside the mesh file",
+        "expose": "add an extra mesh address to this host",
         "hide": "remove the address that `expose` added",
         "ipam": "allocate, release or look up addresses",
     },
     "Watch and restrict traffic": {
-        "flows": "list the connections of pods and containers, and what is denied",
+        "flows": "list connections, including denied ones",
         "capture": "write the packets of a pod or container to standard output",
         "mirror": "copy the packets of a pod or container to a collector",
-        "policy": "restrict which containers, networks and domains can connect",
+        "policy": "list policies, or manage those outside the mesh file",
     },
     "Manage members and keys": {
-        "expel": "exclude a host by giving all others a new cluster secret",
+        "expel": "lock a host out by rotating the cluster secret without it",
         "admin": "create, show or replace the key that signs the mesh file",
         "secret": "create the cluster secret, show its fingerprint, or replace it",
         "connect": "connect the running agent to more hosts",
         "forget": "stop connecting to these hosts",
-        "rotate-key": "replace the WireGuard key of this host; no packet is lost",
+        "rotate-key": "rotate this host's WireGuard key",
     },
     "Run on Kubernetes": {
         "manifest": "print the manifest that runs weavemesh on all nodes of a cluster",
-        "kubernetes": "commands that the pods of weavemesh run",
+        "kubernetes": "internal commands of weavemesh's own pods",
     },
     "Stop and remove": {
-        "stop": "stop the agent; tunnels and pods continue to work",
+        "stop": "stop the agent; tunnels keep working",
         "down": "stop the agent and remove the tunnels, but keep the identity",
         "reset": "like down, but also delete identity and addresses",
         "uninstall": "like down, but also remove the Docker networks and CNI plugin",
@@ -59,10 +60,15 @@ COMMANDS: Final = {
     },
     "For shells and other programs": {
         "completion": "print a shell completion script",
-        "stdio": "answer the requests of `--on` on standard input",
+        "stdio": "serve the remote end of `--on`",
     },
 }
-"""One-line summary of each command, grouped by its heading in `weavemesh --help`."""
+"""One-line summary of each command, grouped by its heading in `weavemesh help --all`."""
+COMMON_COMMANDS: Final = (
+    *("up", "invite", "status", "apply", "compose", "dns-args", "ps", "device", "manifest"),
+    *("why", "check", "flows", "ui", "set", "stop", "down", "rmpeer", "expel"),
+)
+"""The commands that the guides teach first. `weavemesh --help` lists only these."""
 
 PLUGIN_COMMANDS: Final = (
     *("status", "why", "check", "netcheck", "ui", "report", "version", "help"),

@@ -28,7 +28,7 @@ _COLUMNS = (
 
 @click.group(cls=Group)
 def dns() -> None:
-    """Add, remove or list DNS names in the mesh."""
+    """Add, remove or list DNS names. The mesh file (`weavemesh apply`) is the usual place for them."""
 
 
 @dns.command(example="dns add printer 192.168.1.9", on="one")
@@ -39,7 +39,7 @@ def add(cli: Invocation, name: str, addresses: Sequence[str]) -> Output:
     """Add a DNS name for one or more addresses.
 
     Hosts and containers get their names automatically. To name a mesh address, run this command on the host that owns
-    the address.
+    the address. Prefer `names` in the mesh file (`weavemesh apply`), which depends on no single host.
     """
     # Validate all addresses before adding any of them.
     for text in addresses:

@@ -40,11 +40,12 @@ def _topics(context: click.Context, _: click.Parameter, typed: str) -> list[str]
     "words",
     nargs=-1,
     metavar="[COMMAND|CODE]",
-    help="what to explain (default: list all commands)",
+    help="what to explain (default: list the common commands)",
     shell_complete=_topics,
 )
+@click.option("--all", "lists_all", is_flag=True, help="list all commands")
 @click.pass_context
-def help(context: click.Context, words: tuple[str, ...]) -> Result | None:
+def help(context: click.Context, words: tuple[str, ...], *, lists_all: bool) -> Result | None:
     """Show help for a command or a problem code.
 
     For a problem code, the help explains what the problem means, how to find the cause, and how to fix it. Use `help
@@ -53,7 +54,9 @@ def help(context: click.Context, words: tuple[str, ...]) -> Result | None:
     root, program = _root(context), context.obj.program
     commands = root.list_commands(context)
     if not words or words[0] in commands:
-        root.invoke(root.make_context(program.name, [*words, "--help"], obj=Invocation(program)))
+        root.invoke(
+            root.make_context(program.name, [*words, "--help"], obj=Invocation(program, lists_all_commands=lists_all))
+        )
         return None
     if words[0] in HOST_COMMANDS:
         raise not_in_plugin(words[0])
@@ -106,7 +109,7 @@ def _unknown(words: Sequence[str], topics: Sequence[str], *, program: str) -> Us
     near = dict.fromkeys(
         [*difflib.get_close_matches(typed, names, cutoff=0.75), *(name for name in names if typed in name)]
     )
-    lists = f"`{program} help` lists the commands, and `{program} help {ALL_CODES}` the codes"
+    lists = f"`{program} help --all` lists the commands, and `{program} help {ALL_CODES}` the codes"
     return UserError(
         f"{' '.join(words)!r} is neither a command nor the code of a problem",
         remedy=f"try `{program} help` with {' or '.join(list(near)[:_SUGGESTIONS_MAX])}" if near else lists,

@@ -6,7 +6,7 @@ from typing import Final
 
 from weavemesh.base.errors import UserError
 from weavemesh.base.own_pod import is_in_pod
-from weavemesh.cli.commands import COMMANDS
+from weavemesh.cli.commands import COMMANDS, COMMON_COMMANDS
 from weavemesh.cli.shared.command import hosts_option
 from weavemesh.cli.shared.invocation import Invocation, Program
 from weavemesh.cli.shared.program import root_group, run
@@ -21,14 +21,19 @@ def _over_ssh(cli: Invocation) -> Hosts:
     return ssh.resolve_hosts(cli.on, local=cli.agent(notes_version=False), options=options)
 
 
-_ON_SEVERAL: Final = hosts_option("HOSTS", "do this on other hosts, over ssh: names with commas, or all")
+_ON_SEVERAL: Final = hosts_option("HOSTS", "run on other hosts over ssh: a comma-separated list, or all")
 WEAVEMESH: Final = Program(
     name="weavemesh",
     find_hosts=_over_ssh,
-    on_options={"one": hosts_option("HOST", "do this on another host"), "several": _ON_SEVERAL, "all": _ON_SEVERAL},
+    on_options={
+        "one": hosts_option("HOST", "run on another host over ssh"),
+        "several": _ON_SEVERAL,
+        "all": _ON_SEVERAL,
+    },
 )
 ROOT: Final = root_group(
     COMMANDS,
+    common=COMMON_COMMANDS,
     description="An encrypted mesh network between hosts and their containers.",
     example="""\
 host1# weavemesh up --init

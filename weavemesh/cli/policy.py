@@ -59,7 +59,7 @@ _LOCAL_POLICIES: Final = completion.from_agent(
 def policy() -> None:
     """Restrict which containers can connect to each other, and to which networks and domains.
 
-    Use `weavemesh apply` to apply policies to all hosts, or `policy apply` to add policies to a single host. On
+    The mesh file (`weavemesh apply`) gives policies to all hosts, and `policy apply` to a single host. On
     Kubernetes, apply and delete policies with kubectl.
     """
 
@@ -84,7 +84,8 @@ def apply(cli: Invocation, *, files: Sequence[str], recursive: bool, filename: S
     A policy replaces any existing policy with the same name. Files can contain NetworkPolicies, ClusterNetworkPolicies
     and short-form policies, including lists as printed by `kubectl get -o yaml`. Other Kubernetes objects are ignored.
 
-    The policies apply to containers on this host, and on any host that names this host in `--policy-from`.
+    The policies apply to containers on this host, and on any host that names this host in `--policy-from`. Prefer
+    `policies` in the mesh file (`weavemesh apply`), which reaches all hosts.
     """
     request = _read([*files, *filename], is_recursive=recursive)
 

@@ -29,7 +29,7 @@ _SOURCES = {"local": "this host", "option": "--route"}
 
 @click.group(cls=Group)
 def route() -> None:
-    """Add, remove or list routes to networks behind mesh hosts."""
+    """Add, remove or list routes to networks behind hosts. The mesh file (`weavemesh apply`) is their usual place."""
 
 
 @route.command(example="route add 172.20.0.0/24 --via host2,host3", on="all")
@@ -39,8 +39,8 @@ def route() -> None:
 def add(cli: Invocation, network: str, via: Sequence[str]) -> Output:
     """Add a route to a network, or replace the route's gateways.
 
-    Every host needs the route, including the gateways, so run this command with `--on all`. Hosts that join later may
-    not get the route. To cover them too, use `weavemesh apply`, or the `route` option on Kubernetes.
+    Prefer `routes` in the mesh file (`weavemesh apply`), which also reaches hosts that join later. Otherwise use `--on
+    all`, because every host needs the route, including the gateways.
     """
     request = requests.AddRouteRequest(
         network=str(parse_network(network)),

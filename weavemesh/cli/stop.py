@@ -7,9 +7,12 @@ import click
 
 from weavemesh.agent.systemd_service import Service
 from weavemesh.api.agent_process import RunningAgent
+from weavemesh.base.errors import UserError
+from weavemesh.base.own_pod import is_in_pod
 from weavemesh.cli.shared.command import Command
 from weavemesh.cli.shared.invocation import Invocation
 from weavemesh.cli.shared.result import Result, sentences
+from weavemesh.config.kept import lapse_notes
 from weavemesh.config.proxy import REJECTION_FILE
 
 
@@ -20,7 +23,12 @@ def stop(cli: Invocation) -> Result:
 
     Only the paths that the agent carries itself pause: tunnels over TCP, and what it relays between IPv4 and IPv6.
     """
-    return sentences(stop_agent(cli.run_dir))
+    notes, agent = [], RunningAgent.find(cli.run_dir)
+    # Damaged state must not prevent the stop.
+    with suppress(UserError):
+        if agent and not is_in_pod() and Service.in_charge(cli.run_dir, agent_pid=agent.pid) is None:
+            notes = lapse_notes(cli.state_dir(), run_dir=cli.run_dir)
+    return sentences(stop_agent(cli.run_dir), notes=notes)
 
 
 def stop_agent(run: Path) -> list[str]:

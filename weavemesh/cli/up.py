@@ -39,6 +39,7 @@ from weavemesh.cli.shared.invocation import Invocation
 from weavemesh.cli.shared.parameters import (
     agent_options,
     given_options,
+    service_arguments,
     state_dir_option,
 )
 from weavemesh.cli.shared.plain_hosts import refuse_in_pod
@@ -47,7 +48,7 @@ from weavemesh.cli.shared.result import Result, sentences
 from weavemesh.cli.shared.targets import reachable
 from weavemesh.config import options, options_file
 from weavemesh.config.agent_config import AgentConfig, changed_options, check, ineffective_option_warnings
-from weavemesh.config.kept import KEPT, invited_options, kept_options, last_options
+from weavemesh.config.kept import KEPT, invited_options, kept_options, last_options, unchanged_options
 from weavemesh.config.options import Options, environment_options, merge
 from weavemesh.credentials.cluster_secret import ENVIRONMENT, ClusterSecret
 from weavemesh.linux.wireguard.datapath import data_path_change
@@ -97,7 +98,7 @@ def _unsettable(text: str) -> str:
     if name in _OTHER_REMOVALS:
         raise click.BadParameter(_OTHER_REMOVALS[name])
     if name in KEPT:
-        raise click.BadParameter("give this option another value instead, or use --no-resume")
+        raise click.BadParameter(f"run `weavemesh set --unset {options.flag_of(name)[2:]}` instead")
     if name not in options.FLAGS:
         raise click.BadParameter("name an option of `weavemesh up` without its dashes, like policy-from")
     return name
@@ -113,13 +114,13 @@ def _unsettable(text: str) -> str:
 )
 @click.option("--init", is_flag=True, help="on the first host: create the cluster secret and the admin key")
 @click.option("--invitation", metavar="TEXT", help="join with this text from `weavemesh invite`")
-@click.option("--enable", is_flag=True, help="write the options to /etc/weavemesh/options, and start at each boot")
+@click.option("--enable", is_flag=True, help="start at each boot, and store the options")
 @click.option(
     "--unset",
     multiple=True,
     type=_unsettable,
     metavar="OPTION",
-    help="remove an option that came with the invitation, or that is in the options file",
+    help="remove a stored option; prefer `weavemesh set --unset`",
 )
 @click.option("--foreground", is_flag=True, help="run the agent in this process, as in a systemd service")
 @click.option("--no-resume", is_flag=True, help="do not use the kept hosts and options")
@@ -151,13 +152,9 @@ def up(
     On the first start, a new mesh is created if no hosts are given. New hosts that list each other form a single mesh
     together.
 
-    These settings are remembered from the previous start: hosts, address ranges, port, proxy, interface, state
-    directory, secret file, admin key, and any options given with an invitation. All other options must be repeated on
-    every start.
-
-    If the systemd service is enabled, this command starts the service, which reads its options from
-    /etc/weavemesh/options. Each option can also be set through an environment variable, such as WEAVEMESH_IPALLOC_RANGE
-    for --ipalloc-range.
+    The hosts, address ranges, port and a few other options are kept for the next start. Use `weavemesh set` to store
+    any option. If the systemd service is enabled, this command starts the service. Each option also has a variable,
+    such as WEAVEMESH_IPALLOC_RANGE for --ipalloc-range.
     """
     if init or enable or unset or foreground or invitation is not None:
         refuse_in_pod("up")
@@ -175,12 +172,7 @@ def up(
         _complete_environment(start)
     else:
         _check_privileges()
-    written = merge(given_options(given), environment_options(os.environ))
-    if written.secret_file:
-        # Make the path absolute, because the agent changes to / and a later start may run in any directory.
-        written = replace(written, secret_file=os.path.abspath(written.secret_file))
-    if written.proxy_password_file:
-        written = replace(written, proxy_password_file=os.path.abspath(written.proxy_password_file))
+    written = merge(given_options(given), environment_options(os.environ)).with_absolute_paths()
     if is_service:
         _run_as_service(start, written)
         return None
@@ -214,8 +206,10 @@ def _start(start: _Start, written: Options, *, restarts: bool) -> Result:
         if restarts and running is not None and service.unit.main_pid != running.pid:
             running.end()
         return _start_service(start, written, service)
-    if options_file.variables():
-        print_note(f"{options_file.PATH} is not used: it is for the systemd service, which does not run this agent")
+    if options_file.variables() and options_file.agent() != cli.run_dir:
+        print_note(
+            f"{options_file.PATH} is not used: without the systemd service, it applies only after `weavemesh set`"
+        )
     result = _background(start, _prepare(start, written, os.environ))
     return result._replace(hints=[_NOT_AT_BOOT])
 
@@ -225,7 +219,8 @@ def _configure(start: _Start, written: Options, environment: Mapping[str, str]) 
 
     Raises UserError if an option is invalid or the saved options are damaged.
     """
-    state = start.state_dir
+    state, stored = start.state_dir, options_file.stored(start.cli.run_dir)
+    written = merge(written, stored.without(["secret_file"] if ENVIRONMENT in environment else []))
     kept = Options() if start.no_resume else kept_options(written, state_dir=state, environment=environment)
     is_state_dir_kept = state != DEFAULT_STATE_DIR and not (
         start.given_state_dir or environment.get("WEAVEMESH_STATE_DIR")
@@ -236,10 +231,10 @@ def _configure(start: _Start, written: Options, environment: Mapping[str, str]) 
         print_note(f"kept from the last start: {shlex.join(kept.arguments())}")
     invited = invited_options(state)
     if (invited := invited.only(invited.given().keys() - written.given().keys())).given():
-        print_note(f"kept from the invitation, until `up --unset` removes it: {shlex.join(invited.arguments())}")
+        print_note(f"kept from the invitation, until `set --unset` removes it: {shlex.join(invited.arguments())}")
     kept, last = merge(kept, invited), last_options(state)
-    lapsed = last.given().keys() - merge(written, kept).given().keys() - KEPT - {"admin"}
-    if dropped := last.only(lapsed).arguments():
+    lasting = *merge(written, kept).given(), *KEPT, "admin"
+    if dropped := unchanged_options(state, run_dir=start.cli.run_dir).without(lasting).arguments():
         print_note(f"not given again, so no longer in effect: {shlex.join(dropped)}")
     config = check(merge(written, kept), state_dir=state, run_dir=start.cli.run_dir, environment=environment)
     for sentence in (
@@ -251,7 +246,13 @@ def _configure(start: _Start, written: Options, environment: Mapping[str, str]) 
         print_note(f"warning: {error}")
     if config.admin and TrustFiles.of(config).read().has_retired(config.admin):
         print_note("warning: --admin has no effect, because `weavemesh admin` has retired that key on this host")
-    return replace(config, written=written, kept=kept, is_state_dir_kept=is_state_dir_kept)
+    return replace(
+        config,
+        written=written,
+        kept=kept,
+        is_state_dir_kept=is_state_dir_kept,
+        options_file=stored if stored.given() else None,
+    )
 
 
 def _prepare(start: _Start, written: Options, environment: Mapping[str, str]) -> AgentConfig:
@@ -334,10 +335,12 @@ def _start_service(start: _Start, written: Options, service: Service) -> Result:
     if start.given_state_dir and state != start.state_dir:
         raise UserError(f"{service.unit.name} has the state directory {state}", remedy="leave out --state-dir")
     start.given_state_dir = str(state)
-    effective = _service_options(written, service)
+    effective = _service_options(written, service, run_dir=start.cli.run_dir)
     config = _prepare(start, effective, service.environment)
     if start.no_resume and effective.targets != written.targets:
-        print_note(f"the hosts in {service.options_place} apply in spite of --no-resume; remove them there")
+        print_note(
+            f"the hosts in {service.options_place} apply in spite of --no-resume; run `weavemesh set --unset targets`"
+        )
     print_note(f"starting {service.unit.name}, with the options in {service.options_place}")
     service.start(StartRequest(options=written.only(KEPT), no_resume=start.no_resume, state_dir=str(state)))
     try:
@@ -352,25 +355,17 @@ def _start_service(start: _Start, written: Options, service: Service) -> Result:
     return result._replace(hints=[_NOT_AT_BOOT] if is_disabled else [])
 
 
-def _service_options(written: Options, service: Service) -> Options:
+def _service_options(written: Options, service: Service, *, run_dir: Path) -> Options:
     """Return the options with which the service will run.
 
     Raises UserError if an option or secret that was given to this command would be lost at the next boot.
     """
-    own = environment_options(service.environment)
-    if "--foreground" in (command := service.unit.command):
-        with suppress(click.UsageError, ValueError):
-            # systemd reports the command line with its variables unexpanded, so skip the words that contain one.
-            words = [word for word in command[command.index("up") + 1 :] if "$" not in word]
-            parsed = up.make_context("up", words, obj=Invocation(click.get_current_context().obj.program))
-            own = merge(given_options(parsed.params), own)
+    stored = options_file.stored(run_dir)
+    own = merge(service_arguments(service.unit.command), environment_options(service.environment), stored)
     effective = _with_request(own, written.only(KEPT))
     if names := set(changed_options(effective, wanted=merge(written, effective))) - {"targets"}:
-        refused = written.only(names)
-        lines = " and ".join(options_file.lines(refused))
-        remedy = f"write {lines} there, then run `weavemesh stop` and `weavemesh up`"
-        if service.takes_enable:
-            remedy = f"run `weavemesh up --enable {shlex.join(refused.arguments())}`, or {remedy}"
+        words = shlex.join(written.only(names).arguments()) or f"--unset {options.flag_of(min(names))[2:]}"
+        remedy = f"run `weavemesh set {words}`, then `weavemesh stop` and `weavemesh up`"
         raise UserError(
             f"{service.unit.name} is in charge of the agent, and takes its options from {service.options_place}",
             remedy=remedy,
@@ -472,7 +467,7 @@ def _compare_with_running(start: _Start, written: Options, pid: int, service: Se
     If the agent runs with an option that this command omits, only a note is printed. A bare `up HOST` is the usual way
     to add a host, and must not fail.
     """
-    wanted = written if service is None else _service_options(written, service)
+    wanted = written if service is None else _service_options(written, service, run_dir=start.cli.run_dir)
     if start.given_state_dir and not (start.state_dir / LOCK_FILE).exists():
         raise UserError(
             f"an agent already runs (process {pid}), with another --state-dir",
@@ -482,7 +477,8 @@ def _compare_with_running(start: _Start, written: Options, pid: int, service: Se
         print_note("--no-resume has no effect on a running agent; stop it first with `weavemesh stop`")
     running = last_options(start.state_dir)
     kept = running.only({*KEPT, "admin", *invited_options(start.state_dir).given()})
-    names = [name for name in changed_options(running, wanted=merge(wanted, kept)) if name != "targets"]
+    upcoming = merge(wanted, options_file.stored(start.cli.run_dir), kept)
+    names = [name for name in changed_options(running, wanted=upcoming) if name != "targets"]
     if changed := [options.flag_of(name) for name in names if name in wanted.given()]:
         after = merge(wanted, replace(running, targets=None))
         for sentence in risky_changes.warnings(running, after, state_dir=start.state_dir):
@@ -494,9 +490,9 @@ def _compare_with_running(start: _Start, written: Options, pid: int, service: Se
             else "stop it first with `weavemesh stop`, which keeps the tunnels over UDP",
         )
     if names:
+        words = shlex.join(running.only(names).arguments()) or f"the default {options.flag_of(names[0])}"
         print_note(
-            f"the agent still runs with {shlex.join(running.only(names).arguments())}; to change that, restart it "
-            "with `weavemesh stop` and `weavemesh up`"
+            f"the agent still runs with {words}; to change that, restart it with `weavemesh stop` and `weavemesh up`"
         )
 
 

@@ -158,7 +158,7 @@ class AgentConfig(Struct, frozen=True, kw_only=True):
     kept: Options = Options()
     """Options that were carried over from earlier runs of the agent."""
     options_file: Options | None = None
-    """Contents of the service's options file at startup, or None if the agent does not run as a service."""
+    """Contents of the options file at startup, or None if the agent does not use that file."""
     is_state_dir_kept: bool = False
     """True if a non-default state directory was carried over from the previous run instead of being specified."""
 

@@ -1,9 +1,10 @@
 """Determines which options carry over from earlier runs of the agent, and from the invitation that this host redeemed.
 
-All other options apply only to the run for which they are given.
+All other options come from the options file, or apply only to the run for which they are given.
 """
 
-from collections.abc import Mapping
+import shlex
+from collections.abc import Collection, Mapping
 from contextlib import suppress
 from pathlib import Path
 from typing import Final
@@ -15,8 +16,9 @@ from weavemesh.base import state_directory
 from weavemesh.base.errors import UserError
 from weavemesh.base.private_file import PRIVATE_DIR_MODE, make_directory
 from weavemesh.base.state_file import StateFile
+from weavemesh.config import options_file
 from weavemesh.config.agent_config import DEFAULT_PORT, parse_target
-from weavemesh.config.options import Options, last_start, merge
+from weavemesh.config.options import Options, last_start, merge, save_start
 from weavemesh.credentials.cluster_secret import ENVIRONMENT
 
 KEPT: Final = frozenset(
@@ -32,10 +34,12 @@ always carry over to the agent's next start.
 """
 
 
-def kept_options(written: Options, *, state_dir: Path, environment: Mapping[str, str]) -> Options:
+def kept_options(
+    written: Options, *, state_dir: Path, environment: Mapping[str, str], unset: Collection[str] = ()
+) -> Options:
     """Return the options that carry over from the agent's previous run, except those that the user gave in `written`.
 
-    Raises UserError if the saved options are damaged.
+    `unset` names options that are about to be removed. Raises UserError if the saved options are damaged.
     """
     last = last_start(state_dir)
     if last is None:
@@ -45,14 +49,14 @@ def kept_options(written: Options, *, state_dir: Path, environment: Mapping[str,
         # The previous agent never became ready, because it was still waiting for the hosts that it was told to join.
         # Reuse its options anyway, or this host would create a separate mesh.
         earlier = last.options
-    names = KEPT - written.given().keys()
+    names = KEPT.difference(written.given(), unset, last.unset or ())
     if ENVIRONMENT in environment:
         names -= {"secret_file"}
     earlier = earlier or Options()
     if earlier.proxy == "none":
         names -= {"proxy"}
     port = earlier.port or str(DEFAULT_PORT)
-    if earlier.targets and written.port not in (None, port):
+    if earlier.targets and "port" not in names and (written.port or str(DEFAULT_PORT)) != port:
         # A host given without a port is contacted on our own port number, which is now changing. Make the old port
         # explicit, because the remote host still uses it.
         targets = tuple(parse_target(text, default_port=int(port)) for text in earlier.targets)
@@ -98,3 +102,28 @@ def last_options(state_dir: Path) -> Options:
         if (last := last_start(state_dir)) is not None:
             return last.options
     return Options()
+
+
+def forget(state_dir: Path, names: Collection[str]) -> None:
+    """Clear the kept and invited values of these options. Raises UserError if a file cannot be read or written."""
+    if (invited := invited_options(state_dir)).only(names).given():
+        save_invited(state_dir, invited.without(names))
+    if names and (last := last_start(state_dir)) is not None:
+        save_start(state_dir, replace(last, unset=tuple(sorted({*names, *(last.unset or ())}))))
+
+
+def unchanged_options(state_dir: Path, *, run_dir: Path) -> Options:
+    """Return the options of the last start that `weavemesh set` has neither stored nor removed."""
+    with suppress(UserError):
+        if (last := last_start(state_dir)) is not None:
+            return last.options.without((*(last.unset or ()), *options_file.stored(run_dir).given()))
+    return Options()
+
+
+def lapse_notes(state_dir: Path, *, run_dir: Path) -> list[str]:
+    """Return a note if a plain `weavemesh up` would drop options of the last start."""
+    lasting = *KEPT, "admin", *invited_options(state_dir).given()
+    words = shlex.join(unchanged_options(state_dir, run_dir=run_dir).without(lasting).arguments())
+    return (
+        [f"some options of the last start are not stored; to keep them, run `weavemesh set {words}`"] if words else []
+    )

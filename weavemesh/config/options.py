@@ -4,6 +4,7 @@ Options hold the values as the user gave them. `weavemesh.config.agent_config` v
 cluster secret is not an option, so it is never saved with them.
 """
 
+import os
 import threading
 from collections.abc import Container, Iterable, Mapping
 from pathlib import Path
@@ -218,6 +219,15 @@ class Options(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
         """Return a copy in which only the named options are set."""
         return msgspec.convert({name: value for name, value in self.given().items() if name in names}, Options)
 
+    def without(self, names: Iterable[str]) -> "Options":
+        """Return a copy in which the named options are not set."""
+        return self.only(self.given().keys() - names)
+
+    def with_absolute_paths(self) -> "Options":
+        """Return a copy that means the same in any working directory."""
+        paths = self.only(("secret_file", "proxy_password_file")).given()
+        return msgspec.structs.replace(self, **{name: os.path.abspath(str(path)) for name, path in paths.items()})
+
     def variables(self) -> dict[str, str]:
         """Return these options as WEAVEMESH_* environment variables."""
         texts = {name: " ".join(value) if isinstance(value, tuple) else value for name, value in self.given().items()}
@@ -235,6 +245,17 @@ class Options(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
             else:
                 words += [f"{flag}={text}" for text in ((value,) if isinstance(value, str) else value)]
         return words + list(self.targets or ())
+
+
+class OptionValue(msgspec.Struct, frozen=True):
+    """An option that is set on this host."""
+
+    name: str
+    value: str
+    source: str
+    """`variable`, `service`, `options file`, `kept` or `invitation`. `running agent` marks a value that ends with the
+    next restart.
+    """
 
 
 TYPES: Final = {name: get_args(hint)[0] for name, hint in get_type_hints(Options).items()}
@@ -269,6 +290,8 @@ class LastStart(msgspec.Struct, frozen=True, kw_only=True):
     """Options of the last agent that became ready, to fall back on if the current startup fails. None once the current
     agent is ready.
     """
+    unset: tuple[str, ...] | msgspec.UnsetType = msgspec.UNSET
+    """Options that the next start must not keep. They stay in `options`, which also describes the running agent."""
 
     @property
     def succeeded(self) -> Options | None:
@@ -368,7 +391,7 @@ def confirm_start(state_dir: Path) -> None:
     """Mark the last startup as successful. Raises UserError if the saved options cannot be read or written."""
     with _SAVE_LOCK:
         if (last := last_start(state_dir)) is not None and not last.was_ready:
-            save_options(state_dir, last.options)
+            save_start(state_dir, LastStart(options=last.options, unset=last.unset))
 
 
 def save_after_disk_full(state_dir: Path, options: Options, *, instead_of: Options) -> None:
@@ -399,4 +422,5 @@ def save_targets(state_dir: Path, targets: Iterable[str]) -> None:
     with _SAVE_LOCK:
         last = last_start(state_dir) or LastStart(options=Options())
         options = msgspec.structs.replace(last.options, targets=tuple(targets) or None)
-        save_start(state_dir, msgspec.structs.replace(last, options=options))
+        unset = tuple(name for name in last.unset or () if name != "targets") or msgspec.UNSET
+        save_start(state_dir, msgspec.structs.replace(last, options=options, unset=unset))

@@ -1,4 +1,7 @@
-"""Reads and updates the environment file of the systemd service (EnvironmentFile= in systemd.exec(5)).
+"""Reads and updates the options file, which has the format of EnvironmentFile= in systemd.exec(5).
+
+The systemd service always uses it. Any other agent does so only once `weavemesh set` has marked the file for it,
+because releases up to 0.4.0 ignored the file there.
 
 systemd skips lines that begin with a byte order mark or with `export`, and ignores UTF-16 files entirely. The agent
 would then start without those options and might create a separate mesh, so the agent also parses the file itself.
@@ -6,6 +9,7 @@ would then start without those options and might create a separate mesh, so the 
 
 import re
 from collections.abc import Iterable
+from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
@@ -25,6 +29,21 @@ _ASSIGNMENT: Final = re.compile(
     re.MULTILINE | re.DOTALL,
 )
 """Matches NAME=VALUE. The groups are the name and the single-quoted, double-quoted and unquoted parts of the value."""
+
+_MARK: Final = "# Keep this line, so that `weavemesh up` reads this file for the agent in "
+
+
+def agent() -> Path | None:
+    """Return the run directory of the agent for which `weavemesh set` was used, if any."""
+    with suppress(UserError):
+        if mark := re.search(rf"(?m)^{re.escape(_MARK)}(.*\S)", _text(PATH)):
+            return Path(mark[1])
+    return None
+
+
+def stored(run_dir: Path) -> Options:
+    """Return the file's options if `weavemesh set` was used for this agent. Raises UserError for an invalid boolean."""
+    return environment_options(read(PATH)) if agent() == run_dir else Options()
 
 
 def variables(path: Path = PATH) -> dict[str, str]:
@@ -92,31 +111,23 @@ def _unknown_variables(path: Path) -> list[Problem]:
     ]
 
 
-def lines(options: Options) -> list[str]:
-    """Return the lines of an options file that would set these options."""
-    return [
-        f'{variable(name)}="{" ".join(value)}"'
-        if isinstance(value, tuple)
-        else f"{variable(name)}={value if isinstance(value, str) else 'yes' if value else 'no'}"
-        for name, value in options.given().items()
-    ]
-
-
-def update(options: Options, *, path: Path = PATH, unset: Iterable[str] = ()) -> None:
+def update(options: Options, *, path: Path = PATH, unset: Iterable[str] = (), run_dir: Path | None = None) -> None:
     """Set `options` in the file and remove the options named in `unset`, preserving all other lines.
 
-    Raises UserError if the file is not text or cannot be written.
+    `run_dir` marks the file for that agent. Raises UserError if the file is not text or cannot be written.
     """
     values = options.variables()
     replaced = {*values, *map(variable, unset)}
-    kept = _ASSIGNMENT.sub(lambda match: "" if match[1] in replaced else match[0], _text(path)).strip()
+    whole_line = re.compile(rf"{_ASSIGNMENT.pattern}\n?", _ASSIGNMENT.flags)
+    kept = whole_line.sub(lambda match: "" if match[1] in replaced else match[0], _text(path)).strip()
+    mark = f"{_MARK}{run_dir}" if run_dir and _MARK not in kept else ""
     added = ('{}="{}"'.format(name, re.sub(r'["\\`$]', r"\\\g<0>", value)) for name, value in values.items())
     make_directory(path.parent, mode=0o755)
-    write_private(path, "".join(f"{line}\n" for line in (kept, *added) if line).encode(), overwrite=True)
+    write_private(path, "".join(f"{line}\n" for line in (mark, kept, *added) if line).encode(), overwrite=True)
 
 
-def problems(at_start: Options | None, *, path: Path = PATH) -> list[Problem]:
-    """Return problems for invalid lines in the options file, and for changes made since the agent started.
+def problems(at_start: Options | None, *, running: Options | None = None, path: Path = PATH) -> list[Problem]:
+    """Return problems for invalid lines in the options file, and for changes that wait for the agent's restart.
 
     `at_start` holds the file's options at startup, or is None if the agent does not use the file.
     """
@@ -131,7 +142,11 @@ def problems(at_start: Options | None, *, path: Path = PATH) -> list[Problem]:
         now = environment_options(variables(path))
     except UserError as error:
         return [codes.OPTIONS_INVALID(f"{path}: {error.sentence}", remedy=error.remedy)]
-    changed = [variable(name) for name in Options.__struct_fields__ if getattr(now, name) != getattr(at_start, name)]
+    changed = [
+        variable(name)
+        for name in Options.__struct_fields__
+        if getattr(now, name) not in (getattr(at_start, name), getattr(running or at_start, name))
+    ]
     if not changed:
         return _unknown_variables(path)
     return [

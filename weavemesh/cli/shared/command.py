@@ -25,13 +25,21 @@ from weavemesh.cli.shared.result import Output
 EXIT_STATUSES: Final = {
     "0": "all is well",
     "1": "there is a problem",
-    "2": "the command was used wrongly",
-    "3": "no agent runs on this host",
+    "2": "usage error",
+    "3": "no agent is running on this host",
 }
 _OPTION: Final = re.compile(r"-(?![\d.]*$)[^ =]*(=|$)")
 """Matches a word that looks like an option: it begins with a dash, is not a negative number, and has no space before
 the first `=`.
 """
+
+_UNDECODED: Final = re.compile("[\udc80-\udcff]")
+_PATH_METAVAR: Final = re.compile("FILE|DIR|PATH|NETNS")
+"""Matches the parameters that take a path, which can have any encoding."""
+
+
+def not_utf8(what: str) -> UserError:
+    return UserError(f"{what} is not valid UTF-8", remedy="convert it, or switch the terminal to UTF-8", exit_status=2)
 
 
 def hosts_option(metavar: str, text: str, *, hidden: bool = False) -> click.Option:
@@ -138,6 +146,11 @@ class Command(click.Command):
     def invoke(self, ctx: click.Context) -> int:
         """Resolve the hosts of `--on`, run the callback, print its output, and return the exit status."""
         cli: Invocation = ctx.obj
+        for parameter in self.params:
+            value = ctx.params.get(str(parameter.name))
+            text = " ".join(map(str, value)) if isinstance(value, tuple) else str(value)
+            if _UNDECODED.search(text) and not _PATH_METAVAR.search(parameter.make_metavar(ctx)):
+                raise not_utf8(f"the value of {parameter.get_error_hint(ctx)}")
         if cli.as_json and not self.has_json:
             raise click.NoSuchOption("--json", ctx=ctx)
         if not cli.on and cli.program.is_plugin and self.needs_node and self.on != "all":
@@ -170,12 +183,13 @@ class Command(click.Command):
         write_epilog(formatter, example=f"{ctx.obj.program.name} {self.example}")
 
 
-def write_epilog(formatter: click.HelpFormatter, *, example: str) -> None:
+def write_epilog(formatter: click.HelpFormatter, *, example: str, with_statuses: bool = True) -> None:
     with formatter.section("Example"):
         # click does not rewrap a paragraph that begins with \b.
         formatter.write_text("\b\n" + example.replace("\n\n", "\n\n\b\n"))
-    with formatter.section("Exit status"):
-        formatter.write_dl(list(EXIT_STATUSES.items()))
+    if with_statuses:
+        with formatter.section("Exit status"):
+            formatter.write_dl(list(EXIT_STATUSES.items()))
 
 
 class Group(click.Group):

@@ -40,6 +40,7 @@ class Invocation:
     program: Program
     on: list[str] = field(default_factory=list)
     as_json: bool = False
+    lists_all_commands: bool = False
     given_run_dir: str | None = None
     kubectl_options: dict[str, str] = field(default_factory=dict)
     hosts: Hosts | None = None

@@ -38,7 +38,7 @@ class Join(NamedTuple):
     given: Options
     """Options that were given together with the invitation."""
     uses_options_file: bool
-    """True if the agent runs as a service or is about to, so that options must be saved in the options file."""
+    """True if the agent reads the options file or is about to, so that options must be saved there."""
 
     def run(self, invitation: Invitation, written: Options) -> Options:
         """Fetch and store the cluster secret, and return the options with which to start the agent.

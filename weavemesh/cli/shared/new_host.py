@@ -21,7 +21,7 @@ from weavemesh.cli.shared.joining import Join, existing_secret
 from weavemesh.cli.shared.render import print_note
 from weavemesh.config import options_file
 from weavemesh.config.agent_config import AgentConfig, check
-from weavemesh.config.kept import invited_options, kept_options, last_options, save_invited
+from weavemesh.config.kept import invited_options, kept_options, save_invited, unchanged_options
 from weavemesh.config.options import Options, environment_options, merge, variable
 from weavemesh.credentials.accepted_secrets import drop_next
 from weavemesh.credentials.admin_key import AdminKey, TrustAnchor
@@ -45,14 +45,13 @@ def set_up(steps: Steps, written: Options, *, state_dir: Path, run_dir: Path, re
     """
     running = RunningAgent.find(run_dir)
     service = Service.in_charge(run_dir, agent_pid=running.pid if running else None)
+    uses_file = steps.enable or service is not None or options_file.agent() == run_dir
     given, retained = written, set(Options.__struct_fields__).difference(steps.unset)
     invited = invited_options(state_dir).only(retained)
     if steps.enable and running and service is None:
         # The service replaces a manually started agent, so it inherits that agent's options.
-        written = merge(written, replace(last_options(state_dir), targets=None).only(retained))
-    file_options = (
-        environment_options(options_file.variables()).only(retained) if steps.enable or service else Options()
-    )
+        written = merge(written, replace(unchanged_options(state_dir, run_dir=run_dir), targets=None).only(retained))
+    file_options = environment_options(options_file.variables()).only(retained) if uses_file else Options()
     kept = kept_options(written, state_dir=state_dir, environment=os.environ) if resume else Options()
     options = merge(written, file_options, kept, invited)
     config = check(options, state_dir=state_dir, run_dir=run_dir, environment=os.environ)
@@ -63,9 +62,9 @@ def set_up(steps: Steps, written: Options, *, state_dir: Path, run_dir: Path, re
         # with the service's environment.
         config.proxy.password(dict(service.environment if service else options_file.variables()))
     if steps.unset:
-        _unset(steps.unset, state_dir=state_dir, has_service=steps.enable or service is not None)
+        _unset(steps.unset, state_dir=state_dir, uses_file=uses_file)
     if steps.invitation is not None:
-        join = Join(config, given, uses_options_file=steps.enable or service is not None)
+        join = Join(config, given, uses_options_file=uses_file)
         written = join.run(Invitation.parse(steps.invitation), written)
     elif steps.init:
         _create_mesh(config, is_running=running is not None)
@@ -80,10 +79,10 @@ def set_up(steps: Steps, written: Options, *, state_dir: Path, run_dir: Path, re
     return written
 
 
-def _unset(names: Collection[str], *, state_dir: Path, has_service: bool) -> None:
+def _unset(names: Collection[str], *, state_dir: Path, uses_file: bool) -> None:
     invited = invited_options(state_dir)
     save_invited(state_dir, invited.only(invited.given().keys() - names))
-    if has_service and any(variable(name) in options_file.variables() for name in names):
+    if uses_file and any(variable(name) in options_file.variables() for name in names):
         options_file.update(Options(), unset=names)
 
 

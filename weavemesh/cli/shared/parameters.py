@@ -1,7 +1,8 @@
 """click options and argument types that are shared by several commands."""
 
 import re
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
+from contextlib import suppress
 from typing import Any, Final, NamedTuple
 
 import click
@@ -9,6 +10,7 @@ import msgspec
 
 from weavemesh.cli.shared.command import SectionOption
 from weavemesh.cli.shared.completion import DIRECTORIES, FILES, HOSTS
+from weavemesh.cli.shared.invocation import Invocation
 from weavemesh.config.options import FLAGS, TYPES, Options, flag_of
 
 state_dir_option: Final = click.option(
@@ -64,6 +66,18 @@ def agent_options(*, only_common: bool = False) -> list[click.Parameter]:
 def given_options(values: Mapping[str, Any]) -> Options:
     """Extract the agent's options from the parsed parameters of a command."""
     return msgspec.convert({name: values.get(name) or None for name in Options.__struct_fields__}, Options)
+
+
+def service_arguments(command: Sequence[str]) -> Options:
+    """Return the options on the command line of a systemd service that runs `weavemesh up --foreground`."""
+    context = click.get_current_context().find_root()
+    assert isinstance(context.command, click.Group)
+    with suppress(click.UsageError, ValueError):
+        if "--foreground" in command and (up := context.command.get_command(context, "up")):
+            # systemd reports the command line with its variables unexpanded, so skip the words that contain one.
+            words = [word for word in command[command.index("up") + 1 :] if "$" not in word]
+            return given_options(up.make_context("up", words, obj=Invocation(context.obj.program)).params)
+    return Options()
 
 
 class Port(NamedTuple):

@@ -17,7 +17,7 @@ from weavemesh.base.errors import UserError, permission_remedy
 from weavemesh.base.problem import UNKNOWN
 from weavemesh.base.terminal import Styled, wrap
 from weavemesh.cli.commands import HOST_COMMANDS
-from weavemesh.cli.shared.command import JSON_OPTION, LazyGroup, write_epilog
+from weavemesh.cli.shared.command import JSON_OPTION, LazyGroup, not_utf8, write_epilog
 from weavemesh.cli.shared.invocation import Invocation, Program
 from weavemesh.cli.shared.plain_hosts import not_in_plugin
 from weavemesh.cli.shared.weavenet import counterpart
@@ -31,15 +31,26 @@ _SYSTEM_DIRECTORIES: Final = ("/usr/sbin", "/sbin")
 
 
 class _Root(LazyGroup):
-    def __init__(self, *arguments: Any, example: str, **settings: Any) -> None:
+    def __init__(self, *arguments: Any, example: str, common: Sequence[str], **settings: Any) -> None:
         super().__init__(*arguments, **settings)
-        self._example = example
+        self._example, self._common = example, common
+
+    def _is_brief(self, context: click.Context) -> bool:
+        return bool(self._common) and not context.obj.lists_all_commands
+
+    def format_commands(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
+        if not self._is_brief(ctx):
+            super().format_commands(ctx, formatter)
+            return
+        with formatter.section(str(Styled("Common commands", "strong"))):
+            formatter.write_dl([(name, self._summaries[name]) for name in self._common])
 
     def format_epilog(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
-        name = ctx.obj.program.name
+        name, is_brief = ctx.obj.program.name, self._is_brief(ctx)
         formatter.write_paragraph()
-        formatter.write_text(f"`{name} help COMMAND` explains one command, and `{name} help CODE` a problem.")
-        write_epilog(formatter, example=self._example)
+        more = f"`{name} help --all` lists all commands. " if is_brief else ""
+        formatter.write_text(f"{more}`{name} help COMMAND` explains one command, and `{name} help CODE` a problem.")
+        write_epilog(formatter, example=self._example, with_statuses=not is_brief)
 
 
 def root_group(
@@ -48,14 +59,16 @@ def root_group(
     description: str,
     example: str,
     modules: Mapping[str, str] | None = None,
+    common: Sequence[str] = (),
 ) -> click.Group:
-    """Return the top-level command group of a program."""
+    """Return the top-level command group of a program. If there are `common` commands, `--help` lists only those."""
 
     @click.group(
         cls=_Root,
         package="weavemesh.cli",
         sections=sections,
         modules=modules,
+        common=common,
         help=description,
         example=example,
         params=[JSON_OPTION],
@@ -114,6 +127,11 @@ def _invoke(root: click.Group, program: Program, words: list[str]) -> int:
             return int(root.invoke(context))
     except click.exceptions.Exit as end:
         return end.exit_code
+    except UnicodeEncodeError as error:
+        # Python represents undecodable bytes as surrogates, which can be neither sent nor stored.
+        if error.encoding != "utf-8":
+            raise
+        raise not_utf8("a file name, argument or variable") from error
     except click.UsageError as error:
         is_at_root = error.ctx is not None and error.ctx.parent is None
         if isinstance(error, click.NoSuchCommand) and is_at_root and error.command_name in HOST_COMMANDS:

@@ -19,6 +19,7 @@ from weavemesh.base.request import Nothing
 from weavemesh.base.service import Answers, Service
 from weavemesh.base.types import EXPOSED_IDENT, HOST_IDENT, IPNetwork
 from weavemesh.config import options_file, variables
+from weavemesh.config.options import Options
 from weavemesh.containers.pods.model import PodLink, WiringFailed, host_ifname
 from weavemesh.containers.pods.requests import PodStatus
 from weavemesh.containers.pods.service import PodService
@@ -199,7 +200,8 @@ class StatusService(Service):
 
     async def _reported_problems(self) -> list[Problem]:
         """Return the problems that the agent's components and services report themselves."""
-        problems = [*supervision.errors.problems(), *options_file.problems(self._config.options_file)]
+        at_start = self._config.options_file or (Options() if options_file.agent() == self._config.run_dir else None)
+        problems = [*supervision.errors.problems(), *options_file.problems(at_start, running=self._config.options)]
         problems += self._unknown_variables
         if (clone := self._mesh.core.clone()) is not None and self._host.readiness.refusal is None:
             now = asyncio.get_running_loop().time()

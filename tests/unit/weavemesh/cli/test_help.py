@@ -62,3 +62,12 @@ def test_all_codes_are_listed(capsys):
 def test_an_unknown_word_gets_a_hint(typed, hint, capsys):
     assert main(["help", typed]) == 2
     assert hint in capsys.readouterr().err
+
+
+def test_the_first_help_is_short_and_leads_to_all_commands(capsys, monkeypatch):
+    monkeypatch.setenv("COLUMNS", "80")
+    assert main(["--help"]) == 0
+    brief = capsys.readouterr().out
+    assert len(brief.splitlines()) <= 40 and "`weavemesh help --all`" in brief
+    assert main(["help", "--all"]) == 0
+    assert set(re.findall(r"(?m)^  ([a-z-]+)  ", capsys.readouterr().out)) >= COMMANDS

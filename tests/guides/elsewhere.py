@@ -10,7 +10,6 @@ NOT_TRIED: Final = "not tried"
 ELSEWHERE: Final[Mapping[str, Mapping[str, Mapping[str, tuple[int, ...]]]]] = {
     # make test-platforms
     "tests/platforms/test_installing.py": {
-        "README.md": {"Create a mesh": (1, 2)},
         "docs/guides/install.md": {
             "From a clone": (1,),
             "Debian package": (1, 2),
@@ -26,6 +25,7 @@ ELSEWHERE: Final[Mapping[str, Mapping[str, Mapping[str, tuple[int, ...]]]]] = {
         },
     },
     "tests/platforms/test_first_five_minutes.py": {
+        "README.md": {"Create a mesh": (1,)},
         "docs/getting-started.md": {"Install": (1,), "Create the mesh": (1,)},
     },
     "tests/platforms/test_container_hosts.py": {

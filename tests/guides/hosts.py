@@ -34,8 +34,8 @@ def wait_for_name(machine: Machine, name: str) -> None:
 
 
 @contextmanager
-def docker_with_images(machine: Machine) -> Iterator[Docker]:
-    with dockerd(machine) as docker:
+def docker_with_images(machine: Machine, *options: str) -> Iterator[Docker]:
+    with dockerd(machine, *options) as docker:
         for name, command in _IMAGES.items():
             docker("import", "-c", f"CMD {command}", "/run/image.tar", name)
         yield docker

@@ -6,15 +6,13 @@ import pytest
 
 from tests.guides.guide import follows
 from tests.guides.hosts import PAGE_OF_NGINX, connect, docker_with_images, wait_for_name
-from tests.toolkit.agent import resolve
+from tests.guides.readme import VERSION, follow_readme
 from tests.toolkit.lab import PROJECT
-from tests.toolkit.login import ssh_server
+from tests.toolkit.login import install, ssh_server
 from tests.toolkit.pages import blocks
+from tests.toolkit.systemd import systemd_machine
 
 pytestmark = [pytest.mark.root, pytest.mark.timeout(600)]
-
-
-VERSION = r"(?m)(?<= )\d+\.\d+\.\d+\S*$"
 
 
 @pytest.fixture
@@ -46,18 +44,17 @@ def test_getting_started(guide, three_hosts, hosts):
         assert_shows_the_map(terminal, hosts["laptop"])
 
 
-@follows("README.md", "Use it", "weavemesh")
-def test_readme(guide, three_hosts):
-    _, host2, host3 = three_hosts
-    guide.run("nginx")
-    wait_for_name(host3, "web")
-    assert PAGE_OF_NGINX in guide.run("wget")
-    guide.run("weavemesh why")
-    with guide.running("weavemesh ui") as terminal:
-        assert_shows_the_map(terminal, host2)
-    tool, _ = host3.add_container("tool")
-    assert not tool.answers(resolve(host3, "web")[0], seconds=1)
-    guide.repeat("status", varying=[VERSION])
+@follows("README.md", "Create a mesh", "Use it", "weavemesh")
+def test_readme(guide, lab):
+    with systemd_machine("host1") as host1, systemd_machine("host2") as host2:
+        lab.switch([host1, host2])
+        guide.others += install({host1: "192.0.2.1", host2: "192.0.2.2"}).values()
+        # The toolkit's cgroup parent is not a systemd slice.
+        driver = "--exec-opt=native.cgroupdriver=cgroupfs"
+        with docker_with_images(host1, driver), docker_with_images(host2, driver) as docker:
+            follow_readme(guide)
+            assert not host1.answers(docker.address("web"), seconds=1)
+            docker("rm", "-f", "web")
 
 
 @pytest.mark.long

@@ -1,10 +1,13 @@
-"""Getting started, as it is written: from three fresh hosts and a clone to containers that survive a power cut."""
+"""The README and getting started, as they are written, on fresh hosts with a clone."""
 
 import pytest
 
-from tests.platforms.debian import disks, power_on
+from tests.guides.guide import Guide
+from tests.guides.readme import follow_readme
+from tests.platforms.debian import COPY, boot, disks, power_on
 from tests.toolkit.containerimage import build_root
 from tests.toolkit.lab import wait_until
+from tests.toolkit.login import HOME
 from tests.toolkit.pages import Clipboard, blocks
 
 pytestmark = [pytest.mark.root, pytest.mark.timeout(1800)]
@@ -14,6 +17,22 @@ COMMANDS_MAX = 8
 DOCKER = """mkdir /etc/docker; echo '{"storage-driver": "vfs"}' >/etc/docker/daemon.json\n"""
 """The root of a host is an overlay."""
 IMAGE = "docker import -c 'CMD trap exit TERM; httpd -f -h /www & wait' /run/image.tar nginx; docker tag nginx alpine"
+
+
+def test_the_readme_needs_only_make_and_docker(roots, lab):
+    installing, starting = blocks("README.md", "Create a mesh")
+    _, status = blocks("README.md", "weavemesh")
+    guide = Guide([starting, *blocks("README.md", "Use it"), status], lab)
+    with boot(roots(13), place="disk") as hosts:
+        hosts.install(f"{DOCKER}apt-get update; apt-get install -y --no-install-recommends make docker.io docker-cli")
+        for host in hosts:
+            # The hosts reach no registry, and their terminals must start in the clone.
+            host.path("/run/image.tar").write_bytes(build_root())
+            host(f"{IMAGE}; ln -s {COPY} {HOME}")
+            guide.others.append(host.machine)
+        for command in installing.commands():
+            getattr(hosts, command.host)(command.line, online=True)
+        follow_readme(guide)
 
 
 def test_three_hosts_and_two_containers_take_few_commands_and_survive_a_reboot(roots):

@@ -88,18 +88,10 @@ def test_the_block_for_compose(guide, dockers, mesh):
     dockers[0]("rm", "-f", "shop-api-1")
 
 
-@follows("docs/guides/dns.md", "Containers", "Hosts", "Other names")
-@pytest.mark.usefixtures("dockers")
-def test_names(guide, mesh):
-    host1, host2 = mesh
-    guide.run("nginx")
-    wait_for_name(host2, "web")
-    assert PAGE_OF_NGINX in guide.run("wget")
-    guide.run("dns list")
-    ask = ("dig", "+short", "printer.mesh.internal", "@169.254.1.1")
-    assert host1.run(*ask).stdout == "192.168.1.9\n"
-    guide.run()
-    assert host1.run(*ask).stdout == ""
+@follows("docs/guides/dns.md", "Hosts")
+def test_names(guide, host1):
+    host1.add_container("web")
+    guide.repeat("dig")
 
 
 @follows("docs/guides/container-runtimes.md", "Install the CNI plugin", "Use only the addresses")

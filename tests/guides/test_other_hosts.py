@@ -11,7 +11,12 @@ pytestmark = [pytest.mark.root, pytest.mark.long, pytest.mark.timeout(600)]
 
 
 @follows(
-    "docs/guides/other-hosts.md", "Look at the whole mesh", "What ssh needs", "Which commands run where", "In scripts"
+    "docs/guides/other-hosts.md",
+    "Look at the whole mesh",
+    "From a laptop",
+    "What ssh needs",
+    "Which commands run where",
+    "In scripts",
 )
 def test_other_hosts(guide, mesh, hosts):
     host1, host2 = mesh

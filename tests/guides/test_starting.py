@@ -64,6 +64,14 @@ def test_adding_a_host(guide):
     assert "with 1 other host" in guide.run()
 
 
+@follows("docs/guides/install.md", "Change an option")
+def test_changing_an_option(guide, host1):
+    guide.run()
+    assert "--mtu=1380" in host1.status()["agent"]["options"]
+    guide.run_inline("weavemesh set --unset")
+    assert "options file" not in guide.run_inline("weavemesh set")
+
+
 @pytest.mark.long
 @pytest.mark.usefixtures("lab")
 def test_the_demo_of_the_readme():

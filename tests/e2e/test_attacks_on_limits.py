@@ -1,14 +1,16 @@
 """Attacks from strangers, pods and neighbours do not disturb others: tried on real agents."""
 
+import json
 import sys
 from contextlib import contextmanager
 
 import pytest
 
-from tests.toolkit.agent import SECRET_FILE, leftovers, start_mesh, wait_until_well
+from tests.toolkit.agent import SECRET_FILE, file_of, leftovers, start_mesh, wait_until_well
 from tests.toolkit.hostile import DISTANT, LISTEN, MANY_FLOWS, PLAY_BACK, SILENT_CALLS, SILENT_CROWD, at_work
 from tests.toolkit.lab import wait_until
 from tests.toolkit.pings import Pings
+from weavemesh.base.state_directory import seal, write_file
 
 pytestmark = [pytest.mark.root, pytest.mark.timeout(180)]
 
@@ -178,3 +180,21 @@ def test_replayed_allocation_requests_are_ignored(lab, trio):
     relay.restart_agent()
     assert replay_answers() == "0"
     assert not forwards()
+
+
+@pytest.mark.long
+def test_a_relay_forgets_a_forged_nonce_when_the_key_changes(trio):
+    relay, two, three = trio
+    two.ip("route", "add", "blackhole", "192.0.2.3")
+    three.ip("route", "add", "blackhole", "192.0.2.2")
+    relay.weavemesh("up")
+    two.weavemesh("up", "192.0.2.1")
+    relay.weavemesh("stop")
+    forged = json.dumps({two.status()["agent"]["name"]: 2**64 - 1})
+    write_file(file_of(relay, "/var/lib/weavemesh/relay"), seal(forged.encode()))
+    relay.weavemesh("up")
+    three.weavemesh("up", "192.0.2.1")
+    wait_until(lambda: "no-tunnel" in str(three.status()["problems"]), what="the lockout")
+    assert not relay.status()["router"]["relayed"]
+    two.weavemesh("rotate-key")
+    wait_until(lambda: relay.status()["router"]["relayed"], what="a path over the relay")

@@ -143,7 +143,7 @@ class _Agent:
         config = check(upcoming, state_dir=state_dir, run_dir=self._run_dir, environment=environment)
         unusable_options.refuse_new(wanted, state_dir=state_dir, knows_ranges=True)
         changed = changed_options(last, wanted=upcoming) if (state_dir / RING_FILE).exists() else []
-        if "ipalloc_range" in changed:
+        if "ipalloc_range" in changed or "ipalloc_range6" in changed:
             remedy = "to join or create a mesh with another range, run `weavemesh reset` first"
             raise UserError("the range of an existing mesh cannot change", remedy=remedy, exit_status=2)
         if "secret_file" in changed or "force_weak_secret" in changed:

@@ -67,6 +67,9 @@ class Join(NamedTuple):
         proxy = ProxyClient.of(config.proxy, dict(os.environ), run_dir=config.run_dir)
         target, grant = redeem(invitation, run_dir=config.run_dir, proxy=proxy)
         secret = existing or ClusterSecret.parse(grant.secret, force=config.force_weak_secret)
+        if secret.fingerprint() != invitation.fingerprint:
+            sentence = f"{target} has sent the secret of another mesh, so somebody else may know the invitation"
+            raise UserError(sentence, remedy="revoke it, and get a new one", code=INVITATION_REFUSED)
         if existing is None:
             # A copy of the admin key goes into the secret's directory.
             make_directory(config.secret_file.parent, mode=0o755)

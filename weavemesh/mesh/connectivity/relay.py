@@ -218,6 +218,13 @@ class Relay:
             last_nonces[peer] = max(last_nonces.get(peer, 0), allocation.nonce)
         return last_nonces
 
+    def reset_nonces(self, peer: PeerName) -> None:
+        """Accept any nonce from a peer whose key has changed, so that a forged nonce ends with the forger's access."""
+        self._old_nonces.pop(peer, None)
+        for (holder, _), allocation in self._allocations.items():
+            if holder == peer:
+                allocation.nonce = 0
+
     def _allocate(self, event: AllocationRequested, now: float) -> bool:
         """Add or refresh the requested relay allocation, and return whether that succeeded.
 

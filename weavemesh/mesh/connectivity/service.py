@@ -170,7 +170,12 @@ class ConnectivityService(Service):
 
     def _set_peers(self, planned: Iterable[PlannedPeer], peers: Mapping[PeerName, PathPeer]) -> None:
         """Replace the set of peers that need a path."""
+        before = self._planned
         self._planned = {peer.name: peer for peer in planned if peer.preshared_key and peer.name != self._name}
+        for name, now in self._planned.items():
+            if (earlier := before.get(name, now)) is not now and earlier.preshared_key != now.preshared_key:
+                self.relay.reset_nonces(name)
+                self._relay_autosave.changed()
         self._endpoints.peers = self._planned
         self.streams.allowed = wanted = {name: peer for name, peer in peers.items() if name in self._planned}
         self._runner.feed(events.PathPeers(wanted))

@@ -222,3 +222,14 @@ def test_remembered_nonces_are_limited():
         allocate(relay, PeerName(f"p{number}"), B, end(1), nonce=1)
     assert len(relay.last_nonces()) == relaying.NONCES_MAX
     assert PeerName("p0") not in relay.last_nonces()
+
+
+@pytest.mark.parametrize("now", [1.0, 1000.0])
+def test_a_forged_nonce_ends_with_the_key(now):
+    relay = forwarding_relay()
+    allocate(relay, A, B, end(3), nonce=2**64 - 1)
+    relay.tick(now)
+    relay.outputs()
+    assert allocate(relay, A, B, end(1), nonce=2, now=now) == []
+    relay.reset_nonces(A)
+    assert allocate(relay, A, B, end(1), nonce=2, now=now) and relay.last_nonces() == {A: 2, B: 1}

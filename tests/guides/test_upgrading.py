@@ -33,7 +33,7 @@ def test_restarting_an_agent_with_its_options(guide, mesh):
     host1, host2 = mesh
     host2.restart_agent("host1", "--lease", "12h")
     with undisturbed(host1.add_pod("web"), host2.add_pod("cache")):
-        guide.run("weavemesh up --lease")
+        guide.run("weavemesh up")
         assert "--lease=12h" in host2.status()["agent"]["options"]
         guide.repeat("weavemesh status")
         guide.run()

@@ -70,8 +70,6 @@ ELSEWHERE: Final[Mapping[str, Mapping[str, Mapping[str, tuple[int, ...]]]]] = {
             "A baseline for a cluster": (1,),
         },
     },
-    # Only the program of its manifest, because the clusters of the tests have no image of an earlier release.
-    "tests/released/test_after_downgrade.py": {"docs/guides/upgrade.md": {"Downgrade on Kubernetes": (1,)}},
     # make test-helm
     "tests/helm/test_chart.py": {
         "docs/guides/kubernetes.md": {"Set options": (1,)},

@@ -189,15 +189,18 @@ class DonorSelection:
     def _remedy(self, owners: list[Owner]) -> str:
         reachable = [owner for owner in owners if owner in self.reachable]
         if any(owner not in self._denials for owner in reachable):
-            return "this host keeps asking; if this lasts, run `weavemesh status` on a host that has not answered"
+            return "this host keeps asking; if this persists, run `weavemesh status` on a host that has not answered"
         if len(reachable) == len(owners):
-            return "stop some pods"
+            return "free some addresses"
         if not self.reachable:
             return (
-                "start one of these hosts or stop some pods; if they were all removed, add a host, because a host "
-                "that is alone takes over no addresses"
+                "start one of these hosts or free some addresses; if they were all removed, add a host, "
+                "because a host that is alone takes over no addresses"
             )
-        return "start the unreachable hosts, stop some pods, or run `weavemesh rmpeer NAME` if a host is gone for good"
+        return (
+            "start the unreachable hosts, free some addresses, or run `weavemesh rmpeer NAME` if a host is "
+            "gone for good"
+        )
 
     def explain_claim(self, ring: Ring, address: int, title: Title = str) -> Reason:
         """Explain why a pod is still waiting for the specific `address` that it requested, which another peer owns."""

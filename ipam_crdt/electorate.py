@@ -99,7 +99,12 @@ def _surplus(own: Vote, votes: list[Vote], title: Title) -> Reason | None:
             return None
         names = tuple(vote.name for vote in equals)
         sentence = f"{too_many}: {_list(names, title)} were all started with --initial-peers {expected}"
-        return Reason(Kind.INITIAL_PEERS_DIFFER, sentence, f"restart all but {expected} of them without it", names)
+        return Reason(
+            Kind.INITIAL_PEERS_DIFFER,
+            sentence,
+            f"run `weavemesh set --unset initial-peers` on all but {expected} of them",
+            names,
+        )
     if len(own.known) > expected:
         sentence = f"{too_many} are at the addresses given: {_list(own.known, title)}"
         return Reason(Kind.INITIAL_PEERS_DIFFER, sentence, START_AGAIN, own.known)
@@ -124,7 +129,7 @@ def _mismatch(own: Vote, votes: list[Vote], title: Title) -> Reason | None:
             sentence = (
                 f"{title(vote.name)} was started {_describe_options(vote)} and this host {_describe_options(own)}"
             )
-            remedy = "start all initial hosts with the same" if is_counted else SAME_LIST
+            remedy = "give all initial hosts the same count with `weavemesh set`" if is_counted else SAME_LIST
             return Reason(Kind.INITIAL_PEERS_DIFFER, sentence, remedy, (vote.name,))
         if not is_counted and own.name not in vote.known:
             sentence = f"{title(vote.name)} has not found this host at any of the addresses that it was given"

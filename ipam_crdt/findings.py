@@ -61,7 +61,7 @@ class Rejected:
         reason = Reason(
             Kind.OTHER_UNIVERSE,
             f"has the address range {theirs} and this host {ours}, so they cannot share addresses",
-            f"restart this host with `--ipalloc-range {theirs}`, or the other one with `--ipalloc-range {ours}`",
+            f"run `weavemesh set --ipalloc-range {theirs}` here, or `weavemesh set --ipalloc-range {ours}` there",
         )
         self._add(("ring", source), reason)
 
@@ -71,8 +71,8 @@ class Rejected:
             Kind.OTHER_RING,
             f"belongs to ring {theirs.hex()[:12]} and this host to ring {ours.hex()[:12]}: two meshes were created "
             "separately, and cannot share addresses",
-            "if this message stays, run `weavemesh reset` on each host of one mesh, which cuts off its containers, and "
-            "then `weavemesh up HOST` with a host of the other",
+            "if this persists, run `weavemesh reset` on each host of one mesh, which cuts off its "
+            "containers, and then `weavemesh up HOST` with a host of the other",
         )
         self._add(("ring", source), reason)
 
@@ -101,8 +101,9 @@ def dispute(source: Owner, block: Block, owner: Owner, title: Title) -> Reason:
     return Reason(
         Kind.DISPUTE,
         f"{title(source)} states that it owns {block}, which belongs to {title(owner)}",
-        "if this lasts, compare `weavemesh status ipam` on both hosts; if each lists the block as its own, run "
-        f"`weavemesh ipam yield {block}` on {title(source)}, and restart its containers in that block",
+        "if this persists, compare `weavemesh status ipam` on both hosts; if each lists the block as its "
+        f"own, run `weavemesh ipam yield {block}` on {title(source)}, and restart its containers in that "
+        "block",
         (source, owner),
     )
 

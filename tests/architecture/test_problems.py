@@ -8,7 +8,20 @@ import pytest
 PROJECT = Path(__file__).resolve().parents[2]
 MODULES = sorted(path for package in ("gossip", "ipam_crdt", "weavemesh") for path in (PROJECT / package).rglob("*.py"))
 
-TEXTS = {"sentence", "remedy", "reason", "cause", "finding", "failure", "refusal", "problem", "error", "waiting_for"}
+TEXTS = {
+    "sentence",
+    "remedy",
+    "reason",
+    "cause",
+    "finding",
+    "failure",
+    "refusal",
+    "problem",
+    "error",
+    "waiting_for",
+    "meaning",
+    "note",
+}
 """Names of variables and fields that hold a text for people, or an object that is printed as one."""
 READERS = {
     *("partition", "rpartition", "split", "rsplit", "startswith", "endswith", "find", "index", "count"),
@@ -36,9 +49,11 @@ def reads_words(node):
             return True
         case ast.Call(func=ast.Attribute(value=value, attr=method), args=args):
             return (method in READERS and is_text(value)) or (method in PATTERN_READERS and any(map(is_text, args)))
-        case ast.Compare(ops=[ast.In() | ast.NotIn()], comparators=[container]):
-            return is_text(container)
-        case ast.Compare(left=ast.Attribute(attr="sentence" | "remedy"), ops=[ast.Eq() | ast.NotEq()]):
+        case ast.Compare(ops=[ast.In() | ast.NotIn()], comparators=[container]) if is_text(container):
+            return True
+        case ast.Compare(left=ast.Attribute(attr="sentence" | "remedy"), ops=[operator]):
+            return not isinstance(operator, ast.Is | ast.IsNot)
+        case ast.DictComp(key=ast.Attribute(attr="sentence" | "remedy")):
             return True
     return False
 
@@ -63,10 +78,18 @@ def test_no_code_reads_the_words_of_a_sentence():
         'message.reason.replace(";", ",")',
         "peer.dial_failure.split()",
         "problem.sentence == LEFT",
+        "error.sentence not in stored",
+        "{problem.sentence: problem for problem in problems}",
     ],
 )
 def test_each_way_to_read_words_is_found(line):
     assert breaches(line)
+
+
+def test_modules_that_handle_problems_use_no_regular_expressions():
+    """A pattern could read a sentence under any variable name."""
+    names = {"problem", "errors", "node_remedies", "own_pod", "codes", "diagnose", "help", "check"}
+    assert not [path for path in MODULES if path.stem in names and "\nimport re\n" in path.read_text()]
 
 
 def test_each_problem_is_made_by_a_code():

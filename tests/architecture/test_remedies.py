@@ -92,34 +92,68 @@ def test_help_for_a_passing_problem_advises_nothing_drastic():
 
 WORK_IN_THE_POD = {"manifest", "kubernetes", "completion", "stdio", "attach", "detach", "dns-args", "expose", "hide"}
 NEVER_ON_NODES = re.compile(
-    r"weavemesh/(cli/|docker/|remote/|admin/|config/(weavenet|options|folders)|linux/systemd|kube/manifest"
-    r"|agent/(boot|background|systemd_service)|invitations/(guest|token)|credentials/admin_key|base/node_remedies)"
+    r"weavemesh/(cli/|containers/(docker|compose)/|config/(weavenet|options|folders|codes)|linux/systemd|kube/manifest"
+    r"|agent/(boot|background|systemd_service|cleanup)|access/invitations/|mesh/guard/"
+    r"|credentials/admin_key|base/node_remedies)"
 )
 OPTIONS = "|".join(name.replace("_", "-") for name in FLAGS)
 HOST_ADVICE = re.compile(
     rf"`weavemesh (--on \S+ )?(?!secret fingerprint)({'|'.join(set(HOST_COMMANDS) - WORK_IN_THE_POD)})[ `]"
     rf"|(with|without its|use|set|out|to|in|same|or) `?--({OPTIONS})(?![\w-])|systemctl \S+ weavemesh|options file"
 )
-NO_REMEDIES = re.compile(r"--policy observe|--admin\b|has no effect")
+NO_REMEDIES = re.compile(r"--policy observe|--admin\b|has no effect|compare them with")
 """These texts state what an option does."""
+FOR_PLAIN_HOSTS = re.compile(
+    "to keep them|up --invitation|rotate --forget|connect --replace|compose --help|admin show` prints|still dials"
+    "|gives them to all hosts"
+)
+"""These texts answer a command that pods refuse, or concern only plain hosts."""
+CODE_GIVEN_LATER = {
+    "ipam_crdt/allocator.py": "HAS_LEFT",
+    "ipam_crdt/electorate.py": "NO_RING",
+    "ipam_crdt/findings.py": "OTHER_MESH",
+    "weavemesh/agent/startup.py": "OTHER_RANGE",
+    "weavemesh/mesh/control/transport/proxy.py": "PROXY_FAILED",
+    "weavemesh/mesh/peers/clones.py": "COPIED_HOST",
+}
+"""The modules whose advice becomes a problem elsewhere, each with a code that it gets there."""
 
 
 def test_each_command_for_hosts_works_in_the_pod_or_has_a_counterpart():
     assert set(HOST_COMMANDS) - WORK_IN_THE_POD == node_remedies.INSTEAD.keys()
 
 
+def definitions(path):
+    """Yield the source of each function, method and constant in a module."""
+    for node in ast.parse(path.read_text()).body:
+        yield from map(ast.unparse, node.body if isinstance(node, ast.ClassDef) else [node])
+
+
 def test_advice_for_plain_hosts_gets_its_counterpart_on_a_node():
-    advice = [(path, text) for path, text in TEXTS if HOST_ADVICE.search(text) and not NEVER_ON_NODES.match(str(path))]
+    adapted = [code.name.upper().replace("-", "_") for code in all_codes() if code.node_note or code.node_remedy]
+    counterpart = re.compile("|".join([*adapted, "node_note|node_remedy|on_a_host|Kubernetes|DaemonSet|Helm"]))
+    paths = {path for path, text in TEXTS if HOST_ADVICE.search(text) and not NEVER_ON_NODES.match(str(path))}
+    advice = [
+        (path, text, source)
+        for path in paths
+        for source in definitions(PROJECT / path)
+        for text in texts_of(source)
+        if HOST_ADVICE.search(text) and not NO_REMEDIES.search(text) and not FOR_PLAIN_HOSTS.search(text)
+    ]
     assert len(advice) > 50
     assert not [
         f"{path}: {text}"
-        for path, text in advice
-        if not re.search("Kubernetes|DaemonSet|Helm", node_remedies.for_node(text)) and not NO_REMEDIES.search(text)
+        for path, text, source in advice
+        if not counterpart.search(source) and CODE_GIVEN_LATER.get(str(path)) not in adapted
     ]
 
 
+def test_no_remedy_teaches_another_way_to_change_an_option_than_set():
+    other_way = re.compile(rf"\b(re)?start(ing)? [^,;.]*with(out)? `?--({OPTIONS})\b|up --unset", re.IGNORECASE)
+    assert not [f"{path}: {text}" for path, text in TEXTS if other_way.search(text) and "cli" not in path.parts]
+
+
 def test_no_help_on_a_node_advises_what_a_note_cannot_repair():
-    """Such a problem needs an entry in `node_remedies.BY_CODE`."""
+    """Such a problem needs a `node_remedy`."""
     impossible = re.compile(r"`weavemesh reset`(?!.* there)|secret file|secret --write|pip install|/etc/weavemesh")
     assert not [code.name for code in all_codes() if impossible.search(on_node(code).remedy)]
-    assert node_remedies.BY_CODE.keys() <= {code.name for code in all_codes()}

@@ -83,7 +83,7 @@ def test_a_missing_key_is_a_note_until_the_file_has_content_and_hides_no_other_h
     wait_until_well(one, copy, three)
     assert "no admin key" in notes_of(one) and "no admin key" in notes_of(copy)
 
-    assert "does not apply on copy (" in apply(one, DATABASE).stdout
+    assert "does not apply on copy" in apply(one, DATABASE).stdout
     wait_until(lambda: policies_of(three) == SIGNED, what="the revision behind the host without a key")
     for machine in (one, copy):
         wait_for_code(machine, "admin-key-missing")
@@ -108,7 +108,7 @@ def test_without_a_key_a_host_that_lacks_the_others_policies_and_routes_gets_a_n
     other.weavemesh("up", "192.0.2.1")
     wait_until_well(one, other)
     for machine in pair:
-        assert "policies exist on other hosts, but not on other (" in notes_of(
+        assert "policies exist on other hosts, but not on other" in notes_of(
             machine
         ) and "routes exist on other hosts" in notes_of(machine)
 

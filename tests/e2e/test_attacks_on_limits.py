@@ -23,7 +23,7 @@ def test_a_weak_secret_needs_force(pair):
     refusal = one.weavemesh("up", check=False)
     assert refusal.returncode == 1
     assert "the cluster secret is weak" in refusal.stderr and chosen not in refusal.stderr
-    assert "--force-weak-secret (WEAVEMESH_FORCE_WEAK_SECRET=yes)" in refusal.stderr
+    assert "`weavemesh set --force-weak-secret`" in refusal.stderr
     assert leftovers(one) == []
     # Both ways to force it work, so an old mesh can keep its secret.
     one.weavemesh("up", "--force-weak-secret")

@@ -31,7 +31,7 @@ def checked(machine, *peers):
     result = machine.weavemesh("check", *peers, "--json", check=False)
     report = json.loads(result.stdout)
     assert report["ok"] is (result.returncode == 0), report
-    ends = (re.sub(r"a pod on (\S+) \(.*", r"\1", line["destination"]) for line in report["lines"])
+    ends = (re.sub(r"a container on (\S+)$", r"\1", line["destination"]) for line in report["lines"])
     report["lines"] = dict(zip(ends, report["lines"], strict=True))
     return report
 
@@ -47,8 +47,8 @@ def test_check_names_the_place_where_packets_stop(pair):
 
     with filtered(other, _CHAIN, "drop"):
         there, here = checked(one, "other"), checked(other, "one")
-    assert "which does not forward them to its pods" in there["lines"]["other"]["sentence"], there
-    assert there["lines"]["a pod on this host"]["ok"] and there["lines"]["outside the mesh"]["ok"]
+    assert "which does not forward them to its containers" in there["lines"]["other"]["sentence"], there
+    assert there["lines"]["a container on this host"]["ok"] and there["lines"]["outside the mesh"]["ok"]
     assert there["problems"] and there["problems"][0]["remedy"]
     assert "stop on this host" in here["lines"]["one"]["sentence"], here
     assert not here["lines"]["outside the mesh"]["ok"]
@@ -57,7 +57,7 @@ def test_check_names_the_place_where_packets_stop(pair):
         assert checked(one)["lines"]["other"]["sentence"].startswith("IPv6 packets stop on this host")
     with filtered(other, _CHAIN, "meta length gt 1000 drop"):
         sentence = checked(one)["lines"]["other"]["sentence"]
-    assert sentence.startswith("packets of 1420 bytes stop on") and " other (" in sentence
+    assert sentence.startswith("packets of 1420 bytes stop on") and " other" in sentence
 
     with filtered(other, _CLOSE_TUNNEL, "udp dport 6783 drop"):
         closed = checked(one)

@@ -159,7 +159,7 @@ def test_a_host_that_was_alone_comes_up_again(pair):
     lose(one, "ring", "mesh")
     one.weavemesh("up")
     assert pods[0].answers(str(pods[1].ipv4))
-    assert "older containers have only IPv4; create the containers at 10.32.0.2 and 2 more again" in problems(one)
+    assert "older containers have only IPv4; recreate the containers at 10.32.0.2 and 2 more" in problems(one)
 
     one.weavemesh("reset")
     one.weavemesh("up")

@@ -65,7 +65,7 @@ def test_why_and_denials_explain_names(host):
     assert "no trusted resolver has answered pay" in before
     assert not pay.call(lambda: first_packet_passes(address(1), seconds=0.1)), "`why` allows nothing"
     pay.call(lambda: look_up(AGENT, "1.example.com"))
-    assert f"have got {address(1)} for 1.example.com" in why(host, "pay", "1.example.com")
+    assert f"here got {address(1)} for 1.example.com" in why(host, "pay", "1.example.com")
     assert f"pay has got {address(1)} for 1.example.com" in why(host, "pay", address(1))
     assert "finds no address for gone.example.net" in why(host, "pay", "gone.example.net")
     assert "finds no address" in host.weavemesh("why", "pay", "wrong.example.net", "tcp/443", check=False).stderr

@@ -103,8 +103,8 @@ def test_a_false_claim_of_all_addresses_has_no_effect(trio, mesh):
                 what="the thief to be named",
             )
         other.restart_agent()  # a restart does not help the attacker either
-        assert " two (" in one.weavemesh("ipam", "lookup", str(theirs.ipv4)).stdout
-        assert " one (" in other.weavemesh("ipam", "lookup", str(mine.ipv4)).stdout
+        assert " two" in one.weavemesh("ipam", "lookup", str(theirs.ipv4)).stdout
+        assert " one" in other.weavemesh("ipam", "lookup", str(mine.ipv4)).stdout
         assert one.add_pod("late").answers(str(other.add_pod("late").ipv4))
 
 
@@ -144,7 +144,7 @@ def test_a_host_with_only_the_old_secret_is_excluded(trio, mesh):
         for machine in mesh:
             told = machine.weavemesh("secret", "rotate", "--forget").stdout
             assert "the mesh excludes them: " in told and " three (" in told and "weavemesh rmpeer" in told
-        while "another cluster secret" not in thief.until("no link"):
+        while "a different cluster secret" not in thief.until("no link"):
             pass
         assert "three is removed" in without_ids(one.weavemesh("rmpeer", "--without-secret").stdout)
         wait_until_well(one, other)

@@ -19,7 +19,7 @@ def test_a_host_with_another_ipv6_range_cannot_join(pair):
     for options in ((), ("--ipalloc-range6", "fd00:10:33::/64")):
         refused = other.weavemesh("up", "192.0.2.1", *options, check=False)
         assert refused.returncode == 1
-        assert "start this host with --ipalloc-range6 fd00:10:32::/96" in refused.stderr
+        assert "weavemesh set --ipalloc-range6 fd00:10:32::/96" in refused.stderr
         assert leftovers(other) == []
 
     other.weavemesh("up", "192.0.2.1", "--ipalloc-range6", CHOSEN)
@@ -30,6 +30,6 @@ def test_a_host_with_another_ipv6_range_cannot_join(pair):
 
     other.weavemesh("stop")
     changed = other.weavemesh("up", "192.0.2.1", "--no-resume", check=False)
-    assert changed.returncode == 1 and "start it with --ipalloc-range6 fd00:10:32::/96" in changed.stderr
+    assert changed.returncode == 1 and "weavemesh set --ipalloc-range6 fd00:10:32::/96" in changed.stderr
     other.weavemesh("up")  # as before
     assert b.answers(str(a.ipv6))

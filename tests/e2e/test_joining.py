@@ -98,7 +98,7 @@ def test_a_host_joins_after_its_secret_was_corrected(pair):
     one.weavemesh("up")
     other.write_file(SECRET_FILE, ClusterSecret.generate().text())
     refused = other.weavemesh("up", "192.0.2.1", check=False)
-    assert "another cluster secret" in refused.stderr and "`weavemesh help wrong-secret`" in refused.stderr
+    assert "different cluster secret" in refused.stderr and "`weavemesh help wrong-secret`" in refused.stderr
     assert refused.returncode == 1 and leftovers(other) == []
     other.write_file(SECRET_FILE, one.run("cat", SECRET_FILE).stdout)
     assert "kept" not in other.weavemesh("up", "192.0.2.1").stderr

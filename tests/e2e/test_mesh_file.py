@@ -56,7 +56,7 @@ def test_one_command_reaches_hosts_that_run_return_or_join_later(lab):
     assert "+  database:" in apply(one, ROUTED, "--dry-run").stdout and not policies_of(one)
     said = apply(one, ROUTED).stdout
     assert "policy/database created" in said and f"route/{office.NETWORK} created, via two (" in said
-    assert "revision 2 is applied on 2 of 3 hosts" in said and "it reaches three (" in said
+    assert "revision 2 is applied on 2 of 3 hosts" in said and "it reaches three" in said
     assert policies_of(two) == SIGNED and one.answers(office.PRINTER)
 
     # The host that has signed is off. The new host has only the invitation itself, without the options of its line.
@@ -102,7 +102,7 @@ def test_local_policies_and_routes_stand_beside_those_of_the_file(lab):
     office.wait_for_answer(web)
 
     with every_ping_answered(web, office.PRINTER):
-        assert "local policies, which can allow what the file does not, apply on one (" in apply(one, ROUTED).stdout
+        assert "local policies, which can allow what the file does not, apply on one" in apply(one, ROUTED).stdout
         assert office.route_of(one)["sources"] == ["mesh file", "local"]
         wait_until_well(one, two)
         apply(one, DATABASE, "--yes")
@@ -124,7 +124,7 @@ def test_local_policies_and_routes_stand_beside_those_of_the_file(lab):
         assert "mesh file" in two.weavemesh(*command, check=False).stderr
 
     one.restart_agent("--route=172.20.0.0/25=two", "--policy=observe")
-    wait_until(lambda: "policies drop nothing on one (" in agent.notes_of(two), what="the note")
+    wait_until(lambda: "policies drop nothing on one" in agent.notes_of(two), what="the note")
     assert wait_for_code(one, "route-shadowed")["subject"] == "172.20.0.0/25"
     # A route over the address at which a host reaches another one must not keep the next revision away.
     one.ip("address", "add", "198.51.100.1/32", "dev", "lo")

@@ -30,7 +30,7 @@ def test_a_node_is_named_until_it_has_the_routes_and_then_passes_the_file_on(lab
     assert "applied on 1 of 1 host" in said and "its policies do not apply on Kubernetes nodes" in said
     wait_until_well(one, node)
     said = apply(one, ROUTED).stdout
-    assert "applied on 1 of 2 hosts" in said and "do not apply on node (" in said and "WEAVEMESH_ADMIN" in said
+    assert "applied on 1 of 2 hosts" in said and "do not apply on node" in said and "WEAVEMESH_ADMIN" in said
     (missing,) = json.loads(apply(one, ROUTED, "--json").stdout)["missing"]
     assert (missing["nickname"], missing["reason"]) == ("node", "no-key")
     for machine in (one, node):
@@ -40,7 +40,7 @@ def test_a_node_is_named_until_it_has_the_routes_and_then_passes_the_file_on(lab
     start(WEAVEMESH_ROUTE=f"{office.NETWORK}=node")
     assert "applied on 1 of 1 host" in apply(one, ROUTED).stdout
     named = f"{ROUTED}names: {{printer: {office.PRINTER}}}\n"
-    assert "do not apply on node (" in apply(one, named).stdout
+    assert "do not apply on node" in apply(one, named).stdout
     assert "the routes, names and resolvers of the mesh file" in one.weavemesh("status").stdout
 
     stop_node(node)

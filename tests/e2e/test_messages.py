@@ -37,7 +37,7 @@ def test_commands_know_a_host_by_its_names_in_dns(mesh, name):
     assert "ingress is allowed" in said(one, f"why {name} db tcp/80")
     assert said(one, f"ipam lookup {name}").split() == addresses_of(other)[:1]
     assert "is running, and a running host cannot be removed" in said(one, f"rmpeer {name}")
-    assert "ok a pod on Web-1" in " ".join(said(one, f"check {name}").split())
+    assert "ok a container on Web-1" in " ".join(said(one, f"check {name}").split())
 
 
 @pytest.mark.parametrize("name", ["DB.one.mesh.internal", "store"])

@@ -75,8 +75,8 @@ def test_a_table_of_nftables_is_a_problem_only_where_groups_need_it(pair):
         follow_remedies(
             one,
             "the nftables chain inet strict input drops packets to multicast groups",
-            "the nftables chain ip strict output drops the queries for the IPv4 groups of pods",
-            "the nftables chain ip6 strict output drops the queries for the IPv6 groups of pods",
+            "the nftables chain ip strict output drops the queries for the IPv4 groups of containers",
+            "the nftables chain ip6 strict output drops the queries for the IPv6 groups of containers",
         )
         wait_until_served(theirs, near)
     wait_until(lambda: not one.status()["multicast"]["groups"], what="the end of all groups")

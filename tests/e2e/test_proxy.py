@@ -84,7 +84,9 @@ def test_each_refusal_of_the_proxy_has_its_cause(company):
     assert "requires a user and a password (407" in error("--proxy", company.address)
     assert "rejects the password of anne" in error("--proxy", company.url, password="wrong")
     assert "would be visible" in error("--proxy", f"http://anne:{PASSWORD}@{company.address}")
-    assert "start that host with `--port 443`" in error("--proxy", company.url, endpoint="hub.example.org:6783")
+    assert "run `weavemesh set --port 443` on that host" in error(
+        "--proxy", company.url, endpoint="hub.example.org:6783"
+    )
     assert "no connection to the proxy" in error("--proxy", company.url.replace(str(PORT), "3129"))
 
     # An inspecting proxy ends TLS itself, with a certificate of its own.

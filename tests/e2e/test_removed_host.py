@@ -17,4 +17,4 @@ def test_status_and_check_agree_that_all_is_well(pair):
     wait_until(lambda: one.weavemesh("rmpeer", name, check=False).returncode == 0, seconds=60, what="the removal")
     status = one.weavemesh("status", "--details").stdout
     assert "all is well" in status and "1 removed" in status and "dropped" not in status
-    assert name not in one.weavemesh("check").stdout
+    assert "container on other" not in one.weavemesh("check").stdout

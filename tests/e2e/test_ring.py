@@ -185,7 +185,7 @@ def test_addresses_can_be_allocated_claimed_and_released(pair):
     assert IPv4Address(first) in IPv4Network("10.40.0.0/16")
     assert one.weavemesh("ipam", "lookup", "gateway").stdout.strip() == first
     assert "gateway" in one.weavemesh("ipam", "lookup", first).stdout
-    assert "one (" in other.weavemesh("ipam", "lookup", first).stdout
+    assert " one" in other.weavemesh("ipam", "lookup", first).stdout
     fails(other, "ipam", "claim", "thief", first, says="is in use at")
     theirs = str(IPv4Network(owners(one)["other"][0]).broadcast_address - 1)
     answer = json.loads(one.weavemesh("ipam", "claim", "printer", theirs, "--json").stdout)

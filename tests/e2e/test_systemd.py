@@ -116,7 +116,7 @@ def test_up_tells_why_the_service_fails_and_keeps_nothing(host, peer):
     del peer
     host.run("systemctl", "enable", "weavemesh")
     host.write_file(SECRET_FILE, ClusterSecret.generate().text())
-    assert "another cluster secret" in host.weavemesh("up", PEER, check=False).stderr
+    assert "different cluster secret" in host.weavemesh("up", PEER, check=False).stderr
     assert_stopped(host)
     host.run("systemctl", "start", "weavemesh")
     assert host.status()["agent"]["options"] == []
@@ -143,8 +143,8 @@ def test_systemd_does_not_try_again_with_an_option_that_can_never_work(host):
     host.run("systemctl", "start", "weavemesh")
     host.write_file(f"{OPTIONS_FILE}.shared", ClusterSecret.generate().text(), mode=0o644)
     for line, remedy in {
-        "WEAVEMESH_IPALLOC_RANGE=10.128.0.0/16": "start it with --ipalloc-range 10.32.0.0/12",
-        "WEAVEMESH_IPALLOC_RANGE6=fd00:1::/64": "start it without --ipalloc-range6 again",
+        "WEAVEMESH_IPALLOC_RANGE=10.128.0.0/16": "weavemesh set --ipalloc-range 10.32.0.0/12",
+        "WEAVEMESH_IPALLOC_RANGE6=fd00:1::/64": "weavemesh set --unset ipalloc-range6",
         "WEAVEMESH_SECRET=password": "--force-weak-secret",
         f"WEAVEMESH_SECRET_FILE={OPTIONS_FILE}.shared": "chmod 600",
         "WEAVEMESH_STATE_DIR=/var/lib/elsewhere": "ReadWritePaths=",

@@ -44,7 +44,7 @@ def test_a_blocked_host_reaches_all_others_and_says_so_until_that_is_accepted(la
     assert agent.without_ids(problem["sentence"]).startswith(
         "UDP is blocked between this host and hub, so packets use TCP"
     )
-    assert problem["remedy"] == "open UDP port 6783, or accept this by starting either agent with --expect-tcp"
+    assert problem["remedy"] == "open UDP port 6783, or accept TCP with `weavemesh set --expect-tcp` on either host"
     wait_for_code(hub, "udp-blocked")
     wait_until_well(home)
     shown = office.weavemesh("status", check=False)

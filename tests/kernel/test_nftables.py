@@ -32,7 +32,7 @@ def test_a_comment_cannot_pretend_to_be_rules(machine):
 def test_a_refused_table_leaves_the_old_one_unchanged(machine):
     machine.call_async(lambda: nftables.apply(ONE))
     before = machine.nft("list ruleset")
-    with pytest.raises(NftablesError, match=r"nftables refuses a rule \(No such file or directory\); see that"):
+    with pytest.raises(NftablesError, match=r"nftables refuses a rule \(No such file or directory\); check that"):
         machine.call_async(lambda: nftables.apply(Table(NAME, (Chain("one", ((jump("nowhere"),),)),))))
     assert machine.nft("list ruleset") == before
 

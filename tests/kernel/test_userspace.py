@@ -110,7 +110,7 @@ def test_the_socket_of_another_namespace_is_left_alone(ends):
     one.join(two)
     two.interface = one.interface
     before = one.run("ip", "address", "show", one.interface).stdout
-    with pytest.raises(UserError, match="in another network namespace; choose another name with --interface"):
+    with pytest.raises(UserError, match="in another network namespace; choose another name with `weavemesh set"):
         two.join(one)
     assert two.call_async(lambda: remove_everything(two.interface)) == []
     assert one.run("ip", "address", "show", one.interface).stdout == before

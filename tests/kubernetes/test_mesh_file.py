@@ -60,7 +60,7 @@ def wait_for_name(cluster, pod, name, address):
 
 def test_without_the_key_the_nodes_are_named(cluster, site):
     said = apply(site.host, FILE + CLOSED).stdout
-    assert "applied on 1 of 3 hosts" in said and "n1 (" in said and "n2 (" in said
+    assert "applied on 1 of 3 hosts" in said and "n1 and n2" in said
     wait_for_code(site.host, "admin-key-missing")
     assert ping_printer(cluster, site.pods[1]) == (False, True)
 

@@ -368,7 +368,7 @@ def test_status_names_the_right_that_the_manifest_of_release_0_1_0_lacks(mesh, r
     role["rules"] = [one for one in role["rules"] if one["resources"] not in (["services"], ["endpointslices"])]
     mesh.cluster.kubectl("replace", "-f", "-", stdin=json.dumps(role))
     mesh.wait_for_restart(client.node, mesh.kill_agent(client.node))
-    wait_until(lambda: "the right to list `services`" in str(dns_problems(mesh, client.node)), what="the problem")
+    wait_until(lambda: "permission to list `services`" in str(dns_problems(mesh, client.node)), what="the problem")
     assert is_denied(client)
     mesh.install()
     wait_until(lambda: not dns_problems(mesh, client.node), what="the right")

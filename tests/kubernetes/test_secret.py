@@ -74,4 +74,4 @@ def test_replacing_the_secret_loses_no_packet_and_excludes_the_old_one(mesh, adm
     intruder.weavemesh("reset")
     refused = intruder.weavemesh("up", cluster.nodes["n1"].address, check=False)
     assert refused.returncode == 1
-    assert "has another cluster secret" in refused.stderr
+    assert "has a different cluster secret" in refused.stderr

@@ -21,7 +21,7 @@ from weavemesh.mesh.directory.requests import NameStatus
 from weavemesh.operations.flows.requests import Flow, Flows
 from weavemesh.operations.remote import codes
 from weavemesh.operations.remote.hosts import Hosts, TargetHost
-from weavemesh.operations.status.diagnose import diagnose
+from weavemesh.operations.status.diagnose import Snapshot, diagnose
 from weavemesh.operations.status.report import PathStatus, PeerStatus
 from weavemesh.operations.ui.answers import Answers, HostAnswer, MeshAnswer
 from weavemesh.operations.ui.server import MapServer
@@ -126,7 +126,7 @@ class MadeUpAgent(DirectClient):
             PathStatus(origin=peers[one].name, peer=peers[other].name, relay=peers[0].name, reason="symmetric NATs")
             for one, other in mesh.relayed
         )
-        return diagnose(
+        state = Snapshot(
             generated_at=time.time(),
             agent=replace(sample.agent_status(), name=self._peer.name, nickname=self._peer.nickname),
             datapath="kernel",
@@ -136,6 +136,7 @@ class MadeUpAgent(DirectClient):
             ipam=replace(sample.ipam(), entries=()),
             pods=(),
         )
+        return diagnose(state)
 
     def tunnels_watch(self, _): ...
 

@@ -226,7 +226,7 @@ class MemoryTransport:
         if listener is None or network._listeners.get((host, port)) is not listener:
             raise LinkFailed("connection refused: no weavemesh listens there", Failure.REFUSED)
         if listener.owner.secret != self.secret:
-            raise LinkFailed("it has another cluster secret", Failure.WRONG_SECRET)
+            raise LinkFailed("it has a different cluster secret", Failure.WRONG_SECRET)
         near, far = (self.host, network._free_port()), (host, port)
         mine = MemoryConnection(network, peer=listener.owner.peer, local=near, remote=far)
         theirs = MemoryConnection(network, peer=self.peer, local=far, remote=near)

@@ -51,8 +51,8 @@ SERVING_S = 5.0
 ADDRESS_CHECK_S = 0.3
 _RING_NOT_SENT = NO_RING(
     "the mesh exists, but its address ring has not arrived yet",
-    remedy="this host keeps asking; if this lasts, see `weavemesh status targets`, or name another host of the mesh "
-    "with `weavemesh connect HOST`",
+    remedy="this host keeps asking; if this persists, see `weavemesh status targets`, or name another host of "
+    "the mesh with `weavemesh connect HOST`",
 )
 
 

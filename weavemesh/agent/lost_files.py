@@ -10,6 +10,7 @@ from contextlib import suppress
 from typing import Final
 
 from weavemesh.base import codes
+from weavemesh.base.own_pod import WORKLOAD
 from weavemesh.base.problem import Problem
 from weavemesh.base.service import Service
 from weavemesh.mesh.directory import document
@@ -26,13 +27,16 @@ allow traffic, because policies are additive.
 _LOSSES: Final = {
     "names": (
         "the labels of this host's containers and the names that were added by hand",
-        "restart the containers that need labels, repeat `weavemesh dns add`",
+        f"restart the {WORKLOAD}s that need labels, repeat `weavemesh dns add`",
     ),
     "mirrors": ("the traffic mirrors of this host", "start them again with `weavemesh mirror`"),
     "devices": ("the laptops and phones of this host", "repeat `weavemesh device add`"),
     "routes": ("any routes that `weavemesh route list` lacks", "repeat `weavemesh route add` for them"),
     "invited-options": ("the options that came with this host's invitation", "join again with a new invitation"),
-    "delegated": ("the bridges of the pods that another CNI plugin has connected", "restart those pods"),
+    "delegated": (
+        f"the bridges of the {WORKLOAD}s that another CNI plugin has connected",
+        f"restart those {WORKLOAD}s",
+    ),
 }
 """Maps the name of a state file to a description of its contents and the way to restore them."""
 
@@ -68,8 +72,8 @@ class LostFiles(Service):
         if any(policy.name == DEFAULT_DENY_POLICY for policy in self._sources.by_source.get(policy_sources.LOCAL, ())):
             problems.append(
                 POLICIES_LOST(
-                    f"the network policies in {self._folder.path / policy_sources.FILE} were lost, so all connections "
-                    "of containers are denied that no policy allows",
+                    f"the network policies in {self._folder.path / policy_sources.FILE} were lost, so all "
+                    "connections that no policy allows are denied",
                     remedy=f"apply the policies again, and then run `weavemesh policy delete {DEFAULT_DENY_POLICY}`",
                 )
             )

@@ -27,6 +27,7 @@ from weavemesh.agent import startup
 from weavemesh.base.errors import UserError
 from weavemesh.base.formatting import abridged
 from weavemesh.base.logs import Event, log
+from weavemesh.base.own_pod import WORKLOAD
 from weavemesh.base.problem import Problem
 from weavemesh.base.state_directory import EPOCH_FILE, RING_FILE, StateDirectory
 from weavemesh.base.types import EXPOSED_IDENT, HOST_IDENT
@@ -168,8 +169,8 @@ class LostRing:
         if not (old and self._has_created) or self._ring_id is not None or self._config.ipalloc_range6 is not None:
             return ()
         problem = codes.IPV6_RANGE_LOST(
-            "the address ring was lost and created again with another IPv6 range, so older containers have only IPv4",
-            remedy=f"create the containers at {abridged(old, at_most=1)} again",
+            f"the address ring was lost and recreated with a different IPv6 range, so older {WORKLOAD}s have only IPv4",
+            remedy=f"recreate the {WORKLOAD}s at {abridged(old, at_most=1)}",
         )
         return (problem,)
 

@@ -72,7 +72,7 @@ class AgentProcess(Service):
         return {"agent": agent}
 
     def _not_ready(self, step: str) -> Problem:
-        problem = self._readiness.obstacle or NOT_READY(step, remedy="wait some seconds, then see the agent's log")
+        problem = self._readiness.obstacle or NOT_READY(step, remedy="wait a few seconds, then see the agent's log")
         return replace(problem, sentence=f"this host is not ready: {problem.sentence}")
 
     async def progress(self, poll: Poll) -> Readiness:

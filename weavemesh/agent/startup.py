@@ -22,6 +22,7 @@ from weavemesh import __version__
 from weavemesh.base.autosave import Autosave
 from weavemesh.base.errors import NewerState, UserError
 from weavemesh.base.logs import Event, log
+from weavemesh.base.own_pod import WORKLOAD
 from weavemesh.base.state_directory import RING_FILE, StateDirectory
 from weavemesh.base.types import Endpoint, IPAddress, IPNetwork
 from weavemesh.config.agent_config import AgentConfig
@@ -66,10 +67,10 @@ async def open_mtus(kernel: Kernel, *, device_mtu: int, lineage_of: LineageOf) -
 def refuse_overlap(overlapping: tuple[str, ...], ipalloc_range: IPNetwork) -> None:
     """Raise UserError if `overlapping`, the host's routes that overlap the address range, is not empty."""
     if overlapping:
+        option = "--ipalloc-range6 CIDR" if ipalloc_range.version == 6 else "--ipalloc-range CIDR"
         raise UserError(
             f"the address range {ipalloc_range} overlaps this host's route {overlapping[0]}",
-            remedy="choose a range that no host of the mesh uses, with "
-            f"--ipalloc-range{'6' if ipalloc_range.version == 6 else ''}, the same on all hosts",
+            remedy=f"choose an unused range with `weavemesh set {option}`, the same on all hosts",
             code=codes.RANGE_OVERLAP,
         )
 
@@ -79,8 +80,9 @@ def refuse_changed_ipv6_range(config: AgentConfig, folder: StateDirectory) -> No
     kept = folder.read(IPV6_FILE)
     if kept is not None and kept.decode() != chosen_ipv6_range(config):
         raise UserError(
-            f"this host was started {_with_ipv6_range(kept.decode())} before, and its pods still have those addresses",
-            remedy=f"start it {_with_ipv6_range(kept.decode())} again, or run `weavemesh reset` to start as a new host",
+            f"this host was started {_with_ipv6_range(kept.decode())} before, and its {WORKLOAD}s still "
+            "have those addresses",
+            remedy=f"run {_set_ipv6_range(kept.decode())}, or run `weavemesh reset` to start as a new host",
             code=codes.OTHER_RANGE,
         )
 
@@ -100,7 +102,7 @@ def settle_ipv6_range(config: AgentConfig, folder: StateDirectory, peers: Collec
     if theirs and ours not in theirs:
         raise UserError(
             f"the other hosts of this mesh were started {_with_ipv6_range(theirs[0])}, and all must have the same",
-            remedy=f"start this host {_with_ipv6_range(theirs[0])}, too",
+            remedy=f"run {_set_ipv6_range(theirs[0])} on this host",
             code=codes.OTHER_RANGE,
         )
     folder.write(IPV6_FILE, ours.encode())
@@ -109,6 +111,10 @@ def settle_ipv6_range(config: AgentConfig, folder: StateDirectory, peers: Collec
 def chosen_ipv6_range(config: AgentConfig) -> str:
     """Return the configured IPv6 range in the form that peers publish, or "" if it is derived from the address ring."""
     return "" if config.ipalloc_range6 is None else str(config.ipalloc_range6)
+
+
+def _set_ipv6_range(chosen: str) -> str:
+    return f"`weavemesh set --ipalloc-range6 {chosen}`" if chosen else "`weavemesh set --unset ipalloc-range6`"
 
 
 def _with_ipv6_range(chosen: str) -> str:
@@ -122,8 +128,8 @@ def refuse_wrong_secret(
     last = [failures.get(target.target) for target in targets]
     if last and all(failure is not None and failure.kind is Failure.WRONG_SECRET for failure in last):
         raise UserError(
-            f"{', '.join(target.target for target in targets)} has another cluster secret than this host "
-            f"(fingerprint {fingerprint})",
+            f"{', '.join(target.target for target in targets)} has a different cluster secret from this "
+            f"host (fingerprint {fingerprint})",
             remedy="this host may have been excluded; remove its secret file and invite it again, or copy the secret "
             "file from a host of the mesh to this one",
             code=WRONG_SECRET,
@@ -231,7 +237,8 @@ def open_allocator(
     except ipam_crdt.UniverseMismatch as error:
         raise UserError(
             f"this host's address ring has the range {error.persisted}, but --ipalloc-range is {error.configured}",
-            remedy=f"start it with --ipalloc-range {error.persisted}, or run `weavemesh reset` to start as a new host",
+            remedy=f"run `weavemesh set --ipalloc-range {error.persisted}`, or run `weavemesh reset` to start as "
+            "a new host",
             code=codes.OTHER_RANGE,
             is_permanent=True,
         ) from error

@@ -19,8 +19,9 @@ from weavemesh import __version__
 from weavemesh.api.agent_process import is_alive
 from weavemesh.api.http_client import RECEIVE_BYTES, Exchange
 from weavemesh.api.requests import BUILD_HEADER, WORK_HEADER, FailureAnswer
+from weavemesh.base import node_remedies
 from weavemesh.base.errors import UserError, permission_remedy
-from weavemesh.base.own_pod import is_in_pod
+from weavemesh.base.own_pod import is_in_pod, with_node_note
 from weavemesh.base.request import AnswerT, ContentT, Poll, Request
 
 ANSWER_BYTES_MAX = 128 * 1024 * 1024
@@ -76,7 +77,9 @@ class Response(NamedTuple):
 class ApiClient:
     """Sends requests to the local agent. `weavemesh.operations.remote.client` has the equivalent for remote hosts."""
 
-    upgrade_remedy = "restart it with `weavemesh stop` and `weavemesh up` with its options, which keeps the tunnels"
+    upgrade_remedy = with_node_note(
+        "restart it with `weavemesh stop` and `weavemesh up`, which keeps the tunnels", node_remedies.RESTART
+    )
 
     def __init__(
         self, path: Path, *, timeout_s: float = STARTING_S, on_other_build: Callable[[str], None] = lambda _: None
@@ -156,7 +159,7 @@ class ApiClient:
         except TimeoutError as error:
             raise UserError(
                 f"the agent does not answer within {timeout_s:.0f} s",
-                remedy=_remedy(on_a_host="look into its log; `weavemesh stop` ends it and leaves the tunnels running"),
+                remedy=_remedy(on_a_host="see its log; `weavemesh stop` ends it and leaves the tunnels running"),
             ) from error
         except OSError as error:
             raise UserError(

@@ -110,10 +110,13 @@ def program_error(output: str, *, status: int) -> str:
     )
 
 
-def display_name(*, nickname: str | None, name: str) -> str:
-    """Return a peer's display name. It includes the peer name, because nicknames are not unique.
+def display_name(*, nickname: str | None, name: str, is_unique: bool = False) -> str:
+    """Return a peer's display name. It includes the ID, unless the nickname is known to be unique.
 
     >>> display_name(nickname="host2", name="obpg6rreb64gtleh")
     'host2 (obpg6rreb64gtleh)'
     """
+    # Letters of other scripts can imitate another host's nickname.
+    if nickname and is_unique and nickname.isascii():
+        return nickname
     return f"{nickname} ({name})" if nickname else name

@@ -11,7 +11,9 @@ from logging.handlers import WatchedFileHandler
 from pathlib import Path
 from typing import Final
 
+from weavemesh.base import node_remedies
 from weavemesh.base.errors import UserError
+from weavemesh.base.own_pod import with_node_note
 
 LEVELS: Final = ("debug", "info", "warning", "error")
 VALUE_CHARACTERS_MAX: Final = 2000
@@ -112,7 +114,8 @@ def configure(*, level: str = "info", file: Path | None = None) -> None:
         handler = logging.StreamHandler(sys.stderr) if file is None else WatchedFileHandler(file, encoding="utf-8")
     except OSError as error:
         raise UserError(
-            f"cannot write the log to {file}: {error.strerror or error}", remedy="name another with --log-file"
+            f"cannot write the log to {file}: {error.strerror or error}",
+            remedy=with_node_note("name another with --log-file", node_remedies.option("log-file")),
         ) from error
     handler.setFormatter(LineFormatter())
     root = logging.getLogger()

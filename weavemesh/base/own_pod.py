@@ -12,6 +12,15 @@ def is_in_pod() -> bool:
     return NODE_VARIABLE in os.environ
 
 
+WORKLOAD: Final = "pod" if is_in_pod() else "container"
+"""What this host's messages call the things that it connects."""
+
+
+def with_node_note(remedy: str, note: str) -> str:
+    """Return the remedy, followed in a pod by a note on what differs on Kubernetes."""
+    return f"{remedy}; on Kubernetes, {note}" if remedy and note and is_in_pod() else remedy
+
+
 def other_agent_remedy(*, on_a_host: str) -> str:
     """Return advice on how to resolve a conflict with a second agent on this host.
 

@@ -13,6 +13,7 @@ from pathlib import Path
 
 from weavemesh.base import codes
 from weavemesh.base.errors import UserError, permission_remedy
+from weavemesh.base.own_pod import WORKLOAD
 from weavemesh.base.problem import Problem
 
 PRIVATE_MODE = 0o600
@@ -133,7 +134,7 @@ def full_disk(folder: Path, *, after_bytes: int = 0) -> Problem | None:
     # A file system without an inode limit reports a total of zero inodes.
     if blocks * disk.f_frsize >= FREE_BYTES_MIN + after_bytes and (inodes > 0 or disk.f_files == 0):
         return None
-    sentence = f"the disk that holds {folder} is full, so pods get no addresses"
+    sentence = f"the disk that holds {folder} is full, so {WORKLOAD}s get no addresses"
     return codes.DISK_FULL(sentence, remedy="free some space there")
 
 

@@ -4,15 +4,20 @@ Each package declares its problem codes in its `codes` module, where `weavemesh 
 """
 
 from collections.abc import Iterable
-from typing import Final
+from typing import Final, Literal
 
 from msgspec import Struct
 
-from weavemesh.base.node_remedies import for_node
-from weavemesh.base.own_pod import is_in_pod
+from weavemesh.base.own_pod import is_in_pod, with_node_note
 
 UNKNOWN: Final = "unknown"
 """Placeholder code for problems reported by earlier releases, which send no code."""
+
+Severity = Literal["fatal", "overload", "fault", "warning"]
+"""A fatal problem excludes this host from the mesh. An overload may cause any fault, so the status lists it before
+them. With a warning, packets still arrive, so it comes last.
+"""
+_SEVERITIES: Final[dict[str, Severity]] = {}
 
 
 class Problem(Struct, frozen=True, kw_only=True):
@@ -31,15 +36,16 @@ class Problem(Struct, frozen=True, kw_only=True):
     follows: tuple[str, ...] = ()
     """Codes of the problems that can cause this problem. While one of those is reported, this problem is hidden."""
 
+    @property
+    def severity(self) -> Severity:
+        return _SEVERITIES.get(self.code, "fault")
+
     def __str__(self) -> str:
         return f"{self.sentence}; {self.remedy}" if self.remedy else self.sentence
 
 
 class Code(Struct, frozen=True, kw_only=True):
-    """A kind of problem, with the texts for `weavemesh help CODE`. Calling it creates a `Problem` of this kind.
-
-    In the agent's pod, the call also adapts the remedy to Kubernetes (see `weavemesh.base.node_remedies`).
-    """
+    """A kind of problem, with the texts for `weavemesh help CODE`. Calling it creates a `Problem` of this kind."""
 
     name: str
     """The code as hyphenated lower-case words. It must never change, because users' alerts depend on it."""
@@ -48,25 +54,36 @@ class Code(Struct, frozen=True, kw_only=True):
     """Instructions for finding the cause of the problem."""
     remedy: str
     follows: tuple["Code", ...] = ()
+    """The problems that can cause this one, and that hide it."""
+    severity: Severity = "fault"
+    grace_s: float = 0.0
+    """How long the condition is normal, for example during a start. Its detector reports it only after that."""
+    node_remedy: str = ""
+    """Replaces the remedy on a Kubernetes node."""
+    node_note: str = ""
+    """Is appended to the remedy on a node. The remedy stays, because the host to be fixed may be a plain host."""
+
+    def __post_init__(self) -> None:
+        _SEVERITIES[self.name] = self.severity
 
     def __call__(self, sentence: str, *, remedy: str, subject: str = "", peers: Iterable[str] = ()) -> Problem:
         if is_in_pod():
-            remedy = for_node(remedy, code=self.name)
+            remedy = self.node_remedy or with_node_note(remedy, self.node_note)
         follows = tuple(code.name for code in self.follows)
         return Problem(
             code=self.name, subject=subject, sentence=sentence, remedy=remedy, peers=tuple(peers), follows=follows
         )
 
 
-def without_consequences(problems: Iterable[Problem]) -> tuple[Problem, ...]:
-    """Return the problems without duplicates, and without those that are caused by another problem in the list.
+def without_consequences(problems: Iterable[Problem], *, of: Iterable[Problem] = ()) -> tuple[Problem, ...]:
+    """Return the problems without duplicates, and without those that are caused by another one in the list or in `of`.
 
     If a cause and its consequence each name an affected object (`subject`), such as a file or a pod, the consequence is
     removed only if both name the same object.
     """
     distinct = dict.fromkeys(problems)
     subjects: dict[str, set[str]] = {}
-    for problem in distinct:
+    for problem in (*distinct, *of):
         subjects.setdefault(problem.code, set()).add(problem.subject)
 
     def is_hidden(problem: Problem) -> bool:

@@ -20,10 +20,10 @@ from logging import WARNING
 from pathlib import Path
 from typing import Final, Self, TypeVar
 
-from weavemesh.base import private_file, reserve
+from weavemesh.base import node_remedies, private_file, reserve
 from weavemesh.base.errors import NewerState, UserError
 from weavemesh.base.logs import Event, log
-from weavemesh.base.own_pod import other_agent_remedy
+from weavemesh.base.own_pod import other_agent_remedy, with_node_note
 from weavemesh.base.private_file import PRIVATE_DIR_MODE, PRIVATE_MODE, Unusable, unwritable, write_private
 
 T = TypeVar("T")
@@ -363,8 +363,11 @@ def _restrict_access(path: Path) -> None:
     if status.st_uid not in (0, os.geteuid()):
         raise UserError(
             f"the state directory {path} belongs to user {status.st_uid}, not to root or to the user running weavemesh",
-            remedy=f"run `chown {os.geteuid()} {shlex.quote(str(path))}` if you trust its content, "
-            "or choose another with --state-dir",
+            remedy=with_node_note(
+                f"run `chown {os.geteuid()} {shlex.quote(str(path))}` if you trust its content, or choose "
+                "another with --state-dir",
+                node_remedies.DIRECTORIES,
+            ),
         )
     if stat.S_IMODE(status.st_mode) & 0o077:
         try:

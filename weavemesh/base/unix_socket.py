@@ -12,8 +12,9 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Self
 
+from weavemesh.base import node_remedies
 from weavemesh.base.errors import UserError
-from weavemesh.base.own_pod import other_agent_remedy
+from weavemesh.base.own_pod import other_agent_remedy, with_node_note
 
 SOCKET_PATH_BYTES_MAX = 107
 """Maximum length of a socket path. sun_path holds 108 bytes, including the terminating NUL (see unix(7))."""
@@ -42,7 +43,8 @@ class LocalSocket:
         """
         if len(os.fsencode(path)) > SOCKET_PATH_BYTES_MAX - len(_TEMPORARY_SUFFIX):
             raise UserError(
-                f"the path of the socket {path} is too long", remedy="choose a shorter run directory with --run-dir"
+                f"the path of the socket {path} is too long",
+                remedy=with_node_note("choose a shorter run directory with --run-dir", node_remedies.DIRECTORIES),
             )
         if _is_live(path):
             raise UserError(

@@ -1,12 +1,10 @@
 """`weavemesh check` sends test packets between pods and to the outside, and shows where they are lost."""
 
-import re
-
 import click
 
 from weavemesh.api.client import ApiClient
 from weavemesh.base.table import Column, Cut, Table
-from weavemesh.base.terminal import Styled, is_narrow
+from weavemesh.base.terminal import Styled
 from weavemesh.cli.shared import completion
 from weavemesh.cli.shared.command import Command
 from weavemesh.cli.shared.invocation import Invocation
@@ -51,11 +49,6 @@ def check(cli: Invocation, peers: tuple[str, ...]) -> Output:
 
 
 def _text(report: CheckReport) -> str:
-    """Format the report. In a narrow terminal, peer IDs are omitted unless the names would be ambiguous."""
-    lines = (*report.lines, *report.names)
-    names = [re.sub(r" \([a-z2-7]{16}\)$", "", line.destination) for line in lines]
-    if not is_narrow() or len(set(names)) < len(names):
-        names = [line.destination for line in lines]
-    rows = [("", _RESULTS[line.ok], name, line.sentence) for line, name in zip(lines, names, strict=True)]
+    rows = [("", _RESULTS[line.ok], line.destination, line.sentence) for line in (*report.lines, *report.names)]
     problems = (f"\n{labelled(problem_fields(problem), label_columns=len('Problem'))}" for problem in report.problems)
-    return f"from a pod on this host to\n{Table(_COLUMNS, rows)}{''.join(problems)}"
+    return f"from a {report.workload} on this host to\n{Table(_COLUMNS, rows)}{''.join(problems)}"

@@ -96,7 +96,7 @@ def _current(cli: Invocation, wanted: _Filter, agent: ApiClient) -> Result:
     if lost is not None and not (cli.as_json or cli.has_many_hosts):
         question = f"{lost.source} {lost.destination} {protocol_and_port(lost.protocol, lost.port)}"
         hints.append(f"for unanswered connections, ask why, for example `{cli.program.name} why {question}`")
-    empty_note = f"the pods of {'these hosts' if cli.has_many_hosts else 'this host'} have no such connections"
+    empty_note = f"{'these hosts have' if cli.has_many_hosts else 'this host has'} no such connections"
     return _result(cli, shown, notes=[*answer.notes, *missed], hints=hints)._replace(if_empty=empty_note)
 
 

@@ -10,7 +10,6 @@ from msgspec.structs import replace
 
 from weavemesh.base.declarations import declared
 from weavemesh.base.errors import UserError
-from weavemesh.base.node_remedies import BY_CODE, notes_for
 from weavemesh.base.own_pod import is_in_pod
 from weavemesh.base.problem import Code
 from weavemesh.cli.commands import HOST_COMMANDS
@@ -84,10 +83,9 @@ def all_codes() -> list[Code]:
 
 def on_node(code: Code) -> Code:
     """Return a copy of `code` whose remedy is adapted to Kubernetes."""
-    if remedy := BY_CODE.get(code.name):
+    if remedy := code.node_remedy:
         return replace(code, remedy=f"{remedy[0].upper()}{remedy[1:]}.")
-    notes = notes_for(code.remedy)
-    return replace(code, remedy=f"{code.remedy} On Kubernetes, {'; '.join(notes)}.") if notes else code
+    return replace(code, remedy=f"{code.remedy} On Kubernetes, {code.node_note}.") if code.node_note else code
 
 
 def sections(code: Code) -> list[tuple[str, str]]:

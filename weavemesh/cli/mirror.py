@@ -59,10 +59,10 @@ def mirror(cli: Invocation, *, name: str | None, to: str | None, stop: bool, por
     """
     if name is None:
         if to or stop or port:
-            raise UserError("the pod is missing", remedy="write its name after `mirror`", exit_status=2)
+            raise UserError("the container or pod is missing", remedy="write its name after `mirror`", exit_status=2)
         return cli.ask(_list)
     if stop and (port or to is not None):
-        raise UserError("--stop ends the whole mirror of a pod", remedy="leave out --port and --to", exit_status=2)
+        raise UserError("--stop ends the whole mirror", remedy="leave out --port and --to", exit_status=2)
     if not stop and to is None:
         raise UserError("the collector is missing", remedy="name it with --to", exit_status=2)
     if cli.hosts is not None:

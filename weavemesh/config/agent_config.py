@@ -17,8 +17,10 @@ from msgspec.structs import replace
 
 from ipam_crdt.block import Block
 from ipam_crdt.ring import smallest_length
+from weavemesh.base import node_remedies
 from weavemesh.base.errors import UserError
 from weavemesh.base.host_port import PROBE_PORT, split_address
+from weavemesh.base.own_pod import with_node_note
 from weavemesh.base.types import CLUSTER_NAME, Endpoint, IPNetwork
 from weavemesh.config.options import Options, merge, variable
 from weavemesh.config.proxy import Proxy, parse_proxy
@@ -400,7 +402,7 @@ def _subnet(text: str | None, ipalloc_range: IPv4Network) -> IPv4Network:
         raise _option_error(
             "ipalloc_default_subnet",
             f"{subnet} is not inside the range {ipalloc_range}",
-            "choose a part of that range, or another range with --ipalloc-range",
+            with_node_note("choose a part of that range, or another range with --ipalloc-range", node_remedies.RANGES),
         )
     if subnet.prefixlen > SUBNET_PREFIX_MAX:
         raise _option_error(
@@ -412,7 +414,7 @@ def _subnet(text: str | None, ipalloc_range: IPv4Network) -> IPv4Network:
         raise _option_error(
             "ipalloc_default_subnet",
             f"only one host could have pods in {subnet}, because a host owns at least a /{smallest} of {ipalloc_range}",
-            "choose a larger subnet, or a smaller range with --ipalloc-range",
+            with_node_note("choose a larger subnet, or a smaller range with --ipalloc-range", node_remedies.RANGES),
         )
     return subnet
 
@@ -442,7 +444,9 @@ def _initial_peers(options: Options) -> int | None:
         return None
     if options.observer:
         raise _option_error(
-            "initial_peers", "an observer never creates a mesh", "leave out --observer or --initial-peers"
+            "initial_peers",
+            "an observer never creates a mesh",
+            with_node_note("leave out --observer or --initial-peers", node_remedies.option("observer")),
         )
     return _number("initial_peers", options.initial_peers, 1, INITIAL_PEERS_MAX)
 

@@ -133,8 +133,8 @@ class ClusterSecret:
             raise UserError(
                 "the cluster secret is weak: `weavemesh secret` did not make it, and it is not 32 random bytes in "
                 "hex or base64",
-                remedy="create a new one with `weavemesh secret`, or accept this one with --force-weak-secret "
-                "(WEAVEMESH_FORCE_WEAK_SECRET=yes)",
+                remedy="create a new one with `weavemesh secret`, or accept this one with `weavemesh set "
+                "--force-weak-secret`",
                 code=SECRET_UNUSABLE,
             )
         return cls(text)

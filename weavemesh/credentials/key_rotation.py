@@ -21,9 +21,10 @@ from functools import partial
 from logging import INFO
 from pathlib import Path
 
-from weavemesh.base import reserve, supervision
+from weavemesh.base import node_remedies, reserve, supervision
 from weavemesh.base.errors import UserError
 from weavemesh.base.logs import Event, log
+from weavemesh.base.own_pod import with_node_note
 from weavemesh.base.types import PublicKey
 from weavemesh.credentials.identity import WIREGUARD_FILE, Identity
 
@@ -104,7 +105,9 @@ class KeyRotation:
 
     async def _replace_key(self) -> PublicKey | UserError:
         renew = partial(self._identity.renew_wireguard_key, self._folder)
-        otherwise = "until then, `weavemesh down` cuts all tunnels of this host"
+        otherwise = with_node_note(
+            "until then, `weavemesh down` cuts all tunnels of this host", node_remedies.INSTEAD["down"]
+        )
         try:
             await asyncio.to_thread(reserve.write_with_reserve, renew, state_dir=self._folder, otherwise=otherwise)
         except UserError as error:

@@ -79,9 +79,9 @@ class Resolvers:
         """
         if isinstance(self.failure, Forbidden):
             return CLUSTER_DNS_UNKNOWN(
-                "rules with domains ignore the answers of the cluster's DNS Service, because the agents lack the right "
-                "to list `services`",
-                remedy="apply the whole manifest of this release, which has this right",
+                "rules with domains ignore the answers of the cluster's DNS Service, because the agents "
+                "lack permission to list `services`",
+                remedy="apply the whole manifest of this release, which grants it",
             )
         if self.failure is not None and self.addresses is None:
             return CLUSTER_DNS_UNKNOWN(

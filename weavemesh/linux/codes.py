@@ -1,109 +1,113 @@
 """Codes for problems with the Linux kernel, and with other software that changes the kernel's network configuration."""
 
+from weavemesh.base import node_remedies as node
 from weavemesh.base.problem import Code
 
 NO_PERMISSION = Code(
     name="no-permission",
-    meaning="The agent may not configure networks or open raw sockets, so it cannot start.",
-    cause="It needs the capabilities CAP_NET_ADMIN and CAP_NET_RAW. A container, SELinux or AppArmor can withhold "
-    "them from root.",
+    meaning="The agent cannot start without permission to configure networks and open raw sockets.",
+    cause="It needs CAP_NET_ADMIN and CAP_NET_RAW. A container, SELinux or AppArmor can withhold them from root.",
     remedy="Run the agent as root, or give its container or service these capabilities.",
 )
 NO_WIREGUARD = Code(
     name="no-wireguard",
-    meaning="The host does not have the WireGuard that `--datapath` asks for, so the agent cannot start.",
-    cause="`modprobe wireguard` shows whether the kernel has it, and `which wireguard-go` whether that is installed.",
-    remedy="Load the kernel's module (Linux 5.6 or later), or install wireguard-go.",
+    meaning="The WireGuard implementation that `--datapath` selects is missing, so the agent cannot start.",
+    cause="Try `modprobe wireguard` and `which wireguard-go`.",
+    remedy="Load the kernel module (Linux 5.6 or later), or install wireguard-go.",
+    node_note=node.option("datapath"),
 )
 NO_IPV6 = Code(
     name="no-ipv6",
-    meaning="The kernel has no IPv6. Pods of this host have only IPv4.",
+    meaning="The kernel has no IPv6, so local containers have only IPv4.",
     cause="Look for `ipv6.disable=1` in /proc/cmdline.",
     remedy="Boot the host without that parameter.",
 )
 INTERFACE_TAKEN = Code(
     name="interface-taken",
-    meaning="The name of the tunnel device belongs to another interface, or to an agent in another network namespace.",
-    cause="`ip -d link show wm0` shows what has the name.",
-    remedy="Remove that interface, or choose another name with `--interface`.",
+    meaning="Another interface, or an agent in another network namespace, uses the tunnel device's name.",
+    cause="See `ip -d link show wm0`.",
+    remedy="Remove that interface, or run `weavemesh set --interface NAME`.",
+    node_note="--interface is WEAVEMESH_INTERFACE in the DaemonSet, and an argument of weavemesh-wireguard",
 )
 UDP_PORT_TAKEN = Code(
     name="udp-port-taken",
-    meaning="Another process has a UDP port that the tunnels or their probes need.",
-    cause="`ss -ulpn` lists the UDP ports with their processes. `wg show` lists those of other WireGuard devices.",
-    remedy="End that process, or choose another port with `--port`.",
+    meaning="Another process uses a UDP port that the tunnels or their probes need.",
+    cause="`ss -ulpn` lists the ports of processes, and `wg show` those of WireGuard devices.",
+    remedy="Stop that process, or run `weavemesh set --port PORT`.",
+    node_note=node.option("port"),
 )
 TUNNEL_DEVICE_FAILED = Code(
     name="tunnel-device-failed",
     meaning="The agent cannot create, read or change the tunnel device. Packets to some or all hosts are dropped.",
-    cause="The message names the step and the answer of the kernel or of wireguard-go. `dmesg` may say more.",
-    remedy="The agent tries again every 2 s. If the problem stays and the host is not overloaded, delete the device "
-    "with `ip link del wm0`. That interrupts all tunnels until the agent has created it again.",
+    cause="The message gives the step and the error from the kernel or wireguard-go. See also `dmesg`.",
+    remedy="The agent retries every 2 s. If the problem persists and the host is not overloaded, run `ip link del "
+    "wm0`. That interrupts all tunnels until the agent recreates the device.",
 )
 ROUTE_FAILED = Code(
     name="route-failed",
-    meaning="The kernel refuses a route of the mesh. Packets to the pods behind it do not arrive.",
-    cause="`ip route show NETWORK` shows whether another process has a route to the same destination.",
-    remedy="Remove that route. The agent tries again every 2 s.",
+    meaning="The kernel rejects a mesh route, so the containers behind it are unreachable.",
+    cause="`ip route show NETWORK` shows any conflicting route.",
+    remedy="Remove that route. The agent retries every 2 s.",
 )
 SYSCTL_FAILED = Code(
     name="sysctl-failed",
-    meaning="A kernel setting that pods need is wrong, and the agent cannot change it.",
+    meaning="A kernel setting that containers need is wrong, and the agent cannot change it.",
     cause="Usually the agent runs in a container whose /proc/sys is read-only.",
-    remedy="Run the `sysctl` command of the message on the host, and add the setting to a file in /etc/sysctl.d.",
+    remedy="Run the suggested `sysctl` command on the host, and persist the setting in /etc/sysctl.d.",
 )
 KERNEL_FEATURE_MISSING = Code(
     name="kernel-feature-missing",
-    meaning="A capability that is in use needs a part of the kernel that this host lacks. All others still work.",
-    cause="The message names the module or the build option. `modprobe MODULE` says why a module cannot be loaded.",
-    remedy="Install the package with the module, or boot a kernel that has it. Then restart the agent.",
+    meaning="A feature in use needs kernel support that this host lacks. Other features still work.",
+    cause="The message names the module or build option. `modprobe MODULE` shows why loading fails.",
+    remedy="Install the module, or boot a kernel that has it. Then restart the agent.",
+    node_note=node.RESTART,
 )
 NFTABLES_FAILED = Code(
     name="nftables-failed",
-    meaning="The kernel refuses an nftables table. The packet filter, policies, names, mirrors or relays need it.",
-    cause="The message has the kernel's error. `lsmod | grep nf` lists the loaded modules.",
-    remedy="Use Linux 5.3 or newer, with the module nf_tables and the modules nft_*. The agent tries again every 2 s.",
+    meaning="The kernel rejects an nftables table needed for the packet filter, policies, names, mirrors or relays.",
+    cause="The message includes the kernel's error. `lsmod | grep nf` lists the loaded modules.",
+    remedy="Use Linux 5.3 or later, with the nf_tables and nft_* modules. The agent retries every 2 s.",
 )
 LEFTOVERS_STAY = Code(
     name="leftovers-stay",
-    meaning="The agent cannot remove the nftables tables or interfaces that a later release may have left. After a "
+    meaning="The agent cannot remove nftables tables or interfaces that a newer release may have left. After a "
     "downgrade, they can forward packets that policies deny.",
-    cause="The message has the kernel's error. `nft list tables` and `ip link` show what is there.",
-    remedy="Fix what the message names. The agent tries again every 10 s.",
+    cause="The message includes the kernel's error. See `nft list tables` and `ip link`.",
+    remedy="Fix that error. The agent retries every 10 s.",
     follows=(NFTABLES_FAILED,),
 )
 PACKET_LOG_FAILED = Code(
     name="packet-log-failed",
-    meaning="The agent does not get the packets that nftables logs, so it cannot show what policies deny. The "
-    "policies are enforced.",
-    cause="/proc/net/netfilter/nfnetlink_log lists the groups in use, with process ids. It is missing without the "
-    "kernel's module.",
-    remedy="Let the other process use another group, or run `modprobe nfnetlink_log`.",
+    meaning="The agent cannot read the nftables packet log, so it cannot show denied connections. Policies are still "
+    "enforced.",
+    cause="/proc/net/netfilter/nfnetlink_log lists the log groups in use, with PIDs. It exists only if the module is "
+    "loaded.",
+    remedy="Move the other process to another group, or run `modprobe nfnetlink_log`.",
 )
 FIREWALL_DROPS = Code(
     name="firewall-drops",
-    meaning="Another firewall drops packets of pods, their DNS queries, or the probes of tunnels.",
+    meaning="Another firewall drops container traffic, DNS queries or tunnel probes.",
     cause="The message names the filter. `nft list ruleset` shows its rules.",
-    remedy="Run the command of the message, and add its rules to the configuration of that firewall.",
+    remedy="Run the suggested command, and add its rules to that firewall's configuration.",
 )
 BRIDGE_BLOCKED = Code(
     name="bridge-blocked",
     meaning="On a Docker host, iptables drops the traffic of virtual machines or containers on another bridge.",
     cause="FORWARD has Docker's policy DROP, and `sysctl net.bridge` shows that it also sees bridged packets. Docker "
     "28 enables that when the first mesh container starts.",
-    remedy="Accept the bridge's packets with the command in the message. If you want them dropped, use `-j DROP`.",
+    remedy="Run the suggested command to accept the bridge's packets. To keep dropping them, use `-j DROP`.",
 )
 FIREWALL_UNREADABLE = Code(
     name="firewall-unreadable",
-    meaning="The agent cannot read or change another firewall, which may drop packets of pods.",
+    meaning="The agent cannot read or change another firewall, which may drop container traffic.",
     cause="Run `iptables -S` and `nft list ruleset` as root.",
-    remedy="Install the package iptables if the kernel has rules of it. Otherwise fix what those commands report.",
+    remedy="Install iptables if the kernel has iptables rules. Otherwise fix what those commands report.",
 )
 KEEPS_CHANGING = Code(
     name="keeps-changing",
-    meaning="Another process keeps changing the tunnel device, routes or settings of the mesh. The agent restores "
-    "them every 10 s, and packets are lost until then.",
-    cause="The message names the process if the kernel tells it. `ip monitor` shows the changes.",
-    remedy="Tell that process to leave the interfaces `wm*` and their routes alone. Often it is NetworkManager, "
-    "systemd-networkd or a script.",
+    meaning="Another process keeps changing the mesh's tunnel device, routes or settings. Packets are lost until the "
+    "agent restores them, every 10 s.",
+    cause="The message names the process if known: often NetworkManager, systemd-networkd or a script. `ip monitor` "
+    "shows the changes.",
+    remedy="Configure that process to ignore the `wm*` interfaces and their routes.",
 )

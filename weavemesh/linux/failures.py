@@ -15,7 +15,7 @@ def problem_of(code: Code, action: str, error: UserError | OSError, *, subject: 
     """Return a problem that says "ACTION failed: REASON", with the error's own remedy if it has one."""
     if code is codes.ROUTE_FAILED and isinstance(error, OSError) and error.errno == errno.EEXIST:
         error = UserError("another process has a route to the same destination", remedy="remove that route")
-    remedy = error.remedy if isinstance(error, UserError) else "if this stays, see the kernel's log with `dmesg`"
+    remedy = error.remedy if isinstance(error, UserError) else "if this persists, see the kernel's log with `dmesg`"
     return code(describe_failure(action, error), remedy=remedy, subject=subject)
 
 

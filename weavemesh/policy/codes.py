@@ -1,5 +1,6 @@
 """Defines the problem codes for network policies."""
 
+from weavemesh.base import node_remedies as node
 from weavemesh.base.problem import Code
 
 POLICY_INVALID = Code(
@@ -13,8 +14,8 @@ POLICY_UNSUPPORTED = Code(
     name="policy-unsupported",
     meaning="A network policy has a field that this release does not know. The policy applies, but a rule with such a "
     "field accepts nothing, or denies everything.",
-    cause="The message and `weavemesh policy list` name each such field, and what follows from it.",
-    remedy="Write the policy without this field.",
+    cause="The message and `weavemesh policy list` name each such field and its effect.",
+    remedy="Remove the field.",
 )
 POLICY_VERSION_UNSUPPORTED = Code(
     name="policy-version-unsupported",
@@ -32,84 +33,85 @@ RULE_INEFFECTIVE = Code(
 )
 POLICY_HOST_UNKNOWN = Code(
     name="policy-host-unknown",
-    meaning="A host that `--policy-from` names has not joined the mesh yet, so its network policies do not apply here.",
-    cause="`weavemesh status peers` lists the hosts of the mesh with their names.",
-    remedy="Start that host, or correct the name in `--policy-from`.",
+    meaning="A `--policy-from` host has not joined yet, so its network policies do not apply here.",
+    cause="`weavemesh status peers` lists the hosts' names.",
+    remedy="Start that host, or correct the name with `weavemesh set --policy-from NAME`.",
+    node_note=node.option("policy-from"),
 )
 POLICY_HOST_AMBIGUOUS = Code(
     name="policy-host-ambiguous",
-    meaning="Several hosts have a name that `--policy-from` names. Only the policies of the host that had it first "
-    "count, or none if this host cannot tell.",
-    cause="The message has their IDs. `weavemesh status peers` shows their addresses.",
-    remedy="Rename the other hosts, or give the ID of the right one to `--policy-from`.",
+    meaning="Several hosts share a `--policy-from` name. Only the first holder's policies apply, or none if this host "
+    "cannot tell which was first.",
+    cause="The message includes their IDs. `weavemesh status peers` shows their addresses.",
+    remedy="Rename the other hosts, or run `weavemesh set --policy-from ID`.",
+    node_note=node.option("policy-from"),
 )
 LABELS_UNKNOWN = Code(
     name="labels-unknown",
-    meaning="The agent does not know the labels of some pods of this host, and a network policy could select them. "
-    "Their connections are denied until it does.",
-    cause="In Kubernetes, labels come from the API server. Elsewhere, they come from the runtime when it attaches a "
-    "container.",
+    meaning="A network policy could select local containers whose labels are unknown. Their connections are denied "
+    "until the labels arrive.",
+    cause="Labels come from the Kubernetes API server, or from the runtime when it attaches a container.",
     remedy="In Kubernetes, check that this node reaches the API server. Elsewhere, restart these containers.",
 )
 POLICIES_OUTDATED = Code(
     name="policies-outdated",
-    meaning="Changes of network policies and labels do not arrive from the Kubernetes API server. The last known "
-    "policies are still enforced.",
-    cause="The message has the answer of the API server, or says why there is none.",
-    remedy="Check that this node reaches the API server. If it forbids a request, apply the whole manifest again.",
+    meaning="Policy and label updates from the Kubernetes API server have stopped. The last known policies are still "
+    "enforced.",
+    cause="The message gives the API server's response or the connection error.",
+    remedy="Check that this node reaches the API server. If it forbids a request, apply the full manifest again.",
 )
 CLUSTER_DNS_UNKNOWN = Code(
     name="cluster-dns-unknown",
-    meaning="A network policy names domains, but the agent does not know the DNS Service of the cluster. Its answers "
-    "allow no connections.",
+    meaning="A network policy names domains, but the cluster's DNS Service is unknown, so its responses allow no "
+    "connections.",
     cause="The agent looks for Services with port 53 in the namespaces `kube-system` and `openshift-dns`. The message "
     "says whether there is none, or why the API server does not list them.",
-    remedy="Apply the whole manifest of this release, or create the Service in `kube-system`.",
+    remedy="Apply the full manifest of this release, or create the Service in `kube-system`.",
     follows=(POLICIES_OUTDATED,),
 )
 DNS_DENIED = Code(
     name="dns-denied",
-    meaning="Network policies name domains for some pods, but deny their DNS queries. So these pods find no address, "
-    "and the rules with domains allow nothing.",
+    meaning="Network policies allow domains for some containers but deny their DNS queries, so the domain rules allow "
+    "nothing.",
     cause="A ClusterNetworkPolicy that denies the rest also denies DNS. The message names the policy.",
-    remedy="Accept UDP and TCP port 53 to the DNS server in an earlier rule. The message has this rule.",
+    remedy="Add the suggested rule, which accepts UDP and TCP port 53 to the DNS server, before the denial.",
 )
 RESOLVER_IGNORED = Code(
     name="resolver-ignored",
-    meaning="Network policies name domains for a Kubernetes pod that uses only resolvers whose answers are ignored. "
-    "So the rules with domains allow nothing.",
+    meaning="A Kubernetes pod uses only resolvers whose responses are ignored, so its domain rules allow nothing.",
     cause="The pod has `dnsPolicy: None`, and its `dnsConfig` names neither the cluster's DNS nor the node's.",
     remedy="Remove `dnsPolicy` from the pod, or name the cluster's DNS in its `dnsConfig`.",
 )
 RESOLVER_OUTDATED = Code(
     name="resolver-outdated",
-    meaning="A container with domain rules queries a resolver that the host had when the container started. That "
-    "resolver does not respond, so the container finds no addresses.",
-    cause="The host's resolvers have changed, for example by DHCP. Runtimes copy /etc/resolv.conf only at the start.",
-    remedy="Restart the container. With the options of `weavemesh dns-args`, it follows such changes by itself.",
+    meaning="A container with domain rules cannot resolve names, because it queries the host's former resolver, which "
+    "does not respond.",
+    cause="The host's resolvers changed, for example through DHCP. Runtimes copy /etc/resolv.conf only when a "
+    "container starts.",
+    remedy="Restart the container. With the options of `weavemesh dns-args`, it follows such changes automatically.",
 )
 DOMAINS_BYPASSED = Code(
     name="domains-bypassed",
-    meaning="A network policy names domains for a container whose default route does not lead through the mesh. Its "
-    "connections to the outside use another interface, where no policy applies.",
-    cause="The container is not one of Docker, and was attached without `--default-route`.",
+    meaning="A container has domain rules, but its default route bypasses the mesh, so no policy applies to its "
+    "external connections.",
+    cause="It is not a Docker container, and was attached without `--default-route`.",
     remedy="Start it with `--network none`, and connect it with `weavemesh attach --default-route`.",
 )
 EGRESS_BYPASSED = Code(
     name="egress-bypassed",
     meaning="A Docker container has egress rules, and an interface on which they cannot be enforced.",
-    cause="It is also in a network of a driver such as macvlan, ipvlan or overlay, whose packets the host never sees.",
+    cause="It is also on a network such as macvlan, ipvlan or overlay, whose packets the host never sees.",
     remedy="Disconnect it from that network, and publish its ports instead.",
 )
 KUBE_PROXY_IPVS = Code(
     name="kube-proxy-ipvs",
     meaning="kube-proxy runs in IPVS mode, in which connections to Services bypass network policies.",
     cause="This node has network policies, and the interface `kube-ipvs0`.",
-    remedy="Set the mode of kube-proxy to nftables or iptables. Then remove `kube-ipvs0`, or restart the node.",
+    remedy="Switch kube-proxy to nftables or iptables mode. Then remove `kube-ipvs0`, or reboot the node.",
 )
 POLICIES_LOST = Code(
     name="policies-lost",
-    meaning="The stored network policies of this host are lost. So it denies all connections that no policy allows.",
-    cause="The file `policies` of the state directory and its copy were damaged or removed.",
-    remedy="Apply the policies again, and then run `weavemesh policy delete policies-were-lost`.",
+    meaning="This host has lost its stored network policies, so it denies all connections that no policy allows.",
+    cause="The state file `policies` and its copy were damaged or removed.",
+    remedy="Apply the policies again, then run `weavemesh policy delete policies-were-lost`.",
 )

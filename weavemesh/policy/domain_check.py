@@ -234,8 +234,8 @@ def bypass(ident: str, pod: Entry) -> Problem | None:
     if pod.docker and pod.docker.unfiltered:
         network = pod.docker.unfiltered[0]
         return codes.EGRESS_BYPASSED(
-            f"egress rules do not apply to what {pod.display_name} sends in the Docker network "
-            f"{network}, which is no bridge",
+            f"egress rules do not apply to what {pod.display_name} sends in the Docker network {network}, "
+            "which is not a bridge",
             remedy=f"run `{shlex.join(['docker', 'network', 'disconnect', network, pod.display_name])}`",
             subject=pod.display_name,
         )

@@ -9,6 +9,7 @@ from typing import Final, assert_never
 
 from msgspec import Struct
 
+from weavemesh.base.own_pod import WORKLOAD
 from weavemesh.linux.firewalls.iptables import DNS_SERVER
 from weavemesh.policy import model
 from weavemesh.policy.advice import selection
@@ -186,7 +187,7 @@ def _evaluate_isolation(connection: _Connection) -> Decision | None:
     if not isolating:
         return None
     if connection.subject.address == connection.peer.address:
-        return Decision(True, (), "a pod cannot block access to itself")
+        return Decision(True, (), f"a {WORKLOAD} cannot block access to itself")
     for policy, rules in isolating:
         if any(map(connection.matches, rules)):
             return Decision(True, (policy.name,), f"{policy.name} allows it")

@@ -11,6 +11,7 @@ from msgspec.structs import replace
 from gossip import PeerName
 from weavemesh.base.errors import UserError
 from weavemesh.base.formatting import abridged
+from weavemesh.base.own_pod import WORKLOAD
 from weavemesh.base.types import IPAddress, IPNetwork
 from weavemesh.linux.firewalls.iptables import DNS_SERVER
 from weavemesh.linux.internet import NOT_PUBLIC, non_public_networks
@@ -136,7 +137,7 @@ class Explanation:
     def _decide(self, client: Endpoint, server: Endpoint, direction: Direction, *, name: str | None = None) -> Decision:
         subject = client if direction == "egress" else server
         if direction == "ingress" and self._is_host_of(client, server):
-            return Decision(True, (), "a host can always connect to its own pods")
+            return Decision(True, (), f"a host can always connect to its own {WORKLOAD}s")
         host = self._deciding_host(subject)
         policies = self._policies if host is None else self._sources.enforced_on(host)
         if isinstance(policies, str):
@@ -342,7 +343,7 @@ class Explanation:
             host = self._display_name(user[0])
             notes = [*notes, f"to see what {client.display_name} has looked up, run the same command on {host}"]
         elif known:
-            notes = [f"pods of this host have got {known} for {name}; other addresses are allowed with their lookup"]
+            notes = [f"{WORKLOAD}s here got {known} for {name}; other addresses are allowed once resolved"]
         else:
             waiting = f"no trusted resolver has answered {client.display_name} for this name yet"
             notes = [*notes, f"{waiting}; its addresses are allowed with the first answer"]

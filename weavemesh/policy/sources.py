@@ -17,12 +17,13 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from gossip import UNPROVEN, Mesh, PeerName, is_peer_name
-from weavemesh.base import supervision
+from weavemesh.base import node_remedies, supervision
 from weavemesh.base.autosave import Autosave
 from weavemesh.base.errors import UserError
 from weavemesh.base.formatting import abridged
 from weavemesh.base.logs import Event, log
 from weavemesh.base.notifier import Notifier
+from weavemesh.base.own_pod import with_node_note
 from weavemesh.base.problem import Problem
 from weavemesh.base.service import Service
 from weavemesh.base.state_directory import StateDirectory
@@ -374,7 +375,9 @@ class PolicySources(Service):
         for name in names:
             if kept.pop(name, None) is None:
                 if any(policy.name == name for policy in self.by_source.get(MESH_FILE, ())):
-                    remedy = "remove it from that file, and run `weavemesh apply`"
+                    remedy = with_node_note(
+                        "remove it from that file, and run `weavemesh apply`", node_remedies.MESH_FILE
+                    )
                     raise UserError(f"the policy {name} comes from the mesh file", remedy=remedy)
                 raise UserError(
                     f"no policy {name!r} was applied on this host", remedy="`weavemesh policy list` shows them"
@@ -524,12 +527,12 @@ class PolicySources(Service):
         if host is None and others:
             return ambiguous(
                 f"several hosts are called {name}, so the network policies of none of them apply here",
-                remedy=f"give one of these names to --policy-from: {others}",
+                remedy=f"run `weavemesh set --policy-from ID` with one of these IDs: {others}",
             )
         if others:
             return ambiguous(
                 f"another host ({others}) is called {name}, too, but only the network policies of {host} apply here",
-                remedy="rename the other one, or name it in --policy-from if it has replaced the first one",
+                remedy="rename the other one, or run `weavemesh set --policy-from ID` if it has replaced the first one",
             )
         if name not in self._sources:
             meant = abridged(self._with_nickname(name), at_most=1) if host == name else ""

@@ -139,8 +139,8 @@ def test_explanation_names_each_owner_and_its_state():
     [
         ([ANNE], [BERT], "this host keeps asking"),
         ([ANNE, BERT], [], "start the unreachable hosts"),
-        ([ANNE, BERT, CARL], [], "stop some pods"),
-        ([], [], "start one of these hosts or stop some pods; if they were all removed, add a host"),
+        ([ANNE, BERT, CARL], [], "free some addresses"),
+        ([], [], "start one of these hosts or free some addresses; if they were all removed, add a host"),
     ],
 )
 def test_remedy_depends_on_why_no_owner_has_given_a_block(denying, silent, remedy):

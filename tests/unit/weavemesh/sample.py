@@ -4,6 +4,7 @@ import asyncio
 from dataclasses import dataclass, field
 
 import msgspec
+from msgspec.structs import replace
 
 from tests.unit.weavemesh.sample_flow_api import SampleFlowApi
 from tests.unit.weavemesh.sample_policy_api import SamplePolicyApi
@@ -27,7 +28,7 @@ from weavemesh.operations.check.requests import CHECK, CheckLine, CheckReport, C
 from weavemesh.operations.flows.requests import FLOW_UPDATES, FLOWS
 from weavemesh.operations.status import report
 from weavemesh.operations.status.codes import TARGET_UNREACHABLE
-from weavemesh.operations.status.diagnose import diagnose
+from weavemesh.operations.status.diagnose import Snapshot, diagnose
 from weavemesh.operations.status.report import IpamStatus, PeerStatus, RouterStatus, StatusReport
 from weavemesh.operations.status.requests import REPORT, STATUS
 from weavemesh.policy.requests import PolicyStatus
@@ -237,7 +238,7 @@ def pods() -> tuple[PodStatus, ...]:
 
 
 def sound_report() -> StatusReport:
-    return diagnose(
+    state = Snapshot(
         generated_at=1_700_011_520.0,
         agent=agent_status(),
         datapath="kernel",
@@ -247,11 +248,12 @@ def sound_report() -> StatusReport:
         ipam=ipam(),
         pods=pods(),
     )
+    return diagnose(state)
 
 
 def ailing_report() -> StatusReport:
     ours, second, _ = peers()
-    return diagnose(
+    state = Snapshot(
         generated_at=1_700_011_520.0,
         agent=agent_status(),
         datapath="userspace (wireguard-go)",
@@ -260,7 +262,9 @@ def ailing_report() -> StatusReport:
         peers=(lost_peer(), second, ours),
         ipam=starved_ipam(),
         pods=(),
-        findings=(Problem(sentence="the route to 10.40.0.0/14 was refused", remedy=""),),
+    )
+    return replace(
+        diagnose(state, findings=(Problem(sentence="the route to 10.40.0.0/14 was refused", remedy=""),)),
         policy=PolicyStatus(policies=2, pods=1, enforced=False),
     )
 

@@ -23,6 +23,7 @@ class SampleDirectory(Directory):
             are_several=False, shown=lambda _: None, name_of=lambda _: None, is_foreign=lambda _: False
         )
         self.exports = SimpleNamespace(on=lambda _: {})
+        self.host_names = SimpleNamespace(find=lambda _: {})
         self.details: tuple[PodDetails, ...] = ()
 
     def count(self) -> int:

@@ -15,7 +15,7 @@ from weavemesh.mesh.directory.requests import NameStatus
 from weavemesh.operations.check.requests import CheckLine, CheckReport
 from weavemesh.operations.flows.requests import Flows
 from weavemesh.operations.mirror.requests import MirrorStatus
-from weavemesh.operations.status.diagnose import diagnose
+from weavemesh.operations.status.diagnose import Snapshot, diagnose
 from weavemesh.operations.status.report import PathStatus, SeenStatus
 from weavemesh.policy.requests import EVALUATE, POLICIES, Decision, Evaluation, PolicySummary
 
@@ -50,7 +50,7 @@ def _report(hosts):
     third = replace(sample.silent_peer(), via=sample.B, why_not_direct=NO_ANSWER, loss=0.35, path_since_s=12.0)
     router, ipam = sample.failing_router(), sample.starved_ipam()
     blocks = ("10.32.0.0/13", "10.40.0.0/14", "10.44.0.0/15", "10.46.0.0/16", "10.47.0.0/17", "10.47.128.0/18")
-    return diagnose(
+    state = Snapshot(
         generated_at=1_700_011_520.0,
         agent=replace(sample.agent_status(), nickname=hosts[sample.A]),
         datapath="kernel",
@@ -87,6 +87,7 @@ def _report(hosts):
             for number, name in enumerate((DNS, CHECKOUT, "shop-web-1"), 2)
         ),
     )
+    return diagnose(state)
 
 
 def _names(hosts):

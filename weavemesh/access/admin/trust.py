@@ -18,8 +18,9 @@ import msgspec
 from msgspec import Struct
 from msgspec.structs import replace
 
-from weavemesh.base import state_directory
+from weavemesh.base import node_remedies, state_directory
 from weavemesh.base.errors import UserError
+from weavemesh.base.own_pod import with_node_note
 from weavemesh.base.private_file import PRIVATE_DIR_MODE, make_directory, overwrite_in_place, write_private
 from weavemesh.base.state_file import StateFile
 from weavemesh.config.agent_config import AgentConfig
@@ -77,7 +78,11 @@ class Trust(Struct, frozen=True, kw_only=True):
         return anchor.key in self.retired and (self.anchor is None or self.anchor.key != anchor.key)
 
 
-_STORED: Final = StateFile(FILE, msgspec.json.Decoder(Trust).decode, "remove it, and run `weavemesh admin trust`")
+_STORED: Final = StateFile(
+    FILE,
+    msgspec.json.Decoder(Trust).decode,
+    with_node_note("remove it, and run `weavemesh admin trust`", node_remedies.GIVE_ADMIN_KEY),
+)
 
 
 class TrustFiles(NamedTuple):

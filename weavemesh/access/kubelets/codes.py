@@ -4,10 +4,10 @@ from weavemesh.base.problem import Code
 
 NODE_ADDRESS_SHARED = Code(
     name="node-address-shared",
-    meaning="Several Kubernetes nodes have the same address. `kubectl logs`, `kubectl exec` and metrics-server reach "
-    "at most one of them. Pods are not affected.",
-    cause="`kubectl get nodes -o wide` shows the addresses. Usually two clouds use the same private network, or the "
-    "Node object of a former machine was not deleted.",
-    remedy="Give each node its own address, or delete the former node. If the cluster has its own tunnel to kubelets, "
-    "you can set `--no-kubelet-forwarding` instead.",
+    meaning="Several Kubernetes nodes share an address. `kubectl logs`, `kubectl exec` and metrics-server reach at "
+    "most one of them. Pods are unaffected.",
+    cause="Usually two clouds use the same private network, or a stale Node object remains. See `kubectl get nodes -o "
+    "wide`.",
+    remedy="Give each node a unique address, or delete the stale node. If the cluster has its own tunnel to kubelets, "
+    "you can instead set WEAVEMESH_NO_KUBELET_FORWARDING=yes in the DaemonSet.",
 )

@@ -10,12 +10,14 @@ from typing import Final
 
 from gossip import PeerName
 from weavemesh.access.routes import requests
+from weavemesh.access.routes.codes import NO_GATEWAY
 from weavemesh.access.routes.gateways import Gateways
 from weavemesh.access.routes.router import Router
 from weavemesh.access.routes.saved import Route
-from weavemesh.base import supervision
+from weavemesh.base import node_remedies, supervision
 from weavemesh.base.autosave import warnings
 from weavemesh.base.errors import UserError
+from weavemesh.base.own_pod import with_node_note
 from weavemesh.base.problem import Problem
 from weavemesh.base.request import Changed, Nothing
 from weavemesh.base.service import Answers, Service
@@ -30,7 +32,7 @@ from weavemesh.mesh.tunnel.service import TunnelService
 from weavemesh.policy.domains.service import host_resolvers
 
 APPLY_TIMEOUT_S: Final = 15.0
-_CHANGE_FILE: Final = "change that file, and run `weavemesh apply`"
+_CHANGE_FILE: Final = with_node_note("change that file, and run `weavemesh apply`", node_remedies.MESH_FILE)
 
 
 class RouteService(Service):
@@ -128,9 +130,10 @@ class RouteService(Service):
             await self._router.add(network, route, ssh_connection=request.ssh_connection)
             await self._wait_applied()
             problems = [problem for problem in self._router.problems if problem.subject == str(network)]
-            sentences = {problem.sentence: str(problem) for problem in problems}
-            summary = str(self._router.statuses[network])
-            return Changed(sentences=(sentences.pop(summary, summary), *sentences.values()))
+            # This problem includes the route's status.
+            summary = next((problem for problem in problems if problem.code == NO_GATEWAY.name), None)
+            others = (str(problem) for problem in problems if problem != summary)
+            return Changed(sentences=(str(summary or self._router.statuses[network]), *others))
 
     async def _remove(self, request: requests.RemoveRouteRequest) -> Changed:
         network = parse_network(request.network)

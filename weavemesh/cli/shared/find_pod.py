@@ -62,7 +62,7 @@ def _not_local_error(report: StatusReport, named: list[NameStatus], text: str, c
             f"{name.addresses[0]} on {printable(in_cluster(name.nickname, name.cluster) or name.peer)}"
             for name in pods[:PODS_MAX]
         )
-        return UserError(f"{len(pods)} pods are called {text!r}: {locations}", remedy="use the address")
+        return UserError(f"{len(pods)} {pods[0].kind}s are called {text!r}: {locations}", remedy="use the address")
     remote_peer = next((peer for peer in report.peers if peer.name == pods[0].peer), None)
     host = printable(pods[0].nickname or pods[0].peer)
     command_line = shlex.join(("weavemesh", *command))

@@ -57,7 +57,7 @@ def refuse_new(written: Options, *, state_dir: Path, knows_ranges: bool) -> None
     last, file_options = last_options(state_dir), Options()
     with suppress(UserError):
         file_options = environment_options(options_file.variables())
-    stored = {error.sentence for options in (last, merge(file_options, last.only(KEPT))) for error in errors(options)}
+    stored = {error.problem for options in (last, merge(file_options, last.only(KEPT))) for error in errors(options)}
     for error in errors(merge(written, file_options, last.only(KEPT))):
-        if error.sentence not in stored:
+        if error.problem not in stored:
             raise error

@@ -31,6 +31,7 @@ from pathlib import Path
 import weavemesh
 from weavemesh.base.codes import DISK_UNWRITABLE
 from weavemesh.base.errors import UserError
+from weavemesh.base.own_pod import with_node_note
 from weavemesh.base.private_file import full_disk, unwritable
 
 PACKAGE = Path(weavemesh.__file__).parent
@@ -400,7 +401,10 @@ def _unwritable(folder: Path, error: OSError) -> UserError:
     if error.errno == errno.EROFS:
         return UserError(
             f"{folder} is on a read-only file system",
-            remedy="mount it writable, or give the runtime another directory and name it with --bin-dir or --conf-dir",
+            remedy=with_node_note(
+                "mount it writable, or give the runtime another directory and name it with --bin-dir or --conf-dir",
+                "use --cni-bin-dir and --cni-conf-dir of `weavemesh manifest`",
+            ),
         )
     if error.errno == errno.EACCES and os.geteuid() == 0 and os.path.isdir(folder) and (owner := folder.stat().st_uid):
         return UserError(

@@ -81,7 +81,7 @@ class State(Struct):
             )
         else:
             return None
-        return code(f"containers find no names outside the mesh: {cause}", remedy=remedy)
+        return code(f"containers cannot resolve names outside the mesh: {cause}", remedy=remedy)
 
 
 class Resolvers:

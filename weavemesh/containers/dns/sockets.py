@@ -48,7 +48,7 @@ def open_sockets(address: IPv4Address, *, port: int = PORT) -> tuple[socket.sock
             raise UserError(sentence, remedy="see the log", code=codes.DNS_PORT_TAKEN, subject=str(address)) from error
         raise UserError(
             f"containers cannot look up names: {process_using(port) or 'another process'} has port {port} at {address}",
-            remedy="let it listen only at its own addresses, or start the agent with --no-dns",
+            remedy="bind it to its own addresses, or run `weavemesh set --no-dns`",
             code=codes.DNS_PORT_TAKEN,
             subject=str(address),
         ) from error

@@ -66,7 +66,7 @@ class Resolved:
         for name, value in settings.items():
             if failure := _failure(name, self._interface, *str(value).split()):
                 return codes.RESOLVECTL_FAILED(
-                    f"programs of this host find no names of the mesh: {failure}",
+                    f"programs on this host cannot resolve mesh names: {failure}",
                     remedy="check that `resolvectl status` works as root, which needs D-Bus",
                 )
         return None

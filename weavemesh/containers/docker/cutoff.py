@@ -38,7 +38,7 @@ def waiting_containers() -> set[str]:
 def problems() -> Iterator[Problem]:
     for name in sorted(waiting_containers()):
         sentence = f"{name or 'a container'} is still cut off from Docker's bridges"
-        yield CONTAINER_CUT_OFF(sentence, remedy="if this lasts, restart it", subject=name)
+        yield CONTAINER_CUT_OFF(sentence, remedy="if this persists, restart it", subject=name)
 
 
 def is_cut_off(port: Veth) -> bool:

@@ -31,10 +31,6 @@ CHECK_INTERVAL_S = 30.0
 """
 FIRST_CHECK_INTERVAL_S = 0.2
 """Interval for polling whether this host has a mesh address yet. The Docker network is not checked until it has one."""
-UNRESPONSIVE_GRACE_S = 30.0
-"""How long dockerd may be unresponsive before a problem is reported. It is normal for dockerd not to respond while it
-starts or stops.
-"""
 BODY_BYTES_MAX = 256 * 1024
 """Maximum size of a request from dockerd. It leaves room for all options and published ports of a container."""
 
@@ -175,7 +171,7 @@ class DockerNetwork:
             return problem_of(codes.DOCKER_NETWORK_FAILED, effect, error, remedy="see the log of dockerd")
         except OSError as error:
             self._unresponsive_since = unresponsive_since
-            if loop.time() - unresponsive_since < UNRESPONSIVE_GRACE_S:
+            if loop.time() - unresponsive_since < codes.DOCKER_UNREACHABLE.grace_s:
                 return None
             is_missing = isinstance(error, FileNotFoundError)
             remedy = f"start it with `-H unix://{daemon.SOCKET}`, too" if is_missing else "see its log"

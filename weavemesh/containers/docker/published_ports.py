@@ -26,8 +26,8 @@ def problems(pods: Iterable[Entry], running: Mapping[str, Container]) -> Iterato
         for port, addresses in _listeners(container.state.pid).items():
             if f"{port}/tcp" in published and pod.address.packed in addresses and not reached & addresses:
                 yield codes.PORT_NOT_PUBLISHED(
-                    f"{container.name} listens at port {port} only in the mesh, so its published port is closed",
-                    remedy="let it listen at 0.0.0.0; for Next.js, set HOSTNAME=0.0.0.0",
+                    f"{container.name} listens on port {port} only in the mesh, so its published port is closed",
+                    remedy="bind it to 0.0.0.0; for Next.js, set HOSTNAME=0.0.0.0",
                 )
 
 

@@ -9,9 +9,11 @@ from ipaddress import IPv4Address, IPv4Network
 import ipam_crdt
 from gossip import Mesh, PeerName
 from ipam_crdt import Owner
+from weavemesh.base import node_remedies
 from weavemesh.base.autosave import not_stored, warnings
 from weavemesh.base.errors import UserError
 from weavemesh.base.formatting import and_more, display_name, duration, printable
+from weavemesh.base.own_pod import WORKLOAD, with_node_note
 from weavemesh.base.request import Changed, Nothing
 from weavemesh.base.service import Answers, Service
 from weavemesh.base.types import DEVICE_IDENT, EXPOSED_IDENT, HOST_IDENT
@@ -71,13 +73,19 @@ class IpamService(Service):
             return await self._remove_non_members()
         owner = self._resolve_peer(request.peer)
         if owner == self._own_name:
-            raise UserError("a host cannot remove itself", remedy="run `weavemesh down --leave` to leave the mesh")
+            raise UserError(
+                "a host cannot remove itself",
+                remedy=with_node_note("run `weavemesh down --leave` to leave the mesh", node_remedies.INSTEAD["down"]),
+            )
         view, name = self._mesh.peer(PeerName(owner)), self._display_name(owner)
         if view is not None and view.reachable:
             raise UserError(
                 f"{name} is running, and a running host cannot be removed",
-                remedy="run `weavemesh down --leave` there; if you no longer trust that host, run "
-                f"`weavemesh expel {owner}`",
+                remedy=with_node_note(
+                    "run `weavemesh down --leave` there; if you no longer trust that host, run `weavemesh "
+                    f"expel {owner}`",
+                    node_remedies.INSTEAD["expel"],
+                ),
             )
         unstored = await self._change_despite_full_disk(ipam_crdt.Gone(owner))
         free_in_s = self._pool.allocator.status().gone.get(owner)
@@ -159,8 +167,8 @@ class IpamService(Service):
             raise UserError("a device uses this address", remedy="run `weavemesh device remove NAME`")
         if request.ident in (attached := await self._pod_names()):
             raise UserError(
-                f"{attached[request.ident]} is a pod on this host and uses its address",
-                remedy="delete the pod; its runtime then releases the address",
+                f"{attached[request.ident]} is a {WORKLOAD} on this host and uses its address",
+                remedy=f"delete the {WORKLOAD}; its runtime then releases the address",
             )
         address = self._pool.address_of(request.ident)
         self._directory.withdraw(request.ident)
@@ -228,7 +236,7 @@ class IpamService(Service):
         try:
             return self._pods.stopped | {ident: link.display_name for ident, link in (await self._pods.links()).items()}
         except WiringFailed as error:
-            raise UserError(f"the pods' interfaces cannot be listed: {error.reason}", remedy="try again") from error
+            raise UserError(f"the interfaces cannot be listed: {error.reason}", remedy="try again") from error
 
     def _require_ring(self) -> None:
         if not self._pool.allocator.ready:
@@ -297,8 +305,10 @@ class IpamService(Service):
         )
 
     def _display_name(self, owner: str) -> str:
-        nickname, cluster = self._membership.nicknames().get(owner, ""), self._directory.clusters.shown(PeerName(owner))
-        return display_name(nickname=in_cluster(nickname, cluster), name=owner)
+        nicknames = self._membership.nicknames()
+        nickname, cluster = nicknames.pop(owner, ""), self._directory.clusters.shown(PeerName(owner))
+        is_unique = nickname not in (*nicknames, *nicknames.values())
+        return display_name(nickname=in_cluster(nickname, cluster), name=owner, is_unique=is_unique)
 
     def _listed(self, names: list[str] | list[Owner]) -> str:
         return ", ".join(map(self._display_name, names[:NAMED_MAX])) + and_more(len(names) - NAMED_MAX)

@@ -16,6 +16,7 @@ from typing import Final
 from gossip.token_bucket import TokenBucket
 from weavemesh.base import supervision
 from weavemesh.base.errors import UserError
+from weavemesh.base.own_pod import WORKLOAD
 from weavemesh.base.problem import Problem
 from weavemesh.base.reconciler import Reconciler
 from weavemesh.containers.multicast import admission, codes, device, plan
@@ -78,7 +79,7 @@ class Forwarder:
             features.LOG,
             features.LIMIT,
             features.COUNTER,
-            effect="pods of this host cannot use multicast groups",
+            effect=f"{WORKLOAD}s of this host cannot use multicast groups",
         )
         self.is_started = False
         self._reconciler = Reconciler(self._reconcile, interval_s=INTERVAL_S)

@@ -19,6 +19,7 @@ from weavemesh.base.autosave import Autosave
 from weavemesh.base.errors import UserError
 from weavemesh.base.formatting import and_more
 from weavemesh.base.notifier import Notifier
+from weavemesh.base.own_pod import WORKLOAD
 from weavemesh.base.problem import Problem
 from weavemesh.base.reconciler import Reconciler
 from weavemesh.base.types import HOST_IDENT
@@ -161,7 +162,7 @@ class OwnMembers:
                         await asyncio.sleep(0)
             except UserError as error:
                 self._is_listening = False
-                sentence = f"pods cannot join multicast groups: {error.sentence}"
+                sentence = f"{WORKLOAD}s cannot join multicast groups: {error.sentence}"
                 self._log_problem = replace(error.problem, sentence=sentence)
                 await asyncio.sleep(RETRY_S)
 

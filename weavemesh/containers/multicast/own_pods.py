@@ -157,7 +157,7 @@ class OwnPods:
         except OSError as error:
             self._problems[pod] = codes.MULTICAST_ROUTE_FAILED(
                 f"the routes for multicast groups cannot be set in {pod.address.ipv4}: {error}",
-                remedy="see that the agent can open /dev/net/tun, and restart it",
+                remedy="check that the agent can open /dev/net/tun, and restart it",
             )
         # Record the pod's multicast routes as set even after a failure, because a retry would fail in the same way.
         self._routed[pod] = mtu

@@ -83,7 +83,7 @@ def explain(client: ApiClient, sender: str, group: IPAddress, port: tuple[str, i
     is unknown.
     """
     if not is_forwarded(group.packed):
-        return [f"packets to {group} reach no other pod, because this group is for one link; use another one"]
+        return [f"packets to {group} reach no other member, because this group is link-local; use another one"]
     protocol, number = port or ("udp", None)
     if protocol in ("tcp", "sctp"):
         return [f"{protocol.upper()} cannot send to a multicast group; ask about udp/{number}"]
@@ -95,7 +95,7 @@ def explain(client: ApiClient, sender: str, group: IPAddress, port: tuple[str, i
         return [printable(f"{sender} {what}, and only pods and containers take part in multicast")]
     own = [address for name in names for address in name.addresses if ip_address(address).version == group.version]
     if not own:
-        return [printable(f"{sender} has no IPv6 address, so it cannot send to {group}; use a group of IPv4")]
+        return [printable(f"{sender} has no IPv6 address, so it cannot send to {group}; use an IPv4 group")]
     answer = client.ask(requests.GROUPS)
     joined = (member for status in answer.groups if status.group == str(group) for member in status.members)
     members = [member for member in joined if member.address not in own]

@@ -10,6 +10,7 @@ from msgspec.structs import replace
 from ipam_crdt import Claim, Release
 from weavemesh.base.autosave import not_stored
 from weavemesh.base.errors import UserError
+from weavemesh.base.own_pod import WORKLOAD
 from weavemesh.base.problem import Problem
 from weavemesh.base.types import EXPOSED_IDENT, HOST_IDENT, IPAddress, IPNetwork
 from weavemesh.containers.pods.display_names import in_use
@@ -224,7 +225,7 @@ class PodAddresses:
             if isinstance(address, IPv6Address) and (ula is None or address not in ula):
                 raise InvalidAddress(
                     f"{address} is not in {ula}",
-                    remedy="request an IPv4 address, the pod then also gets an IPv6 address",
+                    remedy=f"request an IPv4 address, the {WORKLOAD} then also gets an IPv6 address",
                 )
             as_ipv4.append(IPv4Address(int(address) & 0xFFFFFFFF))
         if len(set(as_ipv4)) > 1:

@@ -4,29 +4,29 @@ from weavemesh.base.problem import Code
 
 POD_ADDRESS_LOST = Code(
     name="pod-address-lost",
-    meaning="A running pod uses an address that this host no longer owns, so other hosts cannot reach the pod.",
-    cause="Usually this host has lost its state directory. `weavemesh status ipam` shows which hosts own addresses.",
-    remedy="Recreate the pod. If the owner is this host's former identity, `weavemesh rmpeer ID` frees the address.",
+    meaning="This host no longer owns a running container's address, so other hosts cannot reach it.",
+    cause="Usually this host lost its state directory. `weavemesh status ipam` shows the owners.",
+    remedy="Recreate the container. If the owner is this host's former identity, `weavemesh rmpeer ID` frees the "
+    "address.",
 )
 EXPOSE_FAILED = Code(
     name="expose-failed",
-    meaning="The kernel refuses the local route for the address of `weavemesh expose`, so packets to it are lost.",
-    cause="The message has the kernel's error. `ip route show table local` lists the local routes.",
-    remedy="Check that the interface `lo` is up. The agent tries again every 30 s. `weavemesh hide` ends that.",
+    meaning="The kernel rejects the local route for the `weavemesh expose` address, so its packets are lost.",
+    cause="The message includes the kernel's error. See `ip route show table local`.",
+    remedy="Check that `lo` is up. The agent retries every 30 s until you run `weavemesh hide`.",
 )
 CNI_PLUGIN_MISSING = Code(
     name="cni-plugin-missing",
-    meaning="A pod has a `hostPort` or a bandwidth annotation, which has no effect because its node lacks the standard "
-    "CNI plugin `portmap` or `bandwidth`.",
-    cause="The message names the plugin and a pod. The agent looks for the plugin at its start, in the directory of "
-    "the CNI executables.",
-    remedy="Put the plugin into that directory, for example from the package containernetworking-plugins or "
-    "kubernetes-cni. Then restart the agent's pod, and after it the pods that need the plugin.",
+    meaning="A pod's `hostPort` or bandwidth annotation has no effect, because its node lacks the standard CNI plugin "
+    "`portmap` or `bandwidth`.",
+    cause="The message names the plugin and a pod. The agent searches the CNI binary directory at startup.",
+    remedy="Install the plugin there, for example from the containernetworking-plugins or kubernetes-cni package. "
+    "Restart the agent's pod, then the affected pods.",
 )
 LOAD_BALANCER_UNREACHABLE = Code(
     name="load-balancer-unreachable",
-    meaning="This node's pods cannot reach the external address of a Service with `externalTrafficPolicy: Local`, "
-    "such as an ingress controller. Clients outside the cluster are not affected.",
+    meaning="This node's pods cannot reach the external address of a Service with `externalTrafficPolicy: Local`, such "
+    "as an ingress controller. Clients outside the cluster are unaffected.",
     cause="The Service has no endpoint on this node. kube-proxy would forward the connections of pods to another node, "
     "but does not recognise them: its `clusterCIDR` is usually missing, or is not the mesh's range.",
     remedy="With kubeadm or kind, run `kubectl -n kube-system edit configmap kube-proxy`, set `detectLocalMode` to "

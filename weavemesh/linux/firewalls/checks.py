@@ -13,6 +13,7 @@ from pyroute2.netlink.nfnetlink import nftsocket as nft
 
 from weavemesh.base.errors import UserError
 from weavemesh.base.logs import Event, log
+from weavemesh.base.own_pod import WORKLOAD
 from weavemesh.base.problem import Problem
 from weavemesh.base.types import IPNetwork
 from weavemesh.linux import codes
@@ -175,7 +176,7 @@ def _check(traffic: Traffic, chains: Sequence[_Chain]) -> Iterator[Problem]:
     zones = {chain.family: chain for chain in chains if chain.table == firewalld.TABLE}.values()
     if not all(_matches_prefixes(chain, names) for chain in zones) and not firewalld.trust(names):
         yield codes.FIREWALL_DROPS(
-            "firewalld drops packets of pods, and the agent cannot change its zones",
+            f"firewalld drops {WORKLOAD} traffic, and the agent cannot change its zones",
             remedy=firewalld.remedy(names),
             subject=firewalld.TABLE,
         )

@@ -144,7 +144,7 @@ def update(version: Version, variant: Variant, networks: Sequence[IPNetwork], *,
     if program is None:
         name = f"{_NAMES[version]}-{variant}"
         raise UserError(
-            f"the kernel has rules of {name}, which cannot be read because that program is not installed",
+            f"the kernel has {name} rules, which cannot be read because that program is not installed",
             remedy="install the package iptables",
             code=codes.FIREWALL_UNREADABLE,
         )

@@ -12,6 +12,7 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from weavemesh.base.host_port import PROBE_PORT
+from weavemesh.base.own_pod import WORKLOAD
 from weavemesh.base.types import IPAddress, IPNetwork
 from weavemesh.linux.firewalls.iptables import ALL_NODES, DNS_SERVER, MULTICAST_PORT, MULTICAST_SOURCE_PORTS
 from weavemesh.linux.interface_names import HOST_PREFIX
@@ -121,7 +122,7 @@ class Traffic(Struct, frozen=True, kw_only=True):
             packets.append(Packet(local, remote, ports, in_interface=_POD_INTERFACE, out_interface=self.interface))
             packets.append(Packet(remote, local, ports, in_interface=self.interface, out_interface=_POD_INTERFACE))
         matches = (f'{end} "{prefix}*"' for prefix in prefixes(self.interface) for end in ("iifname", "oifname"))
-        return Need("packets of pods", tuple(packets), tuple(matches))
+        return Need(f"{WORKLOAD} traffic", tuple(packets), tuple(matches))
 
     def _dns(self, *, is_input: bool) -> Need:
         network, server = self.mesh[0], IPv4Address(DNS_SERVER)
@@ -159,7 +160,7 @@ class Traffic(Struct, frozen=True, kw_only=True):
         local, _ = self._addresses(network)
         query = Packet(local, all_nodes, (kind << 8, 0), protocol, out_interface=_POD_INTERFACE)
         match = f'oifname "{HOST_PREFIX}*" {family} daddr {all_nodes}'
-        return Need(f"the queries for the IPv{network.version} groups of pods", (query,), (match,))
+        return Need(f"the queries for the IPv{network.version} groups of {WORKLOAD}s", (query,), (match,))
 
     def _addresses(self, network: IPNetwork) -> tuple[IPAddress, IPAddress]:
         """Return two sample addresses in `network`: one for this host and one for a remote host."""

@@ -123,6 +123,6 @@ def _unusable(group: int, error: OSError) -> UserError:
         )
     return UserError(
         f"the kernel cannot log packets ({error.strerror})",
-        remedy="see that it has the module nfnetlink_log",
+        remedy="check that it has the module nfnetlink_log",
         code=codes.PACKET_LOG_FAILED,
     )

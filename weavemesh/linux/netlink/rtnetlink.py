@@ -20,6 +20,7 @@ from pyroute2.netlink.rtnl.ifinfmsg import ifinfmsg
 from pyroute2.netlink.rtnl.ndmsg import ndmsg
 from pyroute2.netlink.rtnl.rtmsg import rtmsg
 
+from weavemesh.base.own_pod import WORKLOAD
 from weavemesh.base.types import IPAddress, IPInterface, IPNetwork
 from weavemesh.linux.netlink import sockets
 from weavemesh.linux.netlink.sockets import KernelError, Message, NetlinkSocket, Request, raw_attribute, request
@@ -202,7 +203,7 @@ class RouteSocket(NetlinkSocket):
         Raises KernelError if that namespace does not exist.
         """
         query = _link(attrs=[("IFLA_IF_NETNSID", netns_id), ("IFLA_EXT_MASK", _SKIP_STATISTICS)])
-        links = self.dump_raw(request("list the interfaces of a pod", query, rtnl.RTM_GETLINK))
+        links = self.dump_raw(request(f"list the interfaces of a {WORKLOAD}", query, rtnl.RTM_GETLINK))
         # Read the flags field of struct ifinfomsg.
         return sum(bool(struct.unpack_from("=8xI", link.content)[0] & _UP) for link in links)
 

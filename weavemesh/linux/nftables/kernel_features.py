@@ -16,6 +16,7 @@ from typing import Final
 from msgspec import Struct
 from msgspec.structs import replace
 
+from weavemesh.base.own_pod import WORKLOAD
 from weavemesh.base.problem import Problem
 from weavemesh.linux import codes
 from weavemesh.linux.netlink import conntrack
@@ -43,7 +44,7 @@ def _probe_chain(*parts: nft.Part) -> nft.Chain:
     return nft.Chain("probe", (parts,))
 
 
-_NO_PODS: Final = "no pods can be attached"
+_NO_PODS: Final = f"no {WORKLOAD}s can be attached"
 _NO_POLICIES: Final = "network policies cannot be enforced"
 _NO_FALLBACK: Final = "containers resolve no names while the agent is stopped"
 _NO_LOG: Final = "no multicast, no domains in policies, and no list of denied connections"
@@ -53,7 +54,7 @@ NF_TABLES: Final = Feature("nf_tables", _NO_PODS, nft.Chain("probe", (), "input"
 CT: Final = Feature("nft_ct", _NO_PODS, _probe_chain(nft.CT_STATE_NEW))
 NAT: Final = Feature(
     "nft_nat",
-    "pods cannot reach addresses outside the mesh",
+    f"{WORKLOAD}s cannot reach addresses outside the mesh",
     nft.Chain("probe", ((nft.snat(IPv4Address(0)),),), "postrouting", nft.SRCNAT, "nat"),
 )
 MASQUERADE: Final = Feature("nft_masq", NAT.cost, _probe_chain(nft.MASQUERADE_FULLY_RANDOM))

@@ -26,7 +26,7 @@ from weavemesh.linux.nftables import rules as nft_rules
 from weavemesh.linux.nftables.messages import Message, additions, delete_table, flush_table, map_key, removals
 from weavemesh.linux.nftables.rules import Family, Table
 
-_REMEDY: Final = "see that the kernel is Linux 5.3 or newer, with the module nf_tables and the modules nft_*"
+_REMEDY: Final = "check that the kernel is Linux 5.3 or newer, with the module nf_tables and the modules nft_*"
 
 _BATCH: Final = (0x10, 0x11)
 """The message types NFNL_MSG_BATCH_BEGIN and NFNL_MSG_BATCH_END (linux/netfilter/nfnetlink.h)."""

@@ -4,6 +4,7 @@ import errno
 from typing import Final, Literal
 
 from weavemesh.base.errors import UserError, permission_remedy
+from weavemesh.base.own_pod import WORKLOAD
 from weavemesh.linux import codes
 from weavemesh.linux.interface_names import DEVICES_INTERFACE
 from weavemesh.linux.netlink import rtnetlink
@@ -37,7 +38,8 @@ async def choose(interface: str, datapath: Datapath) -> Device:
     if datapath == "kernel":
         raise UserError(
             "this kernel has no WireGuard",
-            remedy="load its module (`modprobe wireguard`, Linux 5.6 or later), or use --datapath userspace",
+            remedy="load its module (`modprobe wireguard`, Linux 5.6 or later), or run `weavemesh set "
+            "--datapath userspace`",
             code=codes.NO_WIREGUARD,
         )
     if datapath != "held" and not is_installed():
@@ -75,7 +77,7 @@ def name_is_taken(link: Link) -> UserError:
     """Return the error to raise when an interface of another type has the tunnel device's name."""
     return UserError(
         f"{link.name} exists and is {f'a {link.kind}' if link.kind else 'hardware'}, not a WireGuard device",
-        remedy=f"remove {link.name}" + ", or choose another name with --interface" * (link.name != DEVICES_INTERFACE),
+        remedy=f"remove {link.name}" + ", or run `weavemesh set --interface NAME`" * (link.name != DEVICES_INTERFACE),
         code=codes.INTERFACE_TAKEN,
     )
 
@@ -94,6 +96,6 @@ async def data_path_change(interface: str, datapath: str) -> str | None:
     if link is None or datapath not in _KIND or link.kind == _KIND[datapath] or link.kind not in _NAME:
         return None
     return (
-        f"{interface} changes from the {_NAME[link.kind]} to the {datapath} data path: "
-        "the pods of this host cannot reach other hosts for up to 3 s"
+        f"{interface} changes from the {_NAME[link.kind]} to the {datapath} data path: the {WORKLOAD}s of "
+        "this host cannot reach other hosts for up to 3 s"
     )

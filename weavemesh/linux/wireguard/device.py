@@ -67,7 +67,7 @@ class DeviceError(UserError):
         self,
         sentence: str,
         *,
-        remedy: str = "if this stays, delete the tunnel device with `ip link del`: the agent creates it again",
+        remedy: str = "if this persists, delete the tunnel device with `ip link del`: the agent creates it again",
         code: Code = codes.TUNNEL_DEVICE_FAILED,
     ) -> None:
         super().__init__(sentence, remedy=remedy, code=code)
@@ -77,7 +77,7 @@ def port_is_taken(port: int | None = None) -> DeviceError:
     """Return the error to raise when another process has bound the device's UDP port."""
     return DeviceError(
         f"{f'UDP port {port}' if port else 'the UDP port'} is taken by another process",
-        remedy="end that process, or choose another port for TCP and UDP with --port",
+        remedy="stop that process, or choose another port for TCP and UDP with `weavemesh set --port PORT`",
         code=codes.UDP_PORT_TAKEN,
     )
 

@@ -127,7 +127,7 @@ class Userspace:
             last_line = output.decode(errors="replace").strip().rpartition("\n")[2]
             raise DeviceError(
                 f"{PROGRAM} did not start: {program_error(last_line, status=await process.wait())}",
-                remedy="see that /dev/net/tun can be opened, or use the kernel's WireGuard",
+                remedy="check that /dev/net/tun can be opened, or use the kernel's WireGuard",
             )
         await self.read()
 
@@ -207,8 +207,8 @@ class Userspace:
         """Return the error to raise when the control socket belongs to another network namespace."""
         return DeviceError(
             f"{self._path} is the control socket of an interface {self._interface} in another network namespace",
-            remedy=f"choose another name with --interface, or give this agent its own {SOCKET_DIR} "
-            "(in a mount namespace)",
+            remedy="choose another name with `weavemesh set --interface NAME`, or give this agent its own "
+            f"{SOCKET_DIR} (in a mount namespace)",
             code=codes.INTERFACE_TAKEN,
         )
 

@@ -87,7 +87,7 @@ class DatagramSocket:
             )
             raise UserError(
                 f"UDP port {port} of {address} {why}",
-                remedy="end that process or choose another port",
+                remedy="stop that process or choose another port",
                 code=codes.UDP_PORT_TAKEN,
             ) from error
         port = plain.getsockname()[1]

@@ -64,7 +64,7 @@ _CODES: Final = {
     Kind.DISPUTE: codes.BLOCK_DISPUTED,
     Kind.WRONG_CLOCK: WRONG_CLOCK,
 }
-_STOPPING: Final = REFUSED("the agent stops", remedy="try again when it runs")
+_STOPPING: Final = REFUSED("the agent is stopping", remedy="try again when it runs")
 
 
 def problem_of(reason: ipam_crdt.Reason) -> Problem:

@@ -30,11 +30,6 @@ from weavemesh.mesh.peers.table import PeerTable
 
 FILE: Final = "cluster-nodes"
 """Name of the file in the state directory that maps each node of this cluster to its peer."""
-UNCONFIRMED_S: Final = 30.0
-"""How long a host may claim to be in this Kubernetes cluster without a matching Node object before a problem is shown.
-
-A new node is normally confirmed within about a second.
-"""
 LISTED_MAX: Final = 4
 """Maximum number of clusters or hosts that are listed in a status line or a problem."""
 _SHORT_ID_CHARACTERS: Final = 8
@@ -193,7 +188,9 @@ class Clusters(Service):
     async def problems(self) -> Iterable[Problem]:
         now, since = time.monotonic(), self._unconfirmed_since
         reachable = self._peers.lineages.answered.intersection(self._mesh.reachable()) if since else set()
-        overdue = sorted(peer for peer in reachable & since.keys() if now - since[peer] >= UNCONFIRMED_S)
+        overdue = sorted(
+            peer for peer in reachable & since.keys() if now - since[peer] >= codes.CLUSTER_UNCONFIRMED.grace_s
+        )
         unstored = self._file.unstored("the list of nodes")
         if not overdue:
             return unstored

@@ -184,7 +184,9 @@ class Directory(Service):
 
     def display_name(self, peer: PeerName) -> str:
         """Return the display name of a host for messages, including its cluster if the mesh spans several."""
-        return display_name(nickname=in_cluster(self.nickname(peer), self.clusters.shown(peer)), name=peer)
+        nickname, cluster = self.nickname(peer), self.clusters.shown(peer)
+        is_unique = self.host_names.find(nickname.lower()).keys() == {peer}
+        return display_name(nickname=in_cluster(nickname, cluster), name=peer, is_unique=is_unique)
 
     def hosts_with_custom_names(self) -> list[PeerName]:
         """Return the hosts on which users have added names."""

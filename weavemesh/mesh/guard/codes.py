@@ -4,8 +4,8 @@ from weavemesh.base.problem import Code
 
 BOOT_GUARD_FAILED = Code(
     name="boot-guard-failed",
-    meaning="Between the last boot and the agent's start, this host's packets for the mesh and for routed networks "
-    "could leave unencrypted. They are protected now.",
-    cause="`journalctl -b -u weavemesh-guard` has the error.",
+    meaning="Between the last boot and the agent's start, packets for the mesh and routed networks could leave this "
+    "host unencrypted. They are protected now.",
+    cause="See `journalctl -b -u weavemesh-guard`.",
     remedy="Fix the cause, and run `systemctl restart weavemesh-guard`. The agent has already replaced a lost file.",
 )

@@ -72,8 +72,8 @@ class Excess:
         peers = [name for name in largest if is_peer_name(name)]
         return codes.SENDS_TOO_MUCH(
             self._sentence(largest, resources),
-            remedy="this can happen while many hosts or containers start; if it lasts and nothing on that host "
-            f"explains it, see {GUIDE}",
+            remedy="this can happen while many hosts or containers start; if it persists and nothing on that "
+            f"host explains it, see {GUIDE}",
             subject=", ".join(resources),
             peers=peers[-1:],
         )

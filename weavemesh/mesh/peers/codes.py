@@ -1,5 +1,6 @@
 """Problem codes concerning other peers and the control links to them."""
 
+from weavemesh.base import node_remedies as node
 from weavemesh.base.problem import Code
 
 INVITE_AGAIN = (
@@ -13,69 +14,79 @@ cannot tell which secret is current, and its own may have been replaced after a 
 NO_ROUTE_TO_HOST = Code(
     name="no-route-to-host",
     meaning="A control link cannot be opened, because this host or a router has no route to the other host.",
-    cause="`ip route get ADDRESS` shows the route. A host in the same network that is switched off causes this, too.",
+    cause="Check `ip route get ADDRESS`. A powered-off host on the local network also causes this.",
     remedy="Start the other host, or repair the route. If the address is wrong, run `weavemesh forget ADDRESS`.",
+    node_note=node.TARGETS,
 )
 UNKNOWN_HOST_NAME = Code(
     name="unknown-host-name",
-    meaning="A host to connect to was given by a name, and the name server has no address for it or does not answer.",
-    cause="`getent hosts NAME` asks in the same way as the agent.",
-    remedy="Repair the name server, or run `weavemesh forget NAME` and `weavemesh connect` with the right name.",
+    meaning="A target's hostname does not exist, or the DNS server does not respond.",
+    cause="`getent hosts NAME` performs the same lookup as the agent.",
+    remedy="Fix DNS, or run `weavemesh forget NAME` and `weavemesh connect` with the right name.",
+    node_note=node.TARGETS,
 )
 NOT_WEAVEMESH = Code(
     name="not-weavemesh",
-    meaning="Another process answers at the address and port of a host to connect to.",
-    cause="`ss -tlnp` on that host shows which process has the port.",
+    meaning="Something other than weavemesh listens on a target's address and port.",
+    cause="`ss -tlnp` on that host shows the process.",
     remedy="Run `weavemesh forget ADDRESS`, and `weavemesh connect` with the right address and port.",
+    node_note=node.TARGETS,
 )
 PROXY_FAILED = Code(
     name="proxy-failed",
-    meaning="The HTTP proxy of `--proxy` cannot be reached, rejects the user and password, or refuses to connect to "
-    "another host.",
-    cause="The message has the proxy's response. Most proxies allow the method CONNECT only to port 443.",
-    remedy="Correct `--proxy` or the password, and restart the agent. If only port 443 is allowed, start the other "
-    "host with `--port 443`.",
+    meaning="The HTTP proxy is unreachable, rejects the credentials, or refuses to connect to another host.",
+    cause="The message includes the proxy's response. Most proxies allow CONNECT only to port 443.",
+    remedy="Correct the password or run `weavemesh set --proxy URL`, then restart the agent. If only port 443 is "
+    "allowed, run `weavemesh set --port 443` on the other host.",
+    node_note=node.option("proxy", "port"),
 )
 PROXY_INTERCEPTS = Code(
     name="proxy-intercepts",
-    meaning="The HTTP proxy answers the TLS handshake itself, or another program listens at the other host's port.",
-    cause="`openssl s_client -proxy PROXY:PORT -connect HOST:PORT` shows who has issued the certificate. That of an "
-    "agent names weavemesh as its issuer.",
-    remedy="Have the host exempted from the proxy's TLS inspection, by the destination of CONNECT and not by the TLS "
-    "server name: in Squid, with `dstdomain` or `dst`. Trusting the proxy's certificate cannot help, "
-    "because both agents must see each other's certificates.",
+    meaning="The HTTP proxy intercepts TLS, or another process listens on the other host's port.",
+    cause="`openssl s_client -proxy PROXY:PORT -connect HOST:PORT` shows the certificate's issuer, which should be "
+    "weavemesh.",
+    remedy="Exempt the host from TLS inspection by CONNECT destination, not by TLS server name: in Squid, use "
+    "`dstdomain` or `dst`. Trusting the proxy's certificate cannot help, because the agents must see each other's "
+    "certificates.",
 )
 WRONG_VERSION = Code(
     name="wrong-version",
-    meaning="The agent on another host speaks no version of the protocol that this one knows.",
+    meaning="This agent and another have no protocol version in common.",
     cause="Compare `weavemesh version` on both hosts.",
     remedy="Upgrade the host with the older release.",
 )
 WRONG_CLOCK = Code(
     name="wrong-clock",
-    meaning="The clocks of two hosts differ. Leases of addresses depend on them. If they differ much, one host "
-    "does not accept the certificate of the other.",
+    meaning="Two hosts' clocks differ, which affects address leases. With a large skew, one rejects the other's "
+    "certificate.",
     cause="Compare `date -u` on both hosts.",
-    remedy="Set the wrong clock, best with NTP. The hosts then connect by themselves.",
+    remedy="Correct the clock, preferably with NTP. The hosts reconnect automatically.",
 )
 WRONG_SECRET = Code(
     name="wrong-secret",
     meaning="Another host has a different cluster secret, so the two do not connect.",
-    cause="One of them was excluded by `weavemesh expel`, has missed a rotation, or belongs to another mesh. Compare "
-    "`weavemesh secret fingerprint` with a host that you trust.",
+    cause="One was expelled, missed a rotation, or belongs to another mesh. Compare `weavemesh secret fingerprint` "
+    "with a trusted host.",
     remedy="Never copy the secret of a host that may have been excluded: it may have leaked. On the host with the "
     "outdated secret, stop the agent, remove the secret file, and join with a new invitation.",
+    node_remedy="compare `weavemesh secret fingerprint` with a host that you trust, and correct the outdated side: the "
+    "Secret `weavemesh` of a cluster, which reaches its nodes within two minutes, or a plain host with a new "
+    "invitation; never copy the secret of a host that may have been excluded",
 )
 DUPLICATE_IDENTITY = Code(
     name="duplicate-identity",
     meaning="Two machines have the same identity, because a disk or a state directory was copied.",
-    cause="Run `weavemesh status` on both machines. The copy says that it is a copy.",
-    remedy="Run `weavemesh reset` on the copy. The problem ends two minutes after the copy has stopped. If it stays "
-    "although you have no such machine, somebody else has the host's key: see docs/guides/compromised-host.md.",
+    cause="`weavemesh status` on each machine shows which is the copy.",
+    remedy="Run `weavemesh reset` on the copy. The problem clears two minutes after the copy stops. If it persists "
+    "without one, someone else has the host's key: see docs/guides/compromised-host.md.",
+    node_remedy="an agent on a copied node starts again as a new host by itself; if the problem persists for more than "
+    "two minutes, somebody else may have this host's key: see docs/guides/compromised-host.md",
 )
 COPIED_HOST = Code(
     name="copied-host",
-    meaning="This host has the identity of another machine that was there first. So it has left the mesh.",
-    cause="Its disk or its state directory is a copy. The message names the other machine if that is known.",
-    remedy="Run `weavemesh reset` here, and then `weavemesh up HOST` to join as a new host.",
+    meaning="This host has left the mesh, because another machine had its identity first.",
+    cause="Its disk or state directory is a copy. The message names the original if known.",
+    remedy="Run `weavemesh reset` here, then `weavemesh up HOST` to join as a new host.",
+    severity="fatal",
+    node_remedy=node.NEW_HOST,
 )

@@ -23,6 +23,7 @@ from typing import Final, Self, assert_never
 from msgspec.structs import replace
 
 from weavemesh.base.errors import UserError
+from weavemesh.base.own_pod import WORKLOAD
 from weavemesh.base.problem import Problem
 from weavemesh.base.types import IPAddress, IPNetwork
 from weavemesh.linux import codes, host
@@ -73,7 +74,7 @@ _PORT_RELEASE_S: Final = 1.0
 """Time to wait for the UDP port to become free. wireguard-go closes it some milliseconds after its device is deleted.
 """
 _NO_IPV6: Final = codes.NO_IPV6(
-    "this kernel has no IPv6, so pods here have IPv4 only", remedy="boot it without ipv6.disable=1"
+    f"this kernel has no IPv6, so {WORKLOAD}s here have IPv4 only", remedy="boot it without ipv6.disable=1"
 )
 
 
@@ -135,7 +136,7 @@ class Kernel:
         except OSError as error:
             raise UserError(
                 f"the kernel's netlink interface cannot be used ({error.strerror})",
-                remedy="see that no sandbox forbids it",
+                remedy="check that no sandbox forbids it",
                 code=codes.NO_PERMISSION,
             ) from error
 

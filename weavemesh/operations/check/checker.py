@@ -12,6 +12,7 @@ from msgspec.structs import replace
 from gossip import PeerName
 from weavemesh.access.routes.requests import RouteStatus
 from weavemesh.base.errors import UserError
+from weavemesh.base.own_pod import WORKLOAD
 from weavemesh.base.types import IPAddress
 from weavemesh.mesh.directory.search import entries_called
 from weavemesh.mesh.host import Host
@@ -72,7 +73,9 @@ class Checker:
         report = await self._status()
         named = [find_peer(report, await self._host_of(text)) for text in request.peers]
         if not report.agent.ready:
-            raise UserError("this host is not ready, so its pods have no network yet", remedy="run `weavemesh status`")
+            raise UserError(
+                f"this host is not ready, so its {WORKLOAD}s have no network", remedy="run `weavemesh status`"
+            )
         ourselves = next(peer for peer in report.peers if peer.ourselves)
         removed = removed_peers(report.peers, report.ipam)
         members = [peer for peer in report.peers if peer.name not in removed]
@@ -120,17 +123,19 @@ class Checker:
         """Request a test pod on the peer, and send probes to it."""
         reply = await self._exchange.request_pod(PeerName(peer.name)) if peer.reachable else None
         if reply is None:
-            return PeerResult(peer=peer, failure="its agent does not answer, so there is no test pod")
+            return PeerResult(peer=peer, failure=f"its agent does not answer, so there is no test {WORKLOAD}")
         problems = tuple(
             PEER_REPORTS(sentence, remedy=remedy, peers=[peer.name]) for sentence, remedy in reply.problems
         )
         if reply.ipv4 is None:
-            return PeerResult(peer=peer, failure="it cannot attach a test pod", problems=problems)
+            return PeerResult(peer=peer, failure=f"it cannot attach a test {WORKLOAD}", problems=problems)
         ipv4, ula = IPv4Address(reply.ipv4), self._pool.ula
         if not await self._pool.wait_until(
             lambda: self._directory.owner(ipv4) == peer.name, deadline_s=NEW_BLOCK_WAIT_S
         ):
-            return PeerResult(peer=peer, failure=f"its test pod has {ipv4}, which it does not own", problems=problems)
+            return PeerResult(
+                peer=peer, failure=f"its test {WORKLOAD} has {ipv4}, which it does not own", problems=problems
+            )
         addresses = (ipv4, embedded_address(ula, ipv4)) if reply.has_ipv6 and ula else (ipv4,)
         probes = await asyncio.gather(
             *(
@@ -182,8 +187,8 @@ async def _open_senders(pod: CheckPod) -> AsyncIterator[_Senders]:
 
 def _no_pod_report(error: UserError, report: StatusReport) -> CheckReport:
     """Return the report for a check that failed because no test pod could be attached on this host."""
-    line = CheckLine(destination=f"a pod on {HERE}", ok=False, sentence=error.sentence)
-    return CheckReport(ok=False, lines=(line,), problems=report.own_problems or (error.problem,))
+    line = CheckLine(destination=f"a {WORKLOAD} on {HERE}", ok=False, sentence=error.sentence)
+    return CheckReport(ok=False, lines=(line,), problems=report.own_problems or (error.problem,), workload=WORKLOAD)
 
 
 def _with_routes(result: CheckReport, report: StatusReport, peers: Sequence[PeerResult]) -> CheckReport:

@@ -11,7 +11,7 @@ from typing import Final
 from msgspec import Struct
 from msgspec.structs import replace
 
-from weavemesh.base.formatting import display_name
+from weavemesh.base.own_pod import WORKLOAD
 from weavemesh.base.problem import Problem
 from weavemesh.containers.pods.model import GATEWAY_IPV4
 from weavemesh.operations.check.codes import PACKETS_DROPPED
@@ -94,6 +94,7 @@ def diagnose(
         names=tuple(line for line, _ in dns_results),
         lines=tuple(line for line, _ in results),
         problems=tuple(problems),
+        workload=WORKLOAD,
     )
 
 
@@ -101,8 +102,8 @@ def _peer_line(
     result: PeerResult, passing_locally: set[tuple[int, bool]], status: StatusReport
 ) -> tuple[CheckLine, tuple[Problem, ...]]:
     """Return the report line for one peer, and the problems that explain a failure."""
-    host = HERE if result.peer.ourselves else display_name(nickname=result.peer.host, name=result.peer.name)
-    destination = f"a pod on {host}"
+    host = HERE if result.peer.ourselves else result.peer.display_name
+    destination = f"a {WORKLOAD} on {host}"
     if not result.probes:
         causes = (
             status.own_problems or result.problems
@@ -116,17 +117,19 @@ def _peer_line(
     probe = failed[0]
     packets = _subject(failed, result.probes)
     if result.peer.ourselves:
-        reason = "does not reach its own pods" if not probe.from_host else "does not forward them"
+        reason = f"does not reach its own {WORKLOAD}s" if not probe.from_host else "does not forward them"
         sentence, causes = f"{packets} stop on this host, which {reason}", _own_problems(status)
     elif not probe.passes_tunnel:
         sentence, causes = f"{packets} stop between this host and {host}", _tunnel_problems(result.peer, status)
     elif not probe.from_host:
-        sentence = f"{packets} stop on {host}, which does not forward them to its pods"
+        sentence = f"{packets} stop on {host}, which does not forward them to its {WORKLOAD}s"
         causes = _reported(host, result.problems) or (_unknown_problem(host),)
     elif _kind(probe) not in passing_locally:
         sentence, causes = f"{packets} stop on this host, which does not forward them", _own_problems(status)
     else:
-        sentence = f"{packets} from pods stop on this host or on {host}, but packets from this host itself arrive"
+        sentence = (
+            f"{packets} from {WORKLOAD}s stop on this host or on {host}, but packets from this host itself arrive"
+        )
         causes = (*status.own_problems, *_reported(host, result.problems)) or (
             _unknown_problem(f"this host or {host}"),
         )
@@ -136,7 +139,7 @@ def _peer_line(
 def _outside_line(outside: Sequence[OutsideResult], status: StatusReport) -> tuple[CheckLine, tuple[Problem, ...]]:
     failed = [result for result in outside if not result.connected]
     if failed:
-        sentence = f"this host can connect to {failed[0].address}, port {failed[0].port}, but its pods cannot"
+        sentence = f"this host can connect to {failed[0].address}, port {failed[0].port}, but its {WORKLOAD}s cannot"
         return CheckLine(destination=OUTSIDE, ok=False, sentence=sentence), _own_problems(status)
     if not outside:
         sentence = "not tested: no other host and no name server accepts TCP from this host"
@@ -194,7 +197,7 @@ def _own_problems(status: StatusReport) -> tuple[Problem, ...]:
 
 
 def _unknown_problem(host: str) -> Problem:
-    return PACKETS_DROPPED(f"something unknown on {host} drops packets of pods", remedy=_REMEDY)
+    return PACKETS_DROPPED(f"something unknown on {host} drops {WORKLOAD} traffic", remedy=_REMEDY)
 
 
 def _reported(host: str, problems: Sequence[Problem]) -> tuple[Problem, ...]:
@@ -211,7 +214,7 @@ def _known_problems(peer: PeerStatus, status: StatusReport) -> tuple[Problem, ..
 
 def _tunnel_problems(peer: PeerStatus, status: StatusReport) -> tuple[Problem, ...]:
     unexplained = NO_TUNNEL(
-        f"the tunnel to {display_name(nickname=peer.host, name=peer.name)} does not work",
+        f"the tunnel to {peer.display_name} does not work",
         remedy=f"check that UDP port {status.agent.port} is open between the hosts",
         peers=[peer.name],
     )

@@ -15,6 +15,7 @@ from msgspec import Struct
 
 from weavemesh.base import supervision
 from weavemesh.base.errors import UserError
+from weavemesh.base.own_pod import WORKLOAD
 from weavemesh.base.types import IPAddress
 from weavemesh.containers.cni.frame import Answer, Call
 from weavemesh.containers.pods.model import CHECK_NETWORK
@@ -88,7 +89,7 @@ async def _attach(perform: Perform, name: str, netns_fd: int, tasks: asyncio.Tas
         await asyncio.wait([adding], timeout=ATTACH_S)
         if not adding.done():
             raise UserError(
-                f"a test pod could not be attached within {ATTACH_S:.0f} s", remedy="run `weavemesh status`"
+                f"a test {WORKLOAD} could not be attached within {ATTACH_S:.0f} s", remedy="run `weavemesh status`"
             )
     finally:
         adding.cancel()
@@ -96,7 +97,7 @@ async def _attach(perform: Perform, name: str, netns_fd: int, tasks: asyncio.Tas
     result = msgspec.json.decode(answer.stdout, type=_Result)
     if answer.status != 0:
         raise UserError(
-            f"a test pod cannot be attached: {result.msg}", remedy=result.details or "run `weavemesh status`"
+            f"a test {WORKLOAD} cannot be attached: {result.msg}", remedy=result.details or "run `weavemesh status`"
         )
     return tuple(ip_interface(entry.address).ip for entry in result.ips)
 

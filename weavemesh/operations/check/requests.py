@@ -31,6 +31,8 @@ class CheckReport(Struct, frozen=True, kw_only=True):
     problems: tuple[Problem, ...] = ()
     names: tuple[CheckLine, ...] = ()
     """The results of queries to this host's DNS server. Empty if pods do not use that server."""
+    workload: str = "pod"
+    """What the checking host runs: "pod" or "container"."""
 
 
 # `weavemesh check` usually takes a few seconds, but can take half a minute in a mesh of a thousand peers.

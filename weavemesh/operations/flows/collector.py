@@ -433,5 +433,5 @@ def _notes() -> tuple[str, ...]:
 def _unusable(error: OSError) -> UserError:
     return UserError(
         f"the kernel does not tell which connections it tracks ({error.strerror})",
-        remedy="see that it has the modules nf_conntrack and nf_conntrack_netlink",
+        remedy="check that it has the modules nf_conntrack and nf_conntrack_netlink",
     )

@@ -69,7 +69,7 @@ def _listen(address: Endpoint) -> socket.socket:
     except OSError as error:
         raise UserError(
             f"metrics cannot be served at {address.text()}: {error.strerror or error}",
-            remedy="choose another address or port with --metrics-addr (WEAVEMESH_METRICS_ADDR), or none",
+            remedy="choose another address or port with `weavemesh set --metrics-addr ADDRESS`",
             code=codes.METRICS_PORT_TAKEN,
         ) from error
 

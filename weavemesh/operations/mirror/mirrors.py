@@ -19,6 +19,7 @@ from weavemesh.base.debounce import Debounce
 from weavemesh.base.errors import UserError
 from weavemesh.base.formatting import duration
 from weavemesh.base.logs import log
+from weavemesh.base.own_pod import WORKLOAD
 from weavemesh.base.problem import Problem
 from weavemesh.base.reconciler import Reconciler
 from weavemesh.base.state_directory import StateDirectory
@@ -185,7 +186,7 @@ class Mirrors:
         }
         for pod, since in self._gone_since.items():
             if now - since >= GONE_S:
-                log(INFO, "mirror-ended", pods=pod, reason="the pod or the collector is gone")
+                log(INFO, "mirror-ended", pods=pod, reason=f"the {WORKLOAD} or the collector is gone")
                 self._set(pod, None)
 
     def _missing(self, mirror: Mirror) -> str | None:

@@ -6,6 +6,7 @@ from ipaddress import IPv4Address
 from weavemesh.base.autosave import warnings
 from weavemesh.base.errors import UserError
 from weavemesh.base.formatting import printable
+from weavemesh.base.own_pod import WORKLOAD
 from weavemesh.base.problem import Problem
 from weavemesh.base.request import Changed
 from weavemesh.base.service import Answers, Service
@@ -72,7 +73,9 @@ class MirrorService(Service):
         """
         pod = self._directory.pods().get(request.ident)
         if pod is None:
-            raise UserError("this pod does not run now", remedy="`weavemesh ps` lists the pods of this host")
+            raise UserError(
+                f"this {WORKLOAD} is not running", remedy=f"`weavemesh ps` lists the {WORKLOAD}s of this host"
+            )
         address = await address_of(self._directory, self._pool, request.collector)
         user = self._directory.user(address)
         if user is None:

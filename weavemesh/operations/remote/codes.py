@@ -5,9 +5,8 @@ from weavemesh.base.problem import Code
 NO_ACCESS = Code(
     name="no-access",
     meaning="`--on` or `kubectl weavemesh` got no answer from a host. This says nothing about the mesh itself.",
-    cause="The message has the last output of ssh or kubectl. `ssh HOST weavemesh version` must work without a "
-    "question, as root or after `sudo -n`. With kubectl, you must be allowed to list the agents' pods and exec into "
-    "them.",
-    remedy="Set the user, key and address of the host in `~/.ssh/config`, or ask for the role that the plugin needs. "
-    "Upgrade a host whose weavemesh lacks the command `stdio`.",
+    cause="The message includes the last output of ssh or kubectl. `ssh HOST weavemesh version` must work without "
+    "prompting, as root or through `sudo -n`. kubectl needs permission to list and exec into the agents' pods.",
+    remedy="Set the host's user, key and address in `~/.ssh/config`, or request the plugin's role. Upgrade hosts that "
+    "lack the `stdio` command.",
 )

@@ -12,6 +12,7 @@ from gossip import LinkView, PeerName, PeerView, Reason, TargetPhase, TargetView
 from ipam_crdt import IpamStatus as RingStatus
 from ipam_crdt import Owner
 from weavemesh.base.formatting import printable
+from weavemesh.base.own_pod import WORKLOAD
 from weavemesh.base.problem import Problem
 from weavemesh.base.types import PublicKey
 from weavemesh.containers.pods.display_names import display_name_of
@@ -27,6 +28,7 @@ from weavemesh.mesh.connectivity.tunnel_prober import TunnelHealth
 from weavemesh.mesh.control.address_pool import problem_of
 from weavemesh.mesh.control.codes import OTHER_RANGE
 from weavemesh.mesh.peers.clones import Clones
+from weavemesh.mesh.peers.codes import PROXY_FAILED
 from weavemesh.mesh.peers.ipv6 import embedded_address, embedded_network
 from weavemesh.mesh.peers.peer import is_stream_address
 from weavemesh.mesh.peers.summary import Summary
@@ -241,9 +243,9 @@ def _ipv6_problem(summary: Summary | None, ours: Summary | None) -> Problem | No
     ):
         return None
     return OTHER_RANGE(
-        "its --ipalloc-range6 differs from that of this host, so their pods have no IPv6 connection",
-        remedy="on the host with the wrong one, run `weavemesh reset`, which cuts off its containers, and then "
-        "`weavemesh up HOST` with the right --ipalloc-range6",
+        f"its --ipalloc-range6 differs from that of this host, so their {WORKLOAD}s have no IPv6 connection",
+        remedy="on the host with the wrong one, run `weavemesh reset`, which cuts off its containers, correct "
+        "--ipalloc-range6 with `weavemesh set`, and run `weavemesh up HOST`",
     )
 
 
@@ -449,6 +451,8 @@ def pod_statuses(
 def _link_problem(reason: Reason | None) -> Problem | None:
     if reason is None:
         return None
+    if reason.code == PROXY_FAILED.name:
+        return PROXY_FAILED(reason.sentence, remedy=reason.remedy)
     return Problem(code=reason.code or TARGET_UNREACHABLE.name, sentence=reason.sentence, remedy=reason.remedy)
 
 

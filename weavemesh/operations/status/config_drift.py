@@ -130,16 +130,16 @@ def _with_key(own: ConfigSummary, hosts: Sequence[PeerStatus]) -> Iterator[tuple
         )
     if "behind" in groups:
         sentence = f"revision {own.revision} of the mesh file is not applied on {{}}"
-        yield problem(codes.REVISION_BEHIND, "behind", sentence, "if this lasts, run `weavemesh status` there"), True
+        yield problem(codes.REVISION_BEHIND, "behind", sentence, "if this persists, run `weavemesh status` there"), True
     if "ahead" in groups:
         sentence = f"this host has revision {own.revision} of the mesh file, but a newer one is reported by {{}}"
-        yield problem(codes.REVISION_BEHIND, "ahead", sentence, "if this lasts, run `weavemesh status` there"), True
+        yield problem(codes.REVISION_BEHIND, "ahead", sentence, "if this persists, run `weavemesh status` there"), True
     if conflicts := [peer for peer in groups.get(None, ()) if peer.config and peer.config.has_conflict]:
         sentence = (
             f"revision {own.revision} was signed without knowledge of what "
             f"{join_display_names(conflicts)} had, which is lost"
         )
-        remedy = "run `weavemesh apply` with the file that should hold"
+        remedy = "run `weavemesh apply` with the intended file"
         yield codes.REVISION_OVERRIDDEN(sentence, remedy=remedy, peers=[peer.name for peer in conflicts]), True
 
 

@@ -4,15 +4,19 @@ All conclusions are drawn in this module, so that the text output, `--json` and 
 only the agent's services can detect are passed in as `findings`.
 """
 
+from collections import Counter
 from collections.abc import Collection, Iterator, Mapping, Sequence
+from typing import get_args
 
+from msgspec import Struct
 from msgspec.structs import replace
 
+from weavemesh.base import node_remedies as node
 from weavemesh.base.formatting import display_name, duration
 from weavemesh.base.host_port import RELAY_PORTS
-from weavemesh.base.problem import Problem, without_consequences
+from weavemesh.base.own_pod import WORKLOAD, with_node_note
+from weavemesh.base.problem import Problem, Severity, without_consequences
 from weavemesh.base.types import HOST_IDENT
-from weavemesh.containers.dns.requests import DnsStatus
 from weavemesh.containers.pods.requests import PodStatus
 from weavemesh.mesh.control.codes import LEFT, NO_RING, OTHER_MESH, OWNER_UNREACHABLE
 from weavemesh.mesh.peers.codes import INVITE_AGAIN, NO_ROUTE_TO_HOST, WRONG_SECRET
@@ -25,7 +29,6 @@ from weavemesh.operations.status.report import (
     RouterStatus,
     StatusReport,
 )
-from weavemesh.policy.requests import PolicyStatus
 
 NAMED_MAX = 8
 """Maximum number of peers that are listed by name in one sentence. The others are only counted."""
@@ -39,77 +42,75 @@ CONNTRACK_SHARE_MAX = 0.9
 """Fraction of the conntrack table that may be in use before a problem is reported. When the table is full, the kernel
 drops new connections.
 """
-TARGET_GRACE_S = 10.0
-"""How long after the agent starts an unanswered attempt to connect to a target is not yet reported as a problem."""
 _NO_ANSWER = (codes.TARGET_UNREACHABLE.name, NO_ROUTE_TO_HOST.name)
 """Problem codes that mean that a host did not respond to a connection attempt at all. If the tunnel to that host has
 also stopped answering while another tunnel works, the host is reported as down or cut off.
 """
 
 
-def diagnose(
-    *,
-    generated_at: float,
-    agent: AgentStatus,
-    datapath: str,
-    secret_fingerprint: str,
-    router: RouterStatus,
-    peers: Sequence[PeerStatus],
-    ipam: IpamStatus,
-    pods: Sequence[PodStatus],
-    findings: Sequence[Problem] = (),
-    excess: Sequence[Problem] = (),
-    versions: Sequence[Problem] = (),
-    refusal: Problem | None = None,
-    dns: DnsStatus | None = None,
-    policy: PolicyStatus | None = None,
-    lines: Sequence[tuple[str, str]] = (),
-) -> StatusReport:
-    """Assemble the report, with its sections sorted and each problem listed once.
+class Snapshot(Struct, frozen=True, kw_only=True):
+    """The collected state of this host and its mesh, before any conclusion is drawn."""
 
-    - `excess` identifies hosts that exceed their rate limits. These problems come first, because they may cause all the
-      others.
-    - `versions` identifies hosts with incompatible releases. These problems come last, because they are only a risk.
-    - `refusal` is the reason why this host is excluded from the mesh. It suppresses all other mesh problems.
+    generated_at: float
+    agent: AgentStatus
+    datapath: str
+    secret_fingerprint: str
+    router: RouterStatus
+    peers: Sequence[PeerStatus]
+    ipam: IpamStatus
+    pods: Sequence[PodStatus]
 
-    Tunnels to other hosts are not checked while the tunnel device is down or another route overrides the mesh's routes.
-    """
-    is_misrouted = any(finding.code == codes.ROUTE_OVERRIDDEN.name for finding in findings)
-    has_tunnels = agent.ready and agent.device_is_up and not is_misrouted
-    own_problems = without_consequences((*findings, *_agent_problems(agent)))
-    in_order = tuple(sorted(peers, key=lambda peer: (not peer.ourselves, peer.nickname, peer.name)))
-    removed = removed_peers(peers, ipam)
-    members = [peer for peer in in_order if peer.name not in removed]
-    if refusal is not None or ipam.has_left:
-        candidates = [refusal or LEFT, *findings]
-    else:
-        candidates = [*excess, *own_problems] if agent.ready else [*own_problems, *excess]
-        candidates += _ring_problems(ipam.findings, peers)
-        candidates += _peer_problems(members, port=agent.port, ring_id=ipam.ring_id, has_tunnels=has_tunnels)
-        if agent.ready or ipam.ready:
-            candidates += _target_problems(router, in_order, uptime_s=agent.uptime_s)
-        candidates += _ipam_problems(ipam, attached={pod.ident for pod in pods}, is_reported=not agent.ready)
-    problems = without_consequences(candidates) or tuple(_other_rings(members, ring_id=ipam.ring_id))
-    if not problems and agent.uptime_s > TARGET_GRACE_S:
-        problems = tuple(_unknown_owners(ipam, known={*removed, *(peer.name for peer in peers)}))
-    if refusal is None and not ipam.has_left:
-        problems += (*_path_problems(router, members), *versions)
+
+def diagnose(state: Snapshot, findings: Sequence[Problem] = ()) -> StatusReport:
+    """Assemble the report, with its sections sorted and each problem listed once."""
+    peers = sorted(mark_namesakes(state.peers), key=lambda peer: (not peer.ourselves, peer.nickname, peer.name))
+    removed = removed_peers(peers, state.ipam)
+    members = [peer for peer in peers if peer.name not in removed]
+    faults = [finding for finding in findings if finding.severity == "fault"]
+    # A host that is excluded has no mesh to diagnose.
+    fatal = next((finding for finding in findings if finding.severity == "fatal"), state.ipam.has_left and LEFT)
+    problems = without_consequences((fatal, *faults) if fatal else _problems(state, members, findings))
     return StatusReport(
-        generated_at=generated_at,
+        generated_at=state.generated_at,
         ok=not problems,
         verdict=_verdict(len(problems)),
         problems=problems,
-        agent=agent,
-        encryption=_encryption(members, datapath=datapath, secret_fingerprint=secret_fingerprint),
-        router=router,
-        peers=in_order,
-        ipam=ipam,
-        pods=tuple(sorted(pods, key=lambda pod: (pod.pod or "", pod.ident))),
-        own_problems=own_problems,
-        dns=dns,
-        policy=policy,
-        lines=tuple(lines),
+        agent=state.agent,
+        encryption=_encryption(members, datapath=state.datapath, secret_fingerprint=state.secret_fingerprint),
+        router=state.router,
+        peers=tuple(peers),
+        ipam=state.ipam,
+        pods=tuple(sorted(state.pods, key=lambda pod: (pod.pod or "", pod.ident))),
+        own_problems=without_consequences((*faults, *_agent_problems(state.agent))),
     )
+
+
+def _problems(state: Snapshot, members: Sequence[PeerStatus], findings: Sequence[Problem]) -> list[Problem]:
+    """Return the findings and the problems that the state shows, the most severe first."""
+    agent, ipam = state.agent, state.ipam
+    own = [*findings, *_agent_problems(agent)]
+    # An agent that is not ready may report that under a more specific code.
+    causes = own if agent.ready else [*own, codes.NOT_READY("", remedy="")]
+    problems = [
+        *_path_problems(state.router, members),
+        *own,
+        *_ring_problems(ipam.findings, state.peers),
+        *_peer_problems(members, port=agent.port, ring_id=ipam.ring_id, causes=causes),
+        *_target_problems(state),
+        *_ipam_problems(ipam, attached={pod.ident for pod in state.pods}, is_reported=not agent.ready),
+    ]
+    # These symptoms have no known cause. They keep the status from saying that all is well.
+    if all(problem.severity == "warning" for problem in problems):
+        problems += [*_other_rings(members, ring_id=ipam.ring_id)] or _unknown_owners(state)
+    # What keeps the agent from starting matters more than an overload.
+    order = get_args(Severity) if agent.ready else ("fatal", "fault", "overload", "warning")
+    return sorted(problems, key=lambda problem: order.index(problem.severity))
+
+
+def mark_namesakes(peers: Sequence[PeerStatus]) -> list[PeerStatus]:
+    """Return the peers with `has_namesake` set. A nickname that equals a peer's ID is ambiguous, too."""
+    uses = Counter(name.lower() for peer in peers for name in (peer.host, peer.name))
+    return [replace(peer, has_namesake=uses[peer.host.lower()] > 1) for peer in peers]
 
 
 def with_findings(report: StatusReport, problems: Sequence[Problem], notes: Sequence[str]) -> StatusReport:
@@ -155,14 +156,18 @@ def _other_rings(peers: Sequence[PeerStatus], *, ring_id: str | None) -> Iterato
         peer for peer in peers if peer.ring_id not in (None, ring_id) and peer.tunnel != "live" and not peer.ourselves
     ]:
         yield OTHER_MESH(
-            f"no tunnel to {join_display_names(others)}, whose address ring is that of another mesh",
+            f"no tunnel to {join_display_names(others)}, whose address ring belongs to another mesh",
             remedy="run `weavemesh status` there",
             peers=_names(others),
         )
 
 
-def _unknown_owners(ipam: IpamStatus, *, known: Collection[str]) -> Iterator[Problem]:
+def _unknown_owners(state: Snapshot) -> Iterator[Problem]:
     """Yield a problem for each block owner that became unreachable before this host received its record."""
+    if state.agent.uptime_s <= OWNER_UNREACHABLE.grace_s:
+        return
+    ipam = state.ipam
+    known = {gone.peer for gone in ipam.gone} | {peer.name for peer in state.peers}
     for entry in [entry for entry in ipam.entries if not entry.reachable and entry.peer not in known][:NAMED_MAX]:
         yield OWNER_UNREACHABLE(
             f"{display_name(nickname=entry.nickname, name=entry.peer)} owns addresses, but is unreachable",
@@ -203,7 +208,7 @@ def _agent_problems(agent: AgentStatus) -> Iterator[Problem]:
     elif not agent.device_is_up:
         yield codes.TUNNEL_DEVICE_DOWN(
             f"the tunnel device {agent.interface} is missing or down, so packets to other hosts are dropped",
-            remedy="wait some seconds, then see the agent's log",
+            remedy="wait a few seconds, then see the agent's log",
             subject=agent.interface,
         )
     count, limit = agent.conntrack_count, agent.conntrack_max
@@ -215,7 +220,7 @@ def _agent_problems(agent: AgentStatus) -> Iterator[Problem]:
 
 
 def _peer_problems(
-    peers: Sequence[PeerStatus], *, port: int, ring_id: str | None, has_tunnels: bool
+    peers: Sequence[PeerStatus], *, port: int, ring_id: str | None, causes: Sequence[Problem]
 ) -> Iterator[Problem]:
     """Yield at most PROBLEMS_MAX problems with peers, preferring proven peers, and one summary of the rest."""
     # If there are many unproven peers, which may be Sybil hosts, proven peers are reported separately from them.
@@ -234,7 +239,7 @@ def _peer_problems(
         elif peer.ring_id not in (None, ring_id):
             # This peer belongs to another mesh, which is reported as a separate problem.
             continue
-        elif peer.tunnel != "live" and has_tunnels:
+        elif peer.tunnel != "live":
             without_tunnel.setdefault((_tunnel_remedy(peer, port=peer.port or port), is_separate), []).append(peer)
     by_name = {peer.name: peer for peer in peers}
     problems += (
@@ -245,6 +250,7 @@ def _peer_problems(
         codes.NO_TUNNEL(_tunnel_sentence(group), remedy=remedy + _relay_advice(group), peers=_names(group))
         for (remedy, _), group in without_tunnel.items()
     )
+    problems = [*without_consequences(problems, of=causes)]
     if has_many_unproven or len(problems) > PROBLEMS_MAX:
         problems.sort(key=lambda problem: min(by_name[name].rank for name in problem.peers))
     yield from problems[:PROBLEMS_MAX]
@@ -282,7 +288,7 @@ def _path_problems(router: RouterStatus, peers: Sequence[PeerStatus]) -> Iterato
         yield codes.UDP_BLOCKED(
             f"{cause} between this host and {join_display_names(group)}, so packets use TCP, which is slower and "
             "stops while either agent restarts",
-            remedy=f"{action} UDP {ports}, or accept this by starting either agent with --expect-tcp",
+            remedy=f"{action} UDP {ports}, or accept TCP with `weavemesh set --expect-tcp` on either host",
             subject=ports,
             peers=_names(group),
         )
@@ -303,10 +309,10 @@ def _stream_cause(peer: PeerStatus, *, port: int) -> tuple[str, str, str]:
 def _single_problem(peer: PeerStatus) -> Problem | None:
     """Return a problem that must be reported for this peer individually, such as a wrong secret, or else None."""
     if peer.problem is not None:
-        return replace(peer.problem, sentence=f"{_display_name(peer)}: {peer.problem.sentence}")
+        return replace(peer.problem, sentence=f"{peer.display_name}: {peer.problem.sentence}")
     if not peer.ourselves and peer.version is not None and not peer.secrets:
         return WRONG_SECRET(
-            f"{_display_name(peer)} has another cluster secret than this host, so it is not connected",
+            f"{peer.display_name} has a different cluster secret from this host, so it is not connected",
             remedy=f"{INVITE_AGAIN}; if that host is gone, run `weavemesh rmpeer {peer.name}`",
         )
     return None
@@ -335,9 +341,9 @@ def _tunnel_remedy(peer: PeerStatus, *, port: int) -> str:
     if not peer.addresses:
         return "run `weavemesh status` on that host"
     if peer.tunnel == "none":
-        return "wait some seconds, then see the agent's log"
+        return "wait a few seconds, then see the agent's log"
     if peer.endpoint is None and peer.last_handshake_s is None:
-        return "restart the agent of that host with `--advertise ADDRESS`, an address that others can reach"
+        return with_node_note("run `weavemesh set --advertise ADDRESS` there with a reachable address", node.ENDPOINT)
     if peer.direct_loss == 1:
         return f"UDP port {port} is open, so look for a firewall that drops WireGuard, and run `weavemesh status` there"
     return f"check that UDP port {port} is open between the hosts"
@@ -348,7 +354,7 @@ def _relay_advice(peers: Sequence[PeerStatus]) -> str:
     `peers`.
     """
     is_needed = any(peer.why_no_stream and peer.endpoint for peer in peers)
-    return ", or add a relay: a host that both reach, without --no-relay" if is_needed else ""
+    return ", or add a relay: a host that both reach, with relaying enabled" if is_needed else ""
 
 
 def _unreachable_sentence(peers: Sequence[PeerStatus], by_name: Mapping[str, PeerStatus]) -> str:
@@ -359,7 +365,7 @@ def _unreachable_sentence(peers: Sequence[PeerStatus], by_name: Mapping[str, Pee
     [peer] = peers
     if peer.found_instead is not None:
         successor = by_name.get(peer.found_instead)
-        cause = f"{_display_name(successor) if successor else peer.found_instead} now has its address"
+        cause = f"{successor.display_name if successor else peer.found_instead} now has its address"
     elif peer.agent_is_stopped:
         cause = "its agent does not answer, but its tunnel works"
     elif (
@@ -368,23 +374,19 @@ def _unreachable_sentence(peers: Sequence[PeerStatus], by_name: Mapping[str, Pee
         and peer.dial_problem.code in _NO_ANSWER
         and any(other.tunnel == "live" for other in by_name.values())
     ):
-        return f"{_display_name(peer)} is down or cut off, {_last_seen(peer)}"
-    return f"{_display_name(peer)} is unreachable, {_last_seen(peer)}" + (f": {cause}" if cause else "")
+        return f"{peer.display_name} is down or cut off, {_last_seen(peer)}"
+    return f"{peer.display_name} is unreachable, {_last_seen(peer)}" + (f": {cause}" if cause else "")
 
 
 def _names(peers: Sequence[PeerStatus]) -> list[str]:
     return [peer.name for peer in peers]
 
 
-def _display_name(peer: PeerStatus) -> str:
-    return display_name(nickname=peer.host, name=peer.name)
-
-
 def join_display_names(peers: Sequence[PeerStatus], *, conjunction: str = " and ") -> str:
     """Join the display names of peers for a sentence. A long list is abridged, keeping proven peers first."""
-    display_names = [*map(_display_name, peers[: NAMED_MAX + 1])]
+    display_names = [peer.display_name for peer in peers[: NAMED_MAX + 1]]
     if len(display_names) > NAMED_MAX or sum(map(len, display_names)) > NAMES_CHARACTERS_MAX:
-        display_names = [*map(_display_name, sorted(peers, key=lambda peer: peer.rank)[:NAMED_MAX])]
+        display_names = [peer.display_name for peer in sorted(peers, key=lambda peer: peer.rank)[:NAMED_MAX]]
         while sum(map(len, display_names)) > NAMES_CHARACTERS_MAX and display_names[1:]:
             display_names.pop()
     *names, last = (
@@ -411,19 +413,24 @@ def _tunnel_failure(peer: PeerStatus) -> str:
     return f"no answer from {peer.endpoint}, last handshake {duration(peer.last_handshake_s)} ago"
 
 
-def _target_problems(router: RouterStatus, peers: Sequence[PeerStatus], *, uptime_s: float) -> Iterator[Problem]:
+def _target_problems(state: Snapshot) -> Iterator[Problem]:
     """Yield a problem for each target to which this host cannot connect.
 
     A target is skipped if it is the address of a known peer, because a failure is then reported for that peer.
     """
-    known = {peer.name for peer in peers}
-    for target in router.targets:
+    # While the agent waits for a ring, its own problem lists the targets.
+    if not (state.agent.ready or state.ipam.ready):
+        return
+    known = {peer.name for peer in state.peers}
+    is_overdue = state.agent.uptime_s > codes.TARGET_UNREACHABLE.grace_s
+    for target in state.router.targets:
         if target.peer in known:
             continue
-        if target.state == "retrying" or (target.state == "connecting" and uptime_s > TARGET_GRACE_S):
+        if target.state == "retrying" or (target.state == "connecting" and is_overdue):
             cause = target.problem or codes.TARGET_UNREACHABLE("no answer yet", remedy="")
-            remedy = cause.remedy or (
-                f"check that weavemesh runs there and that the port is open, or run `weavemesh forget {target.address}`"
+            remedy = cause.remedy or with_node_note(
+                f"check that weavemesh runs there and the port is open, or run `weavemesh forget {target.address}`",
+                codes.TARGET_UNREACHABLE.node_note,
             )
             sentence = f"no connection to {target.address}: {cause.sentence}"
             yield replace(cause, subject=target.address, sentence=sentence, remedy=remedy)
@@ -438,7 +445,7 @@ def _ipam_problems(ipam: IpamStatus, *, attached: Collection[str], is_reported: 
     if not ipam.ready:
         if not is_reported:
             remedy = "start the other hosts of the mesh"
-            yield NO_RING(f"there are no addresses for pods yet: {ipam.status}", remedy=remedy)
+            yield NO_RING(f"there are no addresses for {WORKLOAD}s yet: {ipam.status}", remedy=remedy)
     elif ipam.entries and not any(entry.reachable for entry in ipam.entries):
         yield OWNER_UNREACHABLE("all hosts that own addresses are unreachable", remedy="start one of these hosts again")
     for pending in ipam.pending:

@@ -30,9 +30,9 @@ def why(report: StatusReport, start_text: str, end_text: str, *, names: Mapping[
     start, end = find_peer(report, start_text), find_peer(report, end_text)
     sentences = [_location(start_text, start, names), _location(end_text, end, names)]
     if start.name == end.name:
-        sentences.append(f"both are on {_display_name(start)}, so their packets do not leave that host")
+        sentences.append(f"both are on {start.display_name}, so their packets do not leave that host")
         if not start.ourselves and not start.reachable:
-            sentences.append(f"{_display_name(start)} is unreachable; if it is down, packets do not arrive")
+            sentences.append(f"{start.display_name} is unreachable; if it is down, packets do not arrive")
     elif start.ourselves or end.ourselves:
         sentences += _own_path(report, end if start.ourselves else start)
     else:
@@ -42,7 +42,7 @@ def why(report: StatusReport, start_text: str, end_text: str, *, names: Mapping[
 
 def netcheck(report: StatusReport) -> list[str]:
     """Return the output of `weavemesh netcheck`: this host's addresses as other peers see them, and its type of NAT."""
-    names = {peer.name: _display_name(peer) for peer in report.peers}
+    names = {peer.name: peer.display_name for peer in report.peers}
     removed = removed_peers(report.peers, report.ipam)
     others = [peer for peer in report.peers if not peer.ourselves and peer.name not in removed]
     reached = {peer.name: peer.via for peer in others if peer.via is not None and peer.tunnel == "live"}
@@ -120,7 +120,7 @@ def _conclusion(own: Sequence[str], seen: Sequence[str], *, peers: int, reached:
 
 
 def _own_path(report: StatusReport, peer: PeerStatus) -> list[str]:
-    name = _display_name(peer)
+    name = peer.display_name
     figures = [] if peer.path_since_s is None else [f"in use for {duration(peer.path_since_s)}"]
     if peer.rtt_ms is not None:
         figures.append(f"round-trip time {round_trip(peer.rtt_ms)}")
@@ -134,7 +134,7 @@ def _own_path(report: StatusReport, peer: PeerStatus) -> list[str]:
     elif peer.via == "direct":
         sentences = [f"packets to {name} go directly to {peer.endpoint}{details}"]
     else:
-        relay = next((_display_name(known) for known in report.peers if known.name == peer.via), peer.via)
+        relay = next((known.display_name for known in report.peers if known.name == peer.via), peer.via)
         sentences = [
             f"packets to {name} go through the relay {relay} at {peer.endpoint}, which cannot decrypt them{details}"
         ]
@@ -164,20 +164,20 @@ def _tunnel_faults(report: StatusReport, peer: PeerStatus) -> list[str]:
 
 
 def _reported_path(report: StatusReport, start: PeerStatus, end: PeerStatus) -> list[str]:
-    names = {peer.name: _display_name(peer) for peer in report.peers}
+    names = {peer.name: peer.display_name for peer in report.peers}
     paths = [path for path in report.router.indirect if {path.origin, path.peer} == {start.name, end.name}]
     if lost := [peer for peer in (start, end) if not peer.reachable]:
         return [
-            f"the path between them is unknown, because {_display_name(peer)} is unreachable; "
+            f"the path between them is unknown, because {peer.display_name} is unreachable; "
             "if it is down or cut off, packets do not arrive"
             for peer in lost
         ]
     over_tcp = [_OVER_TCP] if start.name in end.tcp_paths or end.name in start.tcp_paths else []
     if not paths and over_tcp:
-        return [f"packets go directly between {_display_name(start)} and {_display_name(end)}", *over_tcp]
+        return [f"packets go directly between {start.display_name} and {end.display_name}", *over_tcp]
     if not paths:
         return [
-            f"packets go directly, because neither {_display_name(start)} nor {_display_name(end)} reports another path"
+            f"packets go directly, because neither {start.display_name} nor {end.display_name} reports another path"
         ]
     return [
         f"{names[path.origin]} reports: packets to {names[path.peer]} "
@@ -206,7 +206,7 @@ def find_peer(report: StatusReport, text: str) -> PeerStatus:
     except ValueError:
         raise UserError(
             f"no host is called {text}",
-            remedy="use a name from `weavemesh status peers`, or the address of a pod",
+            remedy=f"use a name from `weavemesh status peers`, or the address of a {report.workload}",
         ) from None
     if report.ipam.ipv6_range and address in ip_network(report.ipam.ipv6_range):
         address = IPv4Address(int(address) & 0xFFFFFFFF)
@@ -247,8 +247,4 @@ def _location(text: str, peer: PeerStatus, names: Mapping[str, str]) -> str:
     if text in (peer.name, peer.nickname):
         return ""
     name = f" ({printable(names[text])})" if text in names else ""
-    return f"{text}{name} is on {_display_name(peer)}"
-
-
-def _display_name(peer: PeerStatus) -> str:
-    return display_name(nickname=peer.host, name=peer.name)
+    return f"{text}{name} is on {peer.display_name}"

@@ -14,6 +14,7 @@ from typing import Final
 
 from weavemesh.base import private_file
 from weavemesh.base.formatting import and_more
+from weavemesh.base.own_pod import WORKLOAD
 from weavemesh.base.problem import Problem
 from weavemesh.base.types import IPNetwork, overlap
 from weavemesh.linux.host import inside
@@ -52,7 +53,7 @@ def unmet_settings(
         if settings.read(key) == "0":
             name = key.replace("/", ".")
             yield codes.FORWARDING_OFF(
-                f"{name} is 0, so this host does not forward IPv{version} packets of pods",
+                f"{name} is 0, so this host does not forward IPv{version} packets from {WORKLOAD}s",
                 remedy=f"run `sysctl -w {name}=1` on the host",
                 subject=name,
             )
@@ -63,7 +64,7 @@ def unmet_settings(
         if names := [key.replace("/", ".") for key in keys if settings.read(key) == "0"]:
             more = and_more(len(names) - 1)
             yield codes.FORWARDING_OFF(
-                f"{names[0]} is 0, so this host does not forward the IPv4 packets of that pod{more}",
+                f"{names[0]} is 0, so this host does not forward the IPv4 packets of that {WORKLOAD}{more}",
                 remedy=f"run `sysctl -w {names[0]}=1` on the host",
                 subject=names[0],
             )
@@ -96,8 +97,8 @@ def _unmet_routes(
     if missing:
         more = f" and {len(missing) - 1} more networks" if len(missing) > 1 else ""
         yield codes.ROUTE_MISSING(
-            f"this host has no route to {missing[0]}{more}, so it drops packets to pods there",
-            remedy="the agent adds it by itself; if this lasts, see its log",
+            f"this host has no route to {missing[0]}{more}, so it drops packets to {WORKLOAD}s there",
+            remedy="the agent adds it by itself; if this persists, see its log",
         )
     elif overriding_route := _overriding_route(mesh, to_pods):
         yield overriding_route
@@ -129,7 +130,7 @@ def _overriding_route(mesh: Collection[IPNetwork], wanted: Mapping[IPNetwork, st
                 is_longer = foreign.prefixlen >= network.prefixlen and overlap(foreign, network)
                 if is_longer and (effect := _effect(netlink, foreign, {name})) and not _missing({network: name}):
                     return codes.ROUTE_OVERRIDDEN(
-                        f"another route on this host {effect}, so they do not reach the pods",
+                        f"another route on this host {effect}, so they do not reach the {WORKLOAD}s",
                         remedy="remove that route, or use addresses outside the mesh behind it",
                     )
     return None
@@ -166,7 +167,7 @@ def _overriding_rule(
     commands = (f"ip {'-6 ' * (whole.version == 6)}rule add pref 1 to {whole} lookup main" for whole in effects)
     first, effect = next(iter(effects.items()))
     return codes.ROUTE_OVERRIDDEN(
-        f"a routing rule on this host {effect}, so they do not reach {'the pods' if first in mesh else 'that network'}",
+        f"a routing rule on this host {effect}, so they do not reach {'the mesh' if first in mesh else 'that network'}",
         remedy=f"run `{'; '.join(commands)}`",
     )
 

@@ -11,7 +11,6 @@ from msgspec.structs import replace
 
 from gossip import PeerName
 from weavemesh.base.errors import UserError
-from weavemesh.base.formatting import display_name
 from weavemesh.base.service import Answers, Service
 from weavemesh.base.types import IPAddress
 from weavemesh.containers.pods.model import GATEWAY_IPV4
@@ -78,7 +77,7 @@ class ObstacleService(Service):
         if (user := self._directory.user(address)) is None or user[1].kind == "host":
             return
         peer, entry = user
-        name = display_name(nickname=self._directory.nickname(peer), name=peer)
+        name = self._directory.display_name(peer)
         dropped = self._directory.attachment(peer, ATTACHMENT).split()
         if b"devices" in dropped and DEVICE_LABEL in entry.labels:
             yield (
@@ -119,7 +118,7 @@ class ObstacleService(Service):
         names = ["" if index == LOOPBACK_INDEX else socket.if_indextoname(index or 0) for index in indexes]
         if set(names) in ({""}, {self._host.config.interface}):
             return
-        name = display_name(nickname=self._directory.nickname(own := self._host.identity.name), name=own)
+        name = self._directory.display_name(self._host.identity.name)
         for chain, is_certain in checks.dropping(replace(packet, in_interface=names[0], out_interface=names[1])):
             if is_certain:
                 yield f"the nftables chain {chain} on {name} drops the packets, so they do not arrive"

@@ -18,6 +18,7 @@ import msgspec
 
 from weavemesh.access.invitations.requests import InvitationStatus
 from weavemesh.access.routes.requests import RouteStatus
+from weavemesh.base.formatting import display_name
 from weavemesh.base.problem import Problem
 from weavemesh.containers.dns.requests import DnsStatus
 from weavemesh.containers.pods.requests import PodStatus
@@ -325,6 +326,12 @@ class PeerStatus(msgspec.Struct, frozen=True, kw_only=True, gc=False):
     """The heavy loss that was last seen on the direct path while its UDP port was open, even if that path has been
     left. It is 1 if only WireGuard's packets are dropped.
     """
+    has_namesake: bool = True
+    """Whether another host has the same nickname, so that messages add the ID."""
+
+    @property
+    def display_name(self) -> str:
+        return display_name(nickname=self.host, name=self.name, is_unique=not self.has_namesake)
 
     @property
     def host(self) -> str:
@@ -434,3 +441,8 @@ class StatusReport(msgspec.Struct, frozen=True, kw_only=True):
     connecting_s: float = 0.0
     """How long this host has been reporting that some peers are still connecting, in seconds. 0 once all are connected.
     """
+
+    @property
+    def workload(self) -> str:
+        """What the reporting host runs: "pod" on a Kubernetes node, and otherwise "container"."""
+        return "pod" if any(peer.ourselves and peer.node is not None for peer in self.peers) else "container"

@@ -14,6 +14,7 @@ from gossip import PeerName
 from weavemesh.base import supervision
 from weavemesh.base.codes import DISK_FULL
 from weavemesh.base.errors import UserError
+from weavemesh.base.own_pod import WORKLOAD
 from weavemesh.base.problem import Problem
 from weavemesh.base.request import Nothing
 from weavemesh.base.service import Answers, Service
@@ -36,7 +37,7 @@ from weavemesh.operations.status import collect, host_requirements
 from weavemesh.operations.status.codes import PODS_UNREADABLE, ROUTE_MISSING, ROUTE_OVERRIDDEN
 from weavemesh.operations.status.config_drift import config_drift
 from weavemesh.operations.status.connecting import Connecting, is_connecting
-from weavemesh.operations.status.diagnose import diagnose, with_findings
+from weavemesh.operations.status.diagnose import Snapshot, diagnose, mark_namesakes, with_findings
 from weavemesh.operations.status.problem_log import ProblemLog
 from weavemesh.operations.status.ranking import Ranking
 from weavemesh.operations.status.report import PeerStatus, RelayedStatus, RouterStatus, SeenStatus, StatusReport
@@ -136,7 +137,7 @@ class StatusService(Service):
         if device is not None and device.up:
             findings += await self._unmet_requirements(device, peers, addresses.keys() & links)
         findings += await self._disk_problems(findings)
-        report = diagnose(
+        state = Snapshot(
             generated_at=inputs.unix_now,
             agent=replace(fields["agent"], device_is_up=device is not None and device.up),
             datapath=self._kernel.datapath,
@@ -145,14 +146,11 @@ class StatusService(Service):
             peers=peers,
             ipam=ipam,
             pods=self._pod_statuses(addresses, links),
-            dns=fields.get("dns"),
-            policy=fields.get("policy"),
-            lines=[line for service in self._services for line in service.status_lines()],
-            refusal=self._host.readiness.refusal,
-            excess=self._peers.excess.problems(),
-            versions=self._version_problems(peers, fields.get("policy")),
-            findings=findings,
         )
+        findings += filter(None, [self._host.readiness.refusal, *self._peers.excess.problems()])
+        findings += self._version_problems(mark_namesakes(peers), fields.get("policy"))
+        lines = tuple(line for service in self._services for line in service.status_lines())
+        report = replace(diagnose(state, findings), dns=fields.get("dns"), policy=fields.get("policy"), lines=lines)
         if report.agent.ready and self._host.readiness.refusal is None:
             report = with_findings(report, *config_drift(report))
         self._log.update(report.problems, inputs.now, is_starting=not report.agent.ready or is_connecting(report))
@@ -243,7 +241,7 @@ class StatusService(Service):
         try:
             return await self._pods.links()
         except WiringFailed as error:
-            findings.append(PODS_UNREADABLE(f"the pods' interfaces cannot be listed: {error}", remedy="try again"))
+            findings.append(PODS_UNREADABLE(f"cannot list {WORKLOAD} interfaces: {error}", remedy="try again"))
             return {}
 
     def _pod_statuses(self, addresses: Mapping[str, IPv4Address], links: Mapping[str, PodLink]) -> Sequence[PodStatus]:

@@ -73,7 +73,7 @@ def notices(report: StatusReport) -> Iterator[Line]:
     if report.dns is not None:
         yield from _shared_names(report.dns, report.peers)
     if report.policy is not None and report.policy.policies:
-        yield "Policies", _policies(report.policy)
+        yield "Policies", _policies(report.policy, workload=report.workload)
     yield from report.lines
 
 
@@ -120,9 +120,9 @@ def _overview(report: StatusReport) -> Iterator[Line]:
         yield "Queries", f"{report.dns.answered} answered{dropped}"
         yield None
     yield "Service", Styled("cni", "strong")
-    yield "Pods", str(len(report.pods))
+    yield f"{report.workload.title()}s", str(len(report.pods))
     if report.policy is not None:
-        yield "Policies", _policies(report.policy)
+        yield "Policies", _policies(report.policy, workload=report.workload)
     yield from report.lines
     yield None
     yield "Service", Styled("agent", "strong")
@@ -154,10 +154,10 @@ def _options(agent: model.AgentStatus) -> Iterator[Line]:
         yield "Kept", f"{' '.join(agent.kept_options)} (from earlier starts)"
 
 
-def _policies(policy: PolicyStatus) -> str:
+def _policies(policy: PolicyStatus, *, workload: str) -> str:
     if not policy.policies:
         return "none"
-    pods = f"for {policy.pods} {'pod' if policy.pods == 1 else 'pods'} here"
+    pods = f"for {policy.pods} {workload}{'' if policy.pods == 1 else 's'} here"
     hosts = "".join(
         f"; with those of {peer if peer == name else display_name(nickname=name, name=peer)}"
         for name, peer in policy.hosts.items()
@@ -511,9 +511,9 @@ def _ipam_row(entry: model.IpamEntry, names: _Names, *, is_removed: bool) -> lis
 def pods(report: StatusReport) -> list[str | Table]:
     """Render a table with one row for each pod on this host."""
     if not report.pods:
-        return ["no pods\n"]
+        return [f"no {report.workload}s\n"]
     columns = (
-        Column("POD", Cut(4, to=24, tail=5)),
+        Column(report.workload.upper(), Cut(4, to=24, tail=5)),
         Column("ADDRESSES", Cut(2, to=len("10.128.128.128, …"))),
         Column("INTERFACE"),
         Column("ATTACHMENT", Cut(1, to=32, tail=5), Drop(3)),

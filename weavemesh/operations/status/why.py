@@ -10,7 +10,7 @@ from msgspec.structs import replace
 from weavemesh.access.routes.requests import RouteStatus
 from weavemesh.api.client import ApiClient
 from weavemesh.base.errors import UserError
-from weavemesh.base.formatting import display_name, printable
+from weavemesh.base.formatting import printable
 from weavemesh.base.types import EXPOSED_IDENT, IPAddress
 from weavemesh.containers.ipam.requests import LOOKUP, LookupRequest
 from weavemesh.mesh.directory.model import DEVICE_LABEL
@@ -206,7 +206,7 @@ def _obstacles(
         stated = _stated(client, peer)
         # Most firewalls close the host's own ports, so assume that of a host that states nothing.
         if not (peer.ourselves and is_involved) and kinds & set(stated if "checked" in stated else ["input"]):
-            name = display_name(nickname=peer.host, name=peer.name)
+            name = peer.display_name
             sentences.append(
                 f"this host does not know the firewall of {name}; run the same command there, or with `--on all`"
                 if is_involved
@@ -261,7 +261,7 @@ def _through_route(
     except UserError:
         return [f"the route to {route.network} serves only the hosts and pods of the mesh"]
     if not host.ourselves:
-        name = display_name(nickname=host.host, name=host.name)
+        name = host.display_name
         if route.network in _stated(client, host):
             return [f"{name} reports a working route to {route.network}"]
         return [f"{name} decides by its own routes; run the same command there, or with `--on all`"]
@@ -313,7 +313,7 @@ def _end_warning(client: ApiClient, report: StatusReport, end: str, *, is_ipv6: 
         if ident is None:
             return f"nothing has the address {text}, so packets do not arrive"
     return (
-        f"{display_name(nickname=peer.host, name=peer.name)} reports no running pod or container at {text}, so packets "
+        f"{peer.display_name} reports no running pod or container at {text}, so packets "
         "do not arrive, unless the address is from `weavemesh expose` or `weavemesh ipam allocate`"
     )
 

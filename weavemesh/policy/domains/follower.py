@@ -203,7 +203,7 @@ def _no_queue(error: UserError | OSError) -> Problem:
             "let it use another queue (its process id is in /proc/net/netfilter/nfnetlink_queue)",
         )
     return _not_held(
-        "the kernel cannot queue packets", "see that it has the modules nfnetlink_queue, and nft_queue or xt_NFQUEUE"
+        "the kernel cannot queue packets", "check that it has the modules nfnetlink_queue, and nft_queue or xt_NFQUEUE"
     )
 
 

@@ -128,7 +128,7 @@ class DomainSets:
             display_name = self.display_name(pod)
             yield codes.DOMAIN_ADDRESSES_FULL(
                 f"{display_name} has resolved too many addresses for domains, so new ones are denied, last for {name}",
-                remedy="allow the networks of these servers in place of their names, or let it ask for fewer names",
+                remedy="allow these servers by network instead of by name, or resolve fewer names",
                 subject=display_name,
             )
 

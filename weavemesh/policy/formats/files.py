@@ -12,8 +12,10 @@ from typing import Any, Final
 
 from msgspec.structs import astuple
 
+from weavemesh.base import node_remedies
 from weavemesh.base.errors import UserError
 from weavemesh.base.formatting import printable
+from weavemesh.base.own_pod import with_node_note
 from weavemesh.policy.formats import file_syntax
 from weavemesh.policy.formats.fields import PolicyInvalid
 from weavemesh.policy.formats.read import display_name, read, split
@@ -58,7 +60,7 @@ class PolicyFiles:
         Raises UserError if the object has a section that only a mesh file may have, such as `routes`.
         """
         for name in (name for name in ("routes", "resolvers", "names") if name in table and "kind" not in table):
-            remedy = "apply the file to the whole mesh with `weavemesh apply`"
+            remedy = with_node_note("apply the file to the whole mesh with `weavemesh apply`", node_remedies.MESH_FILE)
             raise self.error(f"`{name}` is a section of the mesh file", remedy, table.lines.get(name))
         return table
 

@@ -157,7 +157,9 @@ def test_start_is_refused_only_if_all_targets_have_another_secret():
     refuse_wrong_secret((), {}, "abc")
     refuse_wrong_secret((one,), {}, "abc")
     refuse_wrong_secret((one, two), {one.target: wrong, two.target: silent}, "abc")
-    with pytest.raises(UserError, match=r"h1:1, h2:1 has another cluster secret than this host \(fingerprint abc\)"):
+    with pytest.raises(
+        UserError, match=r"h1:1, h2:1 has a different cluster secret from this host \(fingerprint abc\)"
+    ):
         refuse_wrong_secret((one, two), {one.target: wrong, two.target: wrong}, "abc")
 
 
@@ -168,14 +170,14 @@ def test_ipv6_range_of_other_peers_only_matters_at_the_first_start(tmp_path):
         text: view(replace(summary(), ipv6_range=text).encode()) for text in ("fd00:1::/96", "fd00:2::/96", "")
     }
     with StateDirectory.open(tmp_path / "state") as folder:
-        with pytest.raises(UserError, match="start this host with --ipalloc-range6 fd00:2::/96"):
+        with pytest.raises(UserError, match="set --ipalloc-range6 fd00:2::/96"):
             settle_ipv6_range(chosen, folder, [publishing["fd00:2::/96"]])
-        with pytest.raises(UserError, match="start this host without --ipalloc-range6"):
+        with pytest.raises(UserError, match="set --unset ipalloc-range6"):
             settle_ipv6_range(chosen, folder, [publishing[""]])
         # The refused starts must not have stored a range.
         startup.refuse_changed_ipv6_range(other, folder)
         settle_ipv6_range(chosen, folder, [publishing["fd00:1::/96"], publishing["fd00:2::/96"]])
         settle_ipv6_range(chosen, folder, [publishing["fd00:2::/96"]])
         startup.refuse_changed_ipv6_range(chosen, folder)
-        with pytest.raises(UserError, match="start it with --ipalloc-range6 fd00:1::/96 again"):
+        with pytest.raises(UserError, match="set --ipalloc-range6 fd00:1::/96"):
             startup.refuse_changed_ipv6_range(other, folder)

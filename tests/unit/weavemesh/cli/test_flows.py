@@ -76,7 +76,7 @@ def test_what_is_not_shown_is_said(tmp_path, capsys):
     printed = capsys.readouterr()
     assert printed.out == ""
     assert printed.err.splitlines() == [
-        "the pods of this host have no such connections",
+        "this host has no such connections",
         "bytes are not counted",
         "7 more are left out, those with the least traffic",
     ]

@@ -41,7 +41,7 @@ def test_reset_leaves_the_work_to_the_agent(tmp_path, monkeypatch):
 def test_an_option_is_explained_as_a_variable_once():
     problem = codes.TCP_PORT_TAKEN("the port is taken", remedy="choose another port with --port")
     assert problem.remedy == (
-        "choose another port with --port; on Kubernetes, --port is WEAVEMESH_PORT of the DaemonSet (Helm: options.port)"
+        "choose another port with --port; on Kubernetes, --port is WEAVEMESH_PORT in the DaemonSet (Helm: options.port)"
     )
     assert UserError("it failed", remedy=problem.remedy).remedy == problem.remedy
 

@@ -88,11 +88,11 @@ def test_flows_keep_who_whom_port_and_verdict_and_grow_with_the_window(tmp_path,
     assert f"{CHECKOUT} (10.32.0.2)  {DNS} (10.40.0.3) via 10.96.0.10:53" in wide and "wider window" not in wide
 
 
-@pytest.mark.parametrize("command", ["status peers", "status connections", "status ipam", "check"])
+@pytest.mark.parametrize("command", ["status peers", "status connections", "status ipam"])
 @pytest.mark.parametrize("third", ["twin", "other"])
 def test_ids_give_way_unless_two_hosts_have_one_name(tmp_path, capsys, monkeypatch, command, third):
     printed = shown(tmp_path, capsys, monkeypatch, command, columns=76, hosts={A: "one", B: "twin", C: third})
-    (row, *_) = [line for line in printed.splitlines() if re.match(r"(.* a pod on |->  )?twin ", line)]
+    (row, *_) = [line for line in printed.splitlines() if re.match(r"(->  )?twin ", line)]
     assert (B in row) == (third == "twin")
 
 

@@ -79,7 +79,7 @@ def test_random_bytes_are_accepted_as_hex_and_base64():
 
 
 def test_refusal_says_how_to_force_a_weak_secret():
-    with pytest.raises(UserError, match=r"--force-weak-secret \(WEAVEMESH_FORCE_WEAK_SECRET=yes\)"):
+    with pytest.raises(UserError, match="`weavemesh set --force-weak-secret`"):
         ClusterSecret.parse(OWN)
 
 

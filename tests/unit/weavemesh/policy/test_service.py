@@ -50,7 +50,7 @@ def test_the_host_of_each_end_knows_its_policies(tmp_path):
     async def check(parts):
         result = await judged(parts, "web", "db")
         assert (result.egress.allowed, result.ingress.allowed, result.in_mesh) == (None, False, True)
-        assert result.egress.remedy == "run the same command on far (bbbbbbbbbbbbbbbb), or with `--on all`"
+        assert result.egress.remedy == "run the same command on far, or with `--on all`"
         assert result.ingress.policies == ("closed",)
         with pytest.raises(UserError, match="nothing in the mesh is called"):
             await judged(parts, "web", "unknown")

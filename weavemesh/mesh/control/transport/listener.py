@@ -292,8 +292,8 @@ def _listen_error(port: int, error: OSError, *, host: str = "") -> UserError:
         case errno.EADDRINUSE:
             return UserError(
                 f"TCP port {port} is taken by another process",
-                remedy=f"stop that process (`ss -tlnp sport = :{port}` shows it) or choose another port with --port; "
-                f"the default is {CONTROL_PORT}",
+                remedy=f"stop that process (`ss -tlnp sport = :{port}` shows it) or choose another port with "
+                f"`weavemesh set --port PORT`; the default is {CONTROL_PORT}",
                 code=TCP_PORT_TAKEN,
             )
         case errno.EACCES | errno.EPERM:

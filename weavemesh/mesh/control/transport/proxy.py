@@ -149,19 +149,23 @@ class ProxyClient:
             sentence = f"refuses to connect to {target}"
             remedy = "have the proxy allow CONNECT to it"
             if not target.endswith(":443"):
-                remedy += "; most proxies allow only port 443, so start that host with `--port 443`"
+                remedy += "; most proxies allow only port 443, so run `weavemesh set --port 443` on that host"
         elif schemes and not any(b"basic" in scheme for scheme in schemes):
             sentence = "does not offer basic authentication"
-            remedy = "for NTLM or Kerberos, run a local proxy such as cntlm, and name that in --proxy"
+            remedy = (
+                "for NTLM or Kerberos, run a local proxy such as cntlm, and select it with `weavemesh set --proxy URL`"
+            )
         elif self._headers:
             sentence = f"rejects the password of {self._proxy.user}"
             remedy = (
-                "correct the password or the user in --proxy, and restart the agent if it runs; to protect the "
-                "account, the same password is not sent again for up to an hour, or until `weavemesh stop`"
+                "correct the password, or the user with `weavemesh set --proxy URL`, and restart the "
+                "agent if it runs; to protect the account, the same password is not sent again for up to "
+                "an hour, or until `weavemesh stop`"
             )
         else:
             sentence = "requires a user and a password"
             remedy = (
-                f"give --proxy http://USER@{self._proxy.address}, and write the password to {self._proxy.password_file}"
+                f"run `weavemesh set --proxy http://USER@{self._proxy.address}`, and write the password "
+                f"to {self._proxy.password_file}"
             )
         return LinkFailed(f"{self._display_name} {sentence} ({status})", Failure.PROXY, remedy=remedy)

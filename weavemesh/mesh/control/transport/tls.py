@@ -22,7 +22,7 @@ _RECORD_ALERT: Final = 0x15
 _VERIFY_NOT_YET_VALID: Final = 9
 _VERIFY_EXPIRED: Final = 10
 
-_OTHER_SECRET: Final = "it has another cluster secret"
+_OTHER_SECRET: Final = "it has a different cluster secret"
 _NO_MEMBER: Final = "it is not a weavemesh agent: its certificate is for something else"
 _WRONG_CLOCK: Final = "its certificate is not valid at this host's time"
 _OUR_CLOCK: Final = "our certificate is not valid at its time"

@@ -103,6 +103,6 @@ async def test_only_the_manifest_decides_which_key_is_trusted(tmp_path):
     ],
 )
 def test_nodes_of_older_releases_or_with_other_routes_are_named(config, is_problem, is_old):
-    node = SimpleNamespace(name="b" * 16, host="n1", node="uid/n1", config=config)
+    node = SimpleNamespace(name="b" * 16, display_name="n1", node="uid/n1", config=config)
     ((problem, matters),) = keyless_nodes(ConfigSummary(file_routes="some"), [node])
     assert (problem.peers, matters, "upgrade" in problem.remedy) == ((node.name,), is_problem, is_old)

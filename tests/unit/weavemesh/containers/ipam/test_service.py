@@ -59,7 +59,7 @@ async def test_only_known_hosts_that_are_not_running_can_be_removed():
             assert "down --leave" in (await refused(one.handlers.remove(RemoveRequest(peer=word)))).remedy
         unknown = await refused(one.handlers.remove(RemoveRequest(peer="h9")))
         assert unknown.problem.code == "refused" and "'h9'" in unknown.sentence
-        assert f"h2 ({two.identity.name})" in unknown.remedy and one.identity.name not in unknown.remedy
+        assert "h2" in unknown.remedy and "h1" not in unknown.remedy
         reachable = await refused(one.handlers.remove(RemoveRequest(peer="h2")))
         assert "is running" in reachable.sentence and f"expel {two.identity.name}" in reachable.remedy
         assert not one.pool.allocator.status().gone
@@ -80,7 +80,7 @@ async def test_removal_says_when_the_addresses_are_free_and_can_be_repeated():
             await together(one, two)
             await one.until(lambda: successors_of(two, at=one) == (one.identity.name,))
         await one.until(lambda: len(one.reachable()) == 1)
-        name = f"h2 ({two.identity.name})"
+        name = "h2"
         for word in ("h2", two.identity.name):
             changed = await one.handlers.remove(RemoveRequest(peer=word))
             assert name in changed.sentences[0] and "16 addresses" in changed.sentences[0]
@@ -141,7 +141,7 @@ async def test_range_can_be_left_to_another_host():
         error = await refused(one.handlers.yield_range(YieldRequest(range=str(network))))
         assert error.sentence.startswith("no other host claims addresses in") and "NAME" in error.remedy
         changed = await one.handlers.yield_range(YieldRequest(range=str(network), peer="h2"))
-        assert two.identity.name in changed.sentences[0] and str(network) in changed.sentences[0]
+        assert "h2 now owns" in changed.sentences[0] and str(network) in changed.sentences[0]
         await two.until(lambda: two.pool.allocator.owners() == (Owner(two.identity.name),))
 
 
@@ -154,7 +154,7 @@ async def test_addresses_are_allocated_found_and_released():
         assert held == await one.handlers.lookup(LookupRequest(subject=held.address))
         elsewhere = await two.handlers.lookup(LookupRequest(subject=held.address))
         assert (elsewhere.ident, elsewhere.peer) == (None, one.identity.name)
-        assert held.address in elsewhere.sentence and f"h1 ({one.identity.name})" in elsewhere.sentence
+        assert held.address in elsewhere.sentence and "h1" in elsewhere.sentence
         nobody = await one.handlers.lookup(LookupRequest(subject="192.0.2.1"))
         assert nobody.peer is None and "192.0.2.1" in nobody.sentence
         freed = await one.handlers.release(ReleaseRequest(ident="printer"))
@@ -186,7 +186,7 @@ async def test_invalid_requests_and_addresses_in_use_are_refused():
         held = await one.handlers.allocate(AllocateRequest(ident="printer"))
         one.attached["printer"] = "printer"
         taken = await refused(two.handlers.claim(requests.ClaimRequest(ident="thief", address=held.address)))
-        assert f"is in use at h1 ({one.identity.name})" in taken.sentence
+        assert "is in use at h1" in taken.sentence
         outside = await refused(two.handlers.claim(requests.ClaimRequest(ident="far", address="192.0.2.1")))
         assert "192.0.2.1" in outside.sentence and "10.32.0.0/24" in outside.sentence
         assert (await refused(two.handlers.claim(requests.ClaimRequest(ident="x", address="ten")))).exit_status == 2

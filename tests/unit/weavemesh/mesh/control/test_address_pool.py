@@ -138,7 +138,7 @@ async def test_callers_that_wait_for_the_disk_get_an_error_when_the_agent_stops(
         disk.answers.clear()
 
         async def release():
-            with pytest.raises(NotDurable, match="the agent stops"):
+            with pytest.raises(NotDurable, match="the agent is stopping"):
                 await pool.release("net/pod/eth0")
 
         group.create_task(release())

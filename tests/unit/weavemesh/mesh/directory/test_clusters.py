@@ -76,7 +76,9 @@ def test_the_cluster_of_a_pod_follows_from_its_host(east, monkeypatch, cluster, 
         await list_nodes(east, n2=OTHER if is_listed else "")
         assert seen(directory) == wanted
         assert not await directory.clusters.problems(), "a new node takes a moment"
-        monkeypatch.setattr(clusters, "UNCONFIRMED_S", 0)
+        monkeypatch.setattr(
+            clusters.codes, "CLUSTER_UNCONFIRMED", replace(clusters.codes.CLUSTER_UNCONFIRMED, grace_s=0)
+        )
         codes = [problem.code for problem in await directory.clusters.problems()]
         assert codes == ["cluster-unconfirmed"] * (wanted == UNKNOWN)
 

@@ -55,7 +55,7 @@ def test_all_answered_is_ok():
     ("report", "said"),
     [
         (checked(pods=never, local=never), "packets stop on this host"),
-        (checked(pods=never, host=never), f"n2 ({sample.B}), which does not forward them to its pods"),
+        (checked(pods=never, host=never), f"n2 ({sample.B}), which does not forward them to its containers"),
         (checked(pods=never, host=never, tunnel=False), "packets stop between this host and"),
         (checked(pods=never), "stop on this host or on"),
         (

@@ -12,7 +12,8 @@ from weavemesh.base.types import HOST_IDENT
 from weavemesh.containers.dns.requests import DnsStatus
 from weavemesh.linux import codes as linux
 from weavemesh.mesh.control.codes import LEFT, NO_RING, OTHER_MESH
-from weavemesh.mesh.peers.codes import DUPLICATE_IDENTITY, WRONG_CLOCK
+from weavemesh.mesh.limits.codes import SENDS_TOO_MUCH
+from weavemesh.mesh.peers.codes import COPIED_HOST, DUPLICATE_IDENTITY, WRONG_CLOCK
 from weavemesh.operations.status import codes, explain, text
 from weavemesh.operations.status.diagnose import PROBLEMS_MAX
 from weavemesh.operations.status.report import IpamGone, IpamPending, StatusReport
@@ -69,6 +70,32 @@ def test_cause_on_this_host_hides_what_follows_from_it():
     failed = linux.TUNNEL_DEVICE_FAILED("it cannot be created", remedy="")
     assert codes_of(peers=peers, agent=without_device, findings=[failed]) == ["tunnel-device-failed"]
     assert codes_of(peers=peers, findings=[codes.ROUTE_OVERRIDDEN("by tun0", remedy="")]) == ["route-overridden"]
+
+
+def test_hidden_problems_are_not_counted_as_more_problems():
+    silent = [replace(sample.silent_peer(), name=f"peer{port}", port=port) for port in range(1, 2 * PROBLEMS_MAX)]
+    assert "more-problems" in codes_of(peers=[OURS, *silent])
+    waiting = replace(STARTING, problem=NO_RING("it waits", remedy="wait"))
+    assert codes_of(peers=[OURS, *silent], agent=waiting) == ["no-ring"]
+
+
+def test_severity_orders_the_problems_and_a_fatal_one_leaves_only_local_faults():
+    findings = [code("it fails", remedy="") for code in (codes.HOST_TOO_OLD, linux.NO_IPV6, SENDS_TOO_MUCH)]
+    peers = [OURS, SECOND, sample.silent_peer()]
+    assert codes_of(peers=peers, findings=findings) == ["sends-too-much", "no-ipv6", "no-tunnel", "host-too-old"]
+    findings.append(COPIED_HOST("it is a copy", remedy=""))
+    assert codes_of(peers=peers, findings=findings) == ["copied-host", "no-ipv6"]
+
+
+@pytest.mark.parametrize("nickname", ["n3", "n2", "N2", sample.B, "\u043f2"])
+def test_id_is_shown_only_if_the_name_is_ambiguous(nickname):
+    [problem] = report_of(peers=[OURS, SECOND, replace(sample.silent_peer(), nickname=nickname)]).problems
+    assert (sample.C in problem.sentence) == (nickname != "n3")
+
+
+def test_status_says_pod_only_on_a_node():
+    assert "Pods: 2" in text.overview(report_of(peers=[replace(OURS, node="n1"), SECOND]))
+    assert "Containers: 2" in text.overview(report_of(peers=[OURS, replace(SECOND, node="n2")]))
 
 
 def test_failed_setting_hides_only_its_own_consequence():
@@ -192,8 +219,8 @@ def crowd(**fields):
     ],
 )
 def test_invented_hosts_neither_fill_the_status_nor_hide_an_honest_host(fields):
-    excess = Problem(sentence="mallory sends too much", remedy="")
-    report = report_of(peers=[*crowd(**fields), *sample.peers()[:2], sample.silent_peer()], excess=[excess])
+    excess = SENDS_TOO_MUCH("mallory sends too much", remedy="")
+    report = report_of(peers=[*crowd(**fields), *sample.peers()[:2], sample.silent_peer()], findings=[excess])
     assert report.problems[0] == excess and excess not in report.own_problems
     assert (report.problems[1].code, report.problems[1].peers) == ("no-tunnel", (sample.C,))
     assert len(report.problems) <= 2 + PROBLEMS_MAX

@@ -54,7 +54,7 @@ def test_pod_is_explained_by_its_host():
     report = sound_report()
     address = report.peers[1].owned[0].partition("/")[0]
     sentences = why(report, "n1", address)
-    assert sentences[0] == f"{address} is on n2 ({B})"
+    assert sentences[0] == f"{address} is on n2"
     assert "do not leave" in why(report, "n2", address)[-1]
 
 
@@ -62,7 +62,7 @@ def test_paths_between_other_peers_are_as_reported():
     assert "packets go directly" in why(sound_report(), "n2", "n3")[-1]
     told = with_router(indirect=(PathStatus(origin=C, peer=B, relay=A, reason="no UDP answer"),))
     assert why(told, "n2", "n3") == [
-        f"n3 ({C}) reports: packets to n2 ({B}) go through the relay n1 ({A}); there is no direct path: no UDP answer"
+        "n3 reports: packets to n2 go through the relay n1; there is no direct path: no UDP answer"
     ]
     lost = with_router(indirect=(PathStatus(origin=C, peer=B, relay=None, reason="no UDP answer"),))
     assert "have no path" in why(lost, "n2", "n3")[0]
@@ -93,7 +93,7 @@ def test_type_of_nat(own, seen, conclusion):
     sentences = netcheck(with_router(own_endpoints=(own,), seen_as=told))
     assert any(conclusion in sentence for sentence in sentences)
     for peer, endpoint in seen.items():
-        assert any(peer in sentence and endpoint in sentence for sentence in sentences)
+        assert any({B: "n2", C: "n3"}.get(peer, peer) in sentence and endpoint in sentence for sentence in sentences)
 
 
 @pytest.mark.parametrize(("port", "conclusion"), [(20000, "allows direct paths"), (30000, "symmetric NAT")])

@@ -38,7 +38,7 @@ SOUND_OVERVIEW = """\
        Transfer: 235 MiB received, 4.0 KiB sent
 
         Service: cni
-           Pods: 2
+     Containers: 2
 
         Service: agent
             PID: 4711
@@ -77,7 +77,7 @@ n3    262144  25.0 %  262000 free            cccccccccccccccc  10.32.0.0/13
 """
 
 SOUND_PODS = """\
-POD         ADDRESSES                         INTERFACE      ATTACHMENT
+CONTAINER   ADDRESSES                         INTERFACE      ATTACHMENT
 -           10.32.0.3                         wmvabcdef0123  demo/beef/eth0
 shop/web-1  10.32.0.2, fd12:3456:789a::a20:2  wmv0123456789  k8s/0123/eth0
 """
@@ -86,11 +86,11 @@ AILING_OVERVIEW = """\
         Verdict: 4 problems
      Encryption: enabled; 1 of 2 other hosts have a live tunnel; packets for the others are dropped
         Problem: the route to 10.40.0.0/14 was refused
-        Problem: n3 (cccccccccccccccc) is unreachable, last seen 2 min 12 s ago
+        Problem: n3 is unreachable, last seen 2 min 12 s ago
          Remedy: check that weavemesh runs there and that TCP port 6783 is open between the hosts
            Help: weavemesh help peer-unreachable
         Problem: no connection to host9:6783: connection refused
-         Remedy: check that weavemesh runs there and that the port is open, or run `weavemesh forget host9:6783`
+         Remedy: check that weavemesh runs there and the port is open, or run `weavemesh forget host9:6783`
            Help: weavemesh help target-unreachable
         Problem: k8s/4567/eth0 has waited 8 s for an address: no host with free addresses answered
          Remedy: start hosts that own free addresses, or remove some pods
@@ -122,8 +122,8 @@ AILING_OVERVIEW = """\
        Transfer: 235 MiB received, 4.0 KiB sent
 
         Service: cni
-           Pods: 0
-       Policies: 2, for 1 pod here; only observed, nothing is dropped
+     Containers: 0
+       Policies: 2, for 1 container here; only observed, nothing is dropped
 
         Service: agent
             PID: 4711
@@ -137,7 +137,7 @@ n1    this host     -               -           -                 -         -   
 n2    live          192.0.2.2:6783  0 s         1 min 13 s  0.42 ms   118 MiB  2.0 KiB  10.40.0.0/14  10.40.0.1  bbbbbbbbbbbbbbbb  0.1.0
 n3    unreachable!  192.0.2.3:6783  2 min 12 s  6 min 40 s  12.3 ms   118 MiB  2.0 KiB  10.44.0.0/14  10.44.0.1  cccccccccccccccc  0.1.0
 
-! n3 (cccccccccccccccc) is unreachable, last seen 2 min 12 s ago; check that weavemesh runs there and that TCP port 6783 is open between the hosts
+! n3 is unreachable, last seen 2 min 12 s ago; check that weavemesh runs there and that TCP port 6783 is open between the hosts
 """
 
 AILING_CONNECTIONS = """\
@@ -182,7 +182,7 @@ n4 (dddddddddddddddd) was removed; others use its addresses in 2 h at the earlie
         (ailing_report(), status_text.connections, AILING_CONNECTIONS),
         (ailing_report(), status_text.targets, AILING_TARGETS),
         (ailing_report(), status_text.ipam, AILING_IPAM),
-        (ailing_report(), status_text.pods, "no pods\n"),
+        (ailing_report(), status_text.pods, "no containers\n"),
     ],
 )
 def test_output(report, render, text):

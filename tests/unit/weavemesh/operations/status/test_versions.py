@@ -43,7 +43,7 @@ def test_only_releases_that_are_no_neighbours_are_a_problem(versions, is_apart):
 
 def test_the_problem_names_both_ends_and_fails_the_status():
     peers = running("0.4.1", "0.2.0", "0.4.0")
-    report = report_of(peers=peers, versions=problems(peers))
+    report = report_of(peers=peers, findings=problems(peers))
     assert not report.ok
     assert f"! {N2} runs release 0.2, but {N1} and {N3} run release 0.4, and only" in as_text(text.peers(report))
 

@@ -14,9 +14,8 @@ from weavemesh.mesh.peers.codes import DUPLICATE_IDENTITY, WRONG_CLOCK
 from weavemesh.operations.status.codes import TARGET_UNREACHABLE
 
 OURS, SECOND, THIRD = sample.peers()
-N2, N3 = f"n2 ({sample.B})", f"n3 ({sample.C})"
 SILENT, LOST = sample.silent_peer(), sample.lost_peer()
-LOST_SINCE = f"{N3} is unreachable, last seen 2 min 12 s ago"
+LOST_SINCE = "n3 is unreachable, last seen 2 min 12 s ago"
 OPEN_TCP = "check that weavemesh runs there and that TCP port 6783 is open between the hosts"
 OPEN_UDP = "check that UDP port 6783 is open between the hosts"
 NO_ANSWER = TARGET_UNREACHABLE("no answer", remedy="")
@@ -25,55 +24,55 @@ NO_ANSWER = TARGET_UNREACHABLE("no answer", remedy="")
 @pytest.mark.parametrize(
     ("peers", "sentence", "remedy"),
     [
-        ([SILENT], f"no live tunnel to {N3}: no answer from 192.0.2.3:6783, last handshake 6 min 40 s ago", OPEN_UDP),
-        ([replace(SECOND, tunnel="connecting"), SILENT], f"no live tunnel to {N2} and {N3}", OPEN_UDP),
+        ([SILENT], "no live tunnel to n3: no answer from 192.0.2.3:6783, last handshake 6 min 40 s ago", OPEN_UDP),
+        ([replace(SECOND, tunnel="connecting"), SILENT], "no live tunnel to n2 and n3", OPEN_UDP),
         (
             [replace(SILENT, addresses=())],
-            f"no live tunnel to {N3}: it has no address in the mesh yet",
+            "no live tunnel to n3: it has no address in the mesh yet",
             "run `weavemesh status` on that host",
         ),
         (
             [replace(SILENT, endpoint=None, port=443)],
-            f"no live tunnel to {N3}: its stream over TCP has ended",
+            "no live tunnel to n3: its stream over TCP has ended",
             "check that UDP port 443 is open between the hosts",
         ),
         (
             [replace(SILENT, endpoint=None, last_handshake_s=None)],
-            f"no live tunnel to {N3}: its address is not known",
-            "restart the agent of that host with `--advertise ADDRESS`, an address that others can reach",
+            "no live tunnel to n3: its address is not known",
+            "run `weavemesh set --advertise ADDRESS` there with a reachable address",
         ),
         (
             [replace(SILENT, endpoint=None, tunnel="none")],
-            f"no live tunnel to {N3}: this host has not set it up yet",
-            "wait some seconds, then see the agent's log",
+            "no live tunnel to n3: this host has not set it up yet",
+            "wait a few seconds, then see the agent's log",
         ),
         ([LOST], LOST_SINCE, OPEN_TCP),
         (
             [SECOND, replace(LOST, tunnel="silent", dial_problem=NO_ANSWER)],
-            f"{N3} is down or cut off, last seen 2 min 12 s ago",
+            "n3 is down or cut off, last seen 2 min 12 s ago",
             OPEN_TCP,
         ),
         (
             [replace(peer, reachable=False, dial_problem=NO_ANSWER) for peer in (SECOND, THIRD)],
-            f"{N2} and {N3} are unreachable: no answer",
+            "n2 and n3 are unreachable: no answer",
             OPEN_TCP,
         ),
         ([replace(LOST, dial_problem=WRONG_CLOCK("a; b", remedy="set it"))], f"{LOST_SINCE}: a; b", "set it"),
         (
             [SECOND, replace(LOST, found_instead=sample.B)],
-            f"{LOST_SINCE}: {N2} now has its address",
+            f"{LOST_SINCE}: n2 now has its address",
             f"if that host was reset or replaced, run `weavemesh rmpeer {sample.C}`",
         ),
         (
             [replace(THIRD, secrets=())],
-            f"{N3} has another cluster secret than this host, so it is not connected",
+            "n3 has a different cluster secret from this host, so it is not connected",
             (
                 "this host may have been excluded, so do not pass its secret on; on the host with the outdated secret, "
                 "stop the agent, remove the secret file, and join with a new invitation; if that host is gone, run "
                 f"`weavemesh rmpeer {sample.C}`"
             ),
         ),
-        ([replace(LOST, problem=DUPLICATE_IDENTITY("it is a copy", remedy="ask"))], f"{N3}: it is a copy", "ask"),
+        ([replace(LOST, problem=DUPLICATE_IDENTITY("it is a copy", remedy="ask"))], "n3: it is a copy", "ask"),
     ],
 )
 def test_problem_of_peers(peers, sentence, remedy):

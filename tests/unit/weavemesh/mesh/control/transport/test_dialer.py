@@ -25,7 +25,7 @@ async def test_dialer_learns_of_a_wrong_secret():
     async with listening(issuer(THEIRS)) as listener:
         failure = await failure_of(listener.port)
         assert failure.kind is Failure.WRONG_SECRET
-        assert "another cluster secret" in failure.reason.sentence
+        assert "a different cluster secret" in failure.reason.sentence
 
 
 async def test_dialer_that_checks_nothing_still_learns_of_a_wrong_secret():

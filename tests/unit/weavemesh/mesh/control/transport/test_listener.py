@@ -76,11 +76,11 @@ async def test_slow_handshake_is_closed_in_time(monkeypatch):
 async def test_listener_records_a_wrong_secret():
     async with listening() as listener:
         for _ in range(3):
-            with pytest.raises(LinkFailed, match="another cluster secret"):
+            with pytest.raises(LinkFailed, match="a different cluster secret"):
                 await TlsTransport(issuer(THEIRS)).dial("127.0.0.1", listener.port)
         await until(lambda: bool(listener.refusals()) and listener.refusals()[0].times == 3)
         assert listener.refusals()[0].code is Failure.WRONG_SECRET
-        assert "another cluster secret" in listener.refusals()[0].reason
+        assert "a different cluster secret" in listener.refusals()[0].reason
 
 
 async def test_flood_of_silent_connections_does_not_keep_members_out():

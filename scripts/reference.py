@@ -51,7 +51,8 @@ Arguments of `up` take precedence over variables, these over the options file, a
 systemd service, `up` refuses an option that the next boot would lose. Without it, the agent reads the file only once
 `set` was used for it, and takes no secrets from it. The file belongs to one agent, and survives `reset`.
 
-An argument or variable applies to one start. Only these are kept without `set`:
+`set` replaces the whole list of a repeatable option. It does not test whether a port is free, or a secret is the
+mesh's. An argument or variable applies to one start. Only these are kept without `set`:
 
 - the hosts to connect to, with the changes by `weavemesh connect` and `weavemesh forget`
 - `--ipalloc-range`, `--ipalloc-range6` and `--ipalloc-default-subnet`

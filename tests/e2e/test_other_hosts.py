@@ -56,6 +56,13 @@ def test_a_host_whose_nickname_does_not_resolve_is_reached_by_its_address(machin
     assert {line["host"]: line["answer"]["agent"]["nickname"] for line in lines} == {"one": "one", "two": "two"}
 
 
+def test_the_warnings_of_set_reach_the_operator(machines):
+    laptop = machines[0]
+    warned = laptop.weavemesh("--on", "one,two", "set", "--no-relay").stderr
+    laptop.weavemesh("--on", "one,two", "set", "--unset", "no-relay")
+    assert warned.count("need another relay") == 1
+
+
 def test_both_ends_of_a_denied_connection_are_asked(machines, web_and_db):
     (laptop, _, _), (web, db) = machines, web_and_db
     laptop.run(WEAVEMESH, "--on", "one,all", "policy", "apply", "-", stdin=CLOSED)

@@ -60,11 +60,14 @@ def test_a_refused_option_changes_nothing(lab):
         "--metrics-addr=0.0.0.0:6783": "control links",
         "--unset=ipalloc-range": "cannot change",
         "--secret-file=/absent": "/absent",
+        f"--secret-file={host.run('cat', '/etc/weavemesh/secret').stdout}": "a secret, not a file",
         "--mtu=1300 --run-dir=/run/wm-second": "belongs to the agent",
     }.items():
         refused = host.weavemesh("set", *words.split(), check=False)
         assert refused.returncode and reason in refused.stderr, words
     assert host.run("cat", OPTIONS_FILE).stdout == before
+    host.write_file(OPTIONS_FILE, f"{before}WEAVEMESH_PROXY=http://me:hunter2@proxy:1")
+    assert ("proxy", "http://me:…@proxy:1", "options file") in listed(host)
 
 
 @pytest.mark.long

@@ -1,6 +1,8 @@
 """`weavemesh set` checks options of the agent and stores them for every later start, or lists them."""
 
+import asyncio
 import os
+import re
 from collections.abc import Collection
 from contextlib import suppress
 from pathlib import Path
@@ -16,7 +18,7 @@ from weavemesh.base.table import Column, Table
 from weavemesh.cli.shared import risky_changes, unusable_options
 from weavemesh.cli.shared.command import Command
 from weavemesh.cli.shared.invocation import Invocation
-from weavemesh.cli.shared.parameters import agent_options, given_options, service_arguments, state_dir_option
+from weavemesh.cli.shared.parameters import agent_options, given_options, service_arguments
 from weavemesh.cli.shared.plain_hosts import refuse_in_pod
 from weavemesh.cli.shared.remote_program import command_words, run_on_each
 from weavemesh.cli.shared.result import Output, Result, sentences
@@ -32,23 +34,31 @@ from weavemesh.config.options import (
     variable,
 )
 from weavemesh.credentials.cluster_secret import ClusterSecret
+from weavemesh.linux.wireguard.datapath import kernel_has_wireguard
 
 _COLUMNS: Final = (Column("OPTION"), Column("VALUE"), Column("SOURCE"))
+_STORED_ELSEWHERE: Final = {
+    "admin": "a key that is already trusted stays until `weavemesh admin forget`",
+    "route": "routes from an invitation or `route add` stay until `weavemesh route remove`",
+}
 
 
 def _removable(text: str) -> str:
     name = text.removeprefix("--").replace("-", "_")
-    if name == "admin":
-        raise click.BadParameter("run `weavemesh admin forget` instead")
     if name not in Options.__struct_fields__:
-        raise click.BadParameter("name an option without its dashes, like mtu")
+        raise click.BadParameter("name an option of the agent, such as mtu")
     return name
+
+
+def _redacted(text: str) -> str:
+    """Hide the password of a proxy URL that was written to the file or a variable. The agent would refuse it."""
+    return re.sub(r":(?!//).*@", ":…@", text)
 
 
 @click.command(cls=Command, example="set --mtu 1380", on="several", params=agent_options())
 @click.option("--targets", multiple=True, metavar="HOST[:PORT]", help="a host to connect to")
 @click.option("--unset", multiple=True, type=_removable, metavar="OPTION", help="return this option to its default")
-@state_dir_option
+@click.option("--state-dir", metavar="DIR", help="the agent's state directory, if it is not that of the last start")
 @click.pass_obj
 def set(cli: Invocation, /, *, unset: tuple[str, ...], state_dir: str | None, **given: Any) -> Output:
     """Store options for every later start of the agent, with or without systemd.
@@ -107,7 +117,7 @@ class _Agent:
             winner = [(source, options) for source, options in sources.items() if name in options.given()][:1]
             for source, options in (*winner, ("running agent", differing)):
                 if value := options.variables().get(variable(name)):
-                    rows.append(OptionValue(flag_of(name)[2:], value, source))
+                    rows.append(OptionValue(flag_of(name)[2:], _redacted(value), source))
         table = Table(_COLUMNS, [(row.name, row.value, row.source) for row in rows])
         return Result(rows, [table], notes=self._lapsing(), if_empty="no option is set")
 
@@ -119,17 +129,22 @@ class _Agent:
         upcoming = merge(*self._sources(merge(wanted, others), unset).values())
         last = kept.last_options(self._state_dir)
         notes = self._check(wanted, merge(wanted, upcoming), last)
-        options_file.update(wanted, unset=unset, run_dir=self._run_dir)
         kept.forget(self._state_dir, unset)
+        options_file.update(wanted, unset=unset, run_dir=self._run_dir)
+        notes += (_STORED_ELSEWHERE[name] for name in unset if name in _STORED_ELSEWHERE)
         if others.given() and not self._reads_file:
-            notes.append(f"the file's other options now apply too: {' '.join(others.arguments())}")
+            notes.append(f"the file's other options now apply too: {' '.join(map(_redacted, others.arguments()))}")
         if self._service is not None:
             self._environment = Service(self._service.unit, run_dir=self._run_dir).environment
         for source, options in self._overriding().items():
             notes += (
                 f"the {source} still sets {flag_of(name)}; remove it there" for name in options.only(names).given()
             )
-        done = [f"stored {flag_of(name)} in {options_file.PATH}" for name in wanted.given()]
+        done = []
+        for name in wanted.given():
+            old = variables.get(variable(name))
+            instead = f", instead of {_redacted(old)}" if old and old != wanted.variables()[variable(name)] else ""
+            done.append(f"stored {flag_of(name)} in {options_file.PATH}{instead}")
         done += [f"removed {flag_of(name)}" for name in unset]
         if self._running is None:
             done.append("this applies from the next `weavemesh up`")
@@ -142,6 +157,8 @@ class _Agent:
         state_dir, environment = self._state_dir, self._environment
         config = check(upcoming, state_dir=state_dir, run_dir=self._run_dir, environment=environment)
         unusable_options.refuse_new(wanted, state_dir=state_dir, knows_ranges=True)
+        if wanted.datapath == "kernel" and not asyncio.run(kernel_has_wireguard()):
+            raise UserError("this kernel has no WireGuard", remedy="keep the default --datapath")
         changed = changed_options(last, wanted=upcoming) if (state_dir / RING_FILE).exists() else []
         if "ipalloc_range" in changed or "ipalloc_range6" in changed:
             remedy = "to join or create a mesh with another range, run `weavemesh reset` first"

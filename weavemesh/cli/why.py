@@ -73,7 +73,7 @@ def why(cli: Invocation, source: str, destination: str | None, port: Port | None
 
 def _in_pod(host: TargetHost, *, words: Sequence[str]) -> Result:
     """Run `why` in the agent's pod, which can look up a destination Service even if the user may not read Services."""
-    output, _ = output_of(host, words)
+    output, *_ = output_of(host, words)
     return _result(msgspec.json.decode(output, type=list[str]))
 
 

@@ -554,6 +554,8 @@ def _duration_s(name: str, text: str, *, days_max: int) -> int:
 def _secret_file(options: Options, environment: Mapping[str, str]) -> Path:
     if options.secret_file is None:
         return DEFAULT_FILE
+    if _PASTED_SECRET.search(options.secret_file):
+        raise _option_error("secret_file", "this is a secret, not a file", "write it to a file that only root can read")
     if ENVIRONMENT in environment:
         raise _option_error(
             "secret_file",

@@ -59,9 +59,13 @@ def read(path: Path) -> dict[str, str]:
 
     Raises UserError if it is not a text file.
     """
+    return _parse(_text(path))
+
+
+def _parse(text: str) -> dict[str, str]:
     return {
         name: single + re.sub(r'\\\n|\\(["\\`$])', r"\1", double) + _unquoted(plain, name=name)
-        for name, single, double, plain in _ASSIGNMENT.findall(_text(path))
+        for name, single, double, plain in _ASSIGNMENT.findall(text)
     }
 
 
@@ -122,8 +126,11 @@ def update(options: Options, *, path: Path = PATH, unset: Iterable[str] = (), ru
     kept = whole_line.sub(lambda match: "" if match[1] in replaced else match[0], _text(path)).strip()
     mark = f"{_MARK}{run_dir}" if run_dir and _MARK not in kept else ""
     added = ('{}="{}"'.format(name, re.sub(r'["\\`$]', r"\\\g<0>", value)) for name, value in values.items())
+    text = "".join(f"{line}\n" for line in (mark, kept, *added) if line)
+    if _parse(text) != _parse(kept) | values:
+        raise UserError(f"{path} has an unclosed quote, or ends with a backslash", remedy="correct that first")
     make_directory(path.parent, mode=0o755)
-    write_private(path, "".join(f"{line}\n" for line in (mark, kept, *added) if line).encode(), overwrite=True)
+    write_private(path.resolve() if path.is_file() else path, text.encode(), overwrite=True)
 
 
 def problems(at_start: Options | None, *, running: Options | None = None, path: Path = PATH) -> list[Problem]:

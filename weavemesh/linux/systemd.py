@@ -91,7 +91,9 @@ def service_of(pid: int) -> str | None:
 def _systemctl(*arguments: str) -> str:
     command = ("systemctl", "--no-ask-password", *arguments)
     try:
-        return subprocess.run(command, capture_output=True, text=True, timeout=_TIMEOUT_S, check=True).stdout
+        return subprocess.run(
+            command, capture_output=True, text=True, errors="replace", timeout=_TIMEOUT_S, check=True
+        ).stdout
     except (OSError, subprocess.SubprocessError) as error:
         reason = program_error(str(getattr(error, "stderr", None) or error), status=1)
         raise UserError(

@@ -106,7 +106,12 @@ def _container_pid(container: str) -> int:
     for program in installed:
         try:
             done = subprocess.run(
-                ENGINES[program](container), capture_output=True, text=True, timeout=INSPECT_TIMEOUT_S, check=False
+                ENGINES[program](container),
+                capture_output=True,
+                text=True,
+                errors="replace",
+                timeout=INSPECT_TIMEOUT_S,
+                check=False,
             )
         except (OSError, subprocess.SubprocessError) as error:
             failures.append(f"{program}: {getattr(error, 'strerror', None) or 'it does not answer'}")

@@ -47,19 +47,19 @@ def run_on_each(hosts: Hosts, words: Sequence[str], *, prints_json: bool) -> Hos
     """Return a lazy result that runs the command `words` on each host and collects its output."""
 
     def ask(host: TargetHost) -> Result:
-        output, status = output_of(host, words)
+        output, status, notes = output_of(host, words)
         if not prints_json:
-            return plain(None, map(printable, output.splitlines()))._replace(status=status)
+            return plain(None, map(printable, output.splitlines()))._replace(status=status, notes=notes)
         try:
-            return Result(msgspec.Raw(msgspec.json.format(output, indent=-1)), status=status)
+            return Result(msgspec.Raw(msgspec.json.format(output, indent=-1)), status=status, notes=notes)
         except (msgspec.DecodeError, RecursionError) as error:
             raise UserError("its answer is not JSON", remedy="run the command without --json") from error
 
     return HostResults(hosts, ask)
 
 
-def output_of(host: TargetHost, words: Sequence[str]) -> tuple[str, int]:
-    """Run a command on `host`, and return its output and exit status.
+def output_of(host: TargetHost, words: Sequence[str]) -> tuple[str, int, list[str]]:
+    """Run a command on `host`, and return its output, exit status and notes.
 
     Raises UserError if it fails without output, or exceeds the limit on time or output size.
     """
@@ -72,9 +72,9 @@ def output_of(host: TargetHost, words: Sequence[str]) -> tuple[str, int]:
             raise UserError("the command does not end", remedy="run it on the host itself", code=codes.NO_ACCESS)
 
     status = host.run(words, collect)
-    if output or not status:
-        return output.decode(errors="replace"), status
     stderr = notes.decode(errors="replace")
+    if output or not status:
+        return output.decode(errors="replace"), status, list(map(printable, stderr.splitlines()))
     own_errors = [line.removeprefix("weavemesh: ") for line in stderr.splitlines() if line.startswith("weavemesh: ")]
     raise UserError(
         own_errors[-1] if own_errors else program_error(stderr, status=status), remedy="", exit_status=status

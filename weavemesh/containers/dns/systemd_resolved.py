@@ -108,7 +108,9 @@ def _files(index: int) -> list[tuple[int, int]]:
 def _failure(*arguments: str) -> str | None:
     """Run `resolvectl` with `arguments`. Return an error message if it fails, and otherwise None. This call blocks."""
     try:
-        subprocess.run((_PROGRAM, *arguments), capture_output=True, text=True, timeout=_TIMEOUT_S, check=True)
+        subprocess.run(
+            (_PROGRAM, *arguments), capture_output=True, text=True, errors="replace", timeout=_TIMEOUT_S, check=True
+        )
     except (OSError, subprocess.SubprocessError) as error:
         reason = (getattr(error, "stderr", None) or str(error)).strip()
         return f"`{_PROGRAM} {' '.join(arguments)}` failed: {reason}"

@@ -45,7 +45,9 @@ def _failure(*arguments: str) -> str | None:
     if shutil.which(_PROGRAM) is None:
         return "it is not installed"
     try:
-        done = subprocess.run([_PROGRAM, *arguments], capture_output=True, text=True, timeout=_TIMEOUT_S, check=False)
+        done = subprocess.run(
+            [_PROGRAM, *arguments], capture_output=True, text=True, errors="replace", timeout=_TIMEOUT_S, check=False
+        )
     except (OSError, subprocess.TimeoutExpired) as error:
         return str(error)
     return program_error(done.stderr or done.stdout, status=done.returncode) if done.returncode else None

@@ -187,7 +187,7 @@ def find_program(version: Version, variant: Variant) -> str | None:
 def _call(*command: str, stdin: str = "") -> str:
     try:
         return subprocess.run(
-            command, input=stdin, capture_output=True, text=True, timeout=_TIMEOUT_S, check=True
+            command, input=stdin, capture_output=True, text=True, errors="replace", timeout=_TIMEOUT_S, check=True
         ).stdout
     except subprocess.CalledProcessError as error:
         reason = program_error(error.stderr, status=error.returncode)

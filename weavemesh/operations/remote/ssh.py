@@ -106,7 +106,9 @@ def servers_of(name: str) -> set[tuple[str, str]]:
     if _HOST_NAME.fullmatch(settings["hostname"]) and re.fullmatch(r"[\w.@-]+", name):
         with suppress(OSError, subprocess.SubprocessError):
             command = [*_Ssh((), may_prompt=False).program, "-G", "--", name]
-            shown = subprocess.run(command, input="", capture_output=True, text=True, timeout=START_S, check=True)
+            shown = subprocess.run(
+                command, input="", capture_output=True, text=True, errors="replace", timeout=START_S, check=True
+            )
             settings |= dict(line.partition(" ")[::2] for line in shown.stdout.splitlines())
     addresses = {settings["hostname"]}
     with suppress(OSError, UnicodeError):

@@ -3,6 +3,7 @@
 import pytest
 
 from tests.toolkit.saved_text import WAYS
+from weavemesh.base.errors import UserError
 from weavemesh.config import options_file
 from weavemesh.config.options import Options
 
@@ -64,3 +65,18 @@ def test_an_unknown_variable_is_a_problem(tmp_path):
     (problem,) = options_file.problems(Options(), path=path)
     assert (problem.code, problem.subject) == ("options-invalid", "WEAVEMESH_POLICY_FORM")
     assert "WEAVEMESH_POLICY_FROM" in problem.remedy
+
+
+@pytest.mark.parametrize("text", ["WEAVEMESH_MTU=1300\\", 'WEAVEMESH_NICKNAME="abc\nWEAVEMESH_MTU=1300\n'])
+def test_a_line_that_would_swallow_the_new_one_is_refused(tmp_path, text):
+    (path := tmp_path / "options").write_text(text)
+    with pytest.raises(UserError, match="unclosed quote"):
+        options_file.update(Options(lease="2h"), path=path)
+    assert path.read_text() == text
+
+
+def test_a_link_stays_a_link(tmp_path):
+    (path := tmp_path / "options").symlink_to("real")
+    (tmp_path / "real").touch()
+    options_file.update(Options(lease="2h"), path=path)
+    assert path.is_symlink() and options_file.read(path) == {"WEAVEMESH_LEASE": "2h"}

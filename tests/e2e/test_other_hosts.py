@@ -63,6 +63,20 @@ def test_the_warnings_of_set_reach_the_operator(machines):
     assert warned.count("need another relay") == 1
 
 
+@pytest.mark.long
+def test_a_change_of_the_targets_reaches_the_options_file_of_that_host(machines):
+    laptop, _, two = machines
+    two.weavemesh("set", "--targets=one")
+    for command in ("connect", "forget"):
+        assert "options-changed" not in str(two.status()["problems"])
+        assert "192.0.2.9:6783" in laptop.weavemesh("--on", "two", command, "192.0.2.9").stdout
+        assert ("192.0.2.9" in two.run("cat", "/etc/weavemesh/options").stdout) == (command == "connect")
+    two.weavemesh("set", "--unset=targets")
+    two.weavemesh("stop")
+    two.weavemesh("up", "one")
+    wait_until_well(two)
+
+
 def test_both_ends_of_a_denied_connection_are_asked(machines, web_and_db):
     (laptop, _, _), (web, db) = machines, web_and_db
     laptop.run(WEAVEMESH, "--on", "one,all", "policy", "apply", "-", stdin=CLOSED)

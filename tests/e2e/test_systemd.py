@@ -213,3 +213,38 @@ def test_enable_keeps_the_options_of_a_running_agent_and_the_lines_of_the_file(h
     text = host.run("cat", OPTIONS_FILE).stdout
     assert text.startswith("# mine\n") and f'"{PEER}:6783 {PEER}"' in text
     assert {"--lease=7d", "--nickname=a$b\\c"} <= set(host.status()["agent"]["options"])
+
+
+def targets(host):
+    return [target["address"] for target in host.status()["router"]["targets"]]
+
+
+@pytest.mark.long
+def test_changes_of_the_targets_outlast_a_restart(host, peer):
+    def assert_lasting(*expected):
+        assert "options-changed" not in str(host.status()["problems"])
+        host.run("systemctl", "restart", "weavemesh")
+        assert targets(host) == [f"{address}:6783" for address in expected]
+
+    host.weavemesh("up", "--enable", PEER)
+    host.weavemesh("connect", "192.0.2.9")
+    host.weavemesh("forget", "peer")
+    host.weavemesh("up", "192.0.2.8")
+    assert_lasting("192.0.2.9", "192.0.2.8")
+    host.weavemesh("connect", "--replace", PEER)
+    wait_until_well(host, peer)
+    peer.weavemesh("down")
+    assert_lasting(PEER)
+    host.weavemesh("rmpeer", "peer")
+    assert_lasting()
+    assert "no connection" not in str(host.status()["problems"])
+
+
+@pytest.mark.long
+def test_a_host_that_has_left_does_not_start_at_boot(host, peer):
+    host.weavemesh("up", "--enable", PEER)
+    wait_until_well(host, peer)
+    left = host.weavemesh("down", "--leave")
+    assert shown(host, "UnitFileState") == "disabled" and "or the next boot" not in left.stdout
+    host.weavemesh("up", "--enable")
+    assert shown(host, "UnitFileState") == "enabled" and targets(host) == [f"{PEER}:6783"]

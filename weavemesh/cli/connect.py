@@ -8,7 +8,8 @@ from weavemesh.api.client import ApiClient
 from weavemesh.cli.shared import completion
 from weavemesh.cli.shared.command import Command
 from weavemesh.cli.shared.invocation import Invocation
-from weavemesh.cli.shared.result import Output, Result, sentences
+from weavemesh.cli.shared.result import Output
+from weavemesh.cli.shared.target_changes import change_targets
 from weavemesh.cli.shared.targets import reachable
 from weavemesh.mesh.control.requests import CONNECT, ConnectRequest
 
@@ -20,9 +21,9 @@ from weavemesh.mesh.control.requests import CONNECT, ConnectRequest
 def connect(cli: Invocation, *, targets: Sequence[str], replace: bool) -> Output:
     """Connect the running agent to more hosts."""
 
-    def ask(agent: ApiClient) -> Result:
+    def ask(agent: ApiClient) -> Sequence[str]:
         wanted = reachable(targets, agent)
         changed = agent.ask(CONNECT, ConnectRequest(targets=wanted, replace=replace))
-        return sentences(changed.sentences or [f"already connecting to {', '.join(wanted)}"])
+        return changed.sentences or [f"already connecting to {', '.join(wanted)}"]
 
-    return cli.ask(ask)
+    return change_targets(cli, ask)

@@ -2,6 +2,8 @@
 
 import click
 
+from weavemesh.agent.systemd_service import Service
+from weavemesh.api.agent_process import RunningAgent
 from weavemesh.base.codes import DISK_FULL
 from weavemesh.base.errors import UserError
 from weavemesh.base.private_file import full_disk
@@ -15,6 +17,7 @@ from weavemesh.cli.shared.parameters import (
 from weavemesh.cli.shared.plain_hosts import refuse_in_pod
 from weavemesh.cli.shared.result import Result, sentences
 from weavemesh.containers.ipam.requests import LEAVE
+from weavemesh.linux import container_host, systemd
 
 
 @click.command(cls=Command, example="down")
@@ -46,4 +49,19 @@ def down(cli: Invocation, *, leave: bool, state_dir: str | None, interface: str 
             code=DISK_FULL,
         )
     left = cli.agent().ask(LEAVE)
-    return sentences([*left.sentences, *removal.remove_from_host(installed)], notes=removal.notes())
+    return sentences([*left.sentences, *_stay_out(cli), *removal.remove_from_host(installed)], notes=removal.notes())
+
+
+def _stay_out(cli: Invocation) -> list[str]:
+    """Keep the service from starting at boot, when it would join again as a new host. Return what to tell the user."""
+    if container_host.is_reachable():
+        return ["warning: if systemd starts the agent's container, remove that unit, or the next boot joins again"]
+    running = RunningAgent.find(cli.run_dir)
+    service = Service.in_charge(cli.run_dir, agent_pid=running.pid if running else None)
+    if service is None or not service.unit.is_enabled:
+        return []
+    try:
+        systemd.disable(service.unit.name)
+    except UserError as error:
+        return [f"warning: the next boot joins again, because {error.sentence}"]
+    return [f"disabled {service.unit.name}, so that the next boot does not join again"]

@@ -8,7 +8,8 @@ from weavemesh.api.client import ApiClient
 from weavemesh.cli.shared import completion
 from weavemesh.cli.shared.command import Command
 from weavemesh.cli.shared.invocation import Invocation
-from weavemesh.cli.shared.result import Output, Result, sentences
+from weavemesh.cli.shared.result import Output
+from weavemesh.cli.shared.target_changes import change_targets
 from weavemesh.cli.shared.targets import normalized
 from weavemesh.mesh.control.requests import FORGET, ForgetRequest
 
@@ -19,9 +20,9 @@ from weavemesh.mesh.control.requests import FORGET, ForgetRequest
 def forget(cli: Invocation, targets: Sequence[str]) -> Output:
     """Stop connecting to the given hosts. Existing connections stay open."""
 
-    def ask(agent: ApiClient) -> Result:
+    def ask(agent: ApiClient) -> Sequence[str]:
         unwanted = normalized(targets, agent)
-        changed = agent.ask(FORGET, ForgetRequest(targets=unwanted))
-        return sentences(changed.sentences or [f"not connecting to {', '.join(unwanted)}"])
+        changed = agent.ask(FORGET, ForgetRequest(targets=unwanted, hosts=tuple(targets)))
+        return changed.sentences or [f"not connecting to {', '.join(unwanted)}"]
 
-    return cli.ask(ask)
+    return change_targets(cli, ask)

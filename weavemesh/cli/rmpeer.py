@@ -6,8 +6,10 @@ from weavemesh.base.errors import UserError
 from weavemesh.cli.shared import completion
 from weavemesh.cli.shared.command import Command
 from weavemesh.cli.shared.invocation import Invocation
-from weavemesh.cli.shared.result import Output, sentences
+from weavemesh.cli.shared.result import Output
+from weavemesh.cli.shared.target_changes import change_targets
 from weavemesh.containers.ipam.requests import REMOVE, RemoveRequest
+from weavemesh.mesh.control.requests import FORGET, ForgetRequest
 
 
 @click.command(cls=Command, example="rmpeer web3", on="one")
@@ -29,4 +31,5 @@ def rmpeer(cli: Invocation, *, peer: str | None, without_secret: bool) -> Output
     if (peer is None) != without_secret:
         name = f"{cli.program.name} rmpeer"
         raise UserError(f"`{name}` takes a name or --without-secret", remedy=f"see `{name} --help`", exit_status=2)
-    return cli.ask(lambda agent: sentences(agent.ask(REMOVE, RemoveRequest(peer=peer)).sentences))
+    remove, forget = RemoveRequest(peer=peer), ForgetRequest(targets=(), removed=peer or "")
+    return change_targets(cli, lambda agent: agent.ask(REMOVE, remove).sentences + agent.ask(FORGET, forget).sentences)

@@ -24,6 +24,7 @@ from weavemesh.access.admin.trust import TrustFiles
 from weavemesh.access.invitations import token
 from weavemesh.agent import systemd_service
 from weavemesh.agent.background import NotYet, StartingAgent, agent_command, agent_environment
+from weavemesh.agent.stored_targets import storing
 from weavemesh.agent.systemd_service import Service, StartRequest
 from weavemesh.api.agent_process import RunningAgent
 from weavemesh.api.client import ApiClient
@@ -501,8 +502,10 @@ def _connect_running(start: _Start, given: Options, pid: int) -> Result:
     client = start.cli.agent()
     if given.targets:
         targets = reachable(given.targets, client)
-        changed = client.ask(CONNECT, ConnectRequest(targets=targets))
-        done = changed.sentences or (f"the agent (process {pid}) already connects to {', '.join(targets)}",)
+        changed = storing(
+            start.cli.run_dir, client, lambda agent: agent.ask(CONNECT, ConnectRequest(targets=targets)).sentences
+        )
+        done = changed or (f"the agent (process {pid}) already connects to {', '.join(targets)}",)
     else:
         done = (f"the agent already runs (process {pid})",)
     return _await_running(start, client, pid, done, wait_s=start.wait_s)

@@ -15,10 +15,11 @@ from typing import Final
 
 from weavemesh.base import user_text
 from weavemesh.base.errors import UserError
+from weavemesh.base.host_port import CONTROL_PORT, split_address
 from weavemesh.base.private_file import make_directory, write_private
 from weavemesh.base.problem import Problem
 from weavemesh.config import codes
-from weavemesh.config.options import Options, environment_options, variable
+from weavemesh.config.options import Options, environment_options, merge, variable
 from weavemesh.config.variables import is_unknown, likely_intended
 
 PATH: Final = Path("/etc/weavemesh/options")
@@ -133,6 +134,11 @@ def update(options: Options, *, path: Path = PATH, unset: Iterable[str] = (), ru
     write_private(path.resolve() if path.is_file() else path, text.encode(), overwrite=True)
 
 
+def _endpoints(options: Options, own_port: str | None) -> set[tuple[str, int]]:
+    pairs = map(split_address, options.targets or ())
+    return {(host.lower(), port or int(own_port or CONTROL_PORT)) for host, port in pairs}
+
+
 def problems(at_start: Options | None, *, running: Options | None = None, path: Path = PATH) -> list[Problem]:
     """Return problems for invalid lines in the options file, and for changes that wait for the agent's restart.
 
@@ -149,6 +155,10 @@ def problems(at_start: Options | None, *, running: Options | None = None, path: 
         now = environment_options(variables(path))
     except UserError as error:
         return [codes.OPTIONS_INVALID(f"{path}: {error.sentence}", remedy=error.remedy)]
+    # The agent knows its current targets only with their ports.
+    with suppress(ValueError):
+        if running and _endpoints(running, running.port) == _endpoints(now, running.port):
+            running = merge(now.only(["targets"]), running)
     changed = [
         variable(name)
         for name in Options.__struct_fields__

@@ -78,6 +78,11 @@ def enable(name: str) -> None:
     _systemctl("enable", name)
 
 
+def disable(name: str) -> None:
+    """Keep a unit from starting at boot. Raises UserError on failure."""
+    _systemctl("disable", name)
+
+
 def service_of(pid: int) -> str | None:
     """Return the name of the systemd service that a process belongs to, or None."""
     try:

@@ -91,12 +91,11 @@ class IpamService(Service):
         free_in_s = self._pool.allocator.status().gone.get(owner)
         count = sum(network.num_addresses for network in self._pool.allocator.owned(owner))
         if free_in_s is None:
-            return Changed(sentences=(f"{name} owns no addresses", *self._targets_of(owner)))
+            return Changed(sentences=(f"{name} owns no addresses",))
         return Changed(
             sentences=(
                 f"{name} is removed; {self._when_free(f'its {count} addresses', free_in_s)}",
                 "if it returns before that, it keeps them",
-                *self._targets_of(owner),
                 *unstored,
             )
         )
@@ -274,10 +273,6 @@ class IpamService(Service):
 
     def _names_of(self, owner: str, nickname: str) -> tuple[str, ...]:
         return host_names(owner, nickname, self._directory.clusters.shown(PeerName(owner)))
-
-    def _targets_of(self, owner: Owner) -> tuple[str, ...]:
-        targets = [view.target for view in self._mesh.targets() if view.peers == (PeerName(owner),)]
-        return tuple(f"this host still dials {target}; `weavemesh forget {target}` stops that" for target in targets)
 
     def _holder(self, address: IPv4Address, ident: str | None, *, display_name: str | None = None) -> requests.Holder:
         allocator, ula = self._pool.allocator, self._pool.ula

@@ -28,6 +28,10 @@ class ForgetRequest(Struct, frozen=True, kw_only=True):
     """Request to stop dialling the given targets. Existing links stay open."""
 
     targets: tuple[str, ...]
+    hosts: tuple[str, ...] = ()
+    """Names or IDs of hosts whose targets to forget. A name that is itself a target means only that target."""
+    removed: str | None = None
+    """If not None, also forget the addresses of removed hosts, and of unreachable hosts with this name or ID."""
 
 
 class RotateKeyRequest(Struct, frozen=True, kw_only=True):

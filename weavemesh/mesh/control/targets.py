@@ -7,6 +7,8 @@ many hosts create the mesh (see `initial_peers`).
 """
 
 import asyncio
+import shlex
+from collections import defaultdict
 from collections.abc import Awaitable, Callable, Collection
 from contextlib import suppress
 from typing import Final
@@ -22,12 +24,12 @@ from weavemesh.base.request import Changed
 from weavemesh.base.service import Answers, Service
 from weavemesh.base.types import IPAddress
 from weavemesh.config.agent_config import INITIAL_PEERS_MAX, TARGETS_MAX, AgentConfig, parse_target
-from weavemesh.config.options import save_targets, variable
-from weavemesh.config.options_file import PATH as OPTIONS_PATH
+from weavemesh.config.options import save_targets
 from weavemesh.mesh.control import initial_peers, requests
 from weavemesh.mesh.control.address_pool import AddressPool
 from weavemesh.mesh.control.membership import Membership
 from weavemesh.mesh.control.mesh_service import MeshService
+from weavemesh.mesh.peers.summary import summary_of
 from weavemesh.mesh.peers.table import PeerTable
 
 INTERVAL_S: Final = 30.0
@@ -55,6 +57,7 @@ class Targets(Service):
         self._membership = membership
         self._targets: tuple[Target, ...] = ()
         self._electorate_addresses: initial_peers.Resolved = {}
+        self._resolved: initial_peers.Resolved = {}
         self._changed = asyncio.Event()
         self._file = Autosave(
             lambda: " ".join(sorted(view.target for view in mesh.core.targets())).encode(),
@@ -90,23 +93,47 @@ class Targets(Service):
             sentences=(
                 *(f"connecting to {target}" for target in added),
                 *(f"{target} is forgotten" for target in forgotten),
-                *(self._temporary_change_warning() if added or forgotten else ()),
                 *warnings(await self.problems()),
             )
         )
 
     async def forget(self, request: requests.ForgetRequest) -> Changed:
         """Stop dialling the given targets. This takes effect even if the change cannot be saved."""
-        _, forgotten = await self._change_targets(ForgetTargets(self._parse(request.targets)))
-        sentences = tuple(f"{target} is forgotten" for target in forgotten)
-        sentences += self._temporary_change_warning() if forgotten else ()
+        given, current = self._parse(request.targets), {view.target for view in self._mesh.core.targets()}
+        names = (name for name in request.hosts if self._parse((name,))[0] not in current)
+        unwanted = {*given, *self._leading_to({peer for name in names for peer in self._called(name)})}
+        stale: set[Target] = set()
+        if request.removed is not None:
+            removed = {*self._pool.allocator.status().gone, *self._called(request.removed)}
+            stale = self._leading_to(removed.difference(self._mesh.core.reachable()))
+            # A DNS name may later lead to a replacement. Without discovery, only a target finds a host that returns.
+            unwanted |= {target for target in stale if self._config.discovery and target in self._addresses(target)}
+        _, forgotten = await self._change_targets(ForgetTargets(tuple(unwanted)))
+        sentences = [f"{target} is forgotten" for target in forgotten]
+        kept = map(shlex.quote, sorted(stale - unwanted))
+        sentences += (f"this host still dials {target}; `weavemesh forget {target}` stops that" for target in kept)
         return Changed(sentences=(*sentences, *warnings(await self.problems())))
 
-    def _temporary_change_warning(self) -> tuple[str, ...]:
-        """Return a warning if the options file sets the targets, because a restart would then undo the change."""
-        if self._config.options_file is None or not self._config.options_file.targets:
-            return ()
-        return (f"this lasts until the agent restarts; to keep it, change {variable('targets')} in {OPTIONS_PATH}",)
+    def _called(self, name: str) -> list[str]:
+        names = {peer: nickname.lower() for peer, nickname in self._membership.nicknames().items()}
+        named = [peer for peer, nickname in names.items() if name.lower() in (nickname, nickname.partition(".")[0])]
+        return [name] if name in names else named
+
+    def _leading_to(self, peers: Collection[str]) -> set[Target]:
+        """Return the targets that lead only to these peers. Published endpoints count until a target has answered."""
+        owners = defaultdict[str, list[str]](list)
+        for peer in self._mesh.core.peers() if peers else ():
+            for endpoint in summary.public_endpoints() if (summary := summary_of(peer)) else ():
+                owners[endpoint.text()].append(peer.name)
+        hosts = {
+            view.target: view.peers or [peer for address in self._addresses(view.target) for peer in owners[address]]
+            for view in self._mesh.core.targets()
+        }
+        return {target for target, found in hosts.items() if found and all(peer in peers for peer in found)}
+
+    def _addresses(self, target: str) -> list[str]:
+        port = split_address(target)[1] or CONTROL_PORT
+        return [join_address(str(address), port) for address in self._resolved.get(target, ())]
 
     async def _change_targets(self, event: ConnectTargets | ForgetTargets) -> tuple[list[Target], list[Target]]:
         """Change the targets and save them for the next run. Return the added targets and the removed targets."""
@@ -132,7 +159,7 @@ class Targets(Service):
         while True:
             self._refresh_targets()
             self._changed.clear()
-            resolved = await initial_peers.resolve_all(self._targets)
+            resolved = self._resolved = await initial_peers.resolve_all(self._targets)
             # Reading this host's addresses can fail if they change during the read. The next iteration retries.
             with suppress(OSError):
                 await self._update_electorate(resolved)
@@ -183,8 +210,7 @@ class Targets(Service):
     def _to_dial(self, target: str, addresses: Collection[IPAddress]) -> tuple[Target, ...]:
         if initial_peers.host_count(addresses) == 1:
             return ()
-        port = split_address(target)[1] or CONTROL_PORT
         # Sort the addresses by hash, which Python randomises per process, so that each host dials a different but
         # stable subset of them.
-        chosen = sorted((Target(join_address(str(address), port)) for address in addresses), key=hash)
+        chosen = sorted(map(Target, self._addresses(target)), key=hash)
         return tuple(chosen[: 2 * INITIAL_PEERS_MAX if self._is_searching() else ADDRESSES_MAX])

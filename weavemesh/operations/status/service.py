@@ -199,7 +199,10 @@ class StatusService(Service):
     async def _reported_problems(self) -> list[Problem]:
         """Return the problems that the agent's components and services report themselves."""
         at_start = self._config.options_file or (Options() if options_file.agent() == self._config.run_dir else None)
-        problems = [*supervision.errors.problems(), *options_file.problems(at_start, running=self._config.options)]
+        running = replace(
+            self._config.options, targets=tuple(view.target for view in self._mesh.core.targets()) or None
+        )
+        problems = [*supervision.errors.problems(), *options_file.problems(at_start, running=running)]
         problems += self._unknown_variables
         if (clone := self._mesh.core.clone()) is not None and self._host.readiness.refusal is None:
             now = asyncio.get_running_loop().time()

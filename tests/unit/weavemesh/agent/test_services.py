@@ -8,7 +8,7 @@ from types import SimpleNamespace
 from unittest.mock import AsyncMock, Mock
 
 import pytest
-from msgspec.structs import force_setattr, replace
+from msgspec.structs import replace
 
 from tests.unit.weavemesh.local_api import serving
 from tests.unit.weavemesh.recording_tunnel import RecordingTunnel
@@ -249,15 +249,6 @@ def test_connect_accepts_no_more_hosts_than_the_next_start(play, tmp_path):
         with pytest.raises(UserError, match="1001 hosts are more than 1000"):
             await ask(CONNECT, ConnectRequest(targets=tuple(f"host{number}" for number in range(1, 1001))))
         assert saved_options(tmp_path).targets == ("host0:6783",)
-
-    play(scenario)
-
-
-def test_connect_and_forget_say_that_the_options_file_wins_at_a_restart(play):
-    async def scenario(host, ask):
-        force_setattr(host.config, "options_file", Options(targets=("host1",)))
-        assert "WEAVEMESH_TARGETS" in (await ask(CONNECT, ConnectRequest(targets=("host2",)))).sentences[-1]
-        assert "WEAVEMESH_TARGETS" in (await ask(FORGET, ForgetRequest(targets=("host2",)))).sentences[-1]
 
     play(scenario)
 

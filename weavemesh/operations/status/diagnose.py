@@ -4,6 +4,7 @@ All conclusions are drawn in this module, so that the text output, `--json` and 
 only the agent's services can detect are passed in as `findings`.
 """
 
+import shlex
 from collections import Counter
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from typing import get_args
@@ -428,8 +429,9 @@ def _target_problems(state: Snapshot) -> Iterator[Problem]:
             continue
         if target.state == "retrying" or (target.state == "connecting" and is_overdue):
             cause = target.problem or codes.TARGET_UNREACHABLE("no answer yet", remedy="")
+            argument = shlex.quote(target.address)
             remedy = cause.remedy or with_node_note(
-                f"check that weavemesh runs there and the port is open, or run `weavemesh forget {target.address}`",
+                f"check that weavemesh runs there and the port is open, or run `weavemesh forget {argument}`",
                 codes.TARGET_UNREACHABLE.node_note,
             )
             sentence = f"no connection to {target.address}: {cause.sentence}"

@@ -121,6 +121,11 @@ def test_target_has_the_code_and_remedy_of_its_failure():
     assert (problem.code, problem.subject, problem.remedy) == ("wrong-clock", "host9:6783", "set it")
 
 
+def test_remedy_quotes_an_ipv6_target_for_the_shell():
+    (problem,) = report_of(router=with_target(address="[2001:db8::1]:6783")).problems
+    assert "forget '[2001:db8::1]:6783'" in problem.remedy
+
+
 def test_target_of_a_known_peer_or_of_this_host_is_no_problem():
     peers = (OURS, SECOND, sample.lost_peer())
     assert codes_of(router=with_target(peer=sample.C), peers=peers) == ["peer-unreachable"]

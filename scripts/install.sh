@@ -68,5 +68,5 @@ say "$($PREFIX/bin/weavemesh version) is installed"
 if [ -z "$is_upgrade" ]; then
     say "on the first host, run \`weavemesh up --init --enable\`; there, \`weavemesh invite\` prints the line for the others"
 elif ! systemctl --quiet is-active weavemesh 2>/dev/null; then
-    say "if you have started an agent by hand, restart it: \`weavemesh stop\`, then \`weavemesh up\` with its options"
+    say "if you have started an agent by hand, restart it: \`weavemesh stop\`, any \`set\` line that it prints, and \`weavemesh up\`"
 fi

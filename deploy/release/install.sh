@@ -322,7 +322,7 @@ END
     else
         say "weavemesh $version has replaced $before. Check it with \`weavemesh status\`."
         systemctl --quiet is-active weavemesh 2>/dev/null ||
-            say "if you have started an agent by hand, restart it now: \`weavemesh stop\`, then \`weavemesh up\` with its options"
+            say "if you have started an agent by hand, restart it now: \`weavemesh stop\`, any \`set\` line that it prints, and \`weavemesh up\`"
         say "if you use the CNI plugin, the changelog says whether to run \`weavemesh cni install\` again"
     fi
     if systemctl --quiet is-failed weavemesh 2>/dev/null; then

@@ -31,7 +31,7 @@ def checked(machine, *peers):
     result = machine.weavemesh("check", *peers, "--json", check=False)
     report = json.loads(result.stdout)
     assert report["ok"] is (result.returncode == 0), report
-    ends = (re.sub(r"a container on (\S+)$", r"\1", line["destination"]) for line in report["lines"])
+    ends = (re.sub(r"a pod on (\S+) \(.*", r"\1", line["destination"]) for line in report["lines"])
     report["lines"] = dict(zip(ends, report["lines"], strict=True))
     return report
 
@@ -48,7 +48,7 @@ def test_check_names_the_place_where_packets_stop(pair):
     with filtered(other, _CHAIN, "drop"):
         there, here = checked(one, "other"), checked(other, "one")
     assert "which does not forward them to its containers" in there["lines"]["other"]["sentence"], there
-    assert there["lines"]["a container on this host"]["ok"] and there["lines"]["outside the mesh"]["ok"]
+    assert there["lines"]["a pod on this host"]["ok"] and there["lines"]["outside the mesh"]["ok"]
     assert there["problems"] and there["problems"][0]["remedy"]
     assert "stop on this host" in here["lines"]["one"]["sentence"], here
     assert not here["lines"]["outside the mesh"]["ok"]

@@ -91,6 +91,8 @@ dns remove scanner
 dns-args
 route add 203.0.113.0/24 --via other
 route list
+set --mtu auto
+set
 route remove 203.0.113.0/24
 device add phone
 device list

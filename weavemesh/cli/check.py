@@ -49,6 +49,9 @@ def check(cli: Invocation, peers: tuple[str, ...]) -> Output:
 
 
 def _text(report: CheckReport) -> str:
-    rows = [("", _RESULTS[line.ok], line.destination, line.sentence) for line in (*report.lines, *report.names)]
+    rows = [
+        ("", _RESULTS[line.ok], line.title or line.destination, line.sentence)
+        for line in (*report.lines, *report.names)
+    ]
     problems = (f"\n{labelled(problem_fields(problem), label_columns=len('Problem'))}" for problem in report.problems)
     return f"from a {report.workload} on this host to\n{Table(_COLUMNS, rows)}{''.join(problems)}"

@@ -75,7 +75,8 @@ def compose(
     status = agent.ask(STATUS, BRIEF)
     domain = domain_of(status)
     if domain is None:
-        raise UserError("this host runs no DNS server, which the services need", remedy="start it without --no-dns")
+        remedy = "run `weavemesh set --unset no-dns`, and restart the agent"
+        raise UserError("this host runs no DNS server, which the services need", remedy=remedy)
     host = asyncio.run(inspect_host(domain))
     text = override(project, local_services, host)
     program.check(files.users, text, name=project_name)

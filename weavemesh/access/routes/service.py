@@ -156,7 +156,7 @@ class RouteService(Service):
         if (route := self._router.local.get(network)) and route.is_option:
             raise UserError(
                 f"the route to {network} comes from --route or WEAVEMESH_ROUTE",
-                remedy="restart the agent without it; if the options file or the DaemonSet has it, change it there",
+                remedy="run `weavemesh set --unset route` or change the DaemonSet, and restart the agent",
             )
 
     async def _wait_applied(self) -> None:

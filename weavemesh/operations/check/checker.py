@@ -187,7 +187,7 @@ async def _open_senders(pod: CheckPod) -> AsyncIterator[_Senders]:
 
 def _no_pod_report(error: UserError, report: StatusReport) -> CheckReport:
     """Return the report for a check that failed because no test pod could be attached on this host."""
-    line = CheckLine(destination=f"a {WORKLOAD} on {HERE}", ok=False, sentence=error.sentence)
+    line = CheckLine(destination=f"a pod on {HERE}", title=f"a {WORKLOAD} on {HERE}", ok=False, sentence=error.sentence)
     return CheckReport(ok=False, lines=(line,), problems=report.own_problems or (error.problem,), workload=WORKLOAD)
 
 

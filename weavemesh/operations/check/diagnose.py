@@ -6,11 +6,13 @@ the remote host itself use only the tunnel.
 """
 
 from collections.abc import Sequence
+from functools import partial
 from typing import Final
 
 from msgspec import Struct
 from msgspec.structs import replace
 
+from weavemesh.base.formatting import display_name
 from weavemesh.base.own_pod import WORKLOAD
 from weavemesh.base.problem import Problem
 from weavemesh.containers.pods.model import GATEWAY_IPV4
@@ -103,17 +105,19 @@ def _peer_line(
 ) -> tuple[CheckLine, tuple[Problem, ...]]:
     """Return the report line for one peer, and the problems that explain a failure."""
     host = HERE if result.peer.ourselves else result.peer.display_name
-    destination = f"a {WORKLOAD} on {host}"
+    # Programs identify a line by its destination, so that keeps its released form.
+    full_name = HERE if result.peer.ourselves else display_name(nickname=result.peer.host, name=result.peer.name)
+    line = partial(CheckLine, destination=f"a pod on {full_name}", title=f"a {WORKLOAD} on {host}")
     if not result.probes:
         causes = (
             status.own_problems or result.problems
             if result.peer.ourselves
             else (*_reported(host, result.problems), *_known_problems(result.peer, status))
         )
-        return CheckLine(destination=destination, ok=False, sentence=result.failure), causes
+        return line(ok=False, sentence=result.failure), causes
     failed = [probe for probe in result.probes if not probe.from_pod]
     if not failed:
-        return CheckLine(destination=destination, ok=True, sentence=_success(result.probes)), ()
+        return line(ok=True, sentence=_success(result.probes)), ()
     probe = failed[0]
     packets = _subject(failed, result.probes)
     if result.peer.ourselves:
@@ -133,7 +137,7 @@ def _peer_line(
         causes = (*status.own_problems, *_reported(host, result.problems)) or (
             _unknown_problem(f"this host or {host}"),
         )
-    return CheckLine(destination=destination, ok=False, sentence=sentence), causes
+    return line(ok=False, sentence=sentence), causes
 
 
 def _outside_line(outside: Sequence[OutsideResult], status: StatusReport) -> tuple[CheckLine, tuple[Problem, ...]]:

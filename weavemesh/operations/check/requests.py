@@ -21,6 +21,8 @@ class CheckLine(Struct, frozen=True, kw_only=True):
     """True if the test passed, false if it failed, and None if it was not run."""
     sentence: str
     """Describes which packets arrived, or where they were dropped."""
+    title: str = ""
+    """If not empty, the text output shows this instead of `destination`."""
 
 
 class CheckReport(Struct, frozen=True, kw_only=True):

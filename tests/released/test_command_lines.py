@@ -18,6 +18,12 @@ from weavemesh.cli import kubectl, main
 RELEASE = "0.2.0"
 RECORDED = recorded("command-lines")[RELEASE]
 PROGRAMS = {"weavemesh": main.main, "kubectl weavemesh": kubectl.main}
+EXTENDED = {
+    "forget a b": ['/v1/forget {"targets":["a:6783","b:6783"],"hosts":["a","b"],"removed":null}'],
+    "rmpeer n3": ['/v1/forget {"targets":[],"hosts":[],"removed":"n3"}', '/v1/ring/remove {"peer":"n3"}'],
+    "rmpeer --without-secret": ['/v1/forget {"targets":[],"hosts":[],"removed":""}', '/v1/ring/remove {"peer":null}'],
+}
+"""These lines now also forget a host by its name. Older agents ignore the added fields."""
 
 
 @pytest.fixture
@@ -35,7 +41,8 @@ def observed(tmp_path_factory, monkeypatch, capfd):
 
 @pytest.mark.parametrize(("program", "line"), [(program, line) for program in PROGRAMS for line in RECORDED[program]])
 def test_a_line_does_the_same(observed, program, line):
-    assert observed(line, PROGRAMS[program]) == RECORDED[program][line]
+    extended = {"requests": EXTENDED[line]} if program == "weavemesh" and line in EXTENDED else {}
+    assert observed(line, PROGRAMS[program]) == RECORDED[program][line] | extended
 
 
 @pytest.mark.parametrize("old_source", [RELEASE], indirect=True)

@@ -75,3 +75,13 @@ def test_nonces_for_relays_follow_the_clock():
         outbox.send_check(A, AT, now, allocate_for=B)
         numbers += [output.nonce for output in outbox.outputs() if isinstance(output, ConnectivityCheck)]
     assert numbers == sorted(set(numbers))
+
+
+def test_a_peer_that_provokes_signals_leaves_some_for_others():
+    paths = {name: PeerPath(name, PathPeer((), range(0), reachable=True)) for name in ("noisy", "quiet")}
+    outbox = Outbox(tuple, AdaptiveTimeout(), nonce=0)
+    for name in (*["noisy"] * 1000, "quiet"):
+        outbox.signal(name)
+        outbox.send_signals(paths, 0.0)
+    sent = [output.peer for output in outbox.outputs()]
+    assert len(sent) < 1000 and sent[-1] == "quiet"

@@ -57,6 +57,12 @@ def test_failed_relays_are_tried_last_and_in_turn():
     assert tried == [S, T, R] * 2
 
 
+def test_relays_that_are_related_to_a_failed_one_wait():
+    known, lineages = paths(), {R: (R,), S: ("liar", S), T: ("liar", T)}
+    known[A].relays.note_failure(S, 0.0)
+    assert list(relay_selection.common_relays(known, A, 1.0, lineages.get)) == [R]
+
+
 def test_a_relay_is_replaced_only_by_a_much_faster_one():
     known = paths()
     known[A].current = Path(PathKind.RELAYED, at(1), T)

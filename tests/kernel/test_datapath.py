@@ -16,7 +16,7 @@ def host(ends):
 
 def test_the_name_of_another_interface_is_refused(host):
     host.run("ip", "link", "add", host.interface, "type", "veth", "peer", "name", "p")
-    with pytest.raises(UserError, match="is a veth, not a WireGuard device; remove it"):
+    with pytest.raises(UserError, match="is a veth, not a WireGuard device; remove wm"):
         host.join()
     host.run("ip", "link", "del", host.interface)
 

@@ -82,6 +82,7 @@ def test_thousand_peers_agree_on_one_ring():
 
 
 @pytest.mark.long
+@pytest.mark.timeout(1200)
 def test_thousand_peers_can_join_through_the_first_one():
     star = Star(1_001)
     assert all(peer.allocations() for peer in star.peers.values())

@@ -49,7 +49,7 @@ Some changes can cut hosts off, and `set` warns about them:
 
 Arguments of `up` take precedence over variables, these over the options file, and the file over kept values. With the
 systemd service, `up` refuses an option that the next boot would lose. Without it, the agent reads the file only once
-`set` was used for it, and takes no secrets from it. The file belongs to one agent, and survives `reset`.
+`set` was used for it, and takes no secrets from it. `options.agent` names that one agent. Both files survive `reset`.
 
 `set` replaces the whole list of a repeatable option. It does not test whether a port is free, or a secret is the
 mesh's. An argument or variable applies to one start. Only these are kept without `set`:

@@ -46,6 +46,20 @@ def test_the_file_applies_only_after_set_and_yields_to_arguments_and_variables(l
     wait_until_well(host)
 
 
+def test_a_rewritten_file_still_applies_and_a_damaged_one_prevents_the_start(lab):
+    host = lab.machine("one")
+    host.weavemesh("set", "--mtu=1380")
+    host.write_file(OPTIONS_FILE, "WEAVEMESH_POLICY_FROM=other\n")
+    assert restarted(host, "--init") == ["--policy-from=other"]
+    host.weavemesh("stop")
+    host.run("cp", "/bin/true", OPTIONS_FILE)
+    refused = host.weavemesh("up", check=False)
+    assert refused.returncode and str(OPTIONS_FILE) in refused.stderr
+    host.weavemesh("down")
+    host.run("rm", OPTIONS_FILE)
+    assert restarted(host) == []
+
+
 @pytest.mark.long
 def test_a_refused_option_changes_nothing(lab):
     host = lab.machine("one")

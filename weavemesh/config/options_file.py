@@ -7,6 +7,7 @@ systemd skips lines that begin with a byte order mark or with `export`, and igno
 would then start without those options and might create a separate mesh, so the agent also parses the file itself.
 """
 
+import os
 import re
 from collections.abc import Iterable
 from contextlib import suppress
@@ -31,19 +32,20 @@ _ASSIGNMENT: Final = re.compile(
 )
 """Matches NAME=VALUE. The groups are the name and the single-quoted, double-quoted and unquoted parts of the value."""
 
-_MARK: Final = "# Keep this line, so that `weavemesh up` reads this file for the agent in "
+_MARK_SUFFIX: Final = ".agent"
+"""The mark is a file of its own, so that the options still apply after a user or a tool rewrites them."""
 
 
 def agent() -> Path | None:
-    """Return the run directory of the agent for which `weavemesh set` was used, if any."""
-    with suppress(UserError):
-        if mark := re.search(rf"(?m)^{re.escape(_MARK)}(.*\S)", _text(PATH)):
-            return Path(mark[1])
+    """Return the run directory of the agent for which `weavemesh set` was used, if the options file exists."""
+    with suppress(OSError):
+        if PATH.exists():
+            return Path(os.fsdecode(PATH.with_suffix(_MARK_SUFFIX).read_bytes().rstrip(b"\r\n")))
     return None
 
 
 def stored(run_dir: Path) -> Options:
-    """Return the file's options if `weavemesh set` was used for this agent. Raises UserError for an invalid boolean."""
+    """Return the file's options if `weavemesh set` was used for this agent. Raises UserError if it is invalid."""
     return environment_options(read(PATH)) if agent() == run_dir else Options()
 
 
@@ -125,13 +127,14 @@ def update(options: Options, *, path: Path = PATH, unset: Iterable[str] = (), ru
     replaced = {*values, *map(variable, unset)}
     whole_line = re.compile(rf"{_ASSIGNMENT.pattern}\n?", _ASSIGNMENT.flags)
     kept = whole_line.sub(lambda match: "" if match[1] in replaced else match[0], _text(path)).strip()
-    mark = f"{_MARK}{run_dir}" if run_dir and _MARK not in kept else ""
     added = ('{}="{}"'.format(name, re.sub(r'["\\`$]', r"\\\g<0>", value)) for name, value in values.items())
-    text = "".join(f"{line}\n" for line in (mark, kept, *added) if line)
+    text = "".join(f"{line}\n" for line in (kept, *added) if line)
     if _parse(text) != _parse(kept) | values:
         raise UserError(f"{path} has an unclosed quote, or ends with a backslash", remedy="correct that first")
     make_directory(path.parent, mode=0o755)
     write_private(path.resolve() if path.is_file() else path, text.encode(), overwrite=True)
+    if run_dir is not None:
+        write_private(path.with_suffix(_MARK_SUFFIX), os.fsencode(f"{run_dir}\n"), overwrite=True)
 
 
 def _endpoints(options: Options, own_port: str | None) -> set[tuple[str, int]]:

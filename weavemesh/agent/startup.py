@@ -139,10 +139,7 @@ def refuse_wrong_secret(
 def ready_sentence(identity: Identity, address: IPv4Address, *, others: int, datapath: str) -> str:
     """Return the message that is shown to the user when the agent is ready."""
     peers = f"{others} other {'host' if others == 1 else 'hosts'}"
-    return (
-        f"ready: {identity.nickname} ({identity.name}) has {address} in the mesh with {peers}; "
-        f"encrypted by WireGuard, {datapath}"
-    )
+    return f"ready: {identity.nickname} has {address} in the mesh with {peers}; encrypted by WireGuard, {datapath}"
 
 
 def open_mesh(

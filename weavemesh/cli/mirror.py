@@ -22,7 +22,7 @@ from weavemesh.operations.status.explain import domain_of
 from weavemesh.operations.status.requests import BRIEF, STATUS
 
 _COLUMNS = (
-    Column("POD", Cut(8, to=16, tail=5)),
+    Column("SOURCE", Cut(8, to=16, tail=5)),
     Column("PORT"),
     Column("COLLECTOR", Cut(8, to=16, tail=5)),
     Column("HOST", *host_column("HOST", order=1).steps, Drop(3)),
@@ -45,7 +45,7 @@ _COLUMNS = (
     help="name or address of a host, pod or container in the mesh",
     shell_complete=completion.ALL_NAMES,
 )
-@click.option("--stop", is_flag=True, help="no longer copy the packets of this pod")
+@click.option("--stop", is_flag=True, help="stop mirroring it")
 @click.option(
     "--port", type=port, metavar="PROTOCOL/PORT", help="copy only packets from or to this port, such as tcp/80"
 )

@@ -24,7 +24,7 @@ from weavemesh.policy.formats.read import selects_pods
 _SOURCES = {"local": "this host", "kubernetes": "Kubernetes"}
 COLUMNS: Final = (
     Column("NAME", Cut(8, to=24, tail=10)),
-    Column("PODS HERE", right=True),
+    Column("SELECTED HERE", right=True),
     host_column("SOURCE"),
     Column("SELECTS", Cut(1, to=24), Cut(7), is_prose=True),
 )

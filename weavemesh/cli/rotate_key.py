@@ -14,6 +14,6 @@ from weavemesh.mesh.control.requests import ROTATE_KEY, RotateKeyRequest
 def rotate_key(cli: Invocation, *, force: bool) -> Output:
     """Replace this host's WireGuard key without packet loss.
 
-    To rotate the key automatically, use `weavemesh up --rotate-key-every 30d`.
+    To rotate the key automatically, use `weavemesh set --rotate-key-every 30d`.
     """
     return cli.ask(lambda agent: sentences(agent.ask(ROTATE_KEY, RotateKeyRequest(force=force)).sentences))

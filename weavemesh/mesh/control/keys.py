@@ -1,6 +1,7 @@
 """Watches the cluster secret's files, and rotates this host's WireGuard key."""
 
 import asyncio
+from collections import Counter
 from collections.abc import Awaitable, Callable, Iterable, Sequence
 from functools import partial
 from logging import WARNING
@@ -152,5 +153,9 @@ class KeyService(Service):
 
     def _display_names(self, peers: Sequence[PeerName]) -> str:
         names = self._membership.nicknames()
-        display_names = [display_name(nickname=names.get(peer, ""), name=peer) for peer in peers]
+        uses = Counter(text.lower() for text in (*names, *names.values()))
+        display_names = [
+            display_name(nickname=names.get(peer), name=peer, is_unique=uses[names.get(peer, "").lower()] == 1)
+            for peer in peers
+        ]
         return abridged(display_names, at_most=LISTED_HOSTS_MAX)

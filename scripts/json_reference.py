@@ -41,9 +41,8 @@ releases [add fields](../compatibility.md), so ignore those that you do not know
 If a command fails, it prints the reason as text to standard error, and its [exit status](commands.md) is not 0.
 `status` and `check` print their JSON also when they find problems and exit with 1.
 
-A name that ends in `_s` is in seconds, in `_ms` in milliseconds, and in `_bytes` in bytes. A field `peer` has the name
-of a peer, which follows from its public key, and `nickname` has the host's name for people. Names and sentences may
-come from other hosts, so treat them as untrusted input.
+The suffixes `_s`, `_ms` and `_bytes` give a field's unit. A peer's *name*, as in `peer`, is its host's ID, and
+`nickname` is the host's display name. Names and sentences may come from other hosts, so treat them as untrusted input.
 
 ## Commands
 
@@ -53,13 +52,8 @@ come from other hosts, so treat them as untrusted input.
 OTHER_HOSTS = """
 ## Other hosts
 
-With `--on`, and with `kubectl weavemesh`, a command prints one line for each host. A command that follows events prints
-one such line for each event. Each line is a [HostAnswer](#hostanswer) or a [HostError](#hosterror):
-
-```text
-{"host": "host1", "answer": …}
-{"host": "host2", "error": {"code": …, "sentence": …, "remedy": …, …}}
-```
+With `--on`, and with `kubectl weavemesh`, a command prints one line for each host or event.
+Each is a [HostAnswer](#hostanswer) or a [HostError](#hosterror).
 
 ## Objects
 """

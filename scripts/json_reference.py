@@ -211,7 +211,7 @@ def _shape(kind: types.Type, objects: dict[str, types.StructType]) -> str:
         case types.TupleType(item_types=items):
             return f"[{', '.join(_shape(item, objects) for item in items)}]"
         case types.DictType(value_type=value):
-            return f"object with values of {_shape(value, objects)}"
+            return f"map of {_shape(value, objects)}"
         case _:
             return _SIMPLE[type(kind)]
 

@@ -35,9 +35,8 @@ The exit status is 0 if all is well, 1 if there is a problem, 2 for a usage erro
 OPTIONS = """\
 # Options
 
-`weavemesh set --mtu 1380` checks an option, and stores it in `/etc/weavemesh/options` for every later start.
-`weavemesh set --unset mtu` removes it, and `weavemesh set` lists the options with their sources. On Kubernetes, set the
-variables in the DaemonSet instead. The variable of an option without a value is `yes` or `no`.
+[`weavemesh set`](../guides/install.md#change-an-option) stores options in `/etc/weavemesh/options`. On Kubernetes, set
+the variables in the DaemonSet instead. The variable of an option without a value is `yes` or `no`.
 
 `weavemesh stop` and `weavemesh up` apply a change. Containers stay connected, except for some seconds after a change of
 port, interface or data path, and keep their MTU. Tunnels over TCP and relaying between IPv4 and IPv6 pause meanwhile.
@@ -171,6 +170,7 @@ def _own_help(context: click.Context) -> str:
         flags = ", ".join(flag_of(name) for name, flag in FLAGS.items() if flag.is_common)
         listed = textwrap.fill(f"It also takes these options of the agent: {flags}.", 100, break_on_hyphens=False)
         text = re.sub(r"(?ms)^Network:.*(?=^Example:)", f"{listed}\n\n", text)
+    text = text.removeprefix(f"Usage: {context.command_path} [OPTIONS]\n\n")
     return text.replace("Options:\n\n", "").removesuffix(f"\nExample:\n  {context.command_path}\n")
 
 

@@ -11,7 +11,7 @@ WRONG_USAGE = Code(
 REFUSED = Code(
     name="refused",
     meaning="A command or the agent could not complete a request.",
-    cause="The message gives the reason. `weavemesh status` shows any other problems.",
+    cause="`weavemesh status` shows any other problems.",
     remedy="Follow the remedy in the message.",
 )
 INTERNAL_ERROR = Code(
@@ -23,7 +23,7 @@ INTERNAL_ERROR = Code(
 NEWER_STATE = Code(
     name="newer-state",
     meaning="A newer release wrote a file that this one cannot read. The file is left untouched.",
-    cause="The message names the file. `weavemesh version` shows the installed release.",
+    cause="`weavemesh version` shows the installed release.",
     remedy="Install that release or a later one.",
 )
 MISSING_PACKAGE = Code(
@@ -42,12 +42,12 @@ DISK_FULL = Code(
 DISK_UNWRITABLE = Code(
     name="disk-unwritable",
     meaning="A file cannot be written. If it is in the state directory, containers get no addresses.",
-    cause="The message gives the file and reason. `dmesg` shows disk errors.",
+    cause="`dmesg` shows disk errors.",
     remedy="Follow the remedy in the message. A running agent retries automatically.",
 )
 STATE_LOST = Code(
     name="state-lost",
     meaning="A state file was damaged and had no usable copy. The agent runs without it.",
-    cause="The message names the file and its contents. Check `dmesg` for disk errors.",
+    cause="Check `dmesg` for disk errors.",
     remedy="Re-enter what was lost, then remove the damaged `.lost` file.",
 )

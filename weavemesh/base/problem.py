@@ -34,7 +34,7 @@ class Problem(Struct, frozen=True, kw_only=True):
     peers: tuple[str, ...] = ()
     """Names of the peers that the problem concerns."""
     follows: tuple[str, ...] = ()
-    """Codes of the problems that can cause this problem. While one of those is reported, this problem is hidden."""
+    """The codes of possible causes, which hide this problem while they are reported."""
 
     @property
     def severity(self) -> Severity:

@@ -44,6 +44,6 @@ class Poll(Struct, frozen=True, kw_only=True):
 
 
 class Changed(Struct, frozen=True, kw_only=True):
-    """Messages that describe what a request has changed. Empty if no change was needed."""
+    """What a request has changed, if anything."""
 
     sentences: tuple[str, ...] = ()

@@ -54,8 +54,7 @@ def admin() -> None:
 def create(cli: Invocation, *, key_file: str | None, replace: bool, yes: bool) -> Result:
     """Create an admin key on this machine and make one host trust it.
 
-    The mesh file's policies and routes that currently apply on that host are signed with the new key. Run the printed
-    command to make all other hosts trust the key.
+    The new key signs that host's current mesh file. Run the printed command to make all other hosts trust the key.
     """
     agent, path = cli.single_agent(), shared.key_path(cli, key_file)
     state, report = shared.ask_state(agent), agent.ask(STATUS, BRIEF)
@@ -140,7 +139,7 @@ def _possibly_newer(report: StatusReport) -> list[PeerStatus]:
 def show(cli: Invocation) -> Output:
     """Print the public admin key that this host trusts.
 
-    The output includes the revision number, in the format that `--admin` and `admin trust` accept.
+    The output includes the revision, as `--admin` and `admin trust` expect.
     """
 
     def ask(agent: ApiClient) -> Result:
@@ -162,8 +161,8 @@ def show(cli: Invocation) -> Output:
 def trust(cli: Invocation, key: str) -> Output:
     """Trust a public admin key, replacing any previous one.
 
-    The policies and routes signed with the previous key remain in effect until this host receives a revision signed
-    with the new key. Until then, no containers can start on this host. The agent does not need to be running.
+    Until this host receives a revision signed with the new key, it enforces the old revision and starts no containers.
+    The agent need not be running.
     """
     anchor = TrustAnchor.parse(key)
     if cli.hosts is not None:
@@ -185,7 +184,7 @@ def trust(cli: Invocation, key: str) -> Output:
 def forget(cli: Invocation, *, clear: bool) -> Output:
     """Stop trusting the admin key.
 
-    The current revision of the mesh file remains in effect on this host unless you pass --clear.
+    The mesh file stays in effect unless you pass --clear.
     """
     if cli.hosts is not None:
         return run_on_each(cli.hosts, command_words(with_json=cli.as_json), prints_json=cli.as_json)

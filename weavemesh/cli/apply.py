@@ -87,8 +87,8 @@ def apply(
     Hosts that are offline or join later also receive them. The given files are combined into one revision, which
     replaces the previous one. Any policy file is a valid mesh file.
 
-    The revision is signed with the admin key, which never leaves this machine. With --on, the signed revision is sent
-    to that host, which distributes it to the others.
+    The revision is signed with the admin key, which never leaves this machine. With --on, that host distributes the
+    revision.
     """
     if show:
         if files or dry_run:

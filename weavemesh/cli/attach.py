@@ -57,8 +57,8 @@ def attach(
 ) -> Result:
     """Connect a container, process or network namespace to the mesh, and print its addresses.
 
-    Use this command when no container runtime sets up the connection for you. Docker containers are reattached
-    automatically when they restart, and keep their address until they are removed or detached.
+    Docker containers are reattached automatically when they restart, and keep their address until they are removed or
+    detached.
     """
     if name and not is_dns_name(name.lower()):
         print_note("DNS cannot find this name: each part between its dots needs 1 to 63 characters")

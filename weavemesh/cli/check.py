@@ -32,10 +32,10 @@ _COLUMNS = (
 )
 @click.pass_obj
 def check(cli: Invocation, peers: tuple[str, ...]) -> Output:
-    """Send test packets between pods and to the outside, and show where they are dropped.
+    """Send test packets between containers and to the outside, and show where they are dropped.
 
-    Temporary test pods run for a few seconds on this host and on the hosts being checked. The exit status is 0 only if
-    all packets arrive and DNS lookups from a test pod succeed.
+    Test containers run briefly on the hosts involved. The exit status is 0 only if all their packets arrive and their
+    DNS lookups succeed.
     """
 
     def ask(agent: ApiClient) -> Result:

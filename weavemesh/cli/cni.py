@@ -27,7 +27,7 @@ def cni() -> None:
 def install(*, bin_dir: str, conf_dir: str, force: bool) -> Result:
     """Install the CNI executables and configuration.
 
-    This command is safe to run repeatedly. A modified configuration is kept unless you pass --force.
+    This command is idempotent. A modified configuration is kept unless you pass --force.
     """
     # Fail before installing anything if the CNI configuration file that ships with weavemesh is missing.
     installation.check_complete()

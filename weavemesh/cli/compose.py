@@ -55,8 +55,8 @@ def compose(
 ) -> Result:
     """Prepare the Compose project in this directory for the mesh, and choose which services run on this host.
 
-    This command writes an override file and does not modify your own files. `docker compose up` then starts the chosen
-    services, which can reach the project's other services by name on any host. Requires Compose 2.24.4 or newer.
+    This command writes only an override file. `docker compose up` then starts the chosen services, which reach the
+    others by name on any host. Requires Compose 2.24.4 or newer.
     """
     if bool(services) + runs_all + prints_policies > 1:
         raise UserError("services, --all and --policies exclude each other", remedy="give one of them", exit_status=2)

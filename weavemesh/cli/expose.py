@@ -22,8 +22,8 @@ from weavemesh.containers.pods.requests import EXPOSE, ExposeRequest
 def expose(cli: Invocation, address: str | None) -> Output:
     """Assign this host an additional mesh address and print it.
 
-    Machines outside the mesh can then reach pods through this host. Pods see the new address as the source of that
-    traffic. The address persists across restarts until you run `weavemesh hide`.
+    Machines outside the mesh can then reach containers through this host, with the new address as their source. It
+    persists until `weavemesh hide`.
     """
 
     def ask(agent: ApiClient) -> Result:

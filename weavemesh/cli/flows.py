@@ -76,12 +76,11 @@ class _Filter(NamedTuple):
 def flows(cli: Invocation, *, follow: bool, pod: str | None, to: str | None, dropped: bool) -> Output:
     """List the connections of this host's pods and containers, including those denied by network policies.
 
-    By default, the list shows the connections that the kernel is currently tracking, plus recently denied ones. With
-    --follow, each connection is printed when it starts and again when the kernel stops tracking it. For TCP, that is
-    two minutes after the connection closes.
+    The list has the connections that the kernel tracks, and recently denied ones. --follow prints each when it starts
+    and when the kernel forgets it: for TCP, two minutes after it closes.
 
-    A connection that another host denies appears as unanswered on this host and as denied on the other host. Servers
-    outside the mesh are shown by the DNS name that the pod looked up.
+    A connection that another host denies is unanswered here. Outside servers have the DNS name that the client looked
+    up.
     """
     wanted = _Filter(pod, to, dropped)
     return cli.follow(partial(_events, cli, wanted)) if follow else cli.ask(partial(_current, cli, wanted))

@@ -47,8 +47,7 @@ def _topics(context: click.Context, _: click.Parameter, typed: str) -> list[str]
 def help(context: click.Context, words: tuple[str, ...], *, lists_all: bool) -> Result | None:
     """Show help for a command or a problem code.
 
-    For a problem code, the help explains what the problem means, how to find the cause, and how to fix it. Use `help
-    problems` to list all codes. Neither root privileges nor a running agent are required.
+    `help problems` lists all codes. This command needs neither root nor a running agent.
     """
     root, program = _root(context), context.obj.program
     commands = root.list_commands(context)

@@ -53,8 +53,8 @@ def invite(
 ) -> Output:
     """Print a command that lets a new host join the mesh.
 
-    Anyone who uses the invitation receives the cluster secret and becomes a full member of the mesh. Only this host
-    knows the invitation, so the new host must be able to reach this host.
+    Anyone who uses the invitation receives the cluster secret and becomes a full member. The new host must be able to
+    reach this one.
     """
     if unsigned and not install:
         raise UserError("--unsigned is for --install", remedy="leave it out", exit_status=2)

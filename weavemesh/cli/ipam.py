@@ -20,7 +20,7 @@ from weavemesh.containers.ipam import requests
 @click.argument("second", required=False, metavar="[ADDRESS|NAME]")
 @click.pass_obj
 def ipam(cli: Invocation, action: str, subject: str, second: str | None) -> Output:
-    """Allocate, release or look up addresses. IDENT is a name of your choice that identifies the holder of an address.
+    """Allocate, release or look up addresses. IDENT is your name for an address's holder.
 
     \b
     lookup ADDRESS|NAME|IDENT  show what uses an address, or the address of a name

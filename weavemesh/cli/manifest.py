@@ -91,7 +91,7 @@ def manifest(
 ) -> Result:
     """Print the Kubernetes manifest that runs weavemesh on all nodes of a cluster.
 
-    To set agent options that are not listed here, add them to the manifest as environment variables of the agent.
+    Add other options to the manifest as environment variables of the agent.
     """
     given = given_options(options)
     if join:

@@ -53,9 +53,8 @@ _COLUMNS = (
 def mirror(cli: Invocation, *, name: str | None, to: str | None, stop: bool, port: Port | None) -> Output:
     """Mirror the traffic of a pod or container on this host to a collector, or list all mirrors.
 
-    A copy of every packet to or from the pod is encapsulated in VXLAN and sent over the encrypted mesh to UDP port 4789
-    on the collector. Mirroring persists across restarts. It ends when you use --stop, or when the pod or the collector
-    has been gone for 10 minutes.
+    Copies travel through the mesh in VXLAN, to the collector's UDP port 4789. A mirror survives restarts, and ends with
+    --stop or when either end has been gone for 10 minutes.
     """
     if name is None:
         if to or stop or port:

@@ -81,11 +81,11 @@ def policy() -> None:
 def apply(cli: Invocation, *, files: Sequence[str], recursive: bool, filename: Sequence[str]) -> Output:
     """Add or update network policies on this host.
 
-    A policy replaces any existing policy with the same name. Files can contain NetworkPolicies, ClusterNetworkPolicies
-    and short-form policies, including lists as printed by `kubectl get -o yaml`. Other Kubernetes objects are ignored.
+    A policy replaces any existing policy with the same name. Files can contain NetworkPolicies, ClusterNetworkPolicies,
+    lists and the short form. Other Kubernetes objects are ignored.
 
-    The policies apply to containers on this host, and on any host that names this host in `--policy-from`. Prefer
-    `policies` in the mesh file (`weavemesh apply`), which reaches all hosts.
+    Hosts that name this one in --policy-from also enforce them. Prefer `policies` in the mesh file (`weavemesh apply`),
+    which reaches all hosts.
     """
     request = _read([*files, *filename], is_recursive=recursive)
 
@@ -114,7 +114,7 @@ def delete(cli: Invocation, names: tuple[str, ...]) -> Output:
 def list_policies(cli: Invocation) -> Output:
     """List the network policies that apply on this host.
 
-    Any rules that this release cannot enforce are listed below the table, along with how they are handled instead.
+    Rules that this release cannot enforce are explained below the table.
     """
     how = "kubectl apply -f FILE" if cli.program.is_plugin else "weavemesh apply FILE"
     empty_note = (
@@ -137,11 +137,9 @@ def list_policies(cli: Invocation) -> Output:
 def watch(cli: Invocation) -> Output:
     """Watch for connections that network policies deny.
 
-    Recent denials are printed first, followed by new ones until you interrupt the command. The number at the end of a
-    line is the packet count.
+    Recent denials come first, followed by new ones. Each line ends with the packet count.
 
-    A connection is denied on the host that runs the pod whose policies forbid it. Run this command on that host, or
-    select the host with --on.
+    Run this command on the restricted container's host.
     """
 
     def denials(agent: ApiClient) -> Iterator[Result]:

@@ -22,8 +22,7 @@ def reset(cli: Invocation, state_dir: str | None, interface: str | None) -> Resu
     """Like `down`, but also delete this host's identity and addresses.
 
     The next `weavemesh up` starts as a new host. Nothing is deleted if the state directory contains files that do not
-    belong to weavemesh. When you run this command in the agent's pod on a Kubernetes node, the agent archives its state
-    and restarts automatically.
+    belong to weavemesh. On Kubernetes, the agent archives its state and restarts.
     """
     if is_in_pod():
         return reset_agent(cli.agent())

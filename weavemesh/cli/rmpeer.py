@@ -25,8 +25,8 @@ from weavemesh.mesh.control.requests import FORGET, ForgetRequest
 def rmpeer(cli: Invocation, *, peer: str | None, without_secret: bool) -> Output:
     """Remove a host that is permanently gone, so that its addresses can be reused.
 
-    Run this command on any one host in the mesh. A running host cannot be removed. If a removed host does return, it
-    resumes normal operation unless other hosts are already using its addresses.
+    Run this on any one host. A running host cannot be removed, and one that returns keeps its addresses unless others
+    already use them.
     """
     if (peer is None) != without_secret:
         name = f"{cli.program.name} rmpeer"

@@ -52,11 +52,10 @@ def secret(
 ) -> Result:
     """Create the cluster secret, show its fingerprint, or rotate it.
 
-    All hosts share one cluster secret, which a host needs in order to join the mesh.
+    A host needs the cluster secret to join the mesh.
 
-    `rotate` replaces the secret while the mesh keeps running. It first creates a second secret, which is accepted
-    alongside the old one. Copy the new secret's file to all other hosts and run `rotate` on each of them. Once
-    `weavemesh status` reports that all hosts accept the new secret, run `rotate --forget` on every host.
+    `rotate` adds a second secret to the running mesh. Copy its file to all other hosts, and run `rotate` there. Once
+    `weavemesh status` reports that all accept it, run `rotate --forget` everywhere.
     """
     if forget and action != "rotate":
         raise UserError("--forget is for 'secret rotate'", remedy="leave it out", exit_status=2)

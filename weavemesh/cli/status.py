@@ -45,7 +45,7 @@ _PARTS: Final[Mapping[str, Callable[[StatusReport], Result]]] = {
 def status(cli: Invocation, part: str | None, *, details: bool) -> Output:
     """Show the status of this host and the mesh, including any problems.
 
-    The exit status is 0 only if there are no problems, regardless of which part is shown.
+    Any problem makes the exit status 1, whichever part is shown.
     """
 
     def ask(agent: ApiClient) -> Result:

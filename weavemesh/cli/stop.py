@@ -19,9 +19,9 @@ from weavemesh.config.proxy import REJECTION_FILE
 @click.command(cls=Command, example="stop && weavemesh up")
 @click.pass_obj
 def stop(cli: Invocation) -> Result:
-    """Stop the agent. Tunnels and pods keep working.
+    """Stop the agent. Tunnels and containers keep working.
 
-    Only the paths that the agent carries itself pause: tunnels over TCP, and what it relays between IPv4 and IPv6.
+    Only tunnels over TCP, and relaying between IPv4 and IPv6, pause.
     """
     notes, agent = [], RunningAgent.find(cli.run_dir)
     # Damaged state must not prevent the stop.

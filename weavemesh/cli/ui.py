@@ -19,8 +19,8 @@ from weavemesh.operations.ui.watch import Watcher
 def ui(cli: Invocation) -> None:
     """Show hosts, pods, connections and denied traffic in a browser.
 
-    This command prints the URL of the page and runs until you press Ctrl-C. The page is accessible only from this
-    machine. It shows all hosts and pods in the mesh, but connections only for the hosts being queried (see --on).
+    The page is served on localhost until you press Ctrl-C. It shows the whole mesh, but only the connections of the
+    queried hosts (see --on).
     """
     if cli.hosts is None:
         hosts, list_again = Hosts([TargetHost("", cli.agent())]), None

@@ -153,9 +153,9 @@ def up(
     On the first start, a new mesh is created if no hosts are given. New hosts that list each other form a single mesh
     together.
 
-    The hosts, address ranges, port and a few other options are kept for the next start. Use `weavemesh set` to store
-    any option. If the systemd service is enabled, this command starts the service. Each option also has a variable,
-    such as WEAVEMESH_IPALLOC_RANGE for --ipalloc-range.
+    Only the hosts, ranges, port and a few other options are kept; `weavemesh set` stores any. If the systemd service is
+    enabled, this command starts the service. Each option also has a variable, such as WEAVEMESH_IPALLOC_RANGE for
+    --ipalloc-range.
     """
     if init or enable or unset or foreground or invitation is not None:
         refuse_in_pod("up")

@@ -7,7 +7,7 @@ SECRET_UNUSABLE = Code(
     name="secret-unusable",
     meaning="The cluster secret is missing, damaged or weak. The agent does not start; a running agent keeps its "
     "previous secret.",
-    cause="The message gives the reason. `weavemesh secret fingerprint` runs the same checks.",
+    cause="`weavemesh secret fingerprint` runs the same checks.",
     remedy="Copy the file from another host. Only for a new mesh, run `weavemesh secret --write`.",
     node_remedy="correct the Secret `weavemesh`, which needs the secret of the mesh, or 32 random bytes in base64 for "
     "a new mesh; to keep a weak secret, set WEAVEMESH_FORCE_WEAK_SECRET=yes in the DaemonSet",
@@ -15,7 +15,7 @@ SECRET_UNUSABLE = Code(
 KEY_DAMAGED = Code(
     name="key-damaged",
     meaning="A host key and its copy are damaged, so the agent cannot start with the same identity.",
-    cause="The message names the file. Check `dmesg` for disk errors.",
+    cause="Check `dmesg` for disk errors.",
     remedy="Restore the file from a backup. Or run `weavemesh reset`, join again, and remove the old identity with "
     "`weavemesh rmpeer`.",
     node_remedy=f"restore that file on the node from a backup; or {node.RESET}, and then its other pods",
@@ -24,6 +24,6 @@ ROTATION_POSTPONED = Code(
     name="rotation-postponed",
     meaning="The WireGuard key was not rotated, because a stopped or unreachable agent would miss the new key and lose "
     "its working tunnel. `--rotate-key-every` waits at most one day.",
-    cause="The message names the host. Run `weavemesh status` there.",
+    cause="Run `weavemesh status` on that host.",
     remedy="Start the agent there. If the key must change now, run `weavemesh rotate-key --force`.",
 )

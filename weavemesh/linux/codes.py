@@ -58,22 +58,22 @@ SYSCTL_FAILED = Code(
 KERNEL_FEATURE_MISSING = Code(
     name="kernel-feature-missing",
     meaning="A feature in use needs kernel support that this host lacks. Other features still work.",
-    cause="The message names the module or build option. `modprobe MODULE` shows why loading fails.",
+    cause="`modprobe MODULE` shows why loading fails.",
     remedy="Install the module, or boot a kernel that has it. Then restart the agent.",
     node_note=node.RESTART,
 )
 NFTABLES_FAILED = Code(
     name="nftables-failed",
     meaning="The kernel rejects an nftables table needed for the packet filter, policies, names, mirrors or relays.",
-    cause="The message includes the kernel's error. `lsmod | grep nf` lists the loaded modules.",
+    cause="`lsmod | grep nf` lists the loaded modules.",
     remedy="Use Linux 5.3 or later, with the nf_tables and nft_* modules. The agent retries every 2 s.",
 )
 LEFTOVERS_STAY = Code(
     name="leftovers-stay",
     meaning="The agent cannot remove nftables tables or interfaces that a newer release may have left. After a "
     "downgrade, they can forward packets that policies deny.",
-    cause="The message includes the kernel's error. See `nft list tables` and `ip link`.",
-    remedy="Fix that error. The agent retries every 10 s.",
+    cause="See `nft list tables` and `ip link`.",
+    remedy="Fix the reported error. The agent retries every 10 s.",
     follows=(NFTABLES_FAILED,),
 )
 PACKET_LOG_FAILED = Code(
@@ -87,7 +87,7 @@ PACKET_LOG_FAILED = Code(
 FIREWALL_DROPS = Code(
     name="firewall-drops",
     meaning="Another firewall drops container traffic, DNS queries or tunnel probes.",
-    cause="The message names the filter. `nft list ruleset` shows its rules.",
+    cause="`nft list ruleset` shows its rules.",
     remedy="Run the suggested command, and add its rules to that firewall's configuration.",
 )
 BRIDGE_BLOCKED = Code(
@@ -107,7 +107,6 @@ KEEPS_CHANGING = Code(
     name="keeps-changing",
     meaning="Another process keeps changing the mesh's tunnel device, routes or settings. Packets are lost until the "
     "agent restores them, every 10 s.",
-    cause="The message names the process if known: often NetworkManager, systemd-networkd or a script. `ip monitor` "
-    "shows the changes.",
+    cause="It is often NetworkManager, systemd-networkd or a script. `ip monitor` shows the changes.",
     remedy="Configure that process to ignore the `wm*` interfaces and their routes.",
 )

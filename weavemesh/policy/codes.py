@@ -7,7 +7,7 @@ POLICY_INVALID = Code(
     name="policy-invalid",
     meaning="This host cannot read a network policy from Kubernetes or from another host. The policy has no effect "
     "here; all others apply.",
-    cause="The message names the policy and its field. `weavemesh policy list` shows the policies that apply.",
+    cause="`weavemesh policy list` shows the policies that apply.",
     remedy="Correct the policy. If a later release has published it, upgrade weavemesh on this host.",
 )
 POLICY_UNSUPPORTED = Code(
@@ -42,7 +42,7 @@ POLICY_HOST_AMBIGUOUS = Code(
     name="policy-host-ambiguous",
     meaning="Several hosts share a `--policy-from` name. Only the first holder's policies apply, or none if this host "
     "cannot tell which was first.",
-    cause="The message includes their IDs. `weavemesh status peers` shows their addresses.",
+    cause="`weavemesh status peers` shows their IDs and addresses.",
     remedy="Rename the other hosts, or run `weavemesh set --policy-from ID`.",
     node_note=node.option("policy-from"),
 )
@@ -64,8 +64,7 @@ CLUSTER_DNS_UNKNOWN = Code(
     name="cluster-dns-unknown",
     meaning="A network policy names domains, but the cluster's DNS Service is unknown, so its responses allow no "
     "connections.",
-    cause="The agent looks for Services with port 53 in the namespaces `kube-system` and `openshift-dns`. The message "
-    "says whether there is none, or why the API server does not list them.",
+    cause="The agent looks for Services with port 53 in the namespaces `kube-system` and `openshift-dns`.",
     remedy="Apply the full manifest of this release, or create the Service in `kube-system`.",
     follows=(POLICIES_OUTDATED,),
 )
@@ -73,7 +72,7 @@ DNS_DENIED = Code(
     name="dns-denied",
     meaning="Network policies allow domains for some containers but deny their DNS queries, so the domain rules allow "
     "nothing.",
-    cause="A ClusterNetworkPolicy that denies the rest also denies DNS. The message names the policy.",
+    cause="A ClusterNetworkPolicy that denies the rest also denies DNS.",
     remedy="Add the suggested rule, which accepts UDP and TCP port 53 to the DNS server, before the denial.",
 )
 RESOLVER_IGNORED = Code(

@@ -67,7 +67,7 @@ class Denial(Struct, frozen=True, kw_only=True):
     remedy: str
     """How to allow the connection. Empty if there is nothing to do."""
     dropped: bool
-    """True if the packets were dropped. False if this host only logs denied packets (`--policy observe`)."""
+    """False if this host only logs denied packets (`--policy observe`)."""
     group: str | None = None
     """The multicast group to which the packets were sent, if any. `server` is then a member of the group."""
     domain: str | None = None
@@ -130,7 +130,7 @@ class Applied(Struct, frozen=True, kw_only=True):
     policies: dict[str, str]
     """Outcome for each policy name: `created`, `configured` or `unchanged`."""
     problems: tuple[Problem, ...] = ()
-    """Warnings about rules that will not work as intended, or that the policies could not be saved to disk yet."""
+    """Warnings about ineffective rules, or policies that are not stored yet."""
 
 
 class DeleteRequest(Struct, frozen=True, kw_only=True):
@@ -149,12 +149,11 @@ class PolicySummary(Struct, frozen=True, kw_only=True):
     host as given in `--policy-from`.
     """
     selects: str
-    """Human-readable selector of the pods or containers that the policy applies to."""
+    """The policy's selector, in human-readable form."""
     pods: int
     """Number of selected pods or containers on this host."""
     unsupported: tuple[str, ...] = ()
-    """One sentence for each field or rule of the policy that this release cannot enforce, saying what happens instead.
-    """
+    """The effect of each field or rule that this release cannot enforce."""
 
 
 class ConnectionRequest(Struct, frozen=True, kw_only=True, omit_defaults=True):
@@ -196,10 +195,9 @@ class PolicyStatus(Struct, frozen=True, kw_only=True):
     denied_ingress: int = 0
     """Number of denied packets to pods on this host. Resets to 0 when the whole rule set is replaced."""
     denied_egress: int = 0
-    """Number of denied packets from pods on this host. Resets to 0 when the whole rule set is replaced."""
+    """Like `denied_ingress`, for packets from these pods."""
     hosts: Mapping[str, str] = {}
-    """Maps each host name given in `--policy-from` to the ID of that host. The policies of these hosts also apply here.
-    """
+    """The ID of each host that `--policy-from` names."""
     fingerprint: str | None = None
     """Hash of the policies, equal on hosts with the same policies. None if the agent is too old to report it."""
     mesh_file_selects_pods: bool = False

@@ -35,7 +35,7 @@ REVISION_UNSUPPORTED = Code(
     name="revision-unsupported",
     meaning="The mesh file has parts that need a newer release. If they are policies, a plain host denies all "
     "connections that no other policy allows.",
-    cause="The message names the part. `weavemesh status peers` shows each host's version.",
+    cause="`weavemesh status peers` shows each host's version.",
     remedy="Upgrade weavemesh on this host, or apply a file without that part.",
 )
 ADMIN_KEY_MISSING = Code(

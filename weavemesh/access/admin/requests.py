@@ -58,7 +58,7 @@ class MissingHost(Struct, frozen=True, kw_only=True):
     """A host that has not applied the revision."""
 
     name: str
-    """The peer ID of the host that has not applied the revision of the mesh file."""
+    """The host's ID."""
     nickname: str
     reason: str
     """Why the host lacks the revision: `unreachable`, `behind`, `no-key`, `other-key` or `too-old`."""
@@ -68,16 +68,14 @@ class Spread(Struct, frozen=True, kw_only=True):
     """The result of `weavemesh apply`. With `--dry-run`, the changes that it would make."""
 
     revision: int
-    """The revision number of the mesh file on the host that ran the command, or 0 if there is no mesh file."""
+    """The queried host's revision number, or 0 if it has no mesh file."""
     changes: Mapping[str, str]
-    """Maps each item of the mesh file, such as `policy/NAME`, to how it changed: `created`, `configured`, `deleted` or
-    `unchanged`.
-    """
+    """The outcome for each item, such as `policy/NAME`: `created`, `configured`, `deleted` or `unchanged`."""
     hosts: int
     """The number of hosts that have applied this revision."""
     missing: tuple[MissingHost, ...]
     local_policies: tuple[str, ...]
-    """The peer IDs of the hosts that have network policies of their own, in addition to those in the mesh file."""
+    """The IDs of the hosts that also have local policies."""
 
 
 class Trusted(Struct, frozen=True, kw_only=True):
@@ -86,7 +84,7 @@ class Trusted(Struct, frozen=True, kw_only=True):
     admin: str
     """The public key and minimum revision, in the format that `--admin` and `weavemesh admin trust` accept."""
     key_file: str | None = None
-    """The path of the private admin key that `weavemesh admin create` has written. None for other commands."""
+    """The private key's path after `weavemesh admin create`, or else None."""
 
 
 class Shown(Struct, frozen=True, kw_only=True):

@@ -5,6 +5,6 @@ from weavemesh.base.problem import Code
 DEVICE_BLOCKED = Code(
     name="device-blocked",
     meaning="A laptop or phone cannot connect, or cannot reach the internet, through this host.",
-    cause="The message gives the reason. After a restore, the device's address may be taken.",
+    cause="After a restore, the device's address may be taken.",
     remedy="Fix the cause, or remove and re-add the device.",
 )

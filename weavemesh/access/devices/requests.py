@@ -46,7 +46,7 @@ class DeviceSettings(Struct, frozen=True, kw_only=True):
 
 
 class AddedDevice(Struct, frozen=True, kw_only=True):
-    """A laptop or phone that was just added to the mesh as a WireGuard client of this host."""
+    """A newly added laptop or phone."""
 
     addresses: tuple[str, ...]
     """The device's mesh addresses, IPv4 first."""
@@ -77,9 +77,7 @@ class DeviceStatus(Struct, frozen=True, kw_only=True):
     missing_networks: tuple[str, ...]
     """Routed networks that are missing from the device's configuration file, other than those deliberately excluded."""
     excluded_networks: tuple[str, ...] = ()
-    """The networks that were deliberately omitted from the device's WireGuard configuration: those given with
-    `--exclude` and, where necessary, the address at which the device connects to this host.
-    """
+    """The networks that the device's file omits on purpose: those of `--exclude` and, if necessary, its endpoint."""
     has_internet: bool = False
     """True if the device was added with `--internet`."""
 

@@ -30,8 +30,8 @@ ROUTE_UNSAFE = Code(
 ROUTE_OVERLAP = Code(
     name="route-overlap",
     meaning="A local network overlaps a route, so part of one of them is unreachable.",
-    cause="The message names the interface. Docker allocates a network per Compose project, from 172.17.0.0/16 "
-    "upwards. A bridge's name contains its ID from `docker network ls`.",
+    cause="Docker allocates a network per Compose project, from 172.17.0.0/16 upwards. A bridge's name contains its "
+    "ID from `docker network ls`.",
     remedy="Renumber the local network. For Docker, set `default-address-pools` in daemon.json.",
 )
 ROUTE_SHADOWED = Code(

@@ -19,22 +19,20 @@ class RouteStatus(Struct, frozen=True, kw_only=True):
     peers: tuple[str | None, ...]
     """The peer ID of each gateway. An entry is None while its name cannot be resolved."""
     state: State
-    """How this host handles packets for the routed network. It sends them to a gateway (`active`), is a gateway itself
+    """How this host handles the network's packets. It sends them to a gateway (`active`), is a gateway itself
     (`serving`), leaves them to its ordinary routing table (`skipped`), or drops them because no gateway is usable
     (`no-gateway`).
     """
     gateway: str | None = None
     """The gateway in use, if the route is `active`."""
     reason: str = ""
-    """Explains why the route is skipped, why gateways are unusable, and which addresses are excluded."""
+    """Why the route is skipped, why gateways are unusable, and which addresses are excluded."""
     is_option: bool = False
     """True if the route comes from `--route`."""
     sources: tuple[Source, ...] = ()
     """Where the route was configured. `local` means `route add` or an invitation. Empty for release 0.3.0 agents."""
     exceptions: tuple[str, ...] = ()
-    """The prefixes within the routed network that this host does not reach through the mesh, for example because they
-    belong to its own LAN, routers or containers.
-    """
+    """The parts of the network that bypass the mesh here, such as this host's LAN, routers or containers."""
 
     @property
     def peer(self) -> str | None:

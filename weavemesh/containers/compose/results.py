@@ -9,14 +9,12 @@ class PreparedProject(Struct, frozen=True, kw_only=True):
     """A Compose project whose override file has been written."""
 
     file: str
-    """The path of the generated Compose override file, which connects the project's services to the mesh."""
+    """The path of the override file."""
     project: str
     services: list[str]
     """The services that run on this host."""
     variable: str | None
-    """The `COMPOSE_FILE=…` line to add to `.env` so that Compose reads the generated file. None if Compose already
-    reads that file.
-    """
+    """The `COMPOSE_FILE=…` line to add to `.env`, or None if Compose already reads the override."""
 
 
 class ProjectPolicies(Struct, frozen=True, kw_only=True):

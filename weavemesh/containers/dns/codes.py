@@ -7,7 +7,7 @@ DNS_PORT_TAKEN = Code(
     name="dns-port-taken",
     meaning="The agent's DNS server cannot listen, so containers cannot resolve names. Usually another DNS server "
     "listens on all addresses, and the kernel cannot share port 53.",
-    cause="The message names the process if it is visible. See also `ss -lnptu sport = :53`.",
+    cause="See `ss -lnptu sport = :53`.",
     remedy="Bind that process to its own addresses, or run `weavemesh set --no-dns`.",
     node_note=node.option("no-dns"),
 )

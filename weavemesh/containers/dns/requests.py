@@ -34,19 +34,17 @@ class DnsStatus(Struct, frozen=True, kw_only=True):
 
     domain: str
     upstream: tuple[str, ...]
-    """The host's resolvers, to which queries for names outside the mesh are forwarded."""
+    """The host's resolvers for names outside the mesh."""
     entries: int
     """The number of names in the mesh."""
     answered: int
     """The number of queries handled since the agent started."""
     dropped: int
-    """The number of queries that were dropped because of overload."""
+    """The number of queries dropped under overload."""
     shared_names: Mapping[str, tuple[str, ...]] = {}
-    """The host names that more than one host uses, each mapped to the peer names of those hosts. DNS names of the form
-    NAME.HOST do not resolve if HOST is ambiguous in this way.
-    """
+    """The peer names of the hosts that share each host name. NAME.HOST does not resolve for these."""
     problem: Problem | None = None
-    """The reason why containers cannot resolve names outside the mesh. None if there is no such problem."""
+    """Why containers cannot resolve names outside the mesh."""
 
 
 class ReplicasQuery(Struct, frozen=True, kw_only=True):

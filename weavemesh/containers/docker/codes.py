@@ -14,7 +14,7 @@ DOCKER_UNREACHABLE = Code(
 DOCKER_PLUGIN_FAILED = Code(
     name="docker-plugin-failed",
     meaning="The agent cannot act as Docker's network plugin, or cannot read container names.",
-    cause="The message gives the reason. Only one agent per host can own /run/docker/plugins/weavemesh.sock.",
+    cause="Only one agent per host can own /run/docker/plugins/weavemesh.sock.",
     remedy="Follow the remedy in the message. The agent retries every 2 s.",
 )
 CONTAINER_CUT_OFF = Code(
@@ -45,7 +45,7 @@ DOCKER_SUBNETS = Code(
 CONTAINER_NOT_STARTED = Code(
     name="container-not-started",
     meaning="Docker could not restart a container because of the mesh, and the agent cannot start it either.",
-    cause="The message includes dockerd's error. Often another container has taken the `--ip` address.",
+    cause="Often another container has taken the `--ip` address.",
     remedy="Fix the cause. The agent retries until you run `docker update --restart no NAME`.",
 )
 PORT_NOT_PUBLISHED = Code(

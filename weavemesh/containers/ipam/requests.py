@@ -59,11 +59,11 @@ class Holder(Struct, frozen=True, kw_only=True):
 
     address: str
     ipv6: str | None
-    """The IPv6 address that is paired with the IPv4 `address`; None until there is an address ring."""
+    """The corresponding IPv6 address; None until there is an address ring."""
     ident: str | None
-    """The ident that holds the address on this host; None if there is none."""
+    """The ident that holds the address on this host, if any."""
     peer: str | None
-    """The host that owns the block containing the address; None if it is unknown."""
+    """The owner of the address's block, if known."""
     nickname: str
     name: str | None = None
     """What uses the address: the "namespace/name" of a pod, or the name of a container or host."""

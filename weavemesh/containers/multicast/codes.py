@@ -35,7 +35,7 @@ TOO_MANY_GROUPS = Code(
     name="too-many-groups",
     meaning="Local containers have joined more multicast groups than this host can announce, so they miss some groups' "
     "packets.",
-    cause="A host supports 256 members, 4,096 groups and 16,384 memberships; fewer with random group addresses. "
-    "Members with the most groups lose their newest ones.",
+    cause="The limits in docs/reference/limits.md are lower for random group addresses. Members with the most groups "
+    "lose their newest ones.",
     remedy="Join fewer groups, or run some members on other hosts.",
 )

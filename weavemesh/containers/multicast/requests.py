@@ -33,9 +33,7 @@ class GroupStatus(Struct, frozen=True, kw_only=True):
     group: str
     members: tuple[MemberStatus, ...]
     sent: int
-    """The number of packets that this host's pods have sent to the group, including denied packets. Each fragment is
-    counted.
-    """
+    """The number of packets and fragments that this host's pods have sent to the group, even if denied."""
     received: int
     """The number of packets that have arrived for the group's members on this host."""
 
@@ -54,9 +52,7 @@ class Dropped(Struct, frozen=True, kw_only=True):
 
 
 class Groups(Struct, frozen=True, kw_only=True):
-    """All multicast groups in the mesh. The counts of sent, received and dropped packets start at 0 when the agent
-    starts.
-    """
+    """All multicast groups in the mesh. Packets are counted since the agent's start."""
 
     groups: tuple[GroupStatus, ...]
     dropped: Dropped

@@ -12,14 +12,14 @@ POD_ADDRESS_LOST = Code(
 EXPOSE_FAILED = Code(
     name="expose-failed",
     meaning="The kernel rejects the local route for the `weavemesh expose` address, so its packets are lost.",
-    cause="The message includes the kernel's error. See `ip route show table local`.",
+    cause="See `ip route show table local`.",
     remedy="Check that `lo` is up. The agent retries every 30 s until you run `weavemesh hide`.",
 )
 CNI_PLUGIN_MISSING = Code(
     name="cni-plugin-missing",
     meaning="A pod's `hostPort` or bandwidth annotation has no effect, because its node lacks the standard CNI plugin "
     "`portmap` or `bandwidth`.",
-    cause="The message names the plugin and a pod. The agent searches the CNI binary directory at startup.",
+    cause="The agent searches the CNI binary directory at startup.",
     remedy="Install the plugin there, for example from the containernetworking-plugins or kubernetes-cni package. "
     "Restart the agent's pod, then the affected pods.",
 )

@@ -19,7 +19,7 @@ class ExposeRequest(Struct, frozen=True, kw_only=True):
 
 
 class Exposed(Struct, frozen=True, kw_only=True):
-    """The mesh addresses that `weavemesh expose` has given this host in addition to its own, IPv4 first."""
+    """The additional mesh addresses from `weavemesh expose`, IPv4 first."""
 
     addresses: tuple[str, ...]
 

@@ -19,7 +19,7 @@ NO_RING = Code(
     name="no-ring",
     meaning="This host has no address ring yet, so neither it nor its containers get addresses. It is waiting for the "
     "other initial hosts, or for the mesh it is joining.",
-    cause="The message names those hosts. `weavemesh status targets` shows why they do not respond.",
+    cause="`weavemesh status targets` shows why they do not respond.",
     remedy="Start them, wait while the agent retries, or add another with `weavemesh connect HOST`. Do not create a "
     "second mesh: two meshes with containers cannot merge. To create a first mesh on one host, see "
     "docs/concepts/addresses.md.",
@@ -122,7 +122,7 @@ RANGE_OVERLAP = Code(
     name="range-overlap",
     meaning="The mesh's address range overlaps one of this host's routes, so the agent does not start. On Kubernetes, "
     "it must not overlap Service or node addresses either.",
-    cause="The message names the first overlap. `ip route` lists the routes.",
+    cause="`ip route` lists the routes.",
     remedy="On all hosts, run `weavemesh set` with the same unused `--ipalloc-range` or `--ipalloc-range6`.",
     node_note=node.RANGES,
 )

@@ -26,7 +26,6 @@ class NameStatus(Struct, frozen=True, kw_only=True):
     peer: str
     """The name of the peer that publishes the entry. Empty for the mesh file."""
     nickname: str
-    """The nickname of the peer that publishes the entry."""
     conflict: str | None = None
     """Why this name does not resolve.
 
@@ -35,9 +34,9 @@ class NameStatus(Struct, frozen=True, kw_only=True):
     cluster: str | None = None
     """The peer's Kubernetes cluster, as `status` shows it. None unless the mesh spans several clusters."""
     is_foreign: bool = False
-    """Whether the peer that publishes this name is in a different Kubernetes cluster from the host that was queried."""
+    """Whether the peer and the queried host are in different Kubernetes clusters."""
     exports: tuple[str, ...] = ()
-    """The DNS names of the Kubernetes Services that are exported to the mesh and have this pod as a ready endpoint.
+    """The DNS names of the exported Services for which this pod is ready.
 
     The pod's own names in headless Services are included. The names do not include the mesh's domain.
     """

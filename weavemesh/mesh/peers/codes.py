@@ -35,7 +35,7 @@ NOT_WEAVEMESH = Code(
 PROXY_FAILED = Code(
     name="proxy-failed",
     meaning="The HTTP proxy is unreachable, rejects the credentials, or refuses to connect to another host.",
-    cause="The message includes the proxy's response. Most proxies allow CONNECT only to port 443.",
+    cause="Most proxies allow CONNECT only to port 443.",
     remedy="Correct the password or run `weavemesh set --proxy URL`, then restart the agent. If only port 443 is "
     "allowed, run `weavemesh set --port 443` on the other host.",
     node_note=node.option("proxy", "port"),
@@ -85,7 +85,7 @@ DUPLICATE_IDENTITY = Code(
 COPIED_HOST = Code(
     name="copied-host",
     meaning="This host has left the mesh, because another machine had its identity first.",
-    cause="Its disk or state directory is a copy. The message names the original if known.",
+    cause="Its disk or state directory is a copy.",
     remedy="Run `weavemesh reset` here, then `weavemesh up HOST` to join as a new host.",
     severity="fatal",
     node_remedy=node.NEW_HOST,

@@ -10,24 +10,22 @@ Token = Annotated[str, Meta(pattern=r"\A[a-z0-9-]{0,64}\Z")]
 
 
 class ConfigSummary(Struct, frozen=True, kw_only=True):
-    """A host's configuration as reported by the host itself. It is not signed with the admin key."""
+    """A host's own claims about its configuration, not signed with the admin key."""
 
     admin_key: Token | None = None
-    """The public admin key that the host trusts, or None if it trusts no key."""
+    """The public admin key that the host trusts, if any."""
     revision: Annotated[int, Meta(ge=0)] = 0
-    """The number of the mesh file revision that the host has applied, or 0 if there is none."""
+    """The number of the applied mesh file revision, or 0 for none."""
     tag: Token = ""
-    """A hash that identifies the mesh file revision that the host has applied. Hosts with equal hashes have the same
-    revision.
-    """
+    """A hash that identifies the applied revision."""
     is_empty: bool = True
     """Whether the applied revision contains no policies and no routes."""
     has_conflict: bool = False
-    """Whether the host's current mesh file revision was written without knowledge of the revision that it replaced."""
+    """Whether the applied revision has replaced a concurrent one."""
     has_policies: bool = False
     """Whether any network policy applies on the host."""
     only_observes: bool = False
-    """Whether the host runs with `--policy observe` and therefore drops no packets."""
+    """Whether the host runs with `--policy observe`."""
     has_local_policies: bool = False
     """Whether any of the host's network policies come from `policy apply` or `--policy-from`."""
     fingerprint: Token | None = None

@@ -18,7 +18,7 @@ class CheckLine(Struct, frozen=True, kw_only=True):
 
     destination: str
     ok: bool | None
-    """True if the test passed, false if it failed, and None if it was not run."""
+    """Whether the test passed, or None if it was not run."""
     sentence: str
     """Describes which packets arrived, or where they were dropped."""
     title: str = ""
@@ -26,7 +26,7 @@ class CheckLine(Struct, frozen=True, kw_only=True):
 
 
 class CheckReport(Struct, frozen=True, kw_only=True):
-    """The results of a check, and the distinct problems that explain any failures."""
+    """A check's results, and the problems that explain any failures."""
 
     ok: bool
     lines: tuple[CheckLine, ...]

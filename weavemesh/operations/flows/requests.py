@@ -7,15 +7,12 @@ from msgspec import Struct, field
 from weavemesh.base.request import Nothing, Poll, Request
 
 Verdict = Literal["allowed", "denied", "would be denied"]
-"""The network policies' verdict on a flow. "would be denied" occurs only if this host does not enforce policies
-(`--policy observe`).
-"""
+"""The policies' verdict. "would be denied" occurs only with `--policy observe`."""
 
 
 State = Literal["open", "new", "ended", "unanswered"]
-"""The state of a flow. "open": the kernel is currently tracking it. "new": it has just started. "ended": TCP has closed
-it, or its conntrack entry has expired. "unanswered": the server has sent nothing, perhaps because policies on its host
-deny the flow.
+""""open": the kernel is currently tracking it. "new": it has just started. "ended": TCP has closed it, or its conntrack
+entry has expired. "unanswered": the server has sent nothing, perhaps because policies on its host deny the flow.
 """
 
 
@@ -23,15 +20,13 @@ class Flow(Struct, frozen=True, kw_only=True):
     """The connections between two addresses that use the same protocol and server port."""
 
     at: float
-    """The Unix time at which the kernel reported the flow. For a denied flow, the time of the most recent denied
-    packet.
-    """
+    """The Unix time of the kernel's report, or of the last denied packet."""
     state: State | None
-    """The connection state. None for packets that network policies deny."""
+    """The connection state, or None for packets that network policies deny."""
     source: str
     """The client's address."""
     source_name: str | None
-    """The client's name: the "namespace/name" of a pod, or the name of a container or host. None if it is unknown."""
+    """The client's name, if known: a pod's "namespace/name", or a container's or host's name."""
     destination: str
     """The address of the server that handles the connection."""
     destination_name: str | None
@@ -45,32 +40,30 @@ class Flow(Struct, frozen=True, kw_only=True):
     multicast group.
     """
     connections: int | None = 1
-    """The number of connections in the flow. None if it is unknown."""
+    """The number of connections, if known."""
     packets: int | None
-    """The number of packets in both directions. None if the kernel has not counted them."""
+    """The packets in both directions, if the kernel has counted them."""
     bytes_: int | None = field(name="bytes")
-    """The number of bytes in both directions. None if the kernel has not counted them."""
+    """The bytes in both directions, if the kernel has counted them."""
     verdict: Verdict
     policies: tuple[str, ...] = ()
     """The network policies that deny the flow."""
     reason: str = ""
-    """A sentence that explains why the flow is denied and how to allow it."""
+    """Why the flow is denied, and how to allow it."""
     domain: str | None = None
     """The DNS name that the client resolved to get the address. Known only on the client's host."""
     gateway: str | None = None
-    """The gateway host through which the client currently reaches the server, if the server is in a routed network.
-    Known only on the client's host.
-    """
+    """The current gateway to the server's routed network. Known only on the client's host."""
     devices: tuple[str, ...] = ()
-    """The flow's addresses that belong to devices such as laptops and phones."""
+    """The flow's addresses that belong to devices."""
     bytes_per_s: float | None = None
-    """The recent throughput in both directions, averaged since the flows were last listed 2 to 150 s earlier. None if
-    they were not listed in that period, or if the kernel has not counted the bytes.
+    """The mean throughput in both directions since the previous listing. None unless that was 2 to 150 s ago and the
+    kernel counts bytes.
     """
     source_cluster: str | None = None
     """The client's Kubernetes cluster, as shown by `status`. None unless the mesh spans several clusters."""
     destination_cluster: str | None = None
-    """The server's Kubernetes cluster, as shown by `status`. None unless the mesh spans several clusters."""
+    """The server's cluster, like `source_cluster`."""
 
 
 class Flows(Struct, frozen=True, kw_only=True):

@@ -11,12 +11,12 @@ MIRROR_FAILED = Code(
 MIRROR_INTERRUPTED = Code(
     name="mirror-interrupted",
     meaning="A mirror's source or collector is gone, so nothing is copied. The mirror expires after ten minutes.",
-    cause="The message says which. `weavemesh ps --all` lists what is running.",
+    cause="`weavemesh ps --all` lists what is running.",
     remedy="Restart it, or run `weavemesh mirror NAME --stop`.",
 )
 MIRROR_DENIED = Code(
     name="mirror-denied",
     meaning="Network policies deny the copies that this host sends to a collector.",
-    cause="The message names the policies. Copies go from this host's address to UDP port 4789.",
+    cause="Copies go from this host's address to UDP port 4789.",
     remedy="Add the suggested ingress rule to the collector's policy.",
 )

@@ -32,13 +32,13 @@ class MirrorStatus(Struct, frozen=True, kw_only=True):
     pod: str
     collector: str
     host: str
-    """The name of the peer that receives the mirrored packets, either itself or in one of its pods."""
+    """The peer name of the collector's host."""
     address: str | None
     """The collector's address. None while the collector is not running."""
     vni: int | None
-    """The VXLAN network identifier of the mirrored packets. None while the pod that receives them is not running."""
+    """The VXLAN network identifier. None while the collector is not running."""
     port: str
-    """The source or destination port to which mirroring is restricted, such as "tcp/80". Empty for all packets."""
+    """The mirrored source or destination port, such as "tcp/80". Empty for all packets."""
     directions: str
     """The mirrored directions: `both`, or `from` if the kernel can only copy packets that the pod sends."""
 

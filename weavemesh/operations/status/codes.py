@@ -55,8 +55,7 @@ ROUTE_OVERRIDDEN = Code(
 PEER_UNREACHABLE = Code(
     name="peer-unreachable",
     meaning="Another host's agent is unreachable, both directly and through other hosts.",
-    cause="The message includes the last error. Run `weavemesh status` on that host, and test its TCP port 6783 from "
-    "here.",
+    cause="Run `weavemesh status` on that host, and test its TCP port 6783 from here.",
     remedy="Start its agent, or open the port. If the host is gone for good, run `weavemesh rmpeer NAME`.",
 )
 NO_TUNNEL = Code(
@@ -114,7 +113,7 @@ VERSIONS_APART = Code(
 HOST_TOO_OLD = Code(
     name="host-too-old",
     meaning="Another host's release lacks a feature that this host uses.",
-    cause="The message names the feature. `weavemesh status peers` shows each host's version.",
+    cause="`weavemesh status peers` shows each host's version.",
     remedy="Upgrade that host, and restart its agent.",
     severity="warning",
 )
@@ -127,6 +126,6 @@ MORE_PROBLEMS = Code(
 PODS_UNREADABLE = Code(
     name="pods-unreadable",
     meaning="The agent cannot list the local containers' interfaces, so the status omits them.",
-    cause="The message includes the kernel's error. `ip link` makes the same request.",
+    cause="`ip link` makes the same request.",
     remedy="Try again. If the problem persists, check `dmesg`.",
 )

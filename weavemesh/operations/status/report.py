@@ -35,14 +35,10 @@ TunnelState = Literal["live", "connecting", "silent", "none"]
 """live: the tunnel answers. connecting: no answer yet. silent: it has stopped answering. none: there is no tunnel."""
 
 ConnectionState = Literal["established", "pending", "retrying", "failed", "connecting"]
-"""The state of a control link, named as in Weave Net. pending: open, but not yet established. retrying: waiting for the
-next attempt.
-"""
+"""The state, named as in Weave Net. pending: open, but not yet established. retrying: waiting for the next attempt."""
 
 TargetState = Literal["connected", "connecting", "retrying", "reached", "ourselves"]
-"""The state of a target. reached: the peer at this address is reachable through other peers, so no direct control link
-is needed.
-"""
+"""A target is "reached" if its peer is reachable through others, and needs no direct control link."""
 
 
 class AgentStatus(msgspec.Struct, frozen=True, kw_only=True):
@@ -50,9 +46,9 @@ class AgentStatus(msgspec.Struct, frozen=True, kw_only=True):
 
     version: str
     name: str
-    """The name of this peer, which is derived from its public key."""
+    """This host's ID."""
     nickname: str
-    """The display name of this host: its host name, or the value of `--nickname`."""
+    """The hostname, or the value of `--nickname`."""
     pid: int
     started_at: float
     """The Unix time at which the agent started."""
@@ -61,48 +57,48 @@ class AgentStatus(msgspec.Struct, frozen=True, kw_only=True):
     """The resident set size of the agent."""
     ready: bool
     waiting_for: str | None
-    """What the agent is waiting for, as a sentence. None once it is ready."""
+    """What the agent is waiting for, or None once it is ready."""
     interface: str
     """The name of the tunnel device."""
     port: int
-    """The port number, used with TCP for control links and with UDP for WireGuard."""
+    """The TCP port of control links, and WireGuard's UDP port."""
     mtu: int | None
     """The MTU of the tunnel device."""
     state_dir: str
     run_dir: str
     conntrack_count: int | None = None
-    """The number of connections that the kernel tracks. None if connection tracking is not in use."""
+    """The number of tracked connections, or None without conntrack."""
     conntrack_max: int | None = None
-    """The maximum number of tracked connections, or 0 for no limit. Above it, the kernel drops new connections."""
+    """The limit above which the kernel drops new connections, or 0 for none."""
     device_is_up: bool = True
     """Whether the tunnel device exists and is up."""
     options: tuple[str, ...] = ()
-    """The options and hosts that the agent was started with, in command-line form."""
+    """The agent's options and hosts, as command-line arguments."""
     kept_options: tuple[str, ...] = ()
-    """The options that were saved by an earlier run and still apply, although they were not given this time."""
+    """The options that were kept from an earlier run."""
     internal_errors: int = 0
     """The number of unexpected exceptions since the agent started. Each affected only one link, request or event."""
     problem: Problem | None = None
-    """The reason why the agent is not ready, if any."""
+    """Why the agent is not ready."""
 
 
 class EncryptionStatus(msgspec.Struct, frozen=True, kw_only=True):
-    """How many peers have an encrypted tunnel. Traffic to the other peers is dropped, never sent unencrypted."""
+    """How many peers have an encrypted tunnel. Traffic to the others is dropped."""
 
     datapath: str
     """The WireGuard implementation: "kernel" or "userspace (wireguard-go)"."""
     peers: int
-    """The number of peers in the mesh, not counting this host."""
+    """The number of other peers."""
     live_tunnels: int
     """The number of other peers whose tunnel answers."""
     coverage: str
-    """A sentence that says how many of the other peers have a live tunnel."""
+    """The number of live tunnels, as a sentence."""
     secret_fingerprint: str
-    """The fingerprint of the cluster secret, identical on all peers of a mesh. It does not reveal the secret."""
+    """A fingerprint that identifies the cluster secret without revealing it."""
     control: str = "TLS 1.3"
     """The protocol that encrypts the control links."""
     enabled: bool = True
-    """Whether encryption is on. It is always true, because there is no plaintext mode."""
+    """Always true, because there is no plaintext mode."""
 
 
 class TargetStatus(msgspec.Struct, frozen=True, kw_only=True):
@@ -111,13 +107,13 @@ class TargetStatus(msgspec.Struct, frozen=True, kw_only=True):
     address: str
     state: TargetState
     peer: str | None
-    """The name of the peer that was found at this address."""
+    """The peer at this address."""
     reason: str | None
     """Why this host has no control link to the target."""
     retry_in_s: float | None
-    """The time until the next connection attempt. None if no attempt is scheduled."""
+    """The time until the next connection attempt, if one is scheduled."""
     problem: Problem | None = None
-    """The same failure as `reason`, with its code and remedy as separate fields."""
+    """The `reason`, with its code and remedy."""
 
 
 class ConnectionStatus(msgspec.Struct, frozen=True, kw_only=True):
@@ -134,20 +130,20 @@ class ConnectionStatus(msgspec.Struct, frozen=True, kw_only=True):
     since_s: float | None
     """How long the link has been open. None for a connection attempt."""
     reason: str | None
-    """The reason why the last connection attempt failed."""
+    """Why the last connection attempt failed."""
 
 
 class PathStatus(msgspec.Struct, frozen=True, kw_only=True, gc=False):
     """A relayed or missing path between two peers, as reported by the sending peer."""
 
     origin: str
-    """The name of the peer at which the path starts, and which reported it."""
+    """The name of the sending peer."""
     peer: str
     """The name of the receiving peer."""
     relay: str | None
     """The name of the relay. None if there is no path."""
     reason: str
-    """The reason why the path is not direct."""
+    """Why the path is not direct."""
 
 
 class SeenStatus(msgspec.Struct, frozen=True, kw_only=True):
@@ -158,12 +154,12 @@ class SeenStatus(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class RelayedStatus(msgspec.Struct, frozen=True, kw_only=True):
-    """A pair of peers that use this host as a relay, and the traffic that it has forwarded for them."""
+    """The traffic that this host has relayed between two peers."""
 
     one: str
-    """The name of one of the two peers whose packets this host relays."""
+    """The name of the first peer."""
     other: str
-    """The name of the peer with which `one` exchanges packets through this relay."""
+    """The name of the second peer."""
     packets: int
     octets: int
     """The total size of the forwarded packets, in bytes."""
@@ -186,9 +182,7 @@ class StreamStatus(msgspec.Struct, frozen=True, kw_only=True):
     is_expected: bool
     """Whether either host runs with `--expect-tcp`."""
     port: int
-    """The UDP port to open so that the stream is no longer needed: the WireGuard port of the host that accepted the
-    stream.
-    """
+    """The accepting host's WireGuard port. Opening it makes the stream unnecessary."""
 
 
 class RouterStatus(msgspec.Struct, frozen=True, kw_only=True):
@@ -201,11 +195,9 @@ class RouterStatus(msgspec.Struct, frozen=True, kw_only=True):
     targets: tuple[TargetStatus, ...]
     connections: tuple[ConnectionStatus, ...]
     own_endpoints: tuple[str, ...] = ()
-    """The "address:port" endpoints on this host's own interfaces, at which other hosts can try to reach its tunnel."""
+    """The tunnel's "address:port" endpoints on this host's own interfaces."""
     seen_as: tuple[SeenStatus, ...] = ()
-    """The source addresses that other peers observe on this host's packets."""
     relayed: tuple[RelayedStatus, ...] = ()
-    """The pairs of peers that use this host as a relay."""
     indirect: tuple[PathStatus, ...] = ()
     """The pairs of peers in the mesh that reach each other only through a relay, or not at all."""
     counters: Mapping[str, int] = {}
@@ -215,14 +207,13 @@ class RouterStatus(msgspec.Struct, frozen=True, kw_only=True):
     terminations: int = 0
     """The number of control links that have closed since the agent started."""
     streams: tuple[StreamStatus, ...] = ()
-    """The TCP connections that carry packets where UDP is blocked."""
 
 
 class PeerStatus(msgspec.Struct, frozen=True, kw_only=True, gc=False):
     """The state of one peer of the mesh, which may be this host."""
 
     name: str
-    """The peer's name, which is derived from its public key. Other fields refer to peers by this name."""
+    """The host's ID, by which other fields refer to it."""
     nickname: str
     """The peer's display name, or empty if it is unknown."""
     ourselves: bool
@@ -234,7 +225,7 @@ class PeerStatus(msgspec.Struct, frozen=True, kw_only=True, gc=False):
     reachable: bool
     """Whether control messages can reach the peer, directly or through other peers."""
     links: tuple[str, ...]
-    """The names of the peers to which this peer has control links."""
+    """The peers to which this peer has control links."""
     via: str | None
     """The path to the peer: "direct", the name of a relay, or None while there is no working path."""
     datapath: str | None
@@ -247,7 +238,7 @@ class PeerStatus(msgspec.Struct, frozen=True, kw_only=True, gc=False):
     last_seen_s: float | None
     """The time since anything was last received from the peer's agent, on any path."""
     last_handshake_s: float | None
-    """The time since the last WireGuard handshake with the peer. None if there has been none."""
+    """The time since the last WireGuard handshake, if any."""
     rtt_ms: float | None
     """The round-trip time through the tunnel."""
     control_rtt_ms: float | None
@@ -261,37 +252,34 @@ class PeerStatus(msgspec.Struct, frozen=True, kw_only=True, gc=False):
     addresses: tuple[str, ...]
     """The peer's own addresses in the mesh."""
     problem: Problem | None
-    """A problem that the agent has detected with this peer, if any."""
     secrets: tuple[str, ...] = ()
     """The fingerprints of the cluster secrets that the peer shares with this host, newest first."""
     path_since_s: float | None = None
     """How long the current path has been in use."""
     why_not_direct: str | None = None
-    """The reason why the path is not direct. None for a direct path, and for this host."""
+    """Why the path is not direct. None for a direct path, and for this host."""
     loss: float | None = None
     """The fraction of recent probes through the tunnel that were lost in either direction, from 0 to 1."""
     mtu: int | None = None
-    """The size of the largest packet that fits through the tunnel, in bytes. None for this host."""
+    """The tunnel's MTU. None for this host."""
     mtu_proven: bool = False
-    """Whether the agent has verified that packets of size `mtu` arrive. If not, `mtu` is an estimate."""
+    """Whether `mtu` was measured rather than estimated."""
     ring_id: str | None = None
-    """The ID of the address ring that the peer belongs to, if it reports one."""
+    """The ID of the peer's address ring, if it reports one."""
     agent_is_stopped: bool = False
-    """Whether the peer's agent is unresponsive although its kernel still answers pings through the tunnel. In this
-    state, the peer's pods remain reachable.
-    """
+    """Whether only the peer's kernel answers through the tunnel. Its pods remain reachable."""
     found_instead: str | None = None
     """The name of the peer that now answers at this peer's address, because the host was reset or replaced."""
     dial_failure: str | None = None
-    """The reason why this host's last attempt to connect to the peer failed."""
+    """Why this host last failed to connect to the peer."""
     node: str | None = None
     """The peer's Kubernetes cluster and node, as "uid/name". None outside Kubernetes."""
     place: str | None = None
     """The peer's cloud region and zone, or else the NAT or network that it is in. None if unknown."""
     uptime_s: float | None = None
-    """The time since the peer's agent started, assuming that the clocks of both hosts agree. None if unknown."""
+    """The uptime of the peer's agent, if known. It includes any clock skew."""
     link_count: int = 0
-    """The number of control links that the peer has."""
+    """The peer's number of control links."""
     proven: bool = True
     """Whether the peer's tunnel has ever answered. If not, the peer is new, cut off, or a Sybil host."""
     rank: int = 0
@@ -299,25 +287,25 @@ class PeerStatus(msgspec.Struct, frozen=True, kw_only=True, gc=False):
     equals, peers whose lineage has few members.
     """
     foremost: bool = True
-    """Whether the peer gets full details in a brief report, and is eligible for its own metrics. True for all proven
-    peers, and for at most UNPROVEN_FOREMOST_MAX unproven ones.
+    """Whether the peer gets its own metrics, and full details in a brief report. True for all proven peers, and for at
+    most UNPROVEN_FOREMOST_MAX unproven ones.
     """
     containers: int | None = None
     """The number of the peer's pods, containers and devices. None if it has published no names."""
     dial_problem: Problem | None = None
-    """The same failure as `dial_failure`, with its code and remedy as separate fields."""
+    """The `dial_failure`, with its code and remedy."""
     config: ConfigSummary | None = None
     """The admin key and mesh file revision that the peer reports. None for releases before 0.4."""
     cluster: str | None = None
-    """The name of the peer's Kubernetes cluster, or the start of the cluster's ID if it has no name. None unless the
-    mesh spans several clusters.
+    """The name of the peer's Kubernetes cluster, or else the start of its ID. None unless the mesh spans several
+    clusters.
     """
     transport: Literal["udp", "tcp"] | None = None
     """"tcp" if the path uses a stream, even if only between the peer and a relay. None if there is no path."""
     tcp_paths: tuple[str, ...] = ()
     """The names of up to 32 peers that this peer reports reaching over TCP."""
     why_no_stream: str | None = None
-    """The reason why the tunnel cannot fall back to TCP. Set only while the tunnel is not live."""
+    """Why a tunnel that is not live cannot fall back to TCP."""
     port: int | None = None
     """The TCP and UDP port that the peer reports."""
     is_lossy: bool = False
@@ -356,7 +344,6 @@ class IpamEntry(msgspec.Struct, frozen=True, kw_only=True, gc=False):
     free: int | None = None
     """The number of free addresses, as last reported by the peer. None if unknown."""
     range_count: int = 0
-    """The number of address blocks that the peer owns."""
 
 
 class IpamGone(msgspec.Struct, frozen=True, kw_only=True):
@@ -365,7 +352,7 @@ class IpamGone(msgspec.Struct, frozen=True, kw_only=True):
     peer: str
     nickname: str
     free_in_s: float
-    """How many seconds must still pass, at least, before other peers can reuse the addresses of this removed peer."""
+    """The minimum time until other peers can reuse the addresses."""
 
 
 class IpamPending(msgspec.Struct, frozen=True, kw_only=True):
@@ -375,13 +362,11 @@ class IpamPending(msgspec.Struct, frozen=True, kw_only=True):
     reason: str
     waiting_s: float
     claims: str | None = None
-    """The specific address that was requested. None if any address is acceptable."""
+    """The requested address, or None for any."""
     title: str | None = None
-    """The display name of the pod or container that is waiting for an address."""
+    """The pod's or container's display name."""
     problem: Problem | None = None
-    """Why the pod has no address yet. It says the same as `reason`, but has separate fields for the code and the
-    remedy.
-    """
+    """The `reason`, with its code and remedy."""
 
 
 class IpamStatus(msgspec.Struct, frozen=True, kw_only=True):
@@ -389,7 +374,7 @@ class IpamStatus(msgspec.Struct, frozen=True, kw_only=True):
 
     ready: bool
     status: str
-    """Either "ready", or a description of what address allocation is waiting for."""
+    """Either "ready", or what address allocation is waiting for."""
     range: str
     """The IPv4 address range of the mesh."""
     ipv6_range: str | None
@@ -400,7 +385,7 @@ class IpamStatus(msgspec.Struct, frozen=True, kw_only=True):
     """The addresses in use on this host."""
     pending: tuple[IpamPending, ...]
     findings: tuple[Problem, ...]
-    """The problems that were detected in the address ring."""
+    """The address ring's problems."""
     gone: tuple[IpamGone, ...] = ()
     has_left: bool = False
     """Whether this host has left the mesh."""
@@ -410,7 +395,7 @@ class StatusReport(msgspec.Struct, frozen=True, kw_only=True):
     """The status of an agent. Other services add further fields to the JSON. `ok` determines the exit status."""
 
     generated_at: float
-    """The Unix time at which the report was generated."""
+    """The report's Unix time."""
     ok: bool
     """Whether the report has no problems."""
     verdict: str
@@ -426,21 +411,15 @@ class StatusReport(msgspec.Struct, frozen=True, kw_only=True):
     own_problems: tuple[Problem, ...] = ()
     """The problems that concern this host itself rather than other peers."""
     dns: DnsStatus | None = None
-    """The state of this host's DNS server. None if it does not run one."""
+    """None if this host runs no DNS server."""
     policy: PolicyStatus | None = None
     routes: tuple[RouteStatus, ...] = ()
-    """The routes to networks behind hosts of the mesh."""
     invitations: tuple[InvitationStatus, ...] = ()
-    """The invitations to join the mesh that this host has issued, oldest first. The last 100 that are no longer valid
-    are included.
-    """
+    """This host's open invitations and its last 100 closed ones, oldest first."""
     lines: tuple[tuple[str, str], ...] = ()
-    """Additional lines for the output of `weavemesh status`, such as notes and missing kernel features. Each is a label
-    and a text.
-    """
+    """The label and text of further status lines, such as notes and missing kernel features."""
     connecting_s: float = 0.0
-    """How long this host has been reporting that some peers are still connecting, in seconds. 0 once all are connected.
-    """
+    """How long some peers have been connecting, or 0 once all are connected."""
 
     @property
     def workload(self) -> str:

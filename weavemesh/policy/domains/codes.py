@@ -14,7 +14,6 @@ DOMAIN_ADDRESSES_FULL = Code(
     name="domain-addresses-full",
     meaning="A container has resolved too many addresses under domain rules, so new ones are denied. Its known "
     "addresses, and those of other containers, stay allowed.",
-    cause="The limit is 32,768 addresses per container, or 1,024 once the host has 131,072. At the limit, expired "
-    "addresses that were unused for 5 minutes are evicted.",
+    cause="At the limit in docs/reference/limits.md, expired addresses that were unused for 5 minutes are evicted.",
     remedy="Allow these servers by network instead of by name, or find out why the container resolves so many.",
 )

@@ -176,7 +176,7 @@ def test_a_cloud_whose_udp_is_blocked_uses_tcp_and_says_so(clouds):
     block_udp(router)
     try:
         wait_until(lambda: transports() == {("tcp", "live")} and "udp-blocked" in problems(), what="paths over TCP")
-        assert "WEAVEMESH_EXPECT_TCP of the DaemonSet" in problems()["udp-blocked"]
+        assert "WEAVEMESH_EXPECT_TCP in the DaemonSet" in problems()["udp-blocked"]
         assert not unanswered(clouds.pods, [pod.address for pod in clouds.pods])
         (pod,) = [pod for pod in clouds.pods if pod.node == "n3"]
         wait_until_service(pod, cluster_ip(cluster, "far"), {one.name for one in clouds.pods})

@@ -63,6 +63,9 @@ class ContainerHost:
         section = (PROJECT / PAGE).read_text().partition(f"## {heading}\n")[2]
         return self(re.search(rf"(?im)^\|[^|\n]*{self.way}[^|\n]*\| `([^`]+)`", section)[1])
 
+    def log(self):
+        return self("docker logs weavemesh" if self.way in ("docker run", "Compose") else "journalctl -u weavemesh")
+
     def replace_container(self):
         self.follow_table("Upgrade and go back")
         if self.way == "docker run":
@@ -70,7 +73,8 @@ class ContainerHost:
 
     def agent(self):
         """What the agent says of itself, when all is well."""
-        printed = wait_until(lambda: self("weavemesh status --json >status && cat status || :"), what="a good status")
+        ask = "weavemesh status --json >status 2>errors && cat status || :"
+        printed = wait_until(lambda: self(ask), what="a good status")
         return json.loads(printed)["agent"]
 
     def runs_next_release(self):
@@ -201,13 +205,13 @@ def test_commands_work_as_on_other_hosts(mesh):
     variables = "CNI_COMMAND=ADD CNI_CONTAINERID=wm CNI_NETNS=/run/netns/pod CNI_IFNAME=eth0"
     host(f"echo '{json.dumps(CNI_CONFIG)}' | {variables} /opt/cni/bin/weavemesh")
 
-    assert "WEAVEMESH_MTU=1300" in host("weavemesh up --mtu 1300", status=1)
+    assert "`weavemesh set --mtu=1300`" in host("weavemesh up --mtu 1300", status=1)
     host("echo WEAVEMESH_MTU=big >/etc/weavemesh/options; weavemesh stop")
     host("weavemesh status", status=3)
     assert "'big' is not a number" in host("weavemesh up || :")
     host("echo WEAVEMESH_METRICS_ADDR=0.0.0.0:22 >/etc/weavemesh/options")
     assert "22" in host("weavemesh up", status=1).splitlines()[-2], "the agent itself finds that sshd has this port"
-    host("echo 'WEAVEMESH_MTU=\"1300\"' >/etc/weavemesh/options; weavemesh up")
+    host("weavemesh set --mtu=1300 --unset=metrics-addr; weavemesh up")
     assert host.agent()["mtu"] == 1300
 
     name = host.agent()["name"]
@@ -252,7 +256,7 @@ def assert_upgrade_can_be_taken_back(mesh):
         host.follow("Upgrade and go back", 2)
         host.replace_container()
         assert not host.runs_next_release()
-        assert "event=agent-ready" in host.follow_table("The log")
+        assert "event=agent-ready" in host.log()
     other.fetches("client", "web")
     assert [host.agent()["name"] for host in mesh] == names
 

@@ -115,10 +115,11 @@ def test_ansible_installs_changes_nothing_and_upgrades_one_host_at_a_time(hosts,
 
 def reboot(host):
     """End all processes of the host, and let systemd start it again."""
-    count = partial(host.machine.run, "systemctl", "show", "--value", "-p", "SoftRebootsCount", check=False)
-    expected = f"{int(count().stdout) + 1}\n"
+    count = "systemctl", "show", "--value", "-p", "SoftRebootsCount"
+    expected = f"{int(host.machine.run(*count).stdout) + 1}\n"
     host.machine.run("systemctl", "soft-reboot", check=False)
-    wait_until(lambda: count().stdout == expected, what="the reboot")
+    # A request during the reboot may never be answered.
+    wait_until(lambda: host.machine.run("timeout", "10", *count, check=False).stdout == expected, what="the reboot")
 
 
 def agents(hosts):

@@ -23,7 +23,8 @@
 .PHONY: install demo demo-shell demo-vm setup lint check test test-system test-platforms test-helm test-kernel test-kubernetes test-nat fuzz \
 	test-kernel-smoke test-kubernetes-smoke dist deb image release docs screenshots bench bench-kernel bench-kubernetes \
 	test-long test-histories constraints clean test-all coverage audit setup-system setup-long test-image test-guests \
-	setup-kubernetes setup-kubernetes-suite test-kubernetes-clusters test-kubernetes-emulated bench-apps test-docker
+	setup-kubernetes setup-kubernetes-suite test-kubernetes-clusters test-kubernetes-emulated bench-apps test-docker \
+	test-kubernetes-suite
 
 BIN := .venv/bin
 
@@ -155,7 +156,7 @@ test-kubernetes-smoke: setup-system image
 	@$(BIN)/python -m tests.kubernetes install
 	@timeout --verbose --kill-after=30 20m $(BIN)/pytest -q -x tests/kubernetes/test_smoke.py
 
-test-kubernetes: test-helm test-kubernetes-clusters test-kubernetes-emulated
+test-kubernetes: test-helm test-kubernetes-clusters test-kubernetes-suite test-kubernetes-emulated
 
 setup-kubernetes: setup image
 	@sh scripts/packages.sh openssl:openssl socat:socat dnsmasq:dnsmasq-base \
@@ -168,7 +169,11 @@ setup-kubernetes-suite: setup
 
 # Most tests wait a lot, so four files run at once, each with its own cluster. The emulated node needs a CPU to itself.
 test-kubernetes-clusters: setup-kubernetes
-	@$(BIN)/pytest -q -n 4 --dist loadfile --no-loadscope-reorder $(call shard,tests/kubernetes,emulated)
+	@$(BIN)/pytest -q -n 4 --dist loadfile --no-loadscope-reorder $(call shard,tests/kubernetes,emulated network_policy_suite)
+
+# The servers of Kubernetes' own suite have readiness probes of one second, which fail beside other clusters.
+test-kubernetes-suite: setup-kubernetes
+	@$(BIN)/pytest -q tests/kubernetes/test_network_policy_suite.py
 
 test-kubernetes-emulated: setup-kubernetes
 	@$(BIN)/pytest -q tests/kubernetes/test_emulated.py

@@ -23,6 +23,7 @@ PARTS = {
     "kubernetes-helm": "make test-helm",
     "kubernetes-build": "make setup-kubernetes-suite",
     **_shards("kubernetes-clusters", 4),
+    "kubernetes-suite": "make test-kubernetes-suite",
     "kubernetes-emulated": "make test-kubernetes-emulated",
     "vagrant": "make test-vagrant",
 }

@@ -264,5 +264,7 @@ def assert_upgrade_can_be_taken_back(mesh):
 def assert_nothing_stays(mesh):
     for host in mesh:
         host.follow("Uninstall")
+        # As the page says, an attached container stays cut off from its bridge until it is restarted.
+        host("docker ps -qf name=client | xargs -r docker restart")
         host("rm -r /srv/release/* /srv/downloads/*")
         wait_until(lambda host=host: not host.leftovers(), what=f"the removal of {host.leftovers()}")

@@ -11,8 +11,8 @@ Verdict = Literal["allowed", "denied", "would be denied"]
 
 
 State = Literal["open", "new", "ended", "unanswered"]
-""""open": the kernel is currently tracking it. "new": it has just started. "ended": TCP has closed it, or its conntrack
-entry has expired. "unanswered": the server has sent nothing, perhaps because policies on its host deny the flow.
+"""A flow is "new" when it starts, "open" while the kernel tracks it, and "ended" once TCP closes it or it expires. It
+is "unanswered" if the server has sent nothing, perhaps because policies on its host deny the flow.
 """
 
 

@@ -52,11 +52,12 @@ def test_a_rewritten_file_still_applies_and_a_damaged_one_prevents_the_start(lab
     host.write_file(OPTIONS_FILE, "WEAVEMESH_POLICY_FROM=other\n")
     assert restarted(host, "--init") == ["--policy-from=other"]
     host.weavemesh("stop")
-    host.run("cp", "/bin/true", OPTIONS_FILE)
-    refused = host.weavemesh("up", check=False)
-    assert refused.returncode and str(OPTIONS_FILE) in refused.stderr
-    host.weavemesh("down")
-    host.run("rm", OPTIONS_FILE)
+    for damage in (["cp", "/bin/true"], ["mkdir"]):
+        host.run(*damage, OPTIONS_FILE)
+        refused = host.weavemesh("up", check=False)
+        assert refused.returncode and str(OPTIONS_FILE) in refused.stderr
+        host.weavemesh("down")
+        host.run("rm", "-r", OPTIONS_FILE)
     assert restarted(host) == []
 
 

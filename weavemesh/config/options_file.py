@@ -45,8 +45,14 @@ def agent() -> Path | None:
 
 
 def stored(run_dir: Path) -> Options:
-    """Return the file's options if `weavemesh set` was used for this agent. Raises UserError if it is invalid."""
-    return environment_options(read(PATH)) if agent() == run_dir else Options()
+    """Return the file's options if `weavemesh set` was used for this agent. Raises UserError if it is unusable."""
+    if agent() != run_dir:
+        return Options()
+    try:
+        content = PATH.read_bytes()
+    except OSError as error:
+        raise UserError(f"cannot read {PATH}: {error.strerror}", remedy="restore it, or remove it") from error
+    return environment_options(_parse(user_text.decode(content, what=str(PATH))))
 
 
 def variables(path: Path = PATH) -> dict[str, str]:
@@ -133,7 +139,7 @@ def update(options: Options, *, path: Path = PATH, unset: Iterable[str] = (), ru
         raise UserError(f"{path} has an unclosed quote, or ends with a backslash", remedy="correct that first")
     make_directory(path.parent, mode=0o755)
     write_private(path.resolve() if path.is_file() else path, text.encode(), overwrite=True)
-    if run_dir is not None:
+    if run_dir not in (None, agent()):
         write_private(path.with_suffix(_MARK_SUFFIX), os.fsencode(f"{run_dir}\n"), overwrite=True)
 
 

@@ -1,7 +1,6 @@
 """A node with Debian's standard kernel, which has WireGuard, and other nodes that use wireguard-go."""
 
 import json
-import time
 from contextlib import ExitStack, contextmanager
 from functools import partial
 
@@ -107,15 +106,16 @@ def test_a_service_reaches_pods_on_the_node(mesh, near, far):
 
 
 def test_replacing_the_agent_loses_no_packet(mesh, near, far):
-    """The tunnels in the kernel need no process."""
+    """The tunnels in the kernel need no process. More pings would leave the emulated CPU no time for the agent."""
     before = mesh.agent_pod(NAME)
     assert near[0].answers(far[0][1], seconds=10)
-    with Pings(near[0], far[0][1]) as pings:
-        time.sleep(2)  # the first pings
+    with Pings(near[0], far[0][1], interval_s=0.1) as pings:
+        pings.wait_for_more()
         pings.mark()
         mesh.cluster.kubectl("-n", NAMESPACE, "delete", before)
-        wait_until(lambda: mesh.agent_pod(NAME) not in ("", before), seconds=TIMEOUT_S, what="another agent")
+        wait_until(lambda: _ready_agent(mesh) not in ("", before), seconds=TIMEOUT_S, what="another agent")
         wait_until(lambda: status_of(mesh).get("ok"), seconds=TIMEOUT_S, what="the node to be well")
+        pings.wait_for_more()
     assert pings.answers() and pings.lost_since_mark() == 0
 
 
@@ -141,7 +141,13 @@ def _in_mesh(mesh):
 
 def _is_in_mesh(mesh, node):
     node.check()
-    return bool(mesh.agent_pod(NAME)) and bool(status_of(mesh).get("ok"))
+    return bool(_ready_agent(mesh)) and bool(status_of(mesh).get("ok"))
+
+
+def _ready_agent(mesh):
+    """The agent's pod, once it is ready. Polling with `status` would take the emulated CPU from the starting agent."""
+    pod = mesh.agent_pod(NAME)
+    return pod if pod and _is_ready(json.loads(mesh.cluster.kubectl("-n", NAMESPACE, "get", pod, "-o", "json"))) else ""
 
 
 def _is_ready(item):

@@ -115,7 +115,8 @@ def endpoint_slices(namespace: str, *, version: str = "v1") -> Resource:
 
 def jittered(delay_s: float) -> float:
     """Shorten a delay by up to half at random, so that the agents do not all retry at once after an outage."""
-    return delay_s * random.uniform(0.5, 1.0)
+    # Threads call this at any time, so it leaves the global generator alone, which tests seed.
+    return delay_s * random.SystemRandom().uniform(0.5, 1.0)
 
 
 class Cluster:
@@ -355,6 +356,9 @@ def _root_cause(error: Exception) -> str:
     """Return the message of the error's root cause, which is usually the most informative."""
     cause: BaseException = error
     while (inner := cause.__cause__ or cause.__context__) is not None:
+        # A chunked response that ends early fails while the next chunk's length is parsed, which explains nothing.
+        if type(inner) is ValueError:
+            break
         cause = inner
     if isinstance(cause, socket.timeout):
         return "no answer in time"

@@ -1,5 +1,6 @@
 """Tests for requests to the API server. A fake server checks what the official client sends."""
 
+import random
 import ssl
 import threading
 from contextlib import closing, contextmanager, nullcontext
@@ -13,7 +14,7 @@ from kubernetes.client import ApiClient, Configuration
 from kubernetes.config import incluster_config
 
 from tests.kubernetes.pki import Authority
-from weavemesh.kube.cluster_api import NODES, Cluster, ClusterError, Conflict, Gone, pods_on
+from weavemesh.kube.cluster_api import NODES, Cluster, ClusterError, Conflict, Gone, jittered, pods_on
 from weavemesh.kube.node import PEER
 from weavemesh.kube.objects import meta_of
 
@@ -34,6 +35,7 @@ class Server(ThreadingHTTPServer):
         self.requests = []
         self.tokens = []
         self.missing_bytes = 0
+        self.is_chunked = False
 
 
 class Handler(BaseHTTPRequestHandler):
@@ -47,7 +49,10 @@ class Handler(BaseHTTPRequestHandler):
         status, content = self.server.answers.pop(0)
         self.send_response(status)
         self.send_header("Content-Type", "application/json")
-        self.send_header("Content-Length", str(len(content) + self.server.missing_bytes))
+        if self.server.is_chunked:
+            self.send_header("Transfer-Encoding", "chunked")
+        else:
+            self.send_header("Content-Length", str(len(content) + self.server.missing_bytes))
         self.end_headers()
         self.wfile.write(content)
 
@@ -265,3 +270,16 @@ def test_a_truncated_response_is_a_cluster_error(send):
         server.missing_bytes = 100
         with pytest.raises(ClusterError, match="connection lost"):
             send(cluster)
+
+
+def test_a_watch_that_is_cut_off_says_so():
+    with cluster_of((200, b"")) as (cluster, server):
+        server.is_chunked = True
+        with pytest.raises(ClusterError, match=r"connection lost \(Response ended prematurely\)"):
+            list(cluster.watch(NODES, "1"))
+
+
+def test_jitter_leaves_the_global_generator_alone():
+    """The agent's threads outlive their tests, and Hypothesis fails if the generator changes while it draws."""
+    before = random.getstate()
+    assert 1 <= jittered(2) <= 2 and random.getstate() == before

@@ -137,6 +137,7 @@ ANY_DATAPATH := admin_key benchmark_logs chaos compose_files dns_problems docker
 GUESTS := 2
 test-kernel: setup-long
 	@$(BIN)/python -m tests.vm kernel
+	@$(BIN)/python -m tests.vm.downloads
 	@$(BIN)/python -m compileall -q weavemesh gossip ipam_crdt tests/toolkit
 	@$(BIN)/python -m tests.vm.files --guests $(GUESTS) $(call shard,tests/e2e tests/kernel,$(ANY_DATAPATH))
 

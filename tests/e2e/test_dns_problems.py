@@ -8,7 +8,7 @@ import pytest
 
 from tests.toolkit.agent import addresses_of, file_of, share_secret, start_mesh, wait_until_well
 from tests.toolkit.lab import PROJECT, running, wait_until
-from tests.toolkit.resolved import prepared, resolved, unpack
+from tests.toolkit.resolved import prepared, resolved
 
 pytestmark = [pytest.mark.root, pytest.mark.timeout(600)]
 
@@ -183,7 +183,7 @@ def test_dnsmasq_that_passes_all_questions_back(host, client):
 
 
 @pytest.mark.long
-def test_programs_of_a_host_with_systemd_resolved_find_names(pair, tmp_path):
+def test_programs_of_a_host_with_systemd_resolved_find_names(pair):
     one, _ = pair
     strict = ("DNSOverTLS=yes", "DNSSEC=yes")
 
@@ -195,7 +195,7 @@ def test_programs_of_a_host_with_systemd_resolved_find_names(pair, tmp_path):
         log = file_of(one, "/run/weavemesh/agent.log")
         wait_until(lambda: log.read_text().count("systemd-resolved asks") >= times, what="the line in the log")
 
-    with prepared(one, unpack(tmp_path)):
+    with prepared(one):
         one.weavemesh("up")
         address = addresses_of(one)[0]
         with resolved(one, *strict):

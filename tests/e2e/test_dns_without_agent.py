@@ -12,7 +12,7 @@ import pytest
 
 from tests.toolkit.agent import file_of, kill_agent, share_secret, wait_until_well
 from tests.toolkit.lab import running, wait_until
-from tests.toolkit.resolved import prepared, resolved, unpack
+from tests.toolkit.resolved import prepared, resolved
 
 pytestmark = [
     pytest.mark.root,
@@ -116,12 +116,11 @@ def test_resolver_of_the_host_answers_until_the_agent_is_back(pair, address, end
 
 
 @pytest.mark.long
-def test_rules_follow_the_resolver_that_answers(lab, tmp_path):
+def test_rules_follow_the_resolver_that_answers(lab):
     host, other = lab.lan("one", "other")
     share_secret(host)
-    root = unpack(tmp_path)
     name_resolvers(host, "192.0.2.1", UPSTREAM)
-    with resolver(other, UPSTREAM), prepared(host, root):
+    with resolver(other, UPSTREAM), prepared(host):
         host.weavemesh("up")
         pod = host.add_pod("web")
         wait_for_rules(host, "192.0.2.1")

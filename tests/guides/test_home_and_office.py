@@ -162,7 +162,7 @@ def test_a_silent_server_and_a_loop_harm_no_other_name(home):
 
 
 @pytest.mark.long
-def test_a_host_with_systemd_resolved(home, tmp_path):
+def test_a_host_with_systemd_resolved(home):
     host = home.host2
 
     def stub(name, seconds=10):
@@ -170,7 +170,7 @@ def test_a_host_with_systemd_resolved(home, tmp_path):
         return dig(host, name, server="127.0.0.53", seconds=seconds)
 
     with (
-        systemd_resolved.prepared(host, systemd_resolved.unpack(tmp_path)),
+        systemd_resolved.prepared(host),
         systemd_resolved.resolved(host, f"DNS={ROUTER}"),
     ):
         host.write_file("/etc/resolv.conf", "nameserver 127.0.0.53\n", mode=0o644)
@@ -187,7 +187,7 @@ def test_a_host_with_systemd_resolved(home, tmp_path):
 
 @pytest.mark.long
 @pytest.mark.parametrize("section", [f"resolvers: {{example.com: [{OFFICE_DNS}]}}", "names: {vpn.example.com: hub}"])
-def test_a_host_follows_a_target_whose_name_the_mesh_file_covers(lab, tmp_path, section):
+def test_a_host_follows_a_target_whose_name_the_mesh_file_covers(lab, section):
     require("dnsmasq", "dig")
     hub, branch, resolver = lab.lan("hub", "branch", "resolver")
     lab.wire(hub, "lan0=172.20.0.2/24", lab.machine("lan"), f"lan0={OFFICE_DNS}/24")
@@ -201,7 +201,7 @@ def test_a_host_follows_a_target_whose_name_the_mesh_file_covers(lab, tmp_path, 
         return dnsmasq(resolver, ROUTER, "--local=/example.com/", *records)
 
     with (
-        systemd_resolved.prepared(branch, systemd_resolved.unpack(tmp_path)),
+        systemd_resolved.prepared(branch),
         systemd_resolved.resolved(branch, f"DNS={ROUTER}"),
     ):
         with public_dns("192.0.2.1"):

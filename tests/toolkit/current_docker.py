@@ -1,11 +1,10 @@
 """Unpacks Debian sid's Docker and containerd into the cache, once. The host's packages and apt state do not change."""
 
-import fcntl
-import os
 import subprocess
 import tempfile
 from pathlib import Path
 
+from tests.toolkit.cache import locked_cache
 from tests.toolkit.skips import require
 
 # mmdebstrap has its own apt state, and finds Debian's archive on Ubuntu, too. This variant runs no package's scripts.
@@ -20,11 +19,8 @@ for name in docker dockerd docker-proxy containerd containerd-shim-runc-v2; do m
 
 def current_programs():
     """Return the directory of the programs."""
-    cache = Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache", "weavemesh")
-    programs = cache / "docker-current"
-    cache.mkdir(parents=True, exist_ok=True)
-    with open(cache / "docker-current.lock", "w") as lock:
-        fcntl.flock(lock, fcntl.LOCK_EX)
+    with locked_cache("docker-current") as cache:
+        programs = cache / "docker-current"
         if not programs.exists():
             require("mmdebstrap")
             with tempfile.TemporaryDirectory(dir=cache) as work:

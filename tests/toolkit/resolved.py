@@ -5,12 +5,14 @@ Debian's package is only unpacked: its installation would replace the resolver o
 
 import shutil
 import subprocess
+import tempfile
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
 import pytest
 
+from tests.toolkit.cache import locked_cache
 from tests.toolkit.lab import Machine, running, wait_until
 
 _PROGRAM = "lib/systemd/systemd-resolved"
@@ -22,22 +24,28 @@ install -d -o 990 -g 990 /run/systemd/resolve
 """
 
 
-def unpack(folder: Path) -> Path:
+def unpack() -> Path:
     """The root of the package's files. Skips the test if they cannot be had."""
     if shutil.which("dbus-daemon") is None or not Path("/lib/systemd/systemd").exists():
         pytest.skip("needs systemd and dbus-daemon")
     if Path("/", _PROGRAM).exists():
         return Path("/")
     # The program needs the library of its own version.
-    script = "apt-get download systemd-resolved libsystemd-shared && for file in *.deb; do dpkg-deb -x $file .; done"
-    if subprocess.run(["sh", "-c", script], cwd=folder, capture_output=True, check=False).returncode != 0:
-        pytest.skip("needs systemd-resolved, or apt-get to download it")
-    return folder
+    script = "apt-get download systemd-resolved libsystemd-shared; for file in *.deb; do dpkg-deb -x $file root; done"
+    with locked_cache("systemd-resolved") as cache:
+        root = cache / "systemd-resolved"
+        if not root.exists():
+            with tempfile.TemporaryDirectory(dir=cache) as work:
+                if subprocess.run(["sh", "-ec", script], cwd=work, capture_output=True, check=False).returncode != 0:
+                    pytest.skip("needs systemd-resolved, or apt-get to download it")
+                Path(work, "root").rename(root)
+    return root
 
 
 @contextmanager
-def prepared(machine: Machine, root: Path) -> Iterator[None]:
+def prepared(machine: Machine) -> Iterator[None]:
     """During the block, the machine has D-Bus and resolvectl."""
+    root = unpack()
     machine.run("sh", "-ec", _PREPARE, "sh", str(root))
     libraries = ":".join(str(path.parent) for path in root.glob("usr/lib/*/systemd/libsystemd-shared-*.so"))
     for name, place in {"resolvectl": "bin/resolvectl", "systemd-resolved": _PROGRAM}.items():

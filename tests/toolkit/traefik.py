@@ -8,9 +8,13 @@ from tests.toolkit.containerimage import build_layer
 from tests.toolkit.lab import wait_until
 
 
+def traefik_program():
+    return conda_program("traefik", version="3", is_static=True)
+
+
 def import_traefik(docker):
     """Add the image traefik:v3. Like the official one, it takes Traefik's options as its command."""
-    program = conda_program("traefik", version="3", is_static=True)
+    program = traefik_program()
     # The program needs no library, but it names the dynamic loader.
     loader = "lib64/ld-linux-x86-64.so.2"
     files = {"traefik": program.read_bytes(), loader: Path("/", loader).read_bytes()}

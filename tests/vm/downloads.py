@@ -1,0 +1,12 @@
+"""Downloads the programs that tests would fetch on first use, because guests have no network."""
+
+from tests.toolkit import resolved
+from tests.toolkit.compose import compose_program
+from tests.toolkit.conda import conda_program
+from tests.toolkit.traefik import traefik_program
+
+if __name__ == "__main__":
+    compose_program()
+    conda_program("nginx")
+    traefik_program()
+    resolved.unpack()

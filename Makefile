@@ -117,11 +117,11 @@ test-histories: setup-system
 	@$(if $(KERNEL),$(BIN)/python -m tests.vm run -m 2048 -t $$((60 * $(MINUTES) + 1800)) --) \
 		$(BIN)/python -m tests.histories --minutes $(MINUTES) $(if $(SEED),--seed $(SEED)) --steps '$(STEPS)'
 
-# PLATFORMS selects tests, as `pytest -k` does.
+# PLATFORMS selects tests, as `pytest -k` does. WITHOUT=installing leaves out test_installing.py.
 test-platforms: setup
 	@sh scripts/packages.sh mmdebstrap:mmdebstrap git:git gpg:gnupg $(if $(PLATFORMS),,qemu-aarch64:qemu-user)
 	@$(BIN)/pip install -q --disable-pip-version-check --require-hashes --no-deps -r tests/platforms/requirements.txt
-	@$(BIN)/pytest -q $(call shard,tests/platforms) -k '$(PLATFORMS)'
+	@$(BIN)/pytest -q $(call shard,tests/platforms,$(WITHOUT)) -k '$(PLATFORMS)'
 
 test-guests: setup-system
 	@$(BIN)/python -m tests.vm kernel

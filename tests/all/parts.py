@@ -3,8 +3,9 @@
 PART_MINUTES_MAX = 30
 
 
-def _shards(name, count):
-    return {f"{name}-{number}": f"make test-{name} SHARD={number}/{count}" for number in range(1, count + 1)}
+def _shards(name, count, *variables):
+    command = " ".join((f"make test-{name}", *variables))
+    return {f"{name}-{number}": f"{command} SHARD={number}/{count}" for number in range(1, count + 1)}
 
 
 PARTS = {
@@ -16,7 +17,10 @@ PARTS = {
     "histories": "make test-histories",
     "fuzz": "make fuzz",
     "image": "make test-image",
-    **_shards("platforms", 6),
+    **_shards("platforms", 5, "WITHOUT=installing"),
+    "platforms-debian12": "make test-platforms PLATFORMS='test_installing.py and debian12 and not python'",
+    "platforms-debian13": "make test-platforms PLATFORMS='test_installing.py and not debian12 and not python'",
+    "platforms-pythons": "make test-platforms PLATFORMS='test_installing.py and python'",
     "kernel-guests": "make test-guests test-kernel-smoke",
     **_shards("kernel", 6),
     "kernel-histories": "make test-histories KERNEL=1",

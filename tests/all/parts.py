@@ -22,7 +22,7 @@ PARTS = {
     "platforms-debian13": "make test-platforms PLATFORMS='test_installing.py and not debian12 and not python'",
     "platforms-pythons": "make test-platforms PLATFORMS='test_installing.py and python'",
     "kernel-guests": "make test-guests test-kernel-smoke",
-    **_shards("kernel", 6),
+    **_shards("kernel", 8),
     "kernel-histories": "make test-histories KERNEL=1",
     "kubernetes-helm": "make test-helm",
     "kubernetes-build": "make setup-kubernetes-suite",

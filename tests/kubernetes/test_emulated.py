@@ -106,10 +106,10 @@ def test_a_service_reaches_pods_on_the_node(mesh, near, far):
 
 
 def test_replacing_the_agent_loses_no_packet(mesh, near, far):
-    """The tunnels in the kernel need no process. More pings would leave the emulated CPU no time for the agent."""
+    """The tunnels in the kernel need no process."""
     before = mesh.agent_pod(NAME)
     assert near[0].answers(far[0][1], seconds=10)
-    with Pings(near[0], far[0][1], interval_s=0.1) as pings:
+    with Pings(near[0], far[0][1]) as pings:
         pings.wait_for_more()
         pings.mark()
         mesh.cluster.kubectl("-n", NAMESPACE, "delete", before)

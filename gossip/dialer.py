@@ -151,7 +151,7 @@ class Dialer:
         return tuple(
             target
             for target in self._known_addresses(peer)
-            if target not in self.targets and network_of(target) not in linked
+            if (target not in self.targets or self.targets.is_idle(target)) and network_of(target) not in linked
         )
 
     def _known_addresses(self, peer: PeerName) -> tuple[Target, ...]:

@@ -15,7 +15,7 @@ Each target is in one of the phases of `gossip.views.TargetPhase`:
     any        forget                                     -> removed
 
 A target remembers the peer that answered, so two targets that lead to the same peer share a single link. Peers that are
-not targets are dialled by `discovery.py`.
+not targets, and targets that are REACHED, are dialled by `discovery.py`.
 
 A target's name may resolve to several hosts. Each of its addresses then has its own phase, but only the name is
 persisted and listed as a target.
@@ -139,6 +139,10 @@ class TargetTable:
             for address in addresses:
                 self._states.setdefault(address, _State(Backoff(now)))
             self._drop_unused()
+
+    def is_idle(self, target: Target) -> bool:
+        """Return whether this table has stopped dialling `target`, because its link was surplus."""
+        return target in self._states and self._states[target].phase is TargetPhase.REACHED
 
     def start_due(
         self,

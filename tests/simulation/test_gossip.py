@@ -158,6 +158,10 @@ def test_all_peers_agree_after_any_disturbance(seed):
     run_chaos(seed)
 
 
+def test_a_host_with_too_few_links_redials_a_target_that_once_had_no_room():
+    run_chaos(110918488)
+
+
 def test_same_seed_gives_the_same_trace():
     assert run_chaos(7).trace == trace_in_another_process(run_chaos, 7)
 
@@ -285,7 +289,8 @@ def mesh_with_liar(seed):
     sim.start_all()
     sim.run_until(sim.agrees, at_most_s=30)
     sim.run(20)
-    return sim, sim.hosts[seed], [host for host in sim.hosts if host is not sim.hosts[seed]]
+    liar = sim.hosts[seed % len(sim.hosts)]
+    return sim, liar, [host for host in sim.hosts if host is not liar]
 
 
 def tell_all(sim, liar, *frames):

@@ -2,8 +2,12 @@
 
 import json
 import re
+import select
 import socket
 import sys
+import time
+from contextlib import ExitStack
+from functools import partial
 from ipaddress import ip_address, ip_network
 from types import SimpleNamespace
 
@@ -14,6 +18,7 @@ from tests.toolkit.device import FILE, bring_up_device
 from tests.toolkit.lab import PROJECT, running, wait_until
 from tests.toolkit.office import NETWORK, PRINTER, office_behind, wait_for_answer
 from tests.toolkit.pings import every_ping_answered
+from tests.toolkit.slow_agent import agent_pid, paused
 
 pytestmark = [pytest.mark.root, pytest.mark.timeout(900)]
 
@@ -123,6 +128,35 @@ def test_it_reaches_nothing_else_whatever_its_file_says(site):
     site.one.weavemesh("route", "add", "192.0.2.4", "--via=one")
     wait_for_answer(site.laptop, "192.0.2.4")
     assert devices(site.one)[0]["missing_networks"] == ["192.0.2.4/32"]
+
+
+def test_a_late_reply_does_not_keep_a_flow_open_that_began_during_a_firewall_reload(site):
+    widen_tunnel(site.laptop)
+    site.one.ip("address", "add", "172.21.0.1/24", "dev", "eth0")
+    site.laptop.ip("route", "add", "172.21.0.1", "dev", "wmlaptop")
+    targets = [(host, address) for host in (site.one, site.two) for address in addresses_of(host)]
+    with ExitStack() as sockets:
+        flows = []
+        with paused(agent_pid(site.one)):
+            site.one.reload_firewall()
+            for host, address in (*targets, (site.one, "172.21.0.1")):
+                new = partial(socket.socket, socket.AF_INET6 if ":" in address else socket.AF_INET, socket.SOCK_DGRAM)
+                client, server = (sockets.enter_context(place.call(new)) for place in (site.laptop, host))
+                client.settimeout(30)
+                server.settimeout(30)
+                server.bind((address, 7000))
+                client.sendto(b"request", (address, 7000))
+                flows.append((client, server, server.recvfrom(100)[1]))
+        tables = {"weavemesh-devices", "weavemesh-pods"}
+        wait_until(lambda: tables <= set(site.one.nft("list tables").split()), what="the restored tables")
+        # The agent deletes stale conntrack entries just after it has restored a table.
+        time.sleep(1)
+        for client, server, source in flows:
+            server.sendto(b"late reply", source)
+            client.sendto(b"next request", client.recvfrom(100)[1])
+        time.sleep(1)
+        reached = select.select([server for _, server, _ in flows], [], [], 0)[0]
+        assert [server.getsockname()[0] for server in reached] == []
 
 
 def test_the_host_has_no_private_key_and_refuses_bad_requests(shared):

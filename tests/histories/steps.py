@@ -289,9 +289,13 @@ def remove_firewall(history, host):
 
 @step(lambda model: [name for name in hosts(lambda host: not host.is_cut_off)(model) if name != "host1"])
 def flush(history, host):
-    """Flush the ruleset. On host1 that would also remove Docker's rules, which only a restart of Docker restores."""
+    """Flush the ruleset, as the reload of a stateful firewall does.
+
+    A bare flush would also stop conntrack, after which a late reply can open a forbidden flow. That is a known limit.
+    On host1, a flush would remove Docker's rules, which only a restart of Docker restores.
+    """
     history.laws.excuse_filter(host)
-    history.world.machines[host].nft("flush ruleset")
+    history.world.machines[host].reload_firewall()
     history.model.hosts[host].firewalls.clear()
     history.model.hosts[host].is_udp_blocked = False
 

@@ -219,6 +219,10 @@ class Machine(NetworkNamespace):
     def ip(self, *arguments: str) -> str:
         return self.run("ip", *arguments).stdout
 
+    def reload_firewall(self) -> None:
+        """Replace all rules with a stateful firewall that accepts everything. Conntrack keeps running."""
+        self.nft("flush ruleset; table inet wm_reloaded { chain input { ct state established accept; }; }")
+
     def nft(self, *arguments: str) -> str:
         return self.run("nft", *arguments).stdout
 

@@ -3,7 +3,6 @@
 import asyncio
 from collections.abc import Collection
 from contextlib import closing
-from functools import partial
 from ipaddress import IPv4Address
 from typing import Final
 
@@ -13,11 +12,10 @@ from weavemesh.base import supervision
 from weavemesh.base.notifier import Notifier
 from weavemesh.base.problem import Problem
 from weavemesh.base.reconciler import Reconciler
-from weavemesh.base.types import DEVICE_IDENT, HOST_IDENT, IPNetwork
+from weavemesh.base.types import HOST_IDENT
 from weavemesh.linux.codes import TUNNEL_DEVICE_FAILED
 from weavemesh.linux.failures import problem_of
 from weavemesh.linux.internet import non_public_networks
-from weavemesh.linux.netlink.conntrack import Connection
 from weavemesh.linux.netlink.host_monitor import HostWatch
 from weavemesh.linux.nftables import rules as nft
 from weavemesh.linux.nftables.elements import Group, element, group_of
@@ -26,6 +24,8 @@ from weavemesh.mesh.host import Host
 
 NAME: Final = f"{nft.PREFIX}devices"
 INTERVAL_S: Final = 0.05
+_CONTAINERS, _HOSTS = 0, 1
+"""The IDs of the table's sets."""
 
 
 class DeviceFirewall:
@@ -36,7 +36,7 @@ class DeviceFirewall:
 
     def __init__(self, host: Host) -> None:
         self._host, self._is_enabled = host, False
-        self._containers: dict[PeerName, tuple[Group, set[int]]] = {}
+        self._addresses: dict[PeerName, Group] = {}
         """Maps each peer to the addresses of its containers and the addresses of the host itself. This is a cache: a
         peer's entry is dropped when the directory reports a change for that peer.
         """
@@ -79,7 +79,7 @@ class DeviceFirewall:
         return () if is_applied else self.problems
 
     def _on_host_changed(self, peer: PeerName) -> None:
-        self._containers.pop(peer, None)
+        self._addresses.pop(peer, None)
         self._wake()
 
     def _wake(self) -> None:
@@ -93,15 +93,18 @@ class DeviceFirewall:
             return ()
         groups = {}
         for peer in directory.hosts():
-            if (known := self._containers.get(peer)) is None:
+            if (known := self._addresses.get(peer)) is None:
                 users = list(directory.users(peer))
-                addresses = {int(user.address) for user in users if user.kind != "host"}
-                own = {int(user.address) for user in users} - addresses
-                known = self._containers[peer] = group_of(element(0, address) for address in addresses), own
+                containers = {int(user.address) for user in users if user.kind != "host"}
+                known = self._addresses[peer] = group_of(
+                    element(_CONTAINERS if used in containers else _HOSTS, used)
+                    for used in {int(user.address) for user in users}
+                )
                 await asyncio.sleep(0)
-            groups[peer] = known[0]
+            groups[peer] = known
         sets = tuple(
-            nft.Set(f"containers{mesh.version}", (nft.ADDRESS_TYPES[mesh.version],), 0, mesh[0].packed[:-4])
+            nft.Set(f"{name}{mesh.version}", (nft.ADDRESS_TYPES[mesh.version],), number, mesh[0].packed[:-4])
+            for name, number in (("containers", _CONTAINERS), ("hosts", _HOSTS))
             for mesh in self._host.pool.networks()
         )
         problems: tuple[Problem, ...] = ()
@@ -118,19 +121,5 @@ class DeviceFirewall:
             with_internet=self._with_internet,
             non_public=non_public,
         ).chains()
-        allocations = self._host.pool.allocator.allocations().items()
-        devices = {int(ipv4) for ident, ipv4 in allocations if ident.startswith(DEVICE_IDENT)}
-        hosts = {address for _, addresses in self._containers.values() for address in addresses}
-        is_forbidden = partial(_is_between, clients=devices, servers=hosts, mesh=self._host.pool.networks())
-        self._guard.declare(nft.Table(NAME, chains, sets=sets, groups=groups), is_stale=is_forbidden)
+        self._guard.declare(nft.Table(NAME, chains, sets=sets, groups=groups))
         return problems
-
-
-def _is_between(connection: Connection, *, clients: set[int], servers: set[int], mesh: tuple[IPNetwork, ...]) -> bool:
-    """Return whether the connection goes from one of `clients` to one of `servers` within the mesh.
-
-    This finds forbidden connections that a laptop or phone opened to a host while the nftables table was missing. Such
-    connections survive the installation of the table, because the table accepts established connections.
-    """
-    client, server = (int.from_bytes(address[-4:]) for address in (connection.client, connection.target))
-    return client in clients and server in servers and all(connection.ends_in(mesh))

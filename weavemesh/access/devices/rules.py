@@ -43,7 +43,7 @@ class DeviceFilter(Struct, frozen=True, kw_only=True):
     """The networks that internet access excludes. If None, they are unknown, and no device reaches the internet."""
 
     def chains(self) -> tuple[nft.Chain, ...]:
-        """Build the chains. Their table must list the containers' addresses in `containers4` and `containers6`."""
+        """Build the chains. Their table needs the address sets `containers4`, `containers6`, `hosts4` and `hosts6`."""
         internet = () if self.non_public is None else self._internet(self.non_public)
         translation = _dns_translation(self.address) if self.address else ()
         return (*self._filter(has_internet=bool(internet)), *internet, *translation)
@@ -56,8 +56,10 @@ class DeviceFilter(Struct, frozen=True, kw_only=True):
         forwarded: list[nft.Rule] = []
         for mesh in self.mesh:
             # Accept established connections without checking the set of container addresses, because that set may be
-            # incomplete just after the agent starts.
-            forwarded.append((nft.daddr(mesh), nft.no(nft.CT_STATE_NEW), nft.no(nft.CT_STATE_INVALID_OR_UNTRACKED)))
+            # incomplete just after the agent starts. A connection to a host began while the table was missing.
+            established = nft.no(nft.CT_STATE_NEW), nft.no(nft.CT_STATE_INVALID_OR_UNTRACKED)
+            to_host = nft.is_in(nft.DADDR[mesh.version], f"hosts{mesh.version}")
+            forwarded.append((nft.daddr(mesh), *established, nft.no(to_host)))
             forwarded.append((nft.is_in(nft.DADDR[mesh.version], f"containers{mesh.version}"),))
         allowed: dict[nft.Hook, list[nft.Rule]] = {"input": anywhere, "forward": forwarded + anywhere}
         for hook, matches in allowed.items():

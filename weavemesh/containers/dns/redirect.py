@@ -69,5 +69,5 @@ def missed_nat(addresses: Collection[IPv4Address], connection: Connection) -> bo
 
     Connections that the `fallback` table has diverted do not match, because they are in a separate conntrack zone.
     """
-    is_diverted = connection.target_port == PORT and (connection.server, connection.port) != (connection.target, PORT)
+    is_diverted = connection.target_port == PORT and connection.is_diverted
     return is_diverted and not connection.zone and any(connection.target == address.packed for address in addresses)

@@ -147,11 +147,20 @@ class PodFilter(Struct, frozen=True, kw_only=True):
         return Table(NAME, tuple(chains), tuple(sets))
 
     def missed_nat(self, connection: Connection) -> bool:
-        """Return whether an unanswered connection leaves or enters the mesh without the source NAT that it needs."""
-        if not self.masquerade or connection.is_answered or connection.has_source_nat:
+        """Return whether a connection leaves or enters the mesh without the source NAT that it needs."""
+        if not self.masquerade or connection.has_source_nat:
             return False
         from_mesh, to_mesh = connection.ends_in(self.mesh)
-        return from_mesh != to_mesh and (from_mesh or self.exposed is not None)
+        if from_mesh == to_mesh:
+            return False
+        if self.exposed is not None:
+            return not connection.is_answered
+        if connection.is_answered and connection.is_diverted:
+            return False
+        # An answered connection counts too. It may have come from outside while conntrack was off, and be tracked in
+        # reverse, so that `from_outside` takes the client's packets for replies.
+        _, is_tunnelled = connection.ends_in([prefix for route in self.routes for prefix in route.prefixes])
+        return from_mesh and not is_tunnelled
 
     def _sources(self) -> Iterator[Rule]:
         yield from self._sources_of_pods()

@@ -110,6 +110,11 @@ class Connection(Struct, frozen=True):
         return bool(self._number(_STATUS) & _SEEN_REPLY)
 
     @property
+    def is_diverted(self) -> bool:
+        """Whether destination NAT has changed the server's address or port."""
+        return (self.server, self.port) != (self.target, self.target_port)
+
+    @property
     def has_source_nat(self) -> bool:
         """Whether source NAT applies to the connection."""
         return bool(self._number(_STATUS) & _SRC_NAT)

@@ -6,6 +6,8 @@ the whole table is replaced.
 
 NAT rules see only the first packet of a connection. A flow that began while the rules were missing would stay
 untranslated for as long as it is active, so its conntrack entry is deleted once the table is restored.
+Forbidden flows must keep their entries and be dropped by a rule. Otherwise a late reply would recreate the entry in
+reverse, and the client's packets would pass as replies.
 """
 
 import asyncio
@@ -24,6 +26,7 @@ from weavemesh.base.reconciler import Reconciler
 from weavemesh.linux import codes
 from weavemesh.linux.failures import problem_of
 from weavemesh.linux.netlink import conntrack
+from weavemesh.linux.netlink.rtnetlink import RouteSocket
 from weavemesh.linux.nftables import kernel_features, ruleset
 from weavemesh.linux.nftables.live_sets import LiveSets
 from weavemesh.linux.nftables.rules import Family, Table, Value
@@ -52,7 +55,7 @@ class NftTableGuard:
         the new table is created before the old one is deleted. Their names differ in a suffix: `-a`, `-b` and so on.
 
         With `takes_over`, an earlier agent's table is updated in place (`ruleset.take_over`) on first use, instead of
-        being replaced.
+        being replaced. Deleting a table would also drop the DNS responses that wait in a netfilter queue.
         """
         self._name = name
         self._family = family
@@ -92,8 +95,8 @@ class NftTableGuard:
     def declare(self, table: Table | None, *, is_stale: Callable[[conntrack.Connection], bool] | None = None) -> None:
         """Set the desired table, or None to remove the table. Declaring an unchanged table has no effect.
 
-        `is_stale` selects the conntrack entries that bypassed the rules while the table was missing, so that they can
-        be deleted. It is called in a worker thread.
+        `is_stale` selects the conntrack entries that missed the NAT rules while the table was missing, so that they
+        can be deleted. It is called in a worker thread.
         """
         assert table is None or table.name == self._name, "this guards another table"
         self._is_stale = is_stale
@@ -199,7 +202,7 @@ class NftTableGuard:
         if self._is_stale is None or not kernel_features.has(kernel_features.CT_NETLINK):
             return
         try:
-            if count := await asyncio.to_thread(conntrack.delete, self._is_stale):
+            if count := await asyncio.to_thread(_delete_flows, self._is_stale):
                 action = f"deleting {count} conntrack entries that were made without the table {self._name}"
                 log(INFO, Event.KERNEL_CHANGED, action=action)
         except OSError as error:
@@ -266,3 +269,10 @@ class NftTableGuard:
         if problem not in self.problems:
             log(WARNING, Event.KERNEL_FAILED, reason=str(problem))
         return problem
+
+
+def _delete_flows(is_stale: Callable[[conntrack.Connection], bool]) -> int:
+    """Delete stale conntrack entries, and return their number. Flows straight to this host need no NAT, and stay."""
+    with RouteSocket() as netlink:
+        own = {entry.address.ip.packed for entry in netlink.addresses()}
+    return conntrack.delete(lambda flow: is_stale(flow) and (flow.is_diverted or flow.server not in own))

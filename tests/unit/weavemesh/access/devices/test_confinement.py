@@ -115,7 +115,12 @@ async def test_connections_outlast_neither_a_missing_firewall_nor_their_device(t
     async with running_agent(tmp_path) as agent:
         await agent.add_pod()
         await add(agent, "laptop")
-        assert [*map(agent.services["DeviceService"]._tunnel._firewall._guard._is_stale, connections)] == [True, False]
+        agent.assert_verdicts("""
+            drop   wmdevices laptop > -    host established
+            drop   wmdevices laptop > wm0  host established
+            accept wmdevices laptop > wm0  host reply
+            accept wmdevices laptop > wmv1 pod  established
+        """)
         agent.patch.setattr("weavemesh.linux.netlink.conntrack.delete", delete := Mock())
         await agent.ask(REMOVE_DEVICE, name="laptop")
         assert all(map(delete.call_args.args[0], connections))

@@ -1,6 +1,7 @@
 """A pod gets a DNS answer only when its addresses are allowed, and only real answers allow any."""
 
 import itertools
+import json
 import socket
 import sys
 from contextlib import ExitStack, contextmanager
@@ -365,6 +366,22 @@ def test_dns_and_known_addresses_survive_the_agent(site):
             with pytest.raises(ConnectionResetError):
                 dns.exchange(client, dns.question(f"{later}.example.com"))
     assert works_at_once(site.pay, OUTSIDE, tcp=True)
+
+
+def test_a_new_agent_updates_the_tables_in_place(site):
+    """Deleting a table drops all held responses. The policy table is replaced before any are held."""
+
+    def handles():
+        tables = (item["table"] for item in json.loads(site.host.nft("-j", "list tables"))["nftables"][1:])
+        return {table["name"]: table["handle"] for table in tables if "policy" not in table["name"]}
+
+    def fallback_rules():
+        return site.host.run("nft", "--handle", "list table inet weavemesh-fallback", check=False).stdout
+
+    rules, before = wait_until(fallback_rules, what="the last table"), handles()
+    site.host.restart_agent()
+    wait_until(lambda: handles() != before or fallback_rules() != rules, what="the last table to be written")
+    assert handles() == before
 
 
 @pytest.mark.long

@@ -79,12 +79,12 @@ class DnsService(Service):
         self._zone = zone = Zone(directory, services=services, domain=self._domain or "invalid", mesh=addresses.mesh)
         self._server = Server(zone, self._forwarder, OtherHosts(self._lineage, peers.excess), serves=self._serves)
         self._socket_problems: dict[IPv4Address, Problem] = {}
-        self._table = NftTableGuard(redirect.NAME)
+        self._table = NftTableGuard(redirect.NAME, takes_over=True)
         self._can_redirect: bool | None = None
         """True if the kernel accepts the nftables rules that redirect port 53 to the DNS server, or None until they are
         tried.
         """
-        self._fallback = NftTableGuard(fallback.NAME)
+        self._fallback = NftTableGuard(fallback.NAME, takes_over=True)
         self._can_fall_back: bool | None = None
         """True if the kernel accepts the nftables rules that divert containers' DNS queries while no agent is running.
         None until the rules are tried, which first happens when the host has a container.
@@ -449,7 +449,7 @@ async def _try_table(table: Table, *, loss: str) -> bool:
     what will not work without the table.
     """
     try:
-        await ruleset.apply(table)
+        await ruleset.take_over(table)
     except NftablesError as error:
         log(WARNING, Event.KERNEL_FAILED, reason=f"{loss}: {error}")
         return False

@@ -94,7 +94,7 @@ def test_a_removed_host_that_returns_keeps_its_blocks(trio):
     told = one.weavemesh("rmpeer", "three").stdout
     assert "three is removed; other hosts can use its " in without_ids(told)
     wait_until_well(one, two)
-    assert "three was removed; others use its addresses in " in without_ids(two.weavemesh("status", "ipam").stdout)
+    assert "three was removed; others use its addresses in " in two.weavemesh("status", "ipam").stdout
 
     three.weavemesh("up")
     wait_until_well(*trio)
@@ -186,7 +186,7 @@ def test_addresses_can_be_allocated_claimed_and_released(pair):
     assert one.weavemesh("ipam", "lookup", "gateway").stdout.strip() == first
     assert "gateway" in one.weavemesh("ipam", "lookup", first).stdout
     assert " one" in other.weavemesh("ipam", "lookup", first).stdout
-    fails(other, "ipam", "claim", "thief", first, says="is in use at")
+    assert "one (" not in fails(other, "ipam", "claim", "thief", first, says="is in use at one")
     theirs = str(IPv4Network(owners(one)["other"][0]).broadcast_address - 1)
     answer = json.loads(one.weavemesh("ipam", "claim", "printer", theirs, "--json").stdout)
     assert (answer["address"], answer["ident"], answer["nickname"]) == (theirs, "printer", "one")

@@ -33,7 +33,7 @@ from weavemesh.mesh.connectivity.udp_socket import refuse_taken_port
 from weavemesh.mesh.control.address_pool import RING_CHANNEL, AddressPool
 from weavemesh.mesh.control.initial_peers import electorate, resolve_all
 from weavemesh.mesh.control.keys import KeyService
-from weavemesh.mesh.control.membership import NEWCOMER_CHANNEL, Membership, peer_display_name
+from weavemesh.mesh.control.membership import NEWCOMER_CHANNEL, Membership
 from weavemesh.mesh.control.mesh_service import MeshService
 from weavemesh.mesh.control.targets import Targets
 from weavemesh.mesh.control.transport.dialer import TlsTransport
@@ -120,7 +120,6 @@ async def assemble(config: AgentConfig, stack: AsyncExitStack) -> Assembly:
         save_urgently=partial(folder.write, RING_FILE, is_urgent=True),
         feed=mesh.feed,
         ranges_changed=peers.set_ranges,
-        display_name=partial(peer_display_name, core),
     )
     pool.former_ula = lost_ring.ula if lost_ring else None
     membership = Membership(core, pool, peers.lineages, targets=config.targets, feed=mesh.feed, clock=clock)
@@ -158,6 +157,7 @@ async def assemble(config: AgentConfig, stack: AsyncExitStack) -> Assembly:
         nickname=identity.nickname,
         domain=config.dns_domain,
     )
+    pool.set_display_names(directory.display_name)
     readiness = ReadinessLog()
     keys = KeyService(
         mesh,

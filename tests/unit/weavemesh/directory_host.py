@@ -89,7 +89,9 @@ class Documents(MeshService):
         if name not in self.members:
             return None
         summary = _summary(self.members[name], self.clusters.get(name))
-        return SimpleNamespace(name=name, reachable=True, is_member=True, found_instead=None, summary=summary)
+        return SimpleNamespace(
+            name=name, reachable=name in self.reachable, is_member=True, found_instead=None, summary=summary
+        )
 
     def watch_documents(self, act):
         self.on_document = act

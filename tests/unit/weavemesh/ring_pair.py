@@ -56,8 +56,8 @@ class RingPeer(LinkedPeer):
             save=self._save,
             feed=self.driver.feed,
             ranges_changed=self._ranges_changed,
-            display_name=lambda name: peer_display_name(self.mesh, name),
         )
+        self.pool.set_display_names(lambda name: peer_display_name(self.mesh, name))
         self.mesh.register(RING_CHANNEL, self.pool)
         self.mesh.register(NEWCOMER_CHANNEL, NoState())
         self.membership = Membership(

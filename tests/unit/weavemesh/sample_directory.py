@@ -41,6 +41,9 @@ class SampleDirectory(Directory):
     def nickname(self, peer: PeerName) -> str:  # noqa: ARG002
         return ""
 
+    def display_name(self, peer: PeerName) -> str:
+        return peer
+
     def conflict(self, entry: Entry) -> str | None: ...
 
     def at(self, address: IPAddress) -> Found | None:

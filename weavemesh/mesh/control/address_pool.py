@@ -112,7 +112,6 @@ class AddressPool(Service):
         save_urgently: Callable[[bytes], None] | None = None,
         feed: Callable[[gossip.Input], None],
         ranges_changed: Callable[[Mapping[PeerName, tuple[IPv4Network, ...]], Mapping[PeerName, Lineage]], None],
-        display_name: ipam_crdt.Title = str,
     ) -> None:
         """Create the pool and write the allocator's initial snapshot, if any. Raises UserError if that write fails.
 
@@ -123,8 +122,8 @@ class AddressPool(Service):
         - `ranges_changed` is called with each owner's blocks and the peers through which the owner obtained those
           blocks.
         """
-        allocator.set_title(display_name)
-        self.allocator, self._display_name = allocator, display_name
+        self.allocator = allocator
+        self._display_name: ipam_crdt.Title = str
         self.problem: UserError | None = None
         """The error that currently prevents snapshots from being written, or None."""
         self.former_ula: IPv6Network | None = None
@@ -198,6 +197,11 @@ class AddressPool(Service):
             self._has_update.set()
             self._is_urgent.set()
         self.changed.notify()
+
+    def set_display_names(self, display_name: Callable[[PeerName], str]) -> None:
+        """Set how the allocator's messages name a peer. By default, they show its ID."""
+        self._display_name = lambda owner: display_name(PeerName(owner))
+        self.allocator.set_title(self._display_name)
 
     def replace_allocator(self, allocator: Allocator) -> None:
         """Switch to a new allocator because this host is moving to another mesh. Pending address requests fail."""

@@ -30,6 +30,7 @@ from weavemesh.base.state_directory import StateDirectory
 from weavemesh.base.state_file import StateFile
 from weavemesh.base.types import HOST_IDENT, IPAddress
 from weavemesh.mesh.control.address_pool import AddressPool, NotDurable
+from weavemesh.mesh.control.membership import peer_display_name
 from weavemesh.mesh.control.mesh_service import MeshService
 from weavemesh.mesh.directory import codes, document, saved
 from weavemesh.mesh.directory.clusters import Clusters
@@ -185,6 +186,9 @@ class Directory(Service):
     def display_name(self, peer: PeerName) -> str:
         """Return the display name of a host for messages, including its cluster if the mesh spans several."""
         nickname, cluster = self.nickname(peer), self.clusters.shown(peer)
+        if not nickname:
+            # Hosts without addresses are not indexed, so their nicknames may be ambiguous.
+            return peer_display_name(self._mesh.core, peer)
         is_unique = self.host_names.find(nickname.lower()).keys() == {peer}
         return display_name(nickname=in_cluster(nickname, cluster), name=peer, is_unique=is_unique)
 

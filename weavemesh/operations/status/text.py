@@ -249,6 +249,7 @@ class _Names:
     def __init__(self, report: StatusReport) -> None:
         self._nicknames = {
             **{link.peer: link.nickname for link in report.router.connections if link.peer},
+            **{gone.peer: gone.nickname for gone in report.ipam.gone},
             **{entry.peer: entry.nickname for entry in report.ipam.entries},
             **{peer.name: peer.host for peer in report.peers},
         }
@@ -485,7 +486,7 @@ def ipam(report: StatusReport) -> list[str | Table]:
     rows = [_ipam_row(entry, names, is_removed=entry.peer in removed) for entry in order]
     lines = [f"{wait.title or wait.ident} waits for an address: {wait.reason}" for wait in report.ipam.pending]
     lines += [
-        f"{display_name(nickname=gone.nickname, name=gone.peer)} was removed; others use its addresses in "
+        f"{names.unambiguous(gone.peer)} was removed; others use its addresses in "
         f"{duration(gone.free_in_s)} at the earliest"
         for gone in report.ipam.gone
     ]

@@ -386,6 +386,7 @@ def test_policies_of_a_named_host_count_here(host):
         assert await agent.problems() == [("policy-host-unknown", "admin")]
         host.say(LIAR, policies=json.dumps([policy("liar")]).encode())
         host.documents.members = {OTHER: "admin", LIAR: "liar"}
+        host.documents.reachable = tuple(host.documents.members)
         host.table.notify()
         host.say(OTHER, policies=json.dumps([policy("db")]).encode())
         await until(lambda: agent.sources.policies.policies)
@@ -415,6 +416,7 @@ def test_policies_of_a_named_host_count_here(host):
 def test_cached_document_replaces_saved_policies_only_when_it_is_confirmed(host):
     async def scenario(agent):
         host.documents.members = {OTHER: "admin"}
+        host.documents.reachable = tuple(host.documents.members)
         host.say(OTHER, policies=json.dumps([policy("db")]).encode())
         host.table.notify()
         await until(lambda: agent.sources.policies.policies)
@@ -433,6 +435,7 @@ def test_cached_document_replaces_saved_policies_only_when_it_is_confirmed(host)
 def test_nickname_in_the_form_of_an_id_is_reported_with_the_real_id(host):
     async def scenario(agent):
         host.documents.members = {OTHER: "productionrouter"}
+        host.documents.reachable = tuple(host.documents.members)
         (problem,) = await agent.parts.problems()
         assert problem.code == "policy-host-unknown" and OTHER in problem.remedy
 
@@ -444,6 +447,7 @@ def test_nickname_of_two_hosts_lets_none_of_them_in(host):
         for peer in (OTHER, LIAR):
             host.say(peer, policies=json.dumps([policy("db")]).encode())
         host.documents.members = {OTHER: "admin", LIAR: "admin"}
+        host.documents.reachable = tuple(host.documents.members)
         host.table.notify()
         await asyncio.sleep(0.2)
         assert (agent.sources.hosts, agent.sources.policies.policies) == ({}, ())

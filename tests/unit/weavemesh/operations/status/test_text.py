@@ -164,7 +164,7 @@ n1    524288  50.0 %  3 active, 524284 free  aaaaaaaaaaaaaaaa  10.32.0.0/13
 n2    262144  25.0 %  -                      bbbbbbbbbbbbbbbb  10.32.0.0/13
 n3    262144  25.0 %  unreachable!           cccccccccccccccc  10.32.0.0/13
 k8s/4567/eth0 waits for an address: no host with free addresses answered
-n4 (dddddddddddddddd) was removed; others use its addresses in 2 h at the earliest
+n4 was removed; others use its addresses in 2 h at the earliest
 """
 
 

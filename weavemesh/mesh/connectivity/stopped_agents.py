@@ -29,10 +29,12 @@ class StoppedAgents:
         self._mesh, self._peers, self._probes = mesh, peers, probes
         self._loop = asyncio.get_running_loop()
         self._dead_since: dict[PeerName, float] = {}
+        self._reachable_since: dict[PeerName, float] = {}
         self._stopped: set[PeerName] = set()
         self.changed = Notifier[()]("a stopped agent")
         """Notified when another host's agent may have stopped or resumed, or a host may have gone down or come back."""
         probes.news.watch(self._on_tunnel_event)
+        peers.watch(self._on_peers_changed)
 
     def __contains__(self, peer: object) -> bool:
         """Return whether a host's agent has stopped answering probes although its tunnel still works."""
@@ -40,7 +42,9 @@ class StoppedAgents:
         health = self._probes.health(name)
         if health is None or health.agent_silent_since == inf:
             return False
-        is_lasting = (health.last_answer or 0.0) >= health.agent_silent_since + DOWN_AFTER_S and not health.is_lossy
+        # An agent that has returned is not slow just because it missed probes while it was away.
+        silent_since = max(health.agent_silent_since, self._reachable_since.get(name, inf))
+        is_lasting = (health.last_answer or 0.0) >= silent_since + DOWN_AFTER_S and not health.is_lossy
         return is_lasting or (view := self._mesh.peer(name)) is None or not view.reachable
 
     def stopped_s(self, peer: PeerName) -> float:
@@ -67,6 +71,10 @@ class StoppedAgents:
             peer: health for peer in self._peers.ranges if (health := self._probes.health(peer)) and health.is_alive
         }
         return sorted(peer for peer in alive if peer not in reachable or alive[peer].agent_silent_since < inf)
+
+    def _on_peers_changed(self) -> None:
+        now = self._loop.time()
+        self._reachable_since = {peer: self._reachable_since.get(peer, now) for peer in self._mesh.reachable()}
 
     def _on_tunnel_event(self, event: TunnelEvent) -> None:
         match event:

@@ -4,13 +4,13 @@ from collections.abc import Callable, Mapping
 from random import Random
 
 from gossip import FairBucket, PeerName
-from gossip.adaptive_timeout import AdaptiveTimeout
 from weavemesh.base.types import Endpoint
 from weavemesh.mesh.connectivity import timing
 from weavemesh.mesh.connectivity.events import ConnectivityCheck, PathOutput, SendSignal, SignalMessage
 from weavemesh.mesh.connectivity.peer_path import PeerPath
 from weavemesh.mesh.connectivity.relay_selection import direct_relays
 from weavemesh.mesh.limits.lineages import LineageOf, unrelated
+from weavemesh.mesh.limits.timeouts import SharedTimeouts
 
 
 class Outbox:
@@ -19,7 +19,7 @@ class Outbox:
     def __init__(
         self,
         observed_endpoints: Callable[[], tuple[Endpoint, ...]],
-        timeouts: AdaptiveTimeout,
+        timeouts: SharedTimeouts,
         *,
         nonce: int,
         lineage_of: LineageOf = unrelated,
@@ -88,7 +88,7 @@ class Outbox:
 
     def _forget_old_checks(self, now: float) -> None:
         """Expire checks that have timed out, so that late responses are ignored."""
-        limit_s = self._timeouts.extend(timing.ANSWER_TIMEOUT_S)
+        limit_s = timing.ANSWER_TIMEOUT_S * self._timeouts.load_factor()
         while self._checks:
             nonce, (*_, sent) = next(iter(self._checks.items()))
             if now <= sent + limit_s:
@@ -103,7 +103,8 @@ class Outbox:
         """Queue the requested signals to reachable peers. Each has the whole state, since any may be lost."""
         due, self._due_signals = self._due_signals, {}
         for path in (paths[peer] for peer in due if peer in paths):
-            if not path.peer.reachable or not self._signals.take(self._lineage_of(path.name), now):
+            cost = self._timeouts.load_factor()
+            if not path.peer.reachable or not self._signals.take(self._lineage_of(path.name), now, count=cost):
                 continue
             carrier = path.carrier.label(path.checked) if path.carrier and path.works else ""
             signal = SignalMessage(

@@ -78,6 +78,7 @@ REPORTED_PEERS_PER_SECOND = 100
 """In a large mesh, changes of paths are announced after the number of peers divided by this value, in seconds.
 
 Any peer can provoke an announcement. Without the delay, a peer could make this host exceed its own gossip rate limit.
+The delay grows while hosts are busy, because all of them must verify each announcement.
 """
 CHECKS_BURST = 3000
 CHECKS_PER_SECOND = 400.0
@@ -457,7 +458,8 @@ class ConnectivityService(Service):
         loop = asyncio.get_running_loop()
         while True:
             await self._paths_changed.wait()
-            await asyncio.sleep(max(REPORT_INTERVAL_S, len(self._planned) / REPORTED_PEERS_PER_SECOND))
+            rate = REPORTED_PEERS_PER_SECOND / self.probes.timeouts.load_factor()
+            await asyncio.sleep(max(REPORT_INTERVAL_S, len(self._planned) / rate))
             self._paths_changed.clear()
             since = {name: since.get(name, loop.time()) for name in self.paths.indirect()}
             lasting = [name for name in since if loop.time() - since[name] >= REPORT_AFTER_S]

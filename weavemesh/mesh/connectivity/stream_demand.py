@@ -45,7 +45,8 @@ class StreamDemand:
         if path.stream is not None or now < path.dial_at or not (path.peer.accepts_streams and path.peer.reachable):
             return False
         is_due = is_late or (path.enters_stream and path.relay is None)
-        if not path.peer.is_dialled and not (is_due and self._dials.take(self._table.lineage_of(for_peer), now)):
+        lineage, cost = self._table.lineage_of(for_peer), self._table.timeouts.load_factor()
+        if not path.peer.is_dialled and not (is_due and self._dials.take(lineage, now, count=cost)):
             return False
         path.dialling_since = min(path.dialling_since, now)
         path.dial_at = now + timing.retry_s(now - path.dialling_since)

@@ -1,6 +1,8 @@
 """`weavemesh apply` reaches the hosts that run, return or join later, and what a host was given stays."""
 
 import json
+import time
+from concurrent.futures import ThreadPoolExecutor
 from hashlib import sha224
 
 import pytest
@@ -20,6 +22,8 @@ from tests.toolkit.disks import fill, free, mount_small_disks
 from tests.toolkit.lab import BIN, wait_until
 from tests.toolkit.mesh_file import DATABASE, KEY_FILE, apply, assert_protected, found_mesh, invite, policies_of
 from tests.toolkit.pings import every_ping_answered
+from tests.toolkit.slow_agent import agent_pid, paused
+from weavemesh.base.request import TIMEOUT_S
 
 pytestmark = [pytest.mark.root, pytest.mark.timeout(600)]
 
@@ -87,6 +91,19 @@ def test_one_command_reaches_hosts_that_run_return_or_join_later(lab):
     assert office.route_of(four) is None
     assert one.run("stat", "-c%a", KEY_FILE).stdout == "600\n"
     assert one.run("cat", KEY_FILE).stdout.strip() not in "".join(log_lines(one)) + one.weavemesh("report").stdout
+
+
+@pytest.mark.long
+def test_apply_succeeds_although_the_agent_stalls_after_it_has_accepted_the_revision(lab):
+    one, two = lab.lan("one", "two")
+    found_mesh(one, two)
+    # The command keeps polling, because the second host does not confirm the revision.
+    with ThreadPoolExecutor() as threads, paused(agent_pid(two)):
+        applying = threads.submit(apply, one, DATABASE)
+        wait_until(lambda: policies_of(one) == SIGNED, what="the revision")
+        with paused(agent_pid(one)):
+            time.sleep(TIMEOUT_S + 2)
+    assert "revision 2 is applied" in applying.result().stdout
 
 
 @pytest.mark.long

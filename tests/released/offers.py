@@ -166,7 +166,7 @@ def requests() -> dict[str, tuple[list[str], Any, Any]]:
     added = [
         request.answer
         for request in declarations
-        if request.path == STATUS.path and request not in (STATUS, ALL_FIELDS)
+        if request.path == STATUS.path and request.answer not in (STATUS.answer, ALL_FIELDS.answer)
     ]
     more = [(field.name, field.type, field.default) for part in added for field in msgspec.structs.fields(part)]
     whole = msgspec.defstruct("Status", more, bases=(STATUS.answer,), kw_only=True, frozen=True)

@@ -10,7 +10,7 @@ from weavemesh.base.errors import UserError
 from weavemesh.config import options_file
 from weavemesh.config.agent_config import parse_target
 from weavemesh.config.options import Options, environment_options, variable
-from weavemesh.operations.status.requests import BRIEF, STATUS
+from weavemesh.operations.status.requests import BRIEF, STATUS, STATUS_AFTER_CHANGE
 
 
 def storing(run_dir: Path, agent: ApiClient, change: Callable[[ApiClient], Sequence[str]]) -> Sequence[str]:
@@ -19,7 +19,7 @@ def storing(run_dir: Path, agent: ApiClient, change: Callable[[ApiClient], Seque
         return change(agent)
     service = Service.in_charge(run_dir, agent_pid=running.pid)
     is_used = options_file.agent() == run_dir or (service and service.reads_options_file)
-    earlier, done, report = agent.ask(STATUS, BRIEF), change(agent), agent.ask(STATUS, BRIEF)
+    earlier, done, report = agent.ask(STATUS, BRIEF), change(agent), agent.ask(STATUS_AFTER_CHANGE, BRIEF)
     before, after = ([target.address for target in status.router.targets] for status in (earlier, report))
     try:
         if is_used and before != after:

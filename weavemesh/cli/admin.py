@@ -30,7 +30,7 @@ from weavemesh.mesh.peers.config_summary import ConfigSummary
 from weavemesh.operations.status.config_drift import difference, members
 from weavemesh.operations.status.diagnose import join_display_names
 from weavemesh.operations.status.report import PeerStatus, StatusReport
-from weavemesh.operations.status.requests import BRIEF, STATUS
+from weavemesh.operations.status.requests import BRIEF, STATUS, STATUS_AFTER_CHANGE
 
 REVISION_TIMEOUT_S: Final = 10.0
 """Maximum time that `admin trust` waits for a revision signed by the new key to arrive from another host."""
@@ -207,7 +207,7 @@ def _await_revision(agent: ApiClient, anchor: TrustAnchor) -> int | None:
     """
     deadline = time.monotonic() + REVISION_TIMEOUT_S
     while True:
-        peers = [peer for peer in members(agent.ask(STATUS, BRIEF)) if peer.reachable]
+        peers = [peer for peer in members(agent.ask(STATUS_AFTER_CHANGE, BRIEF)) if peer.reachable]
         claims = {
             peer.ourselves: peer.config.revision
             for peer in peers

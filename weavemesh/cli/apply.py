@@ -8,6 +8,7 @@ from pathlib import Path
 from typing import Final
 
 import click
+from msgspec.structs import replace
 
 from weavemesh.access.admin import mesh_file, requests
 from weavemesh.access.admin.revision import Content, Revision
@@ -29,7 +30,7 @@ from weavemesh.operations.status import config_drift
 from weavemesh.operations.status.diagnose import join_display_names
 from weavemesh.operations.status.explain import domain_of
 from weavemesh.operations.status.report import PeerStatus, StatusReport
-from weavemesh.operations.status.requests import BRIEF, STATUS
+from weavemesh.operations.status.requests import BRIEF, STATUS, STATUS_AFTER_CHANGE
 from weavemesh.policy.formats.read import read, selects_pods
 from weavemesh.policy.ineffective import empty_values, ineffective_rules
 
@@ -133,7 +134,8 @@ def apply(
     report = _await_propagation(agent, parent)
     for problem in (problem for problem in report.problems if problem.subject in after.routes):
         print_note(f"warning: {printable(str(problem))}")
-    for name in (name for name in after.names if agent.ask(REPLICAS, ReplicasQuery(name=name)).addresses == ()):
+    replicas = replace(REPLICAS, timeout_s=STATUS_AFTER_CHANGE.timeout_s)
+    for name in (name for name in after.names if agent.ask(replicas, ReplicasQuery(name=name)).addresses == ()):
         print_note(f"warning: {name} has no address until something in the mesh is called {after.names[name][0]}")
     return _result(report, revision=parent, changes=changes, lines=lines, has_summary=True)
 
@@ -264,7 +266,7 @@ def _lockouts(before: Content, after: Content, *, logins: Sequence[str]) -> Iter
 def _await_propagation(agent: ApiClient, revision: Revision) -> StatusReport:
     deadline = time.monotonic() + PROPAGATION_TIMEOUT_S
     while True:
-        report = agent.ask(STATUS, BRIEF)
+        report = agent.ask(STATUS_AFTER_CHANGE, BRIEF)
         claims = [peer.config for peer in config_drift.members(report) if peer.reachable and peer.config]
         has_propagated = all(claim.tag == revision.tag for claim in claims if claim.admin_key == revision.key)
         if has_propagated or time.monotonic() > deadline:

@@ -23,7 +23,7 @@ from weavemesh.operations.remote.hosts import Hosts, TargetHost
 from weavemesh.operations.status.diagnose import removed_peers
 from weavemesh.operations.status.explain import distinct_names, find_peer
 from weavemesh.operations.status.report import PeerStatus, StatusReport
-from weavemesh.operations.status.requests import STATUS
+from weavemesh.operations.status.requests import STATUS_AFTER_CHANGE
 
 
 @click.command(cls=Command, example="expel host3")
@@ -65,7 +65,8 @@ def expel(cli: Invocation, host: str, *, keep: Sequence[str], yes: bool) -> Resu
         expulsion.expel(expelled, members=members, local=local, run_dir=cli.run_dir)
     done = [f"{_display_name(expelled)} is expelled; all who stay have a new cluster secret"]
     done.append("other hosts can use its addresses when its lease ends; `weavemesh status ipam` says when")
-    done += warnings(problem for problem in cli.agent().ask(STATUS).own_problems if problem.subject == RING_SUBJECT)
+    problems = cli.agent().ask(STATUS_AFTER_CHANGE).own_problems
+    done += warnings(problem for problem in problems if problem.subject == RING_SUBJECT)
     if any(expelled.name in route.peers and "mesh file" in route.sources for route in report.routes):
         done.append("the mesh file still names it as a gateway; remove it there, and run `weavemesh apply`")
     if any(peer.config and peer.config.admin_key for peer in report.peers):

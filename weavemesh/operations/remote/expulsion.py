@@ -20,7 +20,7 @@ from weavemesh.mesh.control.requests import SECRET_SOURCE
 from weavemesh.operations.remote.hosts import Hosts, TargetHost
 from weavemesh.operations.remote.messages import Output
 from weavemesh.operations.status.report import PeerStatus, StatusReport
-from weavemesh.operations.status.requests import BRIEF, STATUS
+from weavemesh.operations.status.requests import BRIEF, STATUS, STATUS_AFTER_CHANGE
 
 JOURNAL: Final = ".expel"
 """Suffix of the file that holds the new secret while a host is being expelled, so that an interrupted run can resume.
@@ -140,7 +140,7 @@ def _on_all(hosts: Hosts, act: Callable[[TargetHost], None]) -> None:
 
 def _wait(host: TargetHost, condition: Callable[[Sequence[PeerStatus]], bool], *, failure: str) -> None:
     deadline = time.monotonic() + PROPAGATION_TIMEOUT_S
-    while not condition(host.agent.ask(STATUS, BRIEF).peers):
+    while not condition(host.agent.ask(STATUS_AFTER_CHANGE, BRIEF).peers):
         if time.monotonic() > deadline:
             raise UserError(failure, remedy=_RETRY_REMEDY)
         time.sleep(POLL_S)

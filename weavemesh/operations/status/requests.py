@@ -35,6 +35,8 @@ class HostQuery(Struct, frozen=True, kw_only=True):
 BRIEF = StatusQuery(brief=True)
 
 STATUS = Request("GET", "/v1/status", StatusQuery, StatusReport)
+STATUS_AFTER_CHANGE = Request("GET", "/v1/status", StatusQuery, StatusReport, timeout_s=60.0)
+"""Requests the status from an agent that may be busy with a change. A timeout would make that change look failed."""
 ALL_FIELDS = Request("GET", "/v1/status", StatusQuery, dict[str, Any])
 """Requests the status as a plain dict, including the fields that services add to those of `StatusReport`."""
 REPORT = Request("GET", "/v1/report", Nothing, dict[str, object])

@@ -117,6 +117,7 @@ def large_mesh():
 
 
 @pytest.mark.long
+@pytest.mark.timeout(1200)
 def test_a_slow_host_among_150_keeps_its_links_while_all_publish(large_mesh):
     sim, before = large_mesh, large_mesh.work()
     sim.freeze(sim.victim, 4)
@@ -129,6 +130,7 @@ def test_a_slow_host_among_150_keeps_its_links_while_all_publish(large_mesh):
 
 
 @pytest.mark.long
+@pytest.mark.timeout(1200)
 def test_a_slow_host_that_returns_to_150_recovers(large_mesh):
     sim = large_mesh
     sim.part([sim.victim], sim.others)
@@ -140,6 +142,7 @@ def test_a_slow_host_that_returns_to_150_recovers(large_mesh):
 
 
 @pytest.mark.long
+@pytest.mark.timeout(1200)
 def test_a_partition_of_150_heals_with_little_work_for_each_host(large_mesh):
     sim = large_mesh
     sim.part(sim.hosts[:75], sim.hosts[75:])

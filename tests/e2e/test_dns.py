@@ -300,4 +300,6 @@ def test_flood_of_questions_from_another_host_leaves_the_server_to_this_one(pair
     wait_until(is_named, what="the host in the status")
     assert dig(pod, "one.mesh.internal") == [address]
     finds(far, "one.mesh.internal", address)
-    assert dig(far, "+tcp", "one.mesh.internal", server=address) == [address]
+    # The flooding client stays over its limit until the server has worked through its queue.
+    over_tcp = "dig", "+short", "+tcp", f"@{address}", "one.mesh.internal"
+    wait_until(lambda: far.run(*over_tcp, check=False).stdout.split() == [address], what="a response over TCP")

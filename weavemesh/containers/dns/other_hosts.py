@@ -34,6 +34,8 @@ class OtherHosts:
         self._lineage, self._excess = lineage, excess
         self._cpu_time = FairBucket(burst=BURST_S, per_second=CPU_S_PER_S)
         self._slots = FairShare[asyncio.Task[object]](limit=WAITING_MAX)
+        self.evicted = 0
+        """The number of queries and TCP connections that were cancelled at the limit."""
 
     def user(self, source: str) -> Lineage | None:
         """Return the lineage whose quota applies to the client at address `source`, or None if the client is on this
@@ -67,6 +69,7 @@ class OtherHosts:
         assert task is not None
         for evicted in self._slots.put(task, user):
             self._excess.note(self._slots.largest(), _WHAT)
+            self.evicted += 1
             evicted.cancel()
         try:
             yield

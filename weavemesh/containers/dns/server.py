@@ -9,7 +9,7 @@ import socket
 import struct
 import time
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager, nullcontext, suppress
+from contextlib import ExitStack, contextmanager, nullcontext, suppress
 from functools import lru_cache, partial
 from ipaddress import ip_address
 from typing import Final, NamedTuple
@@ -96,7 +96,7 @@ class Server:
     @property
     def dropped(self) -> int:
         """The number of queries that the server or the kernel has dropped because of overload."""
-        return self._dropped + sum(map(_drops, self._sockets))
+        return self._dropped + self._others.evicted + sum(map(_drops, self._sockets))
 
     def overloads(self) -> dict[str, str]:
         """Map each limit that has recently dropped queries to the address of its largest user."""
@@ -185,14 +185,14 @@ class Server:
         writing, pipeline = asyncio.Lock(), asyncio.Semaphore(PIPELINED_MAX)
 
         async def respond(wire: bytes, client: _Client) -> None:
-            with supervision.contained(_PART), suppress(OSError):
+            with supervision.contained(_PART), suppress(OSError), ExitStack() as unanswered:
+                # The client must not wait for a query that has failed, or was cancelled at a limit.
+                unanswered.callback(_shut_down, connection)
                 if response := await self._respond(wire, client, None):
                     wire = response.to_wire(max_size=65535, prefer_truncation=True, want_shuffle=False)
                     async with asyncio.timeout(IDLE_S), writing:
                         await asyncio.get_running_loop().sock_sendall(connection, len(wire).to_bytes(2) + wire)
-                    return
-            with suppress(OSError):
-                connection.shutdown(socket.SHUT_RDWR)
+                    unanswered.pop_all()
 
         while await pipeline.acquire():
             async with asyncio.timeout(IDLE_S):
@@ -211,8 +211,7 @@ class Server:
         if len(self._connections) >= socket_share(CONNECTIONS_MAX):
             oldest = oldest_of_largest_user(self._connections)
             self._note_drops(self._connections.pop(oldest), "TCP connections", 1)
-            with suppress(OSError):
-                oldest.shutdown(socket.SHUT_RDWR)
+            _shut_down(oldest)
         self._connections[connection] = source
         try:
             yield
@@ -319,6 +318,11 @@ def _send(datagram: _Datagram, response: bytes) -> None:
     except OSError:
         # The client retries.
         return
+
+
+def _shut_down(connection: socket.socket) -> None:
+    with suppress(OSError):
+        connection.shutdown(socket.SHUT_RDWR)
 
 
 def _encode_truncated(response: Message, size_bytes: int) -> bytes:

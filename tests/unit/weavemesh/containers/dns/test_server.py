@@ -277,6 +277,21 @@ def test_queries_for_a_silent_zone_displace_only_those_of_their_pod(tmp_path, mo
     run_scenario(tmp_path, scenario)
 
 
+@pytest.mark.parametrize("source", [SERVER, "127.0.2.1"], ids=["this host", "another host"])
+def test_displaced_query_closes_its_connection_and_is_counted(tmp_path, monkeypatch, source):
+    monkeypatch.setattr(client_queues, "PENDING_MAX", 0)
+    monkeypatch.setattr(other_hosts, "WAITING_MAX", 1)
+    monkeypatch.setattr(limits, "IDLE_S", 600)
+
+    async def scenario(client):
+        with pytest.raises(EOFError):
+            query = make_query("db.mesh.internal", "A")
+            await dns.asyncquery.tcp(query, SERVER, timeout=30, port=client.port, source=source)
+        assert client.server.dropped == 1
+
+    run_scenario(tmp_path, scenario)
+
+
 def test_slow_query_does_not_delay_later_ones_of_its_connection(tmp_path):
     async def scenario(client):
         reader, writer = await asyncio.open_connection(SERVER, client.port)

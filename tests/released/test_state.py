@@ -100,6 +100,7 @@ def test_groups_and_addresses_of_domains_outlast_an_upgrade_and_a_downgrade(lab,
 
 
 @pytest.mark.slow
+@pytest.mark.timeout(900)
 def test_commands_print_the_json_of_all_releases(lab):
     one, _ = state.start(lab, FOLDER / neighbour() / "state")
     outputs = state.outputs(one)

@@ -13,7 +13,16 @@ import time
 import pytest
 from dns.message import from_wire, make_query
 
-from tests.toolkit.agent import SECRET_FILE, addresses_of, bring_up, kill_agent, start_mesh, wait_until_well
+from tests.toolkit.agent import (
+    SECRET_FILE,
+    addresses_of,
+    bring_up,
+    file_of,
+    kill_agent,
+    resolve,
+    start_mesh,
+    wait_until_well,
+)
 from tests.toolkit.lab import PROJECT, LabError, running, wait_until
 from weavemesh.credentials.cluster_secret import ClusterSecret
 
@@ -129,6 +138,25 @@ def test_255_names_survive_a_crash_of_the_agent(mesh, client):
     mesh[0].weavemesh("up")
     assert f"{SERVER}:" in mesh[0].run("ss", "-Hlun").stdout, "the server listens as soon as the agent is ready"
     assert dig(client, "client.mesh.internal") == [str(client.ipv4)]
+
+
+def test_a_restarted_agent_keeps_the_names_of_a_host_that_joined_after_it(trio):
+    one, two, three = trio
+    start_mesh(one, two)
+    ring = file_of(two, "/var/lib/weavemesh/ring")
+    earlier_ring = ring.read_bytes()
+    three.weavemesh("up", "192.0.2.1")
+    three.weavemesh("dns", "add", "printer", "192.168.1.9")
+    wait_until(lambda: resolve(two, "printer"), what="the name")
+    proven, name = file_of(two, "/var/lib/weavemesh/answered"), three.status()["agent"]["name"]
+    wait_until(lambda: proven.exists() and name.encode() in proven.read_bytes(), what="the tunnel")
+
+    # No other agent can send the names again. The ring's file need not have transfers between other hosts.
+    for machine in (two, one, three):
+        machine.weavemesh("stop")
+    ring.write_bytes(earlier_ring)
+    two.weavemesh("up")
+    wait_until(lambda: resolve(two, "printer"), what="the stored name")
 
 
 def test_260_names_of_ended_containers_vanish(mesh, client):

@@ -34,6 +34,10 @@ class Pool:
     def feed(self, event, _cause=()):
         self._feed(event)
 
+    def report_ranges(self):
+        donors = {PeerName(owner): its for owner, its in self.allocator.donors().items()}
+        self.lineages.set_donors(donors, own=PeerName(self._host.name))
+
     @property
     def allocator(self):
         return self._host.core
@@ -130,8 +134,7 @@ class IpamOverGossip(IpamSimulator):
         if self.gossip.hosts[host.index].core.reachable() and self.now > host.started_at + LISTENING_S:
             host.heard_at = self.now
             host.is_outdated = False
-        donors = {PeerName(owner): its for owner, its in host.core.donors().items()}
-        self.pools[host.index].lineages.set_donors(donors, own=PeerName(host.name))
+        self.pools[host.index].report_ranges()
         membership = self.memberships[host.index]
         membership.update()
         if self.rng.random() < NEWS_S / 2:

@@ -36,7 +36,10 @@ class AnsweredPeers(Service):
         probes.news.watch(self._on_tunnel_event)
 
     async def run(self) -> None:
-        await self._file.run()
+        try:
+            await self._file.run()
+        finally:
+            await self._file.save_now()
 
     def _on_tunnel_event(self, event: TunnelEvent) -> None:
         if isinstance(event, TunnelAlive) and self._peers.answered(PeerName(event.peer)):

@@ -154,7 +154,7 @@ class AddressPool(Service):
         self._initial_outputs = outputs
         """Actions, such as messages to send, that the allocator requested before the service started running."""
         self._published = self._current_ring()
-        self._report_ranges()
+        self.report_ranges()
 
     @property
     def ula(self) -> IPv6Network | None:
@@ -207,7 +207,7 @@ class AddressPool(Service):
         """Switch to a new allocator because this host is moving to another mesh. Pending address requests fail."""
         allocator.set_title(self._display_name)
         self.allocator = allocator
-        self._report_ranges()
+        self.report_ranges()
         self._refuse_allocations(REFUSED("this host is joining another mesh", remedy="try again"))
         self._has_update.set()
         self._is_urgent.set()
@@ -364,7 +364,7 @@ class AddressPool(Service):
                 # Update the routes even though the ring could not be saved. Routes are local and promise nothing to
                 # other peers, and pods must still reach blocks that change owner in the meantime.
                 if reported != (reported := self.allocator.state()):
-                    self._report_ranges()
+                    self.report_ranges()
             except Exception as error:  # noqa: BLE001 - nothing may rely on the snapshot before it is on disk
                 supervision.errors.add("the address pool", error)
             else:
@@ -404,11 +404,12 @@ class AddressPool(Service):
                 for answer in self._answers(ident):
                     answer.set_exception(AllocationRefused(problem_of(reason)))
             case ipam_crdt.OwnershipChanged():
-                self._report_ranges()
+                self.report_ranges()
             case _:
                 assert_never(output)
 
-    def _report_ranges(self) -> None:
+    def report_ranges(self) -> None:
+        """Pass the ring's current owners to `ranges_changed`, without waiting for a write."""
         donors = {PeerName(owner): lineage for owner, lineage in self.allocator.donors().items()}
         self._ranges_changed({owner: self.allocator.owned(ipam_crdt.Owner(owner)) for owner in donors}, donors)
 

@@ -116,6 +116,9 @@ class Membership:
                 self.peer_changed(view.name)
             if self._recalled is not None:
                 self.recalled(self._recalled)
+            # A stored ring lacks recent transfers between other peers, which their statements have just restored.
+            # Gossip would evict the documents of the owners that are missing below.
+            self._pool.report_ranges()
         self._feed(gossip.NameOwners(frozenset(self._lineages.placed), dict(self._lineages.placed)))
 
     def peer_changed(self, peer: PeerName) -> None:

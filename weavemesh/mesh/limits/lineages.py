@@ -37,6 +37,8 @@ class Lineages:
         """
         self.answered = set(answered)
         """The proven owners, whose tunnels have answered at least once. Callers must not modify it."""
+        self._stored = set(self.answered)
+        """The peers that were proven in an earlier run, and have not appeared in the ring during this run."""
         self._donors: Mapping[PeerName, Lineage] = {}
         self._slots = FairShare[PeerName](limit=UNPROVEN_MAX)
 
@@ -73,7 +75,8 @@ class Lineages:
         `donors` maps each of these peers to the chain of peers through which it got its addresses.
         """
         before, self._donors = self._donors, donors
-        self.answered = {peer for peer in (*self.answered, own) if peer in donors}
+        self.answered = {peer for peer in (*self.answered, *self._stored, own) if peer in donors}
+        self._stored -= self.answered
         for peer in before.keys() - donors.keys():
             self.placed.pop(peer, None)
             self._slots.remove(peer)

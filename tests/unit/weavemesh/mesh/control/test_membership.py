@@ -159,6 +159,7 @@ class FakeCores:
         self.events = []
         self.allocator = SimpleNamespace(ready=True, owners=lambda: ())
         self.feed = lambda event, _cause=(): self.events.append(event)
+        self.report_ranges = lambda: None
 
     def peer(self, _):
         return self.theirs

@@ -29,6 +29,15 @@ def lineages_of(donors, *answered):
     return lineages
 
 
+def test_a_stored_proof_lasts_until_the_ring_has_its_host_but_not_beyond_its_removal():
+    lineages = lineages_of({FIRST: ()}, ANNE)
+    lineages.set_donors(HONEST, own=FIRST)
+    assert lineages.answered == {FIRST, ANNE}
+    lineages.set_donors({FIRST: ()}, own=FIRST)
+    lineages.set_donors(HONEST, own=FIRST)
+    assert lineages.answered == {FIRST}
+
+
 def test_invented_hosts_give_their_places_to_a_later_honest_one():
     ghosts = hosts(3000, FIRST, MALLORY)
     lineages = lineages_of({FIRST: (), MALLORY: (FIRST,), **ghosts}, MALLORY)

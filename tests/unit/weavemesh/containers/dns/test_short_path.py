@@ -72,6 +72,9 @@ def stop_clock(monkeypatch):
 def test_both_paths_give_the_same_response(tmp_path, monkeypatch, seed):
     rng, clock, outcomes = random.Random(seed), stop_clock(monkeypatch), Counter()
 
+    def has_all_outcomes():
+        return len(outcomes) == 4 and min(outcomes.values()) > 20
+
     async def scenario(client):
         resolver, short = client.upstream, client.server.short_path
         resolver.datagram_received = lambda wire, source: resolver._transport.sendto(
@@ -81,7 +84,9 @@ def test_both_paths_give_the_same_response(tmp_path, monkeypatch, seed):
         client.set_signed(
             SignedDns(names={"git.example.com": ("10.1.1.1", "10.1.1.2")}, resolvers={"office.lan": servers})
         )
-        for query in rng.choices([random_query(rng) for _ in range(300)], k=900):
+        for query in rng.choices([random_query(rng) for _ in range(300)], k=9000):
+            if outcomes.total() >= 800 and has_all_outcomes():
+                break
             clock.now += rng.expovariate(200) if rng.random() < 0.99 else 20
             if rng.random() < 0.01:
                 client.names.add("web", f"192.0.2.{len(client.names.entries)}", kind="custom")
@@ -99,7 +104,7 @@ def test_both_paths_give_the_same_response(tmp_path, monkeypatch, seed):
             outcomes[outcome if result else "declined"] += 1
 
     run_scenario(tmp_path, scenario)
-    assert len(outcomes) == 4 and min(outcomes.values()) > 20, outcomes
+    assert has_all_outcomes(), outcomes
 
 
 @each_seed(5)

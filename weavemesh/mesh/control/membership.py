@@ -117,7 +117,7 @@ class Membership:
             if self._recalled is not None:
                 self.recalled(self._recalled)
             # A stored ring lacks recent transfers between other peers, which their statements have just restored.
-            # Gossip would evict the documents of the owners that are missing below.
+            # The owners must be updated now, because gossip evicts the documents of all other peers.
             self._pool.report_ranges()
         self._feed(gossip.NameOwners(frozenset(self._lineages.placed), dict(self._lineages.placed)))
 

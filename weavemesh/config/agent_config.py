@@ -24,7 +24,7 @@ from weavemesh.base.own_pod import with_node_note
 from weavemesh.base.types import CLUSTER_NAME, Endpoint, IPNetwork
 from weavemesh.config.options import Options, merge, variable
 from weavemesh.config.proxy import Proxy, parse_proxy
-from weavemesh.config.routes import parse_routes
+from weavemesh.config.routes import parse_node_networks, parse_routes
 from weavemesh.credentials.admin_key import TrustAnchor
 from weavemesh.credentials.cluster_secret import DEFAULT_FILE, ENVIRONMENT
 from weavemesh.linux.interface_names import DEVICES_INTERFACE
@@ -153,6 +153,8 @@ class AgentConfig(Struct, frozen=True, kw_only=True):
     """Name that the operator gave to this node's Kubernetes cluster. It is ignored if `node` is None."""
     place: str | None = None
     """Region and zone of the Kubernetes node, if the cloud provider reports them."""
+    node_networks: tuple[IPNetwork, ...] = ()
+    """The private networks of the cluster's clouds. They do not overlap, and are ignored if `node` is None."""
     forward_kubelets: bool = True
     """True if a Kubernetes node connects to kubelets in other networks through the mesh."""
     written: Options = Options()
@@ -192,6 +194,7 @@ def check(options: Options, *, state_dir: Path, run_dir: Path, environment: Mapp
             "name a few; the others are found automatically",
         )
     ipalloc_range = _range(options.ipalloc_range or DEFAULT_IPALLOC_RANGE)
+    ipalloc_range6 = None if options.ipalloc_range6 is None else _range6(options.ipalloc_range6)
     return AgentConfig(
         state_dir=state_dir,
         run_dir=run_dir,
@@ -200,7 +203,7 @@ def check(options: Options, *, state_dir: Path, run_dir: Path, environment: Mapp
         port=port,
         ipalloc_range=ipalloc_range,
         ipalloc_default_subnet=_subnet(options.ipalloc_default_subnet, ipalloc_range),
-        ipalloc_range6=None if options.ipalloc_range6 is None else _range6(options.ipalloc_range6),
+        ipalloc_range6=ipalloc_range6,
         initial_peers=_initial_peers(options),
         observer=bool(options.observer),
         nickname=_nickname(options.nickname or socket.gethostname()),
@@ -226,6 +229,7 @@ def check(options: Options, *, state_dir: Path, run_dir: Path, environment: Mapp
         routes=_routes(options.route or (), ipalloc_range),
         admin=None if options.admin is None else _admin(options.admin),
         cluster_name=None if options.cluster_name is None else _cluster_name(options.cluster_name),
+        node_networks=_node_networks(options.node_network or (), mesh=(ipalloc_range, ipalloc_range6)),
         forward_kubelets=not options.no_kubelet_forwarding,
         written=options,
     )
@@ -240,6 +244,8 @@ def ineffective_option_warnings(config: AgentConfig) -> list[str]:
         sentences.append("--proxy-password-file has no effect unless --proxy names a user: http://USER@HOST:PORT")
     if config.cluster_name and config.node is None:
         sentences.append("--cluster-name has no effect outside Kubernetes")
+    if config.node_networks and config.node is None:
+        sentences.append("--node-network has no effect outside Kubernetes")
     if unused := config.advertise[ADVERTISED_USED_MAX:]:
         sentences.append(
             f"--advertise has no effect from {unused[0].text()} on: other hosts try the first {ADVERTISED_USED_MAX}"
@@ -469,6 +475,13 @@ def _routes(texts: tuple[str, ...], mesh: IPNetwork) -> Mapping[IPNetwork, tuple
         return parse_routes(texts, mesh=[mesh])
     except UserError as error:
         raise _option_error("route", error.sentence, error.remedy) from error
+
+
+def _node_networks(texts: tuple[str, ...], *, mesh: tuple[IPNetwork | None, ...]) -> tuple[IPNetwork, ...]:
+    try:
+        return parse_node_networks(texts, mesh=[network for network in mesh if network is not None])
+    except UserError as error:
+        raise _option_error("node_network", error.sentence, error.remedy) from error
 
 
 def _proxy(options: Options) -> Proxy | None:

@@ -117,6 +117,15 @@ class Options(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
             is_common=True,
         ),
     ] = None
+    node_network: Annotated[
+        tuple[str, ...] | None,
+        Flag(
+            _NETWORK,
+            "on Kubernetes, the private network of a cloud, whose nodes the others reach through the mesh",
+            "CIDR",
+            is_common=True,
+        ),
+    ] = None
     no_kubelet_forwarding: Annotated[
         bool | None,
         Flag(_NETWORK, "on Kubernetes, do not reach kubelets in other networks through the mesh", is_common=True),

@@ -1,7 +1,8 @@
-"""Parses the routes that operators give to `--route` and `weavemesh route`. Invalid input raises UserError."""
+"""Parses the networks of `--route`, `weavemesh route` and `--node-network`. Invalid input raises UserError."""
 
 from collections.abc import Collection, Iterable, Mapping
 from ipaddress import ip_interface, ip_network
+from itertools import combinations, product
 from typing import Final
 
 from weavemesh.base.errors import UserError
@@ -61,6 +62,21 @@ def parse_routes(texts: Iterable[str], *, mesh: Collection[IPNetwork]) -> Mappin
         else:
             raise _invalid(f"{word!r} is not a route", "write it like 172.20.0.0/24=host2,host3")
     return {network: parse_gateways(names) for network, names in routes.items()}
+
+
+def parse_node_networks(texts: Iterable[str], *, mesh: Collection[IPNetwork]) -> tuple[IPNetwork, ...]:
+    """Parse the private networks of a cluster's clouds."""
+    networks = tuple(dict.fromkeys(map(parse_network, _words(texts))))
+    for network, other in combinations(networks, 2):
+        if overlap(network, other):
+            raise _invalid(f"{network} overlaps {other}", "list each cloud's network once, without a larger one")
+    for network, taken in product(networks, mesh):
+        if overlap(network, taken):
+            raise _invalid(
+                f"{network} overlaps the mesh's range {taken}",
+                "list only the part that has the nodes, or give a new mesh another --ipalloc-range",
+            )
+    return networks
 
 
 def check_addition(network: IPNetwork, *, routes: Collection[IPNetwork], mesh: Collection[IPNetwork]) -> None:

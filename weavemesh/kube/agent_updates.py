@@ -28,7 +28,7 @@ from weavemesh.kube.exports import EXPORTED_SLICES, read_export, with_exports
 from weavemesh.kube.informer import Informer
 from weavemesh.kube.node import PEER, Node, WatchedNode, read_watched_node
 from weavemesh.kube.pod import read_pod
-from weavemesh.kube.policy import read_cluster_network_policy, read_namespace, read_network_policy
+from weavemesh.kube.policy import read_cluster_network_policy, read_namespace, read_network_policy, selects_nodes
 from weavemesh.kube.policy_versions import PolicyVersions
 from weavemesh.kube.resolvers import Resolvers
 from weavemesh.mesh.directory.codes import EXPORTS_OUTDATED
@@ -205,7 +205,7 @@ class AgentUpdates:
 
         Return None until all of the referenced objects are known, so that no rule is enforced with incomplete data.
         """
-        for_nodes = [policy for policy in policies if _mentions([policy], "nodes")]
+        for_nodes = [policy for policy in policies if selects_nodes(policy)]
         self._needs_nodes = bool(for_nodes)
         needs_resolvers = _mentions(policies, "domainNames")
         if needs_resolvers:

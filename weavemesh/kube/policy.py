@@ -29,6 +29,11 @@ def read_cluster_network_policy(content: msgspec.Raw) -> bytes:
     return _strip_policy(content, "policy.networking.k8s.io/v1alpha2", "ClusterNetworkPolicy")
 
 
+def selects_nodes(policy: bytes) -> bool:
+    """Return whether a policy may have a rule for nodes, so that the agent needs their labels and addresses."""
+    return b'"nodes"' in policy
+
+
 def _strip_policy(content: msgspec.Raw, api_version: str, kind: str) -> bytes:
     policy = msgspec.json.decode(content, type=_Policy)
     # The items in a list response have neither `apiVersion` nor `kind`.

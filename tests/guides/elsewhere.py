@@ -106,6 +106,7 @@ ELSEWHERE: Final[Mapping[str, Mapping[str, Mapping[str, tuple[int, ...]]]]] = {
     },
     "tests/kubernetes/test_mesh_file.py": {"docs/guides/mesh-file.md": {"Kubernetes": (1, 2)}},
     "tests/kubernetes/test_plugin.py": {"docs/guides/kubectl.md": {"The role": (1,), "Commands": (1,)}},
+    "tests/kubernetes/test_policy.py": {"docs/guides/network-policy.md": {"Nodes": (1,)}},
     "tests/kubernetes/test_reset.py": {"docs/guides/rebuilding-clusters.md": {"Reset a node": (1,)}},
     "tests/kubernetes/test_smoke.py": {"docs/guides/kubernetes.md": {"k3s": (1,)}},
     "tests/kubernetes/test_cloud_recipe.py": {"docs/guides/kubernetes.md": {"Cloud machines": (1, 2)}},

@@ -1,10 +1,13 @@
 """Network policies of the API server are in force on all nodes, also after changes and failures."""
 
+import re
+import socket
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack
+from contextlib import ExitStack, suppress
 from functools import partial
 
 import pytest
+import yaml
 
 from tests.kubernetes.cluster_policy import cluster_policy, install_kind
 from tests.kubernetes.direct import made_directly
@@ -12,6 +15,8 @@ from tests.kubernetes.pod import WEB_PORT, apply, delete, get_from, network_poli
 from tests.kubernetes.waiting import wait_until
 from tests.toolkit.cri import SANDBOX_NAMESPACE
 from tests.toolkit.multicast import Member, send, wait_until_served
+from tests.toolkit.pages import blocks
+from tests.toolkit.policy_recipes import PAGE
 
 pytestmark = [pytest.mark.root, pytest.mark.timeout(900)]
 
@@ -205,3 +210,97 @@ def test_policies_for_the_whole_cluster_apply_soon_after_their_kind_is_installed
     shop.cluster.kubectl("delete", "crd", "--all")
     shop.wait_for(shop.all, shop.friends, "the friends to be allowed again")
     shop.cluster.kubectl("label", "namespace", "friends", "team-")
+
+
+# Nodes
+
+API_SERVER = "kube-system/kube-apiserver-n1"
+ADDRESSES = "jsonpath={.items[*].status.podIPs[*].ip}"
+ON_N3 = 'jsonpath={.items[?(@.spec.nodeName=="n3")].metadata.name}'
+
+
+def advised_rule(shop, client, server, port):
+    """Wait until `why` advises a rule for nodes, and return that rule."""
+    why = partial(shop.mesh.run, "n2", "why", client, server, f"tcp/{port}")
+    rules = wait_until(lambda: re.findall(r"`(\{.*?\})`", why(), re.DOTALL), what="the advice")
+    return yaml.safe_load(rules[0])
+
+
+def wait_for_nodes(shop, server, wanted, *, port=WEB_PORT):
+    """Wait until exactly the wanted nodes reach the pod, in both address families."""
+    addresses = shop.cluster.kubectl(
+        "get", "pod", "-A", f"--field-selector=metadata.name={server.name}", "-o", ADDRESSES
+    )
+    assert len(addresses.split()) == 2
+    tries = [(name, address) for name in shop.cluster.nodes for address in addresses.split()]
+
+    def is_right(attempt):
+        name, address = attempt
+        return shop.cluster.nodes[name].machine.reaches(address, port, seconds=2) == (name in wanted)
+
+    def are_right():
+        with ThreadPoolExecutor(len(tries)) as pool:
+            return all(list(pool.map(is_right, tries)))
+
+    wait_until(are_right, what=f"exactly these nodes to be admitted: {wanted}")
+
+
+def test_the_advised_rule_lets_pods_reach_the_api_server(shop):
+    client, n1 = shop.clients[1], shop.cluster.nodes["n1"].address
+    spec = {"podSelector": {"matchLabels": {"app": "client"}}, "policyTypes": ["Egress"]}
+
+    def connects():
+        with suppress(TimeoutError), socket.create_connection((n1, 6443), timeout=2):
+            return True
+        return False
+
+    apply(shop.cluster, network_policy("closed", spec))
+    wait_until(lambda: not client.network.call(connects), what="the client to be closed")
+    rule = advised_rule(shop, client.name, API_SERVER, 6443)
+    assert advised_rule(shop, client.name, "kubernetes", 443) == rule
+    apply(shop.cluster, network_policy("closed", spec | {"egress": [rule]}))
+    wait_until(lambda: client.network.call(connects), what="the API server")
+    assert "egress is allowed" in shop.mesh.run("n3", "why", client.name, API_SERVER, "tcp/6443")
+    assert not client.network.reaches(shop.cluster.nodes["n3"].address, 6443, seconds=2)
+
+
+def test_the_rule_of_the_guide_admits_the_control_plane(shop):
+    (policy,) = (yaml.safe_load(block.text) for block in blocks(PAGE) if block.heading == "Nodes")
+    pods = web("webhook", replicas=1, node="n2")
+    pods["metadata"]["namespace"] = "shop"
+    shop.cluster.kubectl("create", "namespace", "shop")
+    (webhook,) = start_pods(shop.cluster, pods)
+    apply(shop.cluster, policy)
+    wait_for_nodes(shop, webhook, {"n1", "n2"}, port=8443)
+    delete(shop.cluster, pods)
+
+
+def test_the_advised_rule_admits_nodes_that_join_later(shop):
+    """This test comes last, because it leaves a fourth node."""
+    cluster, server = shop.cluster, shop.servers[1]
+    apply(cluster, network_policy("deny", DENY_ALL))
+    wait_for_nodes(shop, server, {"n2"}, port=9000)
+    rule = advised_rule(shop, API_SERVER, server.name, 9000)
+    apply(cluster, network_policy("deny", DENY_ALL | {"ingress": [rule]}))
+    wait_for_nodes(shop, server, {"n1", "n2"}, port=9000)
+    assert "ingress is allowed" in shop.mesh.run("n3", "why", API_SERVER, server.name, "tcp/9000")
+
+    cluster.start_node("n4")
+    cluster.wait_for_nodes()
+    shop.mesh.wait_for_peers(4)
+    cluster.kubectl("label", "node", "n4", "node-role.kubernetes.io/control-plane=")
+    wait_for_nodes(shop, server, {"n1", "n2", "n4"}, port=9000)
+
+    proxy = cluster.kubectl("-n", "kube-system", "get", "pod", "-l", "k8s-app=kube-proxy", "-o", ON_N3)
+    rule = advised_rule(shop, f"kube-system/{proxy}", server.name, 9000)
+    apply(cluster, network_policy("deny", DENY_ALL | {"ingress": [rule]}))
+    wait_for_nodes(shop, server, set(cluster.nodes), port=9000)
+    assert not shop.clients[0].network.reaches(server.address, 9000, seconds=2)
+
+    cluster.control.stop_api()
+    try:
+        shop.mesh.wait_for_restart("n2", shop.mesh.kill_agent("n2"))
+        wait_for_nodes(shop, server, set(cluster.nodes), port=9000)
+        assert not shop.clients[0].network.reaches(server.address, 9000, seconds=2)
+    finally:
+        cluster.control.start_api()

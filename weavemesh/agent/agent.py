@@ -109,7 +109,7 @@ def build_services(mesh: Assembly, *, on_ready: Callable[[str], None]) -> tuple[
     sources = PolicySources(
         config, directory=directory, peers=host.peers, mesh=host.mesh.core, nodes=host.nodes, folder=host.folder
     )
-    endpoints = Endpoints(directory, host.peers, pool, domains)
+    endpoints = Endpoints(directory, host.peers, pool, domains, nodes=host.nodes)
     enforcer = Enforcer(
         sources,
         endpoints,

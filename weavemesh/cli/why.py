@@ -53,7 +53,7 @@ def why(cli: Invocation, source: str, destination: str | None, port: Port | None
     def ask(agent: ApiClient, other: ApiClient | None = None) -> Result:
         if group := multicast.asked_group(source, destination):
             return _result(multicast.explain(agent, source, group, port))
-        if destination and "KUBERNETES_SERVICE_HOST" in os.environ and is_in_pod():
+        if "KUBERNETES_SERVICE_HOST" in os.environ and is_in_pod():
             # Import this lazily, because the kubectl plugin does not ship the module.
             from weavemesh.kube.why import explain_on_node  # noqa: PLC0415
 

@@ -3,7 +3,7 @@
 from typing import Final
 
 import msgspec
-from msgspec import Struct
+from msgspec import Struct, field
 
 from weavemesh.kube.objects import Meta
 from weavemesh.mesh.directory.model import NamedPort, PodDetails, usable_labels
@@ -43,6 +43,8 @@ class PodSpec(Struct, frozen=True, rename="camel"):
     containers: tuple[Container, ...] = ()
     init_containers: tuple[Container, ...] = ()
     host_network: bool = False
+    node_name: str = ""
+    node_selector: dict[str, str] | None = None
     dns_policy: str = ""
     dns_config: DnsConfig = DnsConfig()
 
@@ -51,6 +53,7 @@ class PodStatus(Struct, frozen=True):
     """The fields of a Pod's `status` that the mesh needs."""
 
     phase: str = ""
+    pod_ip: str = field(default="", name="podIP")
 
 
 class Pod(Struct, frozen=True):

@@ -8,6 +8,7 @@ from msgspec import Struct
 
 from weavemesh.kube.objects import Meta, meta_of
 from weavemesh.mesh.directory.model import Labels, usable_labels
+from weavemesh.policy.model import CLUSTER_NODES
 
 
 class _Policy(Struct, kw_only=True, rename="camel"):
@@ -31,7 +32,7 @@ def read_cluster_network_policy(content: msgspec.Raw) -> bytes:
 
 def selects_nodes(policy: bytes) -> bool:
     """Return whether a policy may have a rule for nodes, so that the agent needs their labels and addresses."""
-    return b'"nodes"' in policy
+    return b'"nodes"' in policy or f'"{CLUSTER_NODES}"'.encode() in policy
 
 
 def _strip_policy(content: msgspec.Raw, api_version: str, kind: str) -> bytes:

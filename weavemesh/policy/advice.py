@@ -1,5 +1,6 @@
 """Suggests a remedy for a denied connection. This module does no I/O."""
 
+import json
 import re
 from ipaddress import ip_network
 from typing import Final
@@ -7,6 +8,7 @@ from typing import Final
 from msgspec.structs import replace
 
 from weavemesh.base.formatting import protocol_and_port
+from weavemesh.base.own_pod import WORKLOAD
 from weavemesh.mesh.directory.model import CLUSTER_LABEL, Entry
 from weavemesh.policy import model
 from weavemesh.policy.cluster_scope import PLAIN_HOSTS
@@ -21,7 +23,42 @@ _SELECTABLE_LABEL: Final = re.compile(r"[\w./-]+=\w([\w./@+ -]*[\w.-])?")
 """Matches labels that the short form can express without quotes."""
 
 
-def selection(peer: Endpoint, *, subject: Endpoint, policy: model.Policy) -> tuple[str, str]:
+def rule_to_add(
+    peer: Endpoint, *, subject: Endpoint, policy: model.Policy, direction: model.Direction, port: tuple[str, int | None]
+) -> str:
+    """Return the advice on how `policy` can allow a connection between its subject and `peer`.
+
+    The rule outlasts a new deployment or node. Where only an address can select the peer, the advice says what such a
+    rule misses.
+    """
+    if peer.entry is not None and peer.is_unknown:
+        return f"no selector can match {peer.display_name} until its labels are known"
+    if peer.node and subject.entry and subject.entry.namespace and (peer.is_mesh or direction == "egress"):
+        nodes = "nodes like " + peer.node if peer.node_labels else "all nodes"
+        return f"add this {direction} rule for {nodes} to {policy.name}: `{_node_rule(peer, direction, port)}`"
+    first, selected = _selection(peer, subject=subject, policy=policy)
+    ports = ", without ports," if port[1] is None else f" and {port[0]}/{port[1]}"
+    advice = f"{first}add an {direction} rule for {selected}{ports} to {policy.name}"
+    if peer.entry is None and peer.is_mesh:
+        return f"if a {WORKLOAD} has the address {peer.address}, wait until its labels are known; otherwise {advice}"
+    if peer.entry is not None and peer.entry.kind == "host":
+        return f"{advice}; it covers only {peer.display_name}, and only while that host keeps this address"
+    return advice
+
+
+def _node_rule(node: Endpoint, direction: model.Direction, port: tuple[str, int | None]) -> str:
+    """Return a NetworkPolicy rule for the nodes that have `node.node_labels`, as one line of YAML."""
+    peer: dict[str, object] = {"namespaceSelector": {"matchLabels": {model.NAMESPACE_NAME: model.CLUSTER_NODES}}}
+    if node.node_labels:
+        peer["podSelector"] = {"matchLabels": dict(node.node_labels)}
+    rule: dict[str, object] = {"from" if direction == "ingress" else "to": [peer]}
+    protocol, number = port
+    if number is not None:
+        rule["ports"] = [{"protocol": protocol.upper(), "port": number}]
+    return json.dumps(rule)
+
+
+def _selection(peer: Endpoint, *, subject: Endpoint, policy: model.Policy) -> tuple[str, str]:
     """Return two phrases for the advice on how `policy` can allow a connection between its subject and `peer`.
 
     The first asks the user to label the peer, and is empty if no label is needed. The second is the selector or
@@ -69,7 +106,7 @@ def advised(
         return decision
     selecting = policies.selecting(client.entry)
     denying = [policy for policy in selecting if policy.name in decision.policies and policy.egress is not None]
-    if not denying or policies.undecided(client.entry):
+    if not denying or policies.undecided(client.entry) or server.node:
         return decision
     naming = [policy.name for policy in selecting if policy.domains]
     if name is not None:

@@ -1,4 +1,4 @@
-"""Decides which clusters, and whether plain hosts, a selector reaches. This module does no I/O.
+"""Decides which clusters, and whether plain hosts or nodes, a selector reaches. This module does no I/O.
 
 A selector admits only its own side, unless it names another: the pods of its named cluster, or on a plain host the
 containers. Rules that block traffic, such as `deny` rules, match the pods of all clusters. If they were restricted too,
@@ -11,7 +11,7 @@ from typing import Final
 from msgspec.structs import replace
 
 from weavemesh.mesh.directory.model import CLUSTER_LABEL
-from weavemesh.policy.model import DIRECTIONS, Direction, Peer, Pods, Policy, Rule
+from weavemesh.policy.model import CLUSTER_NODES, DIRECTIONS, NAMESPACE_NAME, Direction, Nodes, Peer, Pods, Policy, Rule
 from weavemesh.policy.selector import Requirement, Selector
 
 PLAIN_HOSTS: Final = "plain.hosts"
@@ -28,10 +28,11 @@ def scoped(policy: Policy, cluster: str | None) -> Policy:
         default = None if rule.action == "deny" or passes_egress else cluster
         peers: list[Peer] = []
         for peer in rule.peers or ():
-            if isinstance(peer, Pods):
-                peers += with_plain_hosts(in_cluster(peer, default) if cluster else peer)
-            else:
-                peers.append(peer)
+            for part in _with_nodes(peer, cluster, direction):
+                if isinstance(part, Pods):
+                    peers += with_plain_hosts(in_cluster(part, default) if cluster else part)
+                else:
+                    peers.append(part)
         return replace(rule, peers=rule.peers and tuple(peers))
 
     rules = {
@@ -65,6 +66,35 @@ def with_plain_hosts(pods: Pods) -> Iterator[Pods]:
         yield pods
     if Selector.of(*on_cluster).matches({CLUSTER_LABEL: PLAIN_HOSTS}) and rest.namespaces.matches({}):
         yield Pods(rest.pods, namespace="")
+
+
+def names_nodes(peer: Peer) -> bool:
+    """Return whether a peer's namespace selector names CLUSTER_NODES. Only `In` can name it."""
+    return isinstance(peer, Pods) and any(map(_is_for_nodes, peer.namespaces.requirements))
+
+
+def _is_for_nodes(requirement: Requirement) -> bool:
+    return (requirement.key, requirement.operator) == (NAMESPACE_NAME, "In") and CLUSTER_NODES in requirement.values
+
+
+def _with_nodes(peer: Peer, cluster: str | None, direction: Direction) -> Iterator[Peer]:
+    """Yield the selectors for pods and for the nodes of this cluster that a peer stands for."""
+    if not (isinstance(peer, Pods) and names_nodes(peer)):
+        yield peer
+        return
+    # Kubernetes 1.20 lets anyone label a namespace with the reserved name, so no selector for pods keeps that name.
+    of_namespaces = [
+        replace(part, values=tuple(name for name in part.values if name != CLUSTER_NODES))
+        if _is_for_nodes(part)
+        else part
+        for part in peer.namespaces.requirements
+    ]
+    if all(part.values for part in of_namespaces if part.operator == "In"):
+        yield replace(peer, namespaces=Selector.of(*of_namespaces))
+    on_cluster, rest = _split(peer)
+    is_this_cluster = Selector.of(*on_cluster).matches({CLUSTER_LABEL: cluster} if cluster else {})
+    if is_this_cluster and rest.namespaces.matches({NAMESPACE_NAME: CLUSTER_NODES}):
+        yield Nodes(rest.pods, only_mesh=direction == "ingress")
 
 
 def named_clusters(policies: Iterable[Policy]) -> set[str]:

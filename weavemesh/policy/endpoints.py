@@ -1,7 +1,7 @@
 """Collects what this host knows about the endpoints of connections."""
 
 from collections.abc import Callable
-from ipaddress import IPv4Address
+from ipaddress import IPv4Address, ip_address
 from typing import Final
 
 from msgspec import Struct
@@ -10,7 +10,8 @@ from gossip import Lineage, PeerName
 from weavemesh.base.types import IPAddress, IPNetwork
 from weavemesh.mesh.control.address_pool import AddressPool
 from weavemesh.mesh.directory.index import Owners
-from weavemesh.mesh.directory.model import DEVICE_LABEL, Entry
+from weavemesh.mesh.directory.model import DEVICE_LABEL, Entry, Labels
+from weavemesh.mesh.directory.nodes import NodeTable
 from weavemesh.mesh.directory.service import Directory
 from weavemesh.mesh.peers.ipv6 import embedded_address
 from weavemesh.mesh.peers.routes import WORKING_ROUTES
@@ -33,6 +34,10 @@ class Endpoint(Struct, frozen=True):
     """DNS names that local pods have resolved to the address, most recent first."""
     is_resolver: bool = False
     """True if the address belongs to the mesh's DNS server or to one of the host's resolvers."""
+    node: str | None = None
+    """Name of the node of this host's cluster that has the address, in the mesh or outside it."""
+    node_labels: Labels = {}
+    """The labels by which advice selects the nodes, if the endpoint is one. If empty, it selects all nodes."""
 
     @property
     def is_unknown(self) -> bool:
@@ -53,16 +58,29 @@ class Endpoint(Struct, frozen=True):
 class Endpoints:
     """Looks up the pod, DNS names and routes that belong to an IP address."""
 
-    def __init__(self, directory: Directory, peers: PeerTable, pool: AddressPool, domains: DomainService) -> None:
+    def __init__(
+        self, directory: Directory, peers: PeerTable, pool: AddressPool, domains: DomainService, *, nodes: NodeTable
+    ) -> None:
         self._directory, self._peers, self._pool, self._domains = directory, peers, pool, domains
         self._owners = Owners({})
+        self._nodes = nodes
+        self._node_names: dict[IPAddress, str] = {}
+        nodes.changed.watch(self._on_nodes_changed)
+
+    def _on_nodes_changed(self) -> None:
+        nodes = (self._nodes.nodes or {}).items()
+        self._node_names = {ip_address(address): name for name, node in nodes for address in node.addresses}
 
     def at(self, address: IPAddress) -> Endpoint:
         """Return the endpoint that currently has this address."""
         user = self._directory.user(address)
         is_mesh = any(address in network for network in self.networks())
         names, is_resolver = self._domains.sets.learned.names_at(address.packed), address in self._domains.resolvers
-        return Endpoint(address, None if user is None else user[1], is_mesh, names, is_resolver)
+        node = None if is_mesh else self._node_names.get(address)
+        clusters = self._directory.clusters
+        if user is not None and user[1].kind == "host" and clusters.own and clusters.of(user[0]) == clusters.own:
+            node = user[1].name
+        return Endpoint(address, None if user is None else user[1], is_mesh, names, is_resolver, node)
 
     def in_mesh(self, address: IPAddress) -> IPAddress:
         """Translate a local container's Docker bridge address to its mesh address. Return other addresses unchanged."""

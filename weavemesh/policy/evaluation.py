@@ -12,7 +12,7 @@ from msgspec import Struct
 from weavemesh.base.own_pod import WORKLOAD
 from weavemesh.linux.firewalls.iptables import DNS_SERVER
 from weavemesh.policy import model
-from weavemesh.policy.advice import selection
+from weavemesh.policy.advice import rule_to_add
 from weavemesh.policy.endpoints import Endpoint
 from weavemesh.policy.requests import Decision
 
@@ -192,13 +192,12 @@ def _evaluate_isolation(connection: _Connection) -> Decision | None:
         if any(map(connection.matches, rules)):
             return Decision(True, (policy.name,), f"{policy.name} allows it")
     names = tuple(sorted(policy.name for policy, _ in isolating))
-    ports = ", without ports," if connection.port is None else f" and {connection.protocol}/{connection.port}"
     # For the remedy, prefer a policy that already has rules over a default-deny policy.
     best = min(isolating, key=lambda pair: (not pair[1], pair[0].name))[0]
-    first, peer = selection(connection.peer, subject=connection.subject, policy=best)
-    remedy = f"{first}add an {connection.direction} rule for {peer}{ports} to {best.name}"
-    if connection.peer.entry is not None and connection.peer.is_unknown:
-        remedy = f"no selector can match {connection.peer.display_name} until its labels are known"
+    port = connection.protocol, connection.port
+    remedy = rule_to_add(
+        connection.peer, subject=connection.subject, policy=best, direction=connection.direction, port=port
+    )
     return Decision(
         False,
         names,

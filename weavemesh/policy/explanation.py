@@ -76,7 +76,7 @@ class Explanation:
 
         Raises UserError if the name of the client or server is unknown.
         """
-        client = await self._endpoint(self._request.client)
+        client = replace(await self._endpoint(self._request.client), node_labels=self._request.node_labels)
         if not client.is_mesh:
             client = self._endpoints.at(self._endpoints.in_mesh(client.address))
         if client.entry is not None and client.is_device and INTERNET_LABEL in client.entry.labels:
@@ -84,7 +84,7 @@ class Explanation:
                 self._closed = await asyncio.to_thread(non_public_networks)
         if (name := await self._domain()) is not None:
             return await self._explain_domain(client, name)
-        server = await self._endpoint(self._request.server)
+        server = replace(await self._endpoint(self._request.server), node_labels=self._request.node_labels)
         neighbour = self._directory.bridged().get(server.address)
         if neighbour and server.address in _on_shared_bridges(client.entry, neighbour):
             is_open = Decision(True, (), "policies do not apply between the containers of one Docker bridge")
@@ -238,10 +238,12 @@ class Explanation:
         They also name each other address of the node for which the egress verdict would differ.
         """
         if (node := node_at(self._policies, server)) is None:
-            return []
+            is_outside = server.node and not server.is_mesh
+            return [f"{server.address} is an address of the node {server.node}"] if is_outside else []
         notes = [f"{server.address} is an address of the node {node.name}"]
         for address in node.addresses:
-            other = self._decide(client, self._endpoints.at(ip_address(address)), "egress")
+            end = replace(self._endpoints.at(ip_address(address)), node_labels=server.node_labels)
+            other = self._decide(client, end, "egress")
             if other.allowed != egress.allowed:
                 notes.append(f"to its address {address}, {other.line('egress')}")
         return notes

@@ -32,6 +32,12 @@ Protocol = Literal["tcp", "udp", "sctp"]
 Tier = Literal["admin", "namespace", "baseline"]
 NAMESPACE_NAME: Final = "kubernetes.io/metadata.name"
 """Label in which Kubernetes stores the name of each namespace."""
+CLUSTER_NODES: Final = "cluster.nodes"
+"""The value of NAMESPACE_NAME that selects the cluster's nodes.
+
+No namespace has a dot in its name, and the API server owns this label. So nobody can claim the value, not even where
+an older agent takes it for the name of a namespace.
+"""
 PROTOCOLS: Final[tuple[Protocol, ...]] = ("tcp", "udp", "sctp")
 
 
@@ -106,12 +112,16 @@ class Node(Struct, frozen=True):
     labels: Labels = {}
     addresses: tuple[str, ...] = ()
     """All IP addresses of the node, including its mesh addresses, in the canonical form of `ipaddress`."""
+    mesh_addresses: tuple[str, ...] = ()
+    """The node's own addresses in the mesh. Unlike the others, they are verified."""
 
 
 class Nodes(Struct, frozen=True):
-    """All addresses of the Kubernetes nodes that match a label selector. Valid only in egress rules."""
+    """The addresses of the Kubernetes nodes that match a label selector."""
 
     selector: Selector = EVERYTHING
+    only_mesh: bool = False
+    """True to match only mesh addresses, as ingress rules do. A node can write any address into its Node object."""
 
 
 class Resolvers(Struct, frozen=True):
@@ -238,7 +248,9 @@ class Policies(Struct, frozen=True, dict=True):
         """Return the addresses of all Kubernetes nodes that `nodes` selects."""
         if nodes not in self._node_addresses:
             selected = (node for node in self.nodes if nodes.selector.matches(node.labels))
-            self._node_addresses[nodes] = frozenset(address for node in selected for address in node.addresses)
+            self._node_addresses[nodes] = frozenset(
+                address for node in selected for address in (node.mesh_addresses if nodes.only_mesh else node.addresses)
+            )
         return self._node_addresses[nodes]
 
     @cached_property

@@ -169,6 +169,8 @@ class ConnectionRequest(Struct, frozen=True, kw_only=True, omit_defaults=True):
     """The server's port. None if the protocol has no ports."""
     name: str | None = None
     """The DNS name that the client resolves to get the server's address."""
+    node_labels: Labels = {}
+    """If an endpoint is a node, the labels by which an advised rule selects nodes. If empty, it selects all nodes."""
 
 
 class Evaluation(Struct, frozen=True, kw_only=True):

@@ -550,7 +550,7 @@ def _with_mesh_addresses(nodes: Mapping[str, NodeDetails], peers: Mapping[str, N
     """Return the nodes sorted by name, each with its mesh addresses appended to its node addresses."""
     in_mesh = {name: tuple(filter(None, (peer.ipv4, peer.ipv6))) for name, peer in peers.items()}
     return tuple(
-        Node(name, node.labels, tuple(dict.fromkeys((*node.addresses, *in_mesh.get(name, ())))))
+        Node(name, node.labels, tuple(dict.fromkeys((*node.addresses, *in_mesh.get(name, ())))), in_mesh.get(name, ()))
         for name, node in sorted(nodes.items())
     )
 

@@ -71,7 +71,7 @@ class PolicyParts:
         self.sources = PolicySources(
             config, directory=directory, peers=peers, mesh=mesh, nodes=self.nodes, folder=host.state
         )
-        endpoints = Endpoints(directory, peers, pool, self.domains)
+        endpoints = Endpoints(directory, peers, pool, self.domains, nodes=self.nodes)
         parts = {"sources": self.sources, "endpoints": endpoints, "domains": self.domains, "directory": directory}
         self.enforcer = Enforcer(**parts, peers=peers, mesh=mesh, is_enforced=config.policy == "enforce")
         self.service = PolicyService(

@@ -2,6 +2,7 @@
 
 from collections.abc import Callable, Sequence
 from contextlib import suppress
+from functools import partial
 from ipaddress import IPv4Address, ip_address, ip_network
 from typing import Final
 
@@ -13,7 +14,7 @@ from weavemesh.base.errors import UserError
 from weavemesh.base.formatting import printable
 from weavemesh.base.types import EXPOSED_IDENT, IPAddress
 from weavemesh.containers.ipam.requests import LOOKUP, LookupRequest
-from weavemesh.mesh.directory.model import DEVICE_LABEL
+from weavemesh.mesh.directory.model import DEVICE_LABEL, Labels
 from weavemesh.mesh.directory.requests import NameStatus, ask_names, names_called
 from weavemesh.operations.status import codes
 from weavemesh.operations.status.explain import domain_of, find_peer, own_cluster, peers_called, why
@@ -38,25 +39,28 @@ def explain(
     *,
     other: ApiClient | None = None,
     agent_of: Callable[[str], ApiClient | None] = lambda _: None,
+    node_labels: Labels | None = None,
 ) -> list[str]:
     """Return the output of `weavemesh why` as sentences. Each end is the name or address of a peer, pod or container.
 
     `destination` defaults to this host, and `port` is the destination's protocol and port. `other` is the agent on the
     destination's host, which knows that host's policies and firewall. `agent_of` returns the agent for a gateway's name
-    or a replica's address. Raises UserError if an end is unknown.
+    or a replica's address. If an end is a node, advice selects the nodes with `node_labels`. Raises UserError if an end
+    is unknown.
     """
     report = settled_status(client)
     asker = None if any(start in (peer.name, peer.nickname) for peer in report.peers) else start
     resolution = (
         resolve_destination(client, destination, client=asker, domain=domain_of(report)) if destination else None
     )
+    connection = partial(_explain_connection, client, report, agent_of=agent_of, node_labels=node_labels or {})
     if destination is None or resolution is None:
-        return _explain_connection(client, report, start, destination, port, other=other, agent_of=agent_of)
+        return connection(start, destination, port, other=other)
     name = destination if resolution.source or resolution.is_service else None
 
     def explained(address: str) -> list[str]:
-        return wrong_port(port, resolution.target_ports.get(address, ())) + _explain_connection(
-            client, report, start, address, port, other=agent_of(address), agent_of=agent_of, name=name
+        return wrong_port(port, resolution.target_ports.get(address, ())) + connection(
+            start, address, port, other=agent_of(address), name=name
         )
 
     return [*filter(None, [resolution.source]), *_explain_replicas(destination, resolution, explained)]
@@ -71,6 +75,7 @@ def _explain_connection(
     *,
     other: ApiClient | None,
     agent_of: Callable[[str], ApiClient | None],
+    node_labels: Labels,
     name: str | None = None,
 ) -> list[str]:
     """Explain the connection from `start` to a single destination.
@@ -92,6 +97,7 @@ def _explain_connection(
             protocol=protocol,
             port=number,
             name=name,
+            node_labels=node_labels,
         )
         evaluation = client.ask(EVALUATE, query)
         if evaluation.ingress.allowed is None and other is not None:

@@ -179,7 +179,7 @@ class PolicyRules:
         denying = {
             peer
             for policy in self._policies.policies
-            for rule in policy.egress or ()
+            for rule in (*(policy.ingress or ()), *(policy.egress or ()))
             if rule.action != "accept"
             for peer in rule.peers or ()
         }

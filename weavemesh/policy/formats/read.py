@@ -7,11 +7,22 @@ from typing import Any, assert_never
 from msgspec.structs import replace
 
 from weavemesh.mesh.directory.model import CLUSTER_LABEL
-from weavemesh.policy.cluster_scope import in_cluster, with_plain_hosts
+from weavemesh.policy.cluster_scope import in_cluster, names_nodes, with_plain_hosts
 from weavemesh.policy.formats.fields import PolicyInvalid
 from weavemesh.policy.formats.kubernetes import closed_rule, read_cluster_network_policy, read_network_policy
 from weavemesh.policy.formats.short_form import read_short_form
-from weavemesh.policy.model import NAMESPACE_NAME, Domains, Network, Nodes, Peer, Pods, Policy, Resolvers, Rule
+from weavemesh.policy.model import (
+    DIRECTIONS,
+    NAMESPACE_NAME,
+    Domains,
+    Network,
+    Nodes,
+    Peer,
+    Pods,
+    Policy,
+    Resolvers,
+    Rule,
+)
 from weavemesh.policy.selector import EVERYTHING
 from weavemesh.policy.stable_labels import CONTROLLER_LABELS
 
@@ -100,9 +111,10 @@ def _local_policy(policy: Policy) -> Policy:
         ingress=None if policy.ingress is None else tuple(map(rule, policy.ingress)),
         egress=None if policy.egress is None else tuple(map(rule, policy.egress)),
         unsupported=tuple(
-            f"`spec.egress[{number}]` selects nodes, which only Kubernetes has, "
+            f"`spec.{direction}[{number}]` selects nodes, which only Kubernetes has, "
             + closed_rule(accepts=given.action == "accept")[1]
-            for number, given in enumerate(policy.egress or ())
+            for direction in DIRECTIONS
+            for number, given in enumerate(policy.rules(direction) or ())
             if _has_nodes(given)
         ),
     )
@@ -153,4 +165,4 @@ def _require_known_labels(pods: Pods) -> None:
 
 
 def _has_nodes(rule: Rule) -> bool:
-    return any(isinstance(peer, Nodes) for peer in rule.peers or ())
+    return any(isinstance(peer, Nodes) or names_nodes(peer) for peer in rule.peers or ())

@@ -11,7 +11,7 @@ from tests.toolkit.policy_clusters import OUTSIDE
 from tests.toolkit.policy_evaluator import Connection, is_allowed
 from tests.toolkit.policy_product import judged
 from tests.toolkit.policy_shapes import SHAPES, returned, written
-from weavemesh.kube.policy import read_network_policy
+from weavemesh.kube.policy import read_network_policy, selects_nodes
 from weavemesh.policy.sources import KUBERNETES, Source
 
 CLUSTER = cases()[0].cluster
@@ -32,3 +32,10 @@ def test_a_common_policy_is_supported_and_decides_as_written(name):
     expected = {connection: is_allowed(as_written, connection) for connection in CONNECTIONS}
     assert judged(replace(CLUSTER, policies=[msgspec.json.decode(content)]), CONNECTIONS) == expected
     assert all(expected.values()) == name.startswith("allow-all")
+
+
+@pytest.mark.parametrize(("namespace", "wanted"), [("cluster.nodes", True), ("shop", False)])
+def test_a_network_policy_needs_the_nodes_only_if_it_names_them(namespace, wanted):
+    peer = {"namespaceSelector": {"matchLabels": {"kubernetes.io/metadata.name": namespace}}}
+    policy = {"metadata": {"name": "webhook"}, "spec": {"ingress": [{"from": [peer]}]}}
+    assert selects_nodes(read_network_policy(msgspec.Raw(msgspec.json.encode(policy)))) == wanted

@@ -106,6 +106,7 @@ def test_a_restart_needs_neither_the_api_server_nor_the_peers(cluster):
         assert cluster.addresses() == ALL
         await cluster.notify_watchers()
         assert cluster.addresses() == ALL
+        assert cluster.sources.policies.addresses_of(Nodes(only_mesh=True)) == ALL - OUTSIDE
         assert cluster.sources.resolvers == ("10.96.0.10",)
 
     cluster.run(before)

@@ -82,10 +82,11 @@ def test_many_domains_and_many_ports_do_not_make_a_rule_for_each_pair():
     assert 150 < sum(len(chain.rules) for chain in table.chains) < 300
 
 
+@pytest.mark.parametrize("direction", ["ingress", "egress"])
 @pytest.mark.parametrize("action", ["accept", "deny"])
-def test_a_change_of_nodes_changes_only_elements_and_judges_again_only_if_it_is_stricter(action):
+def test_a_change_of_nodes_changes_only_elements_and_judges_again_only_if_it_is_stricter(action, direction):
     workers = Nodes(Selector.parse("role=worker"))
-    policy = Policy("nodes", Pods(namespace="shop"), egress=(Rule(action, (workers,)),), tier="admin")
+    policy = Policy("nodes", Pods(namespace="shop"), tier="admin", **{direction: (Rule(action, (workers,)),)})
     n1, n2 = (Node(f"n{n}", {"role": "worker"}, (f"192.0.2.{n}", f"2001:db8::{n}")) for n in (1, 2))
     rules = rules_for(Policies((policy,), {}, (n1,)), [DB])
 

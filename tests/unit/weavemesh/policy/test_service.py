@@ -13,7 +13,9 @@ from weavemesh.base.request import Changed, Nothing
 from weavemesh.kube.pod import read_pod
 from weavemesh.mesh.directory.clusters import Cluster
 from weavemesh.mesh.directory.model import Entry, NamedPort, PodDetails
+from weavemesh.mesh.directory.requests import SET_NODES, NodeAddresses, NodesRequest
 from weavemesh.policy import domain_check, explanation
+from weavemesh.policy.model import CLUSTER_NODES
 from weavemesh.policy.requests import ClusterPoliciesRequest, ConnectionRequest, NodeDetails, PolicySummary
 from weavemesh.policy.sources import Source
 
@@ -68,6 +70,31 @@ def test_all_nodes_of_kubernetes_have_the_same_policies(tmp_path):
         assert denied.remedy.endswith("; if this is the address of a Service, ask about one of its pods instead")
 
     asked(tmp_path, check, kind="pod")
+
+
+@pytest.mark.parametrize("cluster", [CLUSTER, "another"])
+def test_the_advice_for_a_node_of_this_cluster_selects_nodes(tmp_path, cluster):
+    host = Host(tmp_path, is_node=True)
+    host.documents.members, host.documents.clusters = {OTHER: "n2"}, {OTHER: Cluster(cluster, None)}
+    spec = {"podSelector": {}, "policyTypes": ["Ingress", "Egress"]}
+    deny = {"kind": "NetworkPolicy", "metadata": {"name": "deny", "namespace": "shop"}, "spec": spec}
+    n2 = NodeAddresses(peer=OTHER, internal=("192.0.2.2",), addresses=("192.0.2.2",))
+
+    async def scenario(directory, pool):
+        await directory.set_pods([PodDetails("shop", "db", {}, ())])
+        directory.put("db", Entry(DB, "db", "pod", "shop"))
+        host.say(OTHER, Entry(FAR, "n2", "host"))
+        parts = PolicyParts(host, directory, pool)
+        await parts.sources.set_cluster(Source((msgspec.json.encode(deny),)))
+        await parts.nodes.answers()[SET_NODES](NodesRequest(nodes={"n2": n2} if cluster == CLUSTER else {}))
+        request = ConnectionRequest(client=str(FAR), server="db", protocol="tcp", port=80, node_labels={"pool": "a"})
+        ingress, egress = (
+            (await parts.service.evaluate(request)).ingress,
+            (await judged(parts, "db", "192.0.2.2")).egress,
+        )
+        assert [CLUSTER_NODES in egress.remedy, '{"pool": "a"}' in ingress.remedy] == [cluster == CLUSTER] * 2
+
+    asyncio.run(host.run(scenario))
 
 
 def test_the_policies_of_another_cluster_are_unknown(tmp_path):

@@ -72,6 +72,7 @@ def generated() -> str:
     """Return the content of values.schema.json."""
     special: dict[str, Schema] = {
         "options": options(),
+        "apiServer": {"type": ["string", "null"]},
         "healthPort": {"type": ["integer", "null"], "minimum": 1, "maximum": 65535},
         "resources": {"type": ["object", "null"]},
         "clusterName": {"type": ["string", "integer", "null"], "pattern": f"^({CLUSTER_NAME.pattern})?$"},

@@ -7,6 +7,7 @@ from pathlib import Path
 import pytest
 import yaml
 
+from tests.toolkit import api_server_addresses
 from tests.toolkit.pages import blocks
 from weavemesh.config.agent_config import check
 from weavemesh.config.options import Options, environment_options
@@ -111,6 +112,24 @@ def test_the_released_options_for_joining_work_alone_and_beside_join():
     options = {"observer": "yes", "targets": "n1,n2"}
     assert variables(options=options) == {"OBSERVER": "yes", "TARGETS": "n1,n2"}
     assert variables(options=options, join="n3") == {"OBSERVER": "yes", "TARGETS": "n3 n1,n2"}
+
+
+@pytest.mark.parametrize(("given", "host", "port"), api_server_addresses.VALID)
+def test_the_address_of_the_api_server_reaches_the_agent(given, host, port):
+    assert variables(apiServer=given) == {"KUBERNETES_SERVICE_HOST": host, "KUBERNETES_SERVICE_PORT": port}
+
+
+@pytest.mark.parametrize("given", api_server_addresses.INVALID)
+def test_an_invalid_address_of_the_api_server_is_refused(given):
+    with pytest.raises(Exception, match="apiServer is not a valid address") as refusal:
+        rendered(apiServer=given)
+    assert "hunter2" not in str(refusal.value)
+
+
+def test_the_networks_of_the_clouds_are_a_list():
+    networks = ["172.21.0.0/16", "172.22.0.0/16"]
+    environment = {"WEAVEMESH_NODE_NETWORK": variables(options={"node-network": networks})["NODE_NETWORK"]}
+    assert environment_options(environment) == Options(node_network=tuple(networks))
 
 
 def test_a_private_admin_key_is_refused():

@@ -14,6 +14,7 @@ from msgspec.structs import replace
 import weavemesh
 from weavemesh.base import user_text
 from weavemesh.base.errors import UserError
+from weavemesh.base.host_port import split_address
 from weavemesh.base.version import image_tag
 from weavemesh.cli.shared import completion
 from weavemesh.cli.shared.command import Command
@@ -22,7 +23,7 @@ from weavemesh.cli.shared.parameters import (
     given_options,
 )
 from weavemesh.cli.shared.result import Result
-from weavemesh.config.agent_config import check
+from weavemesh.config.agent_config import check, parse_target
 from weavemesh.config.options import variable
 from weavemesh.credentials.cluster_secret import ClusterSecret
 from weavemesh.kube.manifest import CNI_BIN_DIR, CNI_CONF_DIR, render
@@ -35,6 +36,8 @@ _LABEL: Final = re.compile(r"[a-z0-9]([-a-z0-9]{0,61}[a-z0-9])?")
 """Matches a DNS label (RFC 1123, §2.1), which is what Kubernetes requires of a namespace name."""
 _IMAGE: Final = re.compile(r"[A-Za-z0-9][A-Za-z0-9._/:@-]{0,511}")
 _STDIN_BYTES_MAX: Final = 8192
+_API_SERVER_PORT: Final = 6443
+_HTTPS_PORT: Final = 443
 
 
 @click.command(
@@ -48,6 +51,12 @@ _STDIN_BYTES_MAX: Final = 8192
     multiple=True,
     metavar="HOST",
     help="join the mesh of this host, such as a node of another cluster, instead of creating one; can be repeated",
+)
+@click.option(
+    "--api-server",
+    metavar="HOST[:PORT]",
+    help="where all nodes reach the API server without the mesh; the port is 6443, or 443 in an https:// URL "
+    "(default: the Service kubernetes)",
 )
 @click.option(
     "--encryption-secret",
@@ -79,6 +88,7 @@ _STDIN_BYTES_MAX: Final = 8192
 def manifest(
     *,
     join: tuple[str, ...],
+    api_server: str | None,
     encryption_secret: str | None,
     force_weak_secret: bool,
     own_node_policy: bool,
@@ -101,6 +111,8 @@ def manifest(
     node = replace(given, nickname="node")
     check(node, state_dir=Path("/var/lib/weavemesh"), run_dir=Path("/run/weavemesh"), environment={})
     variables = given.variables()
+    if api_server is not None:
+        variables |= _api_server_variables(api_server)
     secret = None
     if encryption_secret is not None and not uninstall:
         secret = _secret(encryption_secret, force=force_weak_secret).text()
@@ -124,6 +136,22 @@ def manifest(
         joins=bool(join) and not uninstall,
     )
     return Result(text=[text])
+
+
+def _api_server_variables(given: str) -> dict[str, str]:
+    """Return the variables that tell a Kubernetes client where the API server is. Raises UserError if it is invalid."""
+    remedy = "write HOST, HOST:PORT or https://HOST:PORT, as `kubectl cluster-info` shows it"
+    address, default_port = given, _API_SERVER_PORT
+    if given.startswith("https://"):
+        address, default_port = given.removeprefix("https://").removesuffix("/"), _HTTPS_PORT
+    # The message does not quote such a URL, because it may contain a password.
+    if re.search("[/@%]", address):
+        raise UserError("--api-server takes only https://, a host and a port", remedy=remedy, exit_status=2)
+    try:
+        host, port = split_address(parse_target(address, default_port=default_port))
+    except UserError as error:
+        raise UserError(f"--api-server: {error.sentence}", remedy=remedy, exit_status=2) from error
+    return {"KUBERNETES_SERVICE_HOST": host, "KUBERNETES_SERVICE_PORT": str(port)}
 
 
 def _secret(file: str, *, force: bool) -> ClusterSecret:

@@ -12,6 +12,10 @@ image: ghcr.io/weavemesh/weavemesh:0.5.0
 # option that can be repeated takes a list.
 options: {}
 
+# Where all nodes reach the API server without the mesh: HOST or HOST:PORT (default port: 6443), or the https:// URL from
+# a kubeconfig. If it is empty, the agents use the Service kubernetes, which may lead to one cloud's private address.
+apiServer: ""
+
 # The name of this cluster, if the mesh has several (docs/guides/clusters.md).
 clusterName: ""
 # Hosts of an existing mesh, each as HOST or HOST:PORT. The cluster then joins that mesh instead of creating one, and

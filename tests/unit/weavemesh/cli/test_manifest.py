@@ -5,6 +5,7 @@ import io
 import pytest
 import yaml
 
+from tests.toolkit import api_server_addresses
 from weavemesh import NEXT_RELEASE
 from weavemesh.cli.main import main
 from weavemesh.cli.manifest import FOLDERS
@@ -63,11 +64,33 @@ def test_options_become_environment_variables(capsys):
         assert f'- name: WEAVEMESH_{name}\n              value: "{value}"\n' in text
 
 
-def test_a_named_cluster_joins_other_hosts(capsys):
-    text = printed(capsys, "--cluster-name", "west", "--join", "n1.example.com", "--join", "[2001:db8::1]:7000")
+def agent_environment(text):
     agent = next(item for item in yaml.safe_load_all(text) if item["kind"] == "DaemonSet")
     variables = agent["spec"]["template"]["spec"]["containers"][0]["env"]
-    options = environment_options({entry["name"]: entry.get("value", "") for entry in variables})
+    return {entry["name"]: entry.get("value", "") for entry in variables}
+
+
+@pytest.mark.parametrize(("given", "host", "port"), api_server_addresses.VALID)
+def test_the_address_of_the_api_server_reaches_the_agent(capsys, given, host, port):
+    environment = agent_environment(printed(capsys, "--api-server", given))
+    assert (environment["KUBERNETES_SERVICE_HOST"], environment["KUBERNETES_SERVICE_PORT"]) == (host, port)
+
+
+@pytest.mark.parametrize("given", ["", *api_server_addresses.INVALID])
+def test_an_invalid_address_of_the_api_server_is_refused(capsys, given):
+    message = refused(capsys, "--api-server", given)
+    assert "--api-server" in message
+    assert "hunter2" not in message
+
+
+def test_the_networks_of_the_clouds_are_a_list(capsys):
+    text = printed(capsys, "--node-network", "172.21.0.0/16", "--node-network", "172.22.0.0/16")
+    assert environment_options(agent_environment(text)).node_network == ("172.21.0.0/16", "172.22.0.0/16")
+
+
+def test_a_named_cluster_joins_other_hosts(capsys):
+    text = printed(capsys, "--cluster-name", "west", "--join", "n1.example.com", "--join", "[2001:db8::1]:7000")
+    options = environment_options(agent_environment(text))
     assert options.cluster_name == "west"
     assert options.targets == ("n1.example.com", "[2001:db8::1]:7000")
     assert options.observer

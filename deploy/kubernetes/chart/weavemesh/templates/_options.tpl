@@ -12,14 +12,44 @@ one with an exponent.
   {{- end -}}
 {{- end -}}
 
+{{- /* The variables that tell a Kubernetes client where the API server with this address is, as a JSON object. */ -}}
+{{- define "weavemesh.apiServer" -}}
+  {{- $host := lower . -}}
+  {{- $port := "6443" -}}
+  {{- if hasPrefix "https://" . -}}
+    {{- $host = $host | trimPrefix "https://" | trimSuffix "/" -}}
+    {{- $port = "443" -}}
+  {{- end -}}
+  {{- if regexMatch `^(\[.*\]|[^:]*):[0-9]{1,5}$` $host -}}
+    {{- $port = splitList ":" $host | last -}}
+    {{- $host = trimSuffix (print ":" $port) $host -}}
+  {{- end -}}
+  {{- $host = regexReplaceAll `^\[(.*:.*)\]$` $host "${1}" -}}
+
+  {{- $form := `^([a-z0-9_]([-a-z0-9_]*[a-z0-9_])?([.]|$))+$` -}}
+  {{- if contains ":" $host -}}
+    {{- $form = `^((H:){7}H|(H(:H){0,6})?::(H(:H){0,6})?)$` | replace "H" "[0-9a-f]{1,4}" -}}
+  {{- else if regexMatch `(^|[.])[0-9]+[.]?$` $host -}}
+    {{- $form = `^(N[.]){3}N$` | replace "N" "(25[0-5]|2[0-4][0-9]|1[0-9][0-9]|[1-9]?[0-9])" -}}
+  {{- end -}}
+  {{- $isHost := and (regexMatch $form $host) (not (has $host (list "0.0.0.0" "::"))) -}}
+  {{- if not (and $isHost (ge (atoi $port) 1) (le (atoi $port) 65535)) -}}
+    {{- fail "apiServer is not a valid address: write HOST, HOST:PORT or https://HOST:PORT, as `kubectl cluster-info` shows it" -}}
+  {{- end -}}
+  {{- dict "KUBERNETES_SERVICE_HOST" $host "KUBERNETES_SERVICE_PORT" (atoi $port | toString) | toJson -}}
+{{- end -}}
+
 {{- /*
-The agent's variables for the values options, clusterName and join, as a JSON object. The last two are missing after
-`helm upgrade --reuse-values` from an older chart.
+The agent's variables for the values options, apiServer, clusterName and join, as a JSON object. The last three are
+missing after `helm upgrade --reuse-values` from an older chart.
 */ -}}
 {{- define "weavemesh.variables" -}}
   {{- $variables := dict -}}
   {{- range $name, $value := .Values.options -}}
     {{- $_ := set $variables (print "WEAVEMESH_" ($name | upper | replace "-" "_")) (include "weavemesh.text" $value) -}}
+  {{- end -}}
+  {{- with include "weavemesh.text" .Values.apiServer -}}
+    {{- $variables = merge $variables (include "weavemesh.apiServer" . | fromJson) -}}
   {{- end -}}
   {{- with include "weavemesh.text" .Values.clusterName -}}
     {{- if ne . ($variables.WEAVEMESH_CLUSTER_NAME | default .) -}}

@@ -25,7 +25,7 @@ from weavemesh.agent import fresh_start
 from weavemesh.agent.foreground import RunAgent, run_in_foreground
 from weavemesh.api.agent_process import SOCKET_NAME
 from weavemesh.api.client import ApiClient
-from weavemesh.base import logs
+from weavemesh.base import api_server, logs
 from weavemesh.base.errors import UserError
 from weavemesh.base.own_pod import NODE_VARIABLE
 from weavemesh.base.state_directory import StateDirectory
@@ -47,7 +47,6 @@ from weavemesh.kube.state_origin import NEW_CA_WAIT_S, OriginCheck, ca_digest, r
 
 NAMESPACE: Final = "WEAVEMESH_POD_NAMESPACE"
 HEALTH_ADDR: Final = "WEAVEMESH_HEALTH_ADDR"
-API_SERVER: Final = "KUBERNETES_SERVICE_HOST"
 LEASE: Final = "30m"
 """Default address lease on Kubernetes. It is shorter than on other hosts, because nodes are replaced often and
 Kubernetes reschedules their pods.
@@ -118,9 +117,9 @@ def run_on_node(
         return restart("other-cluster")
     setup = NodeSetup(
         ranges=config.ranges,
-        api_server=environment.get(API_SERVER, ""),
+        api_server=environment.get(api_server.HOST_VARIABLE, ""),
+        api_service=str(api_server.service_address(environment) or ""),
         missing_plugins=installer.missing_plugins,
-        follows_mesh_file=config.admin is not None,
     )
     is_founder, founder_watch = False, None
     if saved is None:
@@ -200,7 +199,7 @@ def _elect(
 
     def check_ranges(nodes: tuple[Node, ...]) -> None:
         reject_misspelt_mesh_options(environment)
-        used = [*ranges.used_by_services(cluster), *ranges.used_by_nodes(nodes, api_server=setup.api_server)]
+        used = [*ranges.used_by_services(cluster), *ranges.used_by_nodes(nodes, api_addresses=setup.api_addresses)]
         ranges.refuse_collision(setup.ranges, used)
 
     election = elect_founder(

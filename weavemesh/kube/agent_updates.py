@@ -50,9 +50,14 @@ class NodeSetup(Struct, frozen=True, kw_only=True):
     """The address ranges of the mesh."""
     api_server: str = ""
     """The name or address at which this node reaches the API server."""
+    api_service: str = ""
+    """The address of the Service `kubernetes`, at which pods reach the API server."""
     missing_plugins: Collection[str] = ()
     """The standard CNI plugins that are not installed on this node."""
-    follows_mesh_file: bool = False
+
+    @property
+    def api_addresses(self) -> tuple[str, str]:
+        return self.api_server, self.api_service
 
 
 class AgentUpdates:
@@ -85,7 +90,7 @@ class AgentUpdates:
         self._nodes = Informer(cluster_api.NODES, read_watched_node, connected, self._nodes_changed)
         self._exports = Informer(EXPORTED_SLICES, partial(read_export, node=node), connected, changed)
         self._api_servers = Informer(ranges.API_SERVER_SLICES, ranges.read_api_servers, connected, changed)
-        self._sent_api_servers: tuple[str, ...] = ()
+        self._sent_api_servers = ranges.ApiServers()
         self._needs_nodes = False
         self._connected = connected
         self._service_ranges: tuple[str, ...] | None = None
@@ -113,7 +118,7 @@ class AgentUpdates:
             "exports": self._exports.run,
             "resolvers": self._resolvers.run,
             "updates": self._run,
-            **({"api-servers": self._api_servers.run} if self._setup.follows_mesh_file else {}),
+            "api-servers": self._api_servers.run,
         }
 
     @property
@@ -176,16 +181,30 @@ class AgentUpdates:
             self._sent_pods = pods
 
     def _send_nodes(self) -> None:
-        nodes, api_servers = self.nodes(), next(iter(self._api_servers.objects or ()), ())
-        if nodes is None or (nodes, api_servers) == (self._sent_nodes, self._sent_api_servers):
+        nodes = self.nodes()
+        if nodes is None:
             return
-        used = list(ranges.used_by_nodes(nodes, api_server=self._setup.api_server))
+        if self._sent_nodes is None:
+            # The first request includes the API servers, unless they cannot be listed, as with an older manifest.
+            self._api_servers.tried.wait(cluster_api.ANSWER_TIMEOUT_S)
+        # An API server removes itself from the slice while it restarts, so the last known ones are kept.
+        listed = (servers for servers in self._api_servers.objects or () if servers.addresses)
+        api_servers = next(listed, self._sent_api_servers)
+        if (nodes, api_servers) == (self._sent_nodes, self._sent_api_servers):
+            return
+        used = list(ranges.used_by_nodes(nodes, api_addresses=self._setup.api_addresses))
         self._collision = ranges.collision_problem(self._setup.ranges, used)
         if self._service_ranges is None:
             with suppress(cluster_api.ClusterError):
                 self._service_ranges = tuple(map(str, ranges.service_ranges(self._connected())))
         addresses = {node.name: _addresses_of(node) for node in nodes}
-        request = NodesRequest(nodes=addresses, service_ranges=self._service_ranges or (), api_servers=api_servers)
+        request = NodesRequest(
+            nodes=addresses,
+            service_ranges=self._service_ranges or (),
+            api_servers=api_servers.addresses,
+            api_port=api_servers.port,
+            api_service=self._setup.api_service,
+        )
         self._agent.ask(SET_NODES, request)
         self._sent_nodes, self._sent_api_servers = nodes, api_servers
 

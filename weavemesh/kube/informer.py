@@ -3,6 +3,7 @@
 Kubernetes' client-go library calls this pattern an informer.
 """
 
+import threading
 import time
 from collections.abc import Callable
 from typing import Final, Generic, TypeVar
@@ -62,6 +63,8 @@ class Informer(Generic[T]):
         self.objects: tuple[T, ...] | None = None
         """The current objects, or None until they are first listed. They are kept while the API server is unreachable.
         """
+        self.tried = threading.Event()
+        """Set once the first attempt to list the objects has ended, whether or not it succeeded."""
 
     def run(self) -> None:
         """List and watch the objects forever, retrying with exponential backoff after failures."""
@@ -78,6 +81,7 @@ class Informer(Generic[T]):
 
     def _failed(self, error: ClusterError | msgspec.DecodeError) -> None:
         self._failures.failed(f"the API server, {self._resource.path}: {error}")
+        self.tried.set()
         self._failure_count += 1
         if self._failure_count > FAILURES_MAX:
             self.failure = error
@@ -104,6 +108,7 @@ class Informer(Generic[T]):
         except Missing:
             if not self._resource.is_optional:
                 raise
+            self.tried.set()
             self._clear_failure()
             self._failures.succeeded()
             self._version, self._backoff_s = None, RETRY_S
@@ -135,4 +140,5 @@ class Informer(Generic[T]):
         if by_uid != self._by_uid or self.objects is None:
             self._by_uid = by_uid
             self.objects = tuple(by_uid.values())
+            self.tried.set()
             self._changed()

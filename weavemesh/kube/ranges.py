@@ -43,6 +43,13 @@ class Used(Struct, frozen=True):
     """A human-readable description of the network, worded to follow "overlaps"."""
 
 
+class ApiServers(Struct, frozen=True):
+    """The endpoints of the Service `kubernetes`."""
+
+    addresses: tuple[str, ...] = ()
+    port: int = 0
+
+
 class _ServiceCidrSpec(Struct):
     cidrs: tuple[str, ...] = ()
 
@@ -63,12 +70,15 @@ def service_ranges(cluster: Cluster) -> Iterator[IPNetwork]:
                 yield ip_network(cidr, strict=False)
 
 
-def read_api_servers(content: msgspec.Raw) -> tuple[str, ...] | None:
-    """Return the addresses in an EndpointSlice, or None if it is not the one that the API servers maintain."""
+def read_api_servers(content: msgspec.Raw) -> ApiServers | None:
+    """Return the endpoints in an EndpointSlice, or None if it is not the one that the API servers maintain."""
     listed = msgspec.json.decode(content, type=EndpointSlice)
     if listed.metadata.name != "kubernetes" or listed.address_type == "FQDN":
         return None
-    return tuple(address for endpoint in listed.endpoints or () for address in endpoint.addresses)
+    addresses = tuple(address for endpoint in listed.endpoints or () for address in endpoint.addresses)
+    return ApiServers(
+        addresses, next((offered.port or 0 for offered in listed.ports or () if offered.name == "https"), 0)
+    )
 
 
 def used_by_services(cluster: Cluster) -> Iterator[Used]:
@@ -81,11 +91,12 @@ def used_by_services(cluster: Cluster) -> Iterator[Used]:
                 yield Used(ip_network(address), f"the address {address} of the Service {service.display_name}")
 
 
-def used_by_nodes(nodes: Iterable[Node], *, api_server: str) -> Iterator[Used]:
-    """Yield the nodes' addresses, and the address at which this node reaches the API server."""
-    # The API server may be given as a host name instead of an address.
-    with suppress(ValueError):
-        yield Used(ip_network(api_server), f"the address {api_server} of the API server")
+def used_by_nodes(nodes: Iterable[Node], *, api_addresses: Iterable[str]) -> Iterator[Used]:
+    """Yield the nodes' addresses, and those at which this node and its pods reach the API server."""
+    for address in api_addresses:
+        # The API server may be given as a host name instead of an address.
+        with suppress(ValueError):
+            yield Used(ip_network(address), f"the address {address} of the API server")
     for node in nodes:
         # Skip a node's own mesh addresses. A kubelet can be configured to use one as its node IP, which is not a
         # conflict.

@@ -11,12 +11,13 @@ from ipaddress import ip_address
 from pathlib import Path
 from typing import Final
 
+from weavemesh.base import api_server
 from weavemesh.base.errors import UserError
 from weavemesh.base.host_port import split_address
 from weavemesh.base.types import IPAddress
 from weavemesh.config.agent_config import AgentConfig
 from weavemesh.linux.netlink import conntrack
-from weavemesh.mesh.control.initial_peers import resolve, resolve_all
+from weavemesh.mesh.control.initial_peers import resolve_all
 from weavemesh.mesh.host import Host
 from weavemesh.mesh.tunnel.apply import Kernel
 from weavemesh.mesh.tunnel.diff import HANDSHAKE_LIVE_S
@@ -30,7 +31,7 @@ server".
 PROXY: Final = "the proxy of this host"
 _HOST: Final = "at which this host reaches another one"
 _RESOLVER: Final = "a resolver of this host"
-_API_SERVER: Final = "KUBERNETES_SERVICE_HOST"
+_API_SERVER: Final = "the API server"
 _API_SERVER_PORT: Final = 6443
 
 
@@ -46,6 +47,7 @@ async def of_options(config: AgentConfig) -> Dependencies:
         **{address: _HOST for addresses in targets.values() for address in addresses},
         **{address: PROXY for addresses in proxy.values() for address in addresses},
         **dict.fromkeys(host_resolvers() if is_proxy_named else (), _RESOLVER),
+        **dict.fromkeys(await _configured_api_server() if config.node else (), _API_SERVER),
     }
 
 
@@ -68,7 +70,7 @@ async def find(host: Host, *, kernel: Kernel, ssh_connection: str = "") -> Depen
         **dict.fromkeys(hosts, _HOST),
         **{address: PROXY for addresses in proxy.values() for address in addresses},
         **dict.fromkeys(host_resolvers(), _RESOLVER),
-        **dict.fromkeys(await _api_servers() if host.config.node else (), "the API server"),
+        **dict.fromkeys(await _api_servers() if host.config.node else (), _API_SERVER),
         **dict.fromkeys(await logins(ssh_connection), "from which you are logged in"),
     }
 
@@ -84,14 +86,20 @@ async def logins(ssh_connection: str = "") -> list[IPAddress]:
 
 def api_service() -> IPAddress | None:
     """Return the address at which this node's pods reach the API server, which is usually in the Service range."""
-    return next(_addresses([os.environ.get(_API_SERVER, "")]), None)
+    return api_server.service_address(os.environ)
+
+
+async def _configured_api_server() -> set[IPAddress]:
+    """Return the addresses that the agent uses instead of the `kubernetes` Service, if its manifest names any."""
+    host = api_server.configured_host(os.environ)
+    return set() if host is None else set((await resolve_all([host]))[host])
 
 
 async def _api_servers() -> set[IPAddress]:
-    """Return the API server addresses behind the `kubernetes` Service, and those to which the kubelet connects."""
-    servers: set[IPAddress] = set()
-    with suppress(OSError, UnicodeError):
-        servers |= await resolve(os.environ.get(_API_SERVER, ""))
+    """Return the API server addresses behind the `kubernetes` Service, and those that the agent and kubelet use."""
+    servers = await _configured_api_server()
+    if service := api_service():
+        servers.add(service)
     named = {server.packed for server in servers}
     with suppress(OSError):
         connections = await asyncio.to_thread(

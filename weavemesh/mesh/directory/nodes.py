@@ -50,6 +50,8 @@ class NodeTable(Service):
         """The nodes of the cluster by name. None until the API server has listed them."""
         self.service_ranges: tuple[str, ...] = ()
         self.api_servers: tuple[str, ...] = ()
+        self.api_port = 0
+        self.api_service = ""
         self._confirmed: dict[str, NodePeer] = {}
         self.changed = Notifier[()]("a change of the nodes")
 
@@ -83,11 +85,14 @@ class NodeTable(Service):
             for node in request.nodes.values():
                 for address in (*node.internal, *node.addresses):
                     ip_address(address)
+            for address in filter(None, (*request.api_servers, request.api_service)):
+                ip_address(address)
         except ValueError as error:
             raise UserError(str(error), remedy="send only the IP addresses of nodes", exit_status=2) from error
         for name in (self.nodes or {}).keys() - request.nodes.keys():
             self._confirmed.pop(name, None)
         self.nodes, self.service_ranges, self.api_servers = request.nodes, request.service_ranges, request.api_servers
+        self.api_port, self.api_service = request.api_port, request.api_service
         self.changed.notify()
         return Changed()
 

@@ -85,6 +85,10 @@ class NodesRequest(Struct, frozen=True, kw_only=True):
     """The cluster's Service CIDRs, which Kubernetes reports from version 1.33 on."""
     api_servers: tuple[str, ...] = ()
     """The addresses behind the `kubernetes` Service, if they are known."""
+    api_port: int = 0
+    """The port at which these addresses serve the API, or 0 if it is unknown."""
+    api_service: str = ""
+    """The ClusterIP of the `kubernetes` Service, or empty if it is unknown. Its port is always 443."""
 
 
 SET_NODES = Request("POST", "/v1/kubelets/nodes", NodesRequest, Changed)

@@ -194,9 +194,10 @@ def test_a_range_with_a_node_of_another_cloud_or_the_api_server_is_refused(tmp_p
         Host(tmp_path).run(cluster_with(NODES[0], node("n2", "10.40.0.2")))
     host, cluster = Host(tmp_path), cluster_with()
     cluster.refused = {SERVICES, SERVICE_CIDRS}
-    host.environment["KUBERNETES_SERVICE_HOST"] = "10.43.0.1"
-    with pytest.raises(UserError, match=r"10\.43\.0\.1 of the API server"):
-        host.run(cluster)
+    for used, service in (("10.43.0.1", "10.96.0.1"), ("198.51.100.2", "10.43.0.1")):
+        host.environment.update(KUBERNETES_SERVICE_HOST=used, KUBERNETES_PORT_443_TCP_ADDR=service)
+        with pytest.raises(UserError, match=r"10\.43\.0\.1 of the API server"):
+            host.run(cluster)
 
 
 def test_a_misspelt_range_creates_no_mesh_but_does_not_keep_a_node_from_joining_one(tmp_path):

@@ -42,9 +42,11 @@ class Agent(DirectClient):
         self.is_starting = True
         self.problems = ()
         self.nodes, self.api_servers = {}, ()
+        self.node_requests = []
 
     def kubelets_nodes(self, request):
         self.nodes, self.api_servers = request.nodes, request.api_servers
+        self.node_requests.append(request)
         return Changed()
 
     def policies_failures(self, request):
@@ -98,12 +100,35 @@ def put_policy(cluster, name, selected):
 
 def test_the_api_servers_are_followed_only_in_their_own_slice(cluster):
     cluster.others[API_SERVER_SLICES] = {}
-    agent = begin(cluster, NodeSetup(follows_mesh_file=True))
+    agent = begin(cluster, NodeSetup())
     for address in ("192.0.2.1", "192.0.2.2"):
         for name, listed in (("forged", "172.20.0.9"), ("kubernetes", address)):
             endpoints = [{"addresses": [listed]}]
             cluster.put_other(API_SERVER_SLICES, metadata={"name": name}, addressType="IPv4", endpoints=endpoints)
         block_until(lambda address=address: agent.api_servers == (address,))
+
+
+def test_the_first_nodes_come_with_the_api_servers_which_outlast_an_empty_slice(cluster):
+    def put_endpoints(*endpoints):
+        fields = {"addressType": "IPv4", "endpoints": endpoints, "ports": [{"name": "https", "port": 6443}]}
+        cluster.put_other(API_SERVER_SLICES, metadata={"name": "kubernetes"}, **fields)
+
+    put_endpoints({"addresses": ["192.0.2.1"]})
+    agent = begin(cluster, NodeSetup(api_server="198.51.100.2", api_service="10.96.0.1"))
+    block_until(lambda: agent.node_requests)
+    put_endpoints()
+    cluster.put(node("n2", "192.0.2.2"))
+    block_until(lambda: agent.nodes)
+    sent = {(request.api_servers, request.api_port, request.api_service) for request in agent.node_requests}
+    assert sent == {(("192.0.2.1",), 6443, "10.96.0.1")}
+
+
+def test_nodes_are_sent_although_the_manifest_forbids_listing_the_api_servers(cluster):
+    cluster.refused.add(API_SERVER_SLICES)
+    cluster.put(node("n2", "192.0.2.2"))
+    agent = begin(cluster)
+    block_until(lambda: agent.nodes)
+    assert not agent.problems
 
 
 def test_pods_are_sent_if_something_has_changed_that_matters(cluster):

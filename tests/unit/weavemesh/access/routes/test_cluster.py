@@ -19,6 +19,7 @@ ROUTES = {"10.64.0.0/10": {"office": OTHER}, "fd20::/16": {"office": OTHER}}
 @pytest.fixture(autouse=True)
 def _api_service(monkeypatch):
     monkeypatch.setenv("KUBERNETES_SERVICE_HOST", "10.96.0.1")
+    monkeypatch.setenv("KUBERNETES_PORT_443_TCP_ADDR", "10.96.0.1")
 
 
 async def tell(agent, addresses, **fields):
@@ -53,6 +54,26 @@ async def test_new_and_stored_routes_spare_the_cluster_after_a_restart_without_t
         async with running_agent(tmp_path, **NODE) as agent:
             await agent.services["RouteService"].set_signed(ROUTES)
             assert_left_out(agent, *NODES)
+
+
+async def test_routes_spare_both_the_service_and_a_later_configured_api_server(tmp_path, monkeypatch):
+    async with running_agent(tmp_path, **NODE) as agent:
+        await tell(agent, NODES, **CLUSTER)
+        await agent.services["RouteService"].set_signed(ROUTES)
+    monkeypatch.setenv("KUBERNETES_SERVICE_HOST", "10.72.0.1")
+    async with running_agent(tmp_path, **NODE) as agent:
+        await agent.services["RouteService"].open()
+        await agent.services["RouteService"].set_signed(ROUTES)
+        await tell(agent, NODES)
+        assert_left_out(agent, "10.72.0.1")
+
+
+async def test_a_configured_api_server_is_not_mistaken_for_the_service(tmp_path, monkeypatch):
+    monkeypatch.setenv("KUBERNETES_SERVICE_HOST", "10.72.0.1")
+    async with running_agent(tmp_path, **NODE) as agent:
+        routes = agent.services["RouteService"]
+        await routes.set_signed({"10.96.0.0/11": {"office": OTHER}, "10.72.0.0/16": {"office": OTHER}})
+        assert [status.network for status in routes.statuses() if status.state == "skipped"] == ["10.96.0.0/11"]
 
 
 @pytest.mark.parametrize(

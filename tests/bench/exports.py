@@ -16,7 +16,7 @@ from statistics import median
 
 from tests.bench.kubernetes import Table
 from tests.kubernetes.pod import apply, look_up, pods_of
-from tests.kubernetes.product import Mesh
+from tests.kubernetes.product import Mesh, cloud_options
 from tests.kubernetes.two_clusters import set_ready, shop, two_clusters
 from tests.toolkit.lab import running, wait_until
 from tests.toolkit.pages import blocks
@@ -52,8 +52,9 @@ def main():
 
 def join(east, west):
     """Install weavemesh in both clusters, and export east's Service. Return a pod of west that resolves it."""
-    first = Mesh(east, "--cluster-name", "east")
-    second = Mesh(west, "--cluster-name", "west", "--join", east.nodes["n1"].address, secret=first.secret)
+    first = Mesh(east, *cloud_options(east), "--cluster-name", "east")
+    joining = ("--cluster-name", "west", "--join", east.public_address("n1"))
+    second = Mesh(west, *cloud_options(west), *joining, secret=first.secret)
     for mesh in (first, second):
         corefile = mesh.cluster.kubeadm.corefile()
         mesh.cluster.kubeadm.write_corefile(f"{corefile}\n{blocks('docs/guides/dns.md', 'Kubernetes')[0].text}")

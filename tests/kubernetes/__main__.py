@@ -25,6 +25,7 @@ from typing import get_args
 import msgspec
 
 from tests.kubernetes.bridge import install_bridge
+from tests.kubernetes.clouds import TWO_CLOUDS
 from tests.kubernetes.cluster import Cluster, sweep
 from tests.kubernetes.emulated import emulated_node
 from tests.kubernetes.folder import PROJECT, clusters_folder
@@ -34,7 +35,6 @@ from tests.kubernetes.node import is_running
 from tests.kubernetes.product import manifest_with_secret
 from tests.kubernetes.programs import install_programs
 from tests.toolkit.lab import LabError, Machine, wait_until
-from tests.toolkit.nat import NatKind
 
 NAME = f"wm{os.environ.get('WEAVEMESH_CLUSTER', 'kube')}"
 UP_S = 600.0
@@ -62,7 +62,7 @@ def main() -> int:
         add("--installer", choices=INSTALLERS, default="kubeadm", help="kubeadm runs; the others are imitated")
         add("--proxy-mode", choices=get_args(ProxyMode), default="iptables", help="the mode of kube-proxy")
         add("--masquerade-all", action="store_true", help="pass this option to kube-proxy")
-        add("--two-clouds", action="store_true", help="put nodes behind two NATs, and the control plane on n1")
+        add("--two-clouds", action="store_true", help="put n1, n3, ... behind 1:1 NATs, and n2, n4, ... behind one NAT")
         add("--bridge", action="store_true", help="give the nodes a plain bridge as their network")
         add("--emulated", action="store_true", help="add a node with its own kernel; this needs `--installer plain`")
     for verb in _VERBATIM:
@@ -154,7 +154,7 @@ def _keep(options: argparse.Namespace) -> None:
     except ImageMissing as error:
         say(f"without the project's image: {error}")
         images = []
-    clouds: tuple[NatKind, NatKind] | None = ("port-restricted", "symmetric") if options.two_clouds else None
+    clouds = TWO_CLOUDS if options.two_clouds else None
     installer = replace(
         INSTALLERS[options.installer], proxy_mode=options.proxy_mode, masquerade_all=options.masquerade_all
     )
@@ -166,7 +166,7 @@ def _keep(options: argparse.Namespace) -> None:
             node = stack.enter_context(emulated_node(cluster, f"n{options.nodes + 1}"))
             say(f"{node.name} is booting; its console is {node.console}")
         machines = {"control": cluster.control.machine, **{node.name: node.machine for node in cluster.nodes.values()}}
-        machines |= {site.router.name: site.router for site in cluster.sites}
+        machines |= {cloud.router.name: cloud.router for cloud in cluster.clouds if cloud}
         state = State(
             keeper=os.getpid(),
             machines={name: machine.init_pid for name, machine in machines.items()},

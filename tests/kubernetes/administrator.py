@@ -2,6 +2,7 @@
 
 import shlex
 import subprocess
+from collections.abc import Sequence
 from pathlib import Path
 
 from tests.kubernetes.cluster import Cluster
@@ -15,16 +16,20 @@ GUIDE = "docs/guides/kubernetes.md"
 
 
 class Administrator:
-    """A shell with kubectl, Helm, ssh to the nodes, and weavemesh."""
+    """A shell with kubectl, Helm, ssh to the nodes, and weavemesh.
 
-    def __init__(self, cluster: Cluster, folder: Path) -> None:
+    kubectl and Helm run on the control plane's machine. On a `workstation`, they need ~/.kube/config.
+    """
+
+    def __init__(self, cluster: Cluster, folder: Path, *, workstation: Machine | None = None) -> None:
         self._folder = folder
         self._programs = folder / "bin"
         self._programs.mkdir(parents=True)
         control = cluster.control
-        self._kubeconfig = control.kubeconfig
+        self.kubeconfig = control.kubeconfig if workstation is None else folder / ".kube" / "config"
+        machine = workstation or control.machine
         for name in ("kubectl", "helm"):
-            self._write(name, f'exec nsenter -t {control.machine.init_pid} -n -- {shlex.quote(program(name))} "$@"')
+            self._write(name, f'exec nsenter -t {machine.init_pid} -n -- {shlex.quote(program(name))} "$@"')
         # Between releases, `weavemesh manifest` names the image of its own commit, which may not be the one in dist/.
         image = f'[ "$1" != manifest ] || set -- "$@" --image {name_of(project_image())}'
         self._write("weavemesh", f'{image}\nexec {BIN / "weavemesh"} "$@"')
@@ -40,9 +45,9 @@ class Administrator:
             ["sh", "-e", "-c", commands],
             cwd=self._folder,
             env={
-                "PATH": f"{self._programs}:{BIN}:/usr/sbin:/usr/bin:/sbin:/bin",
+                "PATH": f"{self._programs}:{BIN}:/usr/sbin:/usr/bin:/sbin:/bin:/usr/local/bin",
                 "HOME": str(self._folder),
-                "KUBECONFIG": str(self._kubeconfig),
+                "KUBECONFIG": str(self.kubeconfig),
             },
             stdin=subprocess.DEVNULL,
             capture_output=True,
@@ -54,14 +59,19 @@ class Administrator:
             raise LabError(f"{commands}→ {done.returncode}\n{done.stdout}{done.stderr}")
         return done.stdout
 
-    def follow_recipe(self, installer: str) -> None:
-        """Install weavemesh with the commands that the guide has under this heading."""
+    def follow_recipe(self, installer: str, *options: str) -> None:
+        """Install weavemesh with the commands that the guide has under this heading, and these further options."""
         (recipe,) = blocks(GUIDE, installer)
-        self.run(recipe.text)
+        self.run(with_options(recipe.text, options))
 
     def _write(self, name: str, script: str) -> None:
         (self._programs / name).write_text(f"#!/bin/sh\n{script}\n")
         (self._programs / name).chmod(0o755)
+
+
+def with_options(commands: str, options: Sequence[str]) -> str:
+    """Add options to `weavemesh manifest` in these commands."""
+    return commands.replace("weavemesh manifest", shlex.join(["weavemesh", "manifest", *options]))
 
 
 def _host(name: str, machine: Machine) -> str:

@@ -1,7 +1,7 @@
-"""A cluster with a control plane and nodes, on one network or in two clouds behind NATs.
+"""A cluster with a control plane and nodes, on one network or in clouds.
 
-On one network, the nodes are n1 at 10.200.0.11, n2 at 10.200.0.12, and so on. With two clouds, the nodes are in turn
-public (n1, n4), behind the router `cloud1` (n2, n5) and behind `cloud2` (n3).
+On one network, the nodes are n1 at 10.200.0.11, n2 at 10.200.0.12, and so on. The clouds get the nodes in turn: with
+two, n1 and n3 are in the first, and n2 and n4 in the second. The nodes use the API server's public address.
 
 The control plane runs on n1. Only a plain control plane on one network runs on the gateway, which is not a node. The
 API server connects to each kubelet at the InternalIP of its node, even if it has no route there.
@@ -15,19 +15,20 @@ from pathlib import Path
 from typing import Self
 
 from tests.kubernetes import node as node_setup
+from tests.kubernetes.clouds import Cloud, CloudKind, Clouds, OneToOneCloud
 from tests.kubernetes.control import ControlPlane
 from tests.kubernetes.folder import clusters_folder
 from tests.kubernetes.image import store_with
 from tests.kubernetes.installer import INSTALLERS, Installer
 from tests.kubernetes.kubeadm import Kubeadm
 from tests.kubernetes.kubeadm_images import kubeadm_images
-from tests.kubernetes.network import GATEWAY, PREFIX6, Clouds, Switch
+from tests.kubernetes.network import GATEWAY, PREFIX6, Switch
 from tests.kubernetes.node import Node
 from tests.kubernetes.plain import PlainControlPlane
+from tests.kubernetes.security_group import rules_of_guide
 from tests.kubernetes.service import Services
 from tests.kubernetes.waiting import wait_until
 from tests.toolkit.lab import Lab, LabError, Machine, remove_cgroups
-from tests.toolkit.nat import NatKind, Site
 
 NODES_S = 180.0
 NODES = 3
@@ -43,7 +44,10 @@ class Cluster:
     """A context manager that runs a cluster. When it is entered, the nodes are registered, but NotReady.
 
     With `beside`, its machines are connected to the network of that running cluster, which must end after this one. If
-    that cluster is in clouds, `clouds` adds routers for this one. Without them, all its nodes are public.
+    that cluster is in clouds, this one needs `clouds` of its own.
+
+    A security group allows the ports that the guide lists. With `is_bare`, it allows nothing, and the machines are only
+    prepared for kubeadm.
     """
 
     control: ControlPlane
@@ -55,11 +59,12 @@ class Cluster:
         *,
         name: str,
         images: Sequence[Path] = (),
-        clouds: Sequence[NatKind] | None = None,
+        clouds: Sequence[CloudKind] | None = None,
         beside: "Cluster | None" = None,
         installer: Installer = INSTALLERS["kubeadm"],
         report_s: int = 10,
         domain: str = "",
+        is_bare: bool = False,
         say: Callable[[str], None] = lambda _: None,
     ) -> None:
         self.name = name
@@ -67,10 +72,12 @@ class Cluster:
         """The image store of containerd, which is copied to each node."""
         self.folder = clusters_folder() / name
         self.nodes: dict[str, Node] = {}
-        self.sites: list[Site] = []
+        self.clouds: list[Cloud | None] = []
+        """None stands for a cloud whose machines have public addresses."""
         self._count = nodes
         self._images = images
-        self._clouds = clouds or ()
+        self._kinds = clouds or ()
+        self._is_bare = is_bare
         self._beside = beside
         self._port_before_first = 0
         self.installer = installer
@@ -118,14 +125,19 @@ class Cluster:
         self.kubectl("apply", "-f", "-", stdin=manifest)
 
     def add_host(self, name: str) -> Machine:
-        """Add a machine that is not a node. With two clouds, it has a public address."""
+        """Add a machine that is not a node. Between clouds, it has a public address."""
         machine = self.lab.machine(name)
         self.network.attach(machine)
         return machine
 
-    def site_of(self, name: str) -> Site | None:
-        """The router of a node; None if it has a public address."""
-        return [None, *self.sites][(_number(name) - 1) % (len(self.sites) + 1)]
+    def cloud_of(self, name: str) -> Cloud | None:
+        """The cloud of a node; None if no NAT translates its address."""
+        return self.clouds[(_number(name) - 1) % len(self.clouds)] if self.clouds else None
+
+    def public_address(self, name: str) -> str:
+        """The address of a node as the other clouds see it."""
+        node, cloud = self.nodes[name], self.cloud_of(name)
+        return node.address if cloud is None else cloud.public_address(node.machine)
 
     def end_node(self, name: str, *, keep_disk: bool) -> None:
         """Switch a node off, without telling the API server."""
@@ -146,7 +158,7 @@ class Cluster:
     def switch_off(self) -> None:
         """Cut the links of all nodes, so that they close no connection, and switch them off. Their disks stay."""
         for node in self.nodes.values():
-            node.machine.ip("link", "set", "eth0" if self.internet is None else "wan", "down")
+            node.machine.ip("link", "set", "wan" if self.clouds and not self.cloud_of(node.name) else "eth0", "down")
         for name in list(self.nodes):
             self.end_node(name, keep_disk=True)
 
@@ -178,6 +190,12 @@ class Cluster:
             node.start_runtime()
         self._say("containerd runs on each node")
         self.control = self._make_control_plane(nodes[0])
+        if self._is_bare:
+            self.kubeadm.prepare(nodes)
+            return
+        for cloud in self.clouds:
+            if isinstance(cloud, OneToOneCloud):
+                cloud.allow(rules_of_guide())
         self.control.start(nodes)
         self.wait_for_nodes()
         self._say("the nodes are registered")
@@ -186,21 +204,26 @@ class Cluster:
         if self._beside is not None:
             self.network = self._beside.network
         else:
-            self.network = Clouds(self.lab) if self._clouds else Switch(self.lab)
+            self.network = Clouds(self.lab) if self._kinds else Switch(self.lab)
         if isinstance(self.network, Clouds):
-            self.sites = self.network.add_clouds(self._clouds)
-        elif self._clouds:
+            if not self._kinds or self._kinds[0] not in ("one-to-one", "none"):
+                raise LabError("the first cloud has the control plane, so its kind must be one-to-one or none")
+            self.clouds = [self.network.add_cloud(kind) for kind in self._kinds]
+        elif self._kinds:
             raise LabError("a cluster in clouds cannot be beside one that is on a switch")
         else:
             self._port_before_first = self.network.reserve_ports()
 
     def _make_control_plane(self, first: Node) -> ControlPlane:
+        public = self.public_address(first.name) if self.cloud_of(first.name) else None
         if self.installer.runs_kubeadm:
-            return Kubeadm(first, self.folder, self.installer, report_s=self._report_s)
+            return Kubeadm(first, self.folder, self.installer, report_s=self._report_s, public_address=public)
         machine, address = first.machine, first.address
         if isinstance(self.network, Switch) and self._beside is None:
             machine, address = self.network.machine, GATEWAY
-        control = PlainControlPlane(machine, address, self.folder, self.installer, report_s=self._report_s)
+        control = PlainControlPlane(
+            machine, address, self.folder, self.installer, report_s=self._report_s, public_address=public
+        )
         self._services.append(control.services)
         return control
 
@@ -224,8 +247,9 @@ class Cluster:
             port, dual_stack = self._port_before_first + _number(machine.name), bool(self.installer.service_range6)
             address = self.network.plug_in(machine, port, dual_stack=dual_stack)
             return address, f"{PREFIX6}{port}" if dual_stack else None
-        site = self.site_of(machine.name)
-        return self.network.attach(machine) if site is None else self.network.plug_in(site, machine), None
+        if cloud := self.cloud_of(machine.name):
+            return self.network.connect(cloud, machine, 10 + _number(machine.name)), None
+        return self.network.attach(machine), None
 
     def _clean_up(self) -> None:
         """Runs after the lab has killed the machines. Their processes end a moment later, and hold mounts till then."""

@@ -17,9 +17,12 @@ API_S = 180.0
 class ControlPlane(ABC):
     """Runs a control plane and kubectl on one machine, and makes other machines its nodes."""
 
-    def __init__(self, machine: Machine, address: str, folder: Path) -> None:
+    def __init__(self, machine: Machine, address: str, folder: Path, *, public_address: str | None) -> None:
         self.machine = machine
         self.address = address
+        """The address on the machine's interface, to which the Service `kubernetes` leads."""
+        self.public_address = public_address
+        """The address of its 1:1 NAT, which kubelets and kubectl use; None without one."""
         self.kubeconfig = folder / "control" / "admin.kubeconfig"
         self._kubectl_cache = folder / "control" / "kubectl"
 

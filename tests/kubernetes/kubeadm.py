@@ -4,6 +4,7 @@ import json
 import re
 from collections.abc import Sequence
 from concurrent.futures import ThreadPoolExecutor
+from dataclasses import replace
 from pathlib import Path
 
 from tests.kubernetes.control import API_S, ControlPlane
@@ -27,8 +28,10 @@ _COMPONENTS = ("kube-scheduler", "kube-controller-manager", "kube-apiserver", "e
 class Kubeadm(ControlPlane):
     """Runs `kubeadm init`, `join` and `reset` on the machines of a cluster."""
 
-    def __init__(self, first: Node, folder: Path, installer: Installer, *, report_s: int) -> None:
-        super().__init__(first.machine, first.address, folder)
+    def __init__(
+        self, first: Node, folder: Path, installer: Installer, *, report_s: int, public_address: str | None
+    ) -> None:
+        super().__init__(first.machine, first.address, folder, public_address=public_address)
         self._first = first
         self._installer = installer
         self._report_s = report_s
@@ -40,6 +43,15 @@ class Kubeadm(ControlPlane):
         self.init()
         self.join(*(node for node in nodes if node is not self._first))
         self.remove_taint()
+
+    def prepare(self, nodes: Sequence[Node]) -> None:
+        """Let a user run `kubeadm init` with options on the first node, and `kubeadm join` on the others."""
+        for node in nodes:
+            _start_unit(node)
+            node.machine.run("ln", "-sf", program("kubectl"), "/usr/local/bin")
+            node.machine.run("mv", "/usr/local/bin/kubeadm", "/usr/local/bin/kubeadm.real")
+            node.machine.write_file("/usr/local/bin/kubeadm", (HERE / "kubeadm.sh").read_text(), mode=0o755)
+        self._write_configuration(replace(self._installer, pod_range="@POD_RANGE@"), endpoint="@ENDPOINT@")
 
     def boot(self, node: Node) -> None:
         has_joined = node.machine.run("test", "-e", "/etc/kubernetes/kubelet.conf", check=False).returncode == 0
@@ -53,9 +65,7 @@ class Kubeadm(ControlPlane):
     def init(self, installer: Installer | None = None) -> None:
         """Run `kubeadm init` on the first node. With `installer`, the new cluster has other settings than the last."""
         self._installer = installer or self._installer
-        for name in _COMPONENTS:
-            self.machine.write_file(f"{_PATCHES}/{name}.json", json.dumps(_patch(name)))
-        self.machine.write_file("/etc/kubeadm/init.yaml", "\n---\n".join(map(json.dumps, self._configuration())))
+        self._write_configuration(self._installer, endpoint=self.public_address or "")
         printed = _run(self.machine, "kubeadm init --config /etc/kubeadm/init.yaml")
         self._join_command = printed[printed.rindex("kubeadm join") :]
         self.kubeconfig.write_text(self.machine.run("cat", "/etc/kubernetes/admin.conf").stdout)
@@ -123,10 +133,14 @@ class Kubeadm(ControlPlane):
         self.machine.run("mv", *(f"/etc/kubeadm/{name}.yaml" for name in names), _MANIFESTS)
         self.wait_for_api()
 
-    def _configuration(self) -> list[dict[str, object]]:
-        installer = self._installer
+    def _write_configuration(self, installer: Installer, *, endpoint: str) -> None:
+        for name in _COMPONENTS:
+            self.machine.write_file(f"{_PATCHES}/{name}.json", json.dumps(_patch(name)))
+        documents = self._configuration(installer, endpoint=endpoint)
+        self.machine.write_file("/etc/kubeadm/init.yaml", "\n---\n".join(map(json.dumps, documents)))
+
+    def _configuration(self, installer: Installer, *, endpoint: str) -> list[dict[str, object]]:
         init = {
-            "localAPIEndpoint": {"advertiseAddress": self.address},
             "nodeRegistration": {"imagePullPolicy": "Never"},
             "patches": {"directory": _PATCHES},
         }
@@ -135,6 +149,7 @@ class Kubeadm(ControlPlane):
         etcd = {"imageTag": tags()["etcd"], "extraArgs": [{"name": "unsafe-no-fsync", "value": "true"}]}
         cluster = {
             "kubernetesVersion": tags()["kube-apiserver"],
+            "controlPlaneEndpoint": endpoint,
             "imageRepository": REPOSITORY,
             "networking": {
                 "podSubnet": ",".join(filter(None, (installer.pod_range, installer.pod_range6))),

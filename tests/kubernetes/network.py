@@ -1,9 +1,6 @@
-"""The networks that connect the machines of one or several clusters: one switch, or clouds behind NATs."""
-
-from collections.abc import Sequence
+"""One switch that connects the machines of one or several clusters."""
 
 from tests.toolkit.lab import Lab, Machine
-from tests.toolkit.nat import Internet, NatKind, Site
 
 GATEWAY = "10.200.0.1"
 PREFIX6 = "fd00:200::"
@@ -47,21 +44,3 @@ class Switch:
         """Connect a machine that is not a node. The first one gets 10.200.0.100."""
         self._hosts += 1
         return self.plug_in(machine, 99 + self._hosts)
-
-
-class Clouds(Internet):
-    """The internet, with the routers `cloud1`, `cloud2` and so on."""
-
-    def __init__(self, lab: Lab) -> None:
-        super().__init__(lab)
-        self._clouds = 0
-
-    def add_clouds(self, kinds: Sequence[NatKind]) -> list[Site]:
-        """Add a router for each of these kinds of NAT."""
-        sites = []
-        for kind in kinds:
-            self._clouds += 1
-            sites.append(self.site(f"cloud{self._clouds}", kind))
-            # The default addresses of a site are inside kubeadm's Service range.
-            sites[-1].lan = f"172.{20 + self._clouds}"
-        return sites

@@ -20,9 +20,19 @@ _CONFIGURATIONS = ("kubeconfig", "authentication-kubeconfig", "authorization-kub
 class PlainControlPlane(ControlPlane):
     """Runs etcd, the API server, the controller manager and the scheduler as processes of one machine."""
 
-    def __init__(self, machine: Machine, address: str, folder: Path, installer: Installer, *, report_s: int) -> None:
-        super().__init__(machine, address, folder)
-        self._authority = Authority(folder / "control" / "pki", address, api_aliases=[installer.api_service_ip])
+    def __init__(
+        self,
+        machine: Machine,
+        address: str,
+        folder: Path,
+        installer: Installer,
+        *,
+        report_s: int,
+        public_address: str | None,
+    ) -> None:
+        super().__init__(machine, address, folder, public_address=public_address)
+        aliases = [installer.api_service_ip, *([address] if public_address else [])]
+        self._authority = Authority(folder / "control" / "pki", public_address or address, api_aliases=aliases)
         self._installer = installer
         self._report_s = report_s
         self.services = Services(machine, folder / "log" / "control")

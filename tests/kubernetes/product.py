@@ -6,6 +6,7 @@ import uuid
 from functools import cached_property, partial
 from typing import Any
 
+from tests.kubernetes.clouds import OneToOneCloud
 from tests.kubernetes.cluster import Cluster
 from tests.kubernetes.folder import PROJECT
 from tests.kubernetes.image import name_of, project_image
@@ -34,6 +35,19 @@ def manifest_with_secret(*options: str, secret: str | None = None) -> str:
 
 def uninstalling_manifest() -> str:
     return render((MANIFESTS / "uninstall.yaml").read_text(), image=name_of(project_image()))
+
+
+def cloud_options(cluster: Cluster) -> list[str]:
+    """The options of `weavemesh manifest` that the guide's recipe for cloud machines has."""
+    networks = [f"--node-network={cloud.network}" for cloud in cluster.clouds if cloud]
+    return [f"--api-server={cluster.public_address('n1')}:6443", *networks]
+
+
+def annotate_endpoints(cluster: Cluster) -> None:
+    """Tell the agents the public address of each node that has a 1:1 NAT, as that recipe does."""
+    for name in cluster.nodes:
+        if isinstance(cluster.cloud_of(name), OneToOneCloud):
+            cluster.kubectl("annotate", "node", name, f"weavemesh.io/endpoint={cluster.public_address(name)}")
 
 
 class Mesh:

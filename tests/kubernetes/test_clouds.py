@@ -1,4 +1,4 @@
-"""A cluster in two clouds behind NATs: all pods reach each other, and all traffic between the clouds is encrypted."""
+"""A cluster in three clouds behind NATs: all pods reach each other, and all traffic between the clouds is encrypted."""
 
 import json
 from dataclasses import dataclass
@@ -12,7 +12,7 @@ from deploy.demo.capture import Capture
 from tests.kubernetes.cluster import Cluster, cluster_name
 from tests.kubernetes.image import project_image
 from tests.kubernetes.pod import RunningPod, cluster_ip, service, start_pods, unanswered, wait_until_service, web
-from tests.kubernetes.product import READY_S, Mesh
+from tests.kubernetes.product import READY_S, Mesh, annotate_endpoints, cloud_options
 from tests.kubernetes.waiting import wait_until
 from tests.toolkit.nat import PORT, allow_udp, block_udp
 
@@ -20,7 +20,7 @@ pytestmark = [pytest.mark.root, pytest.mark.timeout(600)]
 
 NODES = 5
 PUBLIC = ("n1", "n4")
-"""n1 runs the control plane. n2 and n5 are in one cloud, and n3 is in the other."""
+"""These have 1:1 NATs, and n1 runs the control plane. n2 and n5 share one NAT, and n3 is behind another."""
 API_PORT, KUBELET_PORT = 6443, 10250
 SHOW_CERTIFICATE = 'timeout 10 openssl s_client -connect "$1" </dev/null'
 MARKER = b"wm plain text 16"
@@ -56,15 +56,16 @@ class Clouds:
 
 @pytest.fixture(scope="module")
 def cluster(_can_run):
-    """No direct path is possible between these two NATs. The smoke test has two that allow one."""
-    kinds = ("port-restricted", "symmetric")
+    """No direct path is possible between the two shared NATs."""
+    kinds = ("one-to-one", "port-restricted", "symmetric")
     with Cluster(NODES, name=cluster_name(), images=[project_image()], clouds=kinds) as cluster:
         yield cluster
 
 
 @pytest.fixture(scope="module")
 def clouds(cluster):
-    mesh = Mesh(cluster)
+    annotate_endpoints(cluster)
+    mesh = Mesh(cluster, *cloud_options(cluster))
     install_from_behind_a_router(mesh)
     mesh.wait()
     mesh.wait_for_peers(NODES)
@@ -94,7 +95,7 @@ def test_services_work_between_clouds(clouds):
 
 
 def test_the_status_says_which_paths_are_direct_and_why_others_are_not(clouds):
-    assert [clouds.cluster.site_of(name).router.name for name in ("n2", "n5", "n3")] == ["cloud1", "cloud1", "cloud2"]
+    assert [clouds.cluster.cloud_of(name).router.name for name in ("n2", "n5", "n3")] == ["cloud2", "cloud2", "cloud3"]
     direct = ("direct",)
     for one, other, via in (("n2", "n5", direct), ("n1", "n3", direct), ("n2", "n3", PUBLIC), ("n5", "n3", PUBLIC)):
         clouds.wait_for_path(one, other, via=via)
@@ -131,12 +132,12 @@ def test_there_is_no_plaintext_between_the_clouds(clouds, tmp_path):
     """Between the clouds there are only packets of the mesh and TLS of the control plane."""
     assert clouds.cluster.internet is not None
     core = clouds.cluster.internet.core
-    with Capture(core, clouds.cluster.internet.leg(clouds.cluster.sites[0].router), tmp_path) as seen:
+    with Capture(core, clouds.cluster.internet.leg(clouds.cluster.cloud_of("n2").router), tmp_path) as seen:
         for one in clouds.pods:
             for other in clouds.pods:
                 one.run("ping", "-n", "-q", "-c2", "-i0.1", "-W2", "-p", MARKER.hex(), other.address)
                 assert other.get(one.address, "/hostname") == one.name
-    outside = {site.outside_port(host) for site in clouds.cluster.sites for host in site.hosts}
+    outside = {cloud.outside_port(host) for cloud in clouds.cluster.clouds[1:] for host in cloud.hosts}
     verdict = seen.judge(port=PORT, marker=MARKER, translated=outside)
     assert verdict.wireguard > 0 and verdict.marker == 0
     assert seen.markers(MARKER[4:]) == seen.markers(b"GET /hostname") == 0
@@ -164,7 +165,7 @@ def test_kubectl_reaches_nodes_on_the_same_network_while_the_mesh_is_down(clouds
 
 def test_a_cloud_whose_udp_is_blocked_uses_tcp_and_says_so(clouds):
     """The kubelets and the Services stay reachable, and the remedy is that for a node."""
-    cluster, router = clouds.cluster, clouds.cluster.site_of("n3").router
+    cluster, router = clouds.cluster, clouds.cluster.cloud_of("n3").router
 
     def problems():
         return {problem["code"]: problem["remedy"] for problem in clouds.mesh.status("n3")["problems"]}

@@ -10,10 +10,10 @@ from types import SimpleNamespace
 import pytest
 import yaml
 
-from tests.kubernetes.administrator import Administrator
+from tests.kubernetes.administrator import Administrator, with_options
 from tests.kubernetes.kubeadm_images import REPOSITORY, tags
 from tests.kubernetes.pod import apply, look_up, pods_of, start_pods, web
-from tests.kubernetes.product import NAMESPACE, Mesh
+from tests.kubernetes.product import NAMESPACE, Mesh, cloud_options
 from tests.kubernetes.programs import program, programs_folder
 from tests.kubernetes.two_clusters import host_volume, set_ready, shop, two_clusters
 from tests.kubernetes.waiting import wait_until
@@ -58,10 +58,12 @@ def side(cluster, name, folder, *, kubeconfigs):
         config["contexts"].append({"name": context, "context": {"cluster": context, "user": context}})
     merged.write_text(yaml.safe_dump(config))
 
+    options = cloud_options(cluster)
+
     def run(text):
         return administrator.run(f"export KUBECONFIG={merged}\n{text}")
 
-    return SimpleNamespace(cluster=cluster, mesh=Mesh(cluster), run=run)
+    return SimpleNamespace(cluster=cluster, mesh=Mesh(cluster, *options), options=options, run=run)
 
 
 def start_shop(one):
@@ -87,10 +89,10 @@ def both(clusters, tmp_path_factory):
     naming, joining = blocks(PAGE, "Join")
     with Pings(client, east.db.address, interval_s=0.05) as pings:
         pings.mark()
-        east.run(naming.text)
+        east.run(with_options(naming.text, east.options))
         pings.wait_for_more()
     assert pings.lost_since_mark() == 0
-    east.run(joining.text.replace("n1.east.example.com", east.cluster.nodes["n1"].address))
+    east.run(with_options(joining.text, west.options).replace("n1.east.example.com", east.cluster.public_address("n1")))
     west.mesh.wait()
     start_shop(west)
     for one in (east, west):
@@ -222,7 +224,7 @@ def test_a_plain_host_resolves_them_and_policies_select_in_both_directions(both)
     east, west = both
     host, laptop = east.cluster.add_host("host9"), east.cluster.add_host("laptop")
     host.write_file(SECRET_FILE, east.mesh.secret)
-    host.weavemesh("up", west.cluster.nodes["n1"].address)
+    host.weavemesh("up", west.cluster.public_address("n1"))
     container, _ = host.add_container("tool")
     bring_up_device(
         laptop,
@@ -306,7 +308,7 @@ def test_the_first_cluster_is_deleted(both):
         (leaving,) = blocks(PAGE, "Leave")
         removed = west.run(leaving.text.replace("east", "EAST").replace("west", "east").replace("EAST", "west"))
         assert removed.count("is removed") == 2
-        west.run("weavemesh manifest --cluster-name west | kubectl apply -f -")
+        west.run(with_options("weavemesh manifest --cluster-name west | kubectl apply -f -", west.options))
         west.mesh.wait_for_rollout()
         wait_until_well(west)
     assert pings.lost_since_mark() == 0

@@ -1,14 +1,27 @@
 """The main job on one cluster: two clouds, set up like k3s, which brings no CNI plugins. CI runs this file."""
 
 import json
+from functools import partial
 
 import pytest
 
+from tests.kubernetes.clouds import TWO_CLOUDS
 from tests.kubernetes.cluster import NODES, Cluster, cluster_name
 from tests.kubernetes.image import project_image
 from tests.kubernetes.installer import INSTALLERS
-from tests.kubernetes.pod import CLIENT_PAGE, apply, cluster_ip, only_from, service, start_pods, wait_until_service, web
-from tests.kubernetes.product import NAMESPACE, Mesh
+from tests.kubernetes.pod import (
+    CLIENT_PAGE,
+    api_answers,
+    apply,
+    cluster_ip,
+    only_from,
+    service,
+    start_pods,
+    try_get,
+    wait_until_service,
+    web,
+)
+from tests.kubernetes.product import NAMESPACE, Mesh, annotate_endpoints, cloud_options
 from tests.kubernetes.waiting import wait_until
 from tests.toolkit.device import FILE, bring_up_device
 from tests.toolkit.office import NETWORK, PRINTER, office_behind, wait_for_answer
@@ -16,19 +29,21 @@ from tests.toolkit.pings import every_ping_answered
 
 pytestmark = [pytest.mark.root, pytest.mark.timeout(600)]
 
+METRICS_PORT = 6782
+
 
 @pytest.fixture(scope="module")
 def cluster(_can_run):
-    """n1 is public and runs the control plane. n2 and n3 are behind different NATs."""
-    clouds = ("port-restricted", "port-restricted")
+    """n1 runs the control plane. It and n3 have 1:1 NATs and a security group. n2 is behind the other cloud's NAT."""
     images = [project_image()]
-    with Cluster(NODES, name=cluster_name(), images=images, installer=INSTALLERS["k3s"], clouds=clouds) as cluster:
+    with Cluster(NODES, name=cluster_name(), images=images, installer=INSTALLERS["k3s"], clouds=TWO_CLOUDS) as cluster:
         yield cluster
 
 
 @pytest.fixture(scope="module")
 def mesh(cluster, administrator):
-    administrator.follow_recipe("k3s")
+    annotate_endpoints(cluster)
+    administrator.follow_recipe("k3s", *cloud_options(cluster))
     mesh = Mesh(cluster)
     mesh.wait_for_rollout()
     mesh.wait_for_peers(NODES)
@@ -58,6 +73,21 @@ def test_a_service_works_across_the_clouds(cluster, pods):
     assert client.get(address, CLIENT_PAGE, port=80) == client.address
 
 
+def test_pods_and_hosts_of_both_clouds_reach_the_api_server(cluster, pods):
+    """Its Service leads to the private address of n1."""
+    for place in (*(pod.network for pod in pods), *(node.machine for node in cluster.nodes.values())):
+        wait_until(partial(api_answers, cluster, place), what=f"the API server to answer {place}")
+
+
+def test_pods_and_hosts_reach_another_port_of_the_far_nodes(cluster, pods):
+    """The port is that of the agents' metrics."""
+    for pod in pods[:2]:
+        for place in (pod.network, cluster.nodes[pod.node].machine):
+            for node in cluster.nodes.values():
+                metrics = partial(try_get, place, node.address, "/metrics", port=METRICS_PORT)
+                assert "weavemesh_peer_live" in wait_until(metrics, what=f"{node.name} to answer {place}")
+
+
 def test_a_policy_admits_only_the_client(cluster, pods):
     server, client, stranger = pods
     address = cluster_ip(cluster, "server")
@@ -69,7 +99,7 @@ def test_a_policy_admits_only_the_client(cluster, pods):
 
 
 def test_kubectl_reaches_nodes_behind_nats(mesh, pods, administrator):
-    wait_until(lambda: "Kubelets: 2 through the mesh" in mesh.run_on_node("n1", "status").stdout, what="the kubelets")
+    wait_until(lambda: "Kubelets: 1 through the mesh" in mesh.run_on_node("n1", "status").stdout, what="the kubelets")
     for pod in pods:
         assert "serving at port" in administrator.run(f"kubectl logs {pod.name}")
     lines = [json.loads(line) for line in administrator.run("kubectl weavemesh status --json").splitlines()]

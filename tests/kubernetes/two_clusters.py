@@ -1,22 +1,25 @@
-"""Two clusters of kubeadm, each with a public node n1 and a node n2 behind its own NAT."""
+"""Two clusters of kubeadm, each with n1 behind a 1:1 NAT, and n2 behind the shared NAT of another cloud."""
 
 from contextlib import contextmanager
 
 from tests.kubernetes.cluster import Cluster, cluster_name
 from tests.kubernetes.image import project_image
 from tests.kubernetes.pod import WEB_PORT, service, web
+from tests.kubernetes.product import annotate_endpoints
 
 SHOP = {"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": "shop"}}
 
 
 @contextmanager
 def two_clusters():
-    """Yield east and west, without a pod network."""
+    """Yield east and west, without a pod network. Each n1 has the annotation with its public address."""
     images = [project_image()]
     with (
-        Cluster(2, name=cluster_name("east"), images=images, clouds=["port-restricted"]) as east,
-        Cluster(2, name=cluster_name("west"), images=images, clouds=["symmetric"], beside=east) as west,
+        Cluster(2, name=cluster_name("east"), images=images, clouds=["one-to-one", "port-restricted"]) as east,
+        Cluster(2, name=cluster_name("west"), images=images, clouds=["one-to-one", "symmetric"], beside=east) as west,
     ):
+        for cluster in (east, west):
+            annotate_endpoints(cluster)
         yield east, west
 
 

@@ -101,7 +101,7 @@ class Internet:
         else:
             address = self.plug_in(behind, router)
         site = Site(router, address, kind, hairpin, lan)
-        self._configure(site)
+        configure_router(site)
         return site
 
     def host(self, name: str, site: Site) -> Machine:
@@ -176,11 +176,13 @@ class Internet:
         self._lab.wire(machine, f"wan={far}/24", site.router, f"lan{number}={near}/24")
         machine.ip("route", "add", "default", "via", near)
         site.hosts.append(machine)
-        self._configure(site)
+        configure_router(site)
         return far
 
-    def _configure(self, site: Site) -> None:
-        site.router.run("nft", "-f", "-", stdin=_router_rules(site))
+
+def configure_router(site: Site) -> None:
+    """Load the rules for the hosts that a site has now."""
+    site.router.run("nft", "-f", "-", stdin=_router_rules(site))
 
 
 _CORE = """

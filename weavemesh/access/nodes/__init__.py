@@ -1,0 +1,1 @@
+"""Carries connections to the InternalIP addresses of Kubernetes nodes in other clouds through the mesh."""

@@ -8,7 +8,7 @@ from pathlib import Path
 from typing import Any
 
 from scripts.version import version
-from tests.released import messages, offers, signed_mesh, state
+from tests.released import configured_host, messages, offers, signed_mesh, state
 from tests.toolkit.lab import Lab
 from weavemesh.base.version import release_of
 
@@ -59,6 +59,7 @@ def main() -> None:
         (folder / "state").mkdir()
         state.record(folder / "state")
         signed_mesh.record(folder / "signed-mesh")
+        configured_host.record(folder / "configured-host")
         (folder / "commit").write_bytes(subprocess.check_output(["git", "-C", FOLDER, "rev-parse", "HEAD"]))
     print(f"recorded in {folder}")  # noqa: T201
 

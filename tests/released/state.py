@@ -36,6 +36,7 @@ from weavemesh.kube.cluster_cache import ClusterCache, load_cache
 from weavemesh.mesh.connectivity.answered_peers import read_answered
 from weavemesh.mesh.directory import clusters
 from weavemesh.mesh.directory import service as names
+from weavemesh.mesh.guard import saved as saved_guard
 from weavemesh.operations.mirror import saved as saved_mirrors
 from weavemesh.policy import sources as policies
 from weavemesh.policy.domains import address_file, former_resolvers
@@ -353,6 +354,8 @@ def stored(folder: StateDirectory) -> dict[str, Any]:
         "identity.key": own.name,
         "wireguard.key": str(own.wireguard_public_key),
         "last-options.json": plain(saved_options(folder.path)),
+        # The next epoch would make the guard outdated, so it is read first.
+        "guard": plain(saved_guard.read(folder.path, state_dir=folder.path)),
         "epoch": folder.next_epoch(0),
         "ipv6-range": plain(folder.read(startup.IPV6_FILE)),
         "mesh": plain(decode_snapshot(folder.read(startup.MESH_FILE) or b"")),

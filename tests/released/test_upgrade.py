@@ -6,7 +6,7 @@ import struct
 import subprocess
 import time
 from collections import defaultdict
-from contextlib import ExitStack, contextmanager, suppress
+from contextlib import ExitStack, contextmanager
 from datetime import UTC, datetime
 
 import pytest
@@ -15,7 +15,7 @@ from tests.released import state
 from tests.released.messages import differences
 from tests.released.record import neighbour
 from tests.toolkit.agent import path_of, resolve, share_secret, wait_until_well
-from tests.toolkit.lab import CNI_CONFIG, PROJECT, LabError, wait_until
+from tests.toolkit.lab import CNI_CONFIG, PROJECT, wait_until
 from tests.toolkit.pings import Pings
 from weavemesh.containers.pods.model import CHECK_NETWORK
 
@@ -55,10 +55,6 @@ def replace_agent(machine, source):
     machine.weavemesh("stop")
     start(machine, source)
     wait_until_well(machine)
-    if source != PROJECT:
-        # Release 0.4.0 drops the stored names of hosts that joined recently, and fetches them again.
-        with suppress(LabError):
-            wait_until(lambda: not differences(remembered(machine), before), what="the names of all hosts")
     after = remembered(machine)
     wrong = differences(*((before, after) if source == PROJECT else (after, before)), machine.name)
     assert not wrong, "\n".join(wrong)

@@ -6,7 +6,7 @@ namespace: weavemesh
 # Whether to create the namespace. An existing one needs the labels in templates/namespace.yaml.
 createNamespace: true
 
-image: ghcr.io/weavemesh/weavemesh:0.5.0
+image: ghcr.io/weavemesh/weavemesh:0.6.0
 
 # Options of `weavemesh up` without the dashes, such as ipalloc-range: 10.64.0.0/12. A switch is true or false, and an
 # option that can be repeated takes a list.

@@ -16,6 +16,7 @@ from weavemesh.access.admin.requests import Shown, Spread, Trusted
 from weavemesh.access.devices.requests import AddedDevice, DeviceStatus
 from weavemesh.access.invitations.requests import Invited
 from weavemesh.access.kubelets.requests import ForwardedKubelet
+from weavemesh.access.nodes.requests import TunnelledNode
 from weavemesh.access.routes.requests import RouteStatus
 from weavemesh.base.problem import Problem
 from weavemesh.base.request import Changed
@@ -67,6 +68,8 @@ class Status(report.StatusReport, frozen=True, kw_only=True):
     missing_kernel_features: tuple[MissingFeature, ...]
     kubelets: tuple[ForwardedKubelet, ...]
     """Empty outside Kubernetes."""
+    node_addresses: tuple[TunnelledNode, ...]
+    """Empty without `--node-network`."""
 
 
 class Attached(Struct):

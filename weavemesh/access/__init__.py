@@ -1,1 +1,1 @@
-"""Access to and from the mesh: routed networks, devices, invitations, kubelets and the signed mesh file."""
+"""Access to and from the mesh: routed networks, devices, invitations, other clouds' nodes and the signed mesh file."""

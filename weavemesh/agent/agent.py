@@ -12,6 +12,8 @@ from weavemesh.access.admin.service import AdminService
 from weavemesh.access.devices.service import DeviceService
 from weavemesh.access.invitations.service import InvitationService
 from weavemesh.access.kubelets.service import KubeletService
+from weavemesh.access.nodes.reachability import ReachabilityCheck
+from weavemesh.access.nodes.service import NodeService
 from weavemesh.access.routes.gateways import Gateways
 from weavemesh.access.routes.service import RouteService
 from weavemesh.agent.assembly import Assembly, assemble
@@ -153,6 +155,7 @@ def build_services(mesh: Assembly, *, on_ready: Callable[[str], None]) -> tuple[
         domains=domains,
         groups=multicast,
     )
+    kubelets = KubeletService(host, kernel=kernel, probes=probes, addresses=pods.addresses)
     routes = RouteService(host, gateways=Gateways(host, probes=probes), tunnels=mesh.tunnels, pods=pods)
     dns = DnsService(host, addresses=pods.addresses, services=service_names)
     admin = AdminService(host, sources=sources, policy=policy, routes=routes, dns=dns)
@@ -200,7 +203,9 @@ def build_services(mesh: Assembly, *, on_ready: Callable[[str], None]) -> tuple[
         MirrorService(directory=directory, pool=pool, folder=host.folder, policy=policy),
         multicast,
         policy,
-        KubeletService(host, kernel=kernel, probes=probes, addresses=pods.addresses),
+        kubelets,
+        NodeService(host),
+        ReachabilityCheck(host, kubelets=kubelets),
         routes,
         admin,
         InvitationService(host, guests=mesh.guests, routes=routes, policies=sources, admin=admin),

@@ -27,6 +27,7 @@ from weavemesh.linux.netlink.rtnetlink import Link, RouteSocket
 from weavemesh.linux.nftables import ruleset
 from weavemesh.linux.wireguard.device import DeviceError
 from weavemesh.linux.wireguard.userspace import Userspace
+from weavemesh.mesh.peers.routes import NODE_MARK, NODE_TABLE
 from weavemesh.operations.mirror import devices as mirror_devices
 
 
@@ -139,6 +140,7 @@ async def _remove_device(interface: str) -> list[str]:
 
 
 def _remove_routes(netlink: RouteSocket) -> list[str]:
+    netlink.remove_mark_rules(mark=NODE_MARK, table=NODE_TABLE)
     routes = netlink.routes()
     for failure in netlink.attempt([rtnetlink.remove_route(route) for route in routes]):
         if failure is not None and failure.errno != errno.ESRCH:

@@ -42,6 +42,7 @@ KNOWN_TABLES: Final[dict[str, nft_rules.Family]] = {
     "multicast-copies": "netdev",
     "multicast-hosts": "inet",
     "multicast-reports": "inet",
+    "nodes": "inet",
     "pods": "inet",
     "policy": "inet",
     "relay": "inet",

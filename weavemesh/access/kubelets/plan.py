@@ -8,7 +8,7 @@ A node can write any address into its Node object. If several nodes claim an add
 node that claimed it first. If the first claimant is unknown, the address is not forwarded at all.
 """
 
-from collections.abc import Collection, Iterator, Mapping
+from collections.abc import Collection, Iterator, Mapping, Sequence
 from ipaddress import ip_address
 
 from msgspec import Struct
@@ -46,27 +46,37 @@ def plan(
     own: Collection[IPAddress],
     mesh: Collection[IPNetwork],
     before: Plan,
+    tunnelled: Collection[IPAddress] = (),
 ) -> Plan:
     """Decide which kubelet addresses to forward through the mesh.
 
-    `tunnels` is keyed by node name. `own` lists this host's addresses, which are never forwarded.
+    `tunnels` is keyed by node name. `own` lists this host's addresses, which are never forwarded. `tunnelled` lists
+    those that `weavemesh.access.nodes` keeps from being reached directly. They are forwarded all the same, because
+    agents without `--node-network` accept nothing else.
     """
     claims: dict[IPAddress, list[str]] = {}
     for name, node in sorted(nodes.items()):
         for address in map(ip_address, node.addresses):
             claims.setdefault(address, []).append(name)
-    holders = {address: name for address, name in before.holders.items() if name in claims.get(address, ())}
-    holders |= {address: names[0] for address, names in claims.items() if len(names) == 1}
-    reached = {*own, *(tunnel.endpoint for tunnel in tunnels.values())}
+    holders = first_claimants(claims, before=before.holders)
+    reached = {*own, *(tunnel.endpoint for tunnel in tunnels.values() if tunnel.endpoint not in tunnelled)}
     forwarded = (
         ForwardedKubelet(node=name, address=str(address), mesh_address=str(target))
         for name, tunnel in sorted(tunnels.items())
-        for address, target in _address_pairs(nodes[name], tunnel)
+        for address, target in _address_pairs(nodes[name], tunnel, tunnelled=tunnelled)
         if holders.get(address) == name and address not in reached and not any(address in network for network in mesh)
     )
     dialled = (address for node in nodes.values() for address in kubelet_addresses(node))
     shared = {address: tuple(names) for address in dialled if len(names := claims.get(address, ())) > 1}
     return Plan(forwarded=tuple(forwarded), holders=holders, shared=shared)
+
+
+def first_claimants(
+    claims: Mapping[IPAddress, Sequence[str]], *, before: Mapping[IPAddress, str]
+) -> dict[IPAddress, str]:
+    """Return the node that claimed each address first, if that is known. `before` is the previous result."""
+    holders = {address: name for address, name in before.items() if name in claims.get(address, ())}
+    return holders | {address: names[0] for address, names in claims.items() if len(names) == 1}
 
 
 def kubelet_addresses(node: NodeAddresses) -> list[IPAddress]:
@@ -78,11 +88,14 @@ def kubelet_addresses(node: NodeAddresses) -> list[IPAddress]:
     return list(first.values())
 
 
-def _address_pairs(node: NodeAddresses, tunnel: Tunnel) -> Iterator[tuple[IPAddress, IPAddress]]:
+def _address_pairs(
+    node: NodeAddresses, tunnel: Tunnel, *, tunnelled: Collection[IPAddress]
+) -> Iterator[tuple[IPAddress, IPAddress]]:
     """Yield each address of a node's kubelet with the mesh address to which connections to it are redirected.
 
     Yield nothing if this host can reach the node's own addresses without the mesh.
     """
-    if tunnel.endpoint not in map(ip_address, node.internal):
-        for address in kubelet_addresses(node):
+    is_direct = tunnel.endpoint in map(ip_address, node.internal)
+    for address in kubelet_addresses(node):
+        if address in tunnelled or not is_direct:
             yield from ((address, target) for target in tunnel.mesh_addresses if target.version == address.version)

@@ -9,6 +9,7 @@ from typing import Final
 
 from weavemesh.access.kubelets import codes
 from weavemesh.access.kubelets.plan import Plan, Tunnel, kubelet_addresses, plan
+from weavemesh.access.kubelets.requests import ForwardedKubelet
 from weavemesh.access.kubelets.table import NAME, table
 from weavemesh.base import supervision
 from weavemesh.base.errors import UserError
@@ -53,6 +54,12 @@ class KubeletService(Service):
         self._reconciler = Reconciler(self._reconcile, interval_s=READ_INTERVAL_S_MIN, resync_s=POLL_INTERVAL_S)
         self._probes.news.watch(self._on_tunnel_update)
         host.nodes.changed.watch(self._reconciler.wake)
+        host.peers.routes.nodes_changed.watch(self._reconciler.wake)
+
+    @property
+    def forwarded(self) -> tuple[ForwardedKubelet, ...]:
+        """The kubelets that this node reaches through the mesh."""
+        return self._plan.forwarded
 
     async def run(self) -> None:
         if self._config.node is None:
@@ -107,6 +114,7 @@ class KubeletService(Service):
             own={*local, *own_kubelet},
             mesh=self._addresses.mesh(),
             before=self._plan,
+            tunnelled=self._host.peers.routes.nodes,
         )
         own: dict[IPAddress, IPAddress] = {
             mesh_address: address

@@ -47,7 +47,7 @@ async def of_options(config: AgentConfig) -> Dependencies:
         **{address: _HOST for addresses in targets.values() for address in addresses},
         **{address: PROXY for addresses in proxy.values() for address in addresses},
         **dict.fromkeys(host_resolvers() if is_proxy_named else (), _RESOLVER),
-        **dict.fromkeys(await _configured_api_server() if config.node else (), _API_SERVER),
+        **dict.fromkeys(await configured_api_server() if config.node else (), _API_SERVER),
     }
 
 
@@ -65,13 +65,20 @@ async def find(host: Host, *, kernel: Kernel, ssh_connection: str = "") -> Depen
         for peer in (device.peers if device else ())
         if peer.endpoint and time.time() - (peer.last_handshake or 0) < HANDSHAKE_LIVE_S
     )
-    proxy = await resolve_all([host.config.proxy.address] if host.config.proxy else [])
     return {
         **dict.fromkeys(hosts, _HOST),
-        **{address: PROXY for addresses in proxy.values() for address in addresses},
-        **dict.fromkeys(host_resolvers(), _RESOLVER),
+        **await resolvers_and_proxy(host.config),
         **dict.fromkeys(await _api_servers() if host.config.node else (), _API_SERVER),
         **dict.fromkeys(await logins(ssh_connection), "from which you are logged in"),
+    }
+
+
+async def resolvers_and_proxy(config: AgentConfig) -> Dependencies:
+    """Return the addresses of the host's resolvers and of its proxy."""
+    proxy = await resolve_all([config.proxy.address] if config.proxy else [])
+    return {
+        **{address: PROXY for addresses in proxy.values() for address in addresses},
+        **dict.fromkeys(host_resolvers(), _RESOLVER),
     }
 
 
@@ -89,7 +96,7 @@ def api_service() -> IPAddress | None:
     return api_server.service_address(os.environ)
 
 
-async def _configured_api_server() -> set[IPAddress]:
+async def configured_api_server() -> set[IPAddress]:
     """Return the addresses that the agent uses instead of the `kubernetes` Service, if its manifest names any."""
     host = api_server.configured_host(os.environ)
     return set() if host is None else set((await resolve_all([host]))[host])
@@ -97,7 +104,7 @@ async def _configured_api_server() -> set[IPAddress]:
 
 async def _api_servers() -> set[IPAddress]:
     """Return the API server addresses behind the `kubernetes` Service, and those that the agent and kubelet use."""
-    servers = await _configured_api_server()
+    servers = await configured_api_server()
     if service := api_service():
         servers.add(service)
     named = {server.packed for server in servers}

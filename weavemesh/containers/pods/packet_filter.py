@@ -5,7 +5,7 @@
 - `sources`: a pod may send only from its own addresses. Linux has a built-in check only for IPv4. The rules use a
   reverse path lookup (`fib`), or sets of the pods' addresses if the kernel lacks that expression.
 - `sources`: packets from the tunnel must be addressed to a mesh address. WireGuard checks only the source address, so a
-  peer could otherwise reach this host's other addresses and networks.
+  peer could otherwise reach this host's other addresses and networks. `weavemesh.access.nodes` marks the exceptions.
 - `from_outside`: connections from outside to mesh addresses are rejected, including any that began while the table was
   missing. Connections through destination NAT, such as for a Service or a host port, are exempt. An exposed host
   accepts connections from outside.
@@ -36,7 +36,7 @@ from weavemesh.linux.interface_names import DEVICES_INTERFACE, HOST_PREFIX
 from weavemesh.linux.netlink.conntrack import Connection
 from weavemesh.linux.nftables import rules as nft
 from weavemesh.linux.nftables.rules import Chain, Rule, Table
-from weavemesh.mesh.peers.routes import RoutedNetwork
+from weavemesh.mesh.peers.routes import NODE_MARK, RoutedNetwork
 
 NAME: Final = f"{nft.PREFIX}pods"
 
@@ -105,6 +105,8 @@ class PodFilter(Struct, frozen=True, kw_only=True):
     WireGuard checks the source addresses of their packets, and `weavemesh.access.devices.firewall` checks the
     destinations.
     """
+    has_node_networks: bool = False
+    """True if the nodes of this host's Kubernetes cluster reach each other's addresses through the tunnel."""
     masquerade: bool = True
     """True if packets from pods are masqueraded when they leave the mesh."""
     sources: Sources | None = None
@@ -121,6 +123,8 @@ class PodFilter(Struct, frozen=True, kw_only=True):
     def table(self) -> Table:
         """Build the nftables table."""
         first: dict[str, list[Rule]] = defaultdict(list)
+        if self.has_node_networks:
+            first["sources"].append((nft.iifname(self.interface), nft.has_mark(NODE_MARK), nft.ACCEPT))
         for name, rule in route_rules.rules(self.routes, mesh=self.mesh, tunnel=self.interface, port=self.control_port):
             first[name].append(rule)
         if self.has_devices:

@@ -328,6 +328,7 @@ class PodService(Service):
             masquerade=self._config.masquerade and self._nat_problem is None,
             routes=tuple(self._routes),
             has_devices=any(ident.startswith(DEVICE_IDENT) for ident in self.addresses.idents()),
+            has_node_networks=bool(self._config.node and self._config.node_networks),
             has_nat=self._nat_problem is None,
             sources=sources,
             can_reject=features.has(features.REJECT),

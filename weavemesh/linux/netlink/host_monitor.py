@@ -26,7 +26,7 @@ Kind = Literal["tunnel", "pods", "addresses", "routes"]
 - `tunnel`: the tunnel device, its addresses and routes, and the forwarding sysctls.
 - `pods`: pod interfaces, with their routes and neighbour entries.
 - `addresses`: default routes, and the addresses of all other interfaces except IPv6 link-local addresses.
-- `routes`: third-party routes, and the state of all interfaces.
+- `routes`: third-party routes, routing rules, and the state of all interfaces.
 """
 
 SETTLE_S: Final = 0.05
@@ -38,7 +38,10 @@ _GROUPS: Final[Mapping[Kind, tuple[int, ...]]] = {
         *(rtnl.RTNLGRP_IPV4_IFADDR, rtnl.RTNLGRP_IPV6_IFADDR, rtnl.RTNLGRP_IPV4_ROUTE, rtnl.RTNLGRP_IPV6_ROUTE),
     ),
     "pods": (rtnl.RTNLGRP_LINK, rtnl.RTNLGRP_NEIGH, rtnl.RTNLGRP_IPV4_ROUTE, rtnl.RTNLGRP_IPV6_ROUTE),
-    "routes": (rtnl.RTNLGRP_LINK, rtnl.RTNLGRP_IPV4_ROUTE, rtnl.RTNLGRP_IPV6_ROUTE),
+    "routes": (
+        *(rtnl.RTNLGRP_LINK, rtnl.RTNLGRP_IPV4_ROUTE, rtnl.RTNLGRP_IPV6_ROUTE),
+        *(rtnl.RTNLGRP_IPV4_RULE, rtnl.RTNLGRP_IPV6_RULE),
+    ),
     "addresses": (rtnl.RTNLGRP_IPV4_IFADDR, rtnl.RTNLGRP_IPV6_IFADDR, rtnl.RTNLGRP_IPV4_ROUTE, rtnl.RTNLGRP_IPV6_ROUTE),
 }
 _RECEIVE_BYTES: Final = 1 << 16

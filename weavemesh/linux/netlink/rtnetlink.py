@@ -63,6 +63,8 @@ _NDA_DST, _NDA_LLADDR = 1, 2
 _SELF: Final = 0x2  # NTF_SELF
 # Rules that route by source address must be evaluated before the main table's rule, which has priority 32766.
 _SOURCE_RULE_PRIORITY: Final = 30_000
+# The rule for marked packets must precede those of VPN clients, which usually have priorities from 5,000 on.
+_MARK_RULE_PRIORITY: Final = 100
 _MTU_LOCKED: Final = 1 << 2  # RTAX_MTU
 _NEW: Final = NLM_F_CREATE | NLM_F_EXCL
 _SET: Final = NLM_F_CREATE | NLM_F_REPLACE
@@ -334,6 +336,14 @@ class RouteSocket(NetlinkSocket):
                 if not _RTMSG.unpack_from(message.content)[-1] & _CLONED
             )
 
+    def remove_mark_rules(self, *, mark: int, table: int) -> None:
+        """Remove the rules that `add_mark_rule` has added, if there are any."""
+        for version in (4, 6):
+            removal = request(
+                f"remove the rule for the table {table}", _mark_rule(version, mark, table), rtnl.RTM_DELRULE
+            )
+            self.perform(removal, allowed=(errno.ENOENT, errno.EAFNOSUPPORT, errno.EOPNOTSUPP))
+
     def index_towards(self, destination: IPAddress) -> int | None:
         """Return the index of the outgoing interface for `destination`, or None if there is no route to it."""
         query = rtmsg()
@@ -543,6 +553,30 @@ def add_source_rule(source: IPAddress, table: int) -> Request:
         ("FRA_PROTOCOL", PROTOCOL),
     ]
     return request(f"add the rule for packets from {source}", message, rtnl.RTM_NEWRULE, flags=_NEW)
+
+
+def add_mark_rule(version: int, *, mark: int, table: int) -> Request:
+    """Build a request for a policy routing rule that looks up packets with the bits of `mark` in `table`.
+
+    The request fails with EEXIST if the rule exists.
+    """
+    return request(
+        f"add the rule for the table {table}", _mark_rule(version, mark, table), rtnl.RTM_NEWRULE, flags=_NEW
+    )
+
+
+def _mark_rule(version: int, mark: int, table: int) -> Message:
+    message = fibmsg()
+    message["family"] = socket.AF_INET if version == 4 else socket.AF_INET6
+    message["action"] = FR_ACT_TO_TBL
+    message["attrs"] = [
+        ("FRA_FWMARK", mark),
+        ("FRA_FWMASK", mark),
+        ("FRA_TABLE", table),
+        ("FRA_PRIORITY", _MARK_RULE_PRIORITY),
+        ("FRA_PROTOCOL", PROTOCOL),
+    ]
+    return message
 
 
 def add_first_udp_rule(destination: IPAddress, table: int) -> tuple[Request, ...]:

@@ -350,6 +350,14 @@ def is_in(field: Field, name: str) -> Part:
     return *_LOCATIONS[field].protocol, _read(field), expr.lookup(name, is_map=False)
 
 
+def saddr_prefix_in(version: int, length: int, name: str) -> Part:
+    """Match packets whose source address, cut to `length` bits, is in a set: `ip saddr & MASK @NAME`."""
+    field = SADDR[version]
+    size = _LOCATIONS[field].size
+    mask = ((1 << length) - 1 << 8 * size - length).to_bytes(size)
+    return *_LOCATIONS[field].protocol, _read(field), expr.masked(mask), expr.lookup(name, is_map=False)
+
+
 def are_in(fields: Iterable[Field], name: str) -> Part:
     """Match packets whose concatenated header fields are in a set: `ip saddr . ip daddr @NAME`."""
     return *_concatenated(fields), expr.lookup(name, is_map=False)
@@ -403,9 +411,23 @@ def ct_mark(value: int, mask: int) -> Part:
 
 def set_ct_mark(value: int, mask: int) -> Part:
     """Set the `mask` bits of the connection's mark to `value`, and leave the other bits unchanged."""
+    return _set_bits("ct", _CT_MARK, value, mask)
+
+
+def has_mark(bits: int) -> Part:
+    """Match packets whose mark has all these bits."""
+    return expr.load("meta", Meta.NFT_META_MARK), expr.masked(expr.number(bits)), expr.compare(expr.number(bits))
+
+
+def set_mark(value: int, mask: int) -> Part:
+    """Set the `mask` bits of the packet's mark to `value`, and leave the other bits unchanged."""
+    return _set_bits("meta", Meta.NFT_META_MARK, value, mask)
+
+
+def _set_bits(kind: str, key: int, value: int, mask: int) -> Part:
     bits = {"MASK": expr.data(expr.number(0xFFFFFFFF ^ mask)), "XOR": expr.data(expr.number(value))}
     change = Expression("bitwise", {"SREG": expr.REGISTER, "DREG": expr.REGISTER, "LEN": 4, **bits})
-    return expr.load("ct", _CT_MARK), change, Expression("ct", {"KEY": _CT_MARK, "SREG": expr.REGISTER})
+    return expr.load(kind, key), change, Expression(kind, {"KEY": key, "SREG": expr.REGISTER})
 
 
 def iifname(name: str) -> Part:
@@ -559,6 +581,11 @@ def snat_to_saddr(version: int) -> Part:
     Must follow a match on the address family.
     """
     return _read(SADDR[version]), _nat(version, kind=0)
+
+
+def snat_by_saddr(version: int, name: str) -> Part:
+    """Translate the source address using a map: `snat to ip saddr map @NAME`. A missing key ends the rule."""
+    return *_concatenated([SADDR[version]]), expr.lookup(name), _nat(version, kind=0)
 
 
 def dnat_by_daddr(version: int, name: str) -> Part:

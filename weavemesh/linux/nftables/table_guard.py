@@ -193,11 +193,12 @@ class NftTableGuard:
         if before is None:
             self.replaced.notify()
         if self._was_missing:
-            await self._delete_stale()
+            await self.delete_stale()
         if is_damaged:
             await asyncio.sleep(PAUSE_S)
 
-    async def _delete_stale(self) -> None:
+    async def delete_stale(self) -> None:
+        """Delete the conntrack entries that `is_stale` selects, as is needed when NAT rules cover new addresses."""
         self._was_missing = False
         if self._is_stale is None or not kernel_features.has(kernel_features.CT_NETLINK):
             return

@@ -1,6 +1,6 @@
 """The table of routed networks, written by `access.routes` and read by the tunnels, the packet filter and others."""
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from typing import Final, Literal
 
 from msgspec import Struct
@@ -11,6 +11,10 @@ from weavemesh.base.types import IPAddress, IPNetwork
 
 WORKING_ROUTES: Final = "working-routes"
 """Name of the document attachment that lists the routed networks which a host reaches without any exception."""
+NODE_MARK: Final = 0x100000
+"""The bit of the packet mark that selects NODE_TABLE. Neither kube-proxy nor our relay uses it."""
+NODE_TABLE: Final = 6783
+"""The routing table for the addresses of Kubernetes nodes in other clouds."""
 
 Role = Literal["client", "gateway", "inside", "skipped"]
 """A host's role for a routed network, which is a network outside the mesh that is reached through a gateway peer.
@@ -69,6 +73,11 @@ class RouteTable:
     def __init__(self) -> None:
         self._routes: tuple[RoutedNetwork, ...] = ()
         self.changed = Notifier[()]("a change of the routes")
+        self.nodes: Mapping[IPAddress, PeerName | None] = {}
+        """The addresses of the Kubernetes nodes in other clouds, each with the peer that it leads to. None means that
+        the packets are dropped. `access.nodes` writes them.
+        """
+        self.nodes_changed = Notifier[()]("a change of the nodes' addresses")
 
     def __iter__(self) -> Iterator[RoutedNetwork]:
         return iter(self._routes)
@@ -78,6 +87,12 @@ class RouteTable:
         if routes != self._routes:
             self._routes = routes
             self.changed.notify()
+
+    def set_nodes(self, nodes: Mapping[IPAddress, PeerName | None]) -> None:
+        """Replace the nodes' addresses, and notify watchers if anything has changed."""
+        if nodes != self.nodes:
+            self.nodes = nodes
+            self.nodes_changed.notify()
 
     def tunnelled(self, address: IPAddress) -> RoutedNetwork | None:
         """Return the routed network that contains `address` if this host reaches it through a tunnel, or else None."""

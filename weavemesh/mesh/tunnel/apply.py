@@ -35,6 +35,7 @@ from weavemesh.linux.sysctl import Change, Recorder, Settings
 from weavemesh.linux.wireguard.datapath import TUNNEL_KINDS, Datapath, choose, name_is_taken
 from weavemesh.linux.wireguard.device import Device, SetPeer, port_is_taken
 from weavemesh.linux.wireguard.userspace import Userspace
+from weavemesh.mesh.peers.routes import NODE_TABLE
 from weavemesh.mesh.tunnel import diff
 from weavemesh.mesh.tunnel.describe import describe
 from weavemesh.mesh.tunnel.interface import ApplyReport
@@ -443,7 +444,7 @@ class Kernel:
         return KernelRoute(
             destination=route.destination,
             kind="unicast" if is_device else "unreachable",
-            table=MAIN_TABLE,
+            table=NODE_TABLE if route.is_to_node else MAIN_TABLE,
             index=self._require_index() if is_device else None,
             source=route.source,
             metric=YIELDING_METRIC * yields if is_device else UNREACHABLE_METRIC,
@@ -502,11 +503,11 @@ async def _wait_for_port(port: int) -> None:
 def _routes(routes: Iterable[KernelRoute], index: int | None) -> Iterable[Route]:
     """Yield the routes into the tunnel device and the `unreachable` routes, skipping the routes to local pods."""
     for route in routes:
-        if route.table != MAIN_TABLE:
+        if route.table not in (MAIN_TABLE, NODE_TABLE):
             continue
         if route.kind == "unicast" and index is not None and route.index == index:
             yields = route.metric == YIELDING_METRIC and route.destination.num_addresses > 1
-            yield Route(route.destination, "device", route.source, route.mtu, yields)
+            yield Route(route.destination, "device", route.source, route.mtu, yields, route.table == NODE_TABLE)
         elif route.kind == "unreachable" and route.metric == UNREACHABLE_METRIC:
             yield Route(route.destination, "unreachable", None)
 

@@ -309,16 +309,16 @@ def _is_live(seen: ObservedPeer, now: float) -> bool:
 def _route_changes(
     desired: tuple[Route, ...], observed: tuple[Route, ...]
 ) -> tuple[list[AddRoute | ReplaceRoute], list[Action]]:
-    held = {(route.destination, route.kind): route for route in observed}
-    wanted = {(route.destination, route.kind) for route in desired}
+    held = {route.key: route for route in observed}
+    wanted = {route.key for route in desired}
     changes: list[AddRoute | ReplaceRoute] = []
     for route in desired:
-        before = held.get((route.destination, route.kind))
+        before = held.get(route.key)
         if before is None:
             changes.append(AddRoute(route))
         elif before != route:
             changes.append(ReplaceRoute(route))
-    gone = [route for route in observed if (route.destination, route.kind) not in wanted]
+    gone = [route for route in observed if route.key not in wanted]
     # Remove the routes into the tunnel device before the `unreachable` routes, which stop packets from leaving
     # unencrypted in the meantime.
     gone.sort(key=lambda route: route.kind)

@@ -2,17 +2,17 @@
 
 The blocks that a peer owns become its allowed IPs, and each gets a route into the tunnel device. If the mesh has an
 IPv6 prefix, the IPv6 counterpart of each block is added too, as are the routed networks for which the peer is the
-gateway.
+gateway, and the addresses of its Kubernetes node in another cloud.
 """
 
 from collections.abc import Container, Iterable, Mapping
 from functools import lru_cache
-from ipaddress import IPv4Address, IPv4Interface, IPv4Network, IPv6Address, IPv6Interface, IPv6Network
+from ipaddress import IPv4Address, IPv4Interface, IPv4Network, IPv6Address, IPv6Interface, IPv6Network, ip_network
 
 from msgspec import Struct
 
 from gossip import PeerName
-from weavemesh.base.types import Endpoint, IPInterface, IPNetwork, PresharedKey, PrivateKey, PublicKey
+from weavemesh.base.types import Endpoint, IPAddress, IPInterface, IPNetwork, PresharedKey, PrivateKey, PublicKey
 from weavemesh.mesh.peers.ipv6 import embedded_address, embedded_network
 from weavemesh.mesh.peers.peer import PlannedPeer
 from weavemesh.mesh.peers.routes import RoutedNetwork
@@ -53,6 +53,8 @@ class PlanInput(Struct, frozen=True, kw_only=True):
     """The peers that have never answered a probe through their tunnel."""
     routed: tuple[RoutedNetwork, ...] = ()
     """Networks outside the mesh whose packets are sent to a gateway peer, or dropped if there is no gateway."""
+    nodes: Mapping[IPAddress, PeerName | None] = {}
+    """The addresses of Kubernetes nodes in other clouds, each with its peer if it has one."""
 
 
 def plan(inputs: PlanInput, tunnels: Tunnels | None = None) -> DesiredState:
@@ -79,6 +81,9 @@ def plan(inputs: PlanInput, tunnels: Tunnels | None = None) -> DesiredState:
     routed_by_gateway: dict[PeerName | None, tuple[RoutedNetwork, ...]] = {}
     for routed in inputs.routed:
         routed_by_gateway[routed.gateway] = (*routed_by_gateway.get(routed.gateway, ()), routed)
+    nodes_by_peer: dict[PeerName | None, tuple[IPAddress, ...]] = {}
+    for address, name in inputs.nodes.items():
+        nodes_by_peer[name] = (*nodes_by_peer.get(name, ()), address)
     for peer in sorted(inputs.peers, key=lambda peer: peer.name):
         if peer.name == inputs.name or peer.public_key in keys:
             continue
@@ -88,6 +93,7 @@ def plan(inputs: PlanInput, tunnels: Tunnels | None = None) -> DesiredState:
             (peer.public_key, peer.preshared_key, peer.endpoints[0] if peer.endpoints else None),
             inputs.ranges.get(peer.name, ()),
             routed_by_gateway.get(peer.name, ()),
+            nodes_by_peer.get(peer.name, ()),
             inputs.ula_prefix,
             (inputs.address, address6),
             mtu if mtu < inputs.mtu else None,
@@ -116,6 +122,7 @@ def _tunnel(
     peer: tuple[PublicKey, PresharedKey | None, Endpoint | None],
     ranges: tuple[IPv4Network, ...],
     routed: tuple[RoutedNetwork, ...],
+    node_addresses: tuple[IPAddress, ...],
     prefix: IPv6Network | None,
     sources: tuple[IPv4Address | None, IPv6Address | None],
     mtu: int | None,
@@ -129,7 +136,10 @@ def _tunnel(
         for route in routed
         for part in route.prefixes
     )
-    return WireGuardPeer(*peer, (*blocks, *(route.network for route in routed)), is_unproven), tuple(routes)
+    of_node = tuple(map(ip_network, node_addresses))
+    routes += (Route(network, "device", None, mtu, is_to_node=True) for network in of_node)
+    allowed_ips = tuple(dict.fromkeys((*blocks, *(route.network for route in routed), *of_node)))
+    return WireGuardPeer(*peer, allowed_ips, is_unproven), tuple(routes)
 
 
 @lru_cache(maxsize=1)

@@ -72,6 +72,7 @@ class TunnelService(Service):
         peers.watch_each(self._note_cause)
         peers.watch(self._reconciler.wake)
         peers.routes.changed.watch(self._on_routes_changed)
+        peers.routes.nodes_changed.watch(self._on_routes_changed)
         paths.probes.news.watch(self._on_tunnel_event)
 
     async def run(self) -> None:
@@ -108,6 +109,7 @@ class TunnelService(Service):
             mtus={peer.name: self._mtus.mtu(peer.name, table.owned(peer.name)) for peer in peers},
             unproven={peer.name for peer in peers} - table.lineages.answered,
             routed=tuple(route for route in table.routes if route.role == "client"),
+            nodes=table.routes.nodes,
         )
         return plan(known, self._tunnels)
 

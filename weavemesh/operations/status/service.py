@@ -194,7 +194,12 @@ class StatusService(Service):
         # status, and Sybil hosts could cause such delays by changing their blocks constantly.
         keys = {peer.public_key for peer in peers if peer.foremost}
         tunnels = [tunnel for tunnel in device.peers if tunnel.public_key.text() in keys]
-        return routes | {network: device.interface for tunnel in tunnels for network in tunnel.allowed_ips}
+        networks = (network for tunnel in tunnels for network in tunnel.allowed_ips)
+        return routes | {network: device.interface for network in networks if not self._is_node_address(network)}
+
+    def _is_node_address(self, network: IPNetwork) -> bool:
+        """Return whether the network is another node's address, whose route is not in the main table."""
+        return network.num_addresses == 1 and any(network[0] in listed for listed in self._config.node_networks)
 
     async def _reported_problems(self) -> list[Problem]:
         """Return the problems that the agent's components and services report themselves."""

@@ -14,6 +14,7 @@ The order of the steps matters:
 
 from collections.abc import Callable, Collection, Mapping, MutableMapping
 from functools import cache as memoize
+from functools import partial
 from math import inf
 from pathlib import Path
 from typing import Final
@@ -40,6 +41,7 @@ from weavemesh.kube.agent_updates import NodeSetup
 from weavemesh.kube.cluster_api import Cluster, ClusterError
 from weavemesh.kube.cluster_cache import ClusterCache
 from weavemesh.kube.decisions import node_id, nodes_to_dial, targets_of
+from weavemesh.kube.first_start import FirstStart
 from weavemesh.kube.founder_election import OUTSIDE, FounderWatch, elect_founder
 from weavemesh.kube.node import Node
 from weavemesh.kube.node_controller import NodeController, OwnNode, RestartReason
@@ -111,12 +113,18 @@ def run_on_node(
         known = _cache(cluster, cache.founder, node, nodes)
         replace(known, cluster_uid=origin.cluster_uid, ca_digest=ca_digest()).save(folders.state)
 
+    # An agent that has been in the mesh never exits for lack of the API server.
+    on_failure = partial(_exit_if_stuck, FirstStart()) if saved is None else lambda _: None
     if saved is None:
         _require_api_server(connect)
-    if (wait_s := _origin_wait_s(saved)) is not None and origin.ask(connect, wait_s=wait_s, say=say):
+    wait_s = _origin_wait_s(saved)
+    if wait_s is not None and origin.ask(connect, wait_s=wait_s, say=say, on_failure=on_failure):
         return restart("other-cluster")
     setup = NodeSetup(
         ranges=config.ranges,
+        node_networks=config.node_networks,
+        namespace=namespace,
+        port=config.port,
         api_server=environment.get(api_server.HOST_VARIABLE, ""),
         api_service=str(api_server.service_address(environment) or ""),
         missing_plugins=installer.missing_plugins,
@@ -124,7 +132,7 @@ def run_on_node(
     is_founder, founder_watch = False, None
     if saved is None:
         cache, is_founder, founder_watch = _elect(
-            config, connect, setup, peer=peer, node=node, namespace=namespace, environment=environment, say=say
+            config, connect, setup, peer=peer, node=node, environment=environment, say=say, on_failure=on_failure
         )
     else:
         cache = saved
@@ -152,7 +160,15 @@ def run_on_node(
         if not origin.ask(connect, wait_s=0, say=say):
             raise
         return restart("other-cluster")
+    if node_controller.restart_reason == "stuck" and node_controller.obstacle is not None:
+        raise UserError.of(node_controller.obstacle)
     return restart(node_controller.restart_reason)
+
+
+def _exit_if_stuck(first_start: FirstStart, failure: ClusterError) -> None:
+    error = UserError(f"this node is waiting for the API server: {failure}", remedy=failure.remedy)
+    if first_start.must_exit(error.problem):
+        raise error from failure
 
 
 def _origin_wait_s(saved: ClusterCache | None) -> float | None:
@@ -163,7 +179,7 @@ def _origin_wait_s(saved: ClusterCache | None) -> float | None:
     Waiting for the check prevents pods from starting too early.
     """
     if saved is None:
-        # Wait for the API server indefinitely. A new node needs it anyway, to learn which peer creates the mesh.
+        # A new node cannot start without the API server, which tells it which peer creates the mesh.
         return inf
     if not saved.cluster_uid:
         return 0
@@ -186,16 +202,16 @@ def _elect(
     *,
     peer: str,
     node: str,
-    namespace: str,
     environment: Mapping[str, str],
     say: Callable[[str], None],
+    on_failure: Callable[[ClusterError], None],
 ) -> tuple[ClusterCache, bool, FounderWatch | None]:
     """Elect the founder, the peer that creates the cluster's mesh. Call this only if this peer is not in a mesh yet.
 
     Return the cluster's ID and node endpoints to save for restarts, whether this peer is the founder, and a
     `FounderWatch` if this peer may later have to take over as the founder.
     """
-    cluster = connect()
+    cluster, namespace = connect(), setup.namespace
 
     def check_ranges(nodes: tuple[Node, ...]) -> None:
         reject_misspelt_mesh_options(environment)
@@ -210,6 +226,7 @@ def _elect(
         observer=config.observer,
         say=say,
         check_new_mesh=check_ranges,
+        on_failure=on_failure,
     )
     record = election.record
     is_founder = record.founder == peer

@@ -9,6 +9,7 @@ import time
 from collections.abc import Callable, Collection, Iterator, Mapping
 from contextlib import suppress
 from functools import cache, partial
+from ipaddress import ip_address
 from typing import Final
 
 import msgspec
@@ -20,13 +21,15 @@ from weavemesh.base.errors import UserError
 from weavemesh.base.formatting import abridged
 from weavemesh.base.logs import Event, FailureLog
 from weavemesh.base.problem import Problem
-from weavemesh.base.types import IPNetwork
+from weavemesh.base.types import IPAddress, IPNetwork
+from weavemesh.config.agent_config import DEFAULT_PORT
 from weavemesh.containers.cni.installation import CHAINED_PLUGINS
 from weavemesh.containers.pods.codes import CNI_PLUGIN_MISSING
 from weavemesh.kube import cluster_api, ranges
+from weavemesh.kube.api_server_check import ApiServerCheck, Facts
 from weavemesh.kube.exports import EXPORTED_SLICES, read_export, with_exports
 from weavemesh.kube.informer import Informer
-from weavemesh.kube.node import PEER, Node, WatchedNode, read_watched_node
+from weavemesh.kube.node import ADDRESS, PEER, Node, WatchedNode, read_watched_node
 from weavemesh.kube.pod import read_pod
 from weavemesh.kube.policy import read_cluster_network_policy, read_namespace, read_network_policy, selects_nodes
 from weavemesh.kube.policy_versions import PolicyVersions
@@ -44,10 +47,15 @@ RETRY_S: Final = 1.0
 
 
 class NodeSetup(Struct, frozen=True, kw_only=True):
-    """Facts about this node that are needed to report overlapping address ranges and missing CNI plugins."""
+    """Facts about this node that are the agent needs to report problems with the cluster."""
 
     ranges: tuple[IPNetwork, ...] = ()
     """The address ranges of the mesh."""
+    node_networks: tuple[IPNetwork, ...] = ()
+    namespace: str = "weavemesh"
+    """The namespace of the agent's pod."""
+    port: int = DEFAULT_PORT
+    """The port of control links."""
     api_server: str = ""
     """The name or address at which this node reaches the API server."""
     api_service: str = ""
@@ -77,7 +85,7 @@ class AgentUpdates:
         `connected` returns the API server client or raises ClusterError. `on_nodes` is called when the cluster's nodes
         change.
         """
-        self._setup, self._agent, self._on_nodes = setup, agent, on_nodes
+        self._node, self._setup, self._agent, self._on_nodes = node, setup, agent, on_nodes
         self._changed = threading.Event()
         changed = self._changed.set
         self._pods = Informer(cluster_api.pods_on(node), read_pod, connected, changed)
@@ -91,6 +99,8 @@ class AgentUpdates:
         self._exports = Informer(EXPORTED_SLICES, partial(read_export, node=node), connected, changed)
         self._api_servers = Informer(ranges.API_SERVER_SLICES, ranges.read_api_servers, connected, changed)
         self._sent_api_servers = ranges.ApiServers()
+        self._check_facts: Facts | None = None
+        self._api_server_check = ApiServerCheck(lambda: self._check_facts, connected, changed)
         self._needs_nodes = False
         self._connected = connected
         self._service_ranges: tuple[str, ...] | None = None
@@ -119,12 +129,17 @@ class AgentUpdates:
             "resolvers": self._resolvers.run,
             "updates": self._run,
             "api-servers": self._api_servers.run,
+            "api-server-check": self._api_server_check.run,
         }
 
     @property
     def has_policies(self) -> bool:
         """Whether the agent has received the cluster's policies and the node list that it needs to enforce them."""
         return self._sent_policies is not None and self._sent_nodes is not None
+
+    def policy_obstacle(self) -> Problem | None:
+        """Return why the policies do not arrive, or None if no request has failed repeatedly."""
+        return self._policies_outdated() or (self._resolvers.problem() if self._resolvers.needed.is_set() else None)
 
     def nodes(self) -> tuple[Node, ...] | None:
         """Return all nodes, or None if they have not been listed yet."""
@@ -164,6 +179,7 @@ class AgentUpdates:
             self._policy_versions.problem,
             self._resolvers.problem() if self._resolvers.needed.is_set() else None,
             self._collision,
+            self._api_server_check.problem,
             *self._missing_plugins(),
         )
         if (failures := requests.ClusterFailuresRequest(problems=tuple(filter(None, problems)))) != self._sent_failures:
@@ -207,6 +223,16 @@ class AgentUpdates:
         )
         self._agent.ask(SET_NODES, request)
         self._sent_nodes, self._sent_api_servers = nodes, api_servers
+        self._check_facts = Facts(
+            node=self._node,
+            mesh_addresses=tuple(
+                address for node in nodes if node.name == self._node for address in _mesh_addresses(node)
+            ),
+            cluster=request,
+            ranges=self._setup.ranges,
+            node_networks=self._setup.node_networks,
+            namespace=self._setup.namespace,
+        )
 
     def _missing_plugins(self) -> Iterator[Problem]:
         for plugin in self._setup.missing_plugins:
@@ -254,7 +280,7 @@ class AgentUpdates:
         if failure is None:
             return None
         sentence = f"changes of network policies and labels do not arrive from the API server: {failure}"
-        return POLICIES_OUTDATED(sentence, remedy=_remedy(failure))
+        return POLICIES_OUTDATED(sentence, remedy=cluster_api.remedy_for(failure))
 
     def _exports_outdated(self) -> Problem | None:
         """Return a problem if watching the Services that are labelled for export to the mesh is failing.
@@ -265,7 +291,7 @@ class AgentUpdates:
         if (failure := self._exports.failure) is None or not self._exports.objects:
             return None
         sentence = f"changes of the exported Services do not arrive from the API server: {failure}"
-        return EXPORTS_OUTDATED(sentence, remedy=_remedy(failure))
+        return EXPORTS_OUTDATED(sentence, remedy=cluster_api.remedy_for(failure))
 
     def _all_policies(self) -> tuple[bytes, ...] | None:
         """Return all NetworkPolicies and ClusterNetworkPolicies, or None until both kinds have been listed."""
@@ -287,10 +313,10 @@ def without_controller_labels(pod: PodDetails, policies: Collection[bytes] | Non
     return replace(pod, labels={key: value for key, value in pod.labels.items() if key not in unused})
 
 
-def _remedy(failure: Exception) -> str:
-    if isinstance(failure, cluster_api.Forbidden):
-        return "apply the whole manifest of this release, which has the permissions"
-    return "check that it runs, and that this node reaches it"
+def _mesh_addresses(node: Node) -> Iterator[IPAddress]:
+    for text in (node.annotation(ADDRESS) or "").split(","):
+        with suppress(ValueError):
+            yield ip_address(text)
 
 
 def _addresses_of(node: Node) -> NodeAddresses:

@@ -5,16 +5,19 @@ the fields that are needed, because the client's model classes use several times
 releases. The manifests in `deploy/kubernetes` grant exactly the permissions that these requests need.
 """
 
+import os
 import random
 import socket
 import ssl
 from collections.abc import Callable, Iterator, Mapping
+from contextlib import suppress
 from typing import TYPE_CHECKING, Final, TypeVar
-from urllib.parse import quote
+from urllib.parse import quote, urlsplit
 
 import msgspec
 from msgspec import Struct
 
+from weavemesh.base import api_server
 from weavemesh.base.errors import missing_package
 from weavemesh.kube.founder_record import NAME, ConfigMap, FounderRecord, config_map
 from weavemesh.kube.node import Node, read_node
@@ -38,6 +41,10 @@ _PATCH: Final = "application/strategic-merge-patch+json"
 patch (RFC 7396) would replace all of them.
 """
 
+_NAME_MISMATCH: Final = (62, 64)
+"""OpenSSL's X509_V_ERR_HOSTNAME_MISMATCH and X509_V_ERR_IP_ADDRESS_MISMATCH."""
+_WRONG_SERVER: Final = "check that this address belongs to this cluster, and that the clocks are right"
+
 ResponseT = TypeVar("ResponseT")
 
 
@@ -47,6 +54,13 @@ class ClusterError(Exception):
     The message is the reason, worded to follow a prefix like "the API server:".
     """
 
+    remedy = "check that it runs, and that this node reaches it"
+
+    def __init__(self, message: str, *, remedy: str = "") -> None:
+        """`remedy` replaces the usual remedy for this kind of error."""
+        super().__init__(message)
+        self.remedy = remedy or self.remedy
+
 
 class Conflict(ClusterError):
     """The object already exists, or has been modified since it was read (HTTP 409)."""
@@ -54,6 +68,14 @@ class Conflict(ClusterError):
 
 class Forbidden(ClusterError):
     """The agents' service account lacks a required permission (HTTP 403)."""
+
+    remedy = "apply the whole manifest of this release, which has the permissions"
+
+
+class Unauthorized(ClusterError):
+    """The server does not accept the pod's token (HTTP 401)."""
+
+    remedy = _WRONG_SERVER
 
 
 class Gone(ClusterError):
@@ -113,6 +135,11 @@ def endpoint_slices(namespace: str, *, version: str = "v1") -> Resource:
     return Resource(f"/apis/discovery.k8s.io/{version}/namespaces/{namespace}/endpointslices")
 
 
+def remedy_for(failure: Exception) -> str:
+    """Return the remedy for a failed request."""
+    return failure.remedy if isinstance(failure, ClusterError) else ClusterError.remedy
+
+
 def jittered(delay_s: float) -> float:
     """Shorten a delay by up to half at random, so that the agents do not all retry at once after an outage."""
     # Threads call this at any time, so it leaves the global generator alone, which tests seed.
@@ -124,6 +151,11 @@ class Cluster:
 
     def __init__(self, client: "ApiClient") -> None:
         self._client = client
+
+    @property
+    def address(self) -> str:
+        """The host and port to which requests go."""
+        return urlsplit(str(self._client.configuration.host)).netloc
 
     @classmethod
     def of_this_pod(cls) -> "Cluster":
@@ -143,7 +175,7 @@ class Cluster:
         # Callers retry with their own backoff.
         configuration.retries = False
         client = ApiClient(configuration)
-        client.rest_client.pool_manager.connection_pool_kw["ssl_context"] = _tls_context()
+        client.rest_client.pool_manager.connection_pool_kw["ssl_context"] = tls_context()
         return cls(client)
 
     def nodes(self) -> tuple[Node, ...]:
@@ -170,6 +202,12 @@ class Cluster:
         except Missing:
             return ()
 
+    def check_ready(self) -> None:
+        """Raise ClusterError unless the API server responds and is neither starting nor shutting down."""
+        # All clients may read this path, unless the cluster has withdrawn that permission.
+        with suppress(Forbidden):
+            self._body(self._request("GET", "/readyz"))
+
     def watch(
         self, resource: Resource, version: str, *, opened: Callable[[], None] = lambda: None
     ) -> Iterator[WatchEvent]:
@@ -189,9 +227,9 @@ class Cluster:
                     raise Gone("the version is too old")
                 yield event
         except msgspec.DecodeError as error:
-            raise ClusterError(f"invalid event ({error})") from error
+            raise ClusterError(f"invalid event from {self.address} ({error})") from error
         except (OSError, _http_error()) as error:
-            raise ClusterError(f"connection lost ({_root_cause(error)})") from error
+            raise self._lost(error) from error
         finally:
             answer.response.close()
 
@@ -235,11 +273,11 @@ class Cluster:
             "message": "weavemesh is running on this node",
         }
         change = {"metadata": {"annotations": dict(annotations)}, "status": {"conditions": [condition]}}
-        _body(self._request("PATCH", f"{NODES.path}/{node}/status", change))
+        self._body(self._request("PATCH", f"{NODES.path}/{node}/status", change))
 
     def label(self, node: str, labels: Mapping[str, str | None]) -> None:
         """Set a node's labels, and remove those whose value is None. Raises ClusterError if the request fails."""
-        _body(self._request("PATCH", f"{NODES.path}/{node}/status", {"metadata": {"labels": dict(labels)}}))
+        self._body(self._request("PATCH", f"{NODES.path}/{node}/status", {"metadata": {"labels": dict(labels)}}))
 
     def close(self) -> None:
         """Close all connections."""
@@ -255,11 +293,11 @@ class Cluster:
         return record
 
     def _read(self, method: str, path: str, answer: type[ResponseT], body: object = None) -> ResponseT:
-        content = _body(self._request(method, path, body))
+        content = self._body(self._request(method, path, body))
         try:
             return msgspec.json.decode(content, type=answer)
         except msgspec.DecodeError as error:
-            raise ClusterError(f"invalid answer ({error})") from error
+            raise ClusterError(f"invalid answer from {self.address} ({error})") from error
 
     def _request(
         self, method: str, path: str, body: object = None, *, read_s: float = ANSWER_TIMEOUT_S
@@ -274,12 +312,53 @@ class Cluster:
                 return answer
             message = _error_message(answer.read())
         except (OSError, _http_error(), _api_error()) as error:
-            raise ClusterError(f"no connection ({_root_cause(error)})") from error
-        kinds: dict[int, type[ClusterError]] = {403: Forbidden, 404: Missing, 409: Conflict, 410: Gone}
-        raise kinds.get(answer.status, ClusterError)(f"{method} {path.partition('?')[0]} failed: {message}")
+            raise ClusterError(
+                f"no connection to {self.address} ({root_cause(error)})", remedy=_connection_remedy(error)
+            ) from error
+        kinds: dict[int, type[ClusterError]] = {
+            401: Unauthorized,
+            403: Forbidden,
+            404: Missing,
+            409: Conflict,
+            410: Gone,
+        }
+        raise kinds.get(answer.status, ClusterError)(
+            f"{method} {path.partition('?')[0]} failed at {self.address}: {message}"
+        )
+
+    def _body(self, answer: "RESTResponse") -> bytes:
+        """Read the body of a response. Raises ClusterError if the connection breaks or times out first."""
+        try:
+            return bytes(answer.read())
+        except (OSError, _http_error()) as error:
+            raise self._lost(error) from error
+
+    def _lost(self, error: Exception) -> ClusterError:
+        return ClusterError(f"connection lost to {self.address} ({root_cause(error)})")
 
 
-def _tls_context() -> ssl.SSLContext:
+def _connection_remedy(error: Exception) -> str:
+    """Return the remedy for a connection that could not be opened."""
+    cause = _innermost(error)
+    if isinstance(cause, ssl.SSLCertVerificationError) and cause.verify_code in _NAME_MISMATCH:
+        return (
+            "give `weavemesh manifest --api-server` (Helm: apiServer) a name or address that the API server's "
+            "certificate has, or add this one to it (kubeadm: certSANs; k3s: --tls-san)"
+        )
+    if isinstance(cause, ssl.SSLCertVerificationError):
+        return _WRONG_SERVER
+    if api_server.configured_host(os.environ):
+        return (
+            "check that it runs and that firewalls admit this node, or correct the address in `weavemesh manifest "
+            "--api-server` (Helm: apiServer)"
+        )
+    return (
+        "check that it and kube-proxy run; if this node is outside the control plane's private network, install with "
+        "`weavemesh manifest --api-server HOST:PORT` (Helm: apiServer) and the address from `kubectl cluster-info`"
+    )
+
+
+def tls_context() -> ssl.SSLContext:
     """Return a TLS context that verifies the API server as kubectl does. The client adds the cluster's CA to it.
 
     From Python 3.13 on, the client's default context requires key identifiers, which the certificates of older clusters
@@ -317,14 +396,6 @@ def _error_message(content: bytes) -> str:
     return f"{status.code} {status.message}"
 
 
-def _body(answer: "RESTResponse") -> bytes:
-    """Read the body of a response. Raises ClusterError if the connection breaks or times out first."""
-    try:
-        return bytes(answer.read())
-    except (OSError, _http_error()) as error:
-        raise ClusterError(f"connection lost ({_root_cause(error)})") from error
-
-
 def _lines(answer: "RESTResponse") -> Iterator[bytes]:
     """Yield the non-empty lines of a streaming response as they arrive."""
     rest = b""
@@ -352,14 +423,21 @@ def _api_error() -> type[Exception]:
     return error
 
 
-def _root_cause(error: Exception) -> str:
-    """Return the message of the error's root cause, which is usually the most informative."""
+def _innermost(error: Exception) -> BaseException:
     cause: BaseException = error
     while (inner := cause.__cause__ or cause.__context__) is not None:
         # A chunked response that ends early fails while the next chunk's length is parsed, which explains nothing.
         if type(inner) is ValueError:
             break
         cause = inner
+    return cause
+
+
+def root_cause(error: Exception) -> str:
+    """Return the message of the error's root cause, which is usually the most informative."""
+    cause = _innermost(error)
     if isinstance(cause, socket.timeout):
         return "no answer in time"
+    if isinstance(cause, ssl.SSLCertVerificationError):
+        return f"certificate verify failed: {cause.verify_message.removesuffix('.')}"
     return (getattr(cause, "strerror", None) or str(cause) or type(cause).__name__).splitlines()[0]

@@ -20,6 +20,10 @@ TARGETS_MAX: Final = 16
 16 is enough for a mesh of any size: a random graph of N nodes with k links each is partitioned with a probability of
 about N·e^-k.
 """
+PUBLIC_TARGETS_MIN: Final = 3
+"""Number of nodes with a public address that a sample includes, if there are that many. Between private networks, they
+are the only targets that answer.
+"""
 
 
 class Member(Struct, frozen=True):
@@ -55,11 +59,13 @@ def agreed_cluster(members: Collection[Member], nodes: Collection[Node], *, own:
 def nodes_to_dial(own: str, nodes: Collection[Node], *, founder: str | None) -> list[Node]:
     """Return the nodes to dial: all other nodes in a small cluster, or else a random sample.
 
-    The sample always includes `founder`, the node that was elected to create the mesh.
+    The sample always includes `founder`, the node that was elected to create the mesh, and some nodes that have a
+    public address.
     """
-    candidates = sorted((node for node in nodes if node.name != own), key=lambda node: _random_key(own, node.name))
-    first = [node for node in candidates if node.name == founder]
-    chosen = (first + [node for node in candidates if node.name != founder])[:TARGETS_MAX]
+    others = (node for node in nodes if node.name != own and node.is_linux)
+    candidates = sorted(others, key=lambda node: _random_key(own, node.name))
+    public = [node.name for node in candidates if node.advertised()][:PUBLIC_TARGETS_MIN]
+    chosen = sorted(candidates, key=lambda node: node.name != founder and node.name not in public)[:TARGETS_MAX]
     return sorted(chosen, key=lambda node: node.name)
 
 

@@ -44,13 +44,14 @@ def elect_founder(
     observer: bool,
     say: Callable[[str], None],
     check_new_mesh: Callable[[tuple[Node, ...]], None] = lambda _: None,
+    on_failure: Callable[[ClusterError], None] = lambda _: None,
     sleep: Callable[[float], None] = time.sleep,
 ) -> Election:
     """Find the founder, or become the founder if there is none. If `observer` is true, never become the founder.
 
     Requests are retried until the API server responds, and the reason for the wait is passed to `say`. If no node is in
     a mesh yet, `check_new_mesh` is first called with the nodes. It may raise UserError to abort, or ClusterError to
-    retry.
+    retry. `on_failure` is called before each retry, and may raise UserError to end the wait.
     """
     backoff_s, last_reason = RETRY_S, ""
     while True:
@@ -59,7 +60,7 @@ def elect_founder(
             # Wait until this node's Node object exists. Otherwise, the other peers would consider the node deleted and
             # remove its peer from the mesh.
             if all(listed.name != node for listed in nodes):
-                raise ClusterError(f"there is no node {node} yet")
+                raise ClusterError(f"there is no node {node} yet", remedy="restart the kubelet, which registers it")
             if any(_has_former_peer(listed, peer) for listed in nodes if listed.name == node):
                 # This node's annotation still says that it is in a mesh, but a former peer wrote it. Clear it, or else
                 # after a reset of all nodes, each node would wait to join a mesh that no longer exists.
@@ -72,6 +73,7 @@ def elect_founder(
             if str(error) != last_reason:
                 last_reason = str(error)
                 say(f"waiting for the API server: {last_reason}")
+            on_failure(error)
         sleep(jittered(backoff_s))
         backoff_s = min(2 * backoff_s, RETRY_S_MAX)
 
@@ -91,7 +93,9 @@ def _founder_record(cluster: Cluster, nodes: tuple[Node, ...], peer: str, node: 
         # Another peer won the race, or the ConfigMap exists but is empty.
         record = cluster.founder_record(namespace)
     if record is None:
-        raise ClusterError("the ConfigMap weavemesh names no founder; delete it if this cluster has no mesh yet")
+        raise ClusterError(
+            "the ConfigMap weavemesh names no founder", remedy="delete it if this cluster has no mesh yet"
+        )
     return record
 
 

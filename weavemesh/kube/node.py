@@ -12,6 +12,8 @@ import msgspec
 from msgspec import Struct
 from msgspec.structs import replace
 
+from weavemesh.base.errors import UserError
+from weavemesh.config.agent_config import parse_target
 from weavemesh.kube.objects import Meta
 
 PEER: Final = "weavemesh.io/peer"
@@ -28,6 +30,7 @@ KERNEL_WIREGUARD: Final = "weavemesh.io/kernel-wireguard"
 REGION: Final = "topology.kubernetes.io/region"
 """Well-known label in which the cloud provider sets a node's region."""
 ZONE: Final = "topology.kubernetes.io/zone"
+OS: Final = "kubernetes.io/os"
 
 
 class NodeAddress(Struct, frozen=True):
@@ -54,6 +57,11 @@ class Node(Struct, frozen=True):
         """The node's name, which is unique in the cluster."""
         return self.metadata.name
 
+    @property
+    def is_linux(self) -> bool:
+        """False if the node has another operating system, and so can never run an agent."""
+        return (self.metadata.labels or {}).get(OS, "linux") == "linux"
+
     def annotation(self, name: str) -> str | None:
         """Return the value of an annotation, or None if it is missing or empty."""
         return (self.metadata.annotations or {}).get(name) or None
@@ -68,6 +76,14 @@ class Node(Struct, frozen=True):
         if annotated is not None:
             return tuple(annotated.replace(",", " ").split())
         return (*self._addresses("InternalIP"), *self._addresses("ExternalIP"))
+
+    def targets(self, port: int) -> tuple[str, ...]:
+        """Return the valid endpoints as the agent's status writes them, with `port` unless they have their own."""
+        targets = []
+        for endpoint in self.endpoints():
+            with suppress(UserError):
+                targets.append(parse_target(endpoint, default_port=port))
+        return tuple(targets)
 
     def advertised(self) -> tuple[str, ...]:
         """Return the endpoints that the agent cannot find on its own interfaces: those in the endpoint annotation if it
@@ -122,6 +138,6 @@ def _ip_addresses(texts: Iterable[str]) -> Iterator[str]:
 
 def _strip_metadata(node: Node) -> Node:
     ours = {name: value for name in (PEER, ADDRESS, RING, ENDPOINT) if (value := node.annotation(name))}
-    used = (REGION, ZONE, KERNEL_WIREGUARD)
+    used = (REGION, ZONE, OS, KERNEL_WIREGUARD)
     labels = {name: value for name in used if (value := (node.metadata.labels or {}).get(name))}
     return replace(node, metadata=Meta(name=node.name, annotations=ours, labels=labels or None))

@@ -19,17 +19,20 @@ from weavemesh.api.requests import READY, STOP, StopRequest
 from weavemesh.base import supervision
 from weavemesh.base.errors import UserError
 from weavemesh.base.logs import Event, FailureLog, log
+from weavemesh.base.problem import Problem
 from weavemesh.containers.ipam.requests import REMOVE, RemoveRequest
 from weavemesh.kube import decisions
+from weavemesh.kube.absent_nodes import AbsentNodes
 from weavemesh.kube.agent_updates import AgentUpdates, NodeSetup
 from weavemesh.kube.cluster_api import Cluster, ClusterError, jittered
 from weavemesh.kube.decisions import Member
+from weavemesh.kube.first_start import FirstStart, joining_obstacle
 from weavemesh.kube.founder_election import FounderWatch
 from weavemesh.kube.node import ADDRESS, KERNEL_WIREGUARD, PEER, RING, Node
 from weavemesh.kube.state_origin import OriginCheck
 from weavemesh.mesh.control.requests import CONNECT, ConnectRequest
 from weavemesh.operations.status.report import StatusReport
-from weavemesh.operations.status.requests import BRIEF, STATUS
+from weavemesh.operations.status.requests import BRIEF, SET_ABSENT_NODES, STATUS, AbsentNodesRequest
 
 START_POLL_S: Final = 0.2
 """How often to poll the agent until it is ready. This bounds the delay that polling adds to pod startup."""
@@ -47,9 +50,9 @@ RETRY_S: Final = 1.0
 RETRY_S_MAX: Final = 30.0
 
 
-RestartReason = Literal["left", "other-cluster", "founder", "cluster-id"]
+RestartReason = Literal["left", "other-cluster", "founder", "cluster-id", "stuck"]
 """Why the agent must restart: it has left the mesh, its state directory comes from another cluster, it has taken over
-the task of creating the mesh, or it has adopted the other nodes' cluster ID.
+the task of creating the mesh, it has adopted the other nodes' cluster ID, or its first start is stuck.
 """
 
 
@@ -87,7 +90,12 @@ class NodeController:
         `on_ready` is called once, when the agent is ready for pods. From then on, `save_nodes` is called with the
         cluster's nodes and the cluster ID, initially and whenever either changes.
         """
-        self._origin = origin
+        self._origin, self._port = origin, setup.port
+        self._first_start = FirstStart()
+        self._next_obstacle_at = 0.0
+        self._absent = AbsentNodes(own=own.node, namespace=setup.namespace, port=setup.port)
+        self._sent_absent: AbsentNodesRequest | None = None
+        self._absent_among: tuple[Node, ...] | None = None
         self._own = own
         self._open_cluster = open_cluster
         self._agent = agent
@@ -114,6 +122,8 @@ class NodeController:
         self._attempt_failures = defaultdict[str, FailureLog](partial(FailureLog, Event.CLUSTER_FAILED))
         self.restart_reason: RestartReason | None = None
         """The reason why this controller stopped the agent, or None if it has not stopped it."""
+        self.obstacle: Problem | None = None
+        """What the agent was waiting for, if `restart_reason` is "stuck"."""
 
     def start(self) -> None:
         """Start the controller's threads. They are daemon threads, because they hold nothing that must be released."""
@@ -154,16 +164,46 @@ class NodeController:
         if self._nodes is not None and self._is_foreign():
             self._restart("other-cluster")
             return START_POLL_S
+        # The agent learns of a new node before it dials it, so that the failing target is never reported.
+        if self._nodes is not self._absent_among:
+            self._send_absent()
         self._connect()
         readiness = self._agent.ask(READY)
         if readiness.refusal is not None:
             self._restart("left")
         elif not self._is_ready and not readiness.ready:
-            if self._founder_watch is not None and self._founder_watch.is_founder(self._connected(), now):
+            if self._is_stuck(self._joining_obstacle, now):
+                self._restart("stuck")
+            elif self._founder_watch is not None and self._founder_watch.is_founder(self._connected(), now):
                 self._restart("founder")
         else:
             return self._step_when_ready(now)
         return START_POLL_S
+
+    def _is_stuck(self, find_obstacle: Callable[[], Problem | None], now: float) -> bool:
+        """Return whether this is the agent's first start, and it must exit to show what it is waiting for."""
+        if not self._own.is_new or now < self._next_obstacle_at:
+            return False
+        self._next_obstacle_at = now + IDLE_POLL_S
+        self.obstacle = find_obstacle()
+        return self.obstacle is not None and self._first_start.must_exit(self.obstacle)
+
+    def _joining_obstacle(self) -> Problem | None:
+        founders = (node for node in self._nodes or () if node.name == self._own.founder)
+        return joining_obstacle(
+            self._agent.ask(STATUS, BRIEF),
+            node=self._own.node,
+            founder=self._own.founder,
+            founder_targets=[target for node in founders for target in node.targets(self._port)],
+            own_targets=self._own.targets,
+        )
+
+    def _send_absent(self) -> None:
+        """Tell the agent which nodes have no agent in the mesh."""
+        if self._nodes is not None and (request := self._absent.request(self._nodes)) != self._sent_absent:
+            self._agent.ask(SET_ABSENT_NODES, request)
+            self._sent_absent = request
+        self._absent_among = self._nodes
 
     def _is_foreign(self) -> bool:
         try:
@@ -176,6 +216,8 @@ class NodeController:
         if not self._is_ready:
             if self._own.is_new and not self._updates.has_policies:
                 # Delay readiness, because pods would otherwise start without the policies that apply to them.
+                if self._is_stuck(self._updates.policy_obstacle, now):
+                    self._restart("stuck")
                 return START_POLL_S
             self._is_ready = self._attempt("installing the CNI configuration", self._on_ready)
         if self._nodes is None or (self._nodes is self._saved_nodes and now < self._next_status_at):
@@ -193,6 +235,11 @@ class NodeController:
                 return START_POLL_S
         self._publish(status, self._nodes)
         self._attempt("labelling this node", partial(self._label, status, self._nodes))
+        self._absent.observe(status, self._nodes, now)
+        self._attempt(
+            "listing the agents' pods", partial(self._absent.look_up_pods, self._connected(), self._nodes, now)
+        )
+        self._send_absent()
         is_waiting = cluster != self._own.cluster or self._remove_deleted(members, self._nodes, now)
         self._next_status_at = now if is_waiting else now + STATUS_INTERVAL_S
         return BUSY_POLL_S if is_waiting else IDLE_POLL_S

@@ -15,7 +15,7 @@ import msgspec
 
 from weavemesh.base.logs import Event, FailureLog
 from weavemesh.base.problem import Problem
-from weavemesh.kube.cluster_api import WATCH_S, Cluster, ClusterError, Forbidden, jittered, services_in
+from weavemesh.kube.cluster_api import WATCH_S, Cluster, ClusterError, Forbidden, jittered, remedy_for, services_in
 from weavemesh.kube.services import Service
 from weavemesh.policy.codes import CLUSTER_DNS_UNKNOWN
 from weavemesh.policy.domains.node_dns_cache import cache_addresses
@@ -86,7 +86,7 @@ class Resolvers:
         if self.failure is not None and self.addresses is None:
             return CLUSTER_DNS_UNKNOWN(
                 f"changes of network policies wait until the API server lists its DNS Services: {self.failure}",
-                remedy="check that it runs, and that this node reaches it",
+                remedy=remedy_for(self.failure),
             )
         if self.addresses == ():
             return CLUSTER_DNS_UNKNOWN(

@@ -122,12 +122,13 @@ class OriginCheck:
         *,
         wait_s: float,
         say: Callable[[str], None],
+        on_failure: Callable[[ClusterError], None] = lambda _: None,
         sleep: Callable[[float], None] = time.sleep,
     ) -> bool:
         """Return whether the state directory comes from another cluster.
 
         The API server is queried at least once, with retries for up to `wait_s` seconds. Return False if it does not
-        respond in that time.
+        respond in that time. `on_failure` is called before each retry, and may raise UserError to end the wait.
         """
         deadline, last_reason = time.monotonic() + wait_s, ""
         while True:
@@ -139,6 +140,7 @@ class OriginCheck:
                 if str(error) != last_reason:
                     last_reason = str(error)
                     say(f"waiting for the API server: {last_reason}")
+                on_failure(error)
             sleep(jittered(RETRY_S))
 
     def _find_evidence(self, cluster: Cluster, system: SystemNamespace) -> str | None:

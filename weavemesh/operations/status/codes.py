@@ -103,6 +103,24 @@ TARGET_UNREACHABLE = Code(
     node_note=node.TARGETS,
     grace_s=10.0,
 )
+NODE_WITHOUT_AGENT = Code(
+    name="node-without-agent",
+    meaning="The DaemonSet has a pod for a Kubernetes node, but no agent has joined the mesh from there. Pods on that "
+    "node get no network.",
+    cause="`kubectl describe pod` shows why the pod does not start, or under `Last State` what its agent waits for.",
+    remedy="Follow the remedy shown there. If the node is gone for good, run `kubectl delete node NAME`.",
+    grace_s=90.0,
+)
+API_SERVER_UNREACHABLE = Code(
+    name="api-server-unreachable",
+    meaning="The Kubernetes API server runs, but this node's pods cannot reach it. CoreDNS and controllers fail here.",
+    cause="Usually the Service `kubernetes` leads to a private address in another cloud. `kubectl get endpointslice "
+    "kubernetes` shows the address.",
+    remedy="List the clouds' private networks with `weavemesh manifest --node-network` (Helm: options.node-network). "
+    "Within one network, check the firewalls and kube-proxy.",
+    follows=(NOT_READY, TUNNEL_DEVICE_DOWN),
+    grace_s=40.0,
+)
 VERSIONS_APART = Code(
     name="versions-apart",
     meaning="Hosts run non-adjacent releases, such as 0.2 and 0.4. That may work, but is untested and unsupported.",

@@ -21,7 +21,7 @@ from weavemesh.base.types import HOST_IDENT
 from weavemesh.containers.pods.requests import PodStatus
 from weavemesh.mesh.control.codes import LEFT, NO_RING, OTHER_MESH, OWNER_UNREACHABLE
 from weavemesh.mesh.peers.codes import INVITE_AGAIN, NO_ROUTE_TO_HOST, WRONG_SECRET
-from weavemesh.operations.status import codes
+from weavemesh.operations.status import absent_nodes, codes
 from weavemesh.operations.status.report import (
     AgentStatus,
     EncryptionStatus,
@@ -30,6 +30,7 @@ from weavemesh.operations.status.report import (
     RouterStatus,
     StatusReport,
 )
+from weavemesh.operations.status.requests import AbsentNode, AbsentNodesRequest
 
 NAMED_MAX = 8
 """Maximum number of peers that are listed by name in one sentence. The others are only counted."""
@@ -43,7 +44,7 @@ CONNTRACK_SHARE_MAX = 0.9
 """Fraction of the conntrack table that may be in use before a problem is reported. When the table is full, the kernel
 drops new connections.
 """
-_NO_ANSWER = (codes.TARGET_UNREACHABLE.name, NO_ROUTE_TO_HOST.name)
+NO_ANSWER = (codes.TARGET_UNREACHABLE.name, NO_ROUTE_TO_HOST.name)
 """Problem codes that mean that a host did not respond to a connection attempt at all. If the tunnel to that host has
 also stopped answering while another tunnel works, the host is reported as down or cut off.
 """
@@ -60,6 +61,7 @@ class Snapshot(Struct, frozen=True, kw_only=True):
     peers: Sequence[PeerStatus]
     ipam: IpamStatus
     pods: Sequence[PodStatus]
+    absent: AbsentNodesRequest = AbsentNodesRequest()
 
 
 def diagnose(state: Snapshot, findings: Sequence[Problem] = ()) -> StatusReport:
@@ -70,7 +72,8 @@ def diagnose(state: Snapshot, findings: Sequence[Problem] = ()) -> StatusReport:
     faults = [finding for finding in findings if finding.severity == "fault"]
     # A host that is excluded has no mesh to diagnose.
     fatal = next((finding for finding in findings if finding.severity == "fatal"), state.ipam.has_left and LEFT)
-    problems = without_consequences((fatal, *faults) if fatal else _problems(state, members, findings))
+    absent = [] if fatal or not state.agent.ready else _absent_nodes(state, members)
+    problems = without_consequences((fatal, *faults) if fatal else _problems(state, members, findings, absent))
     return StatusReport(
         generated_at=state.generated_at,
         ok=not problems,
@@ -83,10 +86,22 @@ def diagnose(state: Snapshot, findings: Sequence[Problem] = ()) -> StatusReport:
         ipam=state.ipam,
         pods=tuple(sorted(state.pods, key=lambda pod: (pod.pod or "", pod.ident))),
         own_problems=without_consequences((*faults, *_agent_problems(state.agent))),
+        lines=tuple(("Note", note) for note in absent_nodes.notes(absent)),
     )
 
 
-def _problems(state: Snapshot, members: Sequence[PeerStatus], findings: Sequence[Problem]) -> list[Problem]:
+def _absent_nodes(state: Snapshot, members: Sequence[PeerStatus]) -> list[AbsentNode]:
+    """Return the nodes without an agent, except those whose target reports a cause, such as a wrong secret."""
+    explained = {
+        target.address for target in state.router.targets if target.problem and target.problem.code not in NO_ANSWER
+    }
+    nodes = absent_nodes.still_absent(state.absent.nodes, members)
+    return [node for node in nodes if explained.isdisjoint(node.targets)]
+
+
+def _problems(
+    state: Snapshot, members: Sequence[PeerStatus], findings: Sequence[Problem], absent: Sequence[AbsentNode]
+) -> list[Problem]:
     """Return the findings and the problems that the state shows, the most severe first."""
     agent, ipam = state.agent, state.ipam
     own = [*findings, *_agent_problems(agent)]
@@ -97,12 +112,13 @@ def _problems(state: Snapshot, members: Sequence[PeerStatus], findings: Sequence
         *own,
         *_ring_problems(ipam.findings, state.peers),
         *_peer_problems(members, port=agent.port, ring_id=ipam.ring_id, causes=causes),
-        *_target_problems(state),
+        *_target_problems(state, skipped={target for node in absent for target in node.targets}),
         *_ipam_problems(ipam, attached={pod.ident for pod in state.pods}, is_reported=not agent.ready),
     ]
     # These symptoms have no known cause. They keep the status from saying that all is well.
     if all(problem.severity == "warning" for problem in problems):
         problems += [*_other_rings(members, ring_id=ipam.ring_id)] or _unknown_owners(state)
+    problems += absent_nodes.problems(absent, namespace=state.absent.namespace)
     # What keeps the agent from starting matters more than an overload.
     order = get_args(Severity) if agent.ready else ("fatal", "fault", "overload", "warning")
     return sorted(problems, key=lambda problem: order.index(problem.severity))
@@ -372,7 +388,7 @@ def _unreachable_sentence(peers: Sequence[PeerStatus], by_name: Mapping[str, Pee
     elif (
         peer.tunnel == "silent"
         and peer.dial_problem is not None
-        and peer.dial_problem.code in _NO_ANSWER
+        and peer.dial_problem.code in NO_ANSWER
         and any(other.tunnel == "live" for other in by_name.values())
     ):
         return f"{peer.display_name} is down or cut off, {_last_seen(peer)}"
@@ -414,10 +430,11 @@ def _tunnel_failure(peer: PeerStatus) -> str:
     return f"no answer from {peer.endpoint}, last handshake {duration(peer.last_handshake_s)} ago"
 
 
-def _target_problems(state: Snapshot) -> Iterator[Problem]:
+def _target_problems(state: Snapshot, *, skipped: Collection[str]) -> Iterator[Problem]:
     """Yield a problem for each target to which this host cannot connect.
 
-    A target is skipped if it is the address of a known peer, because a failure is then reported for that peer.
+    A target is skipped if it is the address of a known peer, because a failure is then reported for that peer. So are
+    the targets in `skipped`.
     """
     # While the agent waits for a ring, its own problem lists the targets.
     if not (state.agent.ready or state.ipam.ready):
@@ -425,7 +442,7 @@ def _target_problems(state: Snapshot) -> Iterator[Problem]:
     known = {peer.name for peer in state.peers}
     is_overdue = state.agent.uptime_s > codes.TARGET_UNREACHABLE.grace_s
     for target in state.router.targets:
-        if target.peer in known:
+        if target.peer in known or target.address in skipped:
             continue
         if target.state == "retrying" or (target.state == "connecting" and is_overdue):
             cause = target.problem or codes.TARGET_UNREACHABLE("no answer yet", remedy="")

@@ -16,7 +16,7 @@ from weavemesh.base.codes import DISK_FULL
 from weavemesh.base.errors import UserError
 from weavemesh.base.own_pod import WORKLOAD
 from weavemesh.base.problem import Problem
-from weavemesh.base.request import Nothing
+from weavemesh.base.request import Changed, Nothing
 from weavemesh.base.service import Answers, Service
 from weavemesh.base.types import EXPOSED_IDENT, HOST_IDENT, IPNetwork
 from weavemesh.config import options_file, variables
@@ -41,7 +41,7 @@ from weavemesh.operations.status.diagnose import Snapshot, diagnose, mark_namesa
 from weavemesh.operations.status.problem_log import ProblemLog
 from weavemesh.operations.status.ranking import Ranking
 from weavemesh.operations.status.report import PeerStatus, RelayedStatus, RouterStatus, SeenStatus, StatusReport
-from weavemesh.operations.status.requests import REPORT, STATUS, StatusQuery
+from weavemesh.operations.status.requests import REPORT, SET_ABSENT_NODES, STATUS, AbsentNodesRequest, StatusQuery
 from weavemesh.operations.status.versions import pod_selector_problems, version_problems
 from weavemesh.policy.requests import PolicyStatus
 
@@ -81,6 +81,7 @@ class StatusService(Service):
         self._kernel, self._paths, self._stopped, self._pods = kernel, paths, stopped, pods
         self._services = services
         self._connecting, self._log = Connecting(), ProblemLog()
+        self._absent = AbsentNodesRequest()
         self._unknown_variables = tuple(variables.problems(os.environ, ignored=options_file.variables()))
 
     async def run(self) -> None:
@@ -90,7 +91,11 @@ class StatusService(Service):
             await self.report(brief=True)
 
     def answers(self) -> Answers:
-        return {STATUS: self._answer, REPORT: self._bug_report}
+        return {STATUS: self._answer, REPORT: self._bug_report, SET_ABSENT_NODES: self._set_absent_nodes}
+
+    async def _set_absent_nodes(self, request: AbsentNodesRequest) -> Changed:
+        self._absent = request
+        return Changed()
 
     async def report(self, *, brief: bool = False) -> StatusReport:
         """Return the current status with its problems. A `brief` report omits most per-peer details."""
@@ -146,11 +151,13 @@ class StatusService(Service):
             peers=peers,
             ipam=ipam,
             pods=self._pod_statuses(addresses, links),
+            absent=self._absent,
         )
         findings += filter(None, [self._host.readiness.refusal, *self._peers.excess.problems()])
         findings += self._version_problems(mark_namesakes(peers), fields.get("policy"))
         lines = tuple(line for service in self._services for line in service.status_lines())
-        report = replace(diagnose(state, findings), dns=fields.get("dns"), policy=fields.get("policy"), lines=lines)
+        report = diagnose(state, findings)
+        report = replace(report, dns=fields.get("dns"), policy=fields.get("policy"), lines=(*lines, *report.lines))
         if report.agent.ready and self._host.readiness.refusal is None:
             report = with_findings(report, *config_drift(report))
         self._log.update(report.problems, inputs.now, is_starting=not report.agent.ready or is_connecting(report))

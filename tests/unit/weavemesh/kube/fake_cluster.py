@@ -25,6 +25,8 @@ def node(
 class FakeCluster(Cluster):
     """A fake cluster that any number of agents and threads can share."""
 
+    address = "10.96.0.1:443"
+
     def __init__(self, *nodes: Node) -> None:
         self.objects = {one.name: one for one in nodes}
         """The cluster's Node objects."""
@@ -109,6 +111,9 @@ class FakeCluster(Cluster):
             self._refuse_if_down()
             paths = (resource.path.split("/") for resource in self.others)
             return tuple(dict.fromkeys(path[3] for path in paths if path[2] == group))
+
+    def check_ready(self) -> None:
+        self._refuse_if_down()
 
     def watch(
         self, resource: Resource, version: str, *, opened: Callable[[], None] = lambda: None

@@ -1,6 +1,7 @@
 """Tests for the configuration with which a node's agent starts, with and without the API server."""
 
 import logging
+import tempfile
 
 import pytest
 
@@ -12,7 +13,7 @@ from weavemesh.base.state_directory import StateDirectory
 from weavemesh.config.options import Options
 from weavemesh.credentials.cluster_secret import ENVIRONMENT, ClusterSecret
 from weavemesh.credentials.identity import Identity
-from weavemesh.kube import agent, state_origin
+from weavemesh.kube import agent, cluster_api, first_start, state_origin
 from weavemesh.kube.agent import Folders, Installer, run_on_node
 from weavemesh.kube.cluster_api import SERVICE_CIDRS, SERVICES, SYSTEM_NAMESPACE, ClusterError
 from weavemesh.kube.cluster_cache import ClusterCache, load_cache
@@ -43,6 +44,13 @@ def _no_threads(monkeypatch):
     `test_node_controller.py` covers them.
     """
     monkeypatch.setattr(NodeController, "start", lambda _: None)
+
+
+@pytest.fixture
+def impatient(tmp_path, monkeypatch):
+    """Let a first start exit at the first obstacle."""
+    monkeypatch.setattr(first_start, "FIRST_WAIT_S", 0)
+    monkeypatch.setattr(tempfile, "tempdir", str(tmp_path))
 
 
 class Host:
@@ -132,6 +140,18 @@ def test_an_agent_that_was_in_the_mesh_starts_without_the_api_server(tmp_path):
     config = host.run(cluster)
     assert (config.initial_peers, config.observer, config.targets) == (None, True, ("10.0.0.2:6783",))
     assert config.node == "cluster1/n1"
+
+
+@pytest.mark.usefixtures("impatient")
+def test_a_first_start_exits_with_what_the_api_server_does_wrong(tmp_path):
+    host, cluster = Host(tmp_path), FakeCluster(*NODES)
+    cluster.is_down = True
+    with pytest.raises(UserError, match="waiting for the API server: no connection"):
+        host.run(cluster)
+    cluster.is_down, cluster.refused = False, {cluster_api.NODES}
+    with pytest.raises(UserError, match=r"403 forbidden.*apply the whole manifest"):
+        host.run(cluster)
+    assert host.started is None
 
 
 def test_a_failure_before_the_agent_runs_is_logged_with_its_reason(tmp_path, monkeypatch, capsys):
@@ -270,6 +290,16 @@ def test_a_rotated_ca_loses_nothing(member, ca_file, monkeypatch, is_down):
     ca_file.write_text("another CA")
     cluster = cluster_of("first")
     cluster.is_down = is_down
+    assert member.run(cluster).node == "cluster1/n1"
+
+
+@pytest.mark.usefixtures("impatient")
+def test_a_member_that_waits_for_the_api_server_never_exits(member, ca_file, monkeypatch):
+    monkeypatch.setattr(agent, "NEW_CA_WAIT_S", 0.05)
+    monkeypatch.setattr(state_origin, "RETRY_S", 0.01)
+    ca_file.write_text("another CA")
+    cluster = cluster_of("first")
+    cluster.is_down = True
     assert member.run(cluster).node == "cluster1/n1"
 
 

@@ -181,8 +181,9 @@ def test_an_outdated_version_raises_gone(answer):
     ],
 )
 def test_invalid_answers_raise_an_error(answer, sentence):
-    with cluster_of(answer) as (cluster, _), pytest.raises(ClusterError, match=sentence):
+    with cluster_of(answer) as (cluster, _), pytest.raises(ClusterError, match=sentence) as failure:
         cluster.nodes()
+    assert cluster.address in str(failure.value)
 
 
 def test_an_invalid_event_raises_an_error():
@@ -190,11 +191,24 @@ def test_an_invalid_event_raises_an_error():
         list(cluster.watch(NODES, "9"))
 
 
-def test_an_unreachable_server_raises_an_error():
-    with cluster_of() as (cluster, _):
+@pytest.mark.parametrize(("service", "remedy"), [("127.0.0.1", "kube-proxy"), ("10.96.0.1", "correct the address")])
+def test_an_unreachable_server_is_named_with_a_remedy_for_its_kind_of_address(monkeypatch, service, remedy):
+    monkeypatch.setenv("KUBERNETES_SERVICE_HOST", "127.0.0.1")
+    monkeypatch.setenv("KUBERNETES_PORT_443_TCP_ADDR", service)
+    with cluster_of() as (cluster, server):
         pass
-    with pytest.raises(ClusterError, match=r"no connection \(Connection refused\)"):
+    with pytest.raises(ClusterError) as failure:
         cluster.nodes()
+    assert str(failure.value) == f"no connection to 127.0.0.1:{server.server_address[1]} (Connection refused)"
+    assert remedy in failure.value.remedy and "--api-server" in failure.value.remedy
+
+
+def test_a_server_is_ready_unless_it_says_otherwise():
+    with cluster_of((200, b"ok"), refusal(403, "forbidden"), (500, b"shutting down")) as (cluster, _):
+        cluster.check_ready()
+        cluster.check_ready()
+        with pytest.raises(ClusterError):
+            cluster.check_ready()
 
 
 def test_a_renewed_token_is_used(monkeypatch, tmp_path):
@@ -239,9 +253,10 @@ def test_certificates_need_the_right_authority_and_name_but_no_key_identifiers(
         monkeypatch.setenv("KUBERNETES_SERVICE_PORT", str(server.server_address[1]))
         with (
             closing(Cluster.of_this_pod()) as cluster,
-            pytest.raises(ClusterError, match=refusal) if refusal else nullcontext(),
+            pytest.raises(ClusterError, match=refusal) if refusal else nullcontext() as failure,
         ):
             assert cluster.founder_record("weavemesh")
+    assert (failure is not None and "certSANs" in failure.value.remedy) == (refusal == "mismatch")
 
 
 def two_minutes_later():
@@ -275,7 +290,7 @@ def test_a_truncated_response_is_a_cluster_error(send):
 def test_a_watch_that_is_cut_off_says_so():
     with cluster_of((200, b"")) as (cluster, server):
         server.is_chunked = True
-        with pytest.raises(ClusterError, match=r"connection lost \(Response ended prematurely\)"):
+        with pytest.raises(ClusterError, match=r"connection lost to 127\S+ \(Response ended prematurely\)"):
             list(cluster.watch(NODES, "1"))
 
 

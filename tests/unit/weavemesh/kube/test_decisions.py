@@ -9,7 +9,8 @@ from tests.unit.weavemesh.kube.fake_cluster import node
 from weavemesh.kube import decisions
 from weavemesh.kube.decisions import Member
 from weavemesh.kube.founder_record import FounderRecord
-from weavemesh.kube.node import PEER, RING
+from weavemesh.kube.node import ENDPOINT, OS, PEER, RING, Node
+from weavemesh.kube.objects import Meta
 
 HAS_RING = {PEER: "p2", RING: "ring1"}
 
@@ -133,3 +134,12 @@ def test_the_nodes_agree_on_the_id_of_their_cluster(claims, annotated, agreed):
         node(name, annotations={PEER: f"peer-{name}"} if name in annotated else None) for name in ("n1", "n2", "n3")
     ]
     assert decisions.agreed_cluster(members, nodes, own="n1", cluster="b") == agreed
+
+
+def test_each_node_of_a_large_cluster_dials_the_founder_and_the_only_public_node_but_no_windows_node():
+    windows = Node(Meta(name="windows", labels={OS: "windows"}))
+    nodes = [node(f"n{number}") for number in range(100)]
+    nodes += [node("public", annotations={ENDPOINT: "198.51.100.2"}), windows]
+    for own in range(1, 100):
+        dialled = {chosen.name for chosen in decisions.nodes_to_dial(f"n{own}", nodes, founder="n0")}
+        assert dialled >= {"n0", "public"} and "windows" not in dialled

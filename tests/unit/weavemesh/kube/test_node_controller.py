@@ -1,5 +1,6 @@
 """Tests for the node controller against a fake agent and a fake API server, including failures of both."""
 
+import tempfile
 import time
 from dataclasses import dataclass, field
 from pathlib import Path
@@ -17,7 +18,7 @@ from weavemesh.api.requests import Readiness
 from weavemesh.base.errors import UserError
 from weavemesh.base.problem import Problem
 from weavemesh.base.request import Changed
-from weavemesh.kube import informer, node_controller
+from weavemesh.kube import first_start, informer, node_controller
 from weavemesh.kube.agent_updates import NodeSetup
 from weavemesh.kube.cluster_api import NAMESPACES, NETWORK_POLICIES, SYSTEM_NAMESPACE, ClusterError
 from weavemesh.kube.cluster_cache import ClusterCache
@@ -26,6 +27,7 @@ from weavemesh.kube.founder_record import FounderRecord
 from weavemesh.kube.node import ADDRESS, KERNEL_WIREGUARD, PEER, RING, Node
 from weavemesh.kube.node_controller import NodeController, OwnNode
 from weavemesh.kube.state_origin import OriginCheck, StoredState
+from weavemesh.mesh.control.codes import NO_RING
 from weavemesh.policy.requests import ClusterPoliciesRequest
 
 OWN = OwnNode(node="n1", cluster="cluster1", founder="n1", targets=("outside:7000",))
@@ -45,6 +47,8 @@ class FakeAgent(DirectClient):
     cluster_policies: list[ClusterPoliciesRequest] = field(default_factory=list)
     removed: list[str | None] = field(default_factory=list)
     stopped: list[str] = field(default_factory=list)
+    absent: tuple = ()
+    problem: object = None
     datapath: str = "kernel"
     refuses_stop: bool = False
     refuses_removal: bool = False
@@ -57,6 +61,7 @@ class FakeAgent(DirectClient):
     def status(self, _):
         report = sound_report()
         report = replace(report, encryption=replace(report.encryption, datapath=self.datapath))
+        report = replace(report, agent=replace(report.agent, problem=self.problem))
         peers = tuple(
             replace(peer, node=self.members.get(peer.name), reachable=peer.ourselves or peer.name in self.reachable)
             for peer in report.peers
@@ -76,6 +81,10 @@ class FakeAgent(DirectClient):
         return Changed()
 
     def kubelets_nodes(self, _):
+        return Changed()
+
+    def nodes_absent(self, request):
+        self.absent = request.nodes
         return Changed()
 
     def policies_failures(self, request):
@@ -141,6 +150,28 @@ def begin(monkeypatch):
         # Setting a restart reason ends the controller's thread.
         setup.node_controller.restart_reason = "founder"
         setup.cluster.end()
+
+
+def test_the_agent_learns_of_a_node_without_an_agent_before_it_dials_it(begin):
+    setup = begin(node("n1", "10.0.0.1"), node("n9", "10.0.0.9"))
+    setup.node_controller.start()
+    block_until(lambda: "10.0.0.9" in setup.agent.targets)
+    assert [(absent.name, absent.targets) for absent in setup.agent.absent] == [("n9", ("10.0.0.9:6783",))]
+
+
+@pytest.mark.parametrize("code", ["no-ring", "policies-outdated"])
+def test_a_first_start_that_is_stuck_stops_the_agent(begin, monkeypatch, tmp_path, code):
+    monkeypatch.setattr(first_start, "FIRST_WAIT_S", 0)
+    monkeypatch.setattr(informer, "FAILURES_MAX", 0)
+    monkeypatch.setattr(tempfile, "tempdir", str(tmp_path))
+    setup = begin(node("n1", "10.0.0.1"), own=replace(OWN, is_new=True))
+    setup.cluster.refused.add(NETWORK_POLICIES)
+    if code == "no-ring":
+        setup.agent.readiness = Readiness(ready=False, steps=(), known=0)
+        setup.agent.problem = NO_RING("there is no ring", remedy="wait")
+    setup.node_controller.start()
+    block_until(lambda: setup.agent.stopped == ["stuck"])
+    assert setup.node_controller.obstacle.code == code and not setup.ready
 
 
 def test_the_agent_connects_to_the_present_nodes(begin):

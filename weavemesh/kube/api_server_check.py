@@ -1,0 +1,175 @@
+"""Checks that this node's pods reach the API server, as CoreDNS and most controllers must.
+
+The agent's own requests prove nothing, because they may use another address, and stay outside the tunnel. A socket that
+is bound to the node's mesh address is routed and masqueraded as a pod's is.
+"""
+
+import socket
+import time
+from collections.abc import Callable, Collection, Iterable
+from contextlib import suppress
+from ipaddress import ip_address, ip_network
+from typing import Final
+
+from msgspec import Struct
+
+from weavemesh.access.nodes.advice import suggested_networks
+from weavemesh.base.problem import Problem
+from weavemesh.base.types import Endpoint, IPAddress, IPNetwork, overlap
+from weavemesh.kube import state_origin
+from weavemesh.kube.cluster_api import Cluster, ClusterError, jittered, root_cause, tls_context
+from weavemesh.mesh.directory.requests import NodesRequest
+from weavemesh.operations.status.codes import API_SERVER_UNREACHABLE
+
+SERVICE_PORT: Final = 443
+TIMEOUT_S: Final = 5.0
+INTERVAL_S: Final = 60.0
+"""Interval between checks while they succeed. Each costs the API server a TLS handshake."""
+RETRY_S: Final = 10.0
+"""Interval between checks while they fail, and while this node's addresses are unknown."""
+SERVERS_MAX: Final = 7
+"""Maximum number of API servers that are checked one by one."""
+
+
+class Facts(Struct, frozen=True, kw_only=True):
+    """What a check needs to know about this node and its cluster."""
+
+    node: str
+    mesh_addresses: tuple[IPAddress, ...]
+    cluster: NodesRequest
+    ranges: tuple[IPNetwork, ...] = ()
+    """The address ranges of the mesh."""
+    node_networks: tuple[IPNetwork, ...] = ()
+    namespace: str = "weavemesh"
+
+
+class ApiServerCheck:
+    """Connects to the API server as a pod would. Call `run` in a dedicated thread."""
+
+    def __init__(
+        self, facts: Callable[[], Facts | None], connected: Callable[[], Cluster], changed: Callable[[], None]
+    ) -> None:
+        """`facts` returns None until the nodes are known. `changed` is called when `problem` changes."""
+        self._facts, self._connected, self._changed = facts, connected, changed
+        self._failing_since: float | None = None
+        self.problem: Problem | None = None
+
+    def run(self) -> None:
+        """Repeat the check forever."""
+        while True:
+            time.sleep(jittered(INTERVAL_S if self.check(time.monotonic()) else RETRY_S))
+
+    def check(self, now: float) -> bool:
+        """Check once, update `problem`, and return whether pods are known to reach the API server."""
+        facts = self._facts()
+        problem, is_known = None, False
+        if facts is not None and (source := _source(facts)) is not None:
+            problem = _find_problem(facts, source)
+            is_known = problem is None or self._is_up()
+        if problem is None or not is_known:
+            self._failing_since = None
+        elif self._failing_since is None:
+            self._failing_since = now
+        is_overdue = self._failing_since is not None and now - self._failing_since >= API_SERVER_UNREACHABLE.grace_s
+        if (reported := problem if is_overdue else None) != self.problem:
+            self.problem = reported
+            self._changed()
+        return is_known and problem is None
+
+    def _is_up(self) -> bool:
+        """Return whether the API server serves the agent itself. If it does not, the pods' way is not to blame."""
+        try:
+            self._connected().check_ready()
+        except ClusterError:
+            return False
+        return True
+
+
+def handshake(source: IPAddress, server: Endpoint) -> str | None:
+    """Open and close a TLS connection to an API server of this cluster. Return why that fails, or None if it works.
+
+    The API server logs a connection that ends before or during the handshake, and audits each request. So the handshake
+    is completed, no request is sent, and the connection is shut down in order.
+    """
+    context = tls_context()
+    # The cluster's CA tells the API server from another machine with the same private address.
+    context.check_hostname = False
+    try:
+        context.load_verify_locations(state_origin.CA_FILE)
+        with (
+            socket.create_connection((str(server.address), server.port), TIMEOUT_S, (str(source), 0)) as connection,
+            context.wrap_socket(connection) as secured,
+            suppress(OSError),
+        ):
+            secured.unwrap()
+    except OSError as error:
+        return root_cause(error)
+    return None
+
+
+def _source(facts: Facts) -> IPAddress | None:
+    """Return this node's mesh address in the Service's address family, or None if it does not have that address yet."""
+    if not facts.cluster.api_service:
+        return None
+    version = ip_address(facts.cluster.api_service).version
+    for address in facts.mesh_addresses:
+        if address.version == version:
+            with suppress(OSError), socket.socket(socket.AF_INET6 if version == 6 else socket.AF_INET) as unused:
+                unused.bind((str(address), 0))
+                return address
+    return None
+
+
+def _find_problem(facts: Facts, source: IPAddress) -> Problem | None:
+    service = Endpoint(ip_address(facts.cluster.api_service), SERVICE_PORT)
+    addresses = sorted(facts.cluster.api_servers)[:SERVERS_MAX] if facts.cluster.api_port else []
+    servers = [Endpoint(ip_address(address), facts.cluster.api_port) for address in addresses]
+    through_service = handshake(source, service)
+    # kube-proxy picks one of several API servers at random, so one connection says nothing about the others.
+    if through_service is None and len(servers) < 2:
+        return None
+    for server in servers:
+        if (reason := handshake(source, server)) is not None:
+            which = "one of the API servers" if len(servers) > 1 else "the API server"
+            return API_SERVER_UNREACHABLE(
+                f"this node's pods cannot reach {which} at {server.text()}, to which the Service kubernetes leads: "
+                f"{reason}",
+                remedy=_remedy(facts, server),
+            )
+    if through_service is None:
+        return None
+    return API_SERVER_UNREACHABLE(
+        f"this node's pods cannot reach the API server at {service.text()}, the address of the Service kubernetes: "
+        f"{through_service}",
+        remedy="check that kube-proxy runs on this node, and that it reaches the API server",
+    )
+
+
+def _remedy(facts: Facts, server: Endpoint) -> str:
+    nodes = facts.cluster.nodes
+    firewalls = f"check that firewalls admit TCP from this node to {server.text()}"
+    name = next((name for name, node in nodes.items() if str(server.address) in node.internal), None)
+    if name is None:
+        return f"{firewalls}, or give the API server an --advertise-address that all nodes reach"
+    if name == facts.node:
+        return f"check that this node's firewall admits TCP from pods to {server.text()}"
+    if listed := _networks_with(server.address, facts.node_networks):
+        own = map(ip_address, nodes[facts.node].internal if facts.node in nodes else ())
+        if any(_networks_with(address, listed) for address in own):
+            return f"{firewalls}; if {name} is in another cloud, give each cloud its own --node-network"
+        return f"run `weavemesh why {name}` to check the tunnel, and check that the firewall of {name} admits the mesh"
+    avoid = (*facts.ranges, *map(ip_network, facts.cluster.service_ranges), ip_network(facts.cluster.api_service))
+    suggested = suggested_networks(nodes, own=facts.node, apart=[name], avoid=avoid)
+    if not suggested:
+        return f"{firewalls}; if {name} is in another cloud, list the clouds' private networks with --node-network"
+    missing = [network for network in suggested if not any(overlap(network, given) for given in facts.node_networks)]
+    value = ",".join(map(str, (*facts.node_networks, *missing)))
+    return (
+        f"if {name} is in another cloud, list the clouds' private networks, probably with `kubectl -n "
+        f"{facts.namespace} set env daemonset/weavemesh WEAVEMESH_NODE_NETWORK={value}`, and keep them in the "
+        f"manifest's --node-network (Helm: options.node-network); otherwise {firewalls}"
+    )
+
+
+def _networks_with(address: IPAddress, networks: Iterable[IPNetwork]) -> Collection[IPNetwork]:
+    return [network for network in networks if address in network]

@@ -156,6 +156,7 @@ def build_services(mesh: Assembly, *, on_ready: Callable[[str], None]) -> tuple[
         groups=multicast,
     )
     kubelets = KubeletService(host, kernel=kernel, probes=probes, addresses=pods.addresses)
+    nodes = NodeService(host)
     routes = RouteService(host, gateways=Gateways(host, probes=probes), tunnels=mesh.tunnels, pods=pods)
     dns = DnsService(host, addresses=pods.addresses, services=service_names)
     admin = AdminService(host, sources=sources, policy=policy, routes=routes, dns=dns)
@@ -204,7 +205,7 @@ def build_services(mesh: Assembly, *, on_ready: Callable[[str], None]) -> tuple[
         multicast,
         policy,
         kubelets,
-        NodeService(host),
+        nodes,
         ReachabilityCheck(host, kubelets=kubelets),
         routes,
         admin,
@@ -218,7 +219,7 @@ def build_services(mesh: Assembly, *, on_ready: Callable[[str], None]) -> tuple[
         MetricsService(config.metrics_addr, report=status.report),
         lifecycle,
         process,
-        HealthService(config.health_addr, progress=process.progress),
+        HealthService(config.health_addr, progress=process.progress, has_node_rules=nodes.has_rules),
         ApiServer(config.run_dir / SOCKET_NAME, services),
     ]
     return services, lifecycle, process

@@ -20,8 +20,15 @@ from weavemesh.base.unix_socket import accept_connection
 class HealthService(Service):
     """Runs the HTTP server for probes. It does nothing if `address` is None."""
 
-    def __init__(self, address: Endpoint | None, *, progress: Callable[[Poll], Awaitable[Readiness]]) -> None:
-        self._address, self._progress = address, progress
+    def __init__(
+        self,
+        address: Endpoint | None,
+        *,
+        progress: Callable[[Poll], Awaitable[Readiness]],
+        has_node_rules: Callable[[], bool] = lambda: True,
+    ) -> None:
+        """`has_node_rules` says whether the packets for other clouds' nodes are kept in the tunnel yet."""
+        self._address, self._progress, self._has_node_rules = address, progress, has_node_rules
         self._listener: socket.socket | None = None
 
     async def open(self) -> None:
@@ -48,6 +55,7 @@ class HealthService(Service):
             raise Refused(404, f"there is no {request.path} here", "ask for /livez or /readyz")
         # This needs a worker thread, so the liveness probe also fails if all of them hang.
         readiness = await self._progress(Poll())
-        if request.path == "/readyz" and (not readiness.ready or readiness.refusal is not None):
+        is_ready = readiness.ready and readiness.refusal is None and self._has_node_rules()
+        if request.path == "/readyz" and not is_ready:
             raise Refused(503, "this node is not ready", "run `weavemesh status`")
         return Answer(b"ok\n", content_type="text/plain")

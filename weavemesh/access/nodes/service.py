@@ -58,7 +58,8 @@ class NodeService(Service):
         self._table = NftTableGuard(NAME, takes_over=True)
         self._reconciler = Reconciler(self._reconcile, interval_s=INTERVAL_S)
         self._report = Report(host)
-        self._plan = Plan()
+        self._plan: Plan | None = None
+        """The last plan that the kernel has accepted."""
         self._own_networks = HostNetworks()
         self._is_host_changed = True
         self._needed: dependencies.Dependencies = {}
@@ -88,14 +89,13 @@ class NodeService(Service):
         if self._saved is not None:
             await self._reconciler.wait_attempted()
 
-    async def serving(self) -> None:
-        if self._networks:
-            await self._reconciler.passes.wait_until(lambda: self._saved)
-            await self._autosave.save_now()
+    def has_rules(self) -> bool:
+        """Return whether the kernel has the rules for the nodes, or needs none. The first rules need the API server."""
+        return self._plan is not None or not self._networks
 
     async def status(self) -> Mapping[str, object]:
         peers = self._host.peers.routes.nodes
-        tunnelled = self._plan.tunnelled.items()
+        tunnelled = self._plan.tunnelled.items() if self._plan else ()
         nodes = (TunnelledNode(node=node, address=str(address), peer=peers.get(address)) for address, node in tunnelled)
         return {"node_addresses": tuple(nodes)}
 
@@ -183,7 +183,7 @@ class NodeService(Service):
                 {address: PeerName(peer.name) if peer else None for address, peer in peer_at.items()}
             )
             self._report.update(planned)
-            if planned.tunnelled.keys() - self._plan.tunnelled.keys():
+            if planned.tunnelled.keys() - (self._plan or Plan()).tunnelled.keys():
                 await self._table.delete_stale()
             self._plan = planned
         self._saved = saved.Saved(

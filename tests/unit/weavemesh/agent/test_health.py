@@ -12,9 +12,11 @@ from weavemesh.base.errors import UserError
 from weavemesh.base.types import Endpoint
 
 
-def service_at(port, readiness):
+def service_at(port, readiness, **settings):
     return HealthService(
-        Endpoint.parse(f"127.0.0.1:{port}"), progress=lambda poll: readiness.wait(known=poll.known, wait_s=poll.wait_s)
+        Endpoint.parse(f"127.0.0.1:{port}"),
+        progress=lambda poll: readiness.wait(known=poll.known, wait_s=poll.wait_s),
+        **settings,
     )
 
 
@@ -31,7 +33,8 @@ async def test_an_agent_is_alive_throughout_and_ready_only_in_the_mesh():
     with socket.create_server(("127.0.0.1", 0)) as free:
         port = free.getsockname()[1]
     readiness = ReadinessLog()
-    service = service_at(port, readiness)
+    node_rules = asyncio.Event()
+    service = service_at(port, readiness, has_node_rules=node_rules.is_set)
 
     async def probes():
         return await status_of(port, "/livez"), await status_of(port, "/readyz")
@@ -41,6 +44,8 @@ async def test_an_agent_is_alive_throughout_and_ready_only_in_the_mesh():
         serving = group.create_task(service.run())
         assert await probes() == (200, 503)
         readiness.finish("ready")
+        assert await probes() == (200, 503)
+        node_rules.set()
         assert await probes() == (200, 200)
         readiness.refuse(codes.REFUSED("this host has left", remedy="reset it"))
         assert await probes() == (200, 503)

@@ -14,13 +14,18 @@ def node(*internal, external=()):
     return NodeAddresses(peer="p", internal=internal, addresses=(*internal, *external))
 
 
-def planned(nodes, endpoints, before=None):
+def planned(nodes, endpoints, before=None, **settings):
     tunnels = {
         name: Tunnel(endpoint=ip_address(endpoint), mesh_addresses=(ip_address(f"10.32.0.{name[1:]}"),))
         for name, endpoint in endpoints.items()
     }
     return plan(
-        nodes, tunnels=tunnels, own={ip_address(OWN)}, mesh=[ip_network("10.32.0.0/12")], before=before or Plan()
+        nodes,
+        tunnels=tunnels,
+        own={ip_address(OWN)},
+        mesh=[ip_network("10.32.0.0/12")],
+        before=before or Plan(),
+        **settings,
     )
 
 
@@ -36,6 +41,11 @@ def test_only_the_first_address_of_a_node_behind_a_nat_is_forwarded():
 @pytest.mark.parametrize("endpoints", [{}, {"n2": PRIVATE}, {"n2": "fd00::3"}])
 def test_a_node_without_a_tunnel_or_in_the_same_network_is_not_forwarded(endpoints):
     assert forwarded(planned({"n2": node(PRIVATE, "fd00::3")}, endpoints)) == {}
+
+
+def test_a_kubelet_that_the_node_networks_keep_from_being_reached_directly_is_forwarded():
+    result = planned({"n2": node(PRIVATE)}, {"n2": PRIVATE}, tunnelled={ip_address(PRIVATE)})
+    assert forwarded(result) == {PRIVATE: "10.32.0.2"}
 
 
 @pytest.mark.parametrize("address", [OWN, "127.0.0.1", "0.0.0.0", "169.254.1.1", "224.0.0.1", "10.32.0.9"])

@@ -41,6 +41,16 @@ def test_a_routed_network_belongs_only_to_its_gateway_and_is_unreachable_without
         assert kinds == (["device", "unreachable"] if any(allowed) else ["unreachable"])
 
 
+def test_a_nodes_address_belongs_to_its_peer_and_has_no_route_in_the_main_table():
+    address, cache = IPv4Network("172.22.0.12/32"), {}
+    inputs = replace(sample.plan_input({}, sample.peer(2), sample.peer(3)), mtus={sample.name(2): 1300})
+    for owner, allowed, mtus in ((2, [(address,), ()], [1300]), (3, [(), (address,)], [None]), (None, [(), ()], [])):
+        desired = plan(replace(inputs, nodes={address[0]: owner and sample.name(owner)}), cache)
+        assert [peer.allowed_ips for peer in desired.peers] == allowed
+        routes = [route for route in desired.routes if route.destination == address]
+        assert routes == [Route(address, "device", None, mtu, is_to_node=True) for mtu in mtus]
+
+
 def test_the_mtu_of_a_path_is_set_only_on_the_routes_of_that_peer():
     ranges = {2: "10.33.0.0/24", 3: "10.34.0.0/24", 4: "10.35.0.0/24"}
     mtus = {sample.name(2): 1232, sample.name(3): 1420, sample.name(4): 9000}

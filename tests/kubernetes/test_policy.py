@@ -215,7 +215,7 @@ def test_policies_for_the_whole_cluster_apply_soon_after_their_kind_is_installed
 # Nodes
 
 API_SERVER = "kube-system/kube-apiserver-n1"
-ADDRESSES = "jsonpath={.items[*].status.podIPs[*].ip}"
+UNUSED_PORT = 9000
 ON_N3 = 'jsonpath={.items[?(@.spec.nodeName=="n3")].metadata.name}'
 
 
@@ -226,17 +226,15 @@ def advised_rule(shop, client, server, port):
     return yaml.safe_load(rules[0])
 
 
-def wait_for_nodes(shop, server, wanted, *, port=WEB_PORT):
+def wait_for_nodes(shop, server, wanted):
     """Wait until exactly the wanted nodes reach the pod, in both address families."""
-    addresses = shop.cluster.kubectl(
-        "get", "pod", "-A", f"--field-selector=metadata.name={server.name}", "-o", ADDRESSES
-    )
-    assert len(addresses.split()) == 2
-    tries = [(name, address) for name in shop.cluster.nodes for address in addresses.split()]
+    addresses = re.findall(r"inet6? ([^/ ]+)", server.run("ip", "address", "show", "scope", "global").stdout)
+    assert len(addresses) == 2
+    tries = [(name, address) for name in shop.cluster.nodes for address in addresses]
 
     def is_right(attempt):
         name, address = attempt
-        return shop.cluster.nodes[name].machine.reaches(address, port, seconds=2) == (name in wanted)
+        return shop.cluster.nodes[name].machine.reaches(address, UNUSED_PORT, seconds=2) == (name in wanted)
 
     def are_right():
         with ThreadPoolExecutor(len(tries)) as pool:
@@ -264,43 +262,51 @@ def test_the_advised_rule_lets_pods_reach_the_api_server(shop):
     assert not client.network.reaches(shop.cluster.nodes["n3"].address, 6443, seconds=2)
 
 
-def test_the_rule_of_the_guide_admits_the_control_plane(shop):
+def test_the_rule_of_the_guide_admits_the_control_plane_and_the_clients_of_its_node_ports(shop):
+    cluster, nodes = shop.cluster, shop.cluster.nodes
     (policy,) = (yaml.safe_load(block.text) for block in blocks(PAGE) if block.heading == "Nodes")
-    pods = web("webhook", replicas=1, node="n2")
-    pods["metadata"]["namespace"] = "shop"
-    shop.cluster.kubectl("create", "namespace", "shop")
-    (webhook,) = start_pods(shop.cluster, pods)
-    apply(shop.cluster, policy)
-    wait_for_nodes(shop, webhook, {"n1", "n2"}, port=8443)
-    delete(shop.cluster, pods)
+    pods, published = web("webhook", replicas=1, node="n2", port=8443), service("webhook", node_port=True)
+    published["spec"]["ports"][0] |= {"targetPort": 8443, "nodePort": 30443}
+    pods["metadata"]["namespace"] = published["metadata"]["namespace"] = policy["metadata"]["namespace"]
+    (webhook,) = start_pods(cluster, pods, published)
+    client = shop.clients[1]
+    wait_until(lambda: client.reaches(nodes["n3"].address, port=30443), what="the node port")
+    apply(cluster, policy)
+    wait_until(lambda: not client.reaches(nodes["n3"].address, port=30443), what="the webhook to be closed")
+    assert not shop.clients[0].reaches(webhook.address, port=8443)
+    wait_until(lambda: client.reaches(nodes["n1"].address, port=30443), what="the control plane's node port")
+    proxied = f"/api/v1/namespaces/shop/pods/{webhook.name}:8443/proxy/hostname"
+    assert cluster.kubectl("get", "--raw", proxied).strip() == webhook.name
+    assert "ingress is allowed" in shop.mesh.run("n3", "why", API_SERVER, "shop/webhook", "tcp/80")
+    delete(cluster, pods, published)
 
 
 def test_the_advised_rule_admits_nodes_that_join_later(shop):
     """This test comes last, because it leaves a fourth node."""
     cluster, server = shop.cluster, shop.servers[1]
     apply(cluster, network_policy("deny", DENY_ALL))
-    wait_for_nodes(shop, server, {"n2"}, port=9000)
-    rule = advised_rule(shop, API_SERVER, server.name, 9000)
+    wait_for_nodes(shop, server, {"n2"})
+    rule = advised_rule(shop, API_SERVER, server.name, UNUSED_PORT)
     apply(cluster, network_policy("deny", DENY_ALL | {"ingress": [rule]}))
-    wait_for_nodes(shop, server, {"n1", "n2"}, port=9000)
-    assert "ingress is allowed" in shop.mesh.run("n3", "why", API_SERVER, server.name, "tcp/9000")
+    wait_for_nodes(shop, server, {"n1", "n2"})
+    assert "ingress is allowed" in shop.mesh.run("n3", "why", API_SERVER, server.name, f"tcp/{UNUSED_PORT}")
 
     cluster.start_node("n4")
     cluster.wait_for_nodes()
     shop.mesh.wait_for_peers(4)
     cluster.kubectl("label", "node", "n4", "node-role.kubernetes.io/control-plane=")
-    wait_for_nodes(shop, server, {"n1", "n2", "n4"}, port=9000)
+    wait_for_nodes(shop, server, {"n1", "n2", "n4"})
 
     proxy = cluster.kubectl("-n", "kube-system", "get", "pod", "-l", "k8s-app=kube-proxy", "-o", ON_N3)
-    rule = advised_rule(shop, f"kube-system/{proxy}", server.name, 9000)
+    rule = advised_rule(shop, f"kube-system/{proxy}", server.name, UNUSED_PORT)
     apply(cluster, network_policy("deny", DENY_ALL | {"ingress": [rule]}))
-    wait_for_nodes(shop, server, set(cluster.nodes), port=9000)
-    assert not shop.clients[0].network.reaches(server.address, 9000, seconds=2)
+    wait_for_nodes(shop, server, set(cluster.nodes))
+    assert not shop.clients[0].network.reaches(server.address, UNUSED_PORT, seconds=2)
 
     cluster.control.stop_api()
     try:
         shop.mesh.wait_for_restart("n2", shop.mesh.kill_agent("n2"))
-        wait_for_nodes(shop, server, set(cluster.nodes), port=9000)
-        assert not shop.clients[0].network.reaches(server.address, 9000, seconds=2)
+        wait_for_nodes(shop, server, set(cluster.nodes))
+        assert not shop.clients[0].network.reaches(server.address, UNUSED_PORT, seconds=2)
     finally:
         cluster.control.start_api()

@@ -84,8 +84,10 @@ class _Question:
         namespace = self._namespaces.get(self._client, self._client.rpartition("/")[0])
         if service := find_service(self._cluster(), server, namespace=namespace):
             return self._to_service(service)
-        if (end := self._node_end(server)) is None or end.address == server:
+        if (end := self._node_end(server)) is None:
             return self._explain(server, self._port)
+        if end.address == server:
+            return self._to_address(server, self._port, end)
         note = f"{server} belongs to the node {end.node}, and has its address {end.address}"
         return [note, *self._to_address(end.address, self._port, end)]
 
@@ -116,6 +118,8 @@ class _Question:
         return self._to_address(backend.address, backend.port, end)
 
     def _to_address(self, address: str, port: Port | None, end: NodeEnd | None) -> list[str]:
+        if port is None and end is not None:
+            return [f"{address} is an address of the node {end.node}; add a port to see whether a tunnel leads there"]
         if port is None and not self._is_in_mesh(address):
             return [f"{address} is outside the mesh, so packets to it use no tunnel"]
         return self._explain(address, port, end)

@@ -105,6 +105,14 @@ class Endpoints:
         route = self._peers.routes.tunnelled(address)
         return (self._directory.nickname(route.gateway) or route.gateway) if route and route.gateway else None
 
+    def node_route(self, address: IPAddress) -> str | None:
+        """Return a sentence about this host's packets to a node in another cloud, or None for any other address."""
+        if address not in self._peers.routes.nodes:
+            return None
+        if (peer := self._peers.routes.nodes[address]) is None:
+            return f"no tunnel leads to the node with the address {address}, so packets do not arrive"
+        return f"packets to {address} go through the tunnel to {self._directory.display_name(peer)}"
+
     def name_asked(self, pod: IPAddress, address: IPAddress) -> str | None:
         """Return the domain name that a local pod recently resolved to `address`, even a name that is in no policy."""
         return self._domains.name_asked(pod, address)

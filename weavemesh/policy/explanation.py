@@ -282,6 +282,8 @@ class Explanation:
         if (host := self._host_of(client)) != self._own_name:
             no_tunnel = f"this host knows no gateway for packets to {server.address}"
             return [f"{no_tunnel}; they follow the routes of {self._display_name(host) if host else 'their host'}"]
+        if to_node := self._endpoints.node_route(server.address):
+            return [to_node]
         if has_route([str(server.address)]):
             return [f"{no_tunnel}; they follow the routes of this host"]
         return [f"{no_tunnel}, and this host has no route to it, so they do not arrive"]

@@ -67,6 +67,7 @@ class PolicyParts:
         self.domains = DomainService(
             directory, peers, pool, folder=host.folder, tunnel="wm0", policy_table=kernel_table.NAME, mesh_dns=None
         )
+        self.peers = peers
         self.nodes = NodeTable(mesh, peers, pool, own_node=config.node)
         self.sources = PolicySources(
             config, directory=directory, peers=peers, mesh=mesh, nodes=self.nodes, folder=host.state

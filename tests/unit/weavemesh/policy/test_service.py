@@ -97,6 +97,15 @@ def test_the_advice_for_a_node_of_this_cluster_selects_nodes(tmp_path, cluster):
     asyncio.run(host.run(scenario))
 
 
+def test_the_address_of_a_node_in_another_cloud_is_behind_a_tunnel(tmp_path):
+    async def check(parts):
+        parts.peers.routes.set_nodes({IPv4Address("198.51.100.2"): OTHER, IPv4Address("198.51.100.3"): None})
+        assert "go through the tunnel to" in (await judged(parts, "db", "198.51.100.2")).notes[-1]
+        assert (await judged(parts, "db", "198.51.100.3")).notes[-1].endswith("so packets do not arrive")
+
+    asked(tmp_path, check)
+
+
 def test_the_policies_of_another_cluster_are_unknown(tmp_path):
     async def check(parts):
         egress = (await judged(parts, str(FAR), str(DB))).egress

@@ -6,9 +6,11 @@ from ipaddress import ip_interface
 
 import pytest
 
+from tests.toolkit.agent import file_of
 from tests.toolkit.containerd import prepare_plugins
 from tests.toolkit.lab import Machine, wait_until
-from tests.toolkit.libcni import KNOWN, CniFailed, Libcni
+from tests.toolkit.libcni import BIN_DIR, KNOWN, CniFailed, Libcni
+from weavemesh.containers.cni import installation
 
 pytestmark = [pytest.mark.root, pytest.mark.timeout(600)]
 
@@ -149,6 +151,20 @@ def test_a_later_plugin_fails(node):
     with pytest.raises(CniFailed, match="tuning ADD"):
         cni.add("c1", node.netns("a"))
     assert cni.cache == {}
+
+
+def test_a_chained_plugin_still_runs_after_a_node_has_updated_its_configuration(node, tmp_path):
+    tuning = {"type": "tuning", "sysctl": {"net.core.somaxconn": "77"}}
+    config = tmp_path / "10-weavemesh.conflist"
+    config.write_text(json.dumps({"cniVersion": "0.4.0", "plugins": [{"type": "weavemesh"}, tuning]}))
+    chain, _ = installation.chained_plugins(file_of(node.machine, BIN_DIR))
+    installation.update_configuration(tmp_path, chain=chain)
+    updated = json.loads(config.read_text())
+    assert [plugin["type"] for plugin in updated["plugins"]] == ["weavemesh", "portmap", "bandwidth", "tuning"]
+    cni = Libcni(node.machine, updated["plugins"], name=updated["name"], version=updated["cniVersion"])
+    cni.add("c1", node.netns("a"))
+    assert node.inside("a", "cat", "/proc/sys/net/core/somaxconn") == "77\n"
+    cni.delete("c1")
 
 
 def test_later_in_a_chain(node, far):

@@ -45,7 +45,7 @@ def agent(cli: Invocation, *, state_dir: str | None, bin_dir: str, conf_dir: str
             installation.install_executables(executables) + installation.install_loopback(executables)
         ),
         configuration=lambda: print_steps(
-            [*missing.values(), *installation.install_configuration(configurations, force=True, chain=chain)]
+            [*missing.values(), *installation.update_configuration(configurations, chain=chain)]
         ),
         missing_plugins=tuple(missing),
     )

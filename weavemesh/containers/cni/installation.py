@@ -8,7 +8,8 @@ Container runtimes may be running at the same time, so the order and the method 
 - The configuration is put in place by a rename within its directory. containerd would not notice a new link, or a file
   that is moved in from another directory.
 
-Files of other software, and files that a user has modified, are left alone.
+Files of other software, and files that a user has modified, are left alone. On Kubernetes, the agent updates its own
+entries in the configuration, and keeps the plugins that other software has added, such as those of a service mesh.
 
 The configuration uses the older CNI version 0.4.0, because its version must be one that the runtime and every plugin in
 the chain support. See docs/guides/container-runtimes.md.
@@ -27,6 +28,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from contextlib import suppress
 from itertools import combinations
 from pathlib import Path
+from typing import Any
 
 import weavemesh
 from weavemesh.base.codes import DISK_UNWRITABLE
@@ -70,6 +72,8 @@ order, so any other network takes precedence over this name.
 """
 _LEGACY_CONFIG = {"cniVersion": "1.0.0", "cniVersions": ["0.3.1", "0.4.0", "1.0.0", "1.1.0"], "name": NAME}
 """The configuration that weavemesh 0.1.0 installs, without its list of plugins."""
+_OWN_KEYS = ("cniVersion", "cniVersions", "name", "disableCheck", "plugins")
+"""The keys of the configuration that any release writes."""
 _TEMPORARY = ".weavemesh-new-"
 """Name prefix of temporary files. Runtimes do not load these files, because their names have no known suffix."""
 _STALE_S = 60.0
@@ -177,12 +181,71 @@ def install_configuration(conf_dir: Path, *, force: bool, chain: Sequence[Mappin
         else:
             sentences = [_install_file(config, _content(chain), mode=0o644)]
         (conf_dir / RETIRED).unlink(missing_ok=True)
-        others = [path.name for path in _configurations(conf_dir) if path.name < config.name]
+        return sentences + _precedence_warning(config)
     except OSError as error:
         raise _unwritable(conf_dir, error) from error
-    if others:
-        sentences.append(f"{conf_dir} also contains {', '.join(others)}, which runtimes use instead")
-    return sentences
+
+
+def update_configuration(conf_dir: Path, *, chain: Sequence[Mapping[str, object]]) -> list[str]:
+    """Install the configuration of a Kubernetes node, or replace only weavemesh's own entries in the existing one.
+
+    Istio and Linkerd add their plugins to this file, and a pod that starts without them is outside the service mesh.
+    Return messages that say what was done. Raises UserError if `conf_dir` cannot be written.
+    """
+    config, retired = conf_dir / _first_existing(CONFIGURATIONS).name, conf_dir / RETIRED
+    content, mode, sentences = _content(chain), 0o644, []
+    try:
+        conf_dir.mkdir(parents=True, exist_ok=True)
+        _remove_stale_temp_files(conf_dir)
+        # After an abandoned uninstall, the other plugins are in the retired file.
+        if (source := config if config.exists() else retired).exists():
+            existing, own = _read_object(source) or {}, json.loads(content)
+            if (merged := _merge(existing, own)) is None:
+                sentences.append(f"{source} is damaged; restart the installers of any plugins that were chained in it")
+            elif merged != own:
+                # Other entries may hold credentials, so the mode stays. So does the text if nothing has changed,
+                # because other installers watch the file.
+                content = source.read_bytes() if merged == existing else _encode(merged)
+                mode = stat.S_IMODE(source.stat().st_mode)
+        sentences.append(_install_file(config, content, mode=mode))
+        retired.unlink(missing_ok=True)
+        return sentences + _precedence_warning(config)
+    except OSError as error:
+        raise _unwritable(conf_dir, error) from error
+
+
+def _merge(existing: Mapping[str, Any], own: Mapping[str, Any]) -> dict[str, Any] | None:
+    """Return `own` with the plugins and keys that others have added, or None if `existing` does not call weavemesh.
+
+    All plugins keep their order. A standard plugin with other settings than ours is not ours, and is not added twice.
+    """
+    listed = existing.get("plugins")
+    if not isinstance(listed, list):
+        return None
+    main, *chain = own["plugins"]
+    missing = [plugin for plugin in _chain(CHAINED_PLUGINS) if plugin not in chain]
+    plugins = [
+        main if plugin["type"] == NAME else plugin
+        for plugin in listed
+        if isinstance(plugin, dict) and "type" in plugin and plugin not in missing
+    ]
+    if main not in plugins:
+        return None
+    position = plugins.index(main)
+    for plugin in chain:
+        kinds = [other["type"] for other in plugins]
+        if plugin["type"] in kinds:
+            position = max(position, kinds.index(plugin["type"]))
+        else:
+            position += 1
+            plugins.insert(position, plugin)
+    added = {key: value for key, value in existing.items() if key not in _OWN_KEYS}
+    return {**own, **added, "plugins": plugins}
+
+
+def _precedence_warning(config: Path) -> list[str]:
+    others = [path.name for path in _configurations(config.parent) if path.name < config.name]
+    return [f"{config.parent} also contains {', '.join(others)}, which runtimes use instead"] if others else []
 
 
 def chained_plugins(bin_dir: Path, *, in_container: bool = False) -> tuple[list[Mapping[str, object]], dict[str, str]]:
@@ -219,7 +282,11 @@ def _content(chain: Sequence[Mapping[str, object]]) -> bytes:
     # Disable CHECK, because CRI-O starts a pod only if CHECK succeeds, and the chained plugins have bugs: bandwidth 1.3
     # crashes when it checks a pod without limits, and portmap 1.1 fails when it checks a pod with IPv6.
     parsed |= {"disableCheck": True, "plugins": [*parsed.get("plugins", ()), *chain]}
-    return json.dumps(parsed, indent=2).encode() + b"\n"
+    return _encode(parsed)
+
+
+def _encode(config: Mapping[str, object]) -> bytes:
+    return json.dumps(config, indent=2).encode() + b"\n"
 
 
 def _is_unmodified(config: Path, installed: Sequence[Mapping[str, object]]) -> bool:
@@ -284,7 +351,7 @@ def retire_configuration(conf_dir: Path) -> list[str]:
     try:
         if not config.exists():
             return []
-        _install_file(retired, config.read_bytes(), mode=0o644)
+        _install_file(retired, config.read_bytes(), mode=stat.S_IMODE(config.stat().st_mode))
         config.unlink()
     except OSError as error:
         raise _unwritable(conf_dir, error) from error

@@ -177,7 +177,8 @@ def test_pods_of_a_headless_service_have_names_that_policies_and_why_know(named)
     start(named.west1, "uid-west/n2", "west")
     describe(named.west1, "web", exports=None)
     near, far = (f"web-0.api.demo.{cluster}.svc.mesh.internal" for cluster in ("east", "west"))
-    query, records = ("SRV", "_sql._tcp.api.demo.svc.mesh.internal"), [f"0 1 {PORT} {name}." for name in (near, far)]
+    aliases = [f"web-0.{cluster}.api.demo.svc.mesh.internal" for cluster in ("east", "west")]
+    query, records = ("SRV", "_sql._tcp.api.demo.svc.mesh.internal"), [f"0 1 {PORT} {name}." for name in aliases]
     wait_until(lambda: dig(*query) == dig("+tcp", *query) == records, what="both SRV records")
     assert dig("-x", str(named.far.ipv6)) == [f"{far}."]
     assert f"tcp/80 is probably closed: the pod serves tcp/{PORT}" in why("api.demo.svc.mesh.internal", 80)
@@ -189,6 +190,10 @@ def test_pods_of_a_headless_service_have_names_that_policies_and_why_know(named)
     apply(named.east1, {"tier": "Admin", "priority": 1, "subject": {"namespaces": {}}, "egress": rules})
     assert "egress is allowed" in why(far, PORT) and "egress is denied" in why(near, PORT)
     assert named.db.reaches(*dig(far), PORT, seconds=10) and not named.db.reaches(*dig(near), PORT, seconds=0.3)
+    rules[0]["to"] = [{"domainNames": ["*.east.api.demo.svc.mesh.internal"]}]
+    apply(named.east1, {"tier": "Admin", "priority": 1, "subject": {"namespaces": {}}, "egress": rules})
+    assert "egress is allowed" in why(aliases[0], PORT) and "egress is denied" in why(aliases[1], PORT)
+    assert named.db.reaches(*dig(aliases[0]), PORT, seconds=10)
 
 
 def test_commands_show_the_cluster_and_prefer_their_own(named):

@@ -71,6 +71,7 @@ class Documents(MeshService):
         """The nicknames of the other hosts."""
         self.clusters: dict[PeerName, Cluster] = {}
         """The clusters that they claim."""
+        self.versions: dict[PeerName, str] = {}
         self.core = cast(
             "Mesh",
             SimpleNamespace(
@@ -88,7 +89,7 @@ class Documents(MeshService):
     def _other(self, name: PeerName) -> SimpleNamespace | None:
         if name not in self.members:
             return None
-        summary = _summary(self.members[name], self.clusters.get(name))
+        summary = _summary(self.members[name], self.clusters.get(name), self.versions.get(name, "0.1.0"))
         return SimpleNamespace(
             name=name, reachable=name in self.reachable, is_member=True, found_instead=None, summary=summary
         )
@@ -145,10 +146,11 @@ class Host:
 
 
 @cache
-def _summary(nickname: str, cluster: Cluster | None) -> bytes:
+def _summary(nickname: str, cluster: Cluster | None, version: str) -> bytes:
     return replace(
         Summary.decode(said(LinkedPeer(MemoryNetwork(), "x"), address=None).summary),
         nickname=nickname,
+        version=version,
         node=cluster and f"{cluster.id}/{nickname}",
         cluster=cluster and cluster.name,
     ).encode()

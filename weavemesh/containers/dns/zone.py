@@ -247,14 +247,8 @@ class Zone:
         if not (match := _SRV_NAME.fullmatch(self._name(question) or "")):
             return None
         port_name, protocol, service = match.groups()
-        values = set()
-        for target, ports in self._directory.exports.targets(service):
-            named = (port for port in ports if port.name and port_name in (None, port.name))
-            port = next(
-                (port for port in named if port.protocol.lower() == protocol) if protocol else iter(ports), None
-            )
-            if port and (full_name := self._full_name(target)):
-                values.add(f"0 1 {port.number} {full_name}")
+        targets = self._directory.exports.targets(service, port_name=port_name, protocol=protocol)
+        values = {f"0 1 {port} {name}" for target, port in targets if (name := self._full_name(target))}
         has_records = question.kind == RdataType.SRV and (port_name or not protocol)
         return Records(frozenset(values if has_records else ())) if values else None
 

@@ -35,6 +35,8 @@ UNCACHED_HOSTS_MAX: Final = 32
 Selecting addresses from 1,000 hosts takes 1 ms.
 """
 CACHE_TTL_S: Final = 1.0
+_ALIASES_SINCE: Final = (0, 6, 0)
+"""The first release that resolves POD.CLUSTER.SERVICE.NAMESPACE.svc."""
 
 _Address = tuple[int, bool]
 """An IPv4 address, and whether its entry also has an IPv6 address."""
@@ -84,6 +86,7 @@ class Lookup:
         """Resolve one kind of name. The result is empty for the mesh file and for kinds that depend on the client."""
         match source:
             case "export":
+                name = self.indexed_name(name)
                 addresses = self._match(export_key(name), needs_agent=True).addresses
                 if not addresses and self._may_name_pod(name):
                     addresses = self._match(export_key(name, is_pod=True), needs_agent=True).addresses
@@ -103,6 +106,34 @@ class Lookup:
         if is_pod and not self._may_name_pod(name):
             return False
         return not self._presence.has_lost_agent(peer) or peer in self._exporters(export_key(name, is_pod=is_pod))
+
+    def indexed_name(self, name: str) -> str:
+        """Return the pod name that an `alias` stands for. Any other name is returned unchanged.
+
+        An alias has as many labels as POD.SERVICE.NAMESPACE.CLUSTER.svc. That reading wins whenever the cluster exists,
+        even without a ready pod, so that a pod in one namespace never answers for a pod in another.
+        """
+        match name.split("."):
+            case [pod, cluster, service, namespace, "svc"] if self._has_alias(cluster, namespace=namespace):
+                return f"{pod}.{service}.{namespace}.{cluster}.svc"
+        return name
+
+    def alias(self, name: str) -> str | None:
+        """Return POD.CLUSTER.SERVICE.NAMESPACE.svc for POD.SERVICE.NAMESPACE.CLUSTER.svc, or None if it has no alias.
+
+        The alias lies below the Service's name in all clusters, as in the Multi-Cluster Services API.
+        """
+        match name.split("."):
+            case [pod, service, namespace, cluster, "svc"] if self._has_alias(cluster, namespace=namespace):
+                return f"{pod}.{cluster}.{service}.{namespace}.svc"
+        return None
+
+    def _has_alias(self, cluster: str, *, namespace: str) -> bool:
+        return self._hosts.is_cluster(cluster) and not self._hosts.is_cluster(namespace)
+
+    def all_nodes_resolve_aliases(self) -> bool:
+        """Return whether a client can resolve an `alias` although CoreDNS may send its next query to another node."""
+        return not any(map(self._presence.is_up, self._clusters.nodes_older_than(_ALIASES_SINCE)))
 
     def _may_name_pod(self, name: str) -> bool:
         """SERVICE.NAMESPACE.CLUSTER.svc is never read as POD.SERVICE.NAMESPACE.svc, even without a ready pod."""
@@ -154,6 +185,9 @@ class Lookup:
         if any(not rest or self._has(peer, parent_key(rest)) for peer in self._hosts_called(last)):
             return True
         key = parent_key(name)
+        match name.split("."):
+            case [cluster, service, namespace, "svc"] if self._has_alias(cluster, namespace=namespace):
+                key = export_key(f"{service}.{namespace}.{cluster}.svc")
         return any(self._has(peer, key) for peer in self._index.candidates(key)) or self._hosts.is_cluster(name)
 
     def _has(self, peer: PeerName, key: int) -> bool:

@@ -209,7 +209,8 @@ class Directory(Service):
                 *self._index.candidates(key_of(spelling)),
                 *self._index.candidates(key_of(spelling, is_outside=True)),
             )
-        hosts += (*self._index.candidates(export_key(name)), *self._index.candidates(export_key(name, is_pod=True)))
+        hosts += self._index.candidates(export_key(name))
+        hosts += self._index.candidates(export_key(self.lookup.indexed_name(name), is_pod=True))
         labels = name.split(".")
         hosts += (peer for start in range(len(labels)) for peer in self.host_names.find(".".join(labels[start:])))
         if self.clusters.are_several and len(labels) > 1:

@@ -6,8 +6,10 @@ import dns.message
 import dns.rcode
 import pytest
 
+from tests.unit.weavemesh import directory_host
 from tests.unit.weavemesh.directory_host import FAR, LIAR, LIARS_BLOCK, OTHER, OTHER_BLOCK, OWN_BLOCK, ULA, Host
 from tests.unit.weavemesh.sample_pool import UNIVERSE
+from weavemesh import __version__
 from weavemesh.containers.dns.server import _encode_truncated
 from weavemesh.containers.dns.service_names import ServiceNames
 from weavemesh.containers.dns.zone import Zone
@@ -29,11 +31,13 @@ def pod(address, *, namespace="shop", is_dual=False, ports=PORTS, **hostnames):
 class Mesh:
     def __init__(self, host, directory):
         self.host, host.documents.reachable = host, (OTHER, LIAR)
+        self.directory = directory
         self.zone = Zone(directory, services=ServiceNames(directory), domain="mesh.internal", mesh=lambda: (UNIVERSE,))
 
-    def publish(self, peer, cluster, *pods):
+    def publish(self, peer, cluster, *pods, cluster_id=None, version=__version__):
         host = self.host
-        host.documents.members[peer], host.documents.clusters[peer] = "n1", Cluster(peer, cluster or None)
+        host.documents.members[peer], host.documents.versions[peer] = "n1", version
+        host.documents.clusters[peer] = Cluster(cluster_id or peer, cluster or None)
         host.table.answered(peer)
         host.table.changed(peer)
         host.table._call_watchers()
@@ -52,11 +56,11 @@ class Mesh:
 
 @pytest.fixture
 def play(tmp_path):
-    def run(scenario):
+    def run(scenario, **options):
         async def main(directory, _):
             scenario(Mesh(host, directory))
 
-        host = Host(tmp_path)
+        host = Host(tmp_path, **options)
         asyncio.run(host.run(main))
 
     return run
@@ -77,9 +81,19 @@ def play(tmp_path):
         (FAR6, "PTR", ["db-0.db.shop.west"]),
         (FAR + 1, "PTR", ["10-32-0-71.all.shop.west"]),
         (THIRD, "PTR", ["db-0.db.shop"]),
-        ("_sql._tcp.db.shop", "SRV", ["0 1 5432 db-0.db.shop", "0 1 5432 db-0.db.shop.west"]),
+        ("_sql._tcp.db.shop", "SRV", ["0 1 5432 db-0.db.shop", "0 1 5432 db-0.west.db.shop"]),
         ("_sql._tcp.db.shop.west", "SRV", ["0 1 5432 db-0.db.shop.west"]),
-        ("_sql._tcp.api.shop", "SRV", ["0 1 5432 api.shop.west"]),
+        ("_sql._tcp.api.shop", "SRV", ["0 1 5432 api.shop"]),
+        ("_sql._tcp.api.shop.west", "SRV", ["0 1 5432 api.shop.west"]),
+        ("db.shop", "SRV", ["0 1 5432 db-0.db.shop", "0 1 5432 db-0.west.db.shop"]),
+        ("DB-0.west.db.shop", "A", [FAR]),
+        ("db-0.west.db.shop", "AAAA", [FAR6]),
+        ("db-0.west.db.shop", "SRV", []),
+        ("10-32-0-71.west.all.shop", "A", [FAR + 1]),
+        ("db-1.west.db.shop", "A", None),
+        ("db-0.east.db.shop", "A", None),
+        ("west.db.shop", "A", []),
+        ("west.none.shop", "A", None),
         ("db.shop.west", "SRV", ["0 1 5432 db-0.db.shop.west"]),
         ("_sql._tcp.db.shop", "A", []),
         ("_tcp.db.shop", "SRV", []),
@@ -103,6 +117,56 @@ def test_a_pod_never_gets_the_name_of_a_clusters_service(play):
     def scenario(mesh):
         mesh.publish(OTHER, "west", pod(FAR, namespace="west", shop="db"))
         assert (mesh.find("db.shop.west"), mesh.find("db.shop.west.west")) == (None, [str(FAR)])
+
+    play(scenario)
+
+
+def test_an_alias_never_takes_the_name_of_a_pod_in_another_namespace(play):
+    def scenario(mesh):
+        mesh.publish(OTHER, "east", pod(FAR, namespace="west", db="db-0"))
+        mesh.publish(LIAR, "west", pod(THIRD, namespace="db", east="db-0"))
+        assert mesh.find("db-0.east.db.west") == [str(THIRD)]
+        assert mesh.find("_sql._tcp.db.west", "SRV") == ["0 1 5432 db-0.db.west.east"]
+        mesh.publish(LIAR, "west")
+        assert mesh.find("db-0.east.db.west") is None
+
+    play(scenario)
+
+
+def test_clusters_with_different_target_ports_get_a_record_each(play):
+    def scenario(mesh):
+        web = NamedPort("web", "TCP", 80)
+        mesh.publish(OTHER, "east", pod(FAR, ports=(NamedPort("sql", "TCP", 1), web), api=None))
+        mesh.publish(LIAR, "west", pod(THIRD, ports=(NamedPort("sql", "TCP", 2), web), api=None))
+        assert mesh.find("_sql._tcp.api.shop", "SRV") == ["0 1 1 api.shop.east", "0 1 2 api.shop.west"]
+        assert mesh.find("_web._tcp.api.shop", "SRV") == ["0 1 80 api.shop"]
+
+    play(scenario)
+
+
+@pytest.mark.parametrize(
+    ("cluster_id", "version", "target"),
+    [
+        (directory_host.CLUSTER, "0.5.0", "db-0.db.shop.west"),
+        (directory_host.CLUSTER, "0.6.0.dev1+g1a2b3c4", "db-0.west.db.shop"),
+        ("another", "0.5.0", "db-0.west.db.shop"),
+    ],
+)
+def test_a_target_resolves_on_every_node_that_coredns_may_ask(play, cluster_id, version, target):
+    def scenario(mesh):
+        mesh.publish(OTHER, "west", pod(FAR, db="db-0"), version="0.5.0")
+        mesh.publish(LIAR, "east", cluster_id=cluster_id, version=version)
+        assert mesh.find("_sql._tcp.db.shop", "SRV") == [f"0 1 5432 {target}"]
+        assert mesh.find("db-0.west.db.shop") == mesh.find("db-0.db.shop.west") == [str(FAR)]
+
+    play(scenario, is_node=True, cluster_name="east")
+
+
+def test_commands_know_an_alias(play):
+    def scenario(mesh):
+        mesh.publish(OTHER, "west", pod(FAR, db="db-0"))
+        assert OTHER in mesh.directory.hosts_for("db-0.west.db.shop.svc.mesh.internal")
+        assert "db-0.west.db.shop.svc" in mesh.directory.exports.on(OTHER)[int(FAR)][0].names
 
     play(scenario)
 
@@ -134,6 +198,6 @@ def test_a_service_with_many_ports_leaves_the_document_valid(play):
     def scenario(mesh):
         ports = tuple(NamedPort(f"p{number}", "TCP", number) for number in range(1, 1000))
         mesh.publish(OTHER, "west", pod(FAR, ports=ports, db="db-0"))
-        assert mesh.find("_p64._tcp.db.shop", "SRV") == ["0 1 64 db-0.db.shop.west"]
+        assert mesh.find("_p64._tcp.db.shop", "SRV") == ["0 1 64 db-0.west.db.shop"]
 
     play(scenario)

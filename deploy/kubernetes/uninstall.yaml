@@ -1,14 +1,10 @@
-# Removes weavemesh from all nodes. Follow this order (docs/guides/kubernetes.md, "Uninstall"):
-#   1. Install the next network, if there is one.
-#   2. kubectl -n weavemesh delete daemonset weavemesh
-#   3. kubectl apply -f uninstall.yaml
-#      New pods then use the next network. Replace all other pods now. Each node waits until its pods in the old network
-#      are deleted, because this needs the CNI configuration and the executable. Then it removes everything.
-#   4. kubectl -n weavemesh rollout status daemonset/weavemesh-uninstall
-#   5. kubectl delete namespace weavemesh        (this also stops weavemesh-wireguard and removes its device)
-#      kubectl delete clusterrole,clusterrolebinding weavemesh
-#      kubectl annotate nodes --all weavemesh.io/peer- weavemesh.io/address- weavemesh.io/ring-
-#      kubectl label nodes --all weavemesh.io/kernel-wireguard-
+# Removes weavemesh from all Linux nodes. docs/guides/kubernetes.md, "Uninstall", has the commands for these steps:
+#   1. Delete the DaemonSet weavemesh, and apply this file.
+#   2. Delete all pods that do not use the host network. Each node waits for its pods, because deleting them needs the
+#      CNI configuration and the executable. Then it removes everything.
+#   3. Wait: kubectl -n weavemesh rollout status daemonset/weavemesh-uninstall
+#   4. Install the next network. If it has the same address range, it cannot work before step 3 has ended.
+#   5. Delete the namespace and the cluster role, and what the agents have written into the Node objects.
 apiVersion: apps/v1
 kind: DaemonSet
 metadata:

@@ -60,6 +60,42 @@ def options() -> Schema:
     }
 
 
+def pod_values() -> Mapping[str, Schema]:
+    """Return the schemas of the values that go into the DaemonSets. The API server checks their details."""
+
+    def record(properties: Mapping[str, Schema], *required: str) -> Schema:
+        names = {"required": list(required)} if required else {}
+        return {"type": "object", "properties": properties, **names, "additionalProperties": False}
+
+    def optional(schema: Schema) -> Schema:
+        return schema | {"type": [schema["type"], "null"]}
+
+    def list_of(item: Schema) -> Schema:
+        return {"type": ["array", "null"], "items": item}
+
+    text, any_map = kind("text"), {"type": ["object", "null"]}
+    name = {"type": "string", "minLength": 1}
+    texts = any_map | {"additionalProperties": text}
+    count = {"type": ["integer", "string", "null"], "minimum": 1, "pattern": "^([1-9][0-9]?|100)%$"}
+    strategy = {
+        "type": {"enum": ["RollingUpdate", "OnDelete", None]},
+        # The template refuses maxSurge, because it can give the reason.
+        "rollingUpdate": optional(record({"maxUnavailable": count, "maxSurge": text})),
+    }
+    return {
+        "imagePullSecrets": list_of(record({"name": name}, "name") | {"type": ["object", "string"], "minLength": 1}),
+        "podLabels": texts,
+        "podAnnotations": texts,
+        "nodeSelector": texts,
+        "affinity": optional(record(dict.fromkeys(("nodeAffinity", "podAffinity", "podAntiAffinity"), any_map))),
+        "tolerations": list_of(
+            record(dict.fromkeys(("key", "operator", "value", "effect", "tolerationSeconds"), text))
+        ),
+        "extraEnv": list_of(record({"name": name, "value": text, "valueFrom": any_map}, "name")),
+        "updateStrategy": optional(record(strategy)),
+    }
+
+
 def like(default: object, special: Mapping[str, Schema]) -> Schema:
     """Return the schema of a value with this default. `special` has the schemas that a default does not imply."""
     if not isinstance(default, dict):
@@ -71,6 +107,7 @@ def like(default: object, special: Mapping[str, Schema]) -> Schema:
 def generated() -> str:
     """Return the content of values.schema.json."""
     special: dict[str, Schema] = {
+        **pod_values(),
         "options": options(),
         "apiServer": {"type": ["string", "null"]},
         "healthPort": {"type": ["integer", "null"], "minimum": 1, "maximum": 65535},

@@ -70,9 +70,9 @@ ELSEWHERE: Final[Mapping[str, Mapping[str, Mapping[str, tuple[int, ...]]]]] = {
             "A baseline for a cluster": (1,),
         },
     },
-    # make test-helm
+    # make test-helm. Of the objects for Flux and Argo CD, it tries only the values.
     "tests/helm/test_chart.py": {
-        "docs/guides/kubernetes.md": {"Set options": (1,)},
+        "docs/guides/kubernetes.md": {"Set options": (1,), "Flux and Argo CD": (2, 3)},
         "docs/guides/routes.md": {"Kubernetes": (1,)},
     },
     # make test-kubernetes
@@ -88,7 +88,7 @@ ELSEWHERE: Final[Mapping[str, Mapping[str, Mapping[str, tuple[int, ...]]]]] = {
             "Webhooks and metrics-server": (1,),
             "Add a host outside the cluster": (1,),
             "Upgrade": (1,),
-            "Uninstall": (1, 2),
+            "Uninstall": (1, 2, 3, 4),
         },
         "docs/guides/map.md": {"From another machine": (2, 3)},
         "docs/guides/monitoring.md": {"Dashboard": (1,)},
@@ -104,6 +104,7 @@ ELSEWHERE: Final[Mapping[str, Mapping[str, Mapping[str, tuple[int, ...]]]]] = {
         },
         "docs/guides/dns.md": {"Kubernetes": (1,), "Reverse names in Kubernetes": (1,)},
     },
+    "tests/kubernetes/test_helm.py": {"docs/guides/kubernetes.md": {"Flux and Argo CD": (1,)}},
     "tests/kubernetes/test_mesh_file.py": {"docs/guides/mesh-file.md": {"Kubernetes": (1, 2)}},
     "tests/kubernetes/test_plugin.py": {"docs/guides/kubectl.md": {"The role": (1,), "Commands": (1,)}},
     "tests/kubernetes/test_policy.py": {"docs/guides/network-policy.md": {"Nodes": (1,)}},

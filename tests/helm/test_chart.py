@@ -2,50 +2,19 @@
 
 import json
 import shutil
+import subprocess
 from pathlib import Path
 
 import pytest
 import yaml
 
+from tests.helm.chart import CHART, KUBERNETES, agent, files, helm, in_order, plain, rendered, variables
 from tests.toolkit import api_server_addresses
 from tests.toolkit.pages import blocks
 from weavemesh.config.agent_config import check
 from weavemesh.config.options import Options, environment_options
 
-helm = pytest.importorskip("helm_python.chart", reason="Helm's code is not installed: make test-helm installs it")
-
-KUBERNETES = Path(__file__).resolve().parents[2] / "deploy" / "kubernetes"
-CHART = KUBERNETES / "chart" / "weavemesh"
-
-
-def files(values, folder=CHART):
-    with helm.Chart.load(folder) as chart:
-        return {Path(name).name: text for name, text in chart.render(values=values, name="weavemesh").items()}
-
-
-def rendered(folder=CHART, /, **values):
-    texts = [text for name, text in files(values, folder).items() if name.endswith(".yaml")]
-    return in_order(one for text in texts for one in yaml.safe_load_all(text) if one)
-
-
-def variables(**values):
-    """Return the variables that these values add to the agent's container."""
-    added = [entry for entry in agent(rendered(**values))["env"] if entry not in agent(plain())["env"]]
-    assert len({entry["name"] for entry in added}) == len(added)
-    return {entry["name"].removeprefix("WEAVEMESH_"): entry["value"] for entry in added}
-
-
-def in_order(objects):
-    return sorted(objects, key=lambda one: (one["kind"], one["metadata"]["name"]))
-
-
-def plain():
-    return in_order(yaml.safe_load_all((KUBERNETES / "weavemesh.yaml").read_text()))
-
-
-def agent(objects):
-    (found,) = [one for one in objects if (one["kind"], one["metadata"]["name"]) == ("DaemonSet", "weavemesh")]
-    return found["spec"]["template"]["spec"]["containers"][0]
+RELEASED = KUBERNETES.parents[1] / "tests" / "released"
 
 
 def test_with_its_defaults_the_chart_is_the_plain_manifest():
@@ -164,13 +133,28 @@ def test_an_image_without_http_probes_keeps_its_exec_probes():
     assert "httpGet" in agent(rendered(image="weavemesh:0.10.0"))["livenessProbe"]
 
 
-def test_the_values_of_an_older_chart_are_enough(tmp_path):
+@pytest.mark.parametrize("release", sorted(path.parent.name for path in RELEASED.glob("*/commit")))
+def test_the_values_of_each_released_chart_are_enough(tmp_path, release):
     """With `helm upgrade --reuse-values`, the older chart's defaults replace those of this chart."""
+    commit = (RELEASED / release / "commit").read_text().strip()
+    shown = subprocess.run(["git", "show", f"{commit}:./values.yaml"], cwd=CHART, capture_output=True, check=False)
+    if shown.returncode != 0:
+        pytest.skip(f"the history of this clone does not contain commit {commit}")
     folder = shutil.copytree(CHART, tmp_path / "weavemesh")
-    values = yaml.safe_load((CHART / "values.yaml").read_text())
-    older = {name: value for name, value in values.items() if name not in ("clusterName", "join", "cni", "healthPort")}
-    (folder / "values.yaml").write_text(yaml.safe_dump(older))
-    assert rendered(folder) == plain()
+    (folder / "values.yaml").write_bytes(shown.stdout)
+    older = yaml.safe_load(shown.stdout)
+    assert rendered(folder) == rendered(**older)
+    added = {"updateStrategy": {"rollingUpdate": {"maxUnavailable": 2}}, "nodeSelector": {"a": "b"}, "apiServer": "n1"}
+    assert rendered(folder, **added) == rendered(**older, **added)
+
+
+def test_no_tool_deletes_the_namespace_with_the_secret():
+    (namespace,) = [item for item in rendered() if item["kind"] == "Namespace"]
+    assert namespace["metadata"]["annotations"] == {
+        "helm.sh/resource-policy": "keep",
+        "argocd.argoproj.io/sync-options": "Prune=false,Delete=false",
+        "kustomize.toolkit.fluxcd.io/prune": "disabled",
+    }
 
 
 @pytest.mark.parametrize("values", [{"join": "n1"}, {"options": {"observer": True, "targets": "n1"}}])
@@ -202,7 +186,7 @@ def test_a_misspelt_value_is_refused(values, named):
 
 
 def test_all_released_variables_are_options_in_any_spelling():
-    records = (KUBERNETES.parents[1] / "tests" / "released").glob("*/variables.json")
+    records = RELEASED.glob("*/variables.json")
     released = {name for path in records for name in json.loads(path.read_text()) if name.startswith("WEAVEMESH_")}
     names = [name.removeprefix("WEAVEMESH_") for name in released]
     assert "IPALLOC_RANGE" in names
@@ -236,3 +220,11 @@ def test_the_values_in_the_guides_give_the_agent_its_routes(page, heading):
     config = check(environment_options(environment), state_dir=Path(), run_dir=Path(), environment={})
     gateways = {str(network): len(names) for network, names in config.routes.items()}
     assert gateways == {"172.20.0.0/24": 2, "10.8.3.0/24": 1}
+
+
+def test_the_values_for_flux_and_argo_cd_in_the_guide_are_accepted():
+    _, flux, argo = blocks("docs/guides/kubernetes.md", "Flux and Argo CD")
+    _, release = yaml.safe_load_all(flux.text)
+    application = yaml.safe_load(argo.text)
+    for values in (release["spec"]["values"], application["spec"]["source"]["helm"]["valuesObject"]):
+        assert "KUBERNETES_SERVICE_HOST" in variables(**values)

@@ -52,10 +52,7 @@ def test_getting_started_and_uninstalling(section, cluster):
     guide.run("rollout status")
     assert "all is well" in guide.repeat("weavemesh status")
     cluster.kubeadm.wait_for_dns()
-    guide = section(PAGE, "Uninstall")
-    guide.run("uninstall.yaml")
-    cluster.kubectl("-n", "kube-system", "delete", "pods", "-l", "k8s-app=kube-dns")
-    guide.run()
+    section(PAGE, "Uninstall").run()
     wait_until_clean(Mesh(cluster))
 
 

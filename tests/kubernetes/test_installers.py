@@ -26,7 +26,7 @@ HOST_PORT = 8090
 @pytest.fixture
 def cluster(_can_run, request):
     """Set up by the installer that the test names. On k3s, n2 is behind a NAT, and n1 has no route to it."""
-    clouds = ("port-restricted", "port-restricted") if request.param == "k3s" else None
+    clouds = ("none", "port-restricted") if request.param == "k3s" else None
     installer = INSTALLERS[request.param]
     with Cluster(NODES, name=cluster_name(), images=[project_image()], installer=installer, clouds=clouds) as cluster:
         yield cluster
@@ -114,15 +114,24 @@ def test_a_range_that_collides_is_refused_before_the_mesh_exists(cluster, admini
 def test_helm_installs_into_another_cni_directory_and_uninstalls(cluster, administrator):
     bin_dir = cluster.installer.cni_bin_dir
     _, make_secret = blocks(GUIDE, "Install")[0].commands()
-    administrator.run(f"helm install weavemesh deploy/kubernetes/chart/weavemesh --set cni.binDir={bin_dir}")
+    # These tolerations lack the taint of a node that waits for its network.
+    values = f"cni.binDir={bin_dir},tolerations[0].key=gpu,tolerations[0].operator=Exists,podLabels.team=7"
+    install = f"helm install weavemesh deploy/kubernetes/chart/weavemesh --set '{values}'"
+    administrator.run(install)
     administrator.run(make_secret.line)
     assert_network_works(cluster)
+    rings = wait_until(lambda: all((found := Mesh(cluster).rings()).values()) and found, what="the annotations")
+    # On its own, `helm uninstall` leaves all that the same mesh needs to come back.
+    administrator.run("helm uninstall weavemesh --wait --cascade foreground")
+    administrator.run(install)
+    assert_network_works(cluster)
+    assert {Mesh(cluster).status(name)["ipam"]["ring_id"] for name in cluster.nodes} == set(rings.values())
     assert f"{bin_dir}/weavemesh" in leftovers(cluster.nodes["n1"].machine)
-    delete_agents, _ = blocks(GUIDE, "Uninstall")[0].commands()
-    administrator.run(delete_agents.line)
+    replace_agents, delete_pods, *remove_the_rest = blocks(GUIDE, "Uninstall")
+    administrator.run(replace_agents.commands()[0].line)
     administrator.run(f"weavemesh manifest --uninstall --cni-bin-dir {bin_dir} | kubectl apply -f -")
-    cluster.kubectl("-n", "kube-system", "delete", "pods", "-l", "k8s-app=kube-dns")
-    administrator.run(blocks(GUIDE, "Uninstall with Helm")[0].text)
+    for block in (delete_pods, *blocks(GUIDE, "Uninstall with Helm"), *remove_the_rest):
+        administrator.run(block.text)
     wait_until_clean(Mesh(cluster))
     remaining = ("get", "namespaces,clusterroles,validatingadmissionpolicies", "-o", "name")
     wait_until(lambda: "weavemesh" not in cluster.kubectl(*remaining), what="the end of all objects")

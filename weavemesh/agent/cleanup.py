@@ -93,6 +93,11 @@ async def pods_left() -> int:
     return len(await rtnetlink.in_thread(_pod_links))
 
 
+async def names_of_pods_left() -> list[str]:
+    """Return the sorted names of the pods that `pods_left` counts."""
+    return sorted(map(_display_name, await rtnetlink.in_thread(_pod_links)))
+
+
 def _pod_links(netlink: RouteSocket) -> list[Link]:
     """Return the host ends of the pods' veth pairs."""
     names = [name for _, name in socket.if_nameindex() if POD_LINK.fullmatch(name)]

@@ -34,6 +34,8 @@ FOLDERS: Final = (PACKAGE / "share", PACKAGE.parent / "deploy" / "kubernetes")
 
 _LABEL: Final = re.compile(r"[a-z0-9]([-a-z0-9]{0,61}[a-z0-9])?")
 """Matches a DNS label (RFC 1123, §2.1), which is what Kubernetes requires of a namespace name."""
+_SUBDOMAIN: Final = re.compile(r"(?!.{254})[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*")
+"""Matches the name of a Secret."""
 _IMAGE: Final = re.compile(r"[A-Za-z0-9][A-Za-z0-9._/:@-]{0,511}")
 _STDIN_BYTES_MAX: Final = 8192
 _API_SERVER_PORT: Final = 6443
@@ -73,6 +75,13 @@ _HTTPS_PORT: Final = 443
 @click.option("--namespace", default="weavemesh", metavar="NAME", help="namespace of the objects (default: weavemesh)")
 @click.option("--image", metavar="NAME", help="name of the container image, as in your registry")
 @click.option(
+    "--image-pull-secret",
+    "pull_secrets",
+    multiple=True,
+    metavar="NAME",
+    help="Secret in the namespace with the credentials for the image's registry; can be repeated",
+)
+@click.option(
     "--cni-bin-dir",
     default=CNI_BIN_DIR,
     metavar="DIR",
@@ -94,6 +103,7 @@ def manifest(
     own_node_policy: bool,
     namespace: str,
     image: str | None,
+    pull_secrets: tuple[str, ...],
     cni_bin_dir: str,
     cni_conf_dir: str,
     uninstall: bool,
@@ -129,6 +139,9 @@ def manifest(
         template,
         namespace=_checked(namespace, _LABEL, "--namespace", "a valid name of a namespace"),
         image=None if image is None else _checked(image, _IMAGE, "--image", "a valid name of an image"),
+        pull_secrets=[
+            _checked(name, _SUBDOMAIN, "--image-pull-secret", "a valid name of a Secret") for name in pull_secrets
+        ],
         cni_bin_dir=_directory(cni_bin_dir, "--cni-bin-dir"),
         cni_conf_dir=_directory(cni_conf_dir, "--cni-conf-dir"),
         variables=None if uninstall else variables,

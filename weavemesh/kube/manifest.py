@@ -1,4 +1,4 @@
-"""Customizes the Kubernetes manifest: namespace, image, CNI directories, options and the cluster secret.
+"""Customizes the Kubernetes manifest: namespace, image, pull secrets, CNI directories, options and cluster secret.
 
 Text is substituted instead of parsing the YAML, to preserve the comments that explain each permission. The patterns
 match the manifests in `deploy/kubernetes`, and `weavemesh.cli.manifest` validates the values. This module does no I/O.
@@ -6,7 +6,7 @@ match the manifests in `deploy/kubernetes`, and `weavemesh.cli.manifest` validat
 
 import json
 import re
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from typing import Final
 
 NAMESPACE: Final = "weavemesh"
@@ -19,6 +19,7 @@ _NAMESPACE_OBJECT: Final = re.compile(rf"(kind: Namespace\nmetadata:\n  name: ){
 _ACCOUNT: Final = "system:serviceaccount:"
 _COMMAND: Final = f"kubectl -n {NAMESPACE} "
 _IMAGE_LINE: Final = re.compile(r"^( *image: ).+$", re.MULTILINE)
+_CONTAINERS_LINE: Final = re.compile(r"^( *)containers:$", re.MULTILINE)
 _OPTIONS_LINE: Final = re.compile(r"^( *)# Options of `weavemesh up`.*\n", re.MULTILINE)
 _SEPARATOR: Final = "---\n"
 _NEW_SECRET_ADVICE: Final = re.compile(r"^# It needs the cluster secret.*\n(?:#  .*\n)+", re.MULTILINE)
@@ -36,6 +37,7 @@ def render(
     *,
     namespace: str = NAMESPACE,
     image: str | None = None,
+    pull_secrets: Sequence[str] = (),
     cni_bin_dir: str = CNI_BIN_DIR,
     cni_conf_dir: str = CNI_CONF_DIR,
     variables: Mapping[str, str] | None = None,
@@ -53,6 +55,9 @@ def render(
         text = _with_variable(text, name, value)
     if image is not None:
         text = _replaced(_IMAGE_LINE, text, lambda match: f"{match[1]}{json.dumps(image)}")
+    if pull_secrets:
+        references = json.dumps([{"name": name} for name in dict.fromkeys(pull_secrets)])
+        text = _replaced(_CONTAINERS_LINE, text, lambda match: f"{match[1]}imagePullSecrets: {references}\n{match[0]}")
     for volume, path, default in (("cni-bin", cni_bin_dir, CNI_BIN_DIR), ("cni-conf", cni_conf_dir, CNI_CONF_DIR)):
         if path != default:
             text = _with_host_path(text, volume, path)

@@ -3,10 +3,13 @@
 
 # The namespace of all objects. The release itself can be in another one.
 namespace: weavemesh
-# Whether to create the namespace. An existing one needs the labels in templates/namespace.yaml.
+# Whether to create the namespace if it is missing. Under pod security admission, an existing one needs the labels in
+# templates/namespace.yaml. `helm uninstall` keeps the namespace, because it holds the cluster secret.
 createNamespace: true
 
 image: ghcr.io/weavemesh/weavemesh:0.6.0
+# Secrets in the namespace above with the credentials for the image's registry, such as [{name: registry}].
+imagePullSecrets: []
 
 # Options of `weavemesh up` without the dashes, such as ipalloc-range: 10.64.0.0/12. A switch is true or false, and an
 # option that can be repeated takes a list.
@@ -38,6 +41,27 @@ prometheusOperator: false
 # A policy lets each agent change only its own node. It is included if the API server supports it (Kubernetes 1.30 and
 # newer). Set this to true to include it always, for example with `helm template`, which does not ask the API server.
 ownNodePolicy: false
+
+# These five apply to the pods of the agent and of wireguard-go. A node without an agent has no pod network.
+podLabels: {}
+podAnnotations: {}
+# It is added to kubernetes.io/os: linux.
+nodeSelector: {}
+affinity: {}
+# If the list is empty, the pods tolerate all taints. Otherwise they tolerate these and node.kubernetes.io/not-ready,
+# because a node becomes ready only after its agent has started.
+tolerations: []
+
+# More variables of the agent, as in a container's `env`. Each replaces a fixed variable of the same name, and is
+# refused if another value sets that variable.
+extraEnv: []
+
+# How the agents are replaced. maxSurge is refused, because a node can run only one agent. The pods of wireguard-go are
+# always replaced only when you delete them.
+updateStrategy:
+  type: RollingUpdate
+  rollingUpdate:
+    maxUnavailable: 1
 
 agent:
   resources:

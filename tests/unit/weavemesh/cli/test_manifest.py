@@ -154,6 +154,18 @@ def test_an_empty_secret_is_refused(capsys, monkeypatch):
     assert "empty" in refused(capsys, "--encryption-secret", "-")
 
 
+@pytest.mark.parametrize(("which", "count"), [((), 2), (("--uninstall",), 1)])
+def test_all_pods_get_the_pull_secrets(capsys, which, count):
+    text = printed(capsys, *which, *(f"--image-pull-secret={name}" for name in ("registry.example", "123", "123")))
+    pods = [item["spec"]["template"]["spec"] for item in yaml.safe_load_all(text) if item["kind"] == "DaemonSet"]
+    assert [pod["imagePullSecrets"] for pod in pods] == [[{"name": "registry.example"}, {"name": "123"}]] * count
+
+
+@pytest.mark.parametrize("name", ["", "Registry", "a,b", "kube-system/registry", "a" * 254])
+def test_the_name_of_a_pull_secret_is_checked(capsys, name):
+    assert "is not a valid name of a Secret" in refused(capsys, "--image-pull-secret", name)
+
+
 def host_paths(text):
     agent = next(one for one in yaml.safe_load_all(text) if one["kind"] == "DaemonSet")
     volumes = agent["spec"]["template"]["spec"]["volumes"]

@@ -15,14 +15,16 @@ spec:
       app.kubernetes.io/name: weavemesh
       app.kubernetes.io/component: agent
   updateStrategy:
-    type: RollingUpdate
-    rollingUpdate:
-      maxUnavailable: 1
+    {{- include "weavemesh.updateStrategy" . | nindent 4 }}
   template:
     metadata:
       labels:
-        app.kubernetes.io/name: weavemesh
-        app.kubernetes.io/component: agent
+        {{- $own := dict "app.kubernetes.io/name" "weavemesh" "app.kubernetes.io/component" "agent" }}
+        {{- include "weavemesh.strings" (dict "name" "podLabels" "given" .Values.podLabels "own" $own) | nindent 8 }}
+      {{- with .Values.podAnnotations }}
+      annotations:
+        {{- include "weavemesh.strings" (dict "given" .) | nindent 8 }}
+      {{- end }}
     spec:
       serviceAccountName: weavemesh
       # The agent configures tunnels, routes and interfaces in the network of the host.
@@ -32,11 +34,18 @@ spec:
       # Other pods need this network. So the agent is scheduled before them, and not evicted.
       priorityClassName: system-node-critical
       nodeSelector:
-        kubernetes.io/os: linux
+        {{- $maps := dict "name" "nodeSelector" "given" .Values.nodeSelector "own" (dict "kubernetes.io/os" "linux") }}
+        {{- include "weavemesh.strings" $maps | nindent 8 }}
+      {{- with .Values.affinity }}
+      affinity:
+        {{- toYaml . | nindent 8 }}
+      {{- end }}
       tolerations:
-        # Run on every node: also on control planes, on nodes that are not ready because they wait for this network, and
-        # on nodes that are being drained, whose last pods still need it.
-        - operator: Exists
+        {{- include "weavemesh.tolerations" . | nindent 8 }}
+      {{- if .Values.imagePullSecrets }}
+      imagePullSecrets:
+        {{- include "weavemesh.imagePullSecrets" . | nindent 8 }}
+      {{- end }}
       # The agent stops in less than a second, and the tunnels continue to work.
       terminationGracePeriodSeconds: 10
       containers:
@@ -46,21 +55,31 @@ spec:
           command: [weavemesh, kubernetes, agent]
           # `kubectl describe pod` then shows why it has failed. On some clusters, `kubectl logs` needs this network.
           terminationMessagePolicy: FallbackToLogsOnError
+          {{- $extra := list }}
+          {{- range .Values.extraEnv }}{{ $extra = append $extra .name }}{{ end }}
           env:
+            {{- if not (has "WEAVEMESH_NODE_NAME" $extra) }}
             - name: WEAVEMESH_NODE_NAME
               valueFrom:
                 fieldRef:
                   fieldPath: spec.nodeName
+            {{- end }}
+            {{- if not (has "WEAVEMESH_POD_NAMESPACE" $extra) }}
             - name: WEAVEMESH_POD_NAMESPACE
               valueFrom:
                 fieldRef:
                   fieldPath: metadata.namespace
+            {{- end }}
+            {{- if not (has "WEAVEMESH_PROC_SYS" $extra) }}
             # The agent changes network settings of the host here, because /proc/sys of a container is read-only.
             - name: WEAVEMESH_PROC_SYS
               value: /host/proc/sys
+            {{- end }}
+            {{- if not (has "WEAVEMESH_DATAPATH" $extra) }}
             # Use WireGuard of the kernel, or else wireguard-go in the pod of weavemesh-wireguard.
             - name: WEAVEMESH_DATAPATH
               value: held
+            {{- end }}
             # Metrics for Prometheus, at all addresses of the node. They contain no secrets. Use 127.0.0.1:6782 to serve
             # them only on the node itself, or none to switch them off.
             - name: WEAVEMESH_METRICS_ADDR
@@ -74,6 +93,9 @@ spec:
             {{- range $name, $value := include "weavemesh.variables" . | fromJson }}
             - name: {{ $name }}
               value: {{ $value | quote }}
+            {{- end }}
+            {{- if .Values.extraEnv }}
+            {{- include "weavemesh.extraEnv" . | nindent 12 }}
             {{- end }}
           # On a full node, the agent gets no more CPU time than this (docs/reference/kubernetes.md).
           resources:

@@ -20,8 +20,12 @@ spec:
   template:
     metadata:
       labels:
-        app.kubernetes.io/name: weavemesh
-        app.kubernetes.io/component: wireguard
+        {{- $own := dict "app.kubernetes.io/name" "weavemesh" "app.kubernetes.io/component" "wireguard" }}
+        {{- include "weavemesh.strings" (dict "name" "podLabels" "given" .Values.podLabels "own" $own) | nindent 8 }}
+      {{- with .Values.podAnnotations }}
+      annotations:
+        {{- include "weavemesh.strings" (dict "given" .) | nindent 8 }}
+      {{- end }}
     spec:
       # It sends no requests to the API server.
       automountServiceAccountToken: false
@@ -30,16 +34,18 @@ spec:
       dnsPolicy: Default
       priorityClassName: system-node-critical
       nodeSelector:
-        kubernetes.io/os: linux
+        {{- $maps := dict "name" "nodeSelector" "given" .Values.nodeSelector "own" (dict "kubernetes.io/os" "linux") }}
+        {{- include "weavemesh.strings" $maps | nindent 8 }}
       # An agent that uses kernel WireGuard sets this label. The idle pod is then deleted, and reserves nothing.
       affinity:
-        nodeAffinity:
-          requiredDuringSchedulingIgnoredDuringExecution:
-            nodeSelectorTerms:
-              - matchExpressions:
-                  - {key: weavemesh.io/kernel-wireguard, operator: DoesNotExist}
+        {{- $own = dict "key" "weavemesh.io/kernel-wireguard" "operator" "DoesNotExist" }}
+        {{- include "weavemesh.affinity" (dict "given" .Values.affinity "own" $own) | nindent 8 }}
       tolerations:
-        - operator: Exists
+        {{- include "weavemesh.tolerations" . | nindent 8 }}
+      {{- if .Values.imagePullSecrets }}
+      imagePullSecrets:
+        {{- include "weavemesh.imagePullSecrets" . | nindent 8 }}
+      {{- end }}
       # As PID 1, the container would ignore a SIGTERM while it starts. It would then be killed, and leave its socket.
       shareProcessNamespace: true
       terminationGracePeriodSeconds: 5

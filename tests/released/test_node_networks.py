@@ -7,6 +7,7 @@ from tests.toolkit.lab import PROJECT, wait_until
 from tests.toolkit.nat import Internet
 from tests.toolkit.node_agent import start_node, stop_node, tell_nodes
 from tests.toolkit.peer_address import seen_source
+from weavemesh.policy.requests import SET_CLUSTER_POLICIES, ClusterPoliciesRequest
 
 pytestmark = [pytest.mark.long, pytest.mark.root, pytest.mark.timeout(600)]
 
@@ -27,6 +28,8 @@ def test_peered_nodes_reach_each_other_before_and_after_a_downgrade(lab, old_sou
         for node in nodes:
             stop_node(node)
             start_node(node, **variables)
+            # An agent removes a later release's tables once it has the cluster's policies.
+            node.agent.ask(SET_CLUSTER_POLICIES, ClusterPoliciesRequest(objects=(), namespaces={}))
         tell_nodes(nodes, addresses)
         wait_until(
             lambda source=source: seen_source(pod, other, internet.address(other), 9100, timeout_s=2) == source,

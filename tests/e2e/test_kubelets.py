@@ -4,7 +4,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from tests.toolkit.agent import addresses_of, wait_until_well
+from tests.toolkit.agent import addresses_of
 from tests.toolkit.lab import wait_until
 from tests.toolkit.nat import NatLab
 from tests.toolkit.node_agent import start_node, stop_node, tell_nodes
@@ -36,8 +36,14 @@ def _running(module_lab):
 def cluster(_running):
     tell_nodes(_running.addresses, _running.addresses)
     wait_until_forwarded(_running.hub, _running.addresses[_running.far], to="far")
-    wait_until_well(*_running.addresses)
+    for node in _running.addresses:
+        wait_until(lambda node=node: not faults_of(node), what=f"{node.name} to be well")
     return _running
+
+
+def faults_of(machine):
+    """Return the machine's problems, without the advice to list the node networks."""
+    return [problem for problem in machine.status()["problems"] if problem["code"] != "nodes-unreachable"]
 
 
 def wait_until_forwarded(machine, addresses, *, to):
@@ -81,7 +87,7 @@ def test_a_kubelet_stays_reachable_while_either_agent_restarts(cluster):
 def test_a_node_cannot_take_the_address_of_another_one(cluster):
     hub, near, far, addresses = cluster.hub, cluster.near, cluster.far, cluster.addresses
     tell_nodes([hub], {**addresses, near: addresses[far][:1]})
-    (problem,) = wait_until(lambda: hub.status()["problems"], what="the problem")
+    (problem,) = wait_until(lambda: faults_of(hub), what="the problem")
     assert (problem["code"], problem["subject"]) == ("node-address-shared", addresses[far][0])
     assert seen_source(hub, far, addresses[far][0], KUBELET)
 

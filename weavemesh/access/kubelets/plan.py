@@ -43,23 +43,23 @@ def plan(
     nodes: Mapping[str, NodeAddresses],
     *,
     tunnels: Mapping[str, Tunnel],
-    own: Collection[IPAddress],
+    direct: Collection[IPAddress],
     mesh: Collection[IPNetwork],
     before: Plan,
     tunnelled: Collection[IPAddress] = (),
 ) -> Plan:
     """Decide which kubelet addresses to forward through the mesh.
 
-    `tunnels` is keyed by node name. `own` lists this host's addresses, which are never forwarded. `tunnelled` lists
-    those that `weavemesh.access.nodes` keeps from being reached directly. They are forwarded all the same, because
-    agents without `--node-network` accept nothing else.
+    `tunnels` is keyed by node name. `direct` lists the addresses that are never forwarded, such as this host's own.
+    `tunnelled` lists those that `weavemesh.access.nodes` keeps from being reached directly. They are forwarded all the
+    same, because agents without `--node-network` accept nothing else.
     """
     claims: dict[IPAddress, list[str]] = {}
     for name, node in sorted(nodes.items()):
         for address in map(ip_address, node.addresses):
             claims.setdefault(address, []).append(name)
     holders = first_claimants(claims, before=before.holders)
-    reached = {*own, *(tunnel.endpoint for tunnel in tunnels.values() if tunnel.endpoint not in tunnelled)}
+    reached = {*direct, *(tunnel.endpoint for tunnel in tunnels.values() if tunnel.endpoint not in tunnelled)}
     forwarded = (
         ForwardedKubelet(node=name, address=str(address), mesh_address=str(target))
         for name, tunnel in sorted(tunnels.items())

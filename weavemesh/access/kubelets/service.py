@@ -51,6 +51,7 @@ class KubeletService(Service):
         self._table = NftTableGuard(NAME, takes_over=True)
         self._peers: Mapping[str, NodePeer] = {}
         self._plan = Plan()
+        self._direct: set[IPAddress] = set()
         self._reconciler = Reconciler(self._reconcile, interval_s=READ_INTERVAL_S_MIN, resync_s=POLL_INTERVAL_S)
         self._probes.news.watch(self._on_tunnel_update)
         host.nodes.changed.watch(self._reconciler.wake)
@@ -60,6 +61,11 @@ class KubeletService(Service):
     def forwarded(self) -> tuple[ForwardedKubelet, ...]:
         """The kubelets that this node reaches through the mesh."""
         return self._plan.forwarded
+
+    def stop_forwarding(self, address: IPAddress) -> None:
+        """Leave a kubelet's address alone from now on, because it works without the mesh."""
+        self._direct.add(address)
+        self._reconciler.wake()
 
     async def run(self) -> None:
         if self._config.node is None:
@@ -111,7 +117,7 @@ class KubeletService(Service):
         self._plan = plan(
             nodes,
             tunnels=dict(self._working_tunnels(device.peers if device and device.up else ())),
-            own={*local, *own_kubelet},
+            direct={*local, *own_kubelet, *self._direct},
             mesh=self._addresses.mesh(),
             before=self._plan,
             tunnelled=self._host.peers.routes.nodes,

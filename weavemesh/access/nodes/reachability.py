@@ -1,7 +1,8 @@
 """Finds the nodes whose InternalIP this node cannot reach, and advises a value for `--node-network`.
 
 A tunnel that ends at another address proves nothing, because the networks may be peered all the same. So the service
-connects to the control port at the InternalIP, which nodes have to open to each other.
+connects to the control port at the InternalIP, which nodes have to open to each other. If a node of the same listed
+network answers there, its kubelet no longer needs the mesh.
 """
 
 import asyncio
@@ -13,6 +14,7 @@ from weavemesh.access.kubelets.plan import kubelet_addresses
 from weavemesh.access.kubelets.service import KubeletService
 from weavemesh.access.nodes import codes
 from weavemesh.access.nodes.advice import suggested_networks
+from weavemesh.access.nodes.plan import listed_addresses
 from weavemesh.base.formatting import abridged
 from weavemesh.base.problem import Problem
 from weavemesh.base.service import Service
@@ -84,6 +86,14 @@ class ReachabilityCheck(Service):
         else:
             writer.close()
             self._reached.add(address)
+            # Elsewhere, the answer may have come from another machine with the same address.
+            if self._is_in_own_network(address):
+                self._kubelets.stop_forwarding(address)
+
+    def _is_in_own_network(self, address: IPAddress) -> bool:
+        node = (self._host.nodes.nodes or {}).get(self._own_node)
+        networks = [network for network in self._host.config.node_networks if address in network]
+        return node is not None and bool(listed_addresses(node, networks))
 
     def _unreachable(self) -> list[str]:
         failed = [address for address, count in self._failures.items() if count >= FAILURES_MIN]

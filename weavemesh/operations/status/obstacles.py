@@ -116,6 +116,9 @@ class ObstacleService(Service):
         if None in indexes:
             return
         names = ["" if index == LOOPBACK_INDEX else socket.if_indextoname(index or 0) for index in indexes]
+        # The routes to other clouds' nodes are not in the main table.
+        if packet.destination in self._host.peers.routes.nodes:
+            names[1] = self._host.config.interface
         if set(names) in ({""}, {self._host.config.interface}):
             return
         name = self._directory.display_name(self._host.identity.name)

@@ -22,7 +22,7 @@ def planned(nodes, endpoints, before=None, **settings):
     return plan(
         nodes,
         tunnels=tunnels,
-        own={ip_address(OWN)},
+        direct={ip_address(OWN)},
         mesh=[ip_network("10.32.0.0/12")],
         before=before or Plan(),
         **settings,

@@ -61,9 +61,8 @@ def wait_for_status(mesh, node, *codes, note=""):
             return False
         problems.clear()
         problems.update((problem["code"], problem) for problem in status["problems"])
-        return problems.keys() == {*codes} and [text for label, text in status["lines"] if label == "Note"] == (
-            [note] if note else []
-        )
+        notes = "".join(text for label, text in status["lines"] if label == "Note")
+        return problems.keys() == {*codes} and notes == note
 
     wait_until(matches, seconds=WAIT_S, what=f"the problems {codes} and the note {note!r} on {node}")
     return problems

@@ -24,7 +24,7 @@
 	test-kernel-smoke test-kubernetes-smoke dist deb image release docs screenshots bench bench-kernel bench-kubernetes \
 	test-long test-histories constraints clean test-all coverage audit setup-system setup-long test-image test-guests \
 	setup-kubernetes setup-kubernetes-suite test-kubernetes-clusters test-kubernetes-emulated bench-apps test-docker \
-	test-kubernetes-suite
+	test-kubernetes-suite test-kubernetes-recipe test-kubernetes-upgrade
 
 BIN := .venv/bin
 
@@ -157,12 +157,13 @@ test-kubernetes-smoke: setup-system image
 	@$(BIN)/python -m tests.kubernetes install
 	@timeout --verbose --kill-after=30 20m $(BIN)/pytest -q -x tests/kubernetes/test_smoke.py
 
-test-kubernetes: test-helm test-kubernetes-clusters test-kubernetes-suite test-kubernetes-emulated
+test-kubernetes: test-helm test-kubernetes-clusters test-kubernetes-recipe test-kubernetes-upgrade test-kubernetes-suite test-kubernetes-emulated
 
 setup-kubernetes: setup image
 	@sh scripts/packages.sh openssl:openssl socat:socat dnsmasq:dnsmasq-base \
 		dropbear:dropbear-bin ssh:openssh-client /usr/lib/sftp-server:openssh-sftp-server \
-		qemu-system-x86_64:qemu-system-x86 depmod:kmod cpio:cpio mke2fs:e2fsprogs apparmor_parser:apparmor
+		qemu-system-x86_64:qemu-system-x86 depmod:kmod cpio:cpio mke2fs:e2fsprogs apparmor_parser:apparmor \
+		prometheus:prometheus:prometheus prometheus-node-exporter:prometheus-node-exporter:prometheus-node-exporter
 	@$(BIN)/python -m tests.kubernetes install
 
 setup-kubernetes-suite: setup
@@ -170,7 +171,14 @@ setup-kubernetes-suite: setup
 
 # Most tests wait a lot, so four files run at once, each with its own cluster. The emulated node needs a CPU to itself.
 test-kubernetes-clusters: setup-kubernetes
-	@$(BIN)/pytest -q -n 4 --dist loadfile --no-loadscope-reorder $(call shard,tests/kubernetes,emulated network_policy_suite)
+	@$(BIN)/pytest -q -n 4 --dist loadfile --no-loadscope-reorder $(call shard,tests/kubernetes,emulated network_policy_suite cloud_recipe cloud_upgrade)
+
+# These two have four nodes with many pods, and captures that must lose no packet.
+test-kubernetes-recipe: setup-kubernetes
+	@$(BIN)/pytest -q tests/kubernetes/test_cloud_recipe.py
+
+test-kubernetes-upgrade: setup-kubernetes
+	@$(BIN)/pytest -q tests/kubernetes/test_cloud_upgrade.py
 
 # The servers of Kubernetes' own suite have readiness probes of one second, which fail beside other clusters.
 test-kubernetes-suite: setup-kubernetes

@@ -109,7 +109,7 @@ class Capture:
     def judge(self, *, port: int, marker: bytes, translated: Container[int] = ()) -> Verdict:
         """Count the packets by kind. `port` is that of the mesh, which NATs have translated to `translated`."""
         verdict = judge_frames(frames_of(self._file), port=port, translated=translated)
-        verdict.lost = self._packets_lost()
+        verdict.lost = self.packets_lost()
         verdict.marker = self.markers(marker)
         return verdict
 
@@ -117,11 +117,17 @@ class Capture:
         """The captured Ethernet frames."""
         return frames_of(self._file)
 
+    def timed_frames(self) -> Iterator[tuple[float, bytes]]:
+        """The same, each after its Unix time."""
+        with self._file.open("rb") as stream:
+            yield from dpkt.pcap.Reader(stream)
+
     def markers(self, marker: bytes) -> int:
         """How often the captured packets contain the marker."""
         return self._file.read_bytes().count(marker)
 
-    def _packets_lost(self) -> int:
+    def packets_lost(self) -> int:
+        """How many packets tcpdump has dropped because it was too slow."""
         return sum(int(line.split()[0]) for line in self._log.read_text().splitlines() if "dropped by kernel" in line)
 
 

@@ -27,6 +27,8 @@ PARTS = {
     "kubernetes-helm": "make test-helm",
     "kubernetes-build": "make setup-kubernetes-suite",
     **_shards("kubernetes-clusters", 4),
+    "kubernetes-recipe": "make test-kubernetes-recipe",
+    "kubernetes-upgrade": "make test-kubernetes-upgrade",
     "kubernetes-suite": "make test-kubernetes-suite",
     "kubernetes-emulated": "make test-kubernetes-emulated",
     "vagrant": "make test-vagrant",

@@ -49,13 +49,13 @@ def kubeadm_images() -> list[Path]:
 
 def _build() -> Iterator[tuple[str, bytes]]:
     # The programs of Kubernetes need the dynamic loader, although ldd calls them static.
-    loader = [path for path in _libraries(_PROXY_TOOLS) if "/ld-linux" in path]
+    loader = [path for path in libraries_of(_PROXY_TOOLS) if "/ld-linux" in path]
     extensions = Path("/usr/lib", sysconfig.get_config_var("MULTIARCH"), "xtables").glob("*.so")
     tools = [*_PROXY_TOOLS, *map(str, extensions)]
     for name in tags():
         if name == "kube-proxy":
             links = {f"usr/sbin/{link}": "xtables-nft-multi" for link in _IPTABLES}
-            yield name, _image(name, [*tools, *_libraries(tools), "/etc/protocols"], links=links)
+            yield name, _image(name, [*tools, *libraries_of(tools), "/etc/protocols"], links=links)
         else:
             yield name, _image(name, loader, links={})
 
@@ -68,6 +68,7 @@ def _image(name: str, paths: Iterable[str], *, links: Mapping[str, str]) -> byte
     return pack(f"{REPOSITORY}/{name}:{tags()[name]}", layer, config)
 
 
-def _libraries(programs: Iterable[str]) -> list[str]:
+def libraries_of(programs: Iterable[str]) -> list[str]:
+    """The shared libraries that these programs load."""
     listed = subprocess.run(["ldd", *programs], capture_output=True, text=True, check=True).stdout
     return sorted(set(re.findall(r"(/\S+) \(0x", listed)))

@@ -225,19 +225,6 @@ def get_from(client: NetworkNamespace, address: str, path: str, *, port: int = W
         connection.close()
 
 
-def try_get(client: NetworkNamespace, address: str, path: str, *, port: int = WEB_PORT) -> str:
-    """The same, but empty if there is no response."""
-    with suppress(OSError):
-        return get_from(client, address, path, port=port)
-    return ""
-
-
-def api_answers(cluster: Cluster, client: NetworkNamespace) -> bool:
-    """Whether the API server answers a machine or a pod at the address of its Service."""
-    url = f"https://{cluster.installer.api_service_ip}/version"
-    return "gitVersion" in client.run("curl", "-sk", "--noproxy", "*", "-m", f"{HTTP_S:g}", url, check=False).stdout
-
-
 def _running(cluster: Cluster, item: dict[str, Any]) -> RunningPod | None:
     status, meta = item["status"], item["metadata"]
     if status.get("phase") != "Running" or not status.get("podIP") or "deletionTimestamp" in meta:

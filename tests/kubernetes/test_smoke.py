@@ -5,23 +5,22 @@ from functools import partial
 
 import pytest
 
-from tests.kubernetes.clouds import TWO_CLOUDS
+from tests.kubernetes.clouds import TWO_CLOUDS, Rule
 from tests.kubernetes.cluster import NODES, Cluster, cluster_name
 from tests.kubernetes.image import project_image
 from tests.kubernetes.installer import INSTALLERS
 from tests.kubernetes.pod import (
     CLIENT_PAGE,
-    api_answers,
     apply,
     cluster_ip,
     only_from,
     service,
     start_pods,
-    try_get,
     wait_until_service,
     web,
 )
 from tests.kubernetes.product import NAMESPACE, Mesh, annotate_endpoints, cloud_options
+from tests.kubernetes.reaching import api_answers, try_get
 from tests.kubernetes.waiting import wait_until
 from tests.toolkit.device import FILE, bring_up_device
 from tests.toolkit.office import NETWORK, PRINTER, office_behind, wait_for_answer
@@ -109,6 +108,8 @@ def test_kubectl_reaches_nodes_behind_nats(mesh, pods, administrator):
 def test_a_device_reaches_a_service_under_its_policy_and_a_routed_network(cluster, pods, administrator):
     _, client, _ = pods
     laptop, url = cluster.add_host("laptop"), f"http://{cluster_ip(cluster, 'server')}"
+    # The guide for devices asks for this port.
+    cluster.cloud_of("n1").allow([Rule("6787", "udp", [cluster.internet.address(laptop)])])
     office_behind(cluster.lab, cluster.nodes["n2"].machine)
     administrator.run(f"kubectl weavemesh route add {NETWORK} --via n2")
     wait_for_answer(client)

@@ -1,0 +1,78 @@
+"""A cluster of cloud machines runs release 0.5.0, and gets the recipe's manifest in a rolling update."""
+
+import pytest
+
+from tests.kubernetes.administrator import GUIDE
+from tests.kubernetes.cloud_recipe import INSTALL, NODES, STEP_S, created_by_recipe
+from tests.kubernetes.leaks import Wires
+from tests.kubernetes.product import NAMESPACE, Mesh, annotate_endpoints
+from tests.kubernetes.reaching import api_answers
+from tests.kubernetes.release import released_image, released_manifest
+from tests.kubernetes.workloads import CHECKS, Workloads
+from tests.toolkit.pages import blocks
+from tests.toolkit.pings import every_ping_answered
+
+pytestmark = [pytest.mark.root, pytest.mark.timeout(1800)]
+
+RELEASE = "0.5.0"
+
+
+@pytest.fixture(scope="module")
+def created(_can_run, tmp_path_factory):
+    with created_by_recipe(tmp_path_factory.mktemp("administrator"), images=[released_image(RELEASE)]) as created:
+        yield created
+
+
+@pytest.fixture(scope="module")
+def mesh(created):
+    """The release. It has no option for the API server's address, so variables name it."""
+    cluster, administrator = created
+    annotate_endpoints(cluster)
+    for name in ("weavemesh.yaml", "own-node.yaml"):
+        cluster.apply(released_manifest(RELEASE, name))
+    variables = f"KUBERNETES_SERVICE_HOST={cluster.public_address('n1')}", "KUBERNETES_SERVICE_PORT=6443"
+    cluster.kubectl("-n", NAMESPACE, "set", "env", "daemonset/weavemesh", *variables)
+    administrator.run(blocks(GUIDE, "Install")[0].commands()[1].line)
+    mesh = Mesh(cluster)
+    mesh.wait_for_rollout()
+    mesh.wait_for_peers(NODES)
+    return mesh
+
+
+@pytest.fixture(scope="module")
+def workloads(mesh, created, tmp_path_factory):
+    return Workloads(mesh.cluster, created[1], tmp_path_factory.mktemp("workloads"))
+
+
+@pytest.fixture(scope="module")
+def wires(mesh, tmp_path_factory):
+    with Wires(mesh.cluster, tmp_path_factory.mktemp("captures")) as wires:
+        yield wires
+
+
+def versions(mesh):
+    return {peer["version"] for peer in mesh.status("n1")["peers"]}
+
+
+def test_the_update_loses_no_packet_between_pods(mesh, created, workloads, wires):
+    near, far, *_ = pods = workloads.pods("web")
+    assert versions(mesh) == {RELEASE}
+    assert api_answers(mesh.cluster, near.network) and not api_answers(mesh.cluster, far.network)
+    for pod in pods:
+        wires.keep_pinging(pod.node, pod)
+        wires.keep_pinging(pod.node, mesh.cluster.nodes[pod.node].machine)
+    (manifest,) = [line for line in INSTALL.replace("\\\n", "").splitlines() if line.startswith("weavemesh manifest")]
+    with every_ping_answered(far, near.address):
+        created[1].run(f"{manifest}\nkubectl -n {NAMESPACE} rollout status daemonset/weavemesh", timeout_s=STEP_S)
+    wires.note_readiness()
+    assert RELEASE not in versions(mesh)
+
+
+@pytest.mark.parametrize("check", CHECKS)
+def test_the_updated_cluster_works(workloads, check):
+    getattr(workloads, check)()
+
+
+def test_updated_nodes_send_nothing_to_the_other_cloud_outside_the_tunnel(wires):
+    before, after = wires.leaks()
+    assert before and not after

@@ -7,22 +7,12 @@ from typing import Any, assert_never
 from msgspec.structs import replace
 
 from weavemesh.mesh.directory.model import CLUSTER_LABEL
+from weavemesh.policy import model
 from weavemesh.policy.cluster_scope import in_cluster, names_nodes, with_plain_hosts
 from weavemesh.policy.formats.fields import PolicyInvalid
 from weavemesh.policy.formats.kubernetes import closed_rule, read_cluster_network_policy, read_network_policy
 from weavemesh.policy.formats.short_form import read_short_form
-from weavemesh.policy.model import (
-    DIRECTIONS,
-    NAMESPACE_NAME,
-    Domains,
-    Network,
-    Nodes,
-    Peer,
-    Pods,
-    Policy,
-    Resolvers,
-    Rule,
-)
+from weavemesh.policy.model import DIRECTIONS, Domains, Network, Nodes, Peer, Pods, Policy, Resolvers, Rule
 from weavemesh.policy.selector import EVERYTHING
 from weavemesh.policy.stable_labels import CONTROLLER_LABELS
 
@@ -152,10 +142,13 @@ def _local_peers(peer: Peer, *, denies: bool) -> Iterator[Peer]:
 
 def _require_known_labels(pods: Pods) -> None:
     """Raise PolicyInvalid if a selector for pods needs a label that only their own cluster knows."""
-    if keys := {requirement.key for requirement in pods.namespaces.requirements} - {NAMESPACE_NAME, CLUSTER_LABEL}:
+    if keys := {requirement.key for requirement in pods.namespaces.requirements} - {
+        model.NAMESPACE_NAME,
+        CLUSTER_LABEL,
+    }:
         raise PolicyInvalid(
             f"it selects a namespace by the label {min(keys)}, but hosts without Kubernetes know only its name",
-            remedy=f"select namespaces by {NAMESPACE_NAME}, and clusters by {CLUSTER_LABEL}",
+            remedy=f"select namespaces by {model.NAMESPACE_NAME}, and clusters by {CLUSTER_LABEL}",
         )
     if keys := {requirement.key for requirement in pods.pods.requirements} & CONTROLLER_LABELS:
         raise PolicyInvalid(

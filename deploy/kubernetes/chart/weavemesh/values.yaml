@@ -12,7 +12,8 @@ image: ghcr.io/weavemesh/weavemesh:0.6.0
 imagePullSecrets: []
 
 # Options of `weavemesh up` without the dashes, such as ipalloc-range: 10.64.0.0/12. A switch is true or false, and an
-# option that can be repeated takes a list.
+# option that can be repeated takes a list. Helm 4 refuses datapath and metrics-addr here, because the chart sets their
+# variables too: use extraEnv and metricsAddr.
 options: {}
 
 # Where all nodes reach the API server without the mesh: HOST or HOST:PORT (default port: 6443), or the https:// URL from

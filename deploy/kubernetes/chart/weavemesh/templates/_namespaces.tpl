@@ -12,7 +12,7 @@ The names of the namespaces that belong in the release, separated by spaces. `lo
     {{- if not (deepEqual $owner (list $.Release.Namespace $.Release.Name)) -}}
       {{- /* Helm refuses to install an object that exists and belongs to someone else. */ -}}
       {{- if eq .metadata.name $wanted }}{{ $create = false }}{{ end -}}
-    {{- else if eq (get (.metadata.labels | default dict) "app.kubernetes.io/name") "weavemesh" -}}
+    {{- else if and $.Release.IsUpgrade (eq (get (.metadata.labels | default dict) "app.kubernetes.io/name") "weavemesh") -}}
       {{- /* Charts up to 0.5.0 did not protect their namespace, so Helm would delete it if it left the release now. */ -}}
       {{- if ne (get $annotations "helm.sh/resource-policy") "keep" }}{{ $names = append $names .metadata.name }}{{ end -}}
     {{- end -}}

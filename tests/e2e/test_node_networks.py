@@ -113,7 +113,6 @@ class Wire:
         self._core.nft("delete table netdev wm_wire")
 
 
-@pytest.mark.kernel_smoke
 def test_hosts_and_pods_reach_any_port_of_another_cloud_and_keep_their_address(cluster):
     hub, far, pod = cluster.hub, cluster.far, cluster.pods[cluster.hub]
     with Wire(cluster, hub, far) as wire:
@@ -137,6 +136,17 @@ def test_a_service_leads_to_a_node_in_another_cloud(cluster):
         assert seen_source(pod, far, SERVICE, 80, listen=server) == str(pod.ipv4)
     finally:
         hub.nft("delete table ip wm_kube_proxy")
+
+
+def test_a_node_port_in_another_cloud_leads_on_to_a_third_node(cluster):
+    """kube-proxy does not masquerade a client in the pod range if `externalTrafficPolicy` is Local."""
+    far, pod = cluster.far, cluster.pods[cluster.hub]
+    node_port = cluster.addresses[far][0]
+    far.run("nft", "-f", "-", stdin=KUBE_PROXY.format(service=node_port, server=pod.ipv4, port=EXPORTER))
+    try:
+        assert seen_source(cluster.near, pod, node_port, 80, listen=("", EXPORTER)) == addresses_of(far)[0]
+    finally:
+        far.nft("delete table ip wm_kube_proxy")
 
 
 def test_large_packets_arrive(cluster):
@@ -168,7 +178,6 @@ def test_nothing_changes_within_one_network(cluster):
     assert seen_source(cluster.pods[far], beside, cluster.addresses[beside][0], EXPORTER) == cluster.addresses[far][0]
 
 
-@pytest.mark.kernel_smoke
 def test_a_tunnel_carries_the_address_at_which_it_ends(cluster):
     hub, near, addresses = cluster.hub, cluster.near, cluster.addresses
     assert endpoint_of(hub, near) == f"{addresses[near][0]}:6783"

@@ -90,8 +90,9 @@ def used():
         "publish": lambda: cluster.publish("n", {"weavemesh.io/peer": "p"}),
     }
     public = {name for name in vars(Cluster) if not name.startswith("_")}
-    # Kubernetes grants discovery, which `versions` uses, to all service accounts.
-    assert public - {"of_this_pod", "close", "versions"} == set(calls), "a method is missing here"
+    # Kubernetes grants discovery and /readyz, which `versions` and `check_ready` use, to all service accounts.
+    without_permission = {"of_this_pod", "address", "close", "versions", "check_ready"}
+    assert public - without_permission == set(calls), "a method is missing here"
     for call in calls.values():
         call()
     return set(recorder.used)

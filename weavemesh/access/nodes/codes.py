@@ -18,8 +18,8 @@ NODE_ADDRESS_REFUSED = Code(
     meaning="This node sends packets for another node's InternalIP into the tunnel, but that node drops them.",
     cause="Its agent lacks the network in `--node-network`, or is older than 0.6.0, as during a rolling update. Or the "
     "address is not on one of its interfaces.",
-    remedy="Finish the rolling update, so that all agents have the same options. Give the kubelet an address of its "
-    "own machine as `--node-ip`.",
+    remedy="Finish the DaemonSet's rolling update, so that all agents have the same options. Give the kubelet an "
+    "address of its own machine as `--node-ip`.",
     grace_s=30.0,
 )
 NODE_ADDRESS_SKIPPED = Code(
@@ -29,7 +29,7 @@ NODE_ADDRESS_SKIPPED = Code(
     cause="The address is also in a local network of this node, or is its router, resolver or proxy. See `ip route get "
     "ADDRESS`.",
     remedy="Give the other node or the local network other addresses. If the address already leads to that node, "
-    "remove its network from `--node-network`.",
+    "remove its network from the DaemonSet's `--node-network`.",
 )
 NODE_ADDRESS_UNROUTED = Code(
     name="node-address-unrouted",

@@ -49,14 +49,14 @@ class Report:
         if names := sorted(set(self._refusing_nodes())):
             yield codes.NODE_ADDRESS_REFUSED(
                 f"the agent on {abridged(names, at_most=LISTED_MAX)} drops packets to its node's InternalIP",
-                remedy="finish the rolling update, so that all agents have this release and the same --node-network",
+                remedy="finish the DaemonSet's rolling update, so that all agents have this release and --node-network",
             )
 
     def _skipped(self) -> Iterator[Problem]:
         for address, (node, reason) in self._plan.skipped.items():
             yield codes.NODE_ADDRESS_SKIPPED(
                 f"packets to the address {address} of the node {node} stay outside the tunnel, because {reason}",
-                remedy="change that, or remove the node's network from --node-network",
+                remedy="change one of the addresses, or remove that network from the DaemonSet's --node-network",
                 subject=str(address),
             )
 

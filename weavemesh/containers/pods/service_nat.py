@@ -8,7 +8,8 @@ and another after it:
   leaves two cases to kube-proxy: a pod that connects to itself (hairpin), and a connection that only passes through
   this node.
 - `into_tunnel` masquerades the remaining translated connections, which come from the node itself or from outside,
-  because peers accept only mesh source addresses.
+  because peers accept only mesh source addresses. It also masquerades those that only pass through this node, whose
+  replies would otherwise bypass it. kube-proxy takes them for those of local pods if `externalTrafficPolicy` is Local.
 """
 
 import asyncio
@@ -39,8 +40,9 @@ APPLY_DEADLINE_S: Final = 5.0
 
 def table(mesh: Iterable[IPNetwork], pods: Collection[IPAddress], *, tunnel: str) -> Table:
     """Build the Service NAT table for a node whose pods have the addresses `pods`. `tunnel` names the tunnel device."""
-    keep_source: list[Rule] = [(nft.iifname(tunnel), nft.oifname(tunnel), nft.RETURN)]
-    into_tunnel: list[Rule] = []
+    passes_through = nft.iifname(tunnel), nft.oifname(tunnel)
+    keep_source: list[Rule] = [(*passes_through, nft.RETURN)]
+    into_tunnel: list[Rule] = [(*passes_through, nft.CT_STATUS_DNAT, nft.MASQUERADE_FULLY_RANDOM)]
     hairpins = []
     for network in mesh:
         version = network.version

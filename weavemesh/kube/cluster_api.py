@@ -30,9 +30,15 @@ if TYPE_CHECKING:
 CONNECT_TIMEOUT_S: Final = 3.0
 ANSWER_TIMEOUT_S: Final = 15.0
 WATCH_S: Final = 120
-"""Duration after which the server ends a watch. The client times out shortly afterwards, which detects connections that
-have broken silently.
-"""
+"""Duration after which the server ends a watch. The client times out shortly afterwards."""
+_SOCKET_OPTIONS: Final = (
+    (socket.IPPROTO_TCP, socket.TCP_NODELAY, 1),
+    (socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1),
+    (socket.IPPROTO_TCP, socket.TCP_KEEPIDLE, 20),
+    (socket.IPPROTO_TCP, socket.TCP_KEEPINTVL, 5),
+    (socket.IPPROTO_TCP, socket.TCP_KEEPCNT, 4),
+)
+"""Keepalives end a watch within 40 s if the API server's machine has lost power, or a NAT has forgotten the flow."""
 EVENT_BYTES_MAX: Final = 16 << 20
 """Maximum size of a watch event. A Node object is about 10 KiB, and etcd accepts objects of at most 1.5 MiB."""
 
@@ -175,7 +181,9 @@ class Cluster:
         # Callers retry with their own backoff.
         configuration.retries = False
         client = ApiClient(configuration)
-        client.rest_client.pool_manager.connection_pool_kw["ssl_context"] = tls_context()
+        client.rest_client.pool_manager.connection_pool_kw.update(
+            ssl_context=tls_context(), socket_options=_SOCKET_OPTIONS
+        )
         return cls(client)
 
     def nodes(self) -> tuple[Node, ...]:

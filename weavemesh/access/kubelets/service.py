@@ -89,9 +89,11 @@ class KubeletService(Service):
     def _shared_addresses(self) -> Iterator[Problem]:
         for address, names in self._plan.shared.items():
             nodes = abridged(names, at_most=LISTED_MAX)
+            clients = "`kubectl logs` and `kubectl exec`"
+            if address in self._host.peers.routes.nodes:
+                clients = "this node and its pods"
             yield codes.NODE_ADDRESS_SHARED(
-                f"the nodes {nodes} have the same address {address}, so `kubectl logs` "
-                "and `kubectl exec` reach at most one of them",
+                f"the nodes {nodes} have the same address {address}, so {clients} reach at most one of them",
                 remedy="give each node its own address, or delete the Node object of a machine that is gone",
                 subject=str(address),
             )

@@ -1,6 +1,7 @@
 """Tests for requests to the API server. A fake server checks what the official client sends."""
 
 import random
+import socket
 import ssl
 import threading
 from contextlib import closing, contextmanager, nullcontext
@@ -257,6 +258,24 @@ def test_certificates_need_the_right_authority_and_name_but_no_key_identifiers(
         ):
             assert cluster.founder_record("weavemesh")
     assert (failure is not None and "certSANs" in failure.value.remedy) == (refusal == "mismatch")
+
+
+def test_connections_have_keepalives_so_that_a_dead_watch_ends(monkeypatch, tmp_path):
+    keys, keepalives = Authority(tmp_path / "pki", "127.0.0.1").folder, []
+
+    def refuse(connection, _):
+        keepalives.append(connection.getsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE))
+        raise ConnectionRefusedError
+
+    (tmp_path / "token").write_text("token")
+    monkeypatch.setattr(incluster_config, "SERVICE_TOKEN_FILENAME", str(tmp_path / "token"))
+    monkeypatch.setattr(incluster_config, "SERVICE_CERT_FILENAME", str(keys / "ca.crt"))
+    monkeypatch.setattr(socket.socket, "connect", refuse)
+    monkeypatch.setenv("KUBERNETES_SERVICE_HOST", "127.0.0.1")
+    monkeypatch.setenv("KUBERNETES_SERVICE_PORT", "6443")
+    with closing(Cluster.of_this_pod()) as cluster, pytest.raises(ClusterError):
+        cluster.nodes()
+    assert keepalives == [1]
 
 
 def two_minutes_later():

@@ -42,6 +42,8 @@ _NO_ADDRESS: Final = IPv4Address(0)
 """Placeholder for a name that resolves to no address. Only rules for all addresses match it."""
 _DNS_PORTS: Final = (53, 853)
 
+_OF_NODE: Final = Decision(None, (), "the node's own firewall decides, because no policy protects a node")
+
 
 class Explanation:
     """Answers one `weavemesh why` request: whether network policies allow a connection, and why."""
@@ -108,7 +110,8 @@ class Explanation:
         notes += self._bypass_notes(client, server, egress)
         if not (may_be_service or (client.is_device and (self._closed is None or not egress.allowed))):
             notes += self._outside_notes(client, server)
-        ingress = self._decide(client, server, "ingress") if server.is_mesh else _outside(server.display_name)
+        outside = _OF_NODE if server.node else _outside(server.display_name)
+        ingress = self._decide(client, server, "ingress") if server.is_mesh else outside
         notes += self._unconfirmed_notes(client, server) if False in (egress.allowed, ingress.allowed) else ()
         notes += self._remote_notes(client, server, egress, ingress)
         notes += _docker_notes(client, server, egress=egress, ingress=ingress)

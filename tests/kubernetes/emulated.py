@@ -11,9 +11,11 @@ import subprocess
 from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass
+from ipaddress import ip_address
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
+from tests.kubernetes.clouds import BRIDGE
 from tests.kubernetes.cluster import Cluster
 from tests.kubernetes.folder import HERE, emulated_folder
 from tests.kubernetes.image import copy_store
@@ -21,7 +23,7 @@ from tests.kubernetes.network import GATEWAY
 from tests.kubernetes.node import CONTAINERD_FILE, containerd_configuration, preparation
 from tests.kubernetes.plain import PlainControlPlane, kubelet_command, proxy_command
 from tests.kubernetes.stock_kernel import kernel_of, pack_initramfs, put_modules, unpack_kernel
-from tests.toolkit.lab import LabError, end
+from tests.toolkit.lab import LabError, Machine, end
 
 _MEMORY_MIB = 3000
 _DISK_MIB = 4000
@@ -38,7 +40,7 @@ class EmulatedNode:
     address: str
     """The InternalIP of the node."""
     wire: str
-    """The other end of its network card: an interface of the gateway."""
+    """The other end of its network card: an interface of its gateway."""
     console: Path
     """The file with the output of its console."""
     process: subprocess.Popen[str]
@@ -56,26 +58,37 @@ class EmulatedNode:
 @contextmanager
 def emulated_node(cluster: Cluster, name: str) -> Iterator[EmulatedNode]:
     """Run an emulated node. It registers after about a minute. Raises LabError if the cluster cannot have one."""
-    if cluster.internet is not None or cluster.installer.runs_kubeadm:
-        raise LabError("an emulated node needs a cluster on one network, with a plain control plane")
+    if cluster.installer.runs_kubeadm:
+        raise LabError("an emulated node needs a cluster with a plain control plane")
+    router, bridge, gateway = _network_of(cluster, name)
     number = 10 + int(name[1:])
-    address, wire, folder = f"10.200.0.{number}", f"port{number}", cluster.folder / "nodes" / name
+    address, wire, folder = str(ip_address(gateway) - 1 + number), f"port{number}", cluster.folder / "nodes" / name
     folder.mkdir(parents=True)
     kernel = _kernel()
-    _make_disk(cluster, name, address, folder)
+    _make_disk(cluster, name, address, folder, gateway=gateway)
     _make_initramfs(kernel, folder)
-    control = cluster.control.machine
-    control.ip("tuntap", "add", wire, "mode", "tap")
-    control.ip("link", "set", wire, "master", "wmbr0", "up")
+    router.ip("tuntap", "add", wire, "mode", "tap")
+    router.ip("link", "set", wire, "master", bridge, "up")
     with (folder / "console").open("w") as log:
         command = _machine_command(kernel, folder, wire=wire, mac=f"02:00:0a:c8:00:{number:02x}")
-        process = control.start(*command, stdout=log.fileno(), stderr=log.fileno())
+        process = router.start(*command, stdout=log.fileno(), stderr=log.fileno())
     try:
         yield EmulatedNode(name, address, wire, folder / "console", process)
     finally:
         end(process)
-        control.run("ip", "link", "delete", wire, check=False)
+        router.run("ip", "link", "delete", wire, check=False)
         shutil.rmtree(folder)
+
+
+def _network_of(cluster: Cluster, name: str) -> tuple[Machine, str, str]:
+    """The machine, the bridge and the address of the node's gateway."""
+    if cluster.internet is None:
+        return cluster.control.machine, "wmbr0", GATEWAY
+    cloud = cluster.cloud_of(name)
+    # The other kinds of NAT have rules for each machine.
+    if cloud is None or cloud.kind != "symmetric":
+        raise LabError(f"an emulated node must be in a cloud with a symmetric NAT, and {name} is not")
+    return cloud.router, BRIDGE, cloud.gateway
 
 
 def _machine_command(kernel: Path, folder: Path, *, wire: str, mac: str) -> list[str]:
@@ -104,7 +117,7 @@ def _kernel() -> Path:
     return folder
 
 
-def _make_disk(cluster: Cluster, name: str, address: str, folder: Path) -> None:
+def _make_disk(cluster: Cluster, name: str, address: str, folder: Path, *, gateway: str) -> None:
     """Create the disk of the machine, with the files of the overlay and the images."""
     tree = folder / "tree"
     upper = tree / "upper"
@@ -119,7 +132,7 @@ def _make_disk(cluster: Cluster, name: str, address: str, folder: Path) -> None:
     settings = {
         "NAME": name,
         "ADDRESS": address,
-        "GATEWAY": GATEWAY,
+        "GATEWAY": gateway,
         "PREPARE": preparation(cluster.installer),
         "KUBELET": shlex.join(kubelet_command(name, address)),
         "PROXY": shlex.join(proxy_command(name, cluster.installer)),

@@ -1,24 +1,39 @@
-"""A node with Debian's standard kernel, which has WireGuard, and other nodes that use wireguard-go."""
+"""A node with Debian's standard kernel, which has WireGuard, in the far cloud. The other nodes use wireguard-go."""
 
 import json
 from contextlib import ExitStack, contextmanager
 from functools import partial
+from ipaddress import ip_address, ip_network
 
+import dpkt
 import pytest
 
-from deploy.demo.capture import Capture
-from tests.kubernetes.cluster import NODES
+from deploy.demo.capture import Capture, judge_frames
+from tests.kubernetes.clouds import TWO_CLOUDS
+from tests.kubernetes.cluster import NODES, Cluster, cluster_name
 from tests.kubernetes.emulated import emulated_node
-from tests.kubernetes.pod import apply, service, start_pods, unanswered, wait_until_service, web
-from tests.kubernetes.product import NAMESPACE
+from tests.kubernetes.image import project_image
+from tests.kubernetes.installer import INSTALLERS
+from tests.kubernetes.pod import (
+    CLIENT_PAGE,
+    WEB_PORT,
+    apply,
+    service,
+    start_pods,
+    unanswered,
+    wait_until_service,
+    web,
+)
+from tests.kubernetes.product import NAMESPACE, Mesh, annotate_endpoints, cloud_options
+from tests.kubernetes.reaching import try_get
 from tests.kubernetes.waiting import wait_until
 from tests.toolkit.lab import LabError
 from tests.toolkit.nat import PORT
-from tests.toolkit.pings import Pings
+from tests.toolkit.pings import every_ping_answered
 
-pytestmark = [pytest.mark.root, pytest.mark.plain, pytest.mark.timeout(2400)]
+pytestmark = [pytest.mark.root, pytest.mark.timeout(2400)]
 
-NAME = "n9"
+NAME = "n8"
 TIMEOUT_S = 900.0
 """The emulated node is about ten times slower than the others."""
 MARKER = b"wm plain text 16"
@@ -26,6 +41,18 @@ MARKER = b"wm plain text 16"
 
 class MachineHangs(LabError):
     """The QEMU machine runs but answers no ping. This is a problem of the emulation."""
+
+
+@pytest.fixture(scope="module")
+def mesh(_can_run):
+    images, installer = [project_image()], INSTALLERS["plain"]
+    with Cluster(NODES, name=cluster_name(), images=images, installer=installer, clouds=TWO_CLOUDS) as cluster:
+        annotate_endpoints(cluster)
+        mesh = Mesh(cluster, *cloud_options(cluster))
+        mesh.install()
+        mesh.wait()
+        mesh.wait_for_peers(NODES)
+        yield mesh
 
 
 @pytest.fixture(scope="module")
@@ -90,7 +117,7 @@ def test_the_node_keeps_no_wireguard_pod(mesh, stock):
 def test_pods_on_the_node_and_all_others_reach_each_other(mesh, stock, near, far, tmp_path):
     """All packets between the node and the others are encrypted."""
     others = [pod.address for pod in near] + [address for _, address in far]
-    with Capture(mesh.cluster.control.machine, stock.wire, tmp_path) as seen:
+    with Capture(mesh.cluster.cloud_of(NAME).router, stock.wire, tmp_path) as seen:
         assert not unanswered(near, [address for _, address in far])
         near[0].run("ping", "-n", "-q", "-c3", "-p", MARKER.hex(), far[0][1])
         for name, _ in far:
@@ -105,18 +132,36 @@ def test_a_service_reaches_pods_on_the_node(mesh, near, far):
     wait_until_service(near[0], address, {name for name, _ in far})
 
 
-def test_replacing_the_agent_loses_no_packet(mesh, near, far):
-    """The tunnels in the kernel need no process."""
+def test_the_node_and_the_other_cloud_reach_each_others_addresses(mesh, stock, near, far):
+    cluster, n1 = mesh.cluster, mesh.cluster.nodes["n1"]
+    apply(cluster, web("host", host_network=True))
+    for client, source in ((n1.machine, n1.address), (near[0].network, near[0].address)):
+        seen = partial(try_get, client, stock.address, CLIENT_PAGE)
+        assert wait_until(seen, seconds=TIMEOUT_S, what=f"{NAME} to answer {source}") == source
+    host = cluster.kubectl("get", "pods", "-l", "app=host", f"--field-selector=spec.nodeName={NAME}", "-o", "name")
+    for pod, source in ((host.strip(), stock.address), far[0]):
+        request = f"printf 'GET {CLIENT_PAGE} HTTP/1.0\\r\\n\\r\\n' | nc -w 30 {n1.address} {WEB_PORT}"
+        assert cluster.kubectl("exec", pod, "--", "sh", "-c", request).split()[-1] == source
+        cluster.kubectl("exec", pod, "--", "nc", "-w", "30", cluster.installer.api_service_ip, "443", "-e", "true")
+
+
+def test_replacing_the_agent_loses_no_packet(mesh, stock, near, far, tmp_path):
+    """The tunnels in the kernel need no process. Nor does a packet for the other cloud's nodes leave the tunnel."""
     before = mesh.agent_pod(NAME)
     assert near[0].answers(far[0][1], seconds=10)
-    with Pings(near[0], far[0][1]) as pings:
-        pings.wait_for_more()
-        pings.mark()
+    with (
+        Capture(mesh.cluster.cloud_of(NAME).router, stock.wire, tmp_path) as seen,
+        every_ping_answered(near[0], far[0][1]),
+        every_ping_answered(mesh.cluster.nodes["n1"].machine, stock.address),
+    ):
         mesh.cluster.kubectl("-n", NAMESPACE, "delete", before)
         wait_until(lambda: _ready_agent(mesh) not in ("", before), seconds=TIMEOUT_S, what="another agent")
         wait_until(lambda: status_of(mesh).get("ok"), seconds=TIMEOUT_S, what="the node to be well")
-        pings.wait_for_more()
-    assert pings.answers() and pings.lost_since_mark() == 0
+    network = ip_network(mesh.cluster.cloud_of("n1").network)
+    for frame in seen.frames():
+        packet = dpkt.ethernet.Ethernet(frame).data
+        if isinstance(packet, dpkt.ip.IP) and ip_address(packet.dst) in network:
+            assert not judge_frames([frame], port=PORT).plain.keys() - {"TCP stream that is not TLS"}, repr(packet)
 
 
 def status_of(mesh):
@@ -133,7 +178,7 @@ def _in_mesh(mesh):
             wait_until(partial(_is_in_mesh, mesh, node), seconds=TIMEOUT_S, what=f"{NAME} to be in the mesh")
         except LabError as error:
             ping = ("ping", "-n", "-c3", "-W5", node.address)
-            lives = mesh.cluster.control.machine.run(*ping, check=False).returncode == 0
+            lives = mesh.cluster.cloud_of(NAME).router.run(*ping, check=False).returncode == 0
             kind = LabError if lives or node.process.poll() is not None else MachineHangs
             raise kind(f"{error}; console output:\n{node.last_output()}") from error
         yield node

@@ -35,6 +35,7 @@ FAR = "n2"
 SETTLE_S = 420.0
 """One alert looks back five minutes, and so may a container wait for its restart."""
 _PORTS = {"weavemesh": 6782, "node": 9100}
+_NODE_PORT = 30002
 _PROGRAMS = ("prometheus", "prometheus-node-exporter")
 _ALERTS = PROJECT / "deploy" / "monitoring" / "alerts.yaml"
 
@@ -55,7 +56,10 @@ class Workloads:
         self.cluster = cluster
         self._administrator = administrator
         servers = _on_all_nodes(web("web")), _on_all_nodes(web("host", host_network=True)), service("host")
-        apply(cluster, *servers, *_node_exporter(), *_prometheus(cluster), *_webhook(folder / "pki"))
+        local = service("web", node_port=True)
+        local["spec"]["externalTrafficPolicy"] = "Local"
+        local["spec"]["ports"][0]["nodePort"] = _NODE_PORT
+        apply(cluster, *servers, local, *_node_exporter(), *_prometheus(cluster), *_webhook(folder / "pki"))
         # By default, both pods of CoreDNS start on the first node that is ready.
         apart = {"labelSelector": {"matchLabels": {"k8s-app": "kube-dns"}}, "topologyKey": "kubernetes.io/hostname"}
         affinity = {"podAntiAffinity": {"requiredDuringSchedulingIgnoredDuringExecution": [apart]}}
@@ -107,6 +111,17 @@ class Workloads:
                 if self.cluster.cloud_of(node.name) is not cloud:
                     seen = wait_until(partial(try_get, place, node.address, CLIENT_PAGE), what=f"{node.name} to answer")
                     assert seen == source, f"{node.name} sees {name} as {seen}"
+
+    def check_local_node_port(self):
+        """kube-proxy sends a client in the pod range to any pod, although `externalTrafficPolicy` is Local."""
+        self.pods("web")
+        for name, place, _ in self.clients():
+            cloud = self.cluster.cloud_of(name.split()[-1])
+            node = next(node for node in self.cluster.nodes.values() if self.cluster.cloud_of(node.name) is not cloud)
+            request = partial(try_get, place, node.address, "/hostname", port=_NODE_PORT)
+            wait_until(
+                lambda request=request: all(request() for _ in range(16)), what=f"the node port to answer {name}"
+            )
 
     def check_own_cloud(self):
         """A node reaches its neighbour outside the mesh, also at the kubelet's port."""

@@ -46,7 +46,8 @@ table inet talos {{
 
 
 def rules_of_the_guide():
-    rows = re.findall(r"^\| ([\d, -]+) \| (tcp|udp) \| (.+?) \|", (PROJECT / PAGE).read_text(), flags=re.MULTILINE)
+    section = (PROJECT / PAGE).read_text().partition("### Talos Linux")[2].partition("\n### ")[0]
+    rows = re.findall(r"^\| ([\d, -]+) \| (tcp|udp) \| (.+?) \|", section, flags=re.MULTILINE)
     for ports, protocol, source in rows:
         subnet = NODES if source == "all nodes" else source
         yield f"add rule inet talos ingress ip saddr {subnet} {protocol} dport {{ {ports} }} accept"

@@ -9,6 +9,7 @@ import pytest
 
 from tests.toolkit.agent import kill_agent, start_mesh, wait_until_well, without_ids
 from tests.toolkit.lab import BIN, running, wait_until
+from tests.toolkit.remedies import follow_remedy
 
 pytestmark = [pytest.mark.root, pytest.mark.timeout(600)]
 
@@ -129,5 +130,5 @@ def test_status_reports_conflicting_routes_and_rules(pair):
     one.run("sh", "-c", "ip route add default dev eth0 table 100; ip rule add pref 100 to 10.0.0.0/8 lookup 100")
     (problem,) = one.status()["problems"]
     assert "a routing rule on this host sends packets for" in problem["sentence"]
-    one.run("sh", "-c", problem["remedy"].split("`")[1])
+    follow_remedy(one, problem)
     wait_until_well(one)

@@ -8,6 +8,7 @@ import pytest
 
 from tests.toolkit.agent import addresses_of, file_of, share_secret, start_mesh, wait_until_well
 from tests.toolkit.lab import PROJECT, running, wait_until
+from tests.toolkit.remedies import follow_remedy
 from tests.toolkit.resolved import prepared, resolved
 
 pytestmark = [pytest.mark.root, pytest.mark.timeout(600)]
@@ -84,7 +85,7 @@ def test_chain_that_drops_questions_is_named_with_a_remedy_that_works(host, clie
     assert not finds(client, seconds=1)
     if title == "inet filter input":
         assert checked(host) == ([False, None], [problem])
-    host.run("sh", "-c", problem["remedy"].split("`")[1])
+    follow_remedy(host, problem)
     wait_until_well(host)
     assert finds(client) and finds(client, "one.mesh.internal", "+tcp")
 
@@ -123,7 +124,7 @@ def test_forward_chain_of_iptables_that_jumps_to_a_final_drop_is_reported(host):
     host.run("iptables-nft-restore", stdin="\n".join(("*filter", *rules, "-A FORWARD -j closed", "COMMIT", "")))
     problem = problem_of(host)
     assert "ip filter FORWARD" in problem["sentence"] and host.weavemesh("check", "one", check=False).returncode
-    host.run("sh", "-c", problem["remedy"].split("`")[1])
+    follow_remedy(host, problem)
     wait_until_well(host)
     host.weavemesh("check", "one")
 

@@ -10,6 +10,7 @@ import pytest
 from tests.toolkit.agent import resolve, share_secret, wait_until_well
 from tests.toolkit.docker import IMAGE, dockerd
 from tests.toolkit.lab import PROJECT, running, wait_until
+from tests.toolkit.remedies import follow_remedy
 
 pytestmark = [pytest.mark.root, pytest.mark.timeout(900)]
 
@@ -171,7 +172,7 @@ def test_a_macvlan_interface_is_a_problem(machines):
     start(docker, "direct", "shut", networks=["lan"])
     (problem,) = host.status()["own_problems"]
     assert problem["code"] == "egress-bypassed"
-    host.run(*problem["remedy"].split("`")[1].split())
+    follow_remedy(host, problem)
     wait_until_well(host)
 
 

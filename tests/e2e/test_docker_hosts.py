@@ -8,6 +8,7 @@ from tests.toolkit.agent import pod_leftovers, resolve, wait_until_well
 from tests.toolkit.docker import IMAGE, dockerd
 from tests.toolkit.lab import wait_until
 from tests.toolkit.pings import every_ping_answered
+from tests.toolkit.remedies import follow_remedy
 
 pytestmark = [pytest.mark.long, pytest.mark.root, pytest.mark.timeout(900)]
 
@@ -60,9 +61,7 @@ def test_status_names_address_pools_in_the_range_of_the_mesh(pair):
         assert docker(*run, check=False).returncode != 0
         docker.stop_daemon()
     with dockerd(host, "--default-address-pool=base=10.200.0.0/16,size=24") as docker:
-        remedy = "docker network rm docker_gwbridge"
-        wait_until(lambda: remedy in host.weavemesh("status", check=False).stdout, what="the rest of the problem")
-        host.run(*remedy.split())
+        follow_remedy(host, "docker-subnets", choose="docker network rm docker_gwbridge")
         docker(*run)
         wait_until_well(host)
 

@@ -8,6 +8,7 @@ import pytest
 from tests.toolkit.agent import kill_agent, resolve, share_secret, wait_for_code, wait_until_well
 from tests.toolkit.docker import dockerd
 from tests.toolkit.lab import running, wait_until
+from tests.toolkit.remedies import follow_remedy
 from tests.toolkit.skips import require
 from tests.toolkit.systemd import systemd_machine
 
@@ -137,7 +138,7 @@ def test_a_bridge_that_docker_cuts_off_is_reported(lab, machines):
         assert not guest.answers("203.0.113.1", seconds=0.5)
         (problem,) = host.status()["problems"]
         assert (problem["code"], problem["subject"]) == ("bridge-blocked", "br0")
-        host.run("sh", "-c", problem["remedy"].split("`")[1])
+        follow_remedy(host, problem)
         assert guest.answers("203.0.113.1")
         wait_until_well(host)
 

@@ -6,6 +6,7 @@ import pytest
 
 from tests.toolkit.agent import SECRET_FILE, kill_agent, leftovers, start_mesh, wait_until_well
 from tests.toolkit.lab import wait_until
+from tests.toolkit.remedies import run_remedy
 from weavemesh.credentials.cluster_secret import ClusterSecret
 
 pytestmark = [pytest.mark.root, pytest.mark.timeout(600)]
@@ -136,11 +137,11 @@ def test_a_copy_of_a_machine_is_detected_and_leaves_the_mesh(trio):
     subprocess.run(copy.command("tar", "-C", "/var/lib", "-x"), input=archive(), check=True)
     copy.weavemesh("up", "192.0.2.1")
     original.weavemesh("up", "192.0.2.1", check=False)
-    assert "on this host" in told(copy, "this host is a copy of another machine"), "also if it starts first"
+    remedy = told(copy, "this host is a copy of another machine")
+    assert "on this host" in remedy, "also if it starts first"
     assert_connected(near, far)
 
-    copy.weavemesh("reset")
-    copy.weavemesh("up", "192.0.2.1")
+    run_remedy(copy, remedy, HOST="192.0.2.1")
     assert_connected(near, copy.add_pod("pod1"))
 
 
@@ -151,7 +152,5 @@ def test_the_old_name_of_a_reset_host_can_be_removed(pair):
     old = other.status()["agent"]["name"]
     other.weavemesh("reset")
     other.weavemesh("up", "192.0.2.1")
-    remedy = told(one, "now has its address")
-    assert f"`weavemesh rmpeer {old}`" in remedy
-    one.weavemesh("rmpeer", old)
+    run_remedy(one, told(one, "now has its address"), choose=f"`weavemesh rmpeer {old}`")
     wait_until_well(*pair)

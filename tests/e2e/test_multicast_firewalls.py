@@ -7,6 +7,7 @@ import pytest
 from tests.toolkit.agent import bring_up, wait_until_well
 from tests.toolkit.lab import running, wait_until
 from tests.toolkit.multicast import Member, wait_until_served
+from tests.toolkit.remedies import follow_remedy
 
 pytestmark = [pytest.mark.long, pytest.mark.root, pytest.mark.timeout(600)]
 
@@ -57,7 +58,7 @@ def add_chain(host, family, hook):
 def follow_remedies(host, *sentences):
     wait_until(lambda: sorted(p["sentence"] for p in host.status()["own_problems"]) == [*sentences], what=sentences[0])
     for problem in host.status()["own_problems"]:
-        host.run("sh", "-c", problem["remedy"].split("`")[1])
+        follow_remedy(host, problem)
     wait_until_well(host)
 
 

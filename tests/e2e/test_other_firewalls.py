@@ -5,6 +5,7 @@ import pytest
 from tests.toolkit.agent import bring_up, start_mesh, wait_until_connected, wait_until_well
 from tests.toolkit.docker import dockerd
 from tests.toolkit.lab import running, wait_until
+from tests.toolkit.remedies import follow_remedy
 from tests.toolkit.skips import require
 
 pytestmark = [pytest.mark.root, pytest.mark.timeout(600)]
@@ -110,7 +111,6 @@ def test_status_names_a_chain_that_drops_packets_and_the_remedy(pair):
     (problem,) = wait_until(lambda: one.status()["problems"], what="the chain to be noticed")
     assert "inet strict every" in problem["sentence"]
     assert not mine.answers(str(theirs.ipv4), seconds=1)
-    for command in problem["remedy"].split("`")[1::2]:
-        one.run("sh", "-c", command)
+    follow_remedy(one, problem)
     wait_until_well(one)
     assert mine.answers(str(theirs.ipv4)) and mine.answers(str(theirs.ipv6))

@@ -9,6 +9,7 @@ import pytest
 from tests.toolkit import agent
 from tests.toolkit.agent import addresses_of, bring_up, kill_agent, leftovers, wait_until_well, without_ids
 from tests.toolkit.lab import BIN, wait_until
+from tests.toolkit.remedies import follow_remedy
 
 pytestmark = [pytest.mark.root, pytest.mark.timeout(600)]
 
@@ -137,10 +138,10 @@ def test_blocks_of_a_removed_host_are_reclaimed_after_its_lease(trio):
     wait_until(lambda: new.answers(str(near.ipv4), seconds=1), what="its containers to be reached")
     assert f"{lost.ipv4} in use here belongs to " in three.weavemesh("status", check=False).stdout
     lost.cni("DEL")
-    remedy = agent.wait_for_code(three, "device-blocked")["remedy"]
+    problem = agent.wait_for_code(three, "device-blocked")
     wait_until(lambda: laptop not in three.run("wg", "show", "wmdevices").stdout, what="the device to be cut off")
     assert "wmdevices" not in three.ip("route", "get", laptop)
-    three.weavemesh(*remedy.split("`")[1].split()[1:])
+    follow_remedy(three, problem)
     wait_until_well(*trio)
 
 

@@ -16,6 +16,7 @@ from tests.toolkit import disks
 from tests.toolkit.agent import SECRET_FILE, codes_of, wait_for_code
 from tests.toolkit.device import FILE, bring_up_device
 from tests.toolkit.lab import wait_until
+from tests.toolkit.remedies import run_remedy
 
 STEPS = {}
 """For each name: the function, its possible arguments, and its weight among random steps."""
@@ -208,12 +209,8 @@ def remedy(history, host, hook):
     """Run the command that `status` prints for a firewall."""
     machine = history.world.machines[host]
     (problem,) = [problem for problem in machine.status()["problems"] if f"wm_{hook}" in problem["sentence"]]
-    _follow(machine, problem)
+    run_remedy(machine, problem)
     history.model.hosts[host].firewalls[hook] = True
-
-
-def _follow(machine, problem):
-    machine.run("sh", "-ec", re.search(r"run `([^`]+)`", problem["remedy"])[1])
 
 
 # What happens to hosts
@@ -355,7 +352,7 @@ def exit_node(history, host):
         machine.ip(family, "rule", "add", "pref", "5270", "lookup", "52")
     for _ in range(4):
         if "route-overridden" in codes_of(machine):
-            _follow(machine, wait_for_code(machine, "route-overridden"))
+            run_remedy(machine, wait_for_code(machine, "route-overridden"))
     history.check()
     for family in ("-4", "-6"):
         machine.ip(family, "rule", "delete", "pref", "5270")

@@ -5,6 +5,7 @@ from ipaddress import ip_address, ip_network
 
 import pytest
 
+from tests.toolkit.remedies import run_remedy
 from weavemesh.linux.firewalls import checks
 from weavemesh.linux.firewalls.needed_packets import Packet, Traffic
 
@@ -73,7 +74,7 @@ def test_a_closed_port_for_devices_is_found_and_its_remedy_opens_it(pair):
     ):
         one.run("sh", "-ec", f"nft flush ruleset; {command}")
         (problem,) = closed()
-        one.run("sh", "-ec", problem.remedy.split("`")[1])
+        run_remedy(one, problem)
         assert not closed() and other.reaches("192.0.2.1", 6787, protocol="udp")
 
 

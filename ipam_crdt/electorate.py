@@ -42,6 +42,9 @@ from ipam_crdt.votes import ElectorateKind, Vote
 NAMES_SHOWN_MAX = 8
 """Maximum number of peers listed by name in one message, so that it fits in a terminal."""
 SAME_LIST = "give each initial host the addresses of all the others"
+SAME_COUNT = (
+    "run the same `weavemesh set --initial-peers COUNT` on all initial hosts, then `weavemesh stop` and `weavemesh up`"
+)
 START_AGAIN = f"run `weavemesh reset` on the initial hosts that have no address ring, and start them again: {SAME_LIST}"
 
 
@@ -102,7 +105,8 @@ def _surplus(own: Vote, votes: list[Vote], title: Title) -> Reason | None:
         return Reason(
             Kind.INITIAL_PEERS_DIFFER,
             sentence,
-            f"run `weavemesh set --unset initial-peers` on all but {expected} of them",
+            f"on all but {expected} of them, run `weavemesh set --observer --unset initial-peers`, then `weavemesh "
+            "stop` and `weavemesh up`",
             names,
         )
     if len(own.known) > expected:
@@ -129,7 +133,7 @@ def _mismatch(own: Vote, votes: list[Vote], title: Title) -> Reason | None:
             sentence = (
                 f"{title(vote.name)} was started {_describe_options(vote)} and this host {_describe_options(own)}"
             )
-            remedy = "give all initial hosts the same count with `weavemesh set`" if is_counted else SAME_LIST
+            remedy = SAME_COUNT if is_counted else SAME_LIST
             return Reason(Kind.INITIAL_PEERS_DIFFER, sentence, remedy, (vote.name,))
         if not is_counted and own.name not in vote.known:
             sentence = f"{title(vote.name)} has not found this host at any of the addresses that it was given"

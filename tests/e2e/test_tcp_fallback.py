@@ -17,6 +17,7 @@ from tests.toolkit.agent import (
 from tests.toolkit.lab import running, wait_until
 from tests.toolkit.nat import Company, NatLab, allow_udp, block_udp, transport_of, wait_for_transport
 from tests.toolkit.pings import Pings
+from tests.toolkit.remedies import follow_remedy
 
 pytestmark = pytest.mark.timeout(600)
 
@@ -44,7 +45,7 @@ def test_a_blocked_host_reaches_all_others_and_says_so_until_that_is_accepted(la
     assert agent.without_ids(problem["sentence"]).startswith(
         "UDP is blocked between this host and hub, so packets use TCP"
     )
-    assert problem["remedy"] == "open UDP port 6783, or accept TCP with `weavemesh set --expect-tcp` on either host"
+    assert problem["remedy"].startswith("open UDP port 6783, or accept TCP on either host")
     wait_for_code(hub, "udp-blocked")
     wait_until_well(home)
     shown = office.weavemesh("status", check=False)
@@ -57,7 +58,7 @@ def test_a_blocked_host_reaches_all_others_and_says_so_until_that_is_accepted(la
     metrics = hub.run("curl", "-s", "http://127.0.0.1:6782/metrics").stdout
     assert "weavemesh_paths_over_tcp 1.0" in metrics and "weavemesh_streams 1.0" in metrics
 
-    office.restart_agent("--expect-tcp")
+    follow_remedy(office, problem)
     wait_until_connected(*pods)
     wait_until(
         lambda: all(stream["is_needed"] for stream in streams_of(hub) or [{"is_needed": False}]), what="the stream"

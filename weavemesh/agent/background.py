@@ -140,7 +140,7 @@ class StartingAgent:
     def _exit_error(self, status: int) -> UserError:
         """Return the error for an agent process that exited without reporting whether it had started successfully."""
         if status == 0:
-            return UserError("the agent was stopped before it was ready", remedy="start it again with `weavemesh up`")
+            return UserError("the agent was stopped before it was ready", remedy="run the same command again")
         how = f"exit status {status}" if status > 0 else signal.strsignal(-status) or f"signal {-status}"
         return UserError(f"the agent ended unexpectedly ({how}): {_last_line(self._log)}", remedy=f"see {self._log}")
 

@@ -82,7 +82,8 @@ def refuse_changed_ipv6_range(config: AgentConfig, folder: StateDirectory) -> No
         raise UserError(
             f"this host was started {_with_ipv6_range(kept.decode())} before, and its {WORKLOAD}s still "
             "have those addresses",
-            remedy=f"run {_set_ipv6_range(kept.decode())}, or run `weavemesh reset` to start as a new host",
+            remedy=f"run {_set_ipv6_range(kept.decode())}, or run `weavemesh reset` and then `weavemesh up HOST` to "
+            "join as a new host",
             code=codes.OTHER_RANGE,
         )
 
@@ -234,15 +235,16 @@ def open_allocator(
     except ipam_crdt.UniverseMismatch as error:
         raise UserError(
             f"this host's address ring has the range {error.persisted}, but --ipalloc-range is {error.configured}",
-            remedy=f"run `weavemesh set --ipalloc-range {error.persisted}`, or run `weavemesh reset` to start as "
-            "a new host",
+            remedy=f"run `weavemesh set --ipalloc-range {error.persisted}`, or run `weavemesh reset` and then "
+            "`weavemesh up HOST` to join as a new host",
             code=codes.OTHER_RANGE,
             is_permanent=True,
         ) from error
     except ipam_crdt.SnapshotForeign as error:
         raise UserError(
             f"{config.state_dir / RING_FILE} belongs to the host {error.belongs_to}, but this one is {identity.name}",
-            remedy="restore all files of one host, or run `weavemesh reset` to start as a new host",
+            remedy="restore all files of one host, or run `weavemesh reset` and then `weavemesh up HOST` to join as a "
+            "new host",
             code=codes.RING_UNUSABLE,
         ) from error
     except ipam_crdt.SnapshotTooNew as error:
@@ -250,7 +252,8 @@ def open_allocator(
     except ipam_crdt.SnapshotCorrupt as error:
         raise UserError(
             f"{config.state_dir / RING_FILE}: {error}",
-            remedy="restore it from a backup, or run `weavemesh reset` to start as a new host",
+            remedy="restore it from a backup, or run `weavemesh reset` and then `weavemesh up HOST` to join as a new "
+            "host",
             code=codes.RING_UNUSABLE,
         ) from error
 

@@ -49,7 +49,9 @@ class AgentNotRunning(UserError):
     def __init__(self, path: Path) -> None:
         super().__init__(
             f"no weavemesh agent runs here (nothing listens on {path})",
-            remedy=_remedy(on_a_host="start one with `weavemesh up`"),
+            remedy=_remedy(
+                on_a_host="start one with `weavemesh up`; to join a mesh, add an invitation or one of its hosts"
+            ),
             exit_status=NOT_RUNNING_STATUS,
         )
 

@@ -5,6 +5,7 @@ Bugs are reported with assertions instead. `gossip`, `ipam_crdt` and the control
 """
 
 import os
+import shlex
 import sys
 
 from msgspec.structs import replace
@@ -73,7 +74,7 @@ def missing_package(package: str, *, needed_by: str) -> UserError:
     """Return a UserError that tells the user to install a Python package, which the feature `needed_by` requires."""
     return UserError(
         f"{needed_by} needs the Python package {package}, which is not installed",
-        remedy=f"run `{sys.executable} -m pip install {package}`",
+        remedy=f"run `{shlex.quote(sys.executable)} -m pip install {package}`",
         code=codes.MISSING_PACKAGE,
         is_permanent=True,
     )

@@ -173,7 +173,7 @@ def unwritable(path: Path, error: OSError) -> UserError:
     if error.errno == errno.EPERM and os.geteuid() == 0:
         return UserError(
             f"{path} or its directory is protected against changes",
-            remedy=f"see `lsattr -a {place}`",
+            remedy=f"see `lsattr -a {shlex.quote(str(place))}`",
             code=codes.DISK_UNWRITABLE,
         )
     if isinstance(error, PermissionError):
@@ -203,7 +203,8 @@ def _check_private(path: Path, what: str, status: os.stat_result) -> None:
     if mode & 0o077:
         can = "readable" if mode & 0o044 else "writable" if mode & 0o022 else "executable"
         raise UserError(
-            f"{what} in {path} is {can} by others (mode {mode:04o})", remedy=f"chmod 600 {shlex.quote(str(path))}"
+            f"{what} in {path} is {can} by others (mode {mode:04o})",
+            remedy=f"run `chmod 600 {shlex.quote(str(path))}`",
         )
     if status.st_uid not in (0, os.geteuid()):
         raise UserError(

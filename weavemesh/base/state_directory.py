@@ -374,7 +374,8 @@ def _restrict_access(path: Path) -> None:
             path.chmod(PRIVATE_DIR_MODE)
         except OSError as error:
             raise UserError(
-                f"other users can access the state directory {path}", remedy=f"chmod 700 {shlex.quote(str(path))}"
+                f"other users can access the state directory {path}",
+                remedy=f"run `chmod 700 {shlex.quote(str(path))}`",
             ) from error
 
 

@@ -40,7 +40,7 @@ _POLL_S: Final = 0.2
 _MISSING: Final = {
     "unreachable": "it reaches {} when the agent there is reachable again",
     "behind": "it is not applied on {} yet; if this lasts, run `weavemesh status` there",
-    "no-key": "it does not apply on {}, where no admin key is trusted; run `weavemesh admin trust` there",
+    "no-key": "it does not apply on {}, where no admin key is trusted; run `weavemesh admin trust KEY` there",
     "other-key": "it does not apply on {}, where another admin key is trusted; see `weavemesh status`",
     "too-old": "it does not apply on {}, because that needs release 0.4",
 }

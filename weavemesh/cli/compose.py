@@ -75,7 +75,7 @@ def compose(
     status = agent.ask(STATUS, BRIEF)
     domain = domain_of(status)
     if domain is None:
-        remedy = "run `weavemesh set --unset no-dns`, and restart the agent"
+        remedy = "run `weavemesh set --unset no-dns`, then `weavemesh stop` and `weavemesh up`"
         raise UserError("this host runs no DNS server, which the services need", remedy=remedy)
     host = asyncio.run(inspect_host(domain))
     text = override(project, local_services, host)

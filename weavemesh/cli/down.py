@@ -45,7 +45,7 @@ def down(cli: Invocation, *, leave: bool, state_dir: str | None, interface: str 
         # notify the other hosts.
         raise UserError(
             f"the disk that holds {installed.state_dir} is full, so this host cannot give its addresses away",
-            remedy="free some space there; or run `weavemesh reset` here, and `weavemesh rmpeer` on another host",
+            remedy="free some space there; or run `weavemesh reset` here, and `weavemesh rmpeer NAME` on another host",
             code=DISK_FULL,
         )
     left = cli.agent().ask(LEAVE)

@@ -68,7 +68,7 @@ def expel(cli: Invocation, host: str, *, keep: Sequence[str], yes: bool) -> Resu
     problems = cli.agent().ask(STATUS_AFTER_CHANGE).own_problems
     done += warnings(problem for problem in problems if problem.subject == RING_SUBJECT)
     if any(expelled.name in route.peers and "mesh file" in route.sources for route in report.routes):
-        done.append("the mesh file still names it as a gateway; remove it there, and run `weavemesh apply`")
+        done.append("the mesh file still names it as a gateway; remove it there, and run `weavemesh apply FILE`")
     if any(peer.config and peer.config.admin_key for peer in report.peers):
         done.append(
             "if the private admin key was ever on that host, replace it with `weavemesh admin create --replace`; "

@@ -54,8 +54,8 @@ def secret(
 
     A host needs the cluster secret to join the mesh.
 
-    `rotate` adds a second secret to the running mesh. Copy its file to all other hosts, and run `rotate` there. Once
-    `weavemesh status` reports that all accept it, run `rotate --forget` everywhere.
+    `rotate` adds a second secret to the running mesh. Copy its file to all other hosts, and run `secret rotate` there.
+    Once `weavemesh status` reports that all accept it, run `secret rotate --forget` everywhere.
     """
     if forget and action != "rotate":
         raise UserError("--forget is for 'secret rotate'", remedy="leave it out", exit_status=2)

@@ -61,7 +61,10 @@ _CAP_NET_ADMIN = 12
 
 _NOT_AT_BOOT = "the mesh will not start after a reboot; `weavemesh up --enable` changes that"
 
-_OTHER_REMOVALS = {"admin": "run `weavemesh admin forget` instead", "route": "run `weavemesh route remove` instead"}
+_OTHER_REMOVALS = {
+    "admin": "run `weavemesh admin forget` instead",
+    "route": "run `weavemesh route remove NETWORK` instead",
+}
 """Options that `--unset` cannot remove because they are stored separately, each with the command to use instead."""
 
 _POLL_S = 5.0

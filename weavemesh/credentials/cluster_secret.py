@@ -97,7 +97,7 @@ class ClusterSecret:
         if not text:
             raise UserError(
                 "the cluster secret is empty",
-                remedy="copy it from a host of the mesh; only for a new mesh, run `weavemesh secret --write`",
+                remedy="copy it from a host of the mesh; only for a new mesh, use the output of `weavemesh secret`",
                 code=SECRET_UNUSABLE,
             )
         if text.lower().startswith(PREFIX):
@@ -133,8 +133,8 @@ class ClusterSecret:
             raise UserError(
                 "the cluster secret is weak: `weavemesh secret` did not make it, and it is not 32 random bytes in "
                 "hex or base64",
-                remedy="create a new one with `weavemesh secret`, or accept this one with `weavemesh set "
-                "--force-weak-secret`",
+                remedy="if the mesh already uses it, accept it with `weavemesh set --force-weak-secret`; for a new "
+                "mesh, replace it with the output of `weavemesh secret`",
                 code=SECRET_UNUSABLE,
             )
         return cls(text)
@@ -153,8 +153,9 @@ class ClusterSecret:
         if content is None:
             raise UserError(
                 f"there is no cluster secret in {path}",
-                remedy="join with the line that `weavemesh invite` prints on another host, create the first secret "
-                f"with `weavemesh up --init` or `weavemesh secret --write`, or set {ENVIRONMENT}",
+                remedy="join with the line that `weavemesh invite` prints on a host of the mesh, or copy its secret "
+                f"to that file or to {ENVIRONMENT}; only on the first host, run `weavemesh up --init` or `weavemesh "
+                "secret --write`",
                 code=SECRET_UNUSABLE,
             )
         text = user_text.decode(content, what=f"the cluster secret in {path}")

@@ -8,7 +8,7 @@ SECRET_UNUSABLE = Code(
     meaning="The cluster secret is missing, damaged or weak. The agent does not start; a running agent keeps its "
     "previous secret.",
     cause="`weavemesh secret fingerprint` runs the same checks.",
-    remedy="Copy the file from another host. Only for a new mesh, run `weavemesh secret --write`.",
+    remedy="Copy the file from another host. Only for a new mesh, run `weavemesh secret --write --force`.",
     node_remedy="correct the Secret `weavemesh`, which needs the secret of the mesh, or 32 random bytes in base64 for "
     "a new mesh; to keep a weak secret, set WEAVEMESH_FORCE_WEAK_SECRET=yes in the DaemonSet",
 )
@@ -16,8 +16,8 @@ KEY_DAMAGED = Code(
     name="key-damaged",
     meaning="A host key and its copy are damaged, so the agent cannot start with the same identity.",
     cause="Check `dmesg` for disk errors.",
-    remedy="Restore the file from a backup. Or run `weavemesh reset`, join again, and remove the old identity with "
-    "`weavemesh rmpeer`.",
+    remedy="Restore the file from a backup. Or run `weavemesh reset` and then `weavemesh up HOST`, and remove the old "
+    "identity with `weavemesh rmpeer NAME`.",
     node_remedy=f"restore that file on the node from a backup; or {node.RESET}, and then its other pods",
 )
 ROTATION_POSTPONED = Code(

@@ -206,8 +206,8 @@ def _load_or_create(path: Path, *, kind: str) -> bytes:
     except SealBroken as error:
         raise UserError(
             f"the {kind} key in {path} is damaged ({error}), and there is no usable copy",
-            remedy="restore it from a backup, or run `weavemesh reset` to start as a new host (then remove the old "
-            "one with `weavemesh rmpeer`)",
+            remedy="restore it from a backup, or run `weavemesh reset` and then `weavemesh up HOST` to join as a new "
+            "host; there, `weavemesh rmpeer NAME` removes the old one",
             code=KEY_DAMAGED,
         ) from error
     if known is None:

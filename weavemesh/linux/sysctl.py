@@ -5,6 +5,7 @@ configured host. A wrong value that cannot be changed is reported as a problem w
 """
 
 import os
+import shlex
 from collections.abc import Callable, Mapping
 from pathlib import Path
 from typing import Final
@@ -74,7 +75,9 @@ class Settings(Struct):
             (self.root / key).write_text(value or "\n", encoding="ascii")
         except OSError as error:
             sentence = f"{name} is {before} and cannot be set to {value} ({error.strerror or 'unknown'})"
-            remedy = f"run `sysctl -w {name}={value}` on the host"
+            # With dots between the parts, sysctl would split the name of an interface such as eth0.100.
+            setting = shlex.quote(f"{key if '.' in key else name}={value}")
+            remedy = f"run `sysctl -w {setting}` on the host"
             self.problems.append(codes.SYSCTL_FAILED(sentence, remedy=remedy, subject=name))
             return False
         self.changed.append(Change(name, before, value))

@@ -35,7 +35,7 @@ POLICY_HOST_UNKNOWN = Code(
     name="policy-host-unknown",
     meaning="A `--policy-from` host has not joined yet, so its network policies do not apply here.",
     cause="`weavemesh status peers` lists the hosts' names.",
-    remedy="Start that host, or correct the name with `weavemesh set --policy-from NAME`.",
+    remedy="Start that host, or correct the name with `weavemesh set --policy-from NAME` and restart the agent.",
     node_note=node.option("policy-from"),
 )
 POLICY_HOST_AMBIGUOUS = Code(
@@ -43,7 +43,7 @@ POLICY_HOST_AMBIGUOUS = Code(
     meaning="Several hosts share a `--policy-from` name. Only the first holder's policies apply, or none if this host "
     "cannot tell which was first.",
     cause="`weavemesh status peers` shows their IDs and addresses.",
-    remedy="Rename the other hosts, or run `weavemesh set --policy-from ID`.",
+    remedy="Rename the other hosts, or run `weavemesh set --policy-from ID` and restart the agent.",
     node_note=node.option("policy-from"),
 )
 LABELS_UNKNOWN = Code(

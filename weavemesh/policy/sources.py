@@ -376,7 +376,7 @@ class PolicySources(Service):
             if kept.pop(name, None) is None:
                 if any(policy.name == name for policy in self.by_source.get(MESH_FILE, ())):
                     remedy = with_node_note(
-                        "remove it from that file, and run `weavemesh apply`", node_remedies.MESH_FILE
+                        "remove it from that file, and run `weavemesh apply FILE`", node_remedies.MESH_FILE
                     )
                     raise UserError(f"the policy {name} comes from the mesh file", remedy=remedy)
                 raise UserError(
@@ -527,12 +527,14 @@ class PolicySources(Service):
         if host is None and others:
             return ambiguous(
                 f"several hosts are called {name}, so the network policies of none of them apply here",
-                remedy=f"run `weavemesh set --policy-from ID` with one of these IDs: {others}",
+                remedy=f"run `weavemesh set --policy-from ID` with one of these IDs: {others}; then `weavemesh stop` "
+                "and `weavemesh up`",
             )
         if others:
             return ambiguous(
                 f"another host ({others}) is called {name}, too, but only the network policies of {host} apply here",
-                remedy="rename the other one, or run `weavemesh set --policy-from ID` if it has replaced the first one",
+                remedy="rename the other one, or, if it has replaced the first one, run `weavemesh set --policy-from "
+                "ID`, then `weavemesh stop` and `weavemesh up`",
             )
         if name not in self._sources:
             meant = abridged(self._with_nickname(name), at_most=1) if host == name else ""

@@ -71,12 +71,12 @@ def test_vote_of_a_joining_peer_does_not_count():
         (
             [counted(name) for name in "abcd"],
             "bcd",
-            "more than 3 initial hosts: a, b, c, d were all started with --initial-peers 3; run `weavemesh set --unset",
+            "more than 3 initial hosts: a, b, c, d were all started with --initial-peers 3; on all but 3 of them",
         ),
         (
             [counted("a"), counted("b", 2)],
             "b",
-            "b was started with --initial-peers 2 and this host with --initial-peers 3; give all initial hosts the",
+            "b was started with --initial-peers 2 and this host with --initial-peers 3; run the same",
         ),
         ([addressed("a", "bcd")], "", "more than 3 initial hosts are at the addresses given: a, b, c, d; run"),
         (

@@ -10,7 +10,8 @@ REVISION_MISSING = Code(
     "routes and names.",
     cause="The host is new, restored or has a new key, and reaches no host with the revision. Or the key has signed no "
     "revision for this mesh. Compare `weavemesh admin show --on all`.",
-    remedy="Wait for a host with the revision, or start one. Only if none has it, run `weavemesh apply` here. If the "
+    remedy="Wait for a host with the revision, or start one. Only if none has it, run `weavemesh apply FILE` here. If "
+    "the "
     "mesh has no admin key, run `weavemesh admin forget --clear`.",
     node_note=node.MESH_FILE,
 )
@@ -28,7 +29,7 @@ REVISION_OVERRIDDEN = Code(
     cause="`weavemesh apply` ran on both sides of a partition, or a previous key signed changes that the new key did "
     "not adopt. `weavemesh apply --show` prints the winner. A host that missed more than 16 revisions cannot tell, and "
     "reports this unless its last one reached all hosts.",
-    remedy="Run `weavemesh apply` with the intended file, even if nothing differs.",
+    remedy="Run `weavemesh apply FILE` with the intended file, even if nothing differs.",
     node_note=node.MESH_FILE,
 )
 REVISION_UNSUPPORTED = Code(

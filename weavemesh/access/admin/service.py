@@ -143,7 +143,7 @@ class AdminService(Service):
             return None
         return codes.REVISION_MISSING(
             sentence,
-            remedy="wait for a host that has it, or start one; only if none has it, run `weavemesh apply` here",
+            remedy="wait for a host that has it, or start one; only if none has it, run `weavemesh apply FILE` here",
         )
 
     def _summary(self) -> ConfigSummary:

@@ -81,7 +81,7 @@ class Trust(Struct, frozen=True, kw_only=True):
 _STORED: Final = StateFile(
     FILE,
     msgspec.json.Decoder(Trust).decode,
-    with_node_note("remove it, and run `weavemesh admin trust`", node_remedies.GIVE_ADMIN_KEY),
+    with_node_note("remove it, and run `weavemesh admin trust KEY`", node_remedies.GIVE_ADMIN_KEY),
 )
 
 

@@ -146,7 +146,8 @@ class DeviceTunnel:
             if with_internet and not self._host.config.masquerade:
                 sentence = "devices with --internet cannot reach it, because this host no longer masquerades"
                 remedy = with_node_note(
-                    "run `weavemesh set --unset no-masquerade`, or add them again without --internet",
+                    "run `weavemesh set --unset no-masquerade`, then `weavemesh stop` and `weavemesh up`; or add them "
+                    "again without --internet",
                     node_remedies.option("no-masquerade"),
                 )
                 with_internet, self._blocked["--internet"] = [], codes.DEVICE_BLOCKED(sentence, remedy=remedy)

@@ -32,7 +32,7 @@ from weavemesh.mesh.tunnel.service import TunnelService
 from weavemesh.policy.domains.service import host_resolvers
 
 APPLY_TIMEOUT_S: Final = 15.0
-_CHANGE_FILE: Final = with_node_note("change that file, and run `weavemesh apply`", node_remedies.MESH_FILE)
+_CHANGE_FILE: Final = with_node_note("change that file, and run `weavemesh apply FILE`", node_remedies.MESH_FILE)
 
 
 class RouteService(Service):
@@ -156,7 +156,8 @@ class RouteService(Service):
         if (route := self._router.local.get(network)) and route.is_option:
             raise UserError(
                 f"the route to {network} comes from --route or WEAVEMESH_ROUTE",
-                remedy="run `weavemesh set --unset route` or change the DaemonSet, and restart the agent",
+                remedy="run `weavemesh set --unset route`, then `weavemesh stop` and `weavemesh up`; or change the "
+                "DaemonSet",
             )
 
     async def _wait_applied(self) -> None:

@@ -2,6 +2,7 @@
 
 import glob
 import os
+import shlex
 from collections.abc import Sequence
 from pathlib import Path
 
@@ -62,7 +63,7 @@ def _files(name: str, *, is_recursive: bool, command: str) -> list[str]:
     if os.path.isdir(name):
         folder = Path(name)
         if (folder / "Chart.yaml").exists():
-            raise UserError(f"{name} is a Helm chart", remedy=f"run `helm template {name} | {command} -`")
+            raise UserError(f"{name} is a Helm chart", remedy=f"run `helm template {shlex.quote(name)} | {command} -`")
         try:
             entries = sorted(folder.iterdir())
         except OSError as error:

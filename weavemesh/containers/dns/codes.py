@@ -8,7 +8,7 @@ DNS_PORT_TAKEN = Code(
     meaning="The agent's DNS server cannot listen, so containers cannot resolve names. Usually another DNS server "
     "listens on all addresses, and the kernel cannot share port 53.",
     cause="See `ss -lnptu sport = :53`.",
-    remedy="Bind that process to its own addresses, or run `weavemesh set --no-dns`.",
+    remedy="Bind that process to its own addresses, or run `weavemesh set --no-dns` and restart the agent.",
     node_note=node.option("no-dns"),
 )
 NO_RESOLVER = Code(

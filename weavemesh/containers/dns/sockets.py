@@ -48,7 +48,8 @@ def open_sockets(address: IPv4Address, *, port: int = PORT) -> tuple[socket.sock
             raise UserError(sentence, remedy="see the log", code=codes.DNS_PORT_TAKEN, subject=str(address)) from error
         raise UserError(
             f"containers cannot look up names: {process_using(port) or 'another process'} has port {port} at {address}",
-            remedy="bind it to its own addresses, or run `weavemesh set --no-dns`",
+            remedy="bind it to its own addresses, or run `weavemesh set --no-dns`, then `weavemesh stop` and "
+            "`weavemesh up`",
             code=codes.DNS_PORT_TAKEN,
             subject=str(address),
         ) from error

@@ -3,6 +3,7 @@
 Each request is validated before it is passed to `ipam_crdt`, so that a refusal comes with an explanation and a remedy.
 """
 
+import shlex
 from collections.abc import Mapping
 from ipaddress import IPv4Address, IPv4Network
 
@@ -163,7 +164,8 @@ class IpamService(Service):
         if request.ident == HOST_IDENT:
             raise UserError("this is the host's own address", remedy="the host keeps it until it leaves the mesh")
         if request.ident.startswith(DEVICE_IDENT):
-            raise UserError("a device uses this address", remedy="run `weavemesh device remove NAME`")
+            device = shlex.quote(request.ident.removeprefix(DEVICE_IDENT))
+            raise UserError("a device uses this address", remedy=f"run `weavemesh device remove {device}`")
         if request.ident in (attached := await self._pod_names()):
             raise UserError(
                 f"{attached[request.ident]} is a {WORKLOAD} on this host and uses its address",

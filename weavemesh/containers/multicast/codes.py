@@ -22,7 +22,7 @@ MULTICAST_TOO_LARGE = Code(
     cause="The sender's host has a larger MTU. Its agent caps the multicast route's MTU, but Linux ignores routes for "
     "sockets that bind an address without selecting an interface.",
     remedy="Set IP_MULTICAST_IF in the sender, send smaller datagrams, or run the same `weavemesh set --mtu BYTES` on "
-    "all hosts.",
+    "all hosts and restart their agents.",
     node_note=node.option("mtu"),
 )
 MULTICAST_TOO_FAST = Code(

@@ -52,7 +52,8 @@ class Losses:
             problems.append(
                 codes.MULTICAST_TOO_LARGE(
                     "packets to multicast groups are too large for members on this host",
-                    remedy="run the same `weavemesh set --mtu BYTES` on all hosts, or send smaller datagrams",
+                    remedy="run the same `weavemesh set --mtu BYTES` on all hosts, then `weavemesh stop` and "
+                    "`weavemesh up`; or send smaller datagrams",
                 )
             )
         if self._is_recent(admission.TOO_FAST, await self._admitting.counted(admission.TOO_FAST)):

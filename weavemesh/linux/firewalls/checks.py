@@ -159,7 +159,7 @@ def _port_remedy(chain: _Chain, port: int) -> str:
     if chain.table == firewalld.TABLE:
         return f"run `firewall-cmd --permanent --add-port={port}/udp && firewall-cmd --reload`"
     if chain.is_iptables and not _is_native(chain, whole_table=True):
-        program = "iptables" if chain.family == nft.NFPROTO_IPV4 else "ip6tables"
+        program = iptables.nft_program(4 if chain.family == nft.NFPROTO_IPV4 else 6)
         ufw_hint = f"with ufw, `ufw allow {port}/udp` does that"
         return f"run `{program} -I INPUT -p udp --dport {port} -j ACCEPT`, and add it to your firewall; {ufw_hint}"
     return _insert_remedy(chain, [f"udp dport {port}"])

@@ -86,7 +86,8 @@ def changes(listing: str, networks: Sequence[IPNetwork], *, table: Sequence[str]
 def forward_remedy(version: Version, networks: Sequence[IPNetwork]) -> str:
     """Return a remedy with the commands that insert our accept rules at the top of the FORWARD chain."""
     matches = _forwarded([network for network in networks if network.version == version])
-    commands = "; ".join(f"{_NAMES[version]} -I FORWARD {match} -j ACCEPT" for match in matches)
+    program = nft_program(version)
+    commands = "; ".join(f"{program} -I FORWARD {match} -j ACCEPT" for match in matches)
     return f"run `{commands}`, and add these rules to the configuration of your firewall"
 
 
@@ -172,6 +173,11 @@ def list_chain(version: Version, variant: Variant, table: str, *chain: str) -> l
 def default_variant() -> Variant:
     """Return the backend of the command `iptables`. Raises UserError if that is not installed."""
     return "nft" if "nf_tables" in _call("iptables", "-V") else "legacy"
+
+
+def nft_program(version: Version) -> str:
+    """Return the command for a chain that is in nftables. Plain `iptables` may change the legacy tables instead."""
+    return find_program(version, "nft") or f"{_NAMES[version]}-nft"
 
 
 def find_program(version: Version, variant: Variant) -> str | None:

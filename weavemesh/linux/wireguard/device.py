@@ -67,7 +67,7 @@ class DeviceError(UserError):
         self,
         sentence: str,
         *,
-        remedy: str = "if this persists, delete the tunnel device with `ip link del`: the agent creates it again",
+        remedy: str = "if this persists, delete the device with `ip link del NAME`: the agent creates it again",
         code: Code = codes.TUNNEL_DEVICE_FAILED,
     ) -> None:
         super().__init__(sentence, remedy=remedy, code=code)

@@ -30,7 +30,7 @@ INITIAL_PEERS_DIFFER = Code(
     meaning="The initial hosts disagree about who takes part, so they create no mesh.",
     cause="Compare the `Options` line of `weavemesh status --details` on these hosts.",
     remedy="Give each initial host the addresses of all the others, or run the same `weavemesh set --initial-peers "
-    "COUNT` on each. Leave it unset on later hosts.",
+    "COUNT` on each and restart its agent. Give later hosts `--observer` instead.",
     node_note="the agents elect the node that creates the mesh",
 )
 NO_FREE_ADDRESS = Code(
@@ -115,7 +115,8 @@ RING_UNUSABLE = Code(
     meaning="The stored address ring is damaged or belongs to another host. The agent does not start, because it could "
     "assign an address twice.",
     cause="Usually the state directory was only partly restored or copied.",
-    remedy="Restore all files of one host, or run `weavemesh reset` to start as a new host.",
+    remedy="Restore all files of one host, or run `weavemesh reset` and then `weavemesh up HOST` to join as a new "
+    "host.",
     node_remedy=f"restore /var/lib/weavemesh on the node from a backup; or {node.RESET}, and then its other pods",
 )
 RANGE_OVERLAP = Code(

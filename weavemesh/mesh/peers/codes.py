@@ -37,7 +37,7 @@ PROXY_FAILED = Code(
     meaning="The HTTP proxy is unreachable, rejects the credentials, or refuses to connect to another host.",
     cause="Most proxies allow CONNECT only to port 443.",
     remedy="Correct the password or run `weavemesh set --proxy URL`, then restart the agent. If only port 443 is "
-    "allowed, run `weavemesh set --port 443` on the other host.",
+    "allowed, run `weavemesh set --port 443` on the other host, and restart its agent.",
     node_note=node.option("proxy", "port"),
 )
 PROXY_INTERCEPTS = Code(

@@ -1,5 +1,6 @@
 """Handles API requests that start and stop traffic mirrors, and reports the mirrors in the status."""
 
+import shlex
 from collections.abc import Iterable, Mapping
 from ipaddress import IPv4Address
 
@@ -92,7 +93,7 @@ class MirrorService(Service):
         if collector.kind == "host" and peer == self._directory.own_name:
             raise UserError(
                 "the collector cannot be this host itself",
-                remedy=f"use `weavemesh capture {printable(pod.display_name)}` instead",
+                remedy=f"use `weavemesh capture {shlex.quote(printable(pod.display_name))}` instead",
             )
         return Mirror(pod.display_name, collector.display_name, peer, request.port), address
 

@@ -16,7 +16,7 @@ from weavemesh.operations.status.diagnose import join_display_names, removed_pee
 from weavemesh.operations.status.report import PeerStatus, StatusReport
 
 Difference = Literal["too-old", "no-key", "other-key", "behind", "ahead"]
-_TRUST = "`weavemesh admin trust` with what `weavemesh admin show` prints"
+_TRUST = "`weavemesh admin trust KEY` with what `weavemesh admin show` prints"
 
 
 def members(report: StatusReport) -> list[PeerStatus]:
@@ -113,7 +113,7 @@ def _with_key(own: ConfigSummary, hosts: Sequence[PeerStatus]) -> Iterator[tuple
         )
 
     if "other-key" in groups:
-        remedy = "run `weavemesh --on all admin trust` with the key that `weavemesh admin create` has printed last"
+        remedy = "run `weavemesh --on all admin trust KEY` with the key that `weavemesh admin create` has printed last"
         remedy += f"; on Kubernetes, {GIVE_ADMIN_KEY}" if any(peer.node for peer in groups["other-key"]) else ""
         yield (
             problem(codes.ADMIN_KEY_DIFFERS, "other-key", "the admin key differs between this host and {}", remedy),
@@ -139,7 +139,7 @@ def _with_key(own: ConfigSummary, hosts: Sequence[PeerStatus]) -> Iterator[tuple
             f"revision {own.revision} was signed without knowledge of what "
             f"{join_display_names(conflicts)} had, which is lost"
         )
-        remedy = "run `weavemesh apply` with the intended file"
+        remedy = "run `weavemesh apply FILE` with the intended file"
         yield codes.REVISION_OVERRIDDEN(sentence, remedy=remedy, peers=[peer.name for peer in conflicts]), True
 
 

@@ -305,7 +305,9 @@ def _path_problems(router: RouterStatus, peers: Sequence[PeerStatus]) -> Iterato
         yield codes.UDP_BLOCKED(
             f"{cause} between this host and {join_display_names(group)}, so packets use TCP, which is slower and "
             "stops while either agent restarts",
-            remedy=f"{action} UDP {ports}, or accept TCP with `weavemesh set --expect-tcp` on either host",
+            # One line restarts the agent, because the operator's session may use a tunnel that the stop pauses.
+            remedy=f"{action} UDP {ports}, or accept TCP on either host with `weavemesh set --expect-tcp`, then "
+            "`weavemesh stop && weavemesh up`",
             subject=ports,
             peers=_names(group),
         )
@@ -360,7 +362,11 @@ def _tunnel_remedy(peer: PeerStatus, *, port: int) -> str:
     if peer.tunnel == "none":
         return "wait a few seconds, then see the agent's log"
     if peer.endpoint is None and peer.last_handshake_s is None:
-        return with_node_note("run `weavemesh set --advertise ADDRESS` there with a reachable address", node.ENDPOINT)
+        return with_node_note(
+            "there, run `weavemesh set --advertise ADDRESS` with a reachable address, then `weavemesh stop` and "
+            "`weavemesh up`",
+            node.ENDPOINT,
+        )
     if peer.direct_loss == 1:
         return f"UDP port {port} is open, so look for a firewall that drops WireGuard, and run `weavemesh status` there"
     return f"check that UDP port {port} is open between the hosts"

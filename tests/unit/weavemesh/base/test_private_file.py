@@ -61,7 +61,7 @@ def test_file_that_others_can_access_is_refused(tmp_path, mode):
         read(path)
     assert str(path) in failure.value.sentence
     assert f"{mode:04o}" in failure.value.sentence
-    assert failure.value.remedy == f"chmod 600 '{path}'"
+    assert failure.value.remedy == f"run `chmod 600 '{path}'`"
 
 
 @pytest.mark.parametrize("kind", ["folder", "pipe"])

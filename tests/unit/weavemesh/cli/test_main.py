@@ -37,7 +37,7 @@ def test_an_error_is_one_line_with_the_remedy(tmp_path, capsys):
     assert out == ""
     assert err == (
         f"weavemesh: no weavemesh agent runs here (nothing listens on {tmp_path}/agent.sock); "
-        "start one with `weavemesh up`\n"
+        "start one with `weavemesh up`; to join a mesh, add an invitation or one of its hosts\n"
     )
 
 

@@ -158,7 +158,7 @@ def test_unusable_secret_file_is_reported_with_a_remedy(tmp_path):
     assert "is not text" in failure()
     path.write_text(OWN)
     path.chmod(0o644)
-    assert f"readable by others (mode 0644); chmod 600 {path}" in failure()
+    assert f"readable by others (mode 0644); run `chmod 600 {path}`" in failure()
     path.unlink()
     path.mkdir()
     assert "is a directory" in failure()

@@ -293,7 +293,8 @@ def _listen_error(port: int, error: OSError, *, host: str = "") -> UserError:
             return UserError(
                 f"TCP port {port} is taken by another process",
                 remedy=f"stop that process (`ss -tlnp sport = :{port}` shows it) or choose another port with "
-                f"`weavemesh set --port PORT`; the default is {CONTROL_PORT}",
+                "`weavemesh set --port PORT`; other hosts are then dialled at that port too, unless you write theirs, "
+                f"as in HOST:{CONTROL_PORT}",
                 code=TCP_PORT_TAKEN,
             )
         case errno.EACCES | errno.EPERM:

@@ -1,6 +1,7 @@
 """Opens TCP connections through an HTTP proxy with the CONNECT method (RFC 9110, §9.3.6)."""
 
 import asyncio
+import shlex
 import socket
 import time
 from base64 import b64encode
@@ -149,11 +150,15 @@ class ProxyClient:
             sentence = f"refuses to connect to {target}"
             remedy = "have the proxy allow CONNECT to it"
             if not target.endswith(":443"):
-                remedy += "; most proxies allow only port 443, so run `weavemesh set --port 443` on that host"
+                remedy += (
+                    "; most proxies allow only port 443, so run `weavemesh set --port 443` on that host, and restart "
+                    "its agent"
+                )
         elif schemes and not any(b"basic" in scheme for scheme in schemes):
             sentence = "does not offer basic authentication"
             remedy = (
-                "for NTLM or Kerberos, run a local proxy such as cntlm, and select it with `weavemesh set --proxy URL`"
+                "for NTLM or Kerberos, run a local proxy such as cntlm, select it with `weavemesh set --proxy URL`, "
+                "and restart the agent if it runs"
             )
         elif self._headers:
             sentence = f"rejects the password of {self._proxy.user}"
@@ -164,8 +169,9 @@ class ProxyClient:
             )
         else:
             sentence = "requires a user and a password"
+            url = shlex.quote(f"http://USER@{self._proxy.address}")
             remedy = (
-                f"run `weavemesh set --proxy http://USER@{self._proxy.address}`, and write the password "
-                f"to {self._proxy.password_file}"
+                f"write the password to {self._proxy.password_file}, run `weavemesh set --proxy {url}`, and restart "
+                "the agent if it runs"
             )
         return LinkFailed(f"{self._display_name} {sentence} ({status})", Failure.PROXY, remedy=remedy)

@@ -39,7 +39,10 @@ NO_ANSWER = TARGET_UNREACHABLE("no answer", remedy="")
         (
             [replace(SILENT, endpoint=None, last_handshake_s=None)],
             "no live tunnel to n3: its address is not known",
-            "run `weavemesh set --advertise ADDRESS` there with a reachable address",
+            (
+                "there, run `weavemesh set --advertise ADDRESS` with a reachable address, then `weavemesh stop` and "
+                "`weavemesh up`"
+            ),
         ),
         (
             [replace(SILENT, endpoint=None, tunnel="none")],

@@ -10,6 +10,7 @@ from hypothesis import HealthCheck, settings
 
 from tests.toolkit.agent import log_lines, logged_internal_errors, share_secret, start_mesh
 from tests.toolkit.lab import BIN, CNI_PLUGIN, Lab
+from tests.toolkit.printed_commands import faults_in
 from tests.toolkit.simulator import first_seed, seed_count
 from tests.toolkit.skips import fail_unexpected_skip
 from weavemesh.base import supervision
@@ -121,6 +122,8 @@ def _lab(request):
         if "internal_errors" not in request.fixturenames:
             lines = [line for machine in lab.machines for line in logged_internal_errors(machine)]
             assert not lines, "\n".join(lines)
+        faults = [fault for machine in lab.machines for text in machine.advice for fault in faults_in(text)]
+        assert not faults, "weavemesh has printed commands that would be refused"
 
 
 lab = pytest.fixture(_lab, name="lab")

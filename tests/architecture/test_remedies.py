@@ -2,21 +2,21 @@
 
 import ast
 import re
+from functools import cache
 from pathlib import Path
 
-import click
 import pytest
 
-from tests.unit.weavemesh.cli.commands import CONTEXTS, parse
+from tests.toolkit import source_texts
+from tests.toolkit.printed_commands import COMPUTED, commands_in, faults_in
 from weavemesh.base import node_remedies
-from weavemesh.cli.commands import HOST_COMMANDS
+from weavemesh.cli.commands import COMMANDS, HOST_COMMANDS
 from weavemesh.cli.help import all_codes, on_node
 from weavemesh.config.options import FLAGS
 
 PROJECT = Path(__file__).resolve().parents[2]
 MODULES = sorted(path for package in ("gossip", "ipam_crdt", "weavemesh") for path in (PROJECT / package).rglob("*.py"))
-VARIABLE = "VALUE"
-"""Replaces each expression of an f-string."""
+COMMAND_NAMES = [name for section in COMMANDS.values() for name in section]
 
 PASSING = {
     *("not-ready", "no-ring", "no-free-address", "owner-unreachable", "block-disputed", "route-missing"),
@@ -36,7 +36,7 @@ def texts_of(source):
     for node in nodes:
         match node:
             case ast.JoinedStr(values=parts) if node not in skipped:
-                yield "".join(part.value if isinstance(part, ast.Constant) else VARIABLE for part in parts)
+                yield "".join(part.value if isinstance(part, ast.Constant) else COMPUTED for part in parts)
             case ast.Constant(value=str(text)) if node not in skipped:
                 yield text
 
@@ -44,36 +44,81 @@ def texts_of(source):
 TEXTS = [(path.relative_to(PROJECT), text) for path in MODULES for text in texts_of(path.read_text())]
 
 
-def usage_error(line):
-    """Return why the command line refuses a line. A text may leave out arguments, and may use placeholders."""
-    line = re.sub(r"^weavemesh (--on \S+) (.*)", r"weavemesh \2 \1", line).replace(" --help", "")
-    line = line.replace(f" --{VARIABLE} {VARIABLE}", "").replace(f" set {VARIABLE}", " set")
-    path = max((path for path in CONTEXTS if f"{line} ".startswith(f"{path} ")), key=len)
-    rest = line.removeprefix(path).split()
-    if isinstance(CONTEXTS[path].command, click.Group) and rest and not rest[0].startswith(("-", VARIABLE)):
-        return f"no command {rest[0]}"
-    try:
-        parse(line)
-    except click.MissingParameter:
-        return None
-    except click.BadParameter as error:
-        return None if any(word.isupper() for word in rest) else error.format_message()
-    except click.UsageError as error:
-        return None if error.message == f"{rest[-1]} needs a value" else error.format_message()
-    return None
+@cache
+def assembled_texts():
+    """The same texts, with the constants and variables in them replaced by their values."""
+    paths = {path for path, text in TEXTS if "`" in text}
+    return sorted({(path, text) for path in paths for text in source_texts.texts_of_module(path)})
 
 
-def test_each_command_in_a_text_is_accepted_by_the_command_line():
-    lines = {(path, line) for path, text in TEXTS for line in re.findall(r"`(?:sudo )?(weavemesh [^`|>&]*)", text)}
-    assert len(lines) > 100
-    assert not [f"{path}: {line}: {error}" for path, line in lines if (error := usage_error(line.strip()))]
+def spelled_out(text):
+    """Put a program before the commands that lack one, such as `status peers`, or whose program is computed."""
+    text = re.sub(rf"`(?=({'|'.join(COMMAND_NAMES)}) [a-z-]|{COMPUTED} help )({COMPUTED} )?", "`weavemesh ", text)
+    return text.replace(f"`{COMPUTED} -", "`iptables -")
+
+
+def test_each_command_in_a_text_is_accepted():
+    texts = [(path, spelled_out(text)) for path, text in assembled_texts()]
+    assert len({command for _, text in texts for command in commands_in(text)}) > 250
+    assert not [f"{path}: {fault}" for path, text in texts for fault in faults_in(text)]
+
+
+def test_each_text_runs_a_known_program():
+    """The other tests would overlook its command."""
+    told = {(path, quoted) for path, text in assembled_texts() for quoted in re.findall(r"\b[Rr]un (`.+?`)", text)}
+    unknown = [(path, quoted) for path, quoted in told if not commands_in(spelled_out(quoted))]
+    assert not [(path, quoted) for path, quoted in unknown if quoted != f"`{COMPUTED}`"]
 
 
 @pytest.mark.parametrize(
-    "line", ["restart", "status links", "route delete VALUE", "up --force", "--on all admin renew", "stop now"]
+    "line",
+    [
+        *("weavemesh restart", "weavemesh status links", "weavemesh route delete VALUE", "weavemesh up --force"),
+        *("weavemesh --on all admin renew", "weavemesh stop now", "sudo weavemesh route remove", "weavemesh set --mtu"),
+        *("weavemesh set --unset range", "weavemesh set --unset range --port PORT", "weavemesh up --unset port"),
+        *("weavemesh set --datapath user", "weavemesh up HOST --ipalloc-range 10.32.0.1/12", "weavemesh flows --on"),
+        *("weavemesh set --observer --initial-peers 3", "weavemesh stop && weavemesh start", "kubectl weavemesh up"),
+        *("helm template CHART | weavemesh policy add -", "weavemesh forget [2001:db8::1]:6783"),
+        *("nft add chain inet t c { policy drop; }; fi", "chmod 600 /etc/it's"),
+    ],
 )
 def test_each_kind_of_wrong_command_is_found(line):
-    assert usage_error(f"weavemesh {line}")
+    assert faults_in(f"run `{line}`")
+
+
+@pytest.mark.parametrize(
+    "body",
+    [
+        'return f"run `{PROGRAM} restart`"',
+        'return f"run `{cli.program.name} restart`"',
+        'return "run `weavemesh " + "restart`"',
+        'verb = "stop" if one else "restart"; return f"run `weavemesh {verb}`"',
+        'line = shlex.join(["weavemesh", "route", "add", one, "--by", other]); return f"run `{line}`"',
+        'lines = (f"weavemesh drop {one}" for one in other); return f"run `{GLUE.join(lines)}`"',
+    ],
+)
+def test_a_wrong_command_is_found_if_it_is_built_from_parts(body):
+    assert any(map(faults_in, source_texts.texts_of(f"def remedy(): {body}", {"PROGRAM": "weavemesh"})))
+
+
+NEEDED_TO_START = re.compile(
+    r"weavemesh set (--unset |--)?(port|interface|datapath|metrics-addr|force-weak-secret|ipalloc-range|VALUE)"
+)
+"""If one of these options is wrong, no agent runs."""
+
+
+def test_advice_to_set_an_option_of_a_running_agent_includes_the_restart():
+    texts = [(path, NEEDED_TO_START.sub("", text)) for path, text in assembled_texts()]
+    advice = [(path, text) for path, text in texts if "`weavemesh set --" in text and "cli" not in path.parts]
+    assert len(advice) > 15
+    assert not [f"{path}: {text}" for path, text in advice if not re.search("restart|`weavemesh (stop|up)", text)]
+
+
+def test_a_host_that_is_reset_is_told_to_join():
+    """Without a host, the next `weavemesh up` would create a second mesh."""
+    advice = [(path, text) for path, text in assembled_texts() if re.search("`weavemesh reset`.* new host", text)]
+    assert len(advice) > 5
+    assert not [f"{path}: {text}" for path, text in advice if "`weavemesh up HOST`" not in text]
 
 
 def test_no_text_advises_up_without_a_host_after_a_reset():

@@ -10,6 +10,7 @@ from tests.toolkit.agent import SECRET_FILE, file_of, leftovers, start_mesh, wai
 from tests.toolkit.hostile import DISTANT, LISTEN, MANY_FLOWS, PLAY_BACK, SILENT_CALLS, SILENT_CROWD, at_work
 from tests.toolkit.lab import wait_until
 from tests.toolkit.pings import Pings
+from tests.toolkit.remedies import run_remedy
 from weavemesh.base.state_directory import seal, write_file
 
 pytestmark = [pytest.mark.root, pytest.mark.timeout(180)]
@@ -25,8 +26,9 @@ def test_a_weak_secret_needs_force(pair):
     assert "the cluster secret is weak" in refusal.stderr and chosen not in refusal.stderr
     assert "`weavemesh set --force-weak-secret`" in refusal.stderr
     assert leftovers(one) == []
-    # Both ways to force it work, so an old mesh can keep its secret.
-    one.weavemesh("up", "--force-weak-secret")
+    # An old mesh can keep its secret.
+    run_remedy(one, refusal)
+    one.weavemesh("up")
     other.environment["WEAVEMESH_FORCE_WEAK_SECRET"] = "yes"
     other.weavemesh("up", "192.0.2.1")
     assert one.add_pod("pod1").answers(str(other.add_pod("pod1").ipv4))

@@ -7,6 +7,7 @@ import pytest
 from tests.toolkit.agent import bring_up, pings, wait_until_well
 from tests.toolkit.docker import IMAGE, dockerd
 from tests.toolkit.lab import wait_until
+from tests.toolkit.remedies import run_remedy, wait_for_remedy
 
 pytestmark = [pytest.mark.long, pytest.mark.root, pytest.mark.timeout(600)]
 
@@ -73,10 +74,9 @@ def test_after_the_state_was_lost_containers_are_found_again(pair):
     one.weavemesh("up", "192.0.2.2")
     listed = one.weavemesh("ps").stdout
     assert FIRST in listed and str(pod.ipv4) in listed
-    remedy = f"`weavemesh rmpeer {before}`"
-    wait_until(lambda: remedy in one.weavemesh("status", check=False).stdout, what="the remedy")
+    problem = wait_for_remedy(one, f"`weavemesh rmpeer {before}`")
     assert one.add_pod("new").answers(str(pod.ipv4))
-    one.weavemesh("rmpeer", before)
+    run_remedy(one, problem)
     wait_until(lambda: "create the container again" in one.weavemesh("status", check=False).stdout, what="the remedy")
     pod.cni("DEL")
     pod.add()

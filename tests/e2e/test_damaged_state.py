@@ -7,6 +7,7 @@ import pytest
 from tests.toolkit.agent import bring_up, file_of, resolve, undisturbed, wait_until_connected, wait_until_well
 from tests.toolkit.damage import DAMAGES
 from tests.toolkit.lab import wait_until
+from tests.toolkit.remedies import follow_remedy
 
 STATE = "/var/lib/weavemesh"
 POLICY = "policies: {database: {for: app=db, in: [{from: app=web}]}}"
@@ -182,7 +183,7 @@ def test_lost_policies_close_the_containers_and_lost_names_are_reported(pair):
         assert "apply the policies again, and then run `weavemesh policy delete policies-were-lost`" in problems(one)
         assert not far.answers(closed, seconds=1)
         one.weavemesh("policy", "apply", "/etc/policy.yaml")
-        one.weavemesh("policy", "delete", "policies-were-lost")
+        follow_remedy(one, "policies-lost")
         wait_until_connected(near, far)
         wait_until_well(one)
 

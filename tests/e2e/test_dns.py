@@ -24,6 +24,7 @@ from tests.toolkit.agent import (
     wait_until_well,
 )
 from tests.toolkit.lab import PROJECT, LabError, running, wait_until
+from tests.toolkit.remedies import follow_remedy
 from weavemesh.credentials.cluster_secret import ClusterSecret
 
 pytestmark = [pytest.mark.root, pytest.mark.timeout(600)]
@@ -287,6 +288,10 @@ def test_status_names_the_program_that_has_the_port(pair):
         wait_until(lambda: "weavemesh-dns" in one.nft("list tables"), what="the table")
         wait_until(lambda: one.run("ss", "-Hltn", "sport = :53").stdout, what="the other process")
         one.weavemesh("up")
+        assert "busybox has port 53" in one.weavemesh("status", check=False).stdout
+        follow_remedy(one, "dns-port-taken")
+        one.weavemesh("set", "--unset", "no-dns")
+        one.restart_agent()
         assert "busybox has port 53" in one.weavemesh("status", check=False).stdout
     wait_until_well(one)
     pod = one.add_pod("pod")

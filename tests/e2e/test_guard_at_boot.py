@@ -10,6 +10,7 @@ from tests.toolkit.lab import wait_until
 from tests.toolkit.leaks import COUNTING, PORT, leaked, leaves
 from tests.toolkit.mesh_file import found_mesh, invite
 from tests.toolkit.office import PRINTER
+from tests.toolkit.remedies import follow_remedy
 from tests.toolkit.systemd import OPTIONS_FILE, shown, systemd_machine
 
 pytestmark = [pytest.mark.root, pytest.mark.timeout(600)]
@@ -79,8 +80,7 @@ def test_the_boot_continues_without_the_guard_and_status_says_so(boot):
     with boot("echo damaged | tee /var/lib/weavemesh/guard*") as host:
         assert leaked(host) == 2 and not leaves(host, PRINTER)
         assert "boot-guard-failed" in codes_of(host)
-        host.run("systemctl", "restart", "weavemesh-guard")
-        assert "boot-guard-failed" not in codes_of(host)
+        follow_remedy(host, "boot-guard-failed")
 
 
 def test_an_invited_service_keeps_the_admin_key_outside_its_state(lab):

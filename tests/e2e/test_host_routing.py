@@ -5,6 +5,7 @@ import pytest
 from deploy.demo.capture import Capture
 from tests.toolkit.agent import codes_of, endpoint_of, resolve, share_secret, wait_until_connected, wait_until_well
 from tests.toolkit.lab import wait_until
+from tests.toolkit.remedies import follow_remedy
 from tests.toolkit.transfer import Transfer
 
 pytestmark = [pytest.mark.root, pytest.mark.timeout(600)]
@@ -160,15 +161,18 @@ def test_status_names_what_drops_the_packets_of_pods(routed):
     one.ip("route", "add", "default", "via", "198.51.100.1")
     near, far = join(one, other)
     wait_until_connected(near, far)
-    forwarding = f"sysctl -w net.ipv4.conf.{one.status()['pods'][0]['host_interface']}.forwarding="
+    interface = one.status()["pods"][0]["host_interface"]
     cases = (
         (f"ip route add blackhole {far.ipv4}", f"ip route delete blackhole {far.ipv4}", "route-overridden"),
-        ("ip rule add pref 5 to 10.32.0.0/12 prohibit", "ip rule delete pref 5", "route-overridden"),
-        (f"{forwarding}0", f"{forwarding}1", "forwarding-off"),
+        ("ip rule add pref 5 to 10.32.0.0/12 prohibit", None, "route-overridden"),
+        (f"sysctl -w net.ipv4.conf.{interface}.forwarding=0", None, "forwarding-off"),
     )
     for damage, repair, code in cases:
         wait_until_well(one)
         one.run(*damage.split())
         assert not near.answers(str(far.ipv4), seconds=1)
         assert code in codes_of(one), damage
-        one.run(*repair.split())
+        if repair:
+            one.run(*repair.split())
+        else:
+            follow_remedy(one, code)

@@ -5,6 +5,7 @@ from ipaddress import IPv6Network
 import pytest
 
 from tests.toolkit.agent import leftovers, wait_until_well
+from tests.toolkit.remedies import run_remedy
 
 pytestmark = [pytest.mark.long, pytest.mark.root, pytest.mark.timeout(600)]
 
@@ -31,5 +32,6 @@ def test_a_host_with_another_ipv6_range_cannot_join(pair):
     other.weavemesh("stop")
     changed = other.weavemesh("up", "192.0.2.1", "--no-resume", check=False)
     assert changed.returncode == 1 and "weavemesh set --ipalloc-range6 fd00:10:32::/96" in changed.stderr
-    other.weavemesh("up")  # as before
+    run_remedy(other, changed)
+    other.weavemesh("up")
     assert b.answers(str(a.ipv6))

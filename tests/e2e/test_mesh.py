@@ -9,6 +9,7 @@ from deploy.demo.capture import Capture
 from tests.toolkit.agent import bring_up, kill_agent, leftovers, wait_until_well
 from tests.toolkit.lab import running, wait_until
 from tests.toolkit.pings import Pings
+from tests.toolkit.remedies import follow_remedy
 
 pytestmark = [pytest.mark.root, pytest.mark.timeout(600)]
 
@@ -128,6 +129,8 @@ def test_connect_and_forget(pair):
     one.weavemesh("connect", "--replace", "192.0.2.3")
     assert [target["address"] for target in one.status()["router"]["targets"]] == ["192.0.2.3:6783"]
     one.weavemesh("forget", "192.0.2.3")
+    one.weavemesh("connect", "192.0.2.2")
+    follow_remedy(one, "target-unreachable", choose="forget")
     assert one.status()["router"]["targets"] == []
     wait_until_well(one)
     assert leftovers(other) == []

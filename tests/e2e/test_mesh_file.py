@@ -22,6 +22,7 @@ from tests.toolkit.disks import fill, free, mount_small_disks
 from tests.toolkit.lab import BIN, wait_until
 from tests.toolkit.mesh_file import DATABASE, KEY_FILE, apply, assert_protected, found_mesh, invite, policies_of
 from tests.toolkit.pings import every_ping_answered
+from tests.toolkit.remedies import run_remedy
 from tests.toolkit.slow_agent import agent_pid, paused
 from weavemesh.base.request import TIMEOUT_S
 
@@ -253,7 +254,9 @@ def test_revisions_of_two_partitions_converge_and_the_lost_one_is_reported(lab, 
     office.restore(two)
     wait_for_code(one, "revision-overridden"), wait_for_code(two, "revision-overridden")
     assert policies_of(one) == policies_of(two)
-    assert f"revision {count + 2} is applied on 2 of 2" in apply(one, one.weavemesh("apply", "--show").stdout).stdout
+    one.write_file("/run/intended.yaml", one.weavemesh("apply", "--show").stdout)
+    applied = run_remedy(one, wait_for_code(one, "revision-overridden"), FILE="/run/intended.yaml")
+    assert f"revision {count + 2} is applied on 2 of 2" in applied.stdout
     wait_until_well(one, two)
 
     # A host that was merely off has lost nothing.

@@ -4,8 +4,9 @@ import socket
 
 import pytest
 
-from tests.toolkit.agent import SECRET_FILE, leftovers, wait_until_well
+from tests.toolkit.agent import SECRET_FILE, leftovers, start_mesh, wait_until_well
 from tests.toolkit.lab import BIN
+from tests.toolkit.remedies import run_remedy
 
 pytestmark = [pytest.mark.root, pytest.mark.timeout(600)]
 
@@ -37,6 +38,25 @@ def refused(machine, *arguments, says, leaves=False):
 def test_a_host_that_is_not_prepared(pair, preparation, says, remedy):
     pair[0].run("sh", "-ec", preparation)
     assert remedy in refused(pair[0], "up", says=says).partition(";")[2]
+
+
+@pytest.mark.long
+@pytest.mark.parametrize(
+    ("preparation", "says", "choice"),
+    [
+        (f"rm {SECRET_FILE}", "no cluster secret", "--init"),
+        (f"rm {SECRET_FILE}", "no cluster secret", "--write"),
+        (f"chmod 644 {SECRET_FILE}", "readable by others", "chmod"),
+        (f"chown 65534 {SECRET_FILE}", "belongs to user", "chown"),
+        ("install -d -o 65534 /var/lib/weavemesh", "belongs to user", "chown"),
+    ],
+)
+def test_the_remedy_prepares_the_host(pair, preparation, says, choice):
+    one, _ = pair
+    one.run("sh", "-ec", preparation)
+    run_remedy(one, refused(one, "up", says=says).partition("; ")[2], choose=choice)
+    one.weavemesh("up")
+    wait_until_well(one)
 
 
 @pytest.mark.long
@@ -79,6 +99,8 @@ def test_a_changed_range(pair):
     one.weavemesh("down")
     line = refused(one, "up", "--ipalloc-range", "10.128.0.0/16", says="10.32.0.0/12")
     assert "weavemesh reset" in line
+    run_remedy(one, line)
+    one.weavemesh("up")
 
 
 @pytest.mark.long
@@ -97,14 +119,13 @@ def test_a_user_who_cannot_read_the_folders(pair):
 
 @pytest.mark.long
 def test_a_torn_identity_without_a_copy(pair):
-    one, _ = pair
-    one.weavemesh("up")
+    one, other = pair
+    start_mesh(one, other)
     one.weavemesh("down")
     one.run("truncate", "-s", "0", "/var/lib/weavemesh/identity.key", "/var/lib/weavemesh/identity.key.copy")
     line = refused(one, "up", says="/var/lib/weavemesh/identity.key is damaged")
-    assert "weavemesh reset" in line
-    one.weavemesh("reset")
-    one.weavemesh("up")
+    run_remedy(one, line, HOST="192.0.2.2")
+    assert one.status()["ipam"]["ring_id"] == other.status()["ipam"]["ring_id"]
 
 
 @pytest.mark.parametrize(

@@ -7,6 +7,7 @@ import pytest
 from tests.toolkit.agent import bring_up, codes_of, peer_of, resolve, start_mesh, wait_until_well, without_ids
 from tests.toolkit.lab import wait_until
 from tests.toolkit.multicast import Member, listed, send, wait_until_served
+from tests.toolkit.remedies import run_remedy
 from weavemesh.mesh.connectivity.stopped_agents import DOWN_AFTER_S
 
 pytestmark = [pytest.mark.root, pytest.mark.long, pytest.mark.timeout(600)]
@@ -35,7 +36,7 @@ def test_names_and_tunnel_outlast_the_agent_but_not_the_host(trio):
     assert refusal.returncode == 1 and "tunnel to two," in without_ids(refusal.stderr)
     assert peer_of(one, one)["public_key"] == key
     assert near.answers(str(web.ipv4))
-    assert "no tunnel to two " in three.weavemesh("rotate-key", "--force").stdout
+    assert "no tunnel to two " in run_remedy(three, refusal).stdout
 
     one.restart_agent()
     wait_until(lambda: peer_of(one, two)["agent_is_stopped"], what="the next agent to find the tunnel")

@@ -4,6 +4,7 @@ import pytest
 
 from tests.toolkit.agent import SECRET_FILE, file_of, kill_agent, leftovers, pod_leftovers, undisturbed, wait_until_well
 from tests.toolkit.lab import BIN, wait_until
+from tests.toolkit.remedies import follow_remedy, run_remedy
 from tests.toolkit.saved_text import WAYS
 from tests.toolkit.systemd import LOG, OPTIONS_FILE, shown, systemd_machine
 from weavemesh.credentials.cluster_secret import ClusterSecret
@@ -87,12 +88,13 @@ def test_options_come_from_the_file_and_a_change_asks_for_a_restart(host):
     refused = host.weavemesh("up", "--policy=observe", check=False)
     assert f"{OPTIONS_FILE}; run `weavemesh set --policy=observe`" in refused.stderr
     assert_stopped(host)
-    host.write_file(OPTIONS_FILE, "WEAVEMESH_POLICY=observe\n")
+    run_remedy(host, refused)
     host.weavemesh("up", "--policy=observe")
     wait_until_well(host)
     host.write_file(OPTIONS_FILE, "#WEAVEMESH_POLICY=observe\n")
     assert any("WEAVEMESH_POLICY" in problem["sentence"] for problem in host.status()["problems"])
     assert "still runs with --policy=observe" in host.weavemesh("up").stderr
+    follow_remedy(host, "options-changed")
 
 
 @pytest.mark.long

@@ -7,7 +7,9 @@ from ipaddress import IPv6Address
 
 import pytest
 
+from tests.toolkit.agent import file_of
 from tests.toolkit.lab import wait_until
+from tests.toolkit.remedies import run_remedy
 from weavemesh.linux.sysctl import Change, Settings
 
 pytestmark = pytest.mark.root
@@ -103,6 +105,22 @@ def test_a_setting_that_cannot_be_changed_is_reported_with_a_remedy(one_pass):
         ("sysctl-failed", "net.ipv4.ip_forward")
     ]
     assert read(one_pass, "net/ipv4/ip_forward") == "0"
+
+
+@pytest.mark.parametrize("interface", ["wmlan", "wmlan.100"])
+def test_the_remedy_changes_a_setting_of_an_interface(pair, interface):
+    one, _ = pair
+    one.ip("link", "add", interface, "type", "bridge")
+    one.run("sh", "-ec", "mkdir /run/read-only; mount --bind -o ro /proc/sys /run/read-only")
+
+    def refused():
+        settings = Settings(root=file_of(one, "/run/read-only"))
+        settings.ensure(f"net/ipv6/conf/{interface}/accept_ra", "2")
+        return settings.problems
+
+    (problem,) = one.call(refused)
+    run_remedy(one, problem)
+    assert not one.call(refused)
 
 
 def test_a_setting_that_does_not_exist_is_no_failure(one_pass):

@@ -144,6 +144,8 @@ class Machine(NetworkNamespace):
     init_pid: int
     environment: dict[str, str] = field(default_factory=dict)
     """Added to the environment of every command."""
+    advice: set[str] = field(default_factory=set)
+    """The remedies, errors and notes that this checkout's weavemesh has printed here."""
 
     def command(self, *command: str) -> list[str]:
         """The command line that runs `command` on this machine."""
@@ -186,7 +188,10 @@ class Machine(NetworkNamespace):
 
     def weavemesh(self, *arguments: str, check: bool = True, timeout_s: float = 60) -> subprocess.CompletedProcess[str]:
         """Run the command line of weavemesh, as a user does."""
-        return self.run(str(BIN / "weavemesh"), *arguments, check=check, timeout_s=timeout_s)
+        result = self.run(str(BIN / "weavemesh"), *arguments, check=check, timeout_s=timeout_s)
+        if "PYTHONPATH" not in self.environment:
+            self.advice.update(result.stderr.splitlines())
+        return result
 
     @property
     def agent(self) -> ApiClient:
@@ -201,7 +206,9 @@ class Machine(NetworkNamespace):
         if "PYTHONPATH" not in self.environment:
             with suppress(UserError):
                 settled_status(self.agent, brief=True)
-                return self.agent.ask(ALL_FIELDS)
+                status = self.agent.ask(ALL_FIELDS)
+                self.advice.update(problem["remedy"] for problem in status["problems"])
+                return status
         result = self.weavemesh("status", "--json", check=False)
         if not result.stdout:
             raise LabError(f"{self.name} has no status: {result.stderr}")

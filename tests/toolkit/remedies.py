@@ -19,7 +19,7 @@ def follow_remedy(machine: Machine, problem, *, on: Machine | None = None, choos
     remedy is for the host `on`. The other arguments are those of `run_remedy`.
     """
     if isinstance(problem, str):
-        problem = _wait_for(machine, problem, choose)
+        problem = wait_for_remedy(machine, choose, code=problem)
     run_remedy(on or machine, problem, choose=choose, **values)
 
     def has_ended() -> bool:
@@ -49,11 +49,13 @@ def run_remedy(machine: Machine, printed, *, choose: str = "", **values: object)
     return result
 
 
-def _wait_for(machine: Machine, code: str, words: str):
-    def matching():
-        return [it for it in machine.status()["problems"] if it["code"] == code and words in it["remedy"]]
+def wait_for_remedy(machine: Machine, words: str, *, code: str | None = None):
+    """Return a problem whose remedy contains these words, once `status` reports one."""
 
-    return wait_until(matching, what=f"{code} on {machine.name}, with the remedy {words!r}")[0]
+    def matching():
+        return [it for it in machine.status()["problems"] if code in (None, it["code"]) and words in it["remedy"]]
+
+    return wait_until(matching, what=f"{code or 'a problem'} on {machine.name}, with the remedy {words!r}")[0]
 
 
 def _identity(problem) -> tuple:

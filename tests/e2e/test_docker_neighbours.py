@@ -11,26 +11,16 @@ from tests.toolkit.lab import running, wait_until
 from tests.toolkit.remedies import follow_remedy
 from tests.toolkit.skips import require
 from tests.toolkit.systemd import systemd_machine
+from tests.toolkit.two_lans import BEHIND, HOST, NEIGHBOUR, add_nat_bridge, two_lans
 
 pytestmark = [pytest.mark.root, pytest.mark.timeout(900)]
 
-HOST, NEIGHBOUR, BEHIND = "192.0.2.1", "192.0.2.2", ("198.51.100.2", "fd02::2")
 MESH_NETWORK = ("--driver=weavemesh", "--ipam-driver=weavemesh", "--subnet=10.32.0.0/12")
 
 
 @pytest.fixture
 def machines(lab):
-    """A host with two LANs, and a neighbour that uses it as a router."""
-    host, neighbour, behind = map(lab.machine, ("host", "neighbour", "behind"))
-    for number, other, prefix in ((1, neighbour, "192.0.2"), (2, behind, "198.51.100")):
-        lab.wire(host, f"eth{number}={prefix}.1/24", other, f"eth0={prefix}.2/24")
-        host.ip("address", "add", f"fd0{number}::1/64", "dev", f"eth{number}", "nodad")
-        other.ip("address", "add", f"fd0{number}::2/64", "dev", "eth0", "nodad")
-        for gateway in (f"{prefix}.1", f"fd0{number}::1"):
-            other.ip("route", "add", "default", "via", gateway)
-    host.run("rm", "-rf", "/etc/sysctl.conf", "/etc/sysctl.d", "/etc/docker")
-    share_secret(host)
-    return host, neighbour
+    return two_lans(lab)
 
 
 def policies(host):
@@ -40,12 +30,6 @@ def policies(host):
 def choose_iptables(host, variant):
     for program in ("iptables", "ip6tables"):
         host.run("ln", "-sf", f"/usr/sbin/{program}-{variant}", f"/etc/alternatives/{program}")
-
-
-def create_docker_socket(host):
-    """Create the file that docker.socket provides during a boot, before dockerd runs."""
-    require("dockerd")
-    host.run("touch", "/run/docker.sock")
 
 
 @pytest.mark.parametrize("variant", ["nft", pytest.param("legacy", marks=pytest.mark.long)])
@@ -60,8 +44,10 @@ def test_a_docker_that_starts_later_gets_its_forward_policy(machines, variant):
         pod = host.add_pod("pod")
         assert docker.answers("web", NEIGHBOUR) and all(map(pod.answers, (*BEHIND, docker.address("web"))))
         assert not pod.answers(docker.bridge_address("web"), seconds=0.5)
-        host.run("ip6tables", "-A", "FORWARD", "-s", "fd00::/14", "-j", "ACCEPT")
-        assert neighbour.answers(BEHIND[1])
+        host.run("iptables", "-A", "FORWARD", "-p", "udp", "-j", "ACCEPT")
+        host.run("iptables", "-A", "FORWARD", "-m", "conntrack", "--ctstate", "RELATED", "-j", "ACCEPT")
+        wait_until(lambda: neighbour.reaches(BEHIND[0], 81, protocol="udp", seconds=1), what="the accept rule")
+        assert policies(host) == ["DROP", "ACCEPT"] and not neighbour.answers(BEHIND[1], seconds=0.5)
 
         # The operator's policy stays, but does not open the bridge addresses of mesh containers.
         host.run("iptables", "-P", "FORWARD", "ACCEPT")
@@ -74,15 +60,47 @@ def test_a_docker_that_starts_later_gets_its_forward_policy(machines, variant):
         wait_until_well(host)
 
 
-@pytest.mark.parametrize("sign", ["/run/docker.sock", "/var/lib/docker/network/files"])
-def test_a_booting_docker_host_is_closed_before_dockerd_runs(machines, sign):
-    host, _ = machines
+@pytest.mark.parametrize(
+    "sign", [pytest.param("/run/docker.sock", marks=pytest.mark.long), "/var/lib/docker/network/x"]
+)
+def test_an_unused_docker_takes_nothing_from_other_containers(lab, machines, sign):
+    host, neighbour = machines
     require("dockerd")
     host.write_file(sign, "")
     host.weavemesh("up")
-    assert policies(host) == ["DROP", "DROP"]
-    host.weavemesh("down")
-    assert policies(host) == ["ACCEPT", "ACCEPT"]
+    container = add_nat_bridge(lab, host, "podman0")
+    assert all(map(container.answers, BEHIND))
+    assert not any(neighbour.answers(address, seconds=0.5) for address in BEHIND)
+
+
+@pytest.mark.long
+def test_a_docker_that_starts_after_other_containers_leaves_them_connected(lab, machines):
+    host, neighbour = machines
+    host.weavemesh("up")
+    container = add_nat_bridge(lab, host, "podman0")
+    with dockerd(host) as docker:
+        docker.wait_for_network()
+        docker.start("web", "-p", "8080:80", network="bridge")
+        assert all(map(container.answers, BEHIND)) and docker.answers("web", NEIGHBOUR)
+        assert neighbour.reaches(HOST, 8080)
+        closed = *BEHIND, docker.bridge_address("web", network="bridge")
+        assert not any(neighbour.answers(address, seconds=0.5) for address in closed)
+        # Podman removes its bridge with the last container, and needs forwarding again for the next.
+        host.ip("link", "del", "podman0")
+        host.restart_agent()
+        assert policies(host) == ["ACCEPT", "ACCEPT"]
+
+
+@pytest.mark.long
+def test_a_docker_that_starts_while_the_agent_is_stopped_is_closed(machines):
+    host, neighbour = machines
+    host.weavemesh("up")
+    host.weavemesh("stop")
+    with dockerd(host) as docker:
+        docker.start("web", "-p", "8080:80", network="bridge")
+        assert docker.answers("web", NEIGHBOUR) and neighbour.reaches(HOST, 8080)
+        closed = *BEHIND, docker.bridge_address("web", network="bridge")
+        assert not any(neighbour.answers(address, seconds=0.5) for address in closed)
 
 
 @pytest.mark.long
@@ -92,21 +110,20 @@ def test_a_booting_docker_host_is_closed_before_dockerd_runs(machines, sign):
         "sysctl -w net.ipv4.ip_forward=1",
         "sysctl -w net.ipv4.conf.eth1.forwarding=1",
         "echo net.ipv4.ip_forward=1 >/etc/sysctl.conf",
-        """mkdir /etc/docker; echo '{"ip-forward-no-drop": true}' >/etc/docker/daemon.json""",
     ],
 )
 def test_a_router_is_left_alone(machines, setup):
     host, neighbour = machines
-    create_docker_socket(host)
     host.run("sh", "-c", setup)
     host.weavemesh("up")
-    assert neighbour.answers(BEHIND[0])
+    with dockerd(host) as docker:
+        docker.wait_for_network()
+        assert neighbour.answers(BEHIND[0])
 
 
 @pytest.mark.long
-def test_the_policy_is_taken_back_if_dockerd_adds_no_rules(machines):
+def test_a_docker_that_adds_no_rules_gets_no_policy(machines):
     host, _ = machines
-    create_docker_socket(host)
     host.weavemesh("up")
     with dockerd(host, "--iptables=false") as docker:
         docker.wait_for_network()
@@ -215,10 +232,11 @@ def test_the_service_sets_the_policy_from_its_sandbox(variant):
     with systemd_machine("host") as host:
         share_secret(host)
         choose_iptables(host, variant)
-        create_docker_socket(host)
         host.run("systemctl", "start", "weavemesh")
-        assert policies(host) == ["DROP", "DROP"]
-        wait_until_well(host)
+        with dockerd(host, "--exec-opt=native.cgroupdriver=cgroupfs") as docker:
+            docker.wait_for_network()
+            assert policies(host) == ["DROP", "ACCEPT"]
+            wait_until_well(host)
 
 
 def is_connected(container):

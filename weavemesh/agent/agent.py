@@ -180,6 +180,7 @@ def build_services(mesh: Assembly, *, on_ready: Callable[[str], None]) -> tuple[
         # Order matters: the guard and the filters precede the tunnels and forwarding, and existing pods must have
         # claimed their addresses before the mesh can give any addresses to other peers.
         host.guard,
+        mesh.transit,
         sources,
         enforcer,
         domains,
@@ -211,7 +212,7 @@ def build_services(mesh: Assembly, *, on_ready: Callable[[str], None]) -> tuple[
         admin,
         InvitationService(host, guests=mesh.guests, routes=routes, policies=sources, admin=admin),
         DeviceService(host, pods=pods, enforcer=enforcer),
-        ObstacleService(host, firewalls=pods.other_filters),
+        ObstacleService(host, firewalls=pods.other_filters, transit=mesh.transit),
         Leftovers(pods=pods, enforcer=enforcer),
         KernelStatus(),
         status,

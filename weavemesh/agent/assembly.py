@@ -16,12 +16,12 @@ from weavemesh.api.readiness import ReadinessLog
 from weavemesh.base.service import Service
 from weavemesh.base.state_directory import RING_FILE, StateDirectory
 from weavemesh.config.agent_config import AgentConfig
-from weavemesh.containers.docker import forward_policy
 from weavemesh.containers.pods.delegated import stored_gateways
 from weavemesh.credentials.accepted_secrets import AcceptedSecrets
 from weavemesh.credentials.cluster_secret import DEFAULT_FILE
 from weavemesh.credentials.identity import Identity
 from weavemesh.credentials.key_rotation import KeyRotation
+from weavemesh.linux.firewalls.transit import TransitFilter
 from weavemesh.linux.nftables import kernel_features
 from weavemesh.mesh.connectivity.answered_peers import AnsweredPeers, read_answered
 from weavemesh.mesh.connectivity.endpoint_update import DeviceEndpointUpdater
@@ -65,6 +65,7 @@ class Assembly(NamedTuple):
     epoch: int
     lost_ring: LostRing | None
     guests: Guests
+    transit: TransitFilter
 
 
 async def assemble(config: AgentConfig, stack: AsyncExitStack) -> Assembly:
@@ -76,7 +77,8 @@ async def assemble(config: AgentConfig, stack: AsyncExitStack) -> Assembly:
         config.secret_file or DEFAULT_FILE, force=config.force_weak_secret, state_dir=config.state_dir
     )
     proxy = ProxyClient.of(config.proxy, os.environ, run_dir=config.run_dir)
-    kernel = await _open_kernel(config, stack)
+    transit = TransitFilter(config.run_dir, interface=config.interface, mesh=config.ranges, is_node=bool(config.node))
+    kernel = await _open_kernel(config, transit, stack)
     # Probe the kernel's features in a thread now. The result is cached, so later calls do not block.
     await asyncio.to_thread(kernel_features.missing)
     host_addresses = await kernel.host_addresses()
@@ -184,19 +186,18 @@ async def assemble(config: AgentConfig, stack: AsyncExitStack) -> Assembly:
     )
     services = [mesh, machine, keys, targets, pool, tunnels, paths, answered]
     services += [directory, nodes, clusters]
-    return Assembly(host, services, tunnels, paths, stopped, epoch, lost_ring, transport.guests)
+    return Assembly(host, services, tunnels, paths, stopped, epoch, lost_ring, transport.guests, transit)
 
 
-async def _open_kernel(config: AgentConfig, stack: AsyncExitStack) -> Kernel:
+async def _open_kernel(config: AgentConfig, transit: TransitFilter, stack: AsyncExitStack) -> Kernel:
     """Open the `Kernel` that manages the tunnel device.
 
     Raises UserError if the mesh's IPv4 or IPv6 range overlaps a route of this host, or if another program uses the
     agent's WireGuard port.
     """
-    # A Kubernetes node needs IP forwarding with any network plugin. Its original sysctl values are therefore never
-    # restored, and need not be recorded.
-    record = partial(forward_policy.before_sysctl_change, config.run_dir) if config.node is None else None
-    kernel = await Kernel.open(interface=config.interface, datapath=config.datapath, record_settings=record)
+    kernel = await Kernel.open(
+        interface=config.interface, datapath=config.datapath, may_forward=transit.before_sysctl_change
+    )
     stack.push_async_callback(kernel.close)
     gateways = stored_gateways(config.state_dir)
     for network in config.ranges:

@@ -19,7 +19,7 @@ from weavemesh.containers.multicast import device as multicast_device
 from weavemesh.containers.pods.model import DOCKER_IDENT, pod_link_of
 from weavemesh.linux import original_settings
 from weavemesh.linux.failures import describe_failure
-from weavemesh.linux.firewalls import other_firewalls
+from weavemesh.linux.firewalls import other_firewalls, transit_table
 from weavemesh.linux.host import alias_of_device, tunnel_device
 from weavemesh.linux.interface_names import DEVICES_INTERFACE, POD_LINK
 from weavemesh.linux.netlink import rtnetlink
@@ -47,7 +47,9 @@ async def remove_everything(interface: str = "wm0", *, keep_pods: bool = False) 
         removed += await _remove_device(interface)
         removed += await rtnetlink.in_thread(_remove_routes)
         removed += await other_firewalls.remove(interface)
-        return removed + [f"removed the nftables table {name}" for name in await ruleset.remove_all()]
+        # The transit table must stay until `restore_settings` has turned forwarding off.
+        tables = await ruleset.remove_all(keep=lambda _, name: name == transit_table.NAME)
+        return removed + [f"removed the nftables table {name}" for name in tables]
     except (OSError, DeviceError) as error:
         raise cleanup_error("removing the network", error) from error
 
@@ -77,7 +79,11 @@ def restore_settings(run_dir: Path) -> list[str]:
         forward_policy.update(run_dir)
     except (UserError, OSError) as error:
         messages.append(describe_failure("restoring the policy of the iptables chain FORWARD", error))
-    return messages
+    try:
+        tables = asyncio.run(ruleset.remove_all())
+    except OSError as error:
+        raise cleanup_error("removing the network", error) from error
+    return [*messages, *(f"removed the nftables table {name}" for name in tables)]
 
 
 def cleanup_error(action: str, error: UserError | OSError) -> UserError:

@@ -47,6 +47,7 @@ KNOWN_TABLES: Final[dict[str, nft_rules.Family]] = {
     "policy": "inet",
     "relay": "inet",
     "services": "inet",
+    "transit": "inet",
 }
 """Maps the name of each nftables table that this release uses, without the `weavemesh-` prefix, to its address family.
 The code that declares a table is responsible for removing it when it is no longer needed.

@@ -9,8 +9,8 @@ software cannot declare this dependency, so `restore` looks for signs of it and 
 
 import re
 import socket
-from collections.abc import Iterator, Mapping
-from contextlib import suppress
+import threading
+from collections.abc import Collection, Iterator, Mapping
 from pathlib import Path
 from typing import Final, get_args
 
@@ -20,11 +20,13 @@ from weavemesh.base.errors import UserError
 from weavemesh.base.private_file import write_private
 from weavemesh.linux.firewalls.iptables import Variant, Version
 from weavemesh.linux.interface_names import POD_LINK
-from weavemesh.linux.netlink.rtnetlink import RouteSocket
+from weavemesh.linux.netlink.rtnetlink import Link, RouteSocket
 from weavemesh.linux.sysctl import ACCOUNTING, DEFAULT_ACCEPT_RA, FORWARDING, TIMESTAMPS, Settings
 
 FILE: Final = "original-settings"
 """Name of the file in the run directory that holds the values that sysctls had before the agent changed them."""
+DOCKER: Final = "Docker"
+"""The value of `Enabled.taken_over_by` once dockerd would have enabled forwarding."""
 
 _RESERVED_PORTS: Final = "net/ipv4/ip_local_reserved_ports"
 _BOOT_ID: Final = Path("/proc/sys/kernel/random/boot_id")
@@ -39,6 +41,25 @@ the agent enabled.
 """
 _SYSCTL_DIRECTORIES: Final = ("/usr/lib/sysctl.d", "/usr/local/lib/sysctl.d", "/run/sysctl.d", "/etc/sysctl.d")
 """Directories of sysctl configuration files. A file overrides its namesake in an earlier directory (sysctl.d(5))."""
+_UFW_SYSCTLS: Final = Path("/etc/ufw/sysctl.conf")
+_FORWARDS_ALONE: Final = {4: "forwarding", 6: "force_forwarding"}
+"""The sysctl with which one interface forwards while the global setting is off, by IP version."""
+
+_unsaved: Final[dict[Path, bytes]] = {}
+"""The records that could not be written, by run directory."""
+_lock: Final = threading.RLock()
+"""Held while a record is updated, because the agent does that in several threads."""
+
+
+class Enabled(msgspec.Struct, frozen=True):
+    """The state of the host when the agent enabled forwarding for one IP version."""
+
+    interfaces: Mapping[int, str]
+    """The names of the interfaces that existed, by index. A name is empty if an earlier release did not record it."""
+    forwarding: frozenset[str]
+    """The interfaces that forwarded packets already."""
+    taken_over_by: str | None
+    """Who would have enabled forwarding by now: DOCKER, or the name of another program's bridge. None if unknown."""
 
 
 class _Record(msgspec.Struct, kw_only=True):
@@ -50,33 +71,57 @@ class _Record(msgspec.Struct, kw_only=True):
     reserved_ports: str
     values: dict[str, str] = {}
     forward_policies: list[tuple[Version, Variant, str]] = []
+    names: dict[int, dict[int, str]] = {}
+    """`Enabled.interfaces`, by IP version."""
+    takeovers: dict[int, str] = {}
+    """`Enabled.taken_over_by`, by IP version."""
 
 
 def record(run_dir: Path, values: Mapping[str, str]) -> None:
     """Store the values of sysctls that are about to change. Values that were stored earlier are kept."""
+    with _lock:
+        stored = _read(run_dir)
+        if stored is not None and values.keys() <= stored.values.keys():
+            return
+        stored = stored or _Record(
+            boot=_text(_BOOT_ID),
+            interfaces=[index for index, _ in socket.if_nameindex()],
+            configured=[version for version in FORWARDING if _forwarding_file(version)],
+            reserved_ports=Settings().read(_RESERVED_PORTS) or "",
+        )
+        for version, switch in FORWARDING.items():
+            if switch in values and switch not in stored.values:
+                stored.names[version] = dict(socket.if_nameindex())
+                stored.takeovers.pop(version, None)
+        stored.values = {**values, **stored.values}
+        _write(run_dir, stored)
+
+
+def enabled_forwarding(run_dir: Path) -> dict[Version, Enabled]:
+    """Return the IP versions for which the agent has enabled forwarding, and no sysctl file does."""
     stored = _read(run_dir)
-    if stored is not None and values.keys() <= stored.values.keys():
-        return
-    stored = stored or _Record(
-        boot=_text(_BOOT_ID),
-        interfaces=[index for index, _ in socket.if_nameindex()],
-        configured=[version for version in FORWARDING if _forwarding_file(version)],
-        reserved_ports=Settings().read(_RESERVED_PORTS) or "",
-    )
-    stored.values = {**values, **stored.values}
-    _write(run_dir, stored)
+    if stored is None:
+        return {}
+    enabled = {}
+    for version in get_args(Version):
+        if FORWARDING[version] in stored.values and not _forwarding_file(version):
+            pattern = re.compile(f"net/ipv{version}/conf/(?!all/|default/|lo/)(.+)/{_FORWARDS_ALONE[version]}")
+            matches = (pattern.fullmatch(key) for key, value in stored.values.items() if value == "1")
+            enabled[version] = Enabled(
+                interfaces=stored.names.get(version) or dict.fromkeys(stored.interfaces, ""),
+                forwarding=frozenset(match[1] for match in matches if match),
+                taken_over_by=stored.takeovers.get(version),
+            )
+    return enabled
 
 
-def enabled_forwarding(run_dir: Path) -> list[Version]:
-    """Return the IP versions for which the agent has enabled forwarding, and the host is not configured as a router."""
-    values = stored.values if (stored := _read(run_dir)) else {}
-    routing = [key for key, value in values.items() if key.endswith("forwarding") and value == "1"]
-    return [
-        version
-        for version in get_args(Version)
-        if FORWARDING[version] in values
-        and not (_forwarding_file(version) or any(key.startswith(f"net/ipv{version}/") for key in routing))
-    ]
+def record_takeover(run_dir: Path, users: Mapping[Version, str]) -> None:
+    """Store who would have enabled forwarding without the agent, by IP version."""
+    with _lock:
+        stored = _read(run_dir)
+        if stored is not None and not users.items() <= stored.takeovers.items():
+            stored.takeovers.update(users.items())
+            _write(run_dir, stored)
 
 
 def forward_policies(run_dir: Path) -> list[tuple[Version, Variant, str]]:
@@ -85,8 +130,9 @@ def forward_policies(run_dir: Path) -> list[tuple[Version, Variant, str]]:
 
 
 def record_forward_policies(run_dir: Path, policies: list[tuple[Version, Variant, str]]) -> None:
-    if stored := _read(run_dir):
-        _keep_rest(run_dir, msgspec.structs.replace(stored, forward_policies=policies))
+    with _lock:
+        if stored := _read(run_dir):
+            _keep_rest(run_dir, msgspec.structs.replace(stored, forward_policies=policies))
 
 
 def restore(run_dir: Path, *, reserved_ports: range) -> list[str]:
@@ -124,7 +170,8 @@ def _keep_rest(run_dir: Path, stored: _Record) -> None:
     if stored.values or stored.forward_policies:
         _write(run_dir, stored)
     else:
-        (run_dir / FILE).unlink()
+        _unsaved.pop(run_dir, None)
+        (run_dir / FILE).unlink(missing_ok=True)
 
 
 def _inherited(values: Mapping[str, str], stored: _Record) -> dict[str, str]:
@@ -142,22 +189,28 @@ def _forwarding_users(version: int, stored: _Record) -> Iterator[str]:
     """Yield the configuration files and interfaces that suggest that other software now relies on forwarding."""
     if version not in stored.configured and (path := _forwarding_file(version)):
         yield str(path)
+    known = {index for index, name in socket.if_nameindex() if index in stored.interfaces and name != _DOCKER_BRIDGE}
+    yield from (f"the interface {link.name}" for link in routed_links(version, known=known))
+
+
+def routed_links(version: int, *, known: Collection[int]) -> list[Link]:
+    """Return the interfaces of containers, virtual machines and VPNs that have a route, except the `known` indexes."""
     with RouteSocket() as netlink:
         routed = {
             route.index
-            for route in netlink.routes(protocol=None)
+            for route in netlink.others_routes()
             if route.destination.version == version
             and not (route.destination.is_link_local or route.destination.is_multicast)
         }
-        for index, name in socket.if_nameindex():
-            is_new = index not in stored.interfaces or name == _DOCKER_BRIDGE
-            link = netlink.link(name) if is_new and index in routed and not POD_LINK.fullmatch(name) else None
-            if link is not None and link.up and link.kind in _FORWARDED_KINDS:
-                yield f"the interface {name}"
+        names = [name for index, name in socket.if_nameindex() if index in routed and index not in known]
+        links = [netlink.link(name) for name in names if not POD_LINK.fullmatch(name)]
+    return [link for link in links if link is not None and link.up and link.kind in _FORWARDED_KINDS]
 
 
 def _forwarding_file(version: int) -> Path | None:
-    return _enabling_file(f"net.ipv{version}.(?:ip_forward|conf.all.forwarding)")
+    pattern = f"net.ipv{version}.(?:ip_forward|conf.all.forwarding)"
+    is_in_ufw = re.search(rf"^\s*{pattern}\s*=\s*1", _text(_UFW_SYSCTLS), re.MULTILINE)
+    return _enabling_file(pattern) or (_UFW_SYSCTLS if is_in_ufw else None)
 
 
 def _enabling_file(pattern: str) -> Path | None:
@@ -186,18 +239,25 @@ def _ports(text: str) -> set[int]:
 
 
 def _read(run_dir: Path) -> _Record | None:
-    try:
-        stored = msgspec.json.decode(_text(run_dir / FILE), type=_Record)
-    except msgspec.DecodeError:
-        return None
+    with _lock:
+        unsaved = _unsaved.get(run_dir)
+        try:
+            stored = msgspec.json.decode(unsaved or _text(run_dir / FILE), type=_Record)
+        except msgspec.DecodeError:
+            return None
+        if unsaved:
+            _write(run_dir, stored)
     return stored if stored.boot == _text(_BOOT_ID) else None
 
 
 def _write(run_dir: Path, stored: _Record) -> None:
-    # Ignore a failure to save the original sysctl values, as when the run directory is full. The sysctls must be
-    # changed anyway, because pods need them.
-    with suppress(UserError):
-        write_private(run_dir / FILE, msgspec.json.encode(stored), overwrite=True)
+    content = msgspec.json.encode(stored)
+    try:
+        write_private(run_dir / FILE, content, overwrite=True)
+        _unsaved.pop(run_dir, None)
+    # Pods need the sysctls even if the run directory is full. The next read tries to save the record again.
+    except UserError:
+        _unsaved[run_dir] = content
 
 
 def _text(path: Path) -> str:

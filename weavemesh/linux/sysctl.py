@@ -6,7 +6,7 @@ configured host. A wrong value that cannot be changed is reported as a problem w
 
 import os
 import shlex
-from collections.abc import Callable, Mapping
+from collections.abc import Awaitable, Callable, Mapping
 from pathlib import Path
 from typing import Final
 
@@ -34,6 +34,8 @@ _SEND_REDIRECTS: Final = "net/ipv4/conf/all/send_redirects"
 
 Recorder = Callable[[Mapping[str, str]], None]
 """Callback that receives the current values of sysctls, by key, before they are changed."""
+ForwardingGate = Callable[[Mapping[str, str]], Awaitable[bool]]
+"""Callback that receives `Settings.affected_values`, and returns whether forwarding may be enabled."""
 
 _STRICT, _LOOSE = "1", "2"  # rp_filter (Linux Documentation/networking/ip-sysctl.rst)
 _ACCEPT_UNLESS_FORWARDING, _ACCEPT_ALWAYS = "1", "2"  # accept_ra
@@ -92,8 +94,6 @@ class Settings(Struct):
 
     def prepare_host(self) -> None:
         """Enable IPv4 and IPv6 forwarding, without making the host ignore router advertisements."""
-        if self.record is not None:
-            self.record(self._affected_values())
         self.ensure(FORWARDING[4], "1")
         if self.read(FORWARDING[6]) != "0":
             return
@@ -156,7 +156,7 @@ class Settings(Struct):
         """Return whether the kernel supports IPv6 and was not booted with ipv6.disable=1."""
         return (self.root / "net/ipv6").is_dir()
 
-    def _affected_values(self) -> dict[str, str]:
+    def affected_values(self) -> dict[str, str]:
         """Return the current values of the sysctls that `prepare_host` changes or that change as a side effect."""
         keys = [_SEND_REDIRECTS] if self.read(_SEND_REDIRECTS) == "1" else []
         for version, switch in FORWARDING.items():

@@ -131,7 +131,7 @@ class DockerNetwork:
         if dockerd is None:
             self._unresponsive_since = None
         elif has_address or time.monotonic() > self._policy_checked_at + POLL_INTERVAL_S:
-            await self._set_forward_policy()
+            await self.set_forward_policy()
         problem = await self._check(dockerd) if dockerd is not None and has_address else None
         self._report("network", problem)
         if has_address:
@@ -139,7 +139,8 @@ class DockerNetwork:
         interval_s = CHECK_INTERVAL_S if problem is None and self._unresponsive_since is None else POLL_INTERVAL_S
         self._reconciler.resync_s = interval_s if has_address else FIRST_CHECK_INTERVAL_S
 
-    async def _set_forward_policy(self) -> None:
+    async def set_forward_policy(self) -> None:
+        """Give FORWARD the policy that it would have with Docker alone. A failure becomes a problem."""
         self._policy_checked_at, problem = time.monotonic(), None
         try:
             await asyncio.to_thread(forward_policy.update, self._run_dir, self._addresses.mesh())

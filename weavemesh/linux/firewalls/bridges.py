@@ -19,6 +19,11 @@ def of_docker(rules: Sequence[str]) -> set[str]:
     return set(re.findall(r"^-A DOCKER(?!-USER).* -o (\S+)", "\n".join(rules), re.MULTILINE))
 
 
+def has_docker_name(name: str) -> bool:
+    """Return whether an interface has a name that dockerd gives to its bridges."""
+    return re.fullmatch("docker.*|br-[0-9a-f]{12}", name) is not None
+
+
 def networks(name: str, version: int) -> list[IPNetwork]:
     """Return the subnets of an interface's global addresses in one address family."""
     with RouteSocket() as netlink:
@@ -29,7 +34,7 @@ def networks(name: str, version: int) -> list[IPNetwork]:
 def blocked() -> Iterator[Problem]:
     """Yield a problem for each bridge that is cut off. Raises UserError or OSError if the rules cannot be read."""
     in_use = (ports.parent.name for ports in Path("/sys/class/net").glob("*/brif") if len([*ports.iterdir()]) > 1)
-    names = {name for name in in_use if not re.fullmatch("docker.*|br-[0-9a-f]{12}", name)}
+    names = {name for name in in_use if not has_docker_name(name)}
     tables = checks.iptables_rules() if names else {}
     for name in sorted(names.difference(*map(of_docker, tables.values()))):
         dropping = [table for table, rules in tables.items() if _drops(name, table[0], rules)]

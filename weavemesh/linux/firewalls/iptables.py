@@ -41,8 +41,9 @@ _LEGACY_TABLES: Final[dict[Version, Path]] = {
     4: Path("/proc/thread-self/net/ip_tables_names"),
     6: Path("/proc/thread-self/net/ip6_tables_names"),
 }
-_RELAYED: Final = "0x67000000/0xff000000"
-"""Mark and mask of the packets that this host forwards as a relay (`weavemesh.mesh.connectivity.relay_nftables`)."""
+RELAYED_MARK: Final = 0x67000000
+"""Mark of the packets that this host forwards as a relay (`weavemesh.mesh.connectivity.relay_nftables`)."""
+RELAYED_MASK: Final = 0xFF000000
 _WAIT: Final = ("-w", "5")
 """Options that make iptables wait up to 5 s for the lock while another process is changing rules."""
 _TIMEOUT_S: Final = 10
@@ -97,7 +98,9 @@ def _matches(chain: str, networks: Sequence[IPNetwork]) -> Iterable[str]:
 
 def _forwarded(networks: Sequence[IPNetwork]) -> list[str]:
     """Return the iptables matches for all pod traffic, and for the packets that this host forwards as a relay."""
-    return [f"-{end} {network}" for network in networks for end in "sd"] + [f"-m mark --mark {_RELAYED}"]
+    return [f"-{end} {network}" for network in networks for end in "sd"] + [
+        f"-m mark --mark {RELAYED_MARK:#x}/{RELAYED_MASK:#x}"
+    ]
 
 
 def _local(networks: Sequence[IPNetwork], *, is_input: bool) -> Iterator[str]:

@@ -414,9 +414,14 @@ def set_ct_mark(value: int, mask: int) -> Part:
     return _set_bits("ct", _CT_MARK, value, mask)
 
 
+def meta_mark(value: int, mask: int) -> Part:
+    """Match packets whose mark equals `value` in the bits of `mask`."""
+    return expr.load("meta", Meta.NFT_META_MARK), expr.masked(expr.number(mask)), expr.compare(expr.number(value))
+
+
 def has_mark(bits: int) -> Part:
     """Match packets whose mark has all these bits."""
-    return expr.load("meta", Meta.NFT_META_MARK), expr.masked(expr.number(bits)), expr.compare(expr.number(bits))
+    return meta_mark(bits, bits)
 
 
 def set_mark(value: int, mask: int) -> Part:
@@ -443,6 +448,16 @@ def oifname(name: str) -> Part:
 def iifname_in(name: str) -> Part:
     """Match packets whose input interface is in a set: `iifname @NAME`."""
     return expr.load("meta", Meta.NFT_META_IIFNAME), expr.lookup(name, is_map=False)
+
+
+def oifname_in(name: str) -> Part:
+    """Match packets whose output interface is in a set: `oifname @NAME`."""
+    return expr.load("meta", Meta.NFT_META_OIFNAME), expr.lookup(name, is_map=False)
+
+
+def nfproto(version: int) -> Part:
+    """Match the packets of one IP version: `meta nfproto ipv4`."""
+    return _IPV4 if version == 4 else _IPV6
 
 
 def ethertype(number: int) -> Part:

@@ -31,7 +31,7 @@ from weavemesh.linux.failures import FAILURES, problem_of
 from weavemesh.linux.netlink import rtnetlink
 from weavemesh.linux.netlink.rtnetlink import MAIN_TABLE, PROTOCOL, KernelRoute, Link, RouteSocket, in_thread
 from weavemesh.linux.netlink.sockets import KernelError, Request
-from weavemesh.linux.sysctl import Change, Recorder, Settings
+from weavemesh.linux.sysctl import Change, ForwardingGate, Settings
 from weavemesh.linux.wireguard.datapath import TUNNEL_KINDS, Datapath, choose, name_is_taken
 from weavemesh.linux.wireguard.device import Device, SetPeer, port_is_taken
 from weavemesh.linux.wireguard.userspace import Userspace
@@ -90,7 +90,7 @@ class Kernel:
     """Configures a tunnel device and its routes in the kernel. Each instance is tied to one network namespace."""
 
     def __init__(
-        self, interface: str, device: Device, *, record_settings: Recorder | None = None, is_primary: bool = True
+        self, interface: str, device: Device, *, may_forward: ForwardingGate | None = None, is_primary: bool = True
     ) -> None:
         """Prepare to configure the WireGuard device named `interface`.
 
@@ -98,7 +98,7 @@ class Kernel:
         phones. Only the primary instance manages the host's sysctls and `unreachable` routes.
         """
         self._is_primary = is_primary
-        self._record_settings = record_settings
+        self._may_forward = may_forward
         self._interface = interface
         self._device = device
         self.applying = asyncio.Lock()
@@ -122,7 +122,7 @@ class Kernel:
         """Number of times that `apply` has read the kernel's state."""
 
     @classmethod
-    async def open(cls, *, interface: str, datapath: Datapath, record_settings: Recorder | None = None) -> Self:
+    async def open(cls, *, interface: str, datapath: Datapath, may_forward: ForwardingGate | None = None) -> Self:
         """Select the WireGuard implementation, and restore the device's name if it has been renamed.
 
         With `auto`, an existing device determines the implementation, and otherwise kernel WireGuard is preferred.
@@ -133,7 +133,7 @@ class Kernel:
             # Ignore a permission error here. `choose` will report it when it selects the WireGuard implementation.
             with suppress(KernelError):
                 await in_thread(lambda netlink: _restore_name(netlink, interface))
-            return cls(interface, await choose(interface, datapath), record_settings=record_settings)
+            return cls(interface, await choose(interface, datapath), may_forward=may_forward)
         except OSError as error:
             raise UserError(
                 f"the kernel's netlink interface cannot be used ({error.strerror})",
@@ -218,8 +218,8 @@ class Kernel:
     async def _read_and_apply(self, desired: DesiredState) -> ApplyReport:
         self._is_invalid = False
         adopted, was_held = self._adopted, self._was_held
-        settings = Settings(record=self._record_settings)
-        if self._is_primary:
+        settings = Settings()
+        if self._is_primary and (self._may_forward is None or await self._may_forward(settings.affected_values())):
             settings.prepare_host()
         settings.enable_ipv6(self._interface)
         done: list[diff.Action] = []

@@ -29,7 +29,7 @@ FORWARDING_OFF = Code(
     meaning="The kernel does not forward packets, so containers reach only this host.",
     cause="Another process changed the reported setting, often through a file in /etc/sysctl.d.",
     remedy="Run the suggested `sysctl` command, and correct that file.",
-    follows=(linux.SYSCTL_FAILED, linux.KEEPS_CHANGING),
+    follows=(linux.SYSCTL_FAILED, linux.KEEPS_CHANGING, linux.NFTABLES_FAILED),
 )
 NEIGHBOURS_FULL = Code(
     name="neighbours-full",

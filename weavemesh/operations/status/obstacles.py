@@ -14,14 +14,15 @@ from weavemesh.base.errors import UserError
 from weavemesh.base.service import Answers, Service
 from weavemesh.base.types import IPAddress
 from weavemesh.containers.pods.model import GATEWAY_IPV4
-from weavemesh.linux.firewalls import checks
+from weavemesh.linux.firewalls import checks, transit_table
 from weavemesh.linux.firewalls.needed_packets import CLIENT_PORT, Packet
 from weavemesh.linux.firewalls.other_firewalls import OtherFilters
+from weavemesh.linux.firewalls.transit import TransitFilter, remedy
 from weavemesh.linux.netlink.rtnetlink import LOOPBACK_INDEX, RouteSocket
 from weavemesh.mesh.directory.model import DEVICE_LABEL
 from weavemesh.mesh.host import Host
 from weavemesh.mesh.peers.routes import WORKING_ROUTES
-from weavemesh.operations.status.requests import OBSTACLES, STATED, HostQuery, ObstacleQuery
+from weavemesh.operations.status.requests import OBSTACLES, STATED, TRANSIT, HostQuery, ObstacleQuery
 
 ATTACHMENT: Final = "firewall"
 """Name of the document attachment in which a host announces that its firewalls drop mesh traffic. The value says which
@@ -35,7 +36,8 @@ _DNS_PORT: Final = 53
 class ObstacleService(Service):
     """Determines the interfaces that a connection uses, and evaluates third-party firewall rules for its packets."""
 
-    def __init__(self, host: Host, *, firewalls: OtherFilters) -> None:
+    def __init__(self, host: Host, *, firewalls: OtherFilters, transit: TransitFilter) -> None:
+        self._transit_filter = transit
         self._host, self._directory, self._firewalls = host, host.directory, firewalls
         firewalls.checked.watch(self._publish)
 
@@ -46,7 +48,7 @@ class ObstacleService(Service):
         self._directory.attach(ATTACHMENT, b" ".join(word for word, is_dropped in dropped.items() if is_dropped))
 
     def answers(self) -> Answers:
-        return {OBSTACLES: self._obstacles, STATED: self._stated}
+        return {OBSTACLES: self._obstacles, STATED: self._stated, TRANSIT: self._transit}
 
     async def _stated(self, request: HostQuery) -> list[str]:
         peer = PeerName(request.peer)
@@ -57,11 +59,21 @@ class ObstacleService(Service):
         )
         return b" ".join(self._directory.attachment(peer, name) for name in names).decode(errors="replace").split()
 
+    async def _transit(self, request: ObstacleQuery) -> list[str]:
+        client, server = _ends(request)
+        names = await asyncio.to_thread(_interfaces_towards, client, server)
+        # Two addresses behind one interface, such as that of the default route, rarely use this host as their router.
+        if names is None or names[0] == names[1] or not self._transit_filter.rules.drops(client.version, *names):
+            return []
+        name = self._directory.display_name(self._host.identity.name)
+        sentence = (
+            f"{name} is not a router, so the nftables table {transit_table.NAME} drops the packets from "
+            f"{names[0]} to {names[1]}; {remedy(client.version)}"
+        )
+        return [sentence]
+
     async def _obstacles(self, request: ObstacleQuery) -> list[str]:
-        try:
-            client, server = ip_address(request.client), ip_address(request.server)
-        except ValueError as error:
-            raise UserError(str(error), remedy="send the addresses of both ends", exit_status=2) from error
+        client, server = _ends(request)
         sentences = [sentence for end in dict.fromkeys((client, server)) for sentence in self._published_obstacles(end)]
         if client.version == server.version:
             source, server, notes = self._as_seen_by_firewalls(client, server, request.port)
@@ -109,13 +121,9 @@ class ObstacleService(Service):
         return bridged[0].ip, server, notes
 
     def _local_obstacles(self, packet: Packet) -> Iterator[str]:
-        with RouteSocket() as netlink:
-            indexes = [netlink.index_towards(end) for end in (packet.source, packet.destination)]
-        if packet.destination == GATEWAY_IPV4:
-            indexes[1] = LOOPBACK_INDEX
-        if None in indexes:
+        names = _interfaces_towards(packet.source, packet.destination)
+        if names is None:
             return
-        names = ["" if index == LOOPBACK_INDEX else socket.if_indextoname(index or 0) for index in indexes]
         # The routes to other clouds' nodes are not in the main table.
         if packet.destination in self._host.peers.routes.nodes:
             names[1] = self._host.config.interface
@@ -127,3 +135,19 @@ class ObstacleService(Service):
                 yield f"the nftables chain {chain} on {name} drops the packets, so they do not arrive"
             elif packet.ports:
                 yield f"the nftables chain {chain} on {name} may drop the packets; it has rules with other conditions"
+
+
+def _ends(request: ObstacleQuery) -> tuple[IPAddress, IPAddress]:
+    try:
+        return ip_address(request.client), ip_address(request.server)
+    except ValueError as error:
+        raise UserError(str(error), remedy="send the addresses of both ends", exit_status=2) from error
+
+
+def _interfaces_towards(*ends: IPAddress) -> list[str] | None:
+    """Return the interface that leads to each address, or None if one has no route. The host itself has no name."""
+    with RouteSocket() as netlink:
+        indexes = [LOOPBACK_INDEX if end == GATEWAY_IPV4 else netlink.index_towards(end) for end in ends]
+    if None in indexes:
+        return None
+    return ["" if index == LOOPBACK_INDEX else socket.if_indextoname(index or 0) for index in indexes]

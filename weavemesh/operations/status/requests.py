@@ -66,3 +66,5 @@ STATED = Request("GET", "/v1/obstacles/stated", HostQuery, list[str])
 """Requests the words of a reachable host's attachments about its firewalls and its working routes."""
 OBSTACLES = Request("GET", "/v1/obstacles", ObstacleQuery, list[str])
 """Asks the agent whether a firewall blocks a given connection. The response is a list of explanatory sentences."""
+TRANSIT = Request("GET", "/v1/obstacles/transit", ObstacleQuery, list[str])
+"""Asks the agent whether it drops the packets between two of the host's own networks. The response is as above."""

@@ -19,7 +19,7 @@ from weavemesh.mesh.directory.requests import NameStatus, ask_names, names_calle
 from weavemesh.operations.status import codes
 from weavemesh.operations.status.explain import domain_of, find_peer, own_cluster, peers_called, why
 from weavemesh.operations.status.report import PeerStatus, StatusReport
-from weavemesh.operations.status.requests import OBSTACLES, STATED, HostQuery, ObstacleQuery
+from weavemesh.operations.status.requests import OBSTACLES, STATED, TRANSIT, HostQuery, ObstacleQuery
 from weavemesh.operations.status.settled_status import settled_status
 from weavemesh.operations.status.why_device import device_notes
 from weavemesh.operations.status.why_service import Resolution, resolve_destination, wrong_port
@@ -49,6 +49,8 @@ def explain(
     is unknown.
     """
     report = settled_status(client)
+    if destination and (transit := _transit(client, start, destination)):
+        return transit
     asker = None if any(start in (peer.name, peer.nickname) for peer in report.peers) else start
     resolution = (
         resolve_destination(client, destination, client=asker, domain=domain_of(report)) if destination else None
@@ -143,6 +145,16 @@ def _explain_connection(
     missing = (_end_warning(client, report, end, is_ipv6=is_ipv6) for end in dict.fromkeys(ends))
     sentences += map(printable, filter(None, missing))
     return [*sentences, *_obstacles(client, report, ends[0], ends[1], port, other=other)]
+
+
+def _transit(client: ApiClient, start: str, destination: str) -> list[str]:
+    """Return a sentence if the ends are addresses in two of this host's networks, and it does not route for them."""
+    # ValueError means that an end is a name. Agents of older releases do not know the request.
+    with suppress(ValueError, UserError):
+        if ip_address(start).version == ip_address(destination).version:
+            query = ObstacleQuery(client=start, server=destination, protocol="", port=0)
+            return [printable(sentence) for sentence in client.ask(TRANSIT, query)]
+    return []
 
 
 def _explain_replicas(name: str, resolution: Resolution, explained: Callable[[str], list[str]]) -> list[str]:

@@ -522,7 +522,7 @@ class Allocator:
 
     def _findings(self) -> Iterator[Reason]:
         title = self._state.title
-        yield from self._rejected.findings(title)
+        yield from self._rejected.findings(title, reachable=self._donors.reachable)
         if self._state.ring is None:
             return
         for owner, addresses in islice(self._losses(self._state.ring).items(), findings.FINDINGS_MAX):

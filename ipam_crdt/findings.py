@@ -1,6 +1,6 @@
 """Findings: problems that the allocator has detected. They are only reported, and never stop the allocator."""
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Container, Sequence
 from ipaddress import IPv4Address
 
 from msgspec.structs import replace
@@ -30,13 +30,15 @@ class Rejected:
         sentences omit the peer's name, which is prepended when they are reported.
         """
 
-    def findings(self, title: Title) -> list[Reason]:
+    def findings(self, title: Title, *, reachable: Container[Owner] = ()) -> list[Reason]:
         """Return the reasons why we rejected data from peers, oldest first. If several peers have the same problem,
         only the first is named.
         """
         sources: dict[Reason, Owner] = {}
         for (_, source), reason in self._reasons.items():
-            sources.setdefault(reason, source)
+            # The last statement of a peer still circulates after that peer was reset to leave its mesh.
+            if reason.kind is not Kind.OTHER_RING or source in reachable:
+                sources.setdefault(reason, source)
         return [
             replace(reason, sentence=f"{title(source)} {reason.sentence}", peers=(source,))
             for reason, source in sources.items()

@@ -101,6 +101,16 @@ def test_invalid_message_is_ignored_and_reported():
     assert (finding.kind, finding.peers) == (Kind.INVALID_MESSAGE, (BERT,))
 
 
+def test_peer_of_another_mesh_is_reported_only_while_it_is_reachable():
+    """After a reset, a host receives the last record of its former identity."""
+    anne, other = allocator(ANNE, ALONE), allocator(BERT, ALONE)
+    (payload,) = [output.payload for output in other.outputs() if isinstance(output, Publish)]
+    tell(anne, StatementReceived(BERT, payload))
+    assert not anne.status().findings
+    tell(anne, ipam_crdt.PeersReachable((BERT,)))
+    assert anne.status().findings[0].kind is Kind.OTHER_RING
+
+
 def test_peer_of_another_mesh_is_reported():
     anne, other = allocator(ANNE, ALONE), allocator(BERT, ALONE)
     (payload,) = [output.payload for output in other.outputs() if isinstance(output, Publish)]

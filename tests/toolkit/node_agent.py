@@ -16,6 +16,7 @@ from weavemesh.agent.foreground import run_in_foreground
 from weavemesh.config.agent_config import check
 from weavemesh.config.options import Options, environment_options, merge
 from weavemesh.mesh.directory.requests import SET_NODES, NodeAddresses, NodesRequest
+from weavemesh.policy.requests import SET_CLUSTER_POLICIES, ClusterPoliciesRequest
 
 _PROJECT = Path(__file__).resolve().parents[2]
 _LOG = "/run/weavemesh/agent.log"
@@ -29,6 +30,9 @@ def start_node(machine, *targets, **variables):
     script = f'mkdir -p /run/weavemesh; cd "$0"; setsid "$@" </dev/null >>{_LOG} 2>&1 &'
     machine.run("sh", "-c", script, str(_PROJECT), sys.executable, "-m", __name__, *targets, env=variables)
     wait_until(lambda: machine.weavemesh("kubernetes", "ready", check=False).returncode == 0, what="the node's agent")
+    # A node attaches no pod until it knows the cluster's policies. This cluster has none so far.
+    if machine.run("test", "-e", "/var/lib/weavemesh/policies", check=False).returncode != 0:
+        machine.agent.ask(SET_CLUSTER_POLICIES, ClusterPoliciesRequest(objects=(), namespaces={}))
 
 
 def stop_node(machine):

@@ -42,7 +42,7 @@ from weavemesh.policy.sources import KUBERNETES, PolicySources
 LABELS_S: Final = 1.0
 """How long a new pod waits for its labels. After this time, the pod starts anyway but is isolated."""
 MESH_FILE_S: Final = 5.0
-"""How long a new pod waits if this host has not yet received the required revision of the mesh file.
+"""How long a new pod waits if this host has not yet received the mesh file, or its cluster's policies.
 
 After this time, the pod fails to start.
 """
@@ -249,11 +249,19 @@ class Enforcer(Service):
 
         If the pod's policies allow domain names, also wait until the agent intercepts its DNS responses. Raises
         NotEnforced if the rules cannot be applied and a policy could select the pod, or if this host lacks the mesh
-        file.
+        file or its cluster's policies.
         """
-        await self._sources.changed.wait_until(lambda: self._sources.incomplete is None, timeout_s=MESH_FILE_S)
+        await self._sources.changed.wait_until(
+            lambda: self._sources.incomplete is None and not self._awaits_cluster(), timeout_s=MESH_FILE_S
+        )
         if (problem := self._sources.incomplete) is not None:
             raise NotEnforced(problem.sentence, remedy=problem.remedy)
+        # A node that has lost its stored policies still has its CNI configuration, so the runtime asks for pods.
+        if self._awaits_cluster():
+            raise NotEnforced(
+                "this node has not received the cluster's network policies yet",
+                remedy="check that its agent reaches the API server",
+            )
         if not self._sources.policies.policies:
             return
 

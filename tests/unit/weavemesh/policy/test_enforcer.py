@@ -353,6 +353,23 @@ def test_pod_of_kubernetes_is_closed_until_its_labels_are_known(tmp_path, monkey
     play(host, restarted)
 
 
+def test_node_without_its_clusters_policies_attaches_no_pod(tmp_path, monkeypatch):
+    monkeypatch.setattr(enforcer, "MESH_FILE_S", 0.0)
+    host = Host(tmp_path, is_node=True)
+
+    async def scenario(agent):
+        with pytest.raises(enforcer.NotEnforced, match="API server"):
+            await agent.add_pod(POD, "shop/db", {})
+        await agent.set_cluster((), {})
+        await agent.add_pod(POD, "shop/db", {})
+
+    async def restarted(agent):
+        await agent.add_pod("net/b/eth0", "shop/web", {})
+
+    play(host, scenario)
+    play(host, restarted)
+
+
 def test_pod_waits_for_its_labels(tmp_path):
     host = Host(tmp_path, is_node=True)
 
@@ -568,8 +585,8 @@ def test_pod_is_closed_until_the_labels_of_its_namespace_are_known(tmp_path):
 
     async def scenario(agent):
         await agent.directory.set_pods([PodDetails("new", "db", {}, ())])
-        address = await agent.add_pod(POD, "new/db", {})
         await agent.set_cluster(objects, {"default": {}})
+        address = await agent.add_pod(POD, "new/db", {})
         assert agent.rules.own[address] is None
         await agent.set_cluster(objects, {"default": {}, "new": {}})
         assert agent.rules.own[address] is not None

@@ -206,7 +206,7 @@ def check(options: Options, *, state_dir: Path, run_dir: Path, environment: Mapp
         ipalloc_range6=ipalloc_range6,
         initial_peers=_initial_peers(options),
         observer=bool(options.observer),
-        nickname=_nickname(options.nickname or socket.gethostname()),
+        nickname=_nickname(options.nickname or _default_nickname()),
         advertise=tuple(_advertised(text, default_port=port) for text in options.advertise or ()),
         datapath=_datapath(options.datapath or "auto"),
         mtu=None if options.mtu in (None, "auto") else _number("mtu", options.mtu, MTU_MIN, MTU_MAX),
@@ -498,6 +498,12 @@ def _admin(text: str) -> TrustAnchor:
         return TrustAnchor.parse(text)
     except UserError as error:
         raise _option_error("admin", error.sentence, error.remedy) from error
+
+
+def _default_nickname() -> str:
+    """Return the host name as a valid nickname. DHCP or an operator may change it to anything while the agent runs."""
+    characters = (character if character.isprintable() else " " for character in socket.gethostname())
+    return "-".join("".join(characters).split())[:NICKNAME_CHARACTERS_MAX] or "unnamed"
 
 
 def _nickname(text: str) -> str:

@@ -211,3 +211,9 @@ def test_metrics_have_an_address_and_a_port(text, address, port):
 
 def test_metrics_can_be_switched_off():
     assert checked(Options(metrics_addr="none")).metrics_addr is None
+
+
+@pytest.mark.parametrize(("host_name", "nickname"), [("Ann s\udcff laptop", "Ann-s-laptop"), ("", "unnamed")])
+def test_any_host_name_gives_a_nickname(monkeypatch, host_name, nickname):
+    monkeypatch.setattr("socket.gethostname", lambda: host_name)
+    assert checked(Options()).nickname == nickname

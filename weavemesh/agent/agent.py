@@ -22,11 +22,13 @@ from weavemesh.agent.leftovers import Leftovers
 from weavemesh.agent.lifecycle import Lifecycle
 from weavemesh.agent.lost_files import LostFiles
 from weavemesh.agent.process import AgentProcess
+from weavemesh.agent.start_obstacles import StartObstacles
 from weavemesh.api.agent_process import SOCKET_NAME
 from weavemesh.api.server import ApiServer
 from weavemesh.base import logs, supervision
 from weavemesh.base.logs import Event, log
 from weavemesh.base.open_files import allow_open_files
+from weavemesh.base.problem import Problem
 from weavemesh.base.service import Service
 from weavemesh.config.agent_config import AgentConfig
 from weavemesh.containers.cni.service import CniService
@@ -64,7 +66,8 @@ about 1,300 sockets, and DNS about 14,000.
 async def run_agent(config: AgentConfig, *, on_ready: Callable[[str], None]) -> None:
     """Run an agent until it receives SIGTERM, SIGINT or a stop request. Tunnels and pods stay connected afterwards.
 
-    Raises UserError if the agent cannot start, or if all the peers that it should join have a different cluster secret.
+    Raises UserError if the host's identity, secret, options, state, ports or tunnel device are unusable. A host that is
+    not a member of a mesh yet refuses to start for any other UserError too, such as a target with a different secret.
     """
     logs.configure(level=config.log_level)
     allow_open_files(OPEN_FILES)
@@ -76,6 +79,8 @@ async def run_agent(config: AgentConfig, *, on_ready: Callable[[str], None]) -> 
         host = mesh.host
         services, lifecycle, process = build_services(mesh, on_ready=on_ready)
         for service in services:
+            if not mesh.is_member:
+                await service.check_new_host()
             await service.open()
             stack.push_async_callback(service.close)
         # Publish this host's first record now. All services have been opened, so the record is complete, and none of
@@ -84,14 +89,14 @@ async def run_agent(config: AgentConfig, *, on_ready: Callable[[str], None]) -> 
         log(INFO, Event.AGENT_STARTED, peer=host.identity.name, datapath=host.mesh.own.datapath, version=__version__)
         for number in (signal.SIGTERM, signal.SIGINT):
             loop.add_signal_handler(number, process.stopped.set)
-        await run_services(services, until=process.stopped, is_starting=lambda: not lifecycle.has_started)
+        await run_services(services, until=process.stopped, may_refuse=lifecycle.may_refuse)
     log(INFO, Event.AGENT_STOPPED)
 
 
 def build_services(mesh: Assembly, *, on_ready: Callable[[str], None]) -> tuple[list[Service], Lifecycle, AgentProcess]:
     """Return all services in start order, together with the `Lifecycle` and `AgentProcess` services.
 
-    `Lifecycle` tells the caller whether the agent has started, and `AgentProcess` when it should shut down.
+    `Lifecycle` tells the caller whether the agent may refuse to start, and `AgentProcess` when it should shut down.
     """
     host, kernel, probes = mesh.host, mesh.tunnels.kernel, mesh.paths.probes
     config, pool, directory = host.config, host.pool, host.directory
@@ -168,9 +173,14 @@ def build_services(mesh: Assembly, *, on_ready: Callable[[str], None]) -> tuple[
         services=services,
         epoch=mesh.epoch,
         lost_ring=mesh.lost_ring,
+        is_member=mesh.is_member,
         on_ready=on_ready,
     )
-    process = AgentProcess(host, waits_for=lifecycle.waits_for)
+
+    def failures() -> tuple[Problem, ...]:
+        return *pods.unprotected(), *mesh.tunnels.failures, *supervision.errors.retried()
+
+    process = AgentProcess(host, waits_for=lifecycle.waits_for, failures=failures)
 
     # A new pod gets its interface once its address is on disk and its packet filter and policies are applied
     # (`PodAddresses.ready`). The container runtime may start the pod only after the following steps have completed too.
@@ -214,6 +224,7 @@ def build_services(mesh: Assembly, *, on_ready: Callable[[str], None]) -> tuple[
         DeviceService(host, pods=pods, enforcer=enforcer),
         ObstacleService(host, firewalls=pods.other_filters, transit=mesh.transit),
         Leftovers(pods=pods, enforcer=enforcer),
+        StartObstacles(host),
         KernelStatus(),
         status,
         CheckService(host, perform=cni.perform, report=status.report),
@@ -226,7 +237,7 @@ def build_services(mesh: Assembly, *, on_ready: Callable[[str], None]) -> tuple[
     return services, lifecycle, process
 
 
-async def run_services(services: Sequence[Service], *, until: asyncio.Event, is_starting: Callable[[], bool]) -> None:
+async def run_services(services: Sequence[Service], *, until: asyncio.Event, may_refuse: Callable[[], bool]) -> None:
     """Start each service once the previous service is ready, and cancel them in reverse order when `until` is set.
 
     Errors are handled by `supervision.supervise`.
@@ -234,8 +245,9 @@ async def run_services(services: Sequence[Service], *, until: asyncio.Event, is_
     async with asyncio.TaskGroup() as group:
         tasks = []
         for service in services:
-            tasks.append(group.create_task(supervision.supervise(service.run, is_starting=is_starting)))
-            await service.ready()
+            tasks.append(group.create_task(supervision.supervise(service.run, may_refuse=may_refuse)))
+            with supervision.contained("the start of a service"):
+                await service.ready()
         await until.wait()
         for task in reversed(tasks):
             task.cancel()

@@ -11,7 +11,7 @@ from typing import NamedTuple
 from msgspec.structs import replace
 
 from weavemesh.agent import startup
-from weavemesh.agent.lost_ring import LostRing
+from weavemesh.agent.lost_ring import LostRing, was_member
 from weavemesh.api.readiness import ReadinessLog
 from weavemesh.base.service import Service
 from weavemesh.base.state_directory import RING_FILE, StateDirectory
@@ -66,6 +66,8 @@ class Assembly(NamedTuple):
     lost_ring: LostRing | None
     guests: Guests
     transit: TransitFilter
+    is_member: bool
+    """True if this host had joined or created a mesh before this start."""
 
 
 async def assemble(config: AgentConfig, stack: AsyncExitStack) -> Assembly:
@@ -85,8 +87,11 @@ async def assemble(config: AgentConfig, stack: AsyncExitStack) -> Assembly:
     device_mtu = config.mtu or tunnel_mtu(await kernel.underlay_mtu())
     folder = stack.enter_context(StateDirectory.open(config.state_dir))
     identity = Identity.load_or_create(folder.path, nickname=config.nickname)
-    founders = electorate(config, await resolve_all(config.targets), host_addresses)
     saved_ring = folder.read(RING_FILE)
+    founders = None
+    # A member with its ring needs no founders, so a silent resolver does not delay its start.
+    if not (saved_ring and was_member(folder)):
+        founders = electorate(config, await resolve_all(config.targets), host_addresses)
     lost_ring = None if saved_ring else await LostRing.find(config, identity, folder, kernel, founders)
     startup.refuse_changed_ipv6_range(config, folder)
 
@@ -146,7 +151,7 @@ async def assemble(config: AgentConfig, stack: AsyncExitStack) -> Assembly:
         tunnel=DeviceEndpointUpdater(kernel.device, kernel.host_addresses, applying=kernel.applying),
     )
     tunnels = TunnelService(config, identity, peers, pool, paths=paths, kernel=kernel)
-    rotation = KeyRotation(identity, folder.path, settle=tunnels.settle, announce=mesh.publish_key)
+    rotation = KeyRotation(identity, folder.path, settle=tunnels.wait_for_device, announce=mesh.publish_key)
     nodes = NodeTable(core, peers, pool, own_node=config.node)
     clusters = Clusters(core, peers, nodes, folder, own=cluster_of(config.node, config.cluster_name))
     directory = Directory(
@@ -186,7 +191,9 @@ async def assemble(config: AgentConfig, stack: AsyncExitStack) -> Assembly:
     )
     services = [mesh, machine, keys, targets, pool, tunnels, paths, answered]
     services += [directory, nodes, clusters]
-    return Assembly(host, services, tunnels, paths, stopped, epoch, lost_ring, transport.guests, transit)
+    return Assembly(
+        host, services, tunnels, paths, stopped, epoch, lost_ring, transport.guests, transit, was_member(folder)
+    )
 
 
 async def _open_kernel(config: AgentConfig, transit: TransitFilter, stack: AsyncExitStack) -> Kernel:

@@ -1,14 +1,15 @@
 """Manages how this host joins and leaves the mesh.
 
-Startup first waits for an address. It then waits briefly for the records of previously known peers, for a first control
-link and for the first tunnels; if one of these waits times out, the agent becomes ready anyway. The host repeats these
-steps when it moves to another ring (`weavemesh.mesh.control.mesh_merge`), and when other hosts have reclaimed its
-address.
+Startup waits indefinitely only for an address and for the tunnel device. It waits briefly for the records of previously
+known peers, for a first control link and for the first tunnels; if one of these waits times out, the agent becomes
+ready anyway. The host repeats these steps when it moves to another ring (`weavemesh.mesh.control.mesh_merge`), and when
+other hosts have reclaimed its address.
 """
 
 import asyncio
 from collections.abc import Callable, Collection, Iterable, Sequence
 from contextlib import suppress
+from functools import partial
 from ipaddress import IPv4Address
 from logging import INFO, WARNING
 
@@ -18,6 +19,7 @@ import ipam_crdt
 from ipam_crdt import Allocator, Owner
 from weavemesh.agent import startup
 from weavemesh.agent.lost_ring import LostRing
+from weavemesh.base import supervision
 from weavemesh.base.errors import UserError
 from weavemesh.base.logs import Event, log
 from weavemesh.base.notifier import Notifier
@@ -71,6 +73,7 @@ class Lifecycle(Service):
         services: Sequence[Service],
         epoch: int,
         lost_ring: LostRing | None,
+        is_member: bool,
         on_ready: Callable[[str], None],
     ) -> None:
         """`epoch` identifies this run of the agent. `on_ready` is called with the message to show to the user."""
@@ -93,9 +96,8 @@ class Lifecycle(Service):
         host.pool.changed.watch(self._ring_changed.set)
         self._stored_address = host.pool.address_of(HOST_IDENT)
         """The host's address as it was stored on disk at startup, or None if it had none."""
-        self.has_started = False
-        """True once the agent has become ready for the first time. From then on, errors no longer terminate the agent.
-        """
+        self._is_member = is_member
+        """True if the host had joined a mesh before this start, or has become ready since."""
         host.peers.watch(self._on_change)
         self._probes.news.watch(self._on_tunnel_event)
 
@@ -108,7 +110,7 @@ class Lifecycle(Service):
             await self._wait_for_former_peers(owners)
             await asyncio.to_thread(startup.settle_ipv6_range, self._config, self._folder, self._mesh.core.peers())
             self._peers.own_address = address
-            await self._tunnels.settle()
+            await self._tunnels.wait_for_device()
             self._mesh.publish(
                 overlay_ipv4=str(address),
                 ipv6_range=startup.chosen_ipv6_range(self._config),
@@ -117,11 +119,16 @@ class Lifecycle(Service):
                 ring=self._merge.membership,
             )
             async with asyncio.TaskGroup() as group:
-                probing = group.create_task(self._probe(address))
+                probe = partial(self._probe, address)
+                probing = group.create_task(supervision.supervise(probe, may_refuse=self.may_refuse))
                 await self._become_ready(address)
                 # If the address is lost, the loop starts over and gets a new address.
                 await self._wait_for_lost_address(address)
                 probing.cancel()
+
+    def may_refuse(self) -> bool:
+        """Return whether a UserError of a running service ends the agent. On a member, the work is retried instead."""
+        return not self._is_member
 
     async def problems(self) -> Iterable[Problem]:
         return () if self._lost_ring is None else self._lost_ring.problems(self._pool)
@@ -147,9 +154,9 @@ class Lifecycle(Service):
                 self._pool.replace_allocator(lost.allocator())
                 break
             self._membership.request_ring()
-            failures = self._mesh.links.failures
-            startup.refuse_wrong_secret(self._mesh.core.targets(), failures, self._secrets.newest.fingerprint())
+            self._refuse_wrong_secret()
             obstacle = lost.obstacle()
+            obstacle = replace(obstacle, sentence=obstacle.sentence + self._link_failures())
             self.readiness.step(str(obstacle), obstacle)
             await self._pool.wait_until(lambda: self._pool.allocator.ready, deadline_s=ADDRESS_CHECK_S)
         lost.end()
@@ -183,13 +190,13 @@ class Lifecycle(Service):
         return any(address in network for network in self._pool.allocator.usable())
 
     def _report_delay(self, refusal: Problem) -> None:
-        """Report why the host has no address yet. Raises UserError if all targets have a different cluster secret."""
+        """Report why the host has no address yet. Raises UserError if a new host's targets all have another secret."""
         if self._merge.check():
             return
         failures = self._mesh.links.failures
         if not self._pool.allocator.ready:
             self._membership.request_ring()
-            startup.refuse_wrong_secret(self._mesh.core.targets(), failures, self._secrets.newest.fingerprint())
+            self._refuse_wrong_secret()
         # Without a ring, the allocator reports that the hosts have not agreed on a first ring yet. If another host
         # already has a ring, the real cause of the delay is that this host has not received it.
         if refusal.code in (NO_RING.name, INITIAL_PEERS_DIFFER.name) and self._knows_of_ring():
@@ -198,9 +205,20 @@ class Lifecycle(Service):
         # If a connection to a target has failed, prefer that failure's remedy, which is more specific.
         if refusal.code == NO_RING.name:
             remedy = next(filter(None, (failure.reason.remedy for failure in failures.values())), remedy)
-        links = "".join(f"; {target}: {failure.reason.sentence}" for target, failure in failures.items())
+        links = self._link_failures()
         obstacle = replace(refusal, sentence=f"waiting for an address: {refusal.sentence}{links}", remedy=remedy)
         self.readiness.step(f"waiting for an address: {refusal}{links}", obstacle)
+
+    def _link_failures(self) -> str:
+        """Return why each target has failed, as text to append to a sentence."""
+        failures = self._mesh.links.failures
+        return "".join(f"; {target}: {failure.reason.sentence}" for target, failure in failures.items())
+
+    def _refuse_wrong_secret(self) -> None:
+        # The targets of a member may have been reinstalled. It keeps running, so that it can be given other targets.
+        if self.may_refuse():
+            failures = self._mesh.links.failures
+            startup.refuse_wrong_secret(self._mesh.core.targets(), failures, self._secrets.newest.fingerprint())
 
     def _knows_of_ring(self) -> bool:
         """Return whether another member's record shows that it has a ring, even if that member is now unreachable."""
@@ -227,13 +245,14 @@ class Lifecycle(Service):
         with suppress(TimeoutError):
             async with asyncio.timeout(SERVING_S):
                 for service in self._services:
-                    await service.serving()
+                    with supervision.contained("the start of a service"):
+                        await service.serving()
         if self._peers.has_left:
             return
         others = len(self._pool.allocator.owners()) - 1
         sentence = startup.ready_sentence(self._identity, address, others=others, datapath=self._kernel.datapath)
         log(INFO, Event.AGENT_READY, address=address)
-        self.has_started = True
+        self._is_member = True
         self.readiness.finish(sentence)
         self._on_ready(sentence)
 

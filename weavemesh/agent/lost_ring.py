@@ -175,6 +175,14 @@ class LostRing:
         return (problem,)
 
 
+def was_member(folder: StateDirectory) -> bool:
+    """Return whether this host has completed joining or creating a mesh.
+
+    A stored ring does not prove that, because a new host can still refuse the mesh after it has received the ring.
+    """
+    return any(_was_written(folder, name) for name in (startup.IPV6_FILE, WAIT_FILE))
+
+
 def _was_written(folder: StateDirectory, name: str) -> bool:
     return folder.read(name) is not None or bool(folder.lost(name))
 

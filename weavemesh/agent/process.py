@@ -32,10 +32,17 @@ _PAGE_BYTES = os.sysconf("SC_PAGE_SIZE")
 class AgentProcess(Service):
     """The service that represents the agent process. Its `stopped` event is set when the agent should shut down."""
 
-    def __init__(self, host: Host, *, waits_for: Callable[[], Awaitable[str | None]]) -> None:
+    def __init__(
+        self,
+        host: Host,
+        *,
+        waits_for: Callable[[], Awaitable[str | None]],
+        failures: Callable[[], tuple[Problem, ...]] = tuple,
+    ) -> None:
         """Create the service. The callback `waits_for` returns a description of what the host is waiting for after
-        startup, or None if it is not waiting.
+        startup, or None if it is not waiting. `failures` returns the steps of startup that are still being retried.
         """
+        self._failures = failures
         self._host, self._readiness, self._waits_for = host, host.readiness, waits_for
         self.stopped = asyncio.Event()
 
@@ -83,8 +90,10 @@ class AgentProcess(Service):
         """
         readiness = await self._readiness.wait(known=poll.known, wait_s=poll.wait_s)
         waits_for = await self._waits_for()
+        if waits_for is None and readiness.ready:
+            return replace(readiness, steps=(self._readiness.last or "",), failures=self._failures())
         if waits_for is None:
-            return replace(readiness, steps=(self._readiness.last or "",)) if readiness.ready else readiness
+            return readiness
         # The client polls again immediately, so delay the response to avoid a busy loop.
         await asyncio.sleep(min(poll.wait_s, WAITING_INTERVAL_S))
         return replace(readiness, ready=False, steps=(waits_for,))

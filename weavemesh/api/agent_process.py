@@ -195,7 +195,9 @@ def _read(descriptor: int) -> _Record | None:
 
 
 def _is_running(record: _Record) -> bool:
-    return record.boot == _boot() and record.started_ticks == _started_ticks(record.pid)
+    # A sandbox can hide the boot ID from either process.
+    is_same_boot = len({record.boot, _boot()} - {""}) <= 1
+    return is_same_boot and record.started_ticks == _started_ticks(record.pid)
 
 
 def _started_ticks(pid: int) -> int | None:

@@ -31,6 +31,8 @@ class Readiness(Struct, frozen=True, kw_only=True):
     """Number of startup steps that the agent has reported so far. Pass it as `known` in the next request."""
     refusal: Problem | None = None
     """The reason why the agent will never be ready, or is no longer ready."""
+    failures: tuple[Problem, ...] = ()
+    """The steps of startup that have failed and are being retried, although the agent is ready."""
 
 
 class FailureAnswer(Struct, frozen=True, kw_only=True):

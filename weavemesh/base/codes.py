@@ -41,9 +41,17 @@ DISK_FULL = Code(
 )
 DISK_UNWRITABLE = Code(
     name="disk-unwritable",
-    meaning="A file cannot be written. If it is in the state directory, containers get no addresses.",
+    meaning="A file cannot be written. If it is in the state directory, containers get no addresses, and the agent "
+    "cannot start again.",
     cause="`dmesg` shows disk errors.",
     remedy="Follow the remedy in the message. A running agent retries automatically.",
+)
+NEXT_START_FAILS = Code(
+    name="next-start-fails",
+    meaning="The agent runs, but could not start again as this host, for example after a reboot.",
+    cause="A state file has been deleted, damaged or opened to other users, or wireguard-go has been removed.",
+    remedy="Follow the remedy in the message before you stop the agent or reboot.",
+    severity="warning",
 )
 STATE_LOST = Code(
     name="state-lost",

@@ -13,20 +13,31 @@ Answers = Mapping[Request[Any, Any], Callable[[Any], Awaitable[object]]]
 class Service:
     """A component of the agent. Subclasses override only the methods that they need.
 
-    The constructor must have no side effects, and may raise UserError.
+    The constructor must have no side effects. Only it and `open` can stop a member of the mesh from starting, so they
+    may raise UserError only about the host's identity, secret, options, state, ports or tunnel device. Whatever else
+    can fail belongs in `run`.
     """
 
+    async def check_new_host(self) -> None:
+        """Raise UserError if `run` would fail. This is called only on a host that is not a member of a mesh yet."""
+
     async def open(self) -> None:
-        """Acquire resources that another process may hold, such as a port. Raises UserError if they are unavailable.
+        """Acquire the resources without which the agent cannot run. Raises UserError if they are unavailable.
 
         All services are opened before the first service runs.
         """
 
     async def run(self) -> None:
-        """Do the service's work until cancelled. If this raises an exception, it is called again."""
+        """Do the service's work until cancelled.
+
+        If this raises an exception, it is called again. A UserError is reported as a problem until then.
+        """
 
     async def ready(self) -> None:
-        """Wait until the agent may start the next service. The agent starts its services one at a time, in order."""
+        """Wait until the agent may start the next service. The agent starts its services one at a time, in order.
+
+        Wait for an attempt, never for its success, which may not come.
+        """
 
     async def serving(self) -> None:
         """Wait until pods can use the service.

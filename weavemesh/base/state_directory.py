@@ -358,7 +358,8 @@ class StateDirectory:
         return epoch
 
 
-def _restrict_access(path: Path) -> None:
+def refuse_foreign_owner(path: Path) -> None:
+    """Raise UserError if the state directory belongs to another user."""
     status = path.stat()
     if status.st_uid not in (0, os.geteuid()):
         raise UserError(
@@ -369,7 +370,11 @@ def _restrict_access(path: Path) -> None:
                 node_remedies.DIRECTORIES,
             ),
         )
-    if stat.S_IMODE(status.st_mode) & 0o077:
+
+
+def _restrict_access(path: Path) -> None:
+    refuse_foreign_owner(path)
+    if stat.S_IMODE(path.stat().st_mode) & 0o077:
         try:
             path.chmod(PRIVATE_DIR_MODE)
         except OSError as error:

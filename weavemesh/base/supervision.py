@@ -1,15 +1,15 @@
 """Keeps unexpected exceptions from crashing the agent. Each is logged and counted, and aborts only the affected work.
 
-Use `contained` for a single link, request, pod or event, and `supervise` for service loops, which it restarts. Expected
-errors are handled where they occur, with their own remedies.
+Use `contained` for a single link, request, pod or event, and `supervise` for service loops, which it restarts. A
+UserError that ends such a loop is not a bug. It is reported as a problem until the loop runs again.
 """
 
 import asyncio
 import time
 import traceback
-from collections.abc import Awaitable, Callable, Iterator, Mapping
+from collections.abc import Awaitable, Callable, Hashable, Iterator, Mapping
 from contextlib import contextmanager
-from logging import ERROR
+from logging import ERROR, WARNING
 from math import inf
 from typing import Any, Final
 
@@ -21,6 +21,8 @@ from weavemesh.base.problem import Problem
 RESTART_S: Final = 0.1
 """Initial delay before a failed loop is restarted. It doubles while the loop keeps failing."""
 RESTART_S_MAX: Final = 10.0
+RECOVERED_S: Final = 2.0
+"""How long a restarted loop must run before the UserError that ended it is no longer reported."""
 LOG_INTERVAL_S: Final = 10.0
 """Minimum interval between logged errors of one component. Without it, an error that every received packet triggers
 would flood the log.
@@ -34,7 +36,7 @@ Loop = Callable[[], Awaitable[object]]
 
 
 class InternalErrors:
-    """Records the unexpected exceptions of this process, by the component that failed.
+    """Records the unexpected exceptions of this process, by the component that failed, and the work that is retried.
 
     Components have fixed names, such as "a control link". A name must never come from external input.
     """
@@ -43,6 +45,20 @@ class InternalErrors:
         self.count = 0
         self._latest: dict[str, tuple[float, Problem]] = {}
         self._logged_at: dict[str, float] = {}
+        self._retried: dict[Hashable, Problem] = {}
+
+    def failed(self, work: Hashable, problem: Problem) -> None:
+        """Report an expected failure of work that is retried, until `recovered` is called. Any thread may call this."""
+        if self._retried.get(work) != problem:
+            log(WARNING, Event.PROBLEM, code=problem.code, reason=problem)
+        self._retried[work] = problem
+
+    def recovered(self, work: Hashable) -> None:
+        self._retried.pop(work, None)
+
+    def retried(self) -> tuple[Problem, ...]:
+        """Return the expected failures that have not ended yet."""
+        return tuple(self._retried.values())
 
     def add(self, part: str, error: BaseException) -> None:
         """Count and log an exception. Any thread may call this."""
@@ -59,9 +75,10 @@ class InternalErrors:
         self.add("a callback", context.get("exception") or RuntimeError(context["message"]))
 
     def problems(self) -> tuple[Problem, ...]:
-        """Return the latest error of each component that has failed recently."""
+        """Return the latest error of each component that has failed recently, or that still fails."""
         now = time.monotonic()
-        return tuple(problem for at, problem in tuple(self._latest.values()) if now - at < SHOWN_S)
+        recent = (problem for at, problem in tuple(self._latest.values()) if now - at < SHOWN_S)
+        return *self.retried(), *recent
 
 
 errors = InternalErrors()
@@ -76,25 +93,26 @@ def contained(part: str) -> Iterator[None]:
         errors.add(part, error)
 
 
-async def supervise(*loops: Loop, is_starting: Callable[[], bool] = lambda: False) -> None:
+async def supervise(*loops: Loop, may_refuse: Callable[[], bool] = lambda: False) -> None:
     """Run the functions concurrently until all have returned. A function that raises is restarted after a delay.
 
-    While `is_starting()` is true, a UserError means that the agent cannot start. All the functions are then cancelled,
-    and the error is raised in an ExceptionGroup.
+    While `may_refuse()` is true, a UserError means that the agent refuses to start. All the functions are then
+    cancelled, and the error is raised in an ExceptionGroup.
     """
     async with asyncio.TaskGroup() as group:
         for loop in loops:
-            group.create_task(_keep_running(loop, is_starting))
+            task = group.create_task(_keep_running(loop, may_refuse))
+            task.add_done_callback(errors.recovered)
 
 
-async def _keep_running(loop: Loop, is_starting: Callable[[], bool]) -> None:
+async def _keep_running(loop: Loop, may_refuse: Callable[[], bool]) -> None:
     clock = asyncio.get_running_loop().time
     pause_s = RESTART_S
     while True:
         began = clock()
         # Each attempt runs in its own task, so that an exception during cancellation cannot swallow the cancellation.
         async with asyncio.TaskGroup() as group:
-            attempt = group.create_task(_attempt(loop, is_starting))
+            attempt = group.create_task(_attempt(loop, may_refuse, work=asyncio.current_task()))
         if not attempt.cancelled() and attempt.result():
             return
         if clock() - began > RESTART_S_MAX:
@@ -103,16 +121,22 @@ async def _keep_running(loop: Loop, is_starting: Callable[[], bool]) -> None:
         pause_s = min(2 * pause_s, RESTART_S_MAX)
 
 
-async def _attempt(loop: Loop, is_starting: Callable[[], bool]) -> bool:
+async def _attempt(loop: Loop, may_refuse: Callable[[], bool], *, work: Hashable) -> bool:
     """Run `loop` once. Return True if it returned normally, and False if it raised an exception."""
+    recovery = asyncio.get_running_loop().call_later(RECOVERED_S, errors.recovered, work)
     try:
         await loop()
     except Exception as error:
-        if is_starting() and isinstance(_first(error), UserError):
+        if not isinstance(cause := _first(error), UserError):
+            # A `functools.partial` has no name of its own, so use the name of the function that it wraps.
+            errors.add(getattr(loop, "func", loop).__qualname__, error)
+        elif may_refuse():
             raise
-        # A `functools.partial` has no name of its own, so use the name of the function that it wraps.
-        errors.add(getattr(loop, "func", loop).__qualname__, error)
+        else:
+            errors.failed(work, cause.problem)
         return False
+    finally:
+        recovery.cancel()
     return True
 
 

@@ -28,7 +28,9 @@ from weavemesh.agent.stored_targets import storing
 from weavemesh.agent.systemd_service import Service, StartRequest
 from weavemesh.api.agent_process import RunningAgent
 from weavemesh.api.client import ApiClient
+from weavemesh.api.requests import READY
 from weavemesh.api.start_progress import REPORT_ENV, StartProgress
+from weavemesh.base.autosave import warnings
 from weavemesh.base.errors import UserError
 from weavemesh.base.private_file import full_disk
 from weavemesh.base.problem import Problem
@@ -531,7 +533,10 @@ def _await_running(start: _Start, client: ApiClient, pid: int, done: Sequence[st
 
 def _ready(start: _Start, done: Sequence[str]) -> Result:
     problem = full_disk(start.state_dir)
-    return sentences(done, notes=[str(problem)] if problem else [])
+    notes = [str(problem)] if problem else []
+    with suppress(UserError):
+        notes += warnings(dict.fromkeys(start.cli.agent(timeout_s=0, notes_version=False).ask(READY).failures))
+    return sentences(done, notes=notes)
 
 
 def _not_ready(start: _Start, pid: int, waiting_for: str) -> Result:

@@ -129,6 +129,14 @@ class Identity:
             nickname=_nickname(nickname),
         )
 
+    def check_stored(self, folder: Path) -> None:
+        """Raise UserError unless `load_or_create` would return this identity key. Nothing is changed."""
+        path = folder / IDENTITY_FILE
+        stored = _load(path, kind="identity", repair=False)
+        if stored != self._identity_key.private_bytes_raw():
+            state = "is missing, and there is no usable copy" if stored is None else "belongs to another host"
+            raise _unusable_key(f"the identity key in {path} {state}")
+
     def renew_wireguard_key(self, folder: Path) -> None:
         """Generate a new WireGuard key, persist it, and start using it. Raises UserError if it cannot be written."""
         seed = _new_key()
@@ -188,9 +196,18 @@ def _nickname(given: str | None) -> str:
 
 
 def _load_or_create(path: Path, *, kind: str) -> bytes:
-    """Return the private key stored at `path`, creating it if it does not exist.
+    """Return the private key stored at `path`, creating it if it does not exist."""
+    known = _load(path, kind=kind, repair=True)
+    if known is None:
+        known = _new_key()
+        write_file(path, _render(kind, known))
+    return known
 
-    A damaged WireGuard key is replaced, as in a rotation. A damaged identity key raises UserError instead, because with
+
+def _load(path: Path, *, kind: str, repair: bool) -> bytes | None:
+    """Return the private key stored at `path`, or None if there is none.
+
+    A damaged WireGuard key counts as missing. A damaged identity key raises UserError instead, because with
     a new identity this host would lose its addresses.
     """
 
@@ -202,18 +219,18 @@ def _load_or_create(path: Path, *, kind: str) -> bytes:
         return private
 
     try:
-        known = read_file(path, decode, repair=True) if kind == "identity" else read_or_set_aside(path, decode)
+        return read_file(path, decode, repair=repair) if kind == "identity" else read_or_set_aside(path, decode)
     except SealBroken as error:
-        raise UserError(
-            f"the {kind} key in {path} is damaged ({error}), and there is no usable copy",
-            remedy="restore it from a backup, or run `weavemesh reset` and then `weavemesh up HOST` to join as a new "
-            "host; there, `weavemesh rmpeer NAME` removes the old one",
-            code=KEY_DAMAGED,
-        ) from error
-    if known is None:
-        known = _new_key()
-        write_file(path, _render(kind, known))
-    return known
+        raise _unusable_key(f"the {kind} key in {path} is damaged ({error}), and there is no usable copy") from error
+
+
+def _unusable_key(sentence: str) -> UserError:
+    return UserError(
+        sentence,
+        remedy="restore it from a backup, or run `weavemesh reset` and then `weavemesh up HOST` to join as a new "
+        "host; there, `weavemesh rmpeer NAME` removes the old one",
+        code=KEY_DAMAGED,
+    )
 
 
 def _render(kind: str, private: bytes) -> bytes:

@@ -69,6 +69,10 @@ class Installer(Struct, frozen=True):
     missing_plugins: Collection[str] = ()
     """The standard CNI plugins that the configuration would chain, but that are not installed on the node."""
 
+    def everything(self) -> None:
+        self.executables()
+        self.configuration()
+
 
 class Folders(Struct, frozen=True):
     """Absolute paths of the agent's state and run directories."""
@@ -96,11 +100,14 @@ def run_on_node(
     config = check(options, state_dir=folders.state, run_dir=folders.run, environment=environment)
     ClusterSecret.load(config.secret_file, environment=dict(environment), force=config.force_weak_secret)
     health_addr = _health_addr(environment.get(HEALTH_ADDR))
-    installer.executables()
+    install_error = _try_install(installer)
     with StateDirectory.open(folders.state) as folder:
         peer = Identity.load_or_create(folder.path, nickname=node).name
         state = read_stored_state(folder, peer=peer)
     saved, origin, connect = state.cache, OriginCheck(state, namespace=namespace), memoize(connect)
+    # The running pods of a member need its agent. The controller tries again, and reports the failure.
+    if install_error is not None and saved is None:
+        raise install_error
 
     def restart(reason: RestartReason | None) -> RestartReason | None:
         if reason in ("left", "other-cluster"):
@@ -143,7 +150,7 @@ def run_on_node(
         agent=ApiClient(folders.run / SOCKET_NAME),
         founder_watch=founder_watch,
         origin=origin,
-        on_ready=installer.configuration,
+        on_ready=installer.configuration if install_error is None else installer.everything,
         save_nodes=save_nodes,
     )
     options = _complete(options, cache, node=node, is_founder=is_founder)
@@ -163,6 +170,14 @@ def run_on_node(
     if node_controller.restart_reason == "stuck" and node_controller.obstacle is not None:
         raise UserError.of(node_controller.obstacle)
     return restart(node_controller.restart_reason)
+
+
+def _try_install(installer: Installer) -> UserError | None:
+    try:
+        installer.executables()
+    except UserError as error:
+        return error
+    return None
 
 
 def _exit_if_stuck(first_start: FirstStart, failure: ClusterError) -> None:

@@ -17,6 +17,7 @@ from msgspec import Struct
 from weavemesh.api.client import AgentNotRunning, ApiClient
 from weavemesh.api.requests import READY, STOP, StopRequest
 from weavemesh.base import supervision
+from weavemesh.base.codes import DISK_UNWRITABLE
 from weavemesh.base.errors import UserError
 from weavemesh.base.logs import Event, FailureLog, log
 from weavemesh.base.problem import Problem
@@ -219,7 +220,7 @@ class NodeController:
                 if self._is_stuck(self._updates.policy_obstacle, now):
                     self._restart("stuck")
                 return START_POLL_S
-            self._is_ready = self._attempt("installing the CNI configuration", self._on_ready)
+            self._is_ready = self._install_plugin()
         if self._nodes is None or (self._nodes is self._saved_nodes and now < self._next_status_at):
             return IDLE_POLL_S
         if not self._origin.is_done:
@@ -243,6 +244,17 @@ class NodeController:
         is_waiting = cluster != self._own.cluster or self._remove_deleted(members, self._nodes, now)
         self._next_status_at = now if is_waiting else now + STATUS_INTERVAL_S
         return BUSY_POLL_S if is_waiting else IDLE_POLL_S
+
+    def _install_plugin(self) -> bool:
+        """Install the CNI plugin, and return whether that succeeded. The status reports a failure."""
+        try:
+            self._on_ready()
+        except UserError as error:
+            sentence = f"the CNI plugin cannot be installed: {error.sentence}"
+            supervision.errors.failed(self, DISK_UNWRITABLE(sentence, remedy=error.remedy, subject="the CNI plugin"))
+            return False
+        supervision.errors.recovered(self)
+        return True
 
     def _attempt(self, action: str, work: Callable[[], None]) -> bool:
         """Do work whose failure, as on a full disk, must not hold up the rest. Return whether it succeeded."""

@@ -5,7 +5,8 @@ from weavemesh.base.problem import Code
 
 NO_PERMISSION = Code(
     name="no-permission",
-    meaning="The agent cannot start without permission to configure networks and open raw sockets.",
+    meaning="The agent may not configure networks, so it cannot start, or may not open raw sockets, so it finds no "
+    "paths.",
     cause="It needs CAP_NET_ADMIN and CAP_NET_RAW. A container, SELinux or AppArmor can withhold them from root.",
     remedy="Run the agent as root, or give its container or service these capabilities.",
 )

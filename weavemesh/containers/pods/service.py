@@ -184,6 +184,10 @@ class PodService(Service):
         lack = features.problem_without(features.NF_TABLES, features.CT, effect=features.CT.cost)
         return (lack,) if lack and self._table.problems else (*self._reconciler.problems, *self._table.problems)
 
+    def unprotected(self) -> tuple[Problem, ...]:
+        """Return why the kernel lacks the guard or the packet filter, without which no pod is attached."""
+        return *self._filter_problems(), *self._guard.table.problems
+
     async def _protect(self) -> None:
         """Wait until the kernel has the current guard and packet filter.
 
@@ -194,7 +198,7 @@ class PodService(Service):
                 is_current = self._has_fib and self._filtered == self.addresses.mesh()
                 if (is_current or await self._declare()) and await self._has_tables():
                     return
-        for problem in (*self._filter_problems(), *self._guard.table.problems):
+        for problem in self.unprotected():
             raise NotEnforced(problem.sentence, remedy=problem.remedy)
         raise NotEnforced("the kernel has not applied the packet filter yet", remedy="try again")
 

@@ -31,10 +31,20 @@ async def choose(interface: str, datapath: Datapath) -> Device:
         raise name_is_taken(link)
     served_namespace = await userspace.socket_namespace()
     is_userspace = link is not None and link.kind == userspace.link_kind and served_namespace == "this"
-    if datapath in ("auto", "held") and is_userspace:
+    if datapath != "kernel" and is_userspace:
         return userspace
+    require(datapath, has_kernel=has_kernel)
     if datapath != "userspace" and has_kernel:
         return KernelWireGuard(interface)
+    if served_namespace == "other":
+        raise userspace.foreign_socket_error()
+    return userspace
+
+
+def require(datapath: Datapath, *, has_kernel: bool) -> None:
+    """Raise UserError if this host cannot create a device with the requested WireGuard implementation."""
+    if datapath != "userspace" and has_kernel:
+        return
     if datapath == "kernel":
         raise UserError(
             "this kernel has no WireGuard",
@@ -48,9 +58,6 @@ async def choose(interface: str, datapath: Datapath) -> Device:
             remedy=f"load the kernel's module (`modprobe wireguard`) or install {PROGRAM}",
             code=codes.NO_WIREGUARD,
         )
-    if served_namespace == "other":
-        raise userspace.foreign_socket_error()
-    return userspace
 
 
 async def kernel_has_wireguard() -> bool:

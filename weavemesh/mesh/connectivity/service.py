@@ -213,6 +213,9 @@ class ConnectivityService(Service):
 
     # -- outputs --------------------------------------------------------------------------------------
 
+    async def check_new_host(self) -> None:
+        RawPort.open(port=self._port, others=RELAY_PORTS, magic=MAGIC).close()
+
     async def run(self) -> None:
         """Find and maintain paths until cancelled. Raises UserError if raw sockets are not permitted."""
         self._raw = RawPort.open(port=self._port, others=RELAY_PORTS, magic=MAGIC)

@@ -87,7 +87,7 @@ class DatagramSocket:
             )
             raise UserError(
                 f"UDP port {port} of {address} {why}",
-                remedy="stop that process or choose another port",
+                remedy="stop that process, because this port is fixed",
                 code=codes.UDP_PORT_TAKEN,
             ) from error
         port = plain.getsockname()[1]

@@ -14,6 +14,7 @@ time, a plan that only adds things is compared with the previous plan instead (`
 
 import asyncio
 import errno
+import os
 import time
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import suppress
@@ -31,7 +32,7 @@ from weavemesh.linux.failures import FAILURES, problem_of
 from weavemesh.linux.netlink import rtnetlink
 from weavemesh.linux.netlink.rtnetlink import MAIN_TABLE, PROTOCOL, KernelRoute, Link, RouteSocket, in_thread
 from weavemesh.linux.netlink.sockets import KernelError, Request
-from weavemesh.linux.sysctl import Change, ForwardingGate, Settings
+from weavemesh.linux.sysctl import FORWARDING, PROC_SYS, Change, ForwardingGate, Settings
 from weavemesh.linux.wireguard.datapath import TUNNEL_KINDS, Datapath, choose, name_is_taken
 from weavemesh.linux.wireguard.device import Device, SetPeer, port_is_taken
 from weavemesh.linux.wireguard.userspace import Userspace
@@ -77,6 +78,24 @@ _PORT_RELEASE_S: Final = 1.0
 _NO_IPV6: Final = codes.NO_IPV6(
     f"this kernel has no IPv6, so {WORKLOAD}s here have IPv4 only", remedy="boot it without ipv6.disable=1"
 )
+_NO_SYSCTLS: Final = codes.SYSCTL_FAILED(
+    f"{PROC_SYS}/net cannot be read, so the agent cannot enable forwarding for {WORKLOAD}s",
+    remedy="mount it, and check that no sandbox hides it",
+    subject=str(PROC_SYS),
+)
+
+
+def missing_ipv6() -> tuple[Problem, ...]:
+    """Return a problem if the kernel has no IPv6. `apply` then configures only IPv4, and does not fail."""
+    return () if _has_ipv6(Settings()) else (_NO_IPV6,)
+
+
+def _has_sysctls(settings: Settings) -> bool:
+    return settings.read(FORWARDING[4]) is not None
+
+
+def _has_ipv6(settings: Settings) -> bool:
+    return settings.has_ipv6() if _has_sysctls(settings) else os.path.exists("/proc/self/net/if_inet6")
 
 
 def read_interval_s(read_took_s: float, *, peers: int = 0) -> float:
@@ -223,8 +242,8 @@ class Kernel:
             settings.prepare_host()
         settings.enable_ipv6(self._interface)
         done: list[diff.Action] = []
-        problems = [] if settings.has_ipv6() else [_NO_IPV6]
-        possible = desired if settings.has_ipv6() else _without_ipv6(desired)
+        problems = [] if _has_sysctls(settings) else [_NO_SYSCTLS]
+        possible = desired if _has_ipv6(settings) else _without_ipv6(desired)
         try:
             self._read_at = time.monotonic()
             self.reads += 1

@@ -6,6 +6,7 @@ from contextlib import closing
 from logging import INFO, WARNING
 
 from weavemesh.base import supervision
+from weavemesh.base.errors import UserError
 from weavemesh.base.logs import Event, log
 from weavemesh.base.problem import Problem
 from weavemesh.base.reconciler import Reconciler
@@ -20,7 +21,7 @@ from weavemesh.mesh.connectivity.service import ConnectivityService
 from weavemesh.mesh.control.address_pool import AddressPool
 from weavemesh.mesh.limits.pace import Pace
 from weavemesh.mesh.peers.table import PeerTable
-from weavemesh.mesh.tunnel.apply import Kernel
+from weavemesh.mesh.tunnel.apply import Kernel, missing_ipv6
 from weavemesh.mesh.tunnel.describe import changed_by_others, describe
 from weavemesh.mesh.tunnel.interface import ApplyReport
 from weavemesh.mesh.tunnel.plan import PlanInput, Tunnels, plan
@@ -66,6 +67,8 @@ class TunnelService(Service):
         """The last tunnel configuration, or None unless it was applied without failures. If the kernel's state later
         differs from it, another process must have interfered.
         """
+        self._has_device = False
+        """True if the last pass left the device up, with this host's key, port and IPv4 address."""
         self._repairs = Repairs()
         self._changed_by: str | None = None
         self._reconciler.passes.watch(paths.update_peers)
@@ -79,7 +82,22 @@ class TunnelService(Service):
         await supervision.supervise(self._reconciler.run, self._watch_device)
 
     async def problems(self) -> Iterable[Problem]:
-        return (*self._reconciler.problems, *self._repairs.problems)
+        return (*self.failures, *self._repairs.problems, *missing_ipv6())
+
+    @property
+    def failures(self) -> tuple[Problem, ...]:
+        """The failures of the last pass, which are retried."""
+        return self._reconciler.problems
+
+    async def wait_for_device(self) -> None:
+        """Recompute the tunnel configuration, and wait until the device has this host's key, port and address.
+
+        A route or a kernel setting may never succeed, and the other tunnels work without it.
+        """
+        self._pace.hurry()
+        self._reconciler.wake()
+        await self._reconciler.wait_attempted()
+        await self._reconciler.passes.wait_until(lambda: self._has_device)
 
     async def settle(self) -> None:
         """Recompute the tunnel configuration, and wait until it has been applied without failures."""
@@ -122,6 +140,7 @@ class TunnelService(Service):
         await asyncio.sleep(COALESCE_S)
 
     async def _reconcile(self) -> Iterable[Problem]:
+        self._has_device = False
         if (desired := self.plan()) is None:
             return ()
         by, self._changed_by = self._changed_by, None
@@ -131,10 +150,21 @@ class TunnelService(Service):
             for description, subject in changed_by_others(report, desired.interface).items():
                 self._repairs.note(description, by=by, subject=subject)
         self._applied = None if report.problems else desired
+        self._has_device = not report.problems or await self._is_configured(desired)
         # Retry immediately after the first failure, which may only mean that the device was replaced during `apply`.
         if report.is_handover or (report.problems and not self._reconciler.problems):
             self._reconciler.hurry()
         return report.problems
+
+    async def _is_configured(self, desired: DesiredState) -> bool:
+        try:
+            device = await self.kernel.observe(with_routes=False)
+        except UserError:
+            return False
+        if device is None or not device.up:
+            return False
+        has_address = all(address in device.addresses for address in desired.addresses if address.version == 4)
+        return has_address and (device.private_key, device.listen_port) == (desired.private_key, desired.listen_port)
 
     async def _watch_device(self) -> None:
         """Watch the tunnel device, and trigger a repair whenever another process modifies it."""

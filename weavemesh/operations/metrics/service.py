@@ -34,21 +34,18 @@ class MetricsService(Service):
 
     def __init__(self, address: Endpoint | None, *, report: Reporter) -> None:
         self._address, self._report = address, report
-        self._listener: socket.socket | None = None
         self._render_lock = asyncio.Lock()
         self._rendered_at, self._text = float("-inf"), b""
 
-    async def open(self) -> None:
+    async def check_new_host(self) -> None:
         if self._address is not None:
-            self._listener = _listen(self._address)
+            _listen(self._address).close()
 
     async def run(self) -> None:
-        if self._listener is not None:
-            await HttpServer(self._answer, body_bytes_max=0).serve(partial(accept_connection, self._listener))
-
-    async def close(self) -> None:
-        if self._listener is not None:
-            self._listener.close()
+        """Serve until cancelled. Raises UserError if the port is taken, or if the host lacks the address."""
+        if self._address is not None:
+            with _listen(self._address) as listener:
+                await HttpServer(self._answer, body_bytes_max=0).serve(partial(accept_connection, listener))
 
     async def _answer(self, request: HttpRequest) -> Answer:
         if request.path != PATH:

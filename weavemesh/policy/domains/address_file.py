@@ -35,6 +35,14 @@ without names revokes the address.
 """
 
 
+def _boot_id() -> bytes:
+    """Return the ID of this boot. Without /proc/sys it is random, so that no stored address outlives a boot."""
+    try:
+        return _BOOT_ID.read_bytes()
+    except OSError:
+        return os.urandom(16)
+
+
 class AddressFile:
     """An append-only file that stores the IP addresses that pods have resolved for allowed domain names.
 
@@ -43,7 +51,7 @@ class AddressFile:
 
     def __init__(self, folder: Path) -> None:
         self._path = folder / NAME
-        self._header = seal(_BOOT_ID.read_bytes())
+        self._header = seal(_boot_id())
         self._has_header = False
         """True if the file begins with the ID of the current boot."""
         self._appended_during_rewrite: list[bytes] | None = None

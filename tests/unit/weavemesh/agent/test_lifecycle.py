@@ -24,7 +24,14 @@ async def test_host_gets_its_stored_address_while_the_pool_waits_for_a_full_disk
     async with running(open_pool(disk)) as pool:
         with lone_host(tmp_path, pool=pool) as host:
             lifecycle = Lifecycle(
-                host, tunnels=Mock(), probes=Mock(), services=(), epoch=1, lost_ring=None, on_ready=print
+                host,
+                tunnels=Mock(),
+                probes=Mock(),
+                services=(),
+                epoch=1,
+                lost_ring=None,
+                is_member=False,
+                on_ready=print,
             )
         with pytest.raises(NotDurable):
             await pool.release("net/pod/eth0")
@@ -42,7 +49,9 @@ async def test_host_that_has_lost_its_link_to_the_first_host_is_not_told_to_crea
     (waiting,) = joining.status().pending
     with lone_host(tmp_path) as host:
         first_host = SimpleNamespace(hops=None, reachable=False, is_member=True, addresses=statement)
-        lifecycle = Lifecycle(host, tunnels=Mock(), probes=Mock(), services=(), epoch=1, lost_ring=None, on_ready=print)
+        lifecycle = Lifecycle(
+            host, tunnels=Mock(), probes=Mock(), services=(), epoch=1, lost_ring=None, is_member=False, on_ready=print
+        )
         monkeypatch.setattr(host.mesh.core, "peers", lambda: [first_host])
         monkeypatch.setattr(host.readiness, "step", step := Mock())
         lifecycle._report_delay(problem_of(waiting.reason))

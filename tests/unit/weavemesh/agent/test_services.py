@@ -150,7 +150,7 @@ async def test_services_start_when_the_one_before_is_ready_and_stop_in_reverse()
         async def ready(self):
             await self.runs.wait()
 
-    await run_services([*map(Step, range(3))], until=stopped, is_starting=lambda: False)
+    await run_services([*map(Step, range(3))], until=stopped, may_refuse=lambda: False)
     assert events == ["0 runs", "1 runs", "2 runs", "2 ends", "1 ends", "0 ends"]
 
 

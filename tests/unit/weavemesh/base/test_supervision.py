@@ -17,7 +17,7 @@ async def test_failed_loop_starts_again_and_the_others_continue(internal_errors)
     async def failing():
         starts.append("failing")
         if internal_errors.count < 2:
-            raise ExceptionGroup("of a TaskGroup", [UserError("the port is taken", remedy="free it")])
+            raise ExceptionGroup("of a TaskGroup", [KeyError()])
         done.set()
 
     async def steady():
@@ -26,7 +26,23 @@ async def test_failed_loop_starts_again_and_the_others_continue(internal_errors)
 
     await supervise(failing, steady)
     assert starts == ["failing", "steady", "failing", "failing"]
-    assert internal_errors.problems() == (UserError("the port is taken", remedy="free it").problem,)
+    assert [problem.code for problem in internal_errors.problems()] == ["internal-error"]
+
+
+async def test_user_error_is_a_problem_until_the_loop_runs_again(monkeypatch):
+    monkeypatch.setattr(supervision, "RECOVERED_S", 0.01)
+    error, seen = UserError("the port is taken", remedy="free it"), []
+
+    async def listen():
+        seen.append(supervision.errors.problems())
+        if len(seen) < 3:
+            raise error
+        async with asyncio.timeout(60):
+            while supervision.errors.problems():  # noqa: ASYNC110
+                await asyncio.sleep(0.01)
+
+    await supervise(listen)
+    assert seen == [(), (error.problem,), (error.problem,)]
 
 
 async def test_only_a_user_error_ends_a_start(internal_errors):
@@ -34,7 +50,7 @@ async def test_only_a_user_error_ends_a_start(internal_errors):
         raise UserError("wrong secret", remedy="copy it") if internal_errors.count else KeyError
 
     with pytest.raises(ExceptionGroup) as raised:
-        await supervise(failing, asyncio.Event().wait, is_starting=lambda: True)
+        await supervise(failing, asyncio.Event().wait, may_refuse=lambda: True)
     assert raised.group_contains(UserError)
     assert internal_errors.count == 1
 

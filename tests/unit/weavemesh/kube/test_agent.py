@@ -2,6 +2,7 @@
 
 import logging
 import tempfile
+from unittest.mock import Mock
 
 import pytest
 
@@ -66,6 +67,9 @@ class Host:
         self.done = []
         self.started = None
 
+    def install_executables(self):
+        self.done.append("executables")
+
     async def run_agent(self, config, *, on_ready):
         self.started = config
         on_ready("ready")
@@ -76,7 +80,7 @@ class Host:
                 raise ClusterError("this is not a Kubernetes pod")
             return cluster
 
-        installer = Installer(lambda: self.done.append("executables"), lambda: self.done.append("configuration"))
+        installer = Installer(self.install_executables, lambda: self.done.append("configuration"))
         restart_reason = run_on_node(
             options,
             self.folders,
@@ -140,6 +144,15 @@ def test_an_agent_that_was_in_the_mesh_starts_without_the_api_server(tmp_path):
     config = host.run(cluster)
     assert (config.initial_peers, config.observer, config.targets) == (None, True, ("10.0.0.2:6783",))
     assert config.node == "cluster1/n1"
+
+
+def test_only_a_new_node_exits_if_the_cni_executables_cannot_be_installed(tmp_path):
+    host, cluster = Host(tmp_path), FakeCluster(*NODES)
+    host.install_executables = Mock(side_effect=UserError("/opt/cni/bin is read-only", remedy="mount it writable"))
+    with pytest.raises(UserError, match="read-only"):
+        host.run(cluster)
+    ClusterCache(cluster="cluster1", founder="n2", targets=("10.0.0.2",), advertised=()).save(host.folders.state)
+    assert host.run(cluster).node == "cluster1/n1"
 
 
 @pytest.mark.usefixtures("impatient")

@@ -15,6 +15,7 @@ from tests.unit.weavemesh.local_api import DirectClient
 from tests.unit.weavemesh.sample import A, B, sound_report
 from weavemesh.api.client import AgentNotRunning
 from weavemesh.api.requests import Readiness
+from weavemesh.base import supervision
 from weavemesh.base.errors import UserError
 from weavemesh.base.problem import Problem
 from weavemesh.base.request import Changed
@@ -389,8 +390,9 @@ def test_a_full_disk_delays_only_the_files(begin):
     setup.agent.members = {B: "cluster1/n2"}
     setup.node_controller.start()
     block_until(lambda: setup.cluster.available and setup.agent.removed == [B])
+    assert [problem.subject for problem in supervision.errors.problems()] == ["the CNI plugin"]
     write.side_effect = None
-    block_until(lambda: setup.ready and setup.saved_nodes)
+    block_until(lambda: setup.ready and setup.saved_nodes and not supervision.errors.problems())
 
 
 def test_a_node_is_labelled_only_while_it_uses_kernel_wireguard(begin):

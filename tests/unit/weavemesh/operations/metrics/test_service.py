@@ -47,14 +47,12 @@ async def serving():
     """Start a metrics server, and yield its port and its fake agent."""
     agent, port = FakeAgent(), free_port()
     metrics = service_at(f"127.0.0.1:{port}", agent)
-    await metrics.open()
-    try:
-        async with asyncio.TaskGroup() as group:
-            task = group.create_task(metrics.run())
-            yield port, agent
-            task.cancel()
-    finally:
-        await metrics.close()
+    async with asyncio.TaskGroup() as group:
+        task = group.create_task(metrics.run())
+        # The task listens before its first await.
+        await asyncio.sleep(0)
+        yield port, agent
+        task.cancel()
 
 
 async def ask(port, raw):
@@ -182,16 +180,16 @@ async def test_taken_metrics_port_is_reported():
         other.listen()
         port = int(other.getsockname()[1])
         with pytest.raises(UserError, match="Address already in use") as caught:
-            await service_at(f"127.0.0.1:{port}").open()
+            await service_at(f"127.0.0.1:{port}").run()
     assert caught.value.problem.code == codes.METRICS_PORT_TAKEN.name
 
 
 async def test_metrics_address_of_another_host_is_refused():
     with pytest.raises(UserError, match="Cannot assign requested address"):
-        await service_at("192.0.2.1:6782").open()
+        await service_at("192.0.2.1:6782").check_new_host()
 
 
 async def test_without_an_address_the_service_ends_at_once():
     idle = service_at(None)
-    for step in (idle.open, idle.run, idle.close):
+    for step in (idle.check_new_host, idle.run):
         assert await step() is None

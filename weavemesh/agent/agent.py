@@ -21,6 +21,7 @@ from weavemesh.agent.health import HealthService
 from weavemesh.agent.leftovers import Leftovers
 from weavemesh.agent.lifecycle import Lifecycle
 from weavemesh.agent.lost_files import LostFiles
+from weavemesh.agent.next_start import NextStartCheck
 from weavemesh.agent.process import AgentProcess
 from weavemesh.agent.start_obstacles import StartObstacles
 from weavemesh.api.agent_process import SOCKET_NAME
@@ -226,6 +227,7 @@ def build_services(mesh: Assembly, *, on_ready: Callable[[str], None]) -> tuple[
         Leftovers(pods=pods, enforcer=enforcer),
         StartObstacles(host),
         KernelStatus(),
+        NextStartCheck(host),
         status,
         CheckService(host, perform=cni.perform, report=status.report),
         MetricsService(config.metrics_addr, report=status.report),

@@ -15,6 +15,7 @@ from weavemesh.base.state_directory import DEFAULT_STATE_DIR
 from weavemesh.config import options_file
 from weavemesh.config.agent_config import AgentConfig
 from weavemesh.config.options import DEFAULT_RUN_DIR, Options
+from weavemesh.config.sandbox import STANDARD, Sandbox
 from weavemesh.credentials.cluster_secret import ENVIRONMENT
 from weavemesh.linux import systemd
 from weavemesh.mesh.guard import service as guard
@@ -23,8 +24,12 @@ _PACKAGE: Final = Path(weavemesh.__file__).resolve().parent
 _TEMPLATES: Final = (_PACKAGE / "share", _PACKAGE.parent / "deploy" / "systemd")
 """Directories of the unit file templates: the first in an installed wheel, the second in a source checkout."""
 _BIN: Final = "/opt/weavemesh/bin"
-_SANDBOX_HIDDEN_PATH: Final = re.compile(r"/(home|root|tmp|var/tmp)/")
-"""Matches paths in directories that the sandbox of the systemd service hides from the agent."""
+
+
+def sandbox() -> Sandbox:
+    """Return the sandbox in which the service will run once it is enabled."""
+    unit = systemd.Unit.named(UNIT)
+    return STANDARD if unit is None else Sandbox.of_unit(unit.sandbox)
 
 
 def check(config: AgentConfig) -> None:
@@ -39,7 +44,7 @@ def check(config: AgentConfig) -> None:
         raise UserError("--enable works only with the default state and run directories", remedy=remedy)
     if systemd.Unit.named(UNIT) is None:
         for path in (sys.executable, os.path.realpath(sys.executable), str(_PACKAGE)):
-            if _SANDBOX_HIDDEN_PATH.match(path) or not re.fullmatch(r"[\w/.+@-]+", path):
+            if STANDARD.hides(Path(path)) or not re.fullmatch(r"[\w/.+@-]+", path):
                 raise UserError(f"the service cannot use {path}", remedy="install weavemesh in /opt/weavemesh")
 
 

@@ -22,8 +22,8 @@ from weavemesh.base.errors import NewerState, UserError
 from weavemesh.base.state_directory import LOCK_FILE, LOST, StateDirectory, set_aside, write_file
 from weavemesh.config.agent_config import DEFAULT_INTERFACE, AgentConfig, changed_options
 from weavemesh.config.folders import keep_state_dir
-from weavemesh.config.kept import KEPT
 from weavemesh.config.options import (
+    KEPT,
     OPTIONS_FILE,
     LastStart,
     Options,

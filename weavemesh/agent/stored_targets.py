@@ -7,7 +7,7 @@ from weavemesh.agent.systemd_service import Service
 from weavemesh.api.agent_process import RunningAgent
 from weavemesh.api.client import ApiClient
 from weavemesh.base.errors import UserError
-from weavemesh.config import options_file
+from weavemesh.config import emptied_file, options_file
 from weavemesh.config.agent_config import parse_target
 from weavemesh.config.options import Options, environment_options, variable
 from weavemesh.operations.status.requests import BRIEF, STATUS, STATUS_AFTER_CHANGE
@@ -28,6 +28,7 @@ def storing(run_dir: Path, agent: ApiClient, change: Callable[[ApiClient], Seque
                 text for text in stored if parse_target(text, default_port=report.agent.port) not in before + after
             )
             options_file.update(Options(targets=(*after, *unused) or None), unset=["targets"])
+            emptied_file.forget(Path(report.agent.state_dir), ["targets"])
     except UserError as error:
         return [*done, f"warning: this lasts only until the agent restarts, because {error.sentence}"]
     return done

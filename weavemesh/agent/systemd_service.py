@@ -18,6 +18,7 @@ from weavemesh.base.errors import UserError
 from weavemesh.base.private_file import PRIVATE_DIR_MODE, make_directory, write_private
 from weavemesh.config import options_file
 from weavemesh.config.options import DEFAULT_RUN_DIR, Options
+from weavemesh.config.sandbox import CONTAINER, Sandbox
 from weavemesh.credentials.cluster_secret import ENVIRONMENT as SECRET_VARIABLE
 from weavemesh.credentials.codes import KEY_DAMAGED, SECRET_UNUSABLE
 from weavemesh.linux import container_host
@@ -65,10 +66,18 @@ class Service:
 
     def __init__(self, unit: Unit, *, run_dir: Path) -> None:
         self.unit, self._run_dir = unit, run_dir
-        self.environment = dict(unit.variables)
+
+    @property
+    def environment(self) -> dict[str, str]:
         """The environment variables with which systemd would start the agent now."""
-        for path in unit.variable_files:
-            self.environment |= options_file.variables(path)
+        return self.environment_with(options_file.variables())
+
+    def environment_with(self, file: Mapping[str, str]) -> dict[str, str]:
+        """Return the service's variables as they would be if the options file held `file`."""
+        environment = dict(self.unit.variables)
+        for path in self.unit.variable_files:
+            environment |= file if path == options_file.PATH else options_file.variables(path)
+        return environment
 
     @classmethod
     def in_charge(cls, run_dir: Path, *, agent_pid: int | None) -> "Service | None":
@@ -102,6 +111,10 @@ class Service:
         return options_file.PATH in self.unit.variable_files
 
     @property
+    def sandbox(self) -> Sandbox:
+        return Sandbox.of_unit(self.unit.sandbox)
+
+    @property
     def is_failing(self) -> bool:
         """Whether the service's agent has failed to start and has not become ready since."""
         return self.unit.is_started and (self._run_dir / FAILURE_FILE).exists()
@@ -121,6 +134,26 @@ class Service:
         named = dict(pairwise(words)).get(f"--{kind}-dir")
         named = named or self.environment.get(f"WEAVEMESH_{kind.upper()}_DIR")
         return Path("/", named) if named else DEFAULT_RUN_DIR if kind == "run" else None
+
+    def obstacles(self) -> list[UserError]:
+        """Return what would stop the service apart from its options: a binary file, or a read-only directory."""
+        errors = []
+        for path in self.unit.variable_files:
+            try:
+                options_file.read(path)
+            except UserError as error:
+                errors.append(error)
+        for kind in ("state", "run"):
+            directory = self.folder(kind)
+            if directory is not None and not self.sandbox.can_write(directory):
+                errors.append(
+                    UserError(
+                        f"the service cannot write to its {kind} directory {directory}",
+                        remedy=f"remove WEAVEMESH_{kind.upper()}_DIR, or add `ReadWritePaths=` with `systemctl edit "
+                        f"{self.unit.name}`",
+                    )
+                )
+        return errors
 
     def start(self, request: StartRequest) -> None:
         """Start the service without waiting for the agent. Raises UserError if it cannot be started."""
@@ -177,6 +210,10 @@ class _Container(Service):
         super().__init__(unit, run_dir=run_dir)
 
     @property
+    def sandbox(self) -> Sandbox:
+        return CONTAINER
+
+    @property
     def stopped_sentence(self) -> str:
         return f"{super().stopped_sentence}, or until systemd starts it"
 
@@ -197,6 +234,14 @@ class _Container(Service):
             f"the agent in {self.unit.name} does not answer after {waited_s:.0f} s",
             remedy="see `journalctl -u weavemesh`, or `docker logs weavemesh` if it has no systemd service",
         )
+
+
+def own_service(environment: Mapping[str, str], *, run_dir: Path) -> Service | None:
+    """Return the service that runs this process, or None if systemd does not tell."""
+    name = service_of(os.getpid())
+    if unit := Unit.named(name) if name else None:
+        return Service(unit, run_dir=run_dir)
+    return _Container(run_dir, agent_pid=os.getpid()) if is_container(environment) else None
 
 
 def is_container(environment: Mapping[str, str]) -> bool:

@@ -31,6 +31,7 @@ T = TypeVar("T")
 DEFAULT_STATE_DIR: Final = Path("/var/lib/weavemesh")
 LOCK_FILE: Final = "lock"
 RING_FILE: Final = "ring"
+IPV6_RANGE_FILE: Final = "ipv6-range"
 EPOCH_FILE: Final = "epoch"
 SEAL_VERSION: Final = 1
 _SEAL: Final = b"weavemesh-state"
@@ -44,7 +45,7 @@ _WRITTEN_OFTEN: Final = ("ring", "names", "delegated", "mesh", "answered")
 FILES: Final = (
     *_UNSEALED,
     *_WRITTEN_OFTEN,
-    *("policies", "mirrors", "relay", "ipv6-range", "state-folder", "kubernetes", EPOCH_FILE),
+    *("policies", "mirrors", "relay", IPV6_RANGE_FILE, "state-folder", "kubernetes", EPOCH_FILE),
 )
 """State files for which the agent creates any missing backup copy, because earlier releases wrote them without one.
 Files introduced since then need not be listed.

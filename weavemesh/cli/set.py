@@ -1,39 +1,31 @@
 """`weavemesh set` checks options of the agent and stores them for every later start, or lists them."""
 
 import asyncio
-import os
 import re
-from collections.abc import Collection
+from collections.abc import Collection, Mapping
 from contextlib import suppress
 from pathlib import Path
 from typing import Any, Final
 
 import click
+from msgspec.structs import replace
 
 from weavemesh.agent.systemd_service import Service
 from weavemesh.api.agent_process import RunningAgent
 from weavemesh.base.errors import UserError
-from weavemesh.base.state_directory import RING_FILE
 from weavemesh.base.table import Column, Table
-from weavemesh.cli.shared import risky_changes, unusable_options
+from weavemesh.cli.shared import planning, risky_changes, unusable_options
 from weavemesh.cli.shared.command import Command
 from weavemesh.cli.shared.invocation import Invocation
-from weavemesh.cli.shared.parameters import agent_options, given_options, service_arguments
+from weavemesh.cli.shared.parameters import agent_options, given_options
 from weavemesh.cli.shared.plain_hosts import refuse_in_pod
 from weavemesh.cli.shared.remote_program import command_words, run_on_each
 from weavemesh.cli.shared.result import Output, Result, sentences
-from weavemesh.config import kept, options_file
-from weavemesh.config.agent_config import changed_options, check, ineffective_option_warnings
-from weavemesh.config.options import (
-    DEFAULT_RUN_DIR,
-    Options,
-    OptionValue,
-    environment_options,
-    flag_of,
-    merge,
-    variable,
-)
-from weavemesh.credentials.cluster_secret import ClusterSecret
+from weavemesh.config import environment_file, kept, options_file
+from weavemesh.config.agent_config import changed_options, ineffective_option_warnings, redacted
+from weavemesh.config.options import DEFAULT_RUN_DIR, Options, OptionValue, flag_of, merge, variable
+from weavemesh.config.resolution import Source, Sources, resolve, well_formed
+from weavemesh.config.start_checks import MeshRanges, PlannedStart, raise_first
 from weavemesh.linux.wireguard.datapath import kernel_has_wireguard
 
 _COLUMNS: Final = (Column("OPTION"), Column("VALUE"), Column("SOURCE"))
@@ -50,9 +42,9 @@ def _removable(text: str) -> str:
     return name
 
 
-def _redacted(text: str) -> str:
-    """Hide the password of a proxy URL that was written to the file or a variable. The agent would refuse it."""
-    return re.sub(r":(?!//).*@", ":…@", text)
+def _shown(name: str, text: str) -> str:
+    """Hide a secret or a proxy password that was written in the wrong place. The agent would refuse it."""
+    return redacted(re.sub(r":(?!//).*@", ":…@", text) if name == "proxy" else text)
 
 
 @click.command(cls=Command, example="set --mtu 1380", on="several", params=agent_options())
@@ -64,7 +56,8 @@ def set(cli: Invocation, /, *, unset: tuple[str, ...], state_dir: str | None, **
     """Store options for every later start of the agent, with or without systemd.
 
     The options are checked, and written to /etc/weavemesh/options. Arguments and variables of `weavemesh up` take
-    precedence. Without arguments, this command lists the options that are set, and their sources.
+    precedence. Without arguments, this command lists the options that are set, their sources, and what is wrong with
+    them.
     """
     if cli.hosts is not None:
         return run_on_each(cli.hosts, command_words(with_json=cli.as_json), prints_json=cli.as_json)
@@ -89,85 +82,93 @@ class _Agent:
         self._running = RunningAgent.find(cli.run_dir)
         self._service = service = Service.in_charge(cli.run_dir, agent_pid=self._running.pid if self._running else None)
         self._state_dir = (service and service.folder("state")) or cli.state_dir(state_dir)
-        self._environment = dict(service.environment if service else os.environ)
         self._reads_file = options_file.agent() == cli.run_dir or bool(service and service.reads_options_file)
 
-    def _overriding(self) -> dict[str, Options]:
-        """Return the options that take precedence over the file, by source."""
-        if self._service is None:
-            return {"variable": environment_options(self._environment)}
-        variables = environment_options(dict(self._environment.items() - options_file.variables().items()))
-        return {"service": merge(service_arguments(self._service.unit.command), variables)}
-
-    def _sources(self, stored: Options, unset: Collection[str] = ()) -> dict[str, Options]:
-        """Return the options of the next start by source, in order of precedence."""
-        sources = self._overriding() | {"options file": stored}
-        written = merge(*sources.values())
-        return sources | {
-            "kept": kept.kept_options(written, state_dir=self._state_dir, environment=self._environment, unset=unset),
-            "invitation": kept.invited_options(self._state_dir).without(unset),
-        }
+    def _next_start(self, file: Mapping[str, str] | None = None) -> PlannedStart:
+        return planning.next_start(self._service, state_dir=self._state_dir, run_dir=self._run_dir, file=file)
 
     def show(self) -> Result:
-        stored = environment_options(options_file.read(options_file.PATH)) if self._reads_file else Options()
-        sources, rows = self._sources(stored), []
-        upcoming, last = merge(*sources.values()), kept.last_options(self._state_dir)
-        differing = last.only(changed_options(last, wanted=upcoming) if self._running else ())
+        if self._reads_file:
+            options_file.read(options_file.PATH)
+        resolved, rows = self._next_start().resolved, []
+        last = kept.last_options(self._state_dir)
+        differing = last.only(changed_options(last, wanted=resolved.options) if self._running else ()).variables()
         for name in Options.__struct_fields__:
-            winner = [(source, options) for source, options in sources.items() if name in options.given()][:1]
-            for source, options in (*winner, ("running agent", differing)):
-                if value := options.variables().get(variable(name)):
-                    rows.append(OptionValue(flag_of(name)[2:], _redacted(value), source))
+            if setting := resolved.settings.get(name):
+                rows.append(OptionValue(flag_of(name)[2:], _shown(name, setting.text), setting.source.value))
+            if text := differing.get(variable(name)):
+                rows.append(OptionValue(flag_of(name)[2:], _shown(name, text), "running agent"))
+        notes = self._warnings()
+        if not self._reads_file and options_file.agent() is None and options_file.variables():
+            notes.append(f"{options_file.PATH} is not used until `weavemesh set` stores an option in it")
+            unused = self._next_start(options_file.variables())
+            notes += (
+                f"warning: {obstacle.error}"
+                for obstacle in unused.invalid_values()
+                if unused.resolved.source(obstacle.option) is Source.OPTIONS_FILE
+            )
         table = Table(_COLUMNS, [(row.name, row.value, row.source) for row in rows])
-        return Result(rows, [table], notes=self._lapsing(), if_empty="no option is set")
+        status = 2 if any(setting.fault for setting in resolved.settings.values()) else 0
+        return Result(rows, [table], status, notes=notes, if_empty="no option is set")
 
     def store(self, wanted: Options, unset: Collection[str]) -> Result:
         self._refuse_file_of_other_agent()
         names = [*wanted.given(), *unset]
-        variables = options_file.read(options_file.PATH)
-        others = environment_options({key: variables[key] for key in variables.keys() - map(variable, names)})
-        upcoming = merge(*self._sources(merge(wanted, others), unset).values())
+        before = self._next_start(options_file.read(options_file.PATH))
+        text = options_file.updated_text(wanted, path=options_file.PATH, unset=unset)
+        after = self._next_start(environment_file.parse(text))
+        after = after.with_sources(replace(after.sources, unset=unset))
         last = kept.last_options(self._state_dir)
-        notes = self._check(wanted, merge(wanted, upcoming), last)
+        notes = self._check(wanted, names, before=before, after=after)
+        notes += risky_changes.warnings(last, merge(wanted, after.resolved.options), state_dir=self._state_dir)
         kept.forget(self._state_dir, unset)
         options_file.update(wanted, unset=unset, run_dir=self._run_dir)
         notes += (_STORED_ELSEWHERE[name] for name in unset if name in _STORED_ELSEWHERE)
+        others = well_formed(before.sources.file).without(names)
         if others.given() and not self._reads_file:
-            notes.append(f"the file's other options now apply too: {' '.join(map(_redacted, others.arguments()))}")
-        if self._service is not None:
-            self._environment = Service(self._service.unit, run_dir=self._run_dir).environment
-        for source, options in self._overriding().items():
-            notes += (
-                f"the {source} still sets {flag_of(name)}; remove it there" for name in options.only(names).given()
-            )
+            words = " ".join(_shown("proxy", word) if "--proxy=" in word else word for word in others.arguments())
+            notes.append(f"the file's other options now apply too: {redacted(words)}")
+        for name in names:
+            if (source := after.resolved.source(name)) in (Source.VARIABLE, Source.SERVICE):
+                notes.append(f"the {source} still sets {flag_of(name)}; remove it there")
         done = []
-        for name in wanted.given():
-            old = variables.get(variable(name))
-            instead = f", instead of {_redacted(old)}" if old and old != wanted.variables()[variable(name)] else ""
+        stored = resolve(Sources(file=before.sources.file, uses_file=True)).settings
+        for name, value in wanted.given().items():
+            is_other = name in stored and stored[name].value != value
+            instead = f", instead of {_shown(name, stored[name].text)}" if is_other else ""
             done.append(f"stored {flag_of(name)} in {options_file.PATH}{instead}")
         done += [f"removed {flag_of(name)}" for name in unset]
         if self._running is None:
             done.append("this applies from the next `weavemesh up`")
-        elif any(name in names for name in changed_options(last, wanted=upcoming)):
+        elif any(name in names for name in changed_options(last, wanted=after.resolved.options)):
             done.append("to apply this, run `weavemesh stop` and `weavemesh up`")
-        return sentences(done, notes=[*notes, *self._lapsing()])
+        return sentences(done, notes=[*notes, *self._warnings()])
 
-    def _check(self, wanted: Options, upcoming: Options, last: Options) -> list[str]:
-        """Raise UserError if the agent could not start with the `upcoming` options, or else return warnings."""
-        state_dir, environment = self._state_dir, self._environment
-        config = check(upcoming, state_dir=state_dir, run_dir=self._run_dir, environment=environment)
-        unusable_options.refuse_new(wanted, state_dir=state_dir, knows_ranges=True)
-        if wanted.datapath == "kernel" and not asyncio.run(kernel_has_wireguard()):
-            raise UserError("this kernel has no WireGuard", remedy="keep the default --datapath")
-        changed = changed_options(last, wanted=upcoming) if (state_dir / RING_FILE).exists() else []
-        if "ipalloc_range" in changed or "ipalloc_range6" in changed:
+    def _check(self, wanted: Options, names: list[str], *, before: PlannedStart, after: PlannedStart) -> list[str]:
+        """Raise UserError if the change of the options in `names` would stop the next start, or else return warnings.
+
+        A file with several wrong values must be repairable one by one, so a change that repairs one is accepted.
+        """
+        # Check the new values even where a variable or the service overrides them.
+        start = after.with_sources(replace(after.sources, command_line=wanted))
+        ranges = MeshRanges.stored(self._state_dir)
+        known = {(obstacle.option, obstacle.reason) for obstacle in before.obstacles(ranges)}
+        if any(conflict.option in names for conflict in start.range_conflicts(ranges)):
             remedy = "to join or create a mesh with another range, run `weavemesh reset` first"
             raise UserError("the range of an existing mesh cannot change", remedy=remedy, exit_status=2)
-        if "secret_file" in changed or "force_weak_secret" in changed:
-            ClusterSecret.load(config.secret_file, environment=environment, force=config.force_weak_secret)
-        if config.proxy and ("proxy" in changed or "proxy_password_file" in changed):
-            config.proxy.password(environment)
-        return [*ineffective_option_warnings(config), *risky_changes.warnings(last, upcoming, state_dir=state_dir)]
+        obstacles = start.obstacles(ranges)
+        raise_first([found for found in obstacles if found.option in names])
+        are_repairs = [any(option == name for option, _ in known) for name in names]
+        # A repair can uncover a wrong value that the first one has hidden.
+        if not all(are_repairs):
+            raise_first([found for found in obstacles if (found.option, found.reason) not in known])
+        if not any(are_repairs):
+            raise_first(start.range_conflicts(ranges) or start.invalid_values(ranges))
+        as_arguments = before.with_sources(replace(before.sources, command_line=wanted))
+        unusable_options.refuse_new(as_arguments, knows_ranges=True)
+        if wanted.datapath == "kernel" and not asyncio.run(kernel_has_wireguard()):
+            raise UserError("this kernel has no WireGuard", remedy="keep the default --datapath")
+        return ineffective_option_warnings(start.partial_config)
 
     def _refuse_file_of_other_agent(self) -> None:
         if self._reads_file:
@@ -181,6 +182,12 @@ class _Agent:
                 remedy="give a second agent its options as arguments, or delete that file if its agent is gone",
             )
 
-    def _lapsing(self) -> list[str]:
-        is_manual = self._running and self._service is None
-        return kept.lapse_notes(self._state_dir, run_dir=self._run_dir) if is_manual else []
+    def _warnings(self) -> list[str]:
+        """Return what is wrong with the options file and the next start, and which options would lapse."""
+        notes = planning.next_start_warnings(self._service, state_dir=self._state_dir, run_dir=self._run_dir)
+        if options_file.agent() in (None, self._run_dir):
+            with suppress(UserError):
+                notes += (f"warning: {fault}" for fault in options_file.faults(options_file.PATH, with_harmless=True))
+        if self._running and self._service is None:
+            notes += kept.lapse_notes(self._state_dir, run_dir=self._run_dir)
+        return notes

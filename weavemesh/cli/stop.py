@@ -11,6 +11,7 @@ from weavemesh.base.errors import UserError
 from weavemesh.base.own_pod import is_in_pod
 from weavemesh.cli.shared.command import Command
 from weavemesh.cli.shared.invocation import Invocation
+from weavemesh.cli.shared.planning import next_start_warnings
 from weavemesh.cli.shared.result import Result, sentences
 from weavemesh.config.kept import lapse_notes
 from weavemesh.config.proxy import REJECTION_FILE
@@ -25,9 +26,13 @@ def stop(cli: Invocation) -> Result:
     """
     notes, agent = [], RunningAgent.find(cli.run_dir)
     # Damaged state must not prevent the stop.
-    with suppress(UserError):
-        if agent and not is_in_pod() and Service.in_charge(cli.run_dir, agent_pid=agent.pid) is None:
-            notes = lapse_notes(cli.state_dir(), run_dir=cli.run_dir)
+    with suppress(UserError, OSError):
+        if agent and not is_in_pod():
+            service = Service.in_charge(cli.run_dir, agent_pid=agent.pid)
+            state_dir = (service and service.folder("state")) or cli.state_dir()
+            notes = next_start_warnings(service, state_dir=state_dir, run_dir=cli.run_dir)
+            if service is None:
+                notes += lapse_notes(state_dir, run_dir=cli.run_dir)
     return sentences(stop_agent(cli.run_dir), notes=notes)
 
 

@@ -11,7 +11,7 @@ import os
 import shlex
 import sys
 import time
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
@@ -35,24 +35,23 @@ from weavemesh.base.errors import UserError
 from weavemesh.base.private_file import full_disk
 from weavemesh.base.problem import Problem
 from weavemesh.base.state_directory import DEFAULT_STATE_DIR, LOCK_FILE
-from weavemesh.cli.shared import completion, new_host, risky_changes, unusable_options
+from weavemesh.cli.shared import completion, new_host, planning, risky_changes, unusable_options
 from weavemesh.cli.shared.agent_log import print_to_log
 from weavemesh.cli.shared.command import Command, importing
 from weavemesh.cli.shared.invocation import Invocation
-from weavemesh.cli.shared.parameters import (
-    agent_options,
-    given_options,
-    service_arguments,
-    state_dir_option,
-)
+from weavemesh.cli.shared.parameters import agent_options, given_options, state_dir_option
 from weavemesh.cli.shared.plain_hosts import refuse_in_pod
 from weavemesh.cli.shared.render import print_note, render
 from weavemesh.cli.shared.result import Result, sentences
 from weavemesh.cli.shared.targets import reachable
-from weavemesh.config import options, options_file
-from weavemesh.config.agent_config import AgentConfig, changed_options, check, ineffective_option_warnings
-from weavemesh.config.kept import KEPT, invited_options, kept_options, last_options, unchanged_options
-from weavemesh.config.options import Options, environment_options, merge
+from weavemesh.config import emptied_file, options, options_file
+from weavemesh.config.agent_config import AgentConfig, Launch, changed_options, ineffective_option_warnings
+from weavemesh.config.kept import last_options, unchanged_options
+from weavemesh.config.options import KEPT, LastStart, Options, merge
+from weavemesh.config.proxy import PASSWORD_VARIABLE
+from weavemesh.config.resolution import Source, Sources, well_formed
+from weavemesh.config.start_checks import PlannedStart, raise_first
+from weavemesh.config.stored_sources import stored_sources
 from weavemesh.credentials.cluster_secret import ENVIRONMENT, ClusterSecret
 from weavemesh.linux.wireguard.datapath import data_path_change
 from weavemesh.mesh.control.requests import CONNECT, ConnectRequest
@@ -90,6 +89,18 @@ class _Start:
     @property
     def state_dir(self) -> Path:
         return self.cli.state_dir(self.given_state_dir)
+
+    def stored(self) -> Sources:
+        return stored_sources(state_dir=self.state_dir, run_dir=self.cli.run_dir, resume=not self.no_resume)
+
+    def plan(self, sources: Sources, service: Service | None = None) -> PlannedStart:
+        """Return the start that takes its options from `sources`, and from the unit of `service`."""
+        return PlannedStart(
+            planning.with_service(sources, service),
+            state_dir=self.state_dir,
+            run_dir=self.cli.run_dir,
+            sandbox=service.sandbox if service else None,
+        )
 
 
 def _seconds(text: str) -> float:
@@ -174,23 +185,50 @@ def up(
     from_variable = os.environ.pop(token.VARIABLE, None) or None
     invitation = from_variable if invitation is None else invitation
     is_service = foreground and REPORT_ENV not in os.environ and systemd_service.is_this_process(os.environ)
+    arguments = given_options(given).with_absolute_paths()
     if is_service:
         _complete_environment(start)
-    else:
-        _check_privileges()
-    written = merge(given_options(given), environment_options(os.environ)).with_absolute_paths()
-    if is_service:
-        _run_as_service(start, written)
+        _run_as_service(start, arguments)
         return None
-    if REPORT_ENV not in os.environ:
-        unusable_options.refuse_new(written, state_dir=start.state_dir, knows_ranges=invitation is None)
-    if init or enable or unset or invitation is not None:
-        steps = new_host.Steps(init=init, invitation=invitation, enable=enable, unset=unset)
-        written = new_host.set_up(steps, written, state_dir=start.state_dir, run_dir=cli.run_dir, resume=not no_resume)
+    _check_privileges()
+    steps = new_host.Steps(init=init, invitation=invitation, enable=enable, unset=unset)
+    # The command that has spawned a background agent has already done this.
+    written = arguments if REPORT_ENV in os.environ else _set_up(start, steps, arguments, in_foreground=foreground)
     if foreground:
-        _foreground(_prepare(start, written, os.environ))
+        _foreground(_prepare(start, _manual(start, written)))
         return None
     return _start(start, written, restarts=enable)
+
+
+def _set_up(start: _Start, steps: new_host.Steps, arguments: Options, *, in_foreground: bool) -> Options:
+    """Check the given options, carry out the steps, and return the written options.
+
+    Those are the arguments and the variables of this command, and what the steps have added to them.
+    """
+    run_dir = start.cli.run_dir
+    running = RunningAgent.find(run_dir)
+    has_steps = steps != new_host.NO_STEPS
+    is_manual = in_foreground and not has_steps
+    service = None if is_manual else Service.in_charge(run_dir, agent_pid=running.pid if running else None)
+    try:
+        stored = start.stored()
+    except UserError:
+        # Damaged files must not keep a running agent from connecting to more hosts.
+        if running is None or has_steps:
+            raise
+        stored = Sources()
+    planned = start.plan(replace(stored, command_line=arguments, environment=dict(os.environ)), service)
+    given = (Source.COMMAND_LINE, Source.VARIABLE)
+    raise_first([found for found in planned.invalid_values() if planned.resolved.source(found.option) in given])
+    unusable_options.refuse_new(planned, knows_ranges=steps.invitation is None)
+    if has_steps:
+        return new_host.set_up(steps, planned, service=service, is_running=running is not None)
+    return planned.resolved.options_from(*given).with_absolute_paths()
+
+
+def _manual(start: _Start, written: Options) -> PlannedStart:
+    """Return the start of an agent that no service runs."""
+    return start.plan(replace(start.stored(), command_line=written, environment=dict(os.environ)))
 
 
 def _start(start: _Start, written: Options, *, restarts: bool) -> Result:
@@ -216,60 +254,60 @@ def _start(start: _Start, written: Options, *, restarts: bool) -> Result:
         print_note(
             f"{options_file.PATH} is not used: without the systemd service, it applies only after `weavemesh set`"
         )
-    result = _background(start, _prepare(start, written, os.environ))
+    result = _background(start, _prepare(start, _manual(start, written)), written)
     return result._replace(hints=[_NOT_AT_BOOT])
 
 
-def _configure(start: _Start, written: Options, environment: Mapping[str, str]) -> AgentConfig:
+def _configure(start: _Start, planned: PlannedStart, *, is_service: bool = False) -> AgentConfig:
     """Return the configuration for this start, and print which earlier options are kept and which are dropped.
 
-    Raises UserError if an option is invalid or the saved options are damaged.
+    Raises UserError if an option is invalid.
     """
-    state, stored = start.state_dir, options_file.stored(start.cli.run_dir)
-    written = merge(written, stored.without(["secret_file"] if ENVIRONMENT in environment else []))
-    kept = Options() if start.no_resume else kept_options(written, state_dir=state, environment=environment)
+    state, sources, resolved = planned.state_dir, planned.sources, planned.resolved
     is_state_dir_kept = state != DEFAULT_STATE_DIR and not (
-        start.given_state_dir or environment.get("WEAVEMESH_STATE_DIR")
+        start.given_state_dir or sources.agent_environment.get("WEAVEMESH_STATE_DIR")
     )
     if is_state_dir_kept:
         print_note(f"using the state directory of the last start, {state}")
-    if kept.given():
+    if (kept := resolved.options_from(Source.KEPT)).given():
         print_note(f"kept from the last start: {shlex.join(kept.arguments())}")
-    invited = invited_options(state)
-    if (invited := invited.only(invited.given().keys() - written.given().keys())).given():
+    if (invited := resolved.options_from(Source.INVITATION)).given():
         print_note(f"kept from the invitation, until `set --unset` removes it: {shlex.join(invited.arguments())}")
-    kept, last = merge(kept, invited), last_options(state)
-    lasting = *merge(written, kept).given(), *KEPT, "admin"
-    if dropped := unchanged_options(state, run_dir=start.cli.run_dir).without(lasting).arguments():
+    last, lasting = last_options(state), (*resolved.settings, *KEPT, "admin")
+    if dropped := unchanged_options(state, run_dir=planned.run_dir).without(lasting).arguments():
         print_note(f"not given again, so no longer in effect: {shlex.join(dropped)}")
-    config = check(merge(written, kept), state_dir=state, run_dir=start.cli.run_dir, environment=environment)
+    config = planned.config()
     for sentence in (
         *ineffective_option_warnings(config),
-        *risky_changes.warnings(last, merge(written, kept), state_dir=state),
+        *risky_changes.warnings(last, resolved.options, state_dir=state),
     ):
         print_note(sentence)
-    for error in unusable_options.unusable(config):
-        print_note(f"warning: {error}")
+    for warning in filter(None, (*unusable_options.unusable(config), emptied_file.problem(state))):
+        print_note(f"warning: {warning}")
     if config.admin and TrustFiles.of(config).read().has_retired(config.admin):
         print_note("warning: --admin has no effect, because `weavemesh admin` has retired that key on this host")
+    environment = sources.agent_environment
+    launch = Launch(
+        is_service=is_service,
+        arguments=merge(sources.command_line, sources.service_command),
+        variables=well_formed(environment),
+        secret_variables=tuple(name for name in (ENVIRONMENT, PASSWORD_VARIABLE) if environment.get(name)),
+    )
     return replace(
         config,
-        written=written,
-        kept=kept,
         is_state_dir_kept=is_state_dir_kept,
-        options_file=stored if stored.given() else None,
+        options_file=well_formed(sources.file) if sources.uses_file or is_service else None,
+        launch=launch,
     )
 
 
-def _prepare(start: _Start, written: Options, environment: Mapping[str, str]) -> AgentConfig:
+def _prepare(start: _Start, planned: PlannedStart) -> AgentConfig:
     """Return the agent's configuration, after checking that the cluster secret and any proxy password can be loaded.
 
     Prints a warning if a change of `--datapath` will interrupt the tunnels.
     """
-    config = _configure(start, written, environment)
-    ClusterSecret.load(config.secret_file, environment=dict(environment), force=config.force_weak_secret)
-    if config.proxy is not None:
-        config.proxy.password(dict(environment))
+    config = _configure(start, planned)
+    raise_first(planned.hidden_files() or planned.unusable_files())
     if config.datapath != "auto" and (sentence := _data_path_change(config)):
         print_note(sentence)
     return config
@@ -302,13 +340,13 @@ def _foreground(config: AgentConfig) -> None:
     run_in_foreground(config, config.options, run_agent, environment=os.environ, say=print_to_log)
 
 
-def _background(start: _Start, config: AgentConfig) -> Result:
+def _background(start: _Start, config: AgentConfig, written: Options) -> Result:
     folders = ["--run-dir", str(config.run_dir)]
     if not config.is_state_dir_kept:
         folders += ["--state-dir", str(config.state_dir)]
     resume = ["--no-resume"] if start.no_resume else []
     starting = StartingAgent.start(
-        agent_command([*folders, *resume, *config.written.arguments()]),
+        agent_command([*folders, *resume, *written.arguments()]),
         run_dir=config.run_dir,
         environment=agent_environment(os.environ),
     )
@@ -341,9 +379,10 @@ def _start_service(start: _Start, written: Options, service: Service) -> Result:
     if start.given_state_dir and state != start.state_dir:
         raise UserError(f"{service.unit.name} has the state directory {state}", remedy="leave out --state-dir")
     start.given_state_dir = str(state)
-    effective = _service_options(written, service, run_dir=start.cli.run_dir)
-    config = _prepare(start, effective, service.environment)
-    if start.no_resume and effective.targets != written.targets:
+    planned = start.plan(replace(start.stored(), request=written.only(KEPT)), service)
+    _refuse_lost_options(written, planned, service)
+    config = _prepare(start, planned)
+    if start.no_resume and planned.resolved.options.targets != written.targets:
         print_note(
             f"the hosts in {service.options_place} apply in spite of --no-resume; run `weavemesh set --unset targets`"
         )
@@ -361,14 +400,10 @@ def _start_service(start: _Start, written: Options, service: Service) -> Result:
     return result._replace(hints=[_NOT_AT_BOOT] if is_disabled else [])
 
 
-def _service_options(written: Options, service: Service, *, run_dir: Path) -> Options:
-    """Return the options with which the service will run.
-
-    Raises UserError if an option or secret that was given to this command would be lost at the next boot.
-    """
-    stored = options_file.stored(run_dir)
-    own = merge(service_arguments(service.unit.command), environment_options(service.environment), stored)
-    effective = _with_request(own, written.only(KEPT))
+def _refuse_lost_options(written: Options, planned: PlannedStart, service: Service) -> None:
+    """Raise UserError if an option or secret that was given to this command would be lost at the next boot."""
+    raise_first(planned.invalid_values())
+    effective = planned.resolved.options
     if names := set(changed_options(effective, wanted=merge(written, effective))) - {"targets"}:
         words = shlex.join(written.only(names).arguments()) or f"--unset {options.flag_of(min(names))[2:]}"
         remedy = f"run `weavemesh set {words}`, then `weavemesh stop` and `weavemesh up`"
@@ -382,16 +417,6 @@ def _service_options(written: Options, service: Service, *, run_dir: Path) -> Op
             remedy="write the secret to a file that only root can read, name it with --secret-file, and unset the "
             "variable",
         )
-    return effective
-
-
-def _with_request(own: Options, requested: Options) -> Options:
-    """Merge the systemd service's own options with the options that the user passed to `weavemesh up`.
-
-    The service's options take precedence, except that the targets from both are combined.
-    """
-    targets = tuple(dict.fromkeys((*(own.targets or ()), *(requested.targets or ()))))
-    return replace(merge(own, requested), targets=targets or None)
 
 
 def _await_service(start: _Start, service: Service) -> None:
@@ -423,7 +448,7 @@ def _complete_environment(start: _Start) -> None:
         raise
 
 
-def _run_as_service(start: _Start, written: Options) -> None:
+def _run_as_service(start: _Start, arguments: Options) -> None:
     """Run the agent as the service's main process, replacing an agent that was started manually."""
     run = start.cli.run_dir
     request = systemd_service.start_request(run)
@@ -431,7 +456,10 @@ def _run_as_service(start: _Start, written: Options) -> None:
     start.given_state_dir = start.given_state_dir or request.state_dir
     is_configured = False
     try:
-        config = _configure(start, _with_request(written, request.options), os.environ)
+        sources = replace(
+            start.stored(), service_command=arguments, service_environment=dict(os.environ), request=request.options
+        )
+        config = _configure(start, start.plan(sources), is_service=True)
         if ENVIRONMENT not in os.environ and not os.path.exists(config.secret_file):
             raise UserError(
                 f"the service finds no cluster secret in {config.secret_file}",
@@ -446,7 +474,7 @@ def _run_as_service(start: _Start, written: Options) -> None:
         running = None if systemd_service.is_container(os.environ) else RunningAgent.find(run)
         if running is not None and Service.in_charge(run, agent_pid=running.pid) is None:
             print_note(f"the service takes over: {running.end()}")
-        _foreground(replace(config, options_file=environment_options(options_file.variables())))
+        _foreground(config)
     except UserError as error:
         if isinstance(error.__cause__, OSError) and error.__cause__.errno == errno.EROFS:
             how = "create it and add `ReadWritePaths=` with `systemctl edit`"
@@ -473,7 +501,15 @@ def _compare_with_running(start: _Start, written: Options, pid: int, service: Se
     If the agent runs with an option that this command omits, only a note is printed. A bare `up HOST` is the usual way
     to add a host, and must not fail.
     """
-    wanted = written if service is None else _service_options(written, service, run_dir=start.cli.run_dir)
+    running = last_options(start.state_dir)
+    stored = stored_sources(state_dir=start.state_dir, run_dir=start.cli.run_dir, resume=False)
+    stored = replace(stored, last=LastStart(options=running))
+    if service is None:
+        planned, wanted = start.plan(replace(stored, command_line=written)), written
+    else:
+        planned = start.plan(replace(stored, request=written.only(KEPT)), service)
+        _refuse_lost_options(written, planned, service)
+        wanted = planned.resolved.written
     if start.given_state_dir and not (start.state_dir / LOCK_FILE).exists():
         raise UserError(
             f"an agent already runs (process {pid}), with another --state-dir",
@@ -481,9 +517,8 @@ def _compare_with_running(start: _Start, written: Options, pid: int, service: Se
         )
     if start.no_resume:
         print_note("--no-resume has no effect on a running agent; stop it first with `weavemesh stop`")
-    running = last_options(start.state_dir)
-    kept = running.only({*KEPT, "admin", *invited_options(start.state_dir).given()})
-    upcoming = merge(wanted, options_file.stored(start.cli.run_dir), kept)
+    # A trusted key outlasts its option.
+    upcoming = merge(planned.resolved.options, running.only(["admin"]))
     names = [name for name in changed_options(running, wanted=upcoming) if name != "targets"]
     if changed := [options.flag_of(name) for name in names if name in wanted.given()]:
         after = merge(wanted, replace(running, targets=None))

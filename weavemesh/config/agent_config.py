@@ -22,7 +22,7 @@ from weavemesh.base.errors import UserError
 from weavemesh.base.host_port import PROBE_PORT, split_address
 from weavemesh.base.own_pod import with_node_note
 from weavemesh.base.types import CLUSTER_NAME, Endpoint, IPNetwork
-from weavemesh.config.options import Options, merge, variable
+from weavemesh.config.options import Options, flag_of, merge, variable
 from weavemesh.config.proxy import Proxy, parse_proxy
 from weavemesh.config.routes import parse_node_networks, parse_routes
 from weavemesh.credentials.admin_key import TrustAnchor
@@ -78,6 +78,31 @@ which two peers can each run pods.
 
 RANGE6_PREFIX_MAX = 96
 """Longest prefix of the IPv6 range. The last 32 bits of a pod's IPv6 address hold its IPv4 address."""
+
+
+class InvalidOption(UserError):
+    """Raised for an option whose value is invalid."""
+
+    def __init__(self, option: str, reason: str, *, remedy: str) -> None:
+        self.option, self.reason = option, redacted(reason)
+        given = "" if option == "targets" else f"{flag_of(option)} (or {variable(option)}): "
+        super().__init__(given + self.reason, remedy=remedy, exit_status=2)
+
+
+class Launch(Struct, frozen=True, kw_only=True):
+    """How the agent of a plain host was started, from which it infers the sources of its next start."""
+
+    is_service: bool
+    arguments: Options
+    """The options on the command line of the agent's process."""
+    variables: Options
+    """The options in the variables of the agent's process."""
+    secret_variables: tuple[str, ...]
+    """Names of the variables that held the cluster secret or the proxy password. Their values are not kept."""
+
+    def __repr__(self) -> str:
+        # Bug reports print the configuration, and an overridden variable was never checked for a password.
+        return "by a service" if self.is_service else "by hand"
 
 
 class AgentConfig(Struct, frozen=True, kw_only=True):
@@ -165,6 +190,8 @@ class AgentConfig(Struct, frozen=True, kw_only=True):
     """Contents of the options file at startup, or None if the agent does not use that file."""
     is_state_dir_kept: bool = False
     """True if a non-default state directory was carried over from the previous run instead of being specified."""
+    launch: Launch | None = None
+    """None on Kubernetes."""
 
     @property
     def ranges(self) -> tuple[IPv4Network | IPv6Network, ...]:
@@ -182,7 +209,7 @@ class AgentConfig(Struct, frozen=True, kw_only=True):
 
 
 def check(options: Options, *, state_dir: Path, run_dir: Path, environment: Mapping[str, str]) -> AgentConfig:
-    """Validate the options and return the resulting configuration. Raises UserError for the first invalid option."""
+    """Validate the options and return the resulting configuration. Raises InvalidOption for the first wrong one."""
     port = _number("port", options.port or str(DEFAULT_PORT), 1, 65535)
     if port == PROBE_PORT:
         raise _option_error("port", f"the agent probes its tunnels at UDP port {port}", "choose another port")
@@ -282,6 +309,11 @@ _PASTED = {
 }
 
 
+def redacted(text: str) -> str:
+    """Hide a secret that was written in place of a value, and the password in a URL."""
+    return _PASTED_SECRET.sub("…", re.sub(r"(//[^\s:/@]*):\S*@", r"\1:…@", text))
+
+
 def parse_target(text: str, *, default_port: int) -> str:
     """Normalize a host to the form "host:port", or "[address]:port" for IPv6.
 
@@ -294,7 +326,7 @@ def parse_target(text: str, *, default_port: int) -> str:
     """
     if secret := _PASTED_SECRET.fullmatch(text):
         what, remedy = _PASTED[secret[1].lower()]
-        raise UserError(f"this is {what}, not a host", remedy=remedy, exit_status=2)
+        raise InvalidOption("targets", f"this is {what}, not a host", remedy=remedy)
     try:
         host, port = split_address(text)
     except ValueError as error:
@@ -320,14 +352,16 @@ def _host_name(host: str, text: str) -> str:
 
 
 def _target_error(text: str, reason: str) -> UserError:
-    return UserError(
-        f"the host {text!r} {reason}", remedy="write HOST or HOST:PORT, for example host3:6783", exit_status=2
+    return InvalidOption(
+        "targets", f"the host {text!r} {reason}", remedy="write HOST or HOST:PORT, for example host3:6783"
     )
 
 
 def _advertised(text: str, *, default_port: int) -> Endpoint:
     try:
         endpoint = Endpoint.parse(parse_target(text, default_port=default_port))
+    except InvalidOption as error:
+        raise _option_error("advertise", error.reason, error.remedy) from error
     except ValueError as error:
         raise _option_error(
             "advertise",
@@ -585,5 +619,4 @@ def _secret_file(options: Options, environment: Mapping[str, str]) -> Path:
 
 
 def _option_error(name: str, sentence: str, remedy: str) -> UserError:
-    given = "HOST" if name == "targets" else f"--{name.replace('_', '-')}"
-    return UserError(f"{given} (or {variable(name)}): {sentence}", remedy=remedy, exit_status=2)
+    return InvalidOption(name, sentence, remedy=remedy)

@@ -4,9 +4,16 @@ from weavemesh.base.problem import Code
 
 OPTIONS_INVALID = Code(
     name="options-invalid",
-    meaning="The options file has an error, or a line that has no effect.",
-    cause="The message names the file, and the line or variable.",
-    remedy="Correct it, and run `weavemesh stop` and `weavemesh up`.",
+    meaning="The options file has a line that has no effect, or the options would stop the agent's next start.",
+    cause="The message names the line, or the option and its source. `weavemesh set` lists all that is wrong.",
+    remedy="Correct it before the agent is restarted or the host reboots.",
+)
+OPTIONS_EMPTIED = Code(
+    name="options-emptied",
+    meaning="The options file has been emptied or deleted. Without its options, such as `--policy-from`, the host can "
+    "admit more than before.",
+    cause="An editor, a full disk or a deployment tool has removed the text. The message names the lost options.",
+    remedy="Store them again with `weavemesh set`, or confirm their removal with `weavemesh set --unset OPTION`.",
 )
 OPTIONS_CHANGED = Code(
     name="options-changed",

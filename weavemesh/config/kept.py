@@ -1,10 +1,10 @@
-"""Determines which options carry over from earlier runs of the agent, and from the invitation that this host redeemed.
+"""Stores the options that carry over from earlier runs of the agent, and from the invitation that this host redeemed.
 
 All other options come from the options file, or apply only to the run for which they are given.
 """
 
 import shlex
-from collections.abc import Collection, Mapping
+from collections.abc import Collection
 from contextlib import suppress
 from pathlib import Path
 from typing import Final
@@ -16,52 +16,13 @@ from weavemesh.base import state_directory
 from weavemesh.base.errors import UserError
 from weavemesh.base.private_file import PRIVATE_DIR_MODE, make_directory
 from weavemesh.base.state_file import StateFile
-from weavemesh.config import options_file
-from weavemesh.config.agent_config import DEFAULT_PORT, parse_target
-from weavemesh.config.options import Options, last_start, merge, save_start
-from weavemesh.credentials.cluster_secret import ENVIRONMENT
+from weavemesh.config import emptied_file, options_file
+from weavemesh.config.options import KEPT, Options, last_start, merge, save_start
 
-KEPT: Final = frozenset(
-    (
-        *("targets", "ipalloc_range", "ipalloc_default_subnet", "ipalloc_range6", "port", "interface", "secret_file"),
-        *("proxy", "proxy_password_file"),
-    )
-)
-"""Options that carry over to the agent's next run, because a host needs them to find its mesh again after a restart."""
 INVITED_FILE: Final = "invited-options"
 """File in the state directory that stores the options passed to `weavemesh up --invitation`. It omits the options that
 always carry over to the agent's next start.
 """
-
-
-def kept_options(
-    written: Options, *, state_dir: Path, environment: Mapping[str, str], unset: Collection[str] = ()
-) -> Options:
-    """Return the options that carry over from the agent's previous run, except those that the user gave in `written`.
-
-    `unset` names options that are about to be removed. Raises UserError if the saved options are damaged.
-    """
-    last = last_start(state_dir)
-    if last is None:
-        return Options()
-    earlier = last.succeeded
-    if earlier is None and last.options.targets and not written.targets:
-        # The previous agent never became ready, because it was still waiting for the hosts that it was told to join.
-        # Reuse its options anyway, or this host would create a separate mesh.
-        earlier = last.options
-    names = KEPT.difference(written.given(), unset, last.unset or ())
-    if ENVIRONMENT in environment:
-        names -= {"secret_file"}
-    earlier = earlier or Options()
-    if earlier.proxy == "none":
-        names -= {"proxy"}
-    port = earlier.port or str(DEFAULT_PORT)
-    if earlier.targets and "port" not in names and (written.port or str(DEFAULT_PORT)) != port:
-        # A host given without a port is contacted on our own port number, which is now changing. Make the old port
-        # explicit, because the remote host still uses it.
-        targets = tuple(parse_target(text, default_port=int(port)) for text in earlier.targets)
-        earlier = replace(earlier, targets=targets)
-    return earlier.only(names)
 
 
 _INVITED = StateFile(INVITED_FILE, msgspec.json.Decoder(Options).decode, "remove it, and give the options again")
@@ -106,6 +67,7 @@ def last_options(state_dir: Path) -> Options:
 
 def forget(state_dir: Path, names: Collection[str]) -> None:
     """Clear the kept and invited values of these options. Raises UserError if a file cannot be read or written."""
+    emptied_file.forget(state_dir, names)
     if (invited := invited_options(state_dir)).only(names).given():
         save_invited(state_dir, invited.without(names))
     if names and (last := last_start(state_dir)) is not None:

@@ -28,6 +28,14 @@ DEFAULT_RUN_DIR: Final = Path("/run/weavemesh")
 OPTIONS_FILE = "last-options.json"
 """Name of the file in the state directory that stores the options of the agent's last run. It contains no secrets."""
 
+KEPT: Final = frozenset(
+    (
+        *("targets", "ipalloc_range", "ipalloc_default_subnet", "ipalloc_range6", "port", "interface", "secret_file"),
+        *("proxy", "proxy_password_file"),
+    )
+)
+"""Options that carry over to the agent's next run, because a host needs them to find its mesh again after a restart."""
+
 YES: Final = ("1", "yes", "true", "on")
 NO: Final = ("0", "no", "false", "off")
 """YES and NO list the accepted values of a boolean environment variable. Case is ignored."""
@@ -254,6 +262,10 @@ class Options(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
             else:
                 words += [f"{flag}={text}" for text in ((value,) if isinstance(value, str) else value)]
         return words + list(self.targets or ())
+
+    def set_arguments(self) -> list[str]:
+        """Return these options as arguments of `weavemesh set`, which takes the hosts as an option."""
+        return [*self.without(["targets"]).arguments(), *(f"--targets={target}" for target in self.targets or ())]
 
 
 class OptionValue(msgspec.Struct, frozen=True):

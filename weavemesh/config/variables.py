@@ -70,7 +70,19 @@ def likely_intended(name: str, *, similarity: float = _SIMILAR) -> str | None:
     by_letters = {letters(known): known for known in KNOWN}
     for match in difflib.get_close_matches(letters(name), by_letters, 1, similarity):
         return by_letters[match]
+    # In a short name such as MTU, two swapped letters already make the ratio too low.
+    for text, known in by_letters.items():
+        if sorted(text) == sorted(letters(name)):
+            return known
     return next((variable(option) for pattern, option in _SYNONYMS.items() if re.search(pattern, letters(name))), None)
+
+
+def lacks_prefix(name: str) -> str | None:
+    """Return the known variable of which `name` lacks or misspells only the prefix, such as MTU or WEAVMESH_MTU."""
+    prefix, _, rest = name.upper().partition("_")
+    is_near = prefix == "WEAVE" or difflib.SequenceMatcher(None, f"{prefix}_", _PREFIX).ratio() >= _VERY_SIMILAR
+    intended = variable(rest if is_near else name)
+    return intended if intended in KNOWN and intended != name else None
 
 
 def problems(environment: Mapping[str, str], *, ignored: Container[str] = ()) -> Iterator[Problem]:

@@ -17,6 +17,10 @@ _BOOTED: Final = Path("/run/systemd/system")
 _TIMEOUT_S: Final = 120
 """Timeout for `systemctl`. It exceeds the 90 s that systemd waits by default before it kills a stopping service."""
 _PROPERTIES: Final = "LoadState,ActiveState,SubState,UnitFileState,MainPID,Job,ExecStart,Environment,EnvironmentFiles"
+_SANDBOX_PROPERTIES: Final = (
+    *("ProtectHome", "PrivateTmp", "InaccessiblePaths", "BindPaths", "BindReadOnlyPaths"),
+    *("ProtectSystem", "ReadWritePaths", "StateDirectory", "RuntimeDirectory"),
+)
 
 
 class Unit(Struct, frozen=True, kw_only=True):
@@ -34,6 +38,8 @@ class Unit(Struct, frozen=True, kw_only=True):
     """True if the service is running or systemd is about to start it."""
     awaits_restart: bool
     has_failed: bool = False
+    sandbox: dict[str, str] = {}
+    """The settings that decide which files the service can read and write."""
 
     @classmethod
     def named(cls, name: str) -> Self | None:
@@ -41,7 +47,7 @@ class Unit(Struct, frozen=True, kw_only=True):
         if not is_running():
             return None
         try:
-            shown = _systemctl("show", f"--property={_PROPERTIES}", "--", name)
+            shown = _systemctl("show", f"--property={_PROPERTIES},{','.join(_SANDBOX_PROPERTIES)}", "--", name)
         except UserError:
             return None
         values = dict(re.findall(r"^(\w+)=(.*)", shown, re.MULTILINE))
@@ -57,6 +63,7 @@ class Unit(Struct, frozen=True, kw_only=True):
             is_started=values["ActiveState"] not in ("inactive", "failed") or bool(values.get("Job")),
             awaits_restart=values["SubState"] == "auto-restart",
             has_failed=values["ActiveState"] == "failed",
+            sandbox={key: values[key] for key in _SANDBOX_PROPERTIES if key in values},
         )
 
     def start(self) -> None:

@@ -23,8 +23,8 @@ from weavemesh.cli.shared.admin import change_trust
 from weavemesh.cli.shared.render import print_note
 from weavemesh.config import options_file
 from weavemesh.config.agent_config import AgentConfig
-from weavemesh.config.kept import KEPT, invited_options, save_invited
-from weavemesh.config.options import Options, merge, variable
+from weavemesh.config.kept import invited_options, save_invited
+from weavemesh.config.options import KEPT, Options, merge, variable
 from weavemesh.credentials.accepted_secrets import drop_next
 from weavemesh.credentials.admin_key import TrustAnchor
 from weavemesh.credentials.cluster_secret import ENVIRONMENT, ClusterSecret

@@ -1,9 +1,8 @@
 """Prepares a new host for `weavemesh up`: sets up the cluster secret and admin key, and enables starting at boot."""
 
-import os
 from collections.abc import Collection
 from pathlib import Path
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
 from msgspec.structs import replace
 
@@ -13,16 +12,17 @@ from weavemesh.access.admin.trust import Trust, TrustFiles
 from weavemesh.access.invitations.token import Invitation
 from weavemesh.agent import boot
 from weavemesh.agent.systemd_service import Service
-from weavemesh.api.agent_process import RunningAgent
 from weavemesh.base.errors import UserError
 from weavemesh.base.state_directory import RING_FILE, StateDirectory
 from weavemesh.cli.shared.admin import default_key_path, key_advice
 from weavemesh.cli.shared.joining import Join, existing_secret
 from weavemesh.cli.shared.render import print_note
-from weavemesh.config import options_file
-from weavemesh.config.agent_config import AgentConfig, check
-from weavemesh.config.kept import invited_options, kept_options, save_invited, unchanged_options
-from weavemesh.config.options import Options, environment_options, merge, variable
+from weavemesh.config import emptied_file, options_file
+from weavemesh.config.agent_config import AgentConfig
+from weavemesh.config.kept import invited_options, save_invited, unchanged_options
+from weavemesh.config.options import Options, merge, variable
+from weavemesh.config.resolution import Source, well_formed
+from weavemesh.config.start_checks import MeshRanges, PlannedStart, raise_first
 from weavemesh.credentials.accepted_secrets import drop_next
 from weavemesh.credentials.admin_key import AdminKey, TrustAnchor
 from weavemesh.credentials.cluster_secret import ClusterSecret
@@ -38,25 +38,33 @@ class Steps(NamedTuple):
     """Names of the stored options to remove."""
 
 
-def set_up(steps: Steps, written: Options, *, state_dir: Path, run_dir: Path, resume: bool) -> Options:
-    """Validate all options, carry out --init, --invitation, --enable and --unset, and return the agent's options.
+NO_STEPS: Final = Steps(init=False, invitation=None, enable=False)
 
-    Raises UserError if an option is invalid or the setup fails.
+
+def set_up(steps: Steps, start: PlannedStart, *, service: Service | None, is_running: bool) -> Options:
+    """Validate all options, carry out --init, --invitation, --enable and --unset, and return the written options.
+
+    Those are the options of the command line and the variables, and what an invitation adds to them. Raises UserError
+    if an option is invalid or the setup fails.
     """
-    running = RunningAgent.find(run_dir)
-    service = Service.in_charge(run_dir, agent_pid=running.pid if running else None)
-    uses_file = steps.enable or service is not None or options_file.agent() == run_dir
-    given, retained = written, set(Options.__struct_fields__).difference(steps.unset)
-    invited = invited_options(state_dir).only(retained)
-    if steps.enable and running and service is None:
+    state_dir = start.state_dir
+    given = written = start.resolved.options_from(Source.COMMAND_LINE, Source.VARIABLE).with_absolute_paths()
+    uses_file = steps.enable or service is not None or start.sources.uses_file
+    sources = replace(start.sources, uses_file=uses_file, unset=steps.unset)
+    if steps.enable and is_running and service is None:
         # The service replaces a manually started agent, so it inherits that agent's options.
-        written = merge(written, replace(unchanged_options(state_dir, run_dir=run_dir), targets=None).only(retained))
-    file_options = environment_options(options_file.variables()).only(retained) if uses_file else Options()
-    kept = kept_options(written, state_dir=state_dir, environment=os.environ) if resume else Options()
-    options = merge(written, file_options, kept, invited)
-    config = check(options, state_dir=state_dir, run_dir=run_dir, environment=os.environ)
+        running = unchanged_options(state_dir, run_dir=start.run_dir)
+        inherited = running.without(["targets", *steps.unset, *given.given()])
+        written = merge(given, inherited)
+        sources = replace(sources, command_line=merge(sources.command_line, inherited))
+    sandbox = start.sandbox or (boot.sandbox() if steps.enable else None)
+    start = PlannedStart(sources, state_dir=state_dir, run_dir=start.run_dir, sandbox=sandbox)
+    config = start.config()
     if steps.enable:
         boot.check(config)
+        # An invitation can only be used for the mesh of which the host is a member, and brings its ranges.
+        raise_first(start.range_conflicts(MeshRanges.stored(state_dir) if steps.invitation is None else None))
+    raise_first(start.hidden_files())
     if config.proxy is not None and (steps.enable or service is not None):
         # The systemd service does not inherit this command's environment. Check that the proxy password is available
         # with the service's environment.
@@ -67,14 +75,13 @@ def set_up(steps: Steps, written: Options, *, state_dir: Path, run_dir: Path, re
         join = Join(config, given, uses_options_file=uses_file)
         written = join.run(Invitation.parse(steps.invitation), written)
     elif steps.init:
-        _create_mesh(config, is_running=running is not None)
+        _create_mesh(config, is_running=is_running)
     if steps.enable:
         ClusterSecret.load(config.secret_file, environment=options_file.variables(), force=config.force_weak_secret)
-        targets = tuple(dict.fromkeys((*(file_options.targets or ()), *(written.targets or ()))))
+        targets = tuple(dict.fromkeys((*(well_formed(sources.file).targets or ()), *(written.targets or ()))))
         # Move the options that were saved by `up --invitation` from the state directory to the service's options file.
-        boot.enable(
-            merge(replace(written, targets=targets or None), invited.only(retained - file_options.given().keys()))
-        )
+        invited = start.resolved.options_from(Source.INVITATION)
+        boot.enable(merge(replace(written, targets=targets or None), invited))
         save_invited(state_dir, Options())
     return written
 
@@ -82,6 +89,7 @@ def set_up(steps: Steps, written: Options, *, state_dir: Path, run_dir: Path, re
 def _unset(names: Collection[str], *, state_dir: Path, uses_file: bool) -> None:
     invited = invited_options(state_dir)
     save_invited(state_dir, invited.only(invited.given().keys() - names))
+    emptied_file.forget(state_dir, names)
     if uses_file and any(variable(name) in options_file.variables() for name in names):
         options_file.update(Options(), unset=names)
 

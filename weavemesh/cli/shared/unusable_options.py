@@ -5,18 +5,19 @@ up` therefore rejects only new values, and warns about saved values.
 """
 
 from collections.abc import Iterator
-from contextlib import suppress
-from pathlib import Path
 from typing import Final
+
+from msgspec.structs import replace
 
 from weavemesh.access.devices.requests import PORT as DEVICES_PORT
 from weavemesh.base.errors import UserError
 from weavemesh.base.host_port import RELAY_PORTS
 from weavemesh.cli.shared.targets import unreachable
-from weavemesh.config import options_file
-from weavemesh.config.agent_config import AgentConfig, check
-from weavemesh.config.kept import KEPT, last_options
-from weavemesh.config.options import Options, environment_options, merge
+from weavemesh.config.agent_config import AgentConfig
+from weavemesh.config.kept import last_options
+from weavemesh.config.options import LastStart, Options
+from weavemesh.config.resolution import Sources
+from weavemesh.config.start_checks import PlannedStart
 from weavemesh.linux.firewalls.iptables import MULTICAST_PORT
 from weavemesh.operations.mirror.devices import VXLAN_PORT
 
@@ -41,23 +42,20 @@ def unusable(config: AgentConfig, *, knows_ranges: bool = True) -> Iterator[User
             yield error
 
 
-def refuse_new(written: Options, *, state_dir: Path, knows_ranges: bool) -> None:
+def refuse_new(start: PlannedStart, *, knows_ranges: bool) -> None:
     """Raise UserError if a newly given option names a port that weavemesh needs itself, or an unreachable address.
 
     Values that are already in the options file, or were saved when the agent last ran, are tolerated.
     """
 
-    def errors(options: Options) -> list[UserError]:
-        # Malformed options are ignored, because they are reported later during startup.
-        with suppress(UserError):
-            config = check(options, state_dir=state_dir, run_dir=Path(), environment={})
-            return list(unusable(config, knows_ranges=knows_ranges))
-        return []
+    def errors(sources: Sources) -> list[UserError]:
+        return list(unusable(start.with_sources(sources).partial_config, knows_ranges=knows_ranges))
 
-    last, file_options = last_options(state_dir), Options()
-    with suppress(UserError):
-        file_options = environment_options(options_file.variables())
-    stored = {error.problem for options in (last, merge(file_options, last.only(KEPT))) for error in errors(options)}
-    for error in errors(merge(written, file_options, last.only(KEPT))):
-        if error.problem not in stored:
+    last = last_options(start.state_dir)
+    stored = replace(
+        start.sources, command_line=Options(), environment={}, uses_file=True, last=LastStart(options=last)
+    )
+    tolerated = {error.problem for error in (*errors(Sources(command_line=last)), *errors(stored))}
+    for error in errors(start.sources):
+        if error.problem not in tolerated:
             raise error

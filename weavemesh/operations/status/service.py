@@ -1,7 +1,6 @@
 """Builds the status report from the state of all services, and logs when problems begin and end."""
 
 import asyncio
-import os
 import time
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from ipaddress import IPv4Address, IPv4Network
@@ -19,8 +18,6 @@ from weavemesh.base.problem import Problem
 from weavemesh.base.request import Changed, Nothing
 from weavemesh.base.service import Answers, Service
 from weavemesh.base.types import EXPOSED_IDENT, HOST_IDENT, IPNetwork
-from weavemesh.config import options_file, variables
-from weavemesh.config.options import Options
 from weavemesh.containers.pods.model import PodLink, WiringFailed, host_ifname
 from weavemesh.containers.pods.requests import PodStatus
 from weavemesh.containers.pods.service import PodService
@@ -82,7 +79,6 @@ class StatusService(Service):
         self._services = services
         self._connecting, self._log = Connecting(), ProblemLog()
         self._absent = AbsentNodesRequest()
-        self._unknown_variables = tuple(variables.problems(os.environ, ignored=options_file.variables()))
 
     async def run(self) -> None:
         while True:
@@ -210,12 +206,7 @@ class StatusService(Service):
 
     async def _reported_problems(self) -> list[Problem]:
         """Return the problems that the agent's components and services report themselves."""
-        at_start = self._config.options_file or (Options() if options_file.agent() == self._config.run_dir else None)
-        running = replace(
-            self._config.options, targets=tuple(view.target for view in self._mesh.core.targets()) or None
-        )
-        problems = [*supervision.errors.problems(), *options_file.problems(at_start, running=running)]
-        problems += self._unknown_variables
+        problems = [*supervision.errors.problems()]
         if (clone := self._mesh.core.clone()) is not None and self._host.readiness.refusal is None:
             now = asyncio.get_running_loop().time()
             problems.insert(0, problem_of_original(clone, now, has_moved=bool(self._mesh.own.moved_at)))

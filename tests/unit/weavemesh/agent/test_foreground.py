@@ -13,8 +13,8 @@ from weavemesh.api.start_progress import NOTIFY_ENV, REPORT_ENV, StartReport
 from weavemesh.base.errors import UserError
 from weavemesh.base.state_directory import StateDirectory
 from weavemesh.config.agent_config import check
-from weavemesh.config.kept import kept_options
-from weavemesh.config.options import OPTIONS_FILE, Options, save_options, saved_options
+from weavemesh.config.options import OPTIONS_FILE, Options, last_start, save_options, saved_options
+from weavemesh.config.resolution import Sources, resolve
 from weavemesh.credentials.identity import Identity
 
 OPTIONS = Options(targets=("host1",))
@@ -99,9 +99,9 @@ def test_old_options_count_until_the_agent_is_ready(tmp_path):
     save_options(tmp_path / "state", before)
 
     async def starts(config, *, on_ready):
-        assert kept_options(Options(), state_dir=config.state_dir, environment={}) == before
+        assert resolve(Sources(last=last_start(config.state_dir))).options == before
         on_ready("ready")
-        assert kept_options(Options(), state_dir=config.state_dir, environment={}) == OPTIONS
+        assert resolve(Sources(last=last_start(config.state_dir))).options == OPTIONS
 
     run(tmp_path, starts)
 

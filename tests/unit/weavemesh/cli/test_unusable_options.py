@@ -3,20 +3,18 @@
 import pytest
 
 from weavemesh.base.errors import UserError
-from weavemesh.cli.shared.unusable_options import refuse_new
-from weavemesh.config import options_file
-from weavemesh.config.options import Options, save_options
+from weavemesh.cli.shared import unusable_options
+from weavemesh.config.options import Options, last_start, save_options
+from weavemesh.config.resolution import Sources
+from weavemesh.config.start_checks import PlannedStart
 
 
-@pytest.fixture
-def variables(monkeypatch):
-    """Replace the service's options file with a dict of variables, and return that dict."""
-    written = {}
-    monkeypatch.setattr(options_file, "variables", lambda: written)
-    return written
+def refuse_new(written, *, state_dir, knows_ranges, **file):
+    sources = Sources(command_line=written, file=file, last=last_start(state_dir))
+    start = PlannedStart(sources, state_dir=state_dir, run_dir=state_dir)
+    unusable_options.refuse_new(start, knows_ranges=knows_ranges)
 
 
-@pytest.mark.usefixtures("variables")
 def test_the_values_of_the_last_start_are_accepted_again(tmp_path):
     stored = Options(port="6785", targets=("10.32.0.1",))
     save_options(tmp_path, stored)
@@ -26,12 +24,10 @@ def test_the_values_of_the_last_start_are_accepted_again(tmp_path):
         refuse_new(Options(port="6787"), state_dir=tmp_path, knows_ranges=True)
 
 
-def test_the_values_of_the_options_file_are_accepted(tmp_path, variables):
-    variables["WEAVEMESH_PORT"] = "6785"
-    refuse_new(Options(port="6785"), state_dir=tmp_path, knows_ranges=True)
+def test_the_values_of_the_options_file_are_accepted(tmp_path):
+    refuse_new(Options(port="6785"), state_dir=tmp_path, knows_ranges=True, WEAVEMESH_PORT="6785")
 
 
-@pytest.mark.usefixtures("variables")
 def test_an_address_is_compared_with_the_range_that_the_mesh_has(tmp_path):
     written = Options(advertise=("10.32.0.1",))
     # With an invitation, the mesh's range is not known until the host has joined.
@@ -42,6 +38,5 @@ def test_an_address_is_compared_with_the_range_that_the_mesh_has(tmp_path):
         refuse_new(Options(targets=("10.200.0.1",)), state_dir=tmp_path, knows_ranges=True)
 
 
-@pytest.mark.usefixtures("variables")
 def test_a_host_that_does_not_relay_may_use_a_relay_port(tmp_path):
     refuse_new(Options(port="26800", no_relay=True), state_dir=tmp_path, knows_ranges=True)

@@ -4,7 +4,7 @@ import pytest
 
 from tests.toolkit.saved_text import WAYS
 from weavemesh.base.errors import UserError
-from weavemesh.config import options_file
+from weavemesh.config import environment_file, options_file
 from weavemesh.config.options import Options
 
 
@@ -33,8 +33,6 @@ def test_only_a_change_of_options_is_a_problem(tmp_path):
     assert "WEAVEMESH_NO_DNS" in options_file.problems(at_start, path=path)[0].sentence
     path.write_text("# a comment\nWEAVEMESH_NO_DNS=1")
     assert options_file.problems(at_start, path=path) == []
-    path.write_text("WEAVEMESH_NO_DNS=maybe")
-    assert [problem.code for problem in options_file.problems(at_start, path=path)] == ["options-invalid"]
 
 
 @pytest.mark.parametrize("way", WAYS)
@@ -80,3 +78,60 @@ def test_a_link_stays_a_link(tmp_path):
     (tmp_path / "real").touch()
     options_file.update(Options(lease="2h"), path=path)
     assert path.is_symlink() and options_file.read(path) == {"WEAVEMESH_LEASE": "2h"}
+
+
+@pytest.mark.parametrize(
+    ("line", "nickname"),
+    [("office  # note", "office"), ("#1", "#1"), ("#1 # note", "#1"), (" # note", ""), ('"a" #note', "a")],
+)
+def test_a_nickname_has_no_comment(line, nickname):
+    assert environment_file.parse(f"WEAVEMESH_NICKNAME={line}") == {"WEAVEMESH_NICKNAME": nickname}
+
+
+@pytest.mark.parametrize(
+    ("text", "words", "is_problem"),
+    [
+        ("WEAVEMESH_MUT=hidden", "write WEAVEMESH_MTU", True),
+        ("weavemesh_mtu=hidden", "write WEAVEMESH_MTU", True),
+        ("WEAVMESH_MTU=hidden", "write WEAVEMESH_MTU", True),
+        ("POLICY_FROM=hidden", "write WEAVEMESH_POLICY_FROM", True),
+        ("mtu hidden", "not NAME=VALUE", True),
+        ("WEAVEMESH_MTU=hidden\nWEAVEMESH_MTU=1300", "line 2 sets it again", True),
+        ("WEAVEMESH_MTU=1300\nWEAVEMESH_MTU=1300", "line 2 sets it again", False),
+        ('WEAVEMESH_NICKNAME="hidden\nWEAVEMESH_MTU=1300', "unclosed quote", True),
+        ('WEAVEMESH_NICKNAME="a\nWEAVEMESH_SECRET="hidden"', "takes in the lines after it", True),
+        ("WEAVEMESH_NICKNAME=a\\\nWEAVEMESH_SECRET=hidden", "takes in the lines after it", True),
+        ("WEAVEMESH_NICKNAME=\u201chidden\u201d", "typographic quotes", True),
+        ("export WEAVEMESH_SECRET=hidden", "`export`", False),
+        ("WEAVEMESH_MTU=1300 # hidden", "ends with a comment", False),
+        ("WEAVEMESH_SECRET=hidden # note", "part of the secret", False),
+        ("WEAVEMESH_NICKNAME=$(hidden)", "not expanded", False),
+        ("WEAVEMESH_MTU=1300\r\n", "CRLF", False),
+    ],
+)
+def test_each_slip_is_reported_without_quoting_the_line(tmp_path, text, words, is_problem):
+    (path := tmp_path / "options").write_bytes(text.encode())
+    (fault,) = options_file.faults(path, with_harmless=True)
+    assert words in str(fault) and "hidden" not in str(fault)
+    assert options_file.faults(path) == [fault] * is_problem
+
+
+def test_what_set_writes_has_no_fault(tmp_path):
+    (path := tmp_path / "options").write_text("# mine\n\nTZ=UTC\nHTTPS_PROXY=http://a:1\n")
+    options_file.update(Options(nickname='$a"b`#', targets=("a", "b")), path=path)
+    assert options_file.faults(path, with_harmless=True) == []
+
+
+@pytest.mark.parametrize(
+    ("before", "after"),
+    [
+        ("\n# why\nWEAVEMESH_MTU=1\n\n# end", '\n# why\nWEAVEMESH_MTU="1380"\n\n# end\n'),
+        ("export WEAVEMESH_MTU=1  # PPPoE\nA=b\nWEAVEMESH_MTU=2\n", '# PPPoE\nWEAVEMESH_MTU="1380"\nA=b\n'),
+        ('WEAVEMESH_MTU="1\n# why\nWEAVEMESH_LEASE="2h"\n', 'WEAVEMESH_MTU="1380"\n# why\nWEAVEMESH_LEASE="2h"\n'),
+        ("WEAVEMESH_MTU=1 WEAVEMESH_LEASE=2h\n", 'WEAVEMESH_LEASE=2h\nWEAVEMESH_MTU="1380"\n'),
+    ],
+)
+def test_a_change_loses_none_of_the_other_text(tmp_path, before, after):
+    (path := tmp_path / "options").write_text(before)
+    options_file.update(Options(mtu="1380"), path=path)
+    assert path.read_text() == after

@@ -1,0 +1,107 @@
+"""`weavemesh set` on a host without systemd: what it stores reaches the next start, and it explains a hand edit."""
+
+import os
+import re
+import shlex
+
+import pytest
+
+from weavemesh.cli.main import main
+from weavemesh.config import emptied_file, options_file
+from weavemesh.config.options import Options, save_options
+from weavemesh.config.resolution import resolve
+from weavemesh.config.stored_sources import stored_sources
+
+
+class Host:
+    def __init__(self, directory, capsys):
+        self.file, self.state, self.run = directory / "options", directory / "state", directory / "run"
+        self.state.mkdir(mode=0o700)
+        self._capsys = capsys
+
+    def set(self, *words, status=0):
+        """Run the command, and return its standard error in one line."""
+        assert main(["set", *words, f"--state-dir={self.state}", f"--run-dir={self.run}"]) == status
+        return " ".join(self._capsys.readouterr().err.split())
+
+    def edit(self, text):
+        self.set("--unset=mtu")
+        self.file.write_text(text)
+
+    def next_options(self):
+        return resolve(stored_sources(state_dir=self.state, run_dir=self.run)).options
+
+
+def commands(text):
+    return [shlex.split(line) for line in re.findall("`weavemesh set (.+?)`", text)]
+
+
+@pytest.fixture
+def host(tmp_path, monkeypatch, capsys):
+    for name in [name for name in os.environ if name.startswith("WEAVEMESH_")]:
+        monkeypatch.delenv(name)
+    monkeypatch.setattr(options_file, "PATH", tmp_path / "options")
+    monkeypatch.setattr("weavemesh.linux.systemd.is_running", lambda: False)
+    return Host(tmp_path, capsys)
+
+
+def test_stored_options_are_used_without_systemd(host):
+    host.set("--mtu=1380")
+    assert host.next_options() == Options(mtu="1380")
+
+
+def test_unset_clears_a_kept_option(host):
+    save_options(host.state, Options(port="7000", interface="wm7"))
+    host.set("--unset=port")
+    assert host.next_options() == Options(interface="wm7")
+
+
+def test_all_slips_of_a_hand_edit_are_reported(host):
+    host.edit("WEAVEMESH_LOG_LEVEL=verbose\nWEAVEMESH_MUT=1380\nWEAVEMESH_NICKNAME=office  # note\nWEAVEMESH_LEASE=1\n")
+    report = host.set()
+    for words in ("'verbose' is not one of", "write WEAVEMESH_MTU", "ends with a comment", "'1' is not a time"):
+        assert words in report
+
+
+def test_a_file_that_is_not_used_yet_is_checked_too(host):
+    host.file.write_text("WEAVEMESH_LOG_LEVEL=verbose\n")
+    assert re.search("is not used until.*'verbose'", host.set())
+
+
+def test_the_printed_commands_repair_the_values_one_by_one(host):
+    host.edit("# mine\nWEAVEMESH_PORT=x\nWEAVEMESH_NO_DNS=maybe\nWEAVEMESH_TARGETS=a:x\nWEAVEMESH_LEASE=2h\n")
+    save_options(host.state, Options(port="7000", targets=("a", "b")))
+    assert "WEAVEMESH_NO_DNS in" in host.set("--mtu=1380", status=2), "this would not take effect"
+    for words in commands(host.set(status=2)):
+        host.set(*words)
+    assert host.set() == ""
+    assert host.next_options() == Options(port="7000", targets=("a", "b"), lease="2h")
+    assert host.file.read_text().startswith("# mine\n")
+
+
+def test_a_repair_cannot_store_another_wrong_value(host):
+    host.edit("WEAVEMESH_PORT=x\nWEAVEMESH_LEASE=1\n")
+    host.set("--port=y", status=2)
+    host.set("--port=6785", status=2)
+    host.set("--unset=port", "--mtu=1", status=2)
+
+
+@pytest.mark.parametrize(("choice", "policy_from"), [(0, ("boss",)), (1, None)])
+def test_an_emptied_file_is_reported_until_its_options_are_stored_or_removed(host, choice, policy_from):
+    used = Options(port="7000", policy_from=("boss",))
+    host.set(*used.arguments())
+    emptied_file.remember(host.state, used)
+    host.file.write_text("# managed by a tool\n")
+    warning = host.set("--mtu=1380")
+    assert "was emptied" in warning
+    assert host.set(*commands(warning)[choice]) == ""
+    assert host.next_options() == Options(port="7000", mtu="1380", policy_from=policy_from)
+
+
+def test_removing_the_last_option_on_purpose_is_no_loss(host):
+    host.set("--no-relay")
+    emptied_file.remember(host.state, Options(no_relay=True))
+    host.file.write_text("#WEAVEMESH_NO_RELAY=yes\n")
+    assert host.set() == "no option is set"
+    host.file.write_text("WEAVEMESH_NO_RELAY=yes\n")
+    assert host.set("--unset=no-relay") == ""

@@ -66,6 +66,40 @@ mesh's. An argument or variable applies to one start. Only these are kept withou
 
 Options are kept when the agent is ready, so a start that fails keeps nothing. If the very first start is stopped while
 it still waits for its hosts, `weavemesh up` without hosts continues it.
+
+## What would stop the next start
+
+While the agent runs, `weavemesh status` has a problem if its next start would fail because of an invalid value, another
+range than the mesh's, or an unusable secret or proxy password. `set` and `stop` print the same as a warning. The message
+names the source of the value. `status` notices a change of the unit's variables or sandbox within 30 s, but not one of
+its `ExecStart=`. Without the service, it assumes that the next start gets its secret in the same way as the last one.
+
+The service cannot read `/home`, `/root`, `/run/user`, `/tmp` and `/var/tmp`, not even through a symbolic link. `set` and
+`up` refuse a `--secret-file` or `--proxy-password-file` there. They follow the unit's settings if you have changed them.
+
+## Editing the file by hand
+
+Each line is `NAME=VALUE`, as in `EnvironmentFile=` of systemd. After an edit, run `weavemesh set`, which lists all that
+is wrong on standard error:
+
+| in the file | effect | problem in `status` |
+|---|---|---|
+| an invalid value | The next start fails. | yes |
+| an unknown or misspelt variable, or a line that is not `NAME=VALUE` | It is ignored. | yes |
+| a variable that is set twice | The last line applies. | if the values differ |
+| an unclosed quote, or typographic quotes | The quote becomes part of the value, and so may the next lines. | yes |
+| a comment after a value | It is ignored, except after a secret or password, of which it is a part. | no |
+| `export`, CRLF, a byte order mark, UTF-16 | They are accepted. | no |
+| `$NAME` or `$(command)` | It is not expanded. | no |
+
+`set` replaces a value in place, keeps all comments and other lines, and writes UTF-8. While the file has an invalid
+value, `set` accepts only changes that repair one.
+
+## An emptied file
+
+The agent starts with an empty or missing file, but without an option such as `--policy-from` it can admit more than
+before. So if the file loses all its options, `status` reports `options-emptied`, also after a restart. The problem
+ends when each option is stored again, removed with `weavemesh set --unset`, or named in a comment of the file.
 """
 METRICS = """\
 # Metrics

@@ -13,9 +13,9 @@ from weavemesh.base import service
 from weavemesh.base.errors import UserError
 from weavemesh.base.problem import Problem
 from weavemesh.config import codes, emptied_file, options_file, variables
-from weavemesh.config.agent_config import Launch
-from weavemesh.config.options import LastStart, Options, variable
-from weavemesh.config.resolution import Sources
+from weavemesh.config.agent_config import Launch, changed_options
+from weavemesh.config.options import LastStart, Options, merge, variable
+from weavemesh.config.resolution import Sources, well_formed
 from weavemesh.config.start_checks import MeshRanges, Obstacle, PlannedStart
 from weavemesh.config.stored_sources import stored_sources
 from weavemesh.credentials.cluster_secret import ClusterSecret
@@ -80,9 +80,7 @@ class NextStartCheck(service.Service):
 
     def _check(self, launch: Launch, running: Options) -> list[Problem]:
         config = self._config
-        is_marked = options_file.agent() == config.run_dir
-        at_start = config.options_file or (Options() if is_marked else None)
-        of_file = options_file.problems(at_start, running=running)
+        of_file = self._file_problems(running)
         fatal = [_problem(error, subject=subject) for subject, error in self._obstacles(launch)]
         emptied = emptied_file.problem(config.state_dir)
         if any(not problem.subject for problem in fatal):
@@ -92,6 +90,16 @@ class NextStartCheck(service.Service):
             # The remedy of a change is a restart, which would now do harm.
             of_file = [problem for problem in of_file if problem.code != codes.OPTIONS_CHANGED.name]
         return [*fatal, *filter(None, [emptied]), *of_file]
+
+    def _file_problems(self, running: Options) -> list[Problem]:
+        is_marked = options_file.agent() == self._config.run_dir
+        at_start = self._config.options_file or (Options() if is_marked else None)
+        if not options_file.problems(at_start, running=running):
+            return []
+        # A line that spells out the value in effect, such as a default, needs no restart.
+        now = well_formed(options_file.variables())
+        unchanged = now.without(changed_options(running, wanted=now))
+        return options_file.problems(at_start, running=merge(unchanged, running))
 
     def _obstacles(self, launch: Launch) -> list[tuple[str, UserError]]:
         """Return each error of the next start, with the variable that it concerns, if any."""

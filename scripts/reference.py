@@ -70,12 +70,14 @@ it still waits for its hosts, `weavemesh up` without hosts continues it.
 ## What would stop the next start
 
 While the agent runs, `weavemesh status` has a problem if its next start would fail because of an invalid value, another
-range than the mesh's, or an unusable secret or proxy password. `set` and `stop` print the same as a warning. The message
-names the source of the value. `status` notices a change of the unit's variables or sandbox within 30 s, but not one of
-its `ExecStart=`. Without the service, it assumes that the next start gets its secret in the same way as the last one.
+range than the mesh's, or an unusable secret or proxy password. `set` and `stop` print the same as a warning. `status`
+also reports a new port that is taken, and a new interface or data path that cannot work. The message names the source
+of the value. `status` notices a change of the unit's variables or sandbox within 30 s, but not one of its `ExecStart=`.
+Without the service, it assumes that the next start gets its secret in the same way as the last one.
 
-The service cannot read `/home`, `/root`, `/run/user`, `/tmp` and `/var/tmp`, not even through a symbolic link. `set` and
-`up` refuse a `--secret-file` or `--proxy-password-file` there. They follow the unit's settings if you have changed them.
+The service cannot read `/home`, `/root`, `/run/user`, `/tmp` and `/var/tmp`, not even through a symbolic link. `set`
+and `up` refuse a `--secret-file` or `--proxy-password-file` there. They follow the unit's settings if you have changed
+them.
 
 ## Editing the file by hand
 

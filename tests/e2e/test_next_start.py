@@ -2,11 +2,12 @@
 
 import re
 import shlex
+import sys
 
 import pytest
 
 from tests.toolkit.agent import SECRET_FILE, wait_until_well
-from tests.toolkit.lab import wait_until
+from tests.toolkit.lab import running, wait_until
 from tests.toolkit.systemd import OPTIONS_FILE, systemd_machine
 
 pytestmark = [pytest.mark.root, pytest.mark.timeout(900)]
@@ -24,11 +25,21 @@ def follow(host, problem, *, choice=0):
 
 
 def check_hand_edits(host):
+    host.ip("link", "add", "wmtaken", "type", "veth")
+    with running(host.start(sys.executable, "-m", "http.server", "7000", "--bind=127.0.0.1", "--directory=/var/empty")):
+        wait_until(lambda: ":7000" in host.run("ss", "-Hltn").stdout, what="the other server")
+        check_wrong_lines(host)
+    host.ip("link", "delete", "wmtaken")
+
+
+def check_wrong_lines(host):
     for line in (
         "WEAVEMESH_LOG_LEVEL=verbose",
         "WEAVEMESH_IPALLOC_RANGE=10.128.0.0/16",
         "WEAVEMESH_IPALLOC_RANGE6=fd00:1::/64",
         "WEAVEMESH_SECRET_FILE=/etc/absent",
+        "WEAVEMESH_INTERFACE=wmtaken",
+        "WEAVEMESH_PORT=7000",
     ):
         host.write_file(OPTIONS_FILE, f"{line}\n")
         (problem,) = host.status()["problems"]
@@ -98,7 +109,7 @@ def test_the_service_has_the_same_problems():
         host.write_file(OPTIONS_FILE, "")
         host.write_file("/etc/systemd/system/weavemesh.service.d/mtu.conf", "[Service]\nEnvironment=WEAVEMESH_MTU=1\n")
         host.run("systemctl", "daemon-reload")
-        wait_until(lambda: "MTU in the service's unit" in str(host.status()["problems"]), what="it", timeout_s=200)
+        wait_until(lambda: "MTU in the service's unit" in str(host.status()["problems"]), what="the unit")
         assert "next start would fail" in host.weavemesh("stop").stderr
 
 

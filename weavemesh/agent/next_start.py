@@ -1,7 +1,9 @@
 """Reports now what would stop the agent's next start, which may be a reboot when nobody is watching."""
 
 import asyncio
+import errno
 import os
+import socket
 from collections.abc import Iterable
 from contextlib import suppress
 from typing import Final
@@ -13,13 +15,15 @@ from weavemesh.base import service
 from weavemesh.base.errors import UserError
 from weavemesh.base.problem import Problem
 from weavemesh.config import codes, emptied_file, options_file, variables
-from weavemesh.config.agent_config import Launch, changed_options
+from weavemesh.config.agent_config import InvalidOption, Launch, changed_options
 from weavemesh.config.options import LastStart, Options, merge, variable
 from weavemesh.config.resolution import Sources, well_formed
 from weavemesh.config.start_checks import MeshRanges, Obstacle, PlannedStart
 from weavemesh.config.stored_sources import stored_sources
 from weavemesh.credentials.cluster_secret import ClusterSecret
 from weavemesh.credentials.codes import SECRET_UNUSABLE
+from weavemesh.linux.codes import INTERFACE_TAKEN
+from weavemesh.linux.wireguard import datapath
 from weavemesh.mesh.host import Host
 
 UNIT_INTERVAL_S: Final = 30.0
@@ -72,57 +76,77 @@ class NextStartCheck(service.Service):
             return self._unknown_variables
         targets = tuple(view.target for view in self._mesh.core.targets())
         running = replace(self._config.options, targets=targets or None)
-        return [*await asyncio.to_thread(self._check, launch, running), *self._unknown_variables]
+        fatal = await self._fatal_problems(launch)
+        emptied = await asyncio.to_thread(emptied_file.problem, self._config.state_dir)
+        of_file = await asyncio.to_thread(self._file_problems, running)
+        if fatal or emptied:
+            # The remedy of a change is a restart, which would now do harm.
+            of_file = [problem for problem in of_file if problem.code != codes.OPTIONS_CHANGED.name]
+        return [*fatal, *filter(None, [emptied]), *of_file, *self._unknown_variables]
 
     async def _read_unit(self) -> None:
         found = await asyncio.to_thread(systemd_service.own_service, os.environ, run_dir=self._config.run_dir)
         self._service = found or self._service
 
-    def _check(self, launch: Launch, running: Options) -> list[Problem]:
-        config = self._config
-        of_file = self._file_problems(running)
-        fatal = [_problem(error, subject=subject) for subject, error in self._obstacles(launch)]
-        emptied = emptied_file.problem(config.state_dir)
-        if any(not problem.subject for problem in fatal):
-            # A file that is not text would be reported twice.
-            of_file = []
-        if fatal or emptied:
-            # The remedy of a change is a restart, which would now do harm.
-            of_file = [problem for problem in of_file if problem.code != codes.OPTIONS_CHANGED.name]
-        return [*fatal, *filter(None, [emptied]), *of_file]
-
     def _file_problems(self, running: Options) -> list[Problem]:
         is_marked = options_file.agent() == self._config.run_dir
         at_start = self._config.options_file or (Options() if is_marked else None)
+        # A file that is not text stops the next start, and is reported as that.
+        try:
+            now = well_formed(options_file.read(options_file.PATH))
+        except UserError:
+            return []
         if not options_file.problems(at_start, running=running):
             return []
         # A line that spells out the value in effect, such as a default, needs no restart.
-        now = well_formed(options_file.variables())
         unchanged = now.without(changed_options(running, wanted=now))
         return options_file.problems(at_start, running=merge(unchanged, running))
 
-    def _obstacles(self, launch: Launch) -> list[tuple[str, UserError]]:
-        """Return each error of the next start, with the variable that it concerns, if any."""
+    async def _fatal_problems(self, launch: Launch) -> list[Problem]:
         config = self._config
         try:
-            errors = self._service.obstacles() if self._service else []
-            start = PlannedStart(
-                self._sources(launch),
-                state_dir=config.state_dir,
-                run_dir=config.run_dir,
-                sandbox=self._service.sandbox if self._service else None,
-            )
+            start = await asyncio.to_thread(self._plan, launch)
         except UserError as error:
-            return [("", error)]
+            return [_problem(error)]
+        errors = await asyncio.to_thread(self._service.obstacles) if self._service else []
         # Until the agent is ready, the host may not be a member, and its ranges can still change.
         ranges = MeshRanges(config.ipalloc_range, str(config.ipalloc_range6 or "")) if self._readiness.ready else None
-        obstacles = [obstacle for obstacle in start.obstacles(ranges) if not self._is_reported_elsewhere(obstacle)]
-        return [*(("", error) for error in errors), *((variable(found.option), found.error) for found in obstacles)]
+        obstacles = await asyncio.to_thread(start.obstacles, ranges)
+        if not obstacles:
+            obstacles = await self._host_obstacles(start)
+        return [
+            *map(_problem, errors),
+            *(
+                _problem(obstacle.error, subject=variable(obstacle.option))
+                for obstacle in obstacles
+                if not self._is_reported_elsewhere(obstacle)
+            ),
+        ]
+
+    async def _host_obstacles(self, start: PlannedStart) -> list[Obstacle]:
+        """Return an obstacle if this host cannot provide a new port or a new tunnel device."""
+        now, wanted, errors = self._config, start.partial_config, []
+        if wanted.port != now.port and _is_taken(wanted.port):
+            errors.append(InvalidOption("port", f"port {wanted.port} is in use", remedy="free it"))
+        for name in ("datapath", "interface"):
+            if getattr(wanted, name) != getattr(now, name) and name in start.resolved.settings:
+                try:
+                    await datapath.choose(wanted.interface, wanted.datapath)
+                except UserError as error:
+                    option = "interface" if error.problem.code == INTERFACE_TAKEN.name else name
+                    errors.append(InvalidOption(option, error.sentence, remedy="correct that"))
+                break
+        return [start.blame(error) for error in errors]
 
     def _is_reported_elsewhere(self, obstacle: Obstacle) -> bool:
         """Return whether the obstacle is the secret file that the agent follows, which has a problem of its own."""
         problem = self._mesh.secrets.problem
         return obstacle.path is not None and obstacle.path == self._mesh.secrets.file and problem is not None
+
+    def _plan(self, launch: Launch) -> PlannedStart:
+        sandbox = self._service.sandbox if self._service else None
+        config = self._config
+        return PlannedStart(self._sources(launch), state_dir=config.state_dir, run_dir=config.run_dir, sandbox=sandbox)
 
     def _sources(self, launch: Launch) -> Sources:
         config = self._config
@@ -138,7 +162,20 @@ class NextStartCheck(service.Service):
         return replace(sources, command_line=accepts_weak, environment=self._inherited)
 
 
-def _problem(error: UserError, *, subject: str) -> Problem:
+def _is_taken(port: int) -> bool:
+    """Return whether another socket is bound to this TCP or UDP port."""
+    for kind in (socket.SOCK_STREAM, socket.SOCK_DGRAM):
+        with socket.socket(socket.AF_INET, kind) as probe:
+            # Connections that linger after their listener has closed are no obstacle.
+            probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, kind == socket.SOCK_STREAM)
+            try:
+                probe.bind(("0.0.0.0", port))
+            except OSError as error:
+                return error.errno == errno.EADDRINUSE
+    return False
+
+
+def _problem(error: UserError, *, subject: str = "") -> Problem:
     sentence = f"the agent's next start would fail: {error.sentence}"
     if error.problem.code == SECRET_UNUSABLE.name:
         return SECRET_UNUSABLE(sentence, remedy=error.remedy, subject=subject)

@@ -89,7 +89,7 @@ class PlannedStart:
         return [*conflicts, *invalid, *(self.hidden_files() or (self.unusable_files() if ranges else ()))]
 
     def invalid_values(self, ranges: MeshRanges | None = None) -> list[Obstacle]:
-        return [self._wrong_value(error, ranges) for error in self._invalid.values()]
+        return [self.blame(error, ranges) for error in self._invalid.values()]
 
     def range_conflicts(self, ranges: MeshRanges | None) -> list[Obstacle]:
         """Return an obstacle for each range that differs from that of the mesh."""
@@ -119,7 +119,7 @@ class PlannedStart:
             if self.sandbox and (directory := self.sandbox.hides(path)):
                 reason = f"the service cannot read {path}, because its sandbox hides {directory}"
                 remedy = f"move the file to {options_file.PATH.parent}, and give that path"
-                obstacles.append(self._wrong_value(InvalidOption(name, reason, remedy=remedy)))
+                obstacles.append(self.blame(InvalidOption(name, reason, remedy=remedy)))
         return obstacles
 
     def unusable_files(self) -> list[Obstacle]:
@@ -170,7 +170,8 @@ class PlannedStart:
         elif path := self.sources.command_line.proxy_password_file:
             yield "proxy_password_file", Path(path)
 
-    def _wrong_value(self, error: InvalidOption, ranges: MeshRanges | None = None) -> Obstacle:
+    def blame(self, error: InvalidOption, ranges: MeshRanges | None = None) -> Obstacle:
+        """Return the obstacle that names the source of a wrong value, and how to repair it there."""
         name, source = error.option, self.resolved.source(error.option)
         if source in (Source.COMMAND_LINE, Source.REQUEST, Source.DEFAULT):
             return Obstacle(name, error.reason, error)

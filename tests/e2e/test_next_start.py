@@ -1,13 +1,12 @@
 """Whatever would stop the agent's next start is refused, or is a problem now."""
 
-import re
-import shlex
 import sys
 
 import pytest
 
 from tests.toolkit.agent import SECRET_FILE, wait_until_well
 from tests.toolkit.lab import running, wait_until
+from tests.toolkit.remedies import follow_remedy
 from tests.toolkit.systemd import OPTIONS_FILE, systemd_machine
 
 pytestmark = [pytest.mark.root, pytest.mark.timeout(900)]
@@ -17,11 +16,6 @@ def only_problem(host, code):
     (problem,) = host.status()["problems"]
     assert problem["code"] == code
     return problem
-
-
-def follow(host, problem, *, choice=0):
-    """Run a command of the remedy as it is printed."""
-    host.weavemesh(*shlex.split(re.findall("`weavemesh (set .+?)`", problem["remedy"])[choice]))
 
 
 def check_hand_edits(host):
@@ -44,7 +38,7 @@ def check_wrong_lines(host):
         host.write_file(OPTIONS_FILE, f"{line}\n")
         (problem,) = host.status()["problems"]
         assert "next start would fail" in problem["sentence"], line
-        follow(host, problem)
+        follow_remedy(host, problem)
         assert host.status()["problems"] == [], line
 
 
@@ -90,7 +84,8 @@ def test_an_emptied_file_is_a_problem_also_after_restarts(lab):
         assert "was emptied" in host.weavemesh("stop").stderr
         assert "was emptied" in host.weavemesh("up").stderr
         problem = only_problem(host, "options-emptied")
-    follow(host, problem, choice=1)
+    follow_remedy(host, problem)
+    assert "--no-relay" in host.status()["agent"]["options"]
     wait_until_well(host)
 
 
@@ -102,7 +97,7 @@ def test_the_service_has_the_same_problems():
         host.run("rm", OPTIONS_FILE)
         only_problem(host, "options-emptied")
         host.run("systemctl", "restart", "weavemesh")
-        follow(host, only_problem(host, "options-emptied"), choice=1)
+        follow_remedy(host, only_problem(host, "options-emptied"), choose="intended")
         check_hand_edits(host)
         host.write_file(OPTIONS_FILE, "WEAVEMESH_STATE_DIR=/var/lib/elsewhere\n")
         assert "cannot write" in only_problem(host, "options-invalid")["sentence"]

@@ -13,7 +13,8 @@ OPTIONS_EMPTIED = Code(
     meaning="The options file has been emptied or deleted. Without its options, such as `--policy-from`, the host can "
     "admit more than before.",
     cause="An editor, a full disk or a deployment tool has removed the text. The message names the lost options.",
-    remedy="Store them again with `weavemesh set`, or confirm their removal with `weavemesh set --unset OPTION`.",
+    remedy="Store them again with `weavemesh set` and restart the agent, or confirm their removal with `weavemesh set "
+    "--unset OPTION`.",
 )
 OPTIONS_CHANGED = Code(
     name="options-changed",

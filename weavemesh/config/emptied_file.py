@@ -55,7 +55,8 @@ def problem(state_dir: Path) -> Problem | None:
     remedy = f"run `weavemesh set {words}`"
     # Kept options are still in effect. Removing them would cut this host off from its mesh.
     if removals := [f"--unset={flag_of(name)[2:]}" for name in lost.given() if name not in KEPT]:
-        remedy += f", or `weavemesh set {shlex.join([*lost.only(KEPT).set_arguments(), *removals])}` if that was meant"
+        confirmation = " ".join(filter(None, (shlex.join(lost.only(KEPT).set_arguments()), *removals)))
+        remedy += f", `weavemesh stop` and `weavemesh up`; if the loss was intended, run `weavemesh set {confirmation}`"
     names = ", ".join(map(variable, lost.given()))
     effect = ", so this host may admit more than before" if removals else ""
     return codes.OPTIONS_EMPTIED(f"{options_file.PATH} was emptied and has lost {names}{effect}", remedy=remedy)

@@ -24,7 +24,7 @@
 	test-kernel-smoke test-kubernetes-smoke dist deb image release docs screenshots bench bench-kernel bench-kubernetes \
 	test-long test-histories constraints clean test-all coverage audit setup-system setup-long test-image test-guests \
 	setup-kubernetes setup-kubernetes-suite test-kubernetes-clusters test-kubernetes-emulated bench-apps test-docker \
-	test-kubernetes-suite test-kubernetes-recipe test-kubernetes-upgrade
+	test-kubernetes-suite test-kubernetes-recipe test-kubernetes-upgrade test-hosts
 
 BIN := .venv/bin
 
@@ -89,6 +89,10 @@ DOCKER := $(wildcard $(foreach name,docker compose traefik,$(SYSTEM:%=%/test_$(n
 test-docker: setup-system
 	@sh scripts/packages.sh mmdebstrap:mmdebstrap go:golang-go
 	@WM_TEST_DOCKER=current WM_TEST_COMPOSE=5 WEAVEMESH_STRICT_SKIPS=1 $(BY_FILE) $(call shard,$(DOCKER))
+
+# HOSTS selects rows and histories of the table of ordinary hosts, as `pytest -k` does.
+test-hosts: setup-system
+	@$(BIN)/pytest -q -n $(WORKERS) tests/hosts -k '$(HOSTS)'
 
 test-all: setup
 	@$(BIN)/python -m tests.all $(PARTS)

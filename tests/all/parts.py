@@ -13,6 +13,7 @@ PARTS = {
     **_shards("system", 2),
     **_shards("long", 4),
     "docker": "make test-docker",
+    "hosts": "make test-hosts",
     "nat": "make test-nat",
     "histories": "make test-histories",
     "fuzz": "make fuzz",

@@ -4,7 +4,7 @@ import pytest
 
 from tests.toolkit.agent import wait_until_well
 from tests.toolkit.lab import wait_until
-from tests.toolkit.remedies import follow_remedy
+from tests.toolkit.remedies import follow_remedy, run_remedy
 
 pytestmark = [pytest.mark.root, pytest.mark.long]
 
@@ -22,6 +22,26 @@ def test_a_host_of_another_mesh_joins_this_one(pair):
     follow_remedy(other, "other-mesh", choose="reset", HOST="192.0.2.1")
     assert ring(other) == ring(one)
     wait_until_well(*pair)
+
+
+def test_a_host_whose_first_start_has_failed_still_joins(pair):
+    one, other = pair
+    one.weavemesh("up")
+    other.ip("link", "add", "wm0", "type", "bridge")
+    stored = run_remedy(other, other.weavemesh("up", "192.0.2.1", check=False), NAME="wm1")
+    started = run_remedy(other, stored.stdout, HOST="192.0.2.1")
+    assert ring(other) == ring(one)
+    assert "after a reboot" in started.stderr and "--enable" not in started.stderr, "it needs systemd"
+
+
+def test_an_invitation_still_works_after_a_failed_start(lab):
+    one, other = lab.lan("one", "other")
+    one.weavemesh("up", "--init")
+    line = one.weavemesh("invite").stdout.split()[1:]
+    other.ip("link", "add", "wm0", "type", "bridge")
+    assert "line of the invitation" in run_remedy(other, other.weavemesh(*line, check=False), NAME="wm1").stdout
+    other.weavemesh(*line)
+    assert ring(other) == ring(one)
 
 
 def test_initial_hosts_agree_on_their_count(pair):

@@ -139,10 +139,19 @@ class _Agent:
             done.append(f"stored {flag_of(name)} in {options_file.PATH}{instead}")
         done += [f"removed {flag_of(name)}" for name in unset]
         if self._running is None:
-            done.append("this applies from the next `weavemesh up`")
+            done.append(self._when_applied(after.resolved.options))
         elif any(name in names for name in changed_options(last, wanted=after.resolved.options)):
             done.append("to apply this, run `weavemesh stop` and `weavemesh up`")
         return sentences(done, notes=[*notes, *self._warnings()])
+
+    def _when_applied(self, upcoming: Options) -> str:
+        """Say how to start the agent. A failed attempt to join keeps no hosts, so a bare `up` would create a mesh."""
+        if upcoming.targets or MeshRanges.stored(self._state_dir):
+            return "this applies from the next `weavemesh up`"
+        return (
+            "this applies from the first start; to join a mesh, run `weavemesh up HOST` or the line of the invitation, "
+            "even if you have tried that before"
+        )
 
     def _check(self, wanted: Options, names: list[str], *, before: PlannedStart, after: PlannedStart) -> list[str]:
         """Raise UserError if the change of the options in `names` would stop the next start, or else return warnings.

@@ -22,7 +22,7 @@ from msgspec.structs import replace
 
 from weavemesh.access.admin.trust import TrustFiles
 from weavemesh.access.invitations import token
-from weavemesh.agent import systemd_service
+from weavemesh.agent import boot, systemd_service
 from weavemesh.agent.background import NotYet, StartingAgent, agent_command, agent_environment
 from weavemesh.agent.stored_targets import storing
 from weavemesh.agent.systemd_service import Service, StartRequest
@@ -254,8 +254,17 @@ def _start(start: _Start, written: Options, *, restarts: bool) -> Result:
         print_note(
             f"{options_file.PATH} is not used: without the systemd service, it applies only after `weavemesh set`"
         )
-    result = _background(start, _prepare(start, _manual(start, written)), written)
-    return result._replace(hints=[_NOT_AT_BOOT])
+    config = _prepare(start, _manual(start, written))
+    return _background(start, config, written)._replace(hints=[_boot_hint(config)])
+
+
+def _boot_hint(config: AgentConfig) -> str:
+    """Say how to start at boot. It advises --enable only where that would be accepted."""
+    try:
+        boot.check(config)
+    except UserError:
+        return "the mesh will not start after a reboot, unless a service runs `weavemesh up --foreground`"
+    return _NOT_AT_BOOT
 
 
 def _configure(start: _Start, planned: PlannedStart, *, is_service: bool = False) -> AgentConfig:

@@ -15,6 +15,12 @@ from weavemesh.base.errors import UserError
 from weavemesh.base.types import IPAddress
 
 PATH: Final = "/etc/resolv.conf"
+RESOLVED_PATH: Final = "/run/systemd/resolve/resolv.conf"
+"""The file in which systemd-resolved lists its own resolvers."""
+RESOLVED_STUBS: Final = ("127.0.0.53", "127.0.0.54")
+PORT: Final = 53
+SERVERS_MAX: Final = 3
+"""The C library ignores further name servers."""
 TEST_DOMAIN: Final = "weavemesh-test"
 
 
@@ -53,6 +59,15 @@ def read(path: str = PATH) -> ResolvConf:
     return ResolvConf(tuple(servers), tuple(options), search=tuple(search))
 
 
+def upstream_servers() -> list[IPAddress]:
+    """Return the name servers that get the lookups of this host's programs, directly or through systemd-resolved."""
+    servers: list[IPAddress] = []
+    for server in read(PATH).servers[:SERVERS_MAX]:
+        behind_stub = read(RESOLVED_PATH).servers if str(server) in RESOLVED_STUBS else ()
+        servers += behind_stub or (server,)
+    return servers
+
+
 def unknown_name() -> str:
     """Return a random DNS name for testing resolvers: it is never cached, and a working resolver returns NXDOMAIN."""
     return f"{secrets.token_hex(8)}.{TEST_DOMAIN}"
@@ -64,6 +79,6 @@ def has_route(servers: Sequence[str]) -> bool:
         family = socket.AF_INET6 if ":" in server else socket.AF_INET
         with suppress(OSError), socket.socket(family, socket.SOCK_DGRAM) as client:
             # Connecting a UDP socket only looks up the route and sends no packet.
-            client.connect((server, 53))
+            client.connect((server, PORT))
             return True
     return False

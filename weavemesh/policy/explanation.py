@@ -1,7 +1,6 @@
 """Explains for `weavemesh why` whether policies allow a connection to a pod, an address, a domain or a node."""
 
 import asyncio
-import socket
 from contextlib import suppress
 from ipaddress import IPv4Address, ip_address
 from typing import Final
@@ -13,6 +12,7 @@ from weavemesh.base.errors import UserError
 from weavemesh.base.formatting import abridged
 from weavemesh.base.own_pod import WORKLOAD
 from weavemesh.base.types import IPAddress, IPNetwork
+from weavemesh.linux import name_lookup
 from weavemesh.linux.firewalls.iptables import DNS_SERVER
 from weavemesh.linux.internet import NOT_PUBLIC, non_public_networks
 from weavemesh.linux.netlink import conntrack
@@ -34,8 +34,8 @@ from weavemesh.policy.model import Direction, Domains, Policies
 from weavemesh.policy.requests import ConnectionRequest, Decision, Evaluation
 from weavemesh.policy.sources import PolicySources
 
-LOOKUP_S: Final = 6.0
-"""Timeout for resolving a name. libc tries the second resolver after 5 s, and API clients wait 10 s for the agent."""
+LOOKUP_S: Final = 8.5
+"""Timeout for resolving a name. glibc tries the third resolver after 8 s, and API clients wait 10 s for the agent."""
 ADDRESSES_MAX: Final = 4
 """Maximum number of a name's addresses that are evaluated and shown."""
 _NO_ADDRESS: Final = IPv4Address(0)
@@ -307,15 +307,24 @@ class Explanation:
             return None
         return None if self._pool.address_of(text) or await entries_called(self._directory, text) else name
 
+    def _unresolved(self, error: OSError) -> UserError:
+        sentence = (
+            f"nothing in the mesh is called {self._request.server!r}, and this host finds no address for it in DNS"
+        )
+        remedy = "check the name; `weavemesh ps --all` shows those of the mesh"
+        if name_lookup.is_temporary(error):
+            return UserError(f"{sentence}: no name server answers", remedy=f"try again, or {remedy}")
+        return UserError(sentence, remedy=remedy)
+
     async def _explain_domain(self, client: Endpoint, name: str) -> Evaluation:
         known = await asyncio.to_thread(_addresses_of, self._domains.sets.learned.records(), name)
-        addresses = known or await _look_up(name)
         names_domain = self._names_domain(client, name)
-        if not addresses and not names_domain:
-            raise UserError(
-                f"nothing in the mesh is called {self._request.server!r}, and this host finds no address for it in DNS",
-                remedy="check the name; `weavemesh ps --all` shows those of the mesh",
-            )
+        try:
+            addresses = known or await _look_up(name)
+        except OSError as error:
+            if not names_domain:
+                raise self._unresolved(error) from None
+            addresses = []
         ends = [self._endpoints.at(address) for address in addresses[:ADDRESSES_MAX] or [_NO_ADDRESS]]
         ends = [replace(end, names=(name, *end.names)) for end in ends]
         decisions = [self._decide(client, end, "egress", name=name) for end in ends]
@@ -423,16 +432,11 @@ def _addresses_of(records: learned.Records, name: str) -> list[IPAddress]:
 
 
 async def _look_up(name: str) -> list[IPAddress]:
-    """Resolve a name with the host's resolvers, or return an empty list on failure.
+    """Resolve a name with the host's resolvers. Raises OSError if that fails.
 
     Unlike a lookup by a pod, this does not add the resulting IP addresses to the firewall.
     """
-    # TimeoutError is a subclass of OSError.
-    with suppress(OSError, UnicodeError):
-        async with asyncio.timeout(LOOKUP_S):
-            results = await asyncio.get_running_loop().getaddrinfo(f"{name}.", None, type=socket.SOCK_STREAM)
-        return [ip_address(address) for address in dict.fromkeys(result[4][0] for result in results)]
-    return []
+    return [ip_address(sockaddr[0]) for _, sockaddr in await name_lookup.addresses(f"{name}.", timeout_s=LOOKUP_S)]
 
 
 def _queried_resolvers(pod: IPAddress) -> set[IPAddress]:

@@ -11,9 +11,9 @@ from typing import Any, Final
 from weavemesh.base.errors import UserError
 from weavemesh.base.host_port import join_address, split_address
 from weavemesh.base.types import IPAddress
-from weavemesh.containers.dns.resolvers import RESOLVED_STUBS
 from weavemesh.containers.dns.sockets import PORT
 from weavemesh.containers.pods.model import GATEWAY_IPV4
+from weavemesh.linux.resolv_conf import RESOLVED_STUBS
 from weavemesh.mesh.directory.names import is_dns_name
 
 ENTRIES_MAX: Final = {"resolvers": 32, "names": 200}

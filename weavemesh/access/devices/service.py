@@ -6,6 +6,7 @@ import secrets
 import time
 from collections.abc import Iterable, Iterator, Mapping
 from contextlib import suppress
+from functools import partial
 from ipaddress import ip_network
 from typing import Final
 
@@ -29,7 +30,7 @@ from weavemesh.config.routes import parse_network
 from weavemesh.containers.pods.service import ALLOCATION_DEADLINE_S, PodService
 from weavemesh.linux.host import udp_port_is_taken
 from weavemesh.mesh.control.address_pool import AllocationRefused, NotDurable
-from weavemesh.mesh.control.initial_peers import resolve_all
+from weavemesh.mesh.control.initial_peers import resolve, resolve_all
 from weavemesh.mesh.directory.model import DEVICE_LABEL, usable_labels
 from weavemesh.mesh.host import Host
 from weavemesh.policy.enforce.enforcer import Enforcer
@@ -41,6 +42,8 @@ _SPLIT_INTERNET: Final = (*types.without(_EVERYTHING[0], [ip_network("0.0.0.0/8"
 """Replaces the default routes in a file with exclusions. Windows blocks all other traffic if a /0 remains, and macOS
 mishandles any other route that covers 0.0.0.0/8.
 """
+_LOOKUP_S: Final = 30.0
+"""Timeout for resolving the endpoint. It allows for silent name servers, because the device's file is written once."""
 _LABEL: Final = re.compile(r"[a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?")
 
 
@@ -125,7 +128,7 @@ class DeviceService(Service):
 
     async def _add(self, request: requests.AddDeviceRequest) -> requests.DeviceSettings:
         full_name, endpoint = self._full_name(request.name), request.endpoint or self._default_endpoint()
-        outer = (await resolve_all([endpoint]))[endpoint]
+        outer = (await resolve_all([endpoint], resolve=partial(resolve, timeout_s=_LOOKUP_S)))[endpoint]
         if any(address in mesh for address in outer for mesh in self._addresses.mesh()):
             raise UserError(f"{endpoint} is inside the mesh", remedy="name this host's public address with --endpoint")
         # The endpoint must be excluded from AllowedIPs, because a tunnel cannot carry its own packets.

@@ -1,10 +1,12 @@
-"""Redeems an invitation on the joining host (the guest), before its agent starts. All functions block."""
+"""Redeems an invitation on the joining host (the guest), before its agent starts. `redeem` blocks."""
 
 import asyncio
 import secrets
 import socket
+import ssl
 import time
 from collections.abc import Mapping
+from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
@@ -52,8 +54,7 @@ def redeem(invitation: Invitation, *, run_dir: Path, proxy: ProxyClient | None =
     failures: dict[str, Exception] = {}
     for target in invitation.targets:
         try:
-            channel = TlsChannel(context, outbound=True, server_name=invitation.name)
-            answer = _request_grant(target, channel, invitation, proxy)
+            answer = asyncio.run(_request_grant(target, context, invitation, proxy))
         except (OSError, ValueError, LinkFailed) as error:
             failures[printable(target)] = error
             continue
@@ -95,21 +96,28 @@ def _identity(run_dir: Path) -> Identity:
     return Identity(identity_key=Ed25519PrivateKey.from_private_bytes(seed), wireguard_seed=seed, nickname="guest")
 
 
-def _request_grant(
-    target: str, channel: TlsChannel, invitation: Invitation, proxy: ProxyClient | None
+async def _request_grant(
+    target: str, context: ssl.SSLContext, invitation: Invitation, proxy: ProxyClient | None
 ) -> Grant | Refusal:
+    def exchange(connection: socket.socket) -> Grant | Refusal:
+        channel = TlsChannel(context, outbound=True, server_name=invitation.name)
+        return _exchange_messages(connection, channel, invitation)
+
+    async def handshake(connection: socket.socket) -> Grant | Refusal:
+        try:
+            return exchange(connection)
+        except OSError as error:
+            kind = Failure.LOST if isinstance(error, ConnectionError) else Failure.TIMEOUT
+            raise LinkFailed(_sentence(error), kind) from None
+
     host, port = split_address(target)
-    if proxy is None:
-        connection = asyncio.run(tcp.connect_to_host(host, port or 0, routes=RouteTable(), timeout_s=CONNECT_S))
-        return _exchange_messages(connection, channel, invitation)
-    connection, is_proxied = asyncio.run(proxy.connect(host, port or 0, routes=RouteTable(), timeout_s=CONNECT_S))
-    try:
-        return _exchange_messages(connection, channel, invitation)
-    except ConnectionError as error:
-        lost = LinkFailed(_sentence(error), Failure.LOST)
-        raise (proxy.explain(lost) if is_proxied else lost) from None
-    except LinkFailed as failure:
-        raise (proxy.explain(failure) if is_proxied else failure) from None
+    if proxy is not None:
+        await proxy.prepare(host)
+        return await proxy.connect(host, port or 0, handshake, routes=RouteTable(), timeout_s=CONNECT_S)
+    # There is no second attempt, so the lookup gets all the time that the C library needs.
+    with suppress(OSError):
+        await tcp.resolve(host, timeout_s=None)
+    return exchange(await tcp.connect_to_host(host, port or 0, routes=RouteTable(), timeout_s=CONNECT_S))
 
 
 def _exchange_messages(connection: socket.socket, channel: TlsChannel, invitation: Invitation) -> Grant | Refusal:

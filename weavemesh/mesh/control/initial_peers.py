@@ -9,17 +9,17 @@ from collections import Counter
 from collections.abc import Awaitable, Callable, Collection, Mapping
 from contextlib import suppress
 from ipaddress import IPv6Address, ip_address
-from socket import SOCK_STREAM
 
 from ipam_crdt import Electorate
 from weavemesh.base.host_port import split_address
 from weavemesh.base.types import IPAddress
 from weavemesh.config.agent_config import INITIAL_PEERS_MAX, AgentConfig
+from weavemesh.linux import name_lookup
 
 RESOLVE_S = 3.0
-"""Timeout for the DNS lookups of the targets, which run concurrently.
+"""How long to wait for the DNS lookups of the targets, which run concurrently. A slower one serves the next caller.
 
-When counting the hosts that create a new mesh, a target that does not resolve in time counts as one host.
+When counting the hosts that create a new mesh, a target counts as one host until it resolves.
 """
 ONE_HOST_ADDRESSES_MAX = 2
 """A target whose DNS name has at most this many addresses per IP version is assumed to be a single host.
@@ -34,12 +34,11 @@ Resolve = Callable[[str], Awaitable[frozenset[IPAddress]]]
 """A function that returns the addresses of a host, or raises OSError if the name does not resolve."""
 
 
-async def resolve(host: str) -> frozenset[IPAddress]:
+async def resolve(host: str, *, timeout_s: float = RESOLVE_S) -> frozenset[IPAddress]:
     """Return a host's addresses from the system resolver. Raises OSError if the name does not resolve."""
     with suppress(ValueError):
         return frozenset({_plain(host)})
-    answers = await asyncio.get_running_loop().getaddrinfo(host, None, type=SOCK_STREAM)
-    return frozenset(_plain(str(address[0])) for *_, address in answers)
+    return frozenset(_plain(sockaddr[0]) for _, sockaddr in await name_lookup.addresses(host, timeout_s=timeout_s))
 
 
 async def resolve_all(targets: Collection[str], *, resolve: Resolve = resolve) -> Resolved:
@@ -47,10 +46,9 @@ async def resolve_all(targets: Collection[str], *, resolve: Resolve = resolve) -
 
     async def look_up(target: str) -> frozenset[IPAddress]:
         try:
-            async with asyncio.timeout(RESOLVE_S):
-                return await resolve(split_address(target)[0])
+            return await resolve(split_address(target)[0])
         # This also catches TimeoutError, which is a subclass of OSError.
-        except (OSError, UnicodeError):
+        except OSError:
             return frozenset()
 
     async with asyncio.TaskGroup() as group:

@@ -29,6 +29,7 @@ from weavemesh.mesh.control import initial_peers, requests
 from weavemesh.mesh.control.address_pool import AddressPool
 from weavemesh.mesh.control.membership import Membership
 from weavemesh.mesh.control.mesh_service import MeshService
+from weavemesh.mesh.control.outside_resolvers import OutsideResolvers
 from weavemesh.mesh.peers.summary import summary_of
 from weavemesh.mesh.peers.table import PeerTable
 
@@ -58,6 +59,7 @@ class Targets(Service):
         self._targets: tuple[Target, ...] = ()
         self._electorate_addresses: initial_peers.Resolved = {}
         self._resolved: initial_peers.Resolved = {}
+        self._outside = OutsideResolvers(config.state_dir, peers.routes)
         self._changed = asyncio.Event()
         self._file = Autosave(
             lambda: " ".join(sorted(view.target for view in mesh.core.targets())).encode(),
@@ -132,8 +134,7 @@ class Targets(Service):
         return {target for target, found in hosts.items() if found and all(peer in peers for peer in found)}
 
     def _addresses(self, target: str) -> list[str]:
-        port = split_address(target)[1] or CONTROL_PORT
-        return [join_address(str(address), port) for address in self._resolved.get(target, ())]
+        return _with_port_of(target, self._resolved.get(target, ()))
 
     async def _change_targets(self, event: ConnectTargets | ForgetTargets) -> tuple[list[Target], list[Target]]:
         """Change the targets and save them for the next run. Return the added targets and the removed targets."""
@@ -152,13 +153,15 @@ class Targets(Service):
         self._mesh.feed(ConnectTargets(tuple(map(Target, self._config.targets)), replace=True))
 
     async def run(self) -> None:
-        await supervision.supervise(self._resolve_periodically, self._file.run)
+        await asyncio.to_thread(self._outside.load)
+        await supervision.supervise(self._resolve_periodically, self._file.run, self._outside.autosave.run)
 
     async def _resolve_periodically(self) -> None:
         """Resolve the targets repeatedly until cancelled. A name that fails to resolve keeps its last addresses."""
         while True:
             self._refresh_targets()
             self._changed.clear()
+            started_at = asyncio.get_running_loop().time()
             resolved = self._resolved = await initial_peers.resolve_all(self._targets)
             # Reading this host's addresses can fail if they change during the read. The next iteration retries.
             with suppress(OSError):
@@ -167,8 +170,12 @@ class Targets(Service):
             for target, addresses in resolved.items():
                 if addresses:
                     self._mesh.feed(TargetResolved(Target(target), self._to_dial(target, addresses)))
+            for target, addresses in (await self._outside.stand_in(resolved)).items():
+                chosen = _with_port_of(target, sorted(addresses, key=str)[:ADDRESSES_MAX])
+                self._mesh.feed(TargetResolved(Target(target), tuple(map(Target, chosen))))
+            # The wait for a slow lookup is part of the interval, so its result is seen as soon as a dial sees it.
             with suppress(TimeoutError):
-                async with asyncio.timeout(SEARCH_INTERVAL_S if self._is_searching() else INTERVAL_S):
+                async with asyncio.timeout_at(started_at + (SEARCH_INTERVAL_S if self._is_searching() else INTERVAL_S)):
                     await self._changed.wait()
 
     def _refresh_targets(self) -> None:
@@ -214,3 +221,8 @@ class Targets(Service):
         # stable subset of them.
         chosen = sorted(map(Target, self._addresses(target)), key=hash)
         return tuple(chosen[: 2 * INITIAL_PEERS_MAX if self._is_searching() else ADDRESSES_MAX])
+
+
+def _with_port_of(target: str, addresses: Collection[IPAddress]) -> list[str]:
+    port = split_address(target)[1] or CONTROL_PORT
+    return [join_address(str(address), port) for address in addresses]

@@ -10,6 +10,7 @@ from typing import Final
 from gossip import PeerName
 from weavemesh.base.host_port import join_address
 from weavemesh.credentials.certificates import LeafIssuer
+from weavemesh.linux.name_lookup import Address
 from weavemesh.mesh.control.transport import tcp
 from weavemesh.mesh.control.transport.connection import TlsConnection
 from weavemesh.mesh.control.transport.failure import LinkFailed
@@ -20,7 +21,7 @@ from weavemesh.mesh.limits.link_budget import LinkBudget
 from weavemesh.mesh.peers.routes import RouteTable
 
 DIAL_S: Final = 10.0
-"""Default timeout for resolving a target and connecting to one of its addresses. The handshake has its own timeout."""
+"""Default timeout for resolving a target, and again for connecting to it. The handshake has its own timeout."""
 
 
 class TlsTransport:
@@ -55,18 +56,17 @@ class TlsTransport:
         Raises LinkFailed with the most informative reason if all addresses fail. Cancellation leaves no socket open.
         """
 
-        async def dial_address(address: tcp.Address, share_s: float) -> TlsConnection:
+        async def dial_address(address: Address, share_s: float) -> TlsConnection:
             return await self._handshake(await tcp.connect(address, routes=self._routes, timeout_s=share_s), stream_to)
 
-        if self._proxy is None:
-            return await tcp.try_addresses(host, port, dial_address, timeout_s=timeout_s)
-        plain, is_proxied = await self._proxy.connect(host, port, routes=self._routes, timeout_s=timeout_s)
-        try:
-            # On a proxied connection the proxy resolves the host name, so the host's IP address is unknown. The link
-            # then reports the proxy's address as its remote address.
+        async def handshake(plain: socket.socket) -> TlsConnection:
+            # The proxy resolves a host name, so the host's IP address is unknown. The link then reports the proxy's
+            # address as its remote address.
             return await self._handshake(plain, stream_to, join_address(host, port) if tcp.is_ip_address(host) else "")
-        except LinkFailed as failure:
-            raise (self._proxy.explain(failure) if is_proxied else failure) from None
+
+        if self._proxy is None:
+            return await tcp.try_host(host, port, dial_address, routes=self._routes, timeout_s=timeout_s)
+        return await self._proxy.connect(host, port, handshake, routes=self._routes, timeout_s=timeout_s)
 
     async def _handshake(
         self, plain: socket.socket, stream_to: PeerName | None, remote_address: str = ""

@@ -78,5 +78,15 @@ class LinkFailed(Exception):
         self.reason = Reason(sentence, remedy or usual, code.name if code else "")
         self.kind = kind
 
+    @property
+    def rank(self) -> int:
+        """How much the failure reveals about the other end, compared with other failures."""
+        return list(Failure).index(self.kind)
+
+    @property
+    def has_connected(self) -> bool:
+        """True if the other end has accepted the TCP connection."""
+        return self.rank > list(Failure).index(Failure.PROXY)
+
     def __str__(self) -> str:
         return str(self.reason)

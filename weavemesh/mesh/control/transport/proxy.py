@@ -5,12 +5,12 @@ import shlex
 import socket
 import time
 from base64 import b64encode
-from collections.abc import MutableMapping
+from collections.abc import Awaitable, Callable, MutableMapping
 from contextlib import ExitStack, nullcontext
 from http import HTTPStatus
 from ipaddress import ip_address, ip_network
 from pathlib import Path
-from typing import Final, Self
+from typing import Final, Self, TypeVar
 
 import h11
 
@@ -18,6 +18,8 @@ from gossip import Reason
 from weavemesh.base.formatting import printable
 from weavemesh.base.host_port import join_address
 from weavemesh.config.proxy import Proxy
+from weavemesh.linux import name_lookup
+from weavemesh.linux.name_lookup import Address
 from weavemesh.mesh.control.transport import tcp
 from weavemesh.mesh.control.transport.failure import EXEMPTION, Failure, LinkFailed
 from weavemesh.mesh.control.transport.proxy_login import LoginRejected, ProxyLogin
@@ -27,6 +29,10 @@ PRIVATE_NETWORKS: Final = tuple(
     map(ip_network, ("10.0.0.0/8", "172.16.0.0/12", "192.168.0.0/16", "100.64.0.0/10", "fc00::/7"))
 )
 """Networks for which a direct connection is tried first, because they are usually reachable without the proxy."""
+LOOKUP_S: Final = 1.0
+"""How long a dial waits to learn whether a name has private addresses. Often only the proxy can resolve it."""
+PREPARE_S: Final = 10.0
+"""The same for a caller that tries only once. glibc reaches its third name server after 8 s."""
 REFUSAL_PAUSE_S: Final = 120.0
 """Pause before the proxy is asked again for a target that its rules forbid."""
 
@@ -35,6 +41,11 @@ _PERMANENT: Final = (*_UNAUTHORIZED, HTTPStatus.FORBIDDEN, HTTPStatus.METHOD_NOT
 _PHRASES: Final = {status.value: status.phrase for status in HTTPStatus}
 _RESPONSE_BYTES: Final = 4096
 _REASON_CHARACTERS_MAX: Final = 60
+
+T = TypeVar("T")
+
+Handshake = Callable[[socket.socket], Awaitable[T]]
+"""A function that takes over a connected socket. It raises LinkFailed unless the right host is at the other end."""
 
 
 class ProxyClient:
@@ -56,25 +67,48 @@ class ProxyClient:
         return None if proxy is None else cls(proxy, password=proxy.password(environment), run_dir=run_dir)
 
     async def connect(
-        self, host: str, port: int, *, routes: RouteTable, timeout_s: float
-    ) -> tuple[socket.socket, bool]:
-        """Return a socket connected to the host, and whether the connection goes through the proxy.
+        self, host: str, port: int, handshake: Handshake[T], *, routes: RouteTable, timeout_s: float
+    ) -> T:
+        """Connect to the host, and return the result of `handshake`. Raises LinkFailed if the host cannot be reached.
 
-        Raises LinkFailed if the host cannot be reached.
+        Private addresses are tried directly first. The proxy is asked even if only their handshake fails, because some
+        resolvers answer for every outside name with the address of a local web page.
         """
-        if not tcp.is_ip_address(host) or not any(ip_address(host) in network for network in PRIVATE_NETWORKS):
-            return await self._tunnel(join_address(host, port), routes, timeout_s), True
+        target = join_address(host, port)
+
+        async def directly(address: Address, share_s: float) -> T:
+            return await handshake(await tcp.connect(address, routes=routes, timeout_s=share_s))
+
+        async def through_proxy(share_s: float) -> T:
+            plain = await self._tunnel(target, routes, share_s)
+            try:
+                return await handshake(plain)
+            except LinkFailed as failure:
+                raise self.explain(failure) from None
+
+        if not (private := await _private_addresses(host)):
+            return await through_proxy(timeout_s)
         try:
-            return await tcp.connect_to_host(host, port, routes=routes, timeout_s=timeout_s / 2), False
+            return await tcp.try_addresses(private, port, directly, timeout_s=timeout_s / 2)
         except LinkFailed as direct:
             try:
-                return await self._tunnel(join_address(host, port), routes, timeout_s / 2), True
+                return await through_proxy(timeout_s / 2)
             except LinkFailed as proxied:
-                sentence = f"{direct.reason.sentence}, and {proxied.reason.sentence}"
-                # Proxies commonly forbid private addresses, so such a refusal is not the proxy's fault.
-                is_forbidden = join_address(host, port) in self._refusals
-                cause = proxied if proxied.kind is Failure.PROXY and not is_forbidden else direct
-                raise LinkFailed(sentence, cause.kind, remedy=cause.reason.remedy) from None
+                raise self._after_both(direct, proxied, target) from None
+
+    def _after_both(self, direct: LinkFailed, proxied: LinkFailed, target: str) -> LinkFailed:
+        """Return the failure to report if neither a direct connection nor the proxy has led to the target."""
+        if direct.has_connected or proxied.has_connected:
+            return direct if direct.has_connected else proxied
+        # Proxies commonly forbid private addresses, so such a refusal is not the proxy's fault.
+        cause = proxied if proxied.kind is Failure.PROXY and target not in self._refusals else direct
+        sentence = f"{direct.reason.sentence}, and {proxied.reason.sentence}"
+        return LinkFailed(sentence, cause.kind, remedy=cause.reason.remedy)
+
+    async def prepare(self, host: str) -> None:
+        """Resolve the names that `connect` needs, for a caller that tries only once and can wait for a slow lookup."""
+        lookups = tcp.resolve(self._proxy.host, timeout_s=None), tcp.resolve(host, timeout_s=PREPARE_S)
+        await asyncio.gather(*lookups, return_exceptions=True)
 
     def explain(self, failure: LinkFailed) -> LinkFailed:
         """Reword the failure of a proxied TLS handshake to mention that the proxy may be intercepting TLS."""
@@ -175,3 +209,15 @@ class ProxyClient:
                 "the agent if it runs"
             )
         return LinkFailed(f"{self._display_name} {sentence} ({status})", Failure.PROXY, remedy=remedy)
+
+
+async def _private_addresses(host: str) -> list[Address]:
+    try:
+        addresses = await tcp.resolve(host, timeout_s=LOOKUP_S)
+    except OSError:
+        addresses = name_lookup.last_known(host)
+    return [
+        (family, sockaddr)
+        for family, sockaddr in addresses
+        if any(ip_address(sockaddr[0]) in network for network in PRIVATE_NETWORKS)
+    ]

@@ -6,11 +6,13 @@ import ipaddress
 import os
 import socket
 import struct
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Sequence
 from contextlib import ExitStack, suppress
 from math import inf
 from typing import Final, TypeVar, cast
 
+from weavemesh.linux import name_lookup, resolv_conf
+from weavemesh.linux.name_lookup import Address
 from weavemesh.mesh.control.transport.failure import Failure, LinkFailed
 from weavemesh.mesh.peers.routes import RouteTable
 
@@ -30,8 +32,8 @@ _RETRANSMISSIONS: Final = struct.Struct("=100xI")
 
 T = TypeVar("T")
 
-Address = tuple[socket.AddressFamily, tuple[str, int]]
-"""An address family and a socket address. For IPv6, the port is followed by two fields that only the kernel reads."""
+Attempt = Callable[[Address, float], Awaitable[T]]
+"""A function that dials one address within its share of the timeout, in seconds. It raises LinkFailed."""
 
 
 async def connect(address: Address, *, routes: RouteTable, timeout_s: float) -> socket.socket:
@@ -59,50 +61,79 @@ async def connect(address: Address, *, routes: RouteTable, timeout_s: float) -> 
 
 async def connect_to_host(host: str, port: int, *, routes: RouteTable, timeout_s: float) -> socket.socket:
     """Return a socket connected to one of the host's addresses. Raises LinkFailed if none is reachable."""
-    return await try_addresses(
-        host, port, lambda address, share_s: connect(address, routes=routes, timeout_s=share_s), timeout_s=timeout_s
-    )
+
+    async def attempt(address: Address, share_s: float) -> socket.socket:
+        return await connect(address, routes=routes, timeout_s=share_s)
+
+    return await try_host(host, port, attempt, routes=routes, timeout_s=timeout_s)
 
 
-async def try_addresses(
-    host: str, port: int, attempt: Callable[[Address, float], Awaitable[T]], *, timeout_s: float
-) -> T:
-    """Try the host's addresses in turn, and return the result of the first successful `attempt`.
+async def try_host(host: str, port: int, attempt: Attempt[T], *, routes: RouteTable, timeout_s: float) -> T:
+    """Resolve a host, and try its addresses as `try_addresses` does. Each of the two steps has the whole timeout.
 
-    Each attempt receives an address and its share of the timeout in seconds. Raises the most informative LinkFailed if
-    all attempts fail.
+    While no name server answers, the last known addresses are tried.
+    """
+    try:
+        addresses = await resolve(host, timeout_s=timeout_s)
+    except OSError as error:
+        no_lookup = _lookup_failure(error, routes)
+        if not (addresses := name_lookup.last_known(host)):
+            raise no_lookup from error
+    else:
+        return await try_addresses(addresses, port, attempt, timeout_s=timeout_s)
+    try:
+        return await try_addresses(addresses, port, attempt, timeout_s=timeout_s)
+    except LinkFailed as failure:
+        if failure.kind not in (Failure.UNREACHABLE, Failure.TIMEOUT):
+            raise
+        sentence = f"its last known address does not answer, and {no_lookup.reason.sentence}"
+        raise LinkFailed(sentence, Failure.DNS, remedy=no_lookup.reason.remedy) from failure
+
+
+async def try_addresses(addresses: Sequence[Address], port: int, attempt: Attempt[T], *, timeout_s: float) -> T:
+    """Try the addresses in turn, and return the result of the first successful `attempt`.
+
+    Raises the most informative LinkFailed if all attempts fail.
     """
     loop = asyncio.get_running_loop()
     deadline = loop.time() + timeout_s
-    addresses = await _resolve(host, port, timeout_s=timeout_s)
+    addresses = addresses[:DIAL_ADDRESSES_MAX]
     failures: list[LinkFailed] = []
-    for index, address in enumerate(addresses):
+    for index, (family, sockaddr) in enumerate(addresses):
+        share_s = max((deadline - loop.time()) / (len(addresses) - index), 0.0)
         try:
-            return await attempt(address, max((deadline - loop.time()) / (len(addresses) - index), 0.0))
+            return await attempt((family, (sockaddr[0], port, *sockaddr[2:])), share_s)
         except LinkFailed as failure:
             failures.append(failure)
-    order = list(Failure)
-    raise max(failures, key=lambda failure: order.index(failure.kind))
+    raise max(failures, key=lambda failure: failure.rank)
 
 
-async def _resolve(host: str, port: int, *, timeout_s: float) -> list[Address]:
-    """Return a host's addresses. An IP address is parsed directly, which avoids a resolver thread."""
-    loop = asyncio.get_running_loop()
-    try:
-        if is_ip_address(host):
-            answers = socket.getaddrinfo(host, port, type=socket.SOCK_STREAM, flags=socket.AI_NUMERICHOST)
-        else:
-            async with asyncio.timeout(timeout_s):
-                answers = await loop.getaddrinfo(host, port, type=socket.SOCK_STREAM)
-    except TimeoutError as error:
-        raise LinkFailed(f"the name server did not answer within {timeout_s:.1f} s", Failure.DNS) from error
-    except socket.gaierror as error:
-        why = "the name server does not answer" if error.errno == socket.EAI_AGAIN else "the host name is unknown"
-        raise LinkFailed(why, Failure.DNS) from error
-    except (OSError, UnicodeError) as error:
-        raise LinkFailed(f"its name cannot be resolved ({error})", Failure.DNS) from error
-    addresses: list[Address] = [(family, cast("tuple[str, int]", sockaddr)) for family, _, _, _, sockaddr in answers]
-    return list(dict.fromkeys(addresses))[:DIAL_ADDRESSES_MAX]
+async def resolve(host: str, *, timeout_s: float | None) -> list[Address]:
+    """Return the addresses of a name or an IP address, with the port 0. Raises OSError if there are none."""
+    if not is_ip_address(host):
+        return await name_lookup.addresses(host, timeout_s=timeout_s)
+    family, _, _, _, sockaddr = socket.getaddrinfo(host, 0, flags=socket.AI_NUMERICHOST)[0]
+    return [(family, cast("tuple[str, int]", sockaddr))]
+
+
+def _lookup_failure(error: OSError, routes: RouteTable) -> LinkFailed:
+    if not name_lookup.is_temporary(error):
+        is_unknown = isinstance(error, socket.gaierror)
+        return LinkFailed(
+            "the host name is unknown" if is_unknown else f"its name cannot be resolved ({error})", Failure.DNS
+        )
+    behind = {server: routes.tunnelled(server) for server in resolv_conf.upstream_servers()}
+    for server, route in behind.items():
+        if route is not None and all(behind.values()):
+            return LinkFailed(
+                f"the name server {server} does not answer, which is itself behind the route to {route.network}",
+                Failure.DNS,
+                remedy=f"add a name server outside that network to {resolv_conf.PATH}, or run `weavemesh connect "
+                "ADDRESS` with the current address of a host",
+            )
+    return LinkFailed(
+        "the name server does not answer", Failure.DNS, remedy=f"check the name servers in {resolv_conf.PATH}"
+    )
 
 
 def is_ip_address(host: str) -> bool:

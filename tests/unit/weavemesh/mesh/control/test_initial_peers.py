@@ -1,12 +1,14 @@
 """Tests for determining the hosts that create a mesh, from the targets or from an explicit count."""
 
 import asyncio
+from functools import partial
 from ipaddress import ip_address
 from pathlib import Path
 
 import pytest
 
 from ipam_crdt import Electorate
+from tests.toolkit.fake_names import fake_names
 from weavemesh.config.agent_config import check
 from weavemesh.config.options import Options
 from weavemesh.mesh.control.initial_peers import count_others, electorate, resolve, resolve_all
@@ -75,13 +77,11 @@ def test_host_with_too_many_targets_only_joins():
 
 
 async def test_name_that_resolves_slowly_counts_as_another_host(monkeypatch):
-    monkeypatch.setattr("weavemesh.mesh.control.initial_peers.RESOLVE_S", 0.01)
-
-    async def never(_):
-        await asyncio.Event().wait()
-        return frozenset()
-
-    assert count_others((await resolve_all(("host1:6783",), resolve=never)), OWN, port=6783) == 1
+    names = fake_names(monkeypatch)
+    names.records["host1"] = ["127.0.0.1"]
+    with names.held():
+        resolved = await resolve_all(("host1:6783",), resolve=partial(resolve, timeout_s=0.01))
+    assert count_others(resolved, OWN, port=6783) == 1
 
 
 def test_resolver_returns_addresses_of_names_and_ips():

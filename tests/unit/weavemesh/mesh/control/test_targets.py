@@ -1,6 +1,7 @@
 """`forget` and `rmpeer` drop the targets of a host, but none that may lead to another."""
 
 from ipaddress import ip_address
+from pathlib import Path
 from types import SimpleNamespace
 from unittest.mock import AsyncMock, Mock
 
@@ -33,7 +34,8 @@ def forget(monkeypatch):
         mesh.core.targets = lambda: [Mock(target=target, peers=peers) for target, (_, peers) in TARGETS.items()]
         mesh.core.peers = lambda: [SimpleNamespace(name=name) for name in ENDPOINTS]
         mesh.core.reachable, pool.allocator.status().gone = lambda: ["b"], {"a": 1.0}
-        service = Targets(Mock(port=6783, discovery=discovery), mesh, Mock(), pool, membership, Mock())
+        config = Mock(port=6783, discovery=discovery, state_dir=Path("/nonexistent"))
+        service = Targets(config, mesh, Mock(), pool, membership, Mock())
         service._file = AsyncMock()
         service._resolved = {target: [ip_address(address)] for target, (address, _) in TARGETS.items()}
         changed = await service.forget(ForgetRequest(targets=targets, **fields))

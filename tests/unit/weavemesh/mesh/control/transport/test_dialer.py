@@ -5,14 +5,17 @@ import os
 import socket
 import ssl
 import time
+from ipaddress import ip_network
 
 import pytest
 
+from tests.toolkit.fake_names import fake_names
 from tests.toolkit.waiting import until
 from tests.unit.weavemesh.mesh.control.transport.members import MONTH_S, OURS, THEIRS, issuer, link_to, listening
 from weavemesh.mesh.control.transport import connection as connection_module
 from weavemesh.mesh.control.transport.dialer import TlsTransport
 from weavemesh.mesh.control.transport.failure import Failure, LinkFailed
+from weavemesh.mesh.peers.routes import RoutedNetwork, RouteTable
 
 
 async def failure_of(port, *, host="127.0.0.1", timeout_s=5.0, peer=None):
@@ -104,17 +107,33 @@ async def test_address_without_a_route_is_unreachable():
 
 
 async def test_second_address_is_dialled_if_the_first_fails(monkeypatch):
+    fake_names(monkeypatch).records["two.example"] = ["127.0.0.9", "127.0.0.1"]
+    async with listening() as listener, link_to(listener, host="two.example") as far:
+        assert far.ending is None
+
+
+async def test_last_known_address_is_dialled_while_no_name_server_answers(monkeypatch):
+    names = fake_names(monkeypatch)
     async with listening() as listener:
-        found = [
-            (socket.AF_INET, socket.SOCK_STREAM, 6, "", (host, listener.port)) for host in ("127.0.0.9", "127.0.0.1")
-        ]
+        for records in (["127.0.0.1"], socket.EAI_AGAIN):
+            names.records["hub"] = records
+            async with link_to(listener, host="hub") as far:
+                assert far.ending is None
+        names.records["hub"] = socket.EAI_NONAME
+        assert "unknown" in (await failure_of(listener.port, host="hub")).reason.sentence
 
-        async def resolve(*_, **__):
-            return list(found)
 
-        monkeypatch.setattr(asyncio.get_running_loop(), "getaddrinfo", resolve)
-        async with link_to(listener, host="two.example") as far:
-            assert far.ending is None
+@pytest.mark.parametrize(("servers", "is_blamed"), [(["172.20.0.53"], True), (["172.20.0.53", "192.0.2.53"], False)])
+async def test_route_is_blamed_if_it_has_all_name_servers(monkeypatch, tmp_path, servers, is_blamed):
+    fake_names(monkeypatch).records["hub"] = socket.EAI_AGAIN
+    (tmp_path / "stub").write_text("nameserver 127.0.0.53\n")
+    (tmp_path / "behind").write_text("".join(f"nameserver {server}\n" for server in servers))
+    monkeypatch.setattr("weavemesh.linux.resolv_conf.PATH", str(tmp_path / "stub"))
+    monkeypatch.setattr("weavemesh.linux.resolv_conf.RESOLVED_PATH", str(tmp_path / "behind"))
+    routes = RouteTable()
+    routes.set((RoutedNetwork(ip_network("172.20.0.0/24"), "client"),))
+    failure = await failure_of(6783, host="hub", peer=TlsTransport(issuer(), routes=routes), timeout_s=60)
+    assert failure.kind is Failure.DNS and ("route to 172.20.0.0/24" in failure.reason.sentence) == is_blamed
 
 
 async def test_name_of_this_host_is_resolved():

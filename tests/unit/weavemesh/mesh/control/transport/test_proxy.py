@@ -1,20 +1,32 @@
 """Tests for HTTP proxy responses that the tests with a real proxy do not cover."""
 
 import asyncio
+import socket
 import time
 from contextlib import asynccontextmanager
+from ipaddress import ip_network
 from pathlib import Path
 from tempfile import TemporaryDirectory
 from types import SimpleNamespace
 
 import pytest
 
+from tests.toolkit.fake_names import fake_names
 from weavemesh.cli.stop import stop_agent
 from weavemesh.config.proxy import Proxy
 from weavemesh.mesh.control.transport.failure import Failure, LinkFailed
 from weavemesh.mesh.control.transport.proxy import ProxyClient
 from weavemesh.mesh.control.transport.proxy_login import FIRST_PAUSE_S, PAUSE_S
 from weavemesh.mesh.peers.routes import RouteTable
+
+
+@pytest.fixture(autouse=True)
+def names(monkeypatch):
+    return fake_names(monkeypatch)
+
+
+async def close(plain):
+    plain.close()
 
 
 def connect(*parts, host="hub.example.org"):
@@ -33,7 +45,7 @@ def connect(*parts, host="hub.example.org"):
             proxy = Proxy("127.0.0.1", server.sockets[0].getsockname()[1], "anne")
             client = ProxyClient(proxy, password="pä:ss", run_dir=run_dir)
             try:
-                (await client.connect(host, 443, routes=RouteTable(), timeout_s=60))[0].close()
+                await client.connect(host, 443, close, routes=RouteTable(), timeout_s=60)
             finally:
                 await asyncio.gather(*asyncio.all_tasks() - {asyncio.current_task()})
 
@@ -91,7 +103,7 @@ async def counting_proxy(run_dir, *, status):
 
 async def connects(client, host="hub"):
     try:
-        (await client.connect(host, 443, routes=RouteTable(), timeout_s=60))[0].close()
+        await client.connect(host, 443, close, routes=RouteTable(), timeout_s=60)
     except LinkFailed:
         return False
     return True
@@ -138,6 +150,26 @@ async def test_only_temporary_refusals_are_retried_at_once(tmp_path, status, req
         for _ in range(3):
             assert not await connects(client)
         assert proxy.requests == requests
+
+
+@pytest.mark.parametrize(
+    ("address", "is_right_host", "requests"), [("127.0.0.2", True, 0), ("127.0.0.2", False, 1), ("127.0.0.3", True, 1)]
+)
+async def test_proxy_is_asked_unless_a_private_address_of_the_name_works(
+    tmp_path, monkeypatch, names, address, is_right_host, requests
+):
+    async def handshake(plain):
+        with plain:
+            if plain.getpeername()[0] == address and not is_right_host:
+                raise LinkFailed("a web server", Failure.NOT_WEAVEMESH)
+
+    monkeypatch.setattr("weavemesh.mesh.control.transport.proxy.PRIVATE_NETWORKS", [ip_network("127.0.0.2")])
+    monkeypatch.setattr("weavemesh.mesh.control.transport.proxy.LOOKUP_S", 60)
+    names.records["hub"] = [address]
+    with socket.create_server((address, 0)) as hub:
+        async with counting_proxy(tmp_path, status=200) as proxy:
+            await proxy.client().connect("hub", hub.getsockname()[1], handshake, routes=RouteTable(), timeout_s=60)
+            assert proxy.requests == requests
 
 
 @pytest.mark.parametrize("kind", [Failure.NOT_WEAVEMESH, Failure.WRONG_SECRET, Failure.LOST])

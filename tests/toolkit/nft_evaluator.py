@@ -56,6 +56,13 @@ def verdict(packet, *tables):
     return result
 
 
+def payload_after(packet, table, chain):
+    """Return the packet's payload as this chain leaves it."""
+    machine = _Machine(packet)
+    machine.run(table, chain)
+    return bytes(machine.headers[2][8:])
+
+
 def assert_verdicts(rows, *tables, addresses):
     """Check lines of the form `VERDICT IIF SOURCE > OIF DESTINATION [PROTOCOL/PORT] [FLAG] [FIELD=VALUE]`.
 

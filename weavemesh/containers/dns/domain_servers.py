@@ -2,9 +2,11 @@
 
 import asyncio
 import secrets
+import time
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
+from math import inf
 from typing import Final
 
 from dns.message import make_query
@@ -12,6 +14,7 @@ from dns.rdatatype import RdataType
 
 from weavemesh.base.problem import Problem
 from weavemesh.containers.dns import codes
+from weavemesh.containers.dns.resolvers import REMEMBERED_S
 from weavemesh.containers.dns.sockets import PORT
 from weavemesh.containers.dns.upstream import Reply, Upstream
 
@@ -25,8 +28,10 @@ class _Domain:
         self.servers, self.upstream = servers, Upstream(servers, (), port=PORT)
         self.failing: list[str] = []
         """The servers that failed the last health check."""
-        self.has_failed = False
-        """True if the last client query for this domain got no usable response."""
+        self.failed_at = -inf
+        """When a client's query got no usable response, unless a later one has got one."""
+        self.answered: bytes | None = None
+        """The last query of a client that got a usable response."""
 
 
 class DomainServers:
@@ -45,12 +50,16 @@ class DomainServers:
     def ask(self, name: str, query: bytes) -> asyncio.Future[Reply | None]:
         """Send a query to the servers of the domain `name`, as `Upstream.ask` does."""
         asked = self._domains[name].upstream.ask(query, deadline_s=DEADLINE_S)
-        asked.add_done_callback(partial(self._note, self._domains[name]))
+        asked.add_done_callback(partial(self._note, self._domains[name], query))
         return asked
 
-    def _note(self, domain: _Domain, asked: asyncio.Future[Reply | None]) -> None:
+    def _note(self, domain: _Domain, query: bytes, asked: asyncio.Future[Reply | None]) -> None:
         reply = None if asked.cancelled() else asked.result()
-        domain.has_failed = reply is None or not reply.is_final
+        if reply is not None and reply.is_final:
+            domain.failed_at, domain.answered = -inf, query
+            domain.failing = [server for server in domain.failing if server != reply.server]
+        else:
+            domain.failed_at = time.monotonic()
         if not domain.failing and (reply is None or not reply.is_final or reply.server != domain.servers[0]):
             self._test_due.set()
 
@@ -81,11 +90,17 @@ class DomainServers:
 
 async def _test(name: str, domain: _Domain) -> None:
     async def fails(server: str) -> bool:
+        upstream = Upstream([server], (), port=PORT)
         query = make_query(f"wm-test-{secrets.token_hex(4)}.{name}", RdataType.A)
-        reply = await Upstream([server], (), port=PORT).ask(query.to_wire()[2:], deadline_s=DEADLINE_S)
-        # Some routers refuse every unknown name. An error response to this test query therefore marks the server as
-        # failing only if real client queries fail too.
-        return reply is None or (domain.has_failed and not reply.is_final)
+        reply = await upstream.ask(query.to_wire()[2:], deadline_s=DEADLINE_S)
+        if reply is None or reply.is_final:
+            return reply is None
+        # Some routers refuse every unknown name, and AAAA queries for known ones. An error response therefore marks the
+        # server as failing only if clients' queries fail too, and so does one that has worked before.
+        if time.monotonic() > domain.failed_at + REMEMBERED_S:
+            return False
+        reply = await upstream.ask(domain.answered, deadline_s=DEADLINE_S) if domain.answered else None
+        return reply is None or not reply.is_final
 
     failures = await asyncio.gather(*map(fails, domain.servers))
     domain.failing = [server for server, has_failed in zip(domain.servers, failures, strict=True) if has_failed]

@@ -7,6 +7,7 @@ This module does no I/O.
 - The `sort` chain drops queries that only the agent can answer, so that their clients retry. A rule can match bytes
   only at a fixed offset, so there is one rule for each possible offset of a domain and for each length of a
   single-label name.
+- The `cookies` chain keeps the resolver from giving a client a DNS cookie (see `cookies`).
 - A remote resolver receives the remaining queries through destination NAT. These queries are tracked in a separate
   conntrack zone. Otherwise, a client's long-lived socket would stay pinned to whichever server, agent or resolver,
   received its first query.
@@ -21,6 +22,7 @@ from ipaddress import IPv4Address, IPv4Network
 from typing import Final
 
 from weavemesh.base.types import IPNetwork
+from weavemesh.containers.dns import cookies
 from weavemesh.containers.dns.sockets import PORT
 from weavemesh.containers.pods.model import GATEWAY_IPV4
 from weavemesh.linux.nftables import rules as nft
@@ -72,7 +74,7 @@ def table(
             (nft.rewrite(field, PORT, port), nft.SOCKET_TRANSPARENT_0, nft.rewrite(field, port, PORT), nft.ACCEPT)
         )
         absent.append((nft.rewrite(field, port, PORT),))
-    absent.append((nft.jump("sort"),))
+    absent += (nft.jump("sort"),), (nft.l4proto("udp"), nft.jump("cookies"))
     if resolver.is_loopback:
         chains = _to_loopback(resolver, pods)
     else:
@@ -83,7 +85,8 @@ def table(
     # Leave the query alone if an agent of release 0.1.0 is listening on port 53. Such an agent binds the gateway
     # address, whereas other name servers bind the wildcard address.
     older = Chain("older-agent", ((nft.SOCKET_WILDCARD_1, nft.RETURN), (nft.SOCKET_TRANSPARENT_0, nft.ACCEPT)))
-    return Table(NAME, (*first, older, *chains, *_sorting(domains, names, mesh)))
+    no_cookies = Chain("cookies", tuple(cookies.hiding_rules(datagram_bytes_max=_BYTES_MAX)))
+    return Table(NAME, (*first, older, no_cookies, *chains, *_sorting(domains, names, mesh)))
 
 
 def _to_elsewhere(resolver: IPv4Address) -> tuple[Chain, ...]:

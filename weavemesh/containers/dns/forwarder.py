@@ -29,7 +29,12 @@ from weavemesh.linux import resolv_conf
 
 CACHED_MAX: Final = 1000
 """Maximum number of cached responses."""
-CACHED_S_MAX: Final = 86400
+CACHED_S_MAX: Final = 30
+"""Maximum time to cache a response. A resolver's view can change while resolv.conf stays the same, as when a VPN
+connects, or a laptop moves to another network whose router has the same address.
+"""
+DOUBTFUL_S_MAX: Final = 5
+"""The same for negative responses and for those of a backup resolver, which are often due to an outage."""
 DEADLINE_S: Final = 9.0
 """Timeout for a forwarded query. glibc gives up after two attempts of 5 s each (resolv.conf(5))."""
 TEST_DEADLINE_S: Final = 4.5
@@ -87,7 +92,7 @@ class Forwarder:
     def cached(self, forwarded: bytes) -> Reply | None:
         """Return the unexpired reply to a query in the form of `PlainQuery.forwarded`, if there is one."""
         reply = self._cache.get(forwarded)
-        if reply is None or reply.layout is None or reply.age_s >= min(CACHED_S_MAX, reply.layout.lifetime_s):
+        if reply is None or reply.age_s >= _lifetime_s(reply):
             return None
         self._cache.move_to_end(forwarded)
         return reply
@@ -145,7 +150,7 @@ class Forwarder:
     def _note_health(self, state: State, name: str, asked: asyncio.Future[Reply | None]) -> None:
         # On a busy host, queries to a silent resolver are cancelled before they can time out.
         if asked.cancelled() or (reply := asked.result()) is None or not reply.is_final:
-            if not name.endswith(_TESTS):
+            if not name.endswith(_TESTS) and not _is_dispensable(None if asked.cancelled() else asked.result()):
                 state.failed_at = time.monotonic()
             # The failure may be specific to this name, so a health check decides.
             self._resolvers.test_due.set()
@@ -155,7 +160,7 @@ class Forwarder:
     def _remember(self, forwarded: bytes, asked: asyncio.Future[Reply | None]) -> None:
         if self._pending.get(forwarded) is asked:
             del self._pending[forwarded]
-            if not asked.cancelled() and (reply := asked.result()) and reply.layout and reply.layout.lifetime_s:
+            if not asked.cancelled() and (reply := asked.result()) and _lifetime_s(reply):
                 self._cache[forwarded] = reply
                 if len(self._cache) > CACHED_MAX:
                     self._cache.popitem(last=False)
@@ -176,6 +181,9 @@ class Forwarder:
         reply = await upstream.ask(make_query(name, RdataType.A).to_wire()[2:], deadline_s=TEST_DEADLINE_S)
         if reply is not None and reply.is_final:
             state.outcome = "answers"
+            if state is self._state:
+                self._resolvers.note_answer(reply.server)
+                state.needs_backup &= reply.is_from_backup
         else:
             state.outcome = "loop" if self._is_loop else "fails"
 
@@ -191,6 +199,24 @@ class Forwarder:
             self._state = state
             self._upstream = Upstream(state.servers, state.file.options, port=self._port)
         return state, self._upstream
+
+
+def _lifetime_s(reply: Reply) -> int:
+    """Return how long a reply may be cached."""
+    if reply.layout is None:
+        return 0
+    is_doubtful = reply.is_from_backup or reply.is_negative
+    return min(reply.layout.lifetime_s, DOUBTFUL_S_MAX if is_doubtful else CACHED_S_MAX)
+
+
+def _is_dispensable(error: Reply | None) -> bool:
+    """Return whether an error response is for a type that clients ask for beside A, so that their lookup can succeed.
+
+    dnsmasq without an upstream refuses these types for the names that it knows.
+    """
+    response = None if error is None else read_message(error.wire)
+    kinds = [question.rdtype for question in response.question] if response else []
+    return kinds in ([RdataType.AAAA], [RdataType.HTTPS])
 
 
 def _has_alias_loop(response: Message) -> bool:

@@ -18,7 +18,7 @@ from weavemesh.base.problem import Problem
 from weavemesh.base.types import IPAddress
 from weavemesh.containers.dns import codes
 from weavemesh.linux import resolv_conf
-from weavemesh.linux.resolv_conf import PATH, ResolvConf, has_route
+from weavemesh.linux.resolv_conf import PATH, RESOLVED_PATH, RESOLVED_STUBS, ResolvConf, has_route
 
 REMEMBERED_S: Final = 600.0
 """How long after a client's failed DNS query the host's resolvers may be reported as unresponsive. Without a recent
@@ -26,8 +26,6 @@ failure, nobody is assumed to need them.
 """
 DEFAULT: Final = ip_address("127.0.0.1")
 """The resolver that the C library uses if resolv.conf lists none."""
-RESOLVED_STUBS: Final = ("127.0.0.53", "127.0.0.54")
-_RESOLVED_PATH: Final = "/run/systemd/resolve/resolv.conf"
 _INTERNET: Final = ("203.0.113.1", "2001:db8::1")
 """Addresses reserved for documentation. Only a default route matches them, so they reveal whether the host has one."""
 
@@ -48,6 +46,8 @@ class State(Struct):
     """Monotonic time at which a client's query last failed, or None if none has failed."""
     answering: str | None = None
     """The resolver that responded most recently, or None if none has been recorded."""
+    needs_backup: bool = False
+    """True from a response of a later resolver until the first one has passed a health check."""
 
     @property
     def may_loop(self) -> bool:
@@ -123,12 +123,15 @@ class Resolvers:
         if server != self._state.answering and "rotate" not in self._state.file.options:
             self._state.answering = server
             self.changed.set()
+            if server != self._state.servers[0] and not self._state.needs_backup:
+                self._state.needs_backup = True
+                self.test_due.set()
 
     def behind_stub(self) -> tuple[str, ...] | None:
         """Return the upstream resolvers of systemd-resolved, or None if this host does not use systemd-resolved."""
         if not set(RESOLVED_STUBS).intersection(self.current().servers):
             return None
-        return tuple(str(server) for server in resolv_conf.read(_RESOLVED_PATH).servers if server not in self._own())
+        return tuple(str(server) for server in resolv_conf.read(RESOLVED_PATH).servers if server not in self._own())
 
     def fallback_resolver(self) -> IPv4Address | None:
         """Return the IPv4 resolver that receives containers' queries while no agent is running, or None if there is
@@ -139,7 +142,7 @@ class Resolvers:
         """
         state = self.current()
         for server in sorted(state.servers if state.file.servers else (), key=lambda server: server != state.answering):
-            addresses = resolv_conf.read(_RESOLVED_PATH).servers if server in RESOLVED_STUBS else ()
+            addresses = resolv_conf.read(RESOLVED_PATH).servers if server in RESOLVED_STUBS else ()
             for address in addresses or (ip_address(server),):
                 if address.version == 4 and address not in self._own():
                     return address

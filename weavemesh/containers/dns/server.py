@@ -28,7 +28,7 @@ from weavemesh.base import supervision
 from weavemesh.base.connection_limit import oldest_of_largest_user
 from weavemesh.base.types import IPAddress
 from weavemesh.base.unix_socket import accept_connection
-from weavemesh.containers.dns import cnames
+from weavemesh.containers.dns import cnames, cookies
 from weavemesh.containers.dns.client_queues import TASK_S, ClientQueues, socket_share
 from weavemesh.containers.dns.forwarder import Forwarder
 from weavemesh.containers.dns.other_hosts import OtherHosts
@@ -314,7 +314,7 @@ def _read(wire: bytes) -> Message | None:
 
 def _send(datagram: _Datagram, response: bytes) -> None:
     try:
-        datagram[2].sendto(response, datagram[1])
+        datagram[2].sendto(cookies.echoed(datagram[0], response), datagram[1])
     except OSError:
         # The client retries.
         return

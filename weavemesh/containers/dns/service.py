@@ -58,6 +58,8 @@ batches the many changes that occur when the host joins a mesh.
 """
 TEST_PAUSE_S: Final = 1.0
 """Minimum time between two health checks of the host's resolvers."""
+BACKUP_TEST_INTERVAL_S: Final = 30.0
+"""Interval between health checks while a backup resolver would get the queries if the agent stopped."""
 CATCH_UP_S, CATCH_UP_POLL_S = 4.0, 0.05
 """How long negative answers may wait after a start. glibc retries after 5 s."""
 
@@ -307,11 +309,12 @@ class DnsService(Service):
 
     async def _test_resolvers(self) -> None:
         """Run a health check of the resolvers in resolv.conf whenever one is scheduled, and periodically while they
-        fail.
+        fail or a backup stands in for the first.
         """
         while True:
+            idle_s = BACKUP_TEST_INTERVAL_S if self._resolvers.current().needs_backup else None
             with suppress(TimeoutError):
-                async with asyncio.timeout(CHECK_INTERVAL_S if self._resolver_problem() else None):
+                async with asyncio.timeout(CHECK_INTERVAL_S if self._resolver_problem() else idle_s):
                     await self._resolvers.test_due.wait()
             if self._served:
                 await self._forwarder.test()

@@ -39,10 +39,17 @@ class Reply(NamedTuple):
     layout: Layout | None
     """None if the response is unusual."""
     received_at: float
+    is_from_backup: bool = False
+    """True unless the resolver is the first one listed. A later one may not know the names of the first."""
 
     @property
     def age_s(self) -> int:
         return int(time.monotonic() - self.received_at)
+
+    @property
+    def is_negative(self) -> bool:
+        """True if the answer section has nothing but CNAME records. Only valid with a layout."""
+        return self.layout is not None and int.from_bytes(self.wire[6:8]) == len(self.layout.aliases)
 
     @property
     def is_final(self) -> bool:
@@ -167,7 +174,7 @@ class _Exchange:
             if response is None or (query := read_message(self._query)) is None or not query.is_response(response):
                 return None
         self._upstream.silent_at.pop(server, None)
-        return Reply(server, wire, layout, time.monotonic())
+        return Reply(server, wire, layout, time.monotonic(), server != self._upstream.servers[0])
 
     def _ended(self, reply: Reply | None) -> None:
         self._reply, self._waiting = reply or self._reply, self._waiting - 1

@@ -520,6 +520,12 @@ def rewrite(field: Field, old: int, new: int) -> Part:
     return *match(field, old), expr.constant(new.to_bytes(_LOCATIONS[field].size)), _write(field)
 
 
+def rewrite_carried(offset: int, old: bytes, new: bytes) -> Part:
+    """Replace the content that `carried` matches. No checksum is updated, so both must have the same sum."""
+    where = {"SREG": expr.REGISTER, "BASE": 2, "OFFSET": offset, "LEN": len(new)}
+    return *carried(offset, old), expr.constant(new), Expression("payload", where)
+
+
 def move(field: Field, old: IPv4Network, new: IPv4Network) -> Part:
     """Translate an address field from the network `old` to the network `new`, keeping its host bits."""
     bits = {"MASK": expr.data(old.hostmask.packed), "XOR": expr.data(new[0].packed)}

@@ -11,9 +11,11 @@ import dns.rrset
 import pytest
 from dns.message import from_wire, make_query, make_response
 
+from weavemesh.containers.dns import domain_servers
 from weavemesh.containers.dns.forwarder import Forwarder
 from weavemesh.containers.dns.resolvers import Resolvers
 from weavemesh.containers.dns.signed import SignedDns
+from weavemesh.containers.dns.upstream import Reply
 
 FIRST, SECOND, CLOSED = "127.0.0.2", "127.0.0.3", "127.0.0.4"
 ADDRESS = "example.com. 300 IN A 192.0.2.80"
@@ -34,6 +36,10 @@ def reply(query, *answer, rcode=dns.rcode.NOERROR, authority=(), additional=(), 
 
 def answers(query):
     return reply(query, ADDRESS)
+
+
+def refuses(query):
+    return reply(query, rcode=dns.rcode.REFUSED)
 
 
 class Resolver(asyncio.DatagramProtocol):
@@ -193,6 +199,76 @@ def test_response_is_cached_only_if_it_says_for_how_long(tmp_path, rcode, answer
         assert len(harness.first.asked) == queries
 
     run_scenario(tmp_path, scenario, lambda query: reply(query, *answer, rcode=rcode, authority=authority))
+
+
+SOA = ". 86400 IN SOA a. b. 1 1 1 1 86400"
+
+
+@pytest.mark.parametrize(
+    ("respond", "servers", "lifetime_s"),
+    [
+        (answers, (FIRST,), 30),
+        (answers, (CLOSED, FIRST), 5),
+        (lambda query: reply(query, rcode=dns.rcode.NXDOMAIN, authority=[SOA]), (FIRST,), 5),
+        (lambda query: reply(query, "example.com. 300 IN CNAME example.org.", authority=[SOA]), (FIRST,), 5),
+    ],
+)
+def test_response_that_may_be_due_to_an_outage_is_soon_forgotten(tmp_path, monkeypatch, respond, servers, lifetime_s):
+    async def scenario(harness):
+        for age_s, queries in ((0, 1), (lifetime_s - 1, 1), (lifetime_s, 2)):
+            monkeypatch.setattr(Reply, "age_s", age_s)
+            await harness.ask()
+            assert len(harness.first.asked) == queries
+
+    run_scenario(tmp_path, scenario, respond, servers=servers)
+
+
+def test_first_resolver_is_the_fallback_again_once_it_passes_a_health_check(tmp_path):
+    async def scenario(harness):
+        resolvers = harness.forwarder._resolvers
+        await harness.ask()
+        assert str(resolvers.fallback_resolver()) == SECOND and resolvers.current().needs_backup
+        harness.first.respond = answers
+        harness.forwarder._upstream._head_start_s = 600
+        await harness.forwarder.test()
+        assert str(resolvers.fallback_resolver()) == FIRST and not resolvers.current().needs_backup
+
+    run_scenario(tmp_path, scenario, refuses, servers=(FIRST, SECOND))
+
+
+def knows_one_address(query):
+    """Respond as dnsmasq does without an upstream."""
+    return answers(query) if query.question[0].to_text() == "example.com. IN A" else refuses(query)
+
+
+def test_refusal_of_aaaa_is_no_failure_of_the_hosts_resolver(tmp_path):
+    async def scenario(harness):
+        for kind in ("A", "AAAA", "HTTPS"):
+            await harness.ask(kind=kind)
+        await harness.forwarder.test()
+        state = harness.forwarder._resolvers.current()
+        assert state.problem() is None
+        await harness.ask("example.org")
+        assert state.problem().code == "resolver-silent"
+
+    run_scenario(tmp_path, scenario, knows_one_address)
+
+
+def test_server_of_a_domain_is_reported_only_if_it_refuses_what_has_worked(tmp_path):
+    async def scenario(harness):
+        async def is_reported(*query):
+            await harness.ask(*query)
+            await domain_servers._test("example.com", domains._domains["example.com"])
+            return bool([*domains.problems()])
+
+        domains = harness.forwarder.domains
+        harness.forwarder.set_signed(SignedDns(resolvers={"example.com": (f"{FIRST}:{harness.port}",)}))
+        for query in (("example.com", "A"), ("example.com", "AAAA"), ("typo.example.com", "A")):
+            assert not await is_reported(*query)
+        harness.first.respond = refuses
+        assert await is_reported("www.example.com")
+
+    run_scenario(tmp_path, scenario, knows_one_address)
 
 
 def test_other_resolvers_are_asked_again(tmp_path):

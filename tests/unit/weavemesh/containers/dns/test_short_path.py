@@ -122,7 +122,7 @@ def test_ttls_count_down_and_expire(tmp_path, monkeypatch):
     clock = stop_clock(monkeypatch)
 
     async def scenario(client):
-        for passed_s, ttl_s in ((0, 300), (0.5, 300), (0.4, 300), (0.2, 299), (298, 1), (1, 300)):
+        for passed_s, ttl_s in ((0, 300), (0.5, 300), (0.4, 300), (0.2, 299), (28, 271), (1, 300)):
             clock.now += passed_s
             assert (await client.ask("example.com")).answer[0].ttl == ttl_s
 

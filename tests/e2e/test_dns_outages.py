@@ -1,7 +1,7 @@
 """A resolver or an agent that was away leaves no trace in what containers resolve, and `status` blames no bystander."""
 
+import re
 import socket
-import subprocess
 import threading
 from contextlib import contextmanager, suppress
 
@@ -12,21 +12,14 @@ import pytest
 
 from tests.toolkit.agent import codes_of, share_secret, wait_for_code, wait_until_well
 from tests.toolkit.changing_dns import set_resolvers
-from tests.toolkit.lab import running, wait_until
+from tests.toolkit.lab import wait_until
 from tests.toolkit.name_server import dnsmasq
-from tests.toolkit.skips import require
 
 pytestmark = [pytest.mark.long, pytest.mark.timeout(600)]
 
 AGENT, LAN, PUBLIC, NAS = "169.254.1.1", "192.0.2.2", "192.0.2.3", "192.168.1.9"
 ROUTER = (f"--address=/nas.home.lan/{NAS}",)
 """Options with which dnsmasq refuses AAAA queries for this name, and all queries for other names."""
-C_ARES = """
-const resolver = new (require("dns").Resolver)({timeout: 2000, tries: 3});
-resolver.setServers([process.argv[1]]);
-require("readline").createInterface({input: process.stdin}).on("line", (name) =>
-    resolver.resolve4(name, (error, addresses) => console.log(error ? error.code : addresses[0])));
-"""
 
 
 @pytest.fixture
@@ -85,36 +78,25 @@ def test_name_of_the_lan_resolves_again_when_its_resolver_is_back(site):
             wait_until(lambda: LAN in fallback_rules(host), what="rules for the first resolver")
 
 
-def test_c_ares_accepts_responses_after_a_restart_of_the_agent(site):
-    require("node")
+def test_client_never_loses_a_cookie_in_a_restart_of_the_agent(site):
+    """Once c-ares has a cookie, it drops responses without one."""
     host, pod, _, public = site
     set_resolvers(host, PUBLIC)
-    command = pod.command("node", "-e", C_ARES, AGENT)
-    node = subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True)
-
-    def look_up(name):
-        print(name, file=node.stdin, flush=True)
-        return node.stdout.readline().strip()
-
-    with public_resolver(public), node, running(node):
-        dig(pod, "example.com")
+    with public_resolver(public):
+        assert "(good)" in host.run("dig", "+cookie", "example.com").stdout
+        assert "COOKIE" not in dig(pod, "+cookie", "example.com")
         wait_until(lambda: PUBLIC in fallback_rules(host), what="rules for the resolver")
         host.weavemesh("stop")
-        assert look_up("one.example.com") == "192.0.2.80"
-        assert "COOKIE" not in dig(pod, "example.com")
-        host.weavemesh("up")
-        assert look_up("two.example.com") == "192.0.2.80"
+        for name in ("a.example.com", "ab.example.com"):
+            response = dig(pod, "+cookie", name)
+            assert "192.0.2.80" in response and "COOKIE" not in response
 
         # The rules of release 0.5.0 let a client get a cookie.
-        host.weavemesh("stop")
         host.nft("flush chain inet weavemesh-fallback cookies")
-        node.stdin.close()
-    node = subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True)
-    with public_resolver(public), node, running(node):
-        assert look_up("three.example.com") == "192.0.2.80"
+        (cookie,) = re.findall(r"COOKIE: (\w+)", dig(pod, "+cookie", "example.com"))
         host.weavemesh("up")
-        assert look_up("four.example.com") == "192.0.2.80"
-        assert look_up("web.mesh.internal").startswith("10.")
+        for name in ("example.com", "web.mesh.internal"):
+            assert f"COOKIE: {cookie} (good)" in dig(pod, f"+cookie={cookie}", name)
 
 
 def test_resolver_that_refuses_only_some_queries_is_no_problem(site):

@@ -77,6 +77,8 @@ def redeem(invitation: Invitation, *, run_dir: Path, proxy: ProxyClient | None =
     default_remedy = (
         "check its agent, its firewall and both clocks, or name its address with `weavemesh invite --endpoint`"
     )
+    if all(isinstance(error, LinkFailed) and error.kind is Failure.DNS for error in failures.values()):
+        default_remedy = "check this host's name servers, or give an address to `weavemesh invite --endpoint`"
     default_remedy += "; if only an HTTP proxy leads out, add --proxy" if proxy is None else ""
     raise UserError(
         f"the inviting host cannot be reached ({reasons})",

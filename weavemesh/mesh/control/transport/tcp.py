@@ -11,6 +11,8 @@ from contextlib import ExitStack, suppress
 from math import inf
 from typing import Final, TypeVar, cast
 
+from weavemesh.base import node_remedies
+from weavemesh.base.own_pod import with_node_note
 from weavemesh.linux import name_lookup, resolv_conf
 from weavemesh.linux.name_lookup import Address
 from weavemesh.mesh.control.transport.failure import Failure, LinkFailed
@@ -125,15 +127,14 @@ def _lookup_failure(error: OSError, routes: RouteTable) -> LinkFailed:
     behind = {server: routes.tunnelled(server) for server in resolv_conf.upstream_servers()}
     for server, route in behind.items():
         if route is not None and all(behind.values()):
-            return LinkFailed(
-                f"the name server {server} does not answer, which is itself behind the route to {route.network}",
-                Failure.DNS,
-                remedy=f"add a name server outside that network to {resolv_conf.PATH}, or run `weavemesh connect "
-                "ADDRESS` with the current address of a host",
+            sentence = f"the name server {server}, which is behind the route to {route.network}, does not answer"
+            remedy = (
+                f"add a name server outside that network to {resolv_conf.PATH}, or run `weavemesh connect ADDRESS` "
+                "with the current address of a host"
             )
-    return LinkFailed(
-        "the name server does not answer", Failure.DNS, remedy=f"check the name servers in {resolv_conf.PATH}"
-    )
+            return LinkFailed(sentence, Failure.DNS, remedy=with_node_note(remedy, node_remedies.TARGETS))
+    remedy = f"check the name, and that the name servers in {resolv_conf.PATH} work"
+    return LinkFailed("the name server does not answer", Failure.DNS, remedy=remedy)
 
 
 def is_ip_address(host: str) -> bool:

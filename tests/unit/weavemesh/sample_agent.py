@@ -17,6 +17,7 @@ from tests.unit.weavemesh.sample_pool import UNIVERSE, Disk, open_pool, running
 from weavemesh.access.routes.decision import HostNetworks, HostRoute
 from weavemesh.agent.agent import build_services
 from weavemesh.base.private_file import unwritable
+from weavemesh.base.service import Service
 from weavemesh.base.types import HOST_IDENT
 from weavemesh.credentials.accepted_secrets import AcceptedSecrets
 from weavemesh.credentials.cluster_secret import ClusterSecret
@@ -137,7 +138,7 @@ async def running_agent(path, *, tables=(), **config):
             host.peers.set_ranges({host.identity.name: (ip_network("10.32.0.0/25"),)})
             tunnels = SimpleNamespace(settle=returning(), kernel=SimpleNamespace(bridges=returning(())))
             services, *_ = build_services(
-                Mock(host=host, services=[], tunnels=tunnels, guests=agent.guests), on_ready=id
+                Mock(host=host, services=[], tunnels=tunnels, guests=agent.guests, transit=Service()), on_ready=id
             )
             agent.services = {type(service).__name__: service for service in services}
             async with asyncio.timeout(60), running(pool), asyncio.TaskGroup() as group:

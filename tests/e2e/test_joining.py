@@ -101,6 +101,7 @@ def test_a_host_joins_after_its_secret_was_corrected(pair):
     refused = other.weavemesh("up", "192.0.2.1", check=False)
     assert "different cluster secret" in refused.stderr and "`weavemesh help wrong-secret`" in refused.stderr
     assert refused.returncode == 1 and leftovers(other) == []
+    assert "weavemesh" not in other.nft("list tables")
     other.write_file(SECRET_FILE, one.run("cat", SECRET_FILE).stdout)
     assert "kept" not in other.weavemesh("up", "192.0.2.1").stderr
     assert ring(one) == ring(other)

@@ -24,6 +24,7 @@ pytestmark = [pytest.mark.root, pytest.mark.timeout(600)]
 STATE = "/var/lib/weavemesh"
 EQUAL_ROUTE = ("blackhole", "10.32.0.0/12", "metric", "4278198272")
 """Has the destination and the metric of the agent's `unreachable` route."""
+DB_POLICY = "policies: {db: {for: app=db, in: [{from: app=web}]}}"
 
 
 @contextmanager
@@ -55,6 +56,23 @@ def test_a_member_starts_without_its_guard_but_attaches_no_container(pair):
     wait_until_well(one)
     pod.add()
     assert one.run("ss", "-Hltn", "sport = :6782").stdout
+
+
+@pytest.mark.long
+def test_a_container_that_a_policy_selects_stays_disconnected_while_the_kernel_refuses_the_rules(pair):
+    one, _ = pair
+    one.weavemesh("up")
+    (_, (address, _)), (web, _) = one.add_container("db"), one.add_container("web")
+    one.apply_policy(DB_POLICY)
+    one.weavemesh("down")
+    one.add_netns("db2")
+    with owned_table(one, "weavemesh-policy-a"):
+        one.weavemesh("up", "--wait=120", timeout_s=180)
+        wait_for_code(one, "nftables-failed")
+        assert "not enforced" in one.weavemesh("attach", "db2", "--label=app=db", check=False).stderr
+        assert not web.answers(address.partition("/")[0], seconds=1)
+    wait_until(lambda: web.answers(address.partition("/")[0], seconds=1), what="db to be connected again")
+    wait_until_well(one)
 
 
 @pytest.mark.long

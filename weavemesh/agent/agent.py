@@ -4,7 +4,7 @@ import asyncio
 import signal
 import sys
 from collections.abc import Callable, Sequence
-from contextlib import AsyncExitStack
+from contextlib import AsyncExitStack, suppress
 from logging import INFO
 
 from weavemesh import __version__
@@ -16,6 +16,7 @@ from weavemesh.access.nodes.reachability import ReachabilityCheck
 from weavemesh.access.nodes.service import NodeService
 from weavemesh.access.routes.gateways import Gateways
 from weavemesh.access.routes.service import RouteService
+from weavemesh.agent import cleanup
 from weavemesh.agent.assembly import Assembly, assemble
 from weavemesh.agent.health import HealthService
 from weavemesh.agent.leftovers import Leftovers
@@ -27,6 +28,7 @@ from weavemesh.agent.start_obstacles import StartObstacles
 from weavemesh.api.agent_process import SOCKET_NAME
 from weavemesh.api.server import ApiServer
 from weavemesh.base import logs, supervision
+from weavemesh.base.errors import UserError
 from weavemesh.base.logs import Event, log
 from weavemesh.base.open_files import allow_open_files
 from weavemesh.base.problem import Problem
@@ -90,7 +92,16 @@ async def run_agent(config: AgentConfig, *, on_ready: Callable[[str], None]) -> 
         log(INFO, Event.AGENT_STARTED, peer=host.identity.name, datapath=host.mesh.own.datapath, version=__version__)
         for number in (signal.SIGTERM, signal.SIGINT):
             loop.add_signal_handler(number, process.stopped.set)
-        await run_services(services, until=process.stopped, may_refuse=lifecycle.may_refuse)
+        is_untouched = not mesh.is_member and config.node is None and await cleanup.is_untouched()
+        try:
+            await run_services(services, until=process.stopped, may_refuse=lifecycle.may_refuse)
+        except Exception:
+            # A new host learns of a wrong secret only after its guard is installed, and nobody would run `down` then.
+            if is_untouched and lifecycle.may_refuse():
+                with suppress(UserError):
+                    await cleanup.remove_everything(config.interface, keep_pods=True)
+                    await asyncio.to_thread(cleanup.restore_settings, config.run_dir)
+            raise
     log(INFO, Event.AGENT_STOPPED)
 
 

@@ -25,6 +25,7 @@ from weavemesh.linux.interface_names import DEVICES_INTERFACE, POD_LINK
 from weavemesh.linux.netlink import rtnetlink
 from weavemesh.linux.netlink.rtnetlink import Link, RouteSocket
 from weavemesh.linux.nftables import ruleset
+from weavemesh.linux.nftables.rules import PREFIX
 from weavemesh.linux.wireguard.device import DeviceError
 from weavemesh.linux.wireguard.userspace import Userspace
 from weavemesh.mesh.peers.routes import NODE_MARK, NODE_TABLE
@@ -52,6 +53,17 @@ async def remove_everything(interface: str = "wm0", *, keep_pods: bool = False) 
         return removed + [f"removed the nftables table {name}" for name in tables]
     except (OSError, DeviceError) as error:
         raise cleanup_error("removing the network", error) from error
+
+
+async def is_untouched() -> bool:
+    """Return whether this network namespace certainly has none of weavemesh's tables, routes and pods."""
+    try:
+        tables = await asyncio.to_thread(ruleset.tables)
+        routes = await rtnetlink.in_thread(lambda netlink: netlink.routes())
+        pods = await pods_left()
+    except (OSError, UserError):
+        return False
+    return not (routes or pods or any(name.startswith(PREFIX) for name in tables))
 
 
 async def remove_tunnel_device(interface: str) -> list[str]:

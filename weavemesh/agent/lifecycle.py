@@ -119,8 +119,7 @@ class Lifecycle(Service):
                 ring=self._merge.membership,
             )
             async with asyncio.TaskGroup() as group:
-                probe = partial(self._probe, address)
-                probing = group.create_task(supervision.supervise(probe, may_refuse=self.may_refuse))
+                probing = group.create_task(supervision.supervise(partial(self._probe, address)))
                 await self._become_ready(address)
                 # If the address is lost, the loop starts over and gets a new address.
                 await self._wait_for_lost_address(address)

@@ -10,7 +10,7 @@ from tests.toolkit.lab import wait_until
 from tests.toolkit.leaks import COUNTING, PORT, leaked, leaves
 from tests.toolkit.mesh_file import found_mesh, invite
 from tests.toolkit.office import PRINTER
-from tests.toolkit.remedies import follow_remedy
+from tests.toolkit.remedies import follow_remedy, run_remedy
 from tests.toolkit.systemd import OPTIONS_FILE, shown, systemd_machine
 
 pytestmark = [pytest.mark.root, pytest.mark.timeout(600)]
@@ -97,8 +97,7 @@ def test_enable_adds_the_guard_to_the_unit_of_an_earlier_release(boot):
     with boot(
         "rm $units/weavemesh-guard.service; sed -i 's/ weavemesh-guard.service//' $units/weavemesh.service"
     ) as host:
-        assert "up --enable" in notes_of(host)
-        host.weavemesh("up", "--enable")
+        run_remedy(host, notes_of(host), choose="up --enable")
         wait_until(lambda: "guard" not in notes_of(host), what="the end of the note")
         assert "weavemesh-guard.service" in shown(host, "Wants")
         host.run("systemctl", "restart", "weavemesh-guard")

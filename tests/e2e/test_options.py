@@ -33,6 +33,7 @@ OTHERS = Options(
     no_dns=True,
     no_masquerade=True,
     no_kubelet_forwarding=True,
+    node_network=("172.21.0.0/16",),
     cluster_name="east",
     policy="observe",
     policy_from=("boss",),

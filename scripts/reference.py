@@ -93,6 +93,7 @@ is wrong on standard error:
 | a comment after a value | It is ignored, except after a secret or password, of which it is a part. | no |
 | `export`, CRLF, a byte order mark, UTF-16 | They are accepted. | no |
 | `$NAME` or `$(command)` | It is not expanded. | no |
+| a relative path | It depends on the working directory, which is `/` for the service. | if the file is not found |
 
 `set` replaces a value in place, keeps all comments and other lines, and writes UTF-8. While the file has an invalid
 value, `set` accepts only changes that repair one.

@@ -67,7 +67,7 @@ def test_a_lost_secret_or_proxy_password_is_a_problem_until_it_is_back(lab):
         ):
             host.run(*damage.split())
             (problem,) = host.status()["problems"]
-            assert path in problem["sentence"]
+            assert path in problem["sentence"] and "--init" not in problem["remedy"]
             host.run(*repair.split())
             wait_until_well(host)
 
@@ -127,3 +127,4 @@ def test_a_file_that_the_sandbox_hides_is_refused():
                 assert refused.returncode == 2 and "sandbox hides /etc/hidden" in refused.stderr, (command, words)
             host.weavemesh("up", "--enable")
             host.weavemesh("stop")
+        assert "sandbox hides" in host.weavemesh("up", "--state-dir=/etc/hidden/state", check=False).stderr

@@ -79,7 +79,7 @@ class NextStartCheck(service.Service):
         fatal = await self._fatal_problems(launch)
         emptied = await asyncio.to_thread(emptied_file.problem, self._config.state_dir)
         of_file = await asyncio.to_thread(self._file_problems, running)
-        if fatal or emptied:
+        if fatal or emptied or self._mesh.secrets.problem:
             # The remedy of a change is a restart, which would now do harm.
             of_file = [problem for problem in of_file if problem.code != codes.OPTIONS_CHANGED.name]
         return [*fatal, *filter(None, [emptied]), *of_file, *self._unknown_variables]
@@ -144,7 +144,8 @@ class NextStartCheck(service.Service):
         return obstacle.path is not None and obstacle.path == self._mesh.secrets.file and problem is not None
 
     def _plan(self, launch: Launch) -> PlannedStart:
-        sandbox = self._service.sandbox if self._service else None
+        # The operator may have mounted more into a container. Reading the files there shows what it can see.
+        sandbox = self._service.sandbox if self._service and not systemd_service.is_container(os.environ) else None
         config = self._config
         return PlannedStart(self._sources(launch), state_dir=config.state_dir, run_dir=config.run_dir, sandbox=sandbox)
 

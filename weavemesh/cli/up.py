@@ -387,6 +387,10 @@ def _start_service(start: _Start, written: Options, service: Service) -> Result:
     state = service.folder("state") or start.state_dir
     if start.given_state_dir and state != start.state_dir:
         raise UserError(f"{service.unit.name} has the state directory {state}", remedy="leave out --state-dir")
+    if hidden := service.sandbox.hides(state):
+        # With a private /tmp, the service would even start, but as a new host each time.
+        sentence = f"the service cannot use the state directory {state}, because its sandbox hides {hidden}"
+        raise UserError(sentence, remedy=f"move it to {DEFAULT_STATE_DIR}, and name that with --state-dir")
     start.given_state_dir = str(state)
     planned = start.plan(replace(start.stored(), request=written.only(KEPT)), service)
     _refuse_lost_options(written, planned, service)
@@ -463,10 +467,13 @@ def _run_as_service(start: _Start, arguments: Options) -> None:
     request = systemd_service.start_request(run)
     start.no_resume |= request.no_resume
     start.given_state_dir = start.given_state_dir or request.state_dir
+    # The agent will leave the unit's working directory.
+    paths = well_formed(os.environ).only(("secret_file", "proxy_password_file"))
+    environment = {**os.environ, **paths.with_absolute_paths().variables()}
     is_configured = False
     try:
         sources = replace(
-            start.stored(), service_command=arguments, service_environment=dict(os.environ), request=request.options
+            start.stored(), service_command=arguments, service_environment=environment, request=request.options
         )
         config = _configure(start, start.plan(sources), is_service=True)
         if ENVIRONMENT not in os.environ and not os.path.exists(config.secret_file):

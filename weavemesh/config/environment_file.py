@@ -127,6 +127,8 @@ def _wrong_syntax(match: re.Match[str]) -> Iterator[tuple[str, str, bool]]:
         yield "ends with a comment, which weavemesh ignores but systemd does not", "give it a line of its own", True
     elif is_secret and _COMMENT.search(plain):
         yield "contains a #, which is part of the secret", "if it begins a comment, give that a line of its own", True
+    if match["name"].endswith(("_FILE", "_DIR")) and _value(match)[:1] not in ("", "/"):
+        yield "has a relative path, which depends on the working directory", "write the absolute path", True
     if not is_secret and re.search(r"(?<!\\)[$`]", (match["double"] or "") + plain):
         yield "contains $ or `, which is not expanded", "write the value itself", True
 

@@ -40,7 +40,6 @@ class Sandbox(Struct, frozen=True, kw_only=True):
         writable = ["/"]
         if settings.get("ProtectSystem") == "strict":
             writable = [*paths("ReadWritePaths"), *destinations("BindPaths"), "/dev"]
-            writable += set(_TEMPORARY).intersection(hidden)
             writable += (f"/var/lib/{name}" for name in paths("StateDirectory"))
             writable += (f"/run/{name}" for name in paths("RuntimeDirectory"))
         mounted = (*destinations("BindPaths"), *destinations("BindReadOnlyPaths"))
@@ -56,8 +55,11 @@ class Sandbox(Struct, frozen=True, kw_only=True):
         return None
 
     def can_write(self, path: Path) -> bool:
+        """Return whether the service can write to the host's directory `path`. A private /tmp does not count."""
         real = Path(os.path.realpath(path))
-        return any(real.is_relative_to(os.path.realpath(directory)) for directory in self.writable)
+        return not self.hides(path) and any(
+            real.is_relative_to(os.path.realpath(directory)) for directory in self.writable
+        )
 
 
 STANDARD: Final = Sandbox(hidden=(*_HOMES, *_TEMPORARY))

@@ -1,5 +1,6 @@
 """Finds what would stop a start with the resolved options, and names the source of each wrong value."""
 
+import os
 import shlex
 from collections.abc import Iterator
 from contextlib import suppress
@@ -21,7 +22,7 @@ from weavemesh.config.proxy import PASSWORD_VARIABLE
 from weavemesh.config.resolution import Resolved, Source, Sources, resolve
 from weavemesh.config.sandbox import Sandbox
 from weavemesh.credentials.cluster_secret import ENVIRONMENT as SECRET_VARIABLE
-from weavemesh.credentials.cluster_secret import ClusterSecret
+from weavemesh.credentials.cluster_secret import RESTORE_REMEDY, ClusterSecret
 
 _DEPEND_ON_RANGE: Final = ("ipalloc_default_subnet", "route", "node_network")
 """Options that are valid only in relation to the range, and cannot be judged while the range is wrong."""
@@ -86,7 +87,7 @@ class PlannedStart:
             for obstacle in self.invalid_values(ranges)
             if not (conflicts and obstacle.option in _DEPEND_ON_RANGE)
         ]
-        return [*conflicts, *invalid, *(self.hidden_files() or (self.unusable_files() if ranges else ()))]
+        return [*conflicts, *invalid, *(self.hidden_files() or (self._lost_files() if ranges else ()))]
 
     def invalid_values(self, ranges: MeshRanges | None = None) -> list[Obstacle]:
         return [self.blame(error, ranges) for error in self._invalid.values()]
@@ -136,13 +137,21 @@ class PlannedStart:
                 config.proxy.password(dict(self._environment))
         except UserError as error:
             errors["proxy_password_file"] = error
-        for name, failure in errors.items():
+        paths = {} if SECRET_VARIABLE in self._environment else {"secret_file": config.secret_file}
+        return [Obstacle(name, failure.sentence, failure, paths.get(name)) for name, failure in errors.items()]
+
+    def _lost_files(self) -> list[Obstacle]:
+        """Return the unusable files of a member, with remedies that keep it in its mesh."""
+        obstacles = self.unusable_files()
+        for obstacle in obstacles:
+            name, remedy = obstacle.option, obstacle.error.remedy
             is_changed = getattr(self.resolved.options, name) != getattr(self._worked, name)
             if is_changed and self.sources.last and self.resolved.source(name) is Source.OPTIONS_FILE:
                 remedy = f"correct {self._place(name)}, or run `{self._repair(name)}`"
-                failure.problem = replace(failure.problem, remedy=remedy)
-        paths = {} if SECRET_VARIABLE in self._environment else {"secret_file": config.secret_file}
-        return [Obstacle(name, failure.sentence, failure, paths.get(name)) for name, failure in errors.items()]
+            elif obstacle.path is not None and not os.path.lexists(obstacle.path):
+                remedy = RESTORE_REMEDY
+            obstacle.error.problem = replace(obstacle.error.problem, remedy=remedy)
+        return obstacles
 
     def _check_values(self) -> AgentConfig:
         """Record each invalid value, and return the configuration in which these options have their defaults."""

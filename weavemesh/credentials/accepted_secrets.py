@@ -33,7 +33,7 @@ from weavemesh.base.logs import Event, log
 from weavemesh.base.private_file import unwritable
 from weavemesh.base.problem import Problem
 from weavemesh.credentials.certificates import LeafIssuer, MembershipAuthority
-from weavemesh.credentials.cluster_secret import DEFAULT_FILE, ENVIRONMENT, NEXT, ClusterSecret
+from weavemesh.credentials.cluster_secret import DEFAULT_FILE, ENVIRONMENT, NEXT, RESTORE_REMEDY, ClusterSecret
 from weavemesh.credentials.codes import SECRET_UNUSABLE
 from weavemesh.credentials.identity import Identity
 
@@ -292,7 +292,9 @@ def _read_once(path: Path, *, force: bool) -> tuple[ClusterSecret, ...]:
             try:
                 secret = ClusterSecret.load(file, environment={}, force=force)
             except UserError as error:
-                raise UserError(f"{file} cannot be used: {error.sentence}", remedy=error.remedy) from error
+                # The usual advice to create a secret would cut this member off from its mesh.
+                remedy = error.remedy if os.path.lexists(file) else RESTORE_REMEDY
+                raise UserError(f"{file} cannot be used: {error.sentence}", remedy=remedy) from error
             if secret not in secrets:
                 secrets.append(secret)
     return tuple(secrets)

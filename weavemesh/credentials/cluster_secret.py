@@ -31,6 +31,8 @@ DEFAULT_FILE: Final = Path("/etc/weavemesh/secret")
 NEXT: Final = ".next"
 """Suffix appended to the name of the secret file to get the file that holds the new secret during a rotation."""
 ENVIRONMENT: Final = "WEAVEMESH_SECRET"
+RESTORE_REMEDY: Final = "restore it, or copy it from another host of the mesh, before the agent is restarted"
+"""The remedy for a member whose secret file is missing."""
 
 PREFIX: Final = "wm1-"
 RANDOM_BYTES: Final = 32

@@ -69,6 +69,7 @@ def set_up(steps: Steps, start: PlannedStart, *, service: Service | None, is_run
         # The systemd service does not inherit this command's environment. Check that the proxy password is available
         # with the service's environment.
         config.proxy.password(dict(service.environment if service else options_file.variables()))
+    emptied_file.forget(state_dir, steps.unset)
     if steps.unset:
         _unset(steps.unset, state_dir=state_dir, uses_file=uses_file)
     if steps.invitation is not None:
@@ -89,7 +90,6 @@ def set_up(steps: Steps, start: PlannedStart, *, service: Service | None, is_run
 def _unset(names: Collection[str], *, state_dir: Path, uses_file: bool) -> None:
     invited = invited_options(state_dir)
     save_invited(state_dir, invited.only(invited.given().keys() - names))
-    emptied_file.forget(state_dir, names)
     if uses_file and any(variable(name) in options_file.variables() for name in names):
         options_file.update(Options(), unset=names)
 

@@ -106,6 +106,7 @@ def test_a_nickname_has_no_comment(line, nickname):
         ("WEAVEMESH_MTU=1300 # hidden", "ends with a comment", False),
         ("WEAVEMESH_SECRET=hidden # note", "part of the secret", False),
         ("WEAVEMESH_NICKNAME=$(hidden)", "not expanded", False),
+        ("WEAVEMESH_SECRET_FILE=~/hidden", "relative path", False),
         ("WEAVEMESH_MTU=1300\r\n", "CRLF", False),
     ],
 )

@@ -165,10 +165,9 @@ class PlannedStart:
             try:
                 return check(options, state_dir=self.state_dir, run_dir=self.run_dir, environment=self._environment)
             except InvalidOption as error:
-                self._invalid.setdefault(error.option, error)
-                rest = options.without([error.option])
-                # Of the defaults, only the host name can be invalid.
-                options = replace(options, nickname="invalid") if rest == options else rest
+                assert error.option in options.given(), "all defaults are valid"
+                self._invalid[error.option] = error
+                options = options.without([error.option])
 
     def _needed_files(self) -> Iterator[tuple[str, Path]]:
         if SECRET_VARIABLE not in self._environment:

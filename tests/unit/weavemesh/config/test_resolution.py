@@ -91,8 +91,3 @@ def test_all_invalid_values_are_found_and_none_shows_a_secret():
     obstacles = planned(file=file, uses_file=True).invalid_values()
     assert {f"WEAVEMESH_{obstacle.option.upper()}" for obstacle in obstacles} == set(file)
     assert not [obstacle for obstacle in obstacles if "hidden" in str(obstacle.error)]
-
-
-def test_an_invalid_host_name_needs_a_nickname(monkeypatch):
-    monkeypatch.setattr("socket.gethostname", lambda: "my host")
-    assert [obstacle.option for obstacle in planned().invalid_values()] == ["nickname"]

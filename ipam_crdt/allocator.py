@@ -223,6 +223,10 @@ class Allocator:
         """Set the function that maps a peer to the name shown for it in user-facing text."""
         self._state.title = title
 
+    def avoid(self, addresses: Iterable[IPv4Address]) -> None:
+        """Replace the addresses that `Allocate` skips. They can still be claimed, and be given to other peers."""
+        self._state.avoided = frozenset(map(int, addresses))
+
     # Queries
 
     @property

@@ -63,7 +63,7 @@ class Rejected:
         reason = Reason(
             Kind.OTHER_UNIVERSE,
             f"has the address range {theirs} and this host {ours}, so they cannot share addresses",
-            f"run `weavemesh set --ipalloc-range {theirs}` here, or `weavemesh set --ipalloc-range {ours}` there",
+            f"on this host, run `weavemesh set --ipalloc-range {theirs}`, then `weavemesh stop` and `weavemesh up`",
         )
         self._add(("ring", source), reason)
 

@@ -19,7 +19,7 @@ addresses, only its upper half is given away. A host always keeps enough address
 
 from bisect import bisect_left
 from collections import OrderedDict
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Container, Iterable, Mapping, Sequence
 
 from ipam_crdt.block import ADDRESS_BITS, Block
 from ipam_crdt.interval_set import IntervalSet
@@ -116,14 +116,16 @@ class Space:
         """Return our pods' addresses that are no longer in our blocks, for example because a peer reclaimed them."""
         return [address for address in sorted(self._taken) if address not in self._owned]
 
-    def allocate(self, ident: str) -> int | None:
+    def allocate(self, ident: str, *, avoided: Container[int] = ()) -> int | None:
         """Assign the subnet's next free address to an ident that has none, and return it; None if all are in use."""
         assert ident not in self._allocations, ident
         address = self._fresh.lowest_from(self._subnet.start)
+        while address is not None and address in avoided:
+            address = self._fresh.lowest_from(address + 1)
         if address is not None and self._subnet.holds(address):
             self._fresh.discard(address, address + 1)
         else:
-            address = next((freed for freed in self._freed if self._subnet.holds(freed)), None)
+            address = next((freed for freed in self._freed if self._subnet.holds(freed) and freed not in avoided), None)
             if address is None:
                 return None
             del self._freed[address]

@@ -105,6 +105,8 @@ class AllocatorState:
         """
         self.is_paused = False
         """True while no addresses may be assigned to pods."""
+        self.avoided: frozenset[int] = frozenset()
+        """The addresses that are assigned only if they are claimed. They are not stored."""
         self._stated = OwnershipMap()
         """The entries of our own statement: the blocks that we own and the blocks that we have transferred."""
         self._asked: dict[Owner, int] = {}
@@ -396,7 +398,7 @@ class AllocatorState:
         Return None if no address is free, or if we may not assign any because we are leaving the mesh or our lease has
         expired.
         """
-        address = None if self.is_paused else self.space.allocate(ident)
+        address = None if self.is_paused else self.space.allocate(ident, avoided=self.avoided)
         self._must_persist |= address is not None
         return address
 

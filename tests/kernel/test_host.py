@@ -6,6 +6,8 @@ from typing import TypeVar
 
 import pytest
 
+from weavemesh.access.overlap import surroundings
+from weavemesh.access.overlap.plan import Needs, plan
 from weavemesh.linux import host as host_module
 from weavemesh.linux.netlink.rtnetlink import RouteSocket
 
@@ -23,7 +25,8 @@ def ask(host, question):
 
 
 def overlapping(host):
-    return ask(host, lambda netlink: host_module.routes_overlapping(netlink, "wm0", UNIVERSE))
+    around = ask(host, lambda netlink: surroundings.read(netlink, tunnel="wm0", ranges=[UNIVERSE], gateways=()))
+    return tuple(sorted(map(around.describe, plan(Needs(ranges=(UNIVERSE,)), around).overlapping)))
 
 
 def described(host):
@@ -36,14 +39,13 @@ def test_overlapping_routes_of_other_programs_are_listed_once(host):
     host.run("ip", "route", "add", "0.0.0.0/1", "via", "192.0.2.99")
     assert overlapping(host) == ()
     host.run("ip", "address", "add", "10.33.0.200/30", "dev", "eth0")
-    host.run("ip", "address", "add", "10.35.0.200/32", "dev", "eth0")
     host.run("ip", "route", "add", "10.0.0.0/8", "via", "192.0.2.99", "table", "100")
     host.run("ip", "route", "add", "10.36.0.0/16", "dev", "eth0", "proto", "87")
     host.run("ip", "route", "add", "unreachable", "10.32.0.0/12", "metric", "4278198272")
     host.run("ip", "link", "add", "wmv0123456789", "type", "veth", "peer", "name", "p")
     host.run("ip", "link", "set", "wmv0123456789", "up")
     host.run("ip", "route", "add", "10.37.0.1/32", "dev", "wmv0123456789")
-    assert overlapping(host) == ("10.0.0.0/8 dev eth0", "10.33.0.200/30 dev eth0", "10.35.0.200/32 dev eth0")
+    assert overlapping(host) == ("10.0.0.0/8 on eth0", "10.33.0.200/30 on eth0")
 
 
 def test_a_bridge_whose_gateway_is_the_host_does_not_overlap(host):
@@ -51,7 +53,7 @@ def test_a_bridge_whose_gateway_is_the_host_does_not_overlap(host):
         host.run("ip", "link", "add", name, "type", "bridge")
         host.run("ip", "link", "set", name, "up")
     host.run("ip", "address", "add", "10.32.0.1/13", "dev", "br1")
-    assert overlapping(host) == ("10.32.0.0/13 dev br1",)
+    assert overlapping(host) == ("10.32.0.0/13 on br1",)
     host.run("ip", "address", "add", "10.32.0.1/32", "dev", "wm0")
     assert overlapping(host) == ()
 

@@ -19,13 +19,21 @@ def test_rules_of_a_host(machine):
     machine.assert_nft_shows(
         """
         table inet weavemesh-pods {
+        set own4 { type ipv4_addr; }
+        set own6 { type ipv6_addr; }
         chain sources {
             type filter hook prerouting priority raw;
             iifname "wmv*" fib saddr . iif oif missing drop
             iifname "wmv*" accept
-            iifname != "lo" iifname != "wm0" iifname != "cni0" ip saddr 10.32.0.0/12 drop
+            iifname != "wm0" iifname != "wmv*" iifname != "lo" iifname != "cni0" ip daddr @own4 jump to_host
+            iifname != "wm0" iifname != "wmv*" iifname != "lo" iifname != "cni0" ip6 daddr @own6 jump to_host
+            iifname != "wm0" iifname != "wmv*" iifname != "lo" iifname != "cni0" jump outsiders
             iifname "wm0" ip daddr != 10.32.0.0/12 drop
             iifname "cni0" ip saddr 10.32.0.0/12 fib saddr . iif oif missing drop
+        }
+        chain to_host { }
+        chain outsiders {
+            ip saddr 10.32.0.0/12 drop
         }
         chain from_outside {
             ip saddr != 10.32.0.0/12 ip daddr 10.32.0.0/12 ct state invalid,untracked drop
@@ -37,7 +45,7 @@ def test_rules_of_a_host(machine):
         chain input {
             type filter hook input priority filter;
             ip saddr 10.32.0.0/12 tcp dport 6783 reject with tcp reset
-            ip daddr 10.32.0.0/12 tcp dport 6783 reject with tcp reset
+            ip daddr 10.32.0.0/12 ip daddr != @own4 tcp dport 6783 reject with tcp reset
             ip saddr 10.32.0.0/12 udp dport 6783 drop
             iifname != "lo" jump from_outside
         }
@@ -47,6 +55,7 @@ def test_rules_of_a_host(machine):
         }
         chain forward {
             type filter hook forward priority mangle;
+            iifname != "wm0" iifname != "wmv*" iifname != "lo" iifname != "cni0" ct status dnat jump outsiders
             jump from_outside
             oifname "wm0" tcp flags & (syn | rst) == syn tcp option maxseg size set rt mtu
             iifname "wm0" tcp flags & (syn | rst) == syn tcp option maxseg size set rt mtu
@@ -68,18 +77,26 @@ def test_rules_of_an_exposed_host(machine):
     machine.assert_nft_shows(
         """
         table inet weavemesh-pods {
+        set own4 { type ipv4_addr; }
+        set own6 { type ipv6_addr; }
         chain sources {
             type filter hook prerouting priority raw;
             iifname "wmv*" fib saddr . iif oif missing drop
             iifname "wmv*" accept
-            iifname != "lo" iifname != "wm0" ip6 saddr fd57::a20:0/108 drop
+            iifname != "wm0" iifname != "wmv*" iifname != "lo" ip daddr @own4 jump to_host
+            iifname != "wm0" iifname != "wmv*" iifname != "lo" ip6 daddr @own6 jump to_host
+            iifname != "wm0" iifname != "wmv*" iifname != "lo" jump outsiders
             iifname "wm0" ip6 daddr != fd57::a20:0/108 drop
+        }
+        chain to_host { }
+        chain outsiders {
+            ip6 saddr fd57::a20:0/108 drop
         }
         chain from_outside { }
         chain input {
             type filter hook input priority filter;
             ip6 saddr fd57::a20:0/108 tcp dport 6783 reject with tcp reset
-            ip6 daddr fd57::a20:0/108 tcp dport 6783 reject with tcp reset
+            ip6 daddr fd57::a20:0/108 ip6 daddr != @own6 tcp dport 6783 reject with tcp reset
             ip6 saddr fd57::a20:0/108 udp dport 6783 drop
             iifname != "lo" jump from_outside
         }
@@ -89,6 +106,7 @@ def test_rules_of_an_exposed_host(machine):
         }
         chain forward {
             type filter hook forward priority mangle;
+            iifname != "wm0" iifname != "wmv*" iifname != "lo" ct status dnat jump outsiders
             jump from_outside
             oifname "wm0" tcp flags & (syn | rst) == syn tcp option maxseg size set rt mtu
             iifname "wm0" tcp flags & (syn | rst) == syn tcp option maxseg size set rt mtu

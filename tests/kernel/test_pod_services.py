@@ -23,8 +23,8 @@ def play(machine, scenario, *, masquerade=True):
     async def main():
         async with running(open_pool(Disk(), ipv6_range=ULA)) as pool:
 
-            async def bridges(networks):
-                return await in_thread(lambda netlink: host.bridges(netlink, "wm0", networks))
+            async def bridges(networks, *, gateways):
+                return await in_thread(lambda netlink: host.bridges(netlink, "wm0", networks, gateways=gateways))
 
             pods = pod_service(pool, bridges=bridges, options=Options(no_masquerade=not masquerade))
             async with asyncio.timeout(60), asyncio.TaskGroup() as group:
@@ -56,12 +56,14 @@ def test_the_table_follows_the_mesh_and_the_exposed_address(machine):
     play(machine, scenario)
 
 
-def test_packets_of_a_bridge_with_an_address_of_the_mesh_are_accepted(machine):
+def test_packets_of_a_bridge_with_the_hosts_mesh_address_are_accepted(machine):
     async def scenario(pods):
         await until(lambda: "from_outside" in table(machine))
-        machine.ip("link", "add", "cni0", "type", "bridge")
-        machine.ip("address", "add", "10.32.0.1/24", "dev", "cni0")
+        for name, address in (("wm0", "10.32.0.1/32"), ("virbr0", "10.33.0.1/24"), ("cni0", "10.32.0.1/24")):
+            machine.ip("link", "add", name, "type", "bridge")
+            machine.ip("address", "add", address, "dev", name)
         await until(lambda: '"cni0"' in table(machine))
+        assert "virbr0" not in table(machine)
         machine.ip("link", "del", "cni0")
         await until(lambda: "cni0" not in table(machine))
         assert not await pods.problems()

@@ -89,6 +89,8 @@ def leftovers(machine: Machine) -> list[str]:
     links = [line.split()[1] for line in machine.ip("-o", "link").splitlines() if line.split()[1].startswith("wm")]
     routes = machine.ip("route", "show", "table", "all", "proto", "87").splitlines()
     routes += machine.ip("-6", "route", "show", "table", "all", "proto", "87").splitlines()
+    rules = (line for family in ("-4", "-6") for line in machine.ip(family, "-details", "rule").splitlines())
+    routes += (rule for rule in rules if "proto 87" in rule)
     processes = [f"process {pid}" for pid in machine.processes("wireguard-go|weavemesh")]
     sockets = machine.run("sh", "-c", "ls /run/weavemesh /run/wireguard 2>/dev/null", check=False).stdout.split()
     return [*links, *routes, *processes, *(name for name in sockets if name.endswith(".sock"))]

@@ -14,6 +14,7 @@ from weavemesh.access.invitations.service import InvitationService
 from weavemesh.access.kubelets.service import KubeletService
 from weavemesh.access.nodes.reachability import ReachabilityCheck
 from weavemesh.access.nodes.service import NodeService
+from weavemesh.access.overlap.service import OverlapService
 from weavemesh.access.routes.gateways import Gateways
 from weavemesh.access.routes.service import RouteService
 from weavemesh.agent import cleanup
@@ -175,6 +176,7 @@ def build_services(mesh: Assembly, *, on_ready: Callable[[str], None]) -> tuple[
     kubelets = KubeletService(host, kernel=kernel, probes=probes, addresses=pods.addresses)
     nodes = NodeService(host)
     routes = RouteService(host, gateways=Gateways(host, probes=probes), tunnels=mesh.tunnels, pods=pods)
+    overlap = OverlapService(host)
     dns = DnsService(host, addresses=pods.addresses, services=service_names)
     admin = AdminService(host, sources=sources, policy=policy, routes=routes, dns=dns)
     status = StatusService(host, kernel=kernel, paths=mesh.paths, stopped=mesh.stopped, pods=pods, services=services)
@@ -196,13 +198,14 @@ def build_services(mesh: Assembly, *, on_ready: Callable[[str], None]) -> tuple[
 
     # A new pod gets its interface once its address is on disk and its packet filter and policies are applied
     # (`PodAddresses.ready`). The container runtime may start the pod only after the following steps have completed too.
-    pods.wiring.last_steps += [pods.finish_pod, service_nat.finish_pod, multicast.finish_pod, docker.ports.finish_pod]
+    pods.wiring.last_steps += [part.finish_pod for part in (pods, overlap, service_nat, multicast, docker.ports)]
 
     services += [
         # Order matters: the guard and the filters precede the tunnels and forwarding, and existing pods must have
         # claimed their addresses before the mesh can give any addresses to other peers.
         host.guard,
         mesh.transit,
+        overlap,
         sources,
         enforcer,
         domains,

@@ -10,13 +10,13 @@ from typing import NamedTuple
 
 from msgspec.structs import replace
 
+from weavemesh.access.overlap import first_start
 from weavemesh.agent import startup
 from weavemesh.agent.lost_ring import LostRing, was_member
 from weavemesh.api.readiness import ReadinessLog
 from weavemesh.base.service import Service
 from weavemesh.base.state_directory import RING_FILE, StateDirectory
 from weavemesh.config.agent_config import AgentConfig
-from weavemesh.containers.pods.delegated import stored_gateways
 from weavemesh.credentials.accepted_secrets import AcceptedSecrets
 from weavemesh.credentials.cluster_secret import DEFAULT_FILE
 from weavemesh.credentials.identity import Identity
@@ -94,6 +94,9 @@ async def assemble(config: AgentConfig, stack: AsyncExitStack) -> Assembly:
         founders = electorate(config, await resolve_all(config.targets), host_addresses)
     lost_ring = None if saved_ring else await LostRing.find(config, identity, folder, kernel, founders)
     startup.refuse_changed_ipv6_range(config, folder)
+    if not was_member(folder):
+        is_alone = founders is not None and founders.expected == 1 and config.node is None
+        await first_start.check(config, creates_mesh=is_alone)
 
     clock, started_at = asyncio.get_running_loop().time, time.time()
     guard = Guard(config, peer=identity.name)
@@ -199,16 +202,12 @@ async def assemble(config: AgentConfig, stack: AsyncExitStack) -> Assembly:
 async def _open_kernel(config: AgentConfig, transit: TransitFilter, stack: AsyncExitStack) -> Kernel:
     """Open the `Kernel` that manages the tunnel device.
 
-    Raises UserError if the mesh's IPv4 or IPv6 range overlaps a route of this host, or if another program uses the
-    agent's WireGuard port.
+    Raises UserError if another program uses the agent's WireGuard port.
     """
     kernel = await Kernel.open(
         interface=config.interface, datapath=config.datapath, may_forward=transit.before_sysctl_change
     )
     stack.push_async_callback(kernel.close)
-    gateways = stored_gateways(config.state_dir)
-    for network in config.ranges:
-        startup.refuse_overlap(await kernel.routes_overlapping(network, gateways=gateways), network)
     if not await kernel.has_interface():
         refuse_taken_port(config.port)
     return kernel

@@ -11,6 +11,7 @@ import socket
 from collections.abc import Sequence
 from pathlib import Path
 
+from weavemesh.access.overlap.kernel import remove_rules
 from weavemesh.agent import leftovers
 from weavemesh.base.errors import UserError, permission_remedy
 from weavemesh.base.host_port import RELAY_PORTS
@@ -164,6 +165,7 @@ async def _remove_device(interface: str) -> list[str]:
 
 def _remove_routes(netlink: RouteSocket) -> list[str]:
     netlink.remove_mark_rules(mark=NODE_MARK, table=NODE_TABLE)
+    remove_rules(netlink)
     routes = netlink.routes()
     for failure in netlink.attempt([rtnetlink.remove_route(route) for route in routes]):
         if failure is not None and failure.errno != errno.ESRCH:

@@ -168,6 +168,8 @@ class Lifecycle(Service):
     async def _get_address(self) -> IPv4Address | None:
         """Allocate this host's address in the mesh, waiting indefinitely. Return None if the host has left the mesh."""
         while not self._peers.has_left:
+            if self._pool.address_of(HOST_IDENT) in self._pool.colliding:
+                self._pool.feed(ipam_crdt.Release(HOST_IDENT))
             try:
                 return await self._pool.allocate(HOST_IDENT, deadline_s=ADDRESS_TIMEOUT_S)
             except AllocationRefused as refusal:
@@ -279,11 +281,14 @@ class Lifecycle(Service):
     # After startup
 
     async def _wait_for_lost_address(self, address: IPv4Address) -> None:
-        """Wait until this host loses its mesh address, either because it has switched to the ring of another mesh or
-        because other hosts have reclaimed the block that contains the address.
+        """Wait until this host loses its mesh address.
+
+        It may have switched to the ring of another mesh, or other hosts may have reclaimed the address's block. It also
+        gives up an address that its router has, for example, because it could not reach that router otherwise.
         """
         while not self._merge.check():
-            if not any(address in network for network in self._peers.owned(self._identity.name)):
+            is_owned = any(address in network for network in self._peers.owned(self._identity.name))
+            if not is_owned or address in self._pool.colliding:
                 self._pool.feed(ipam_crdt.Release(HOST_IDENT))
                 return
             self._ring_changed.clear()

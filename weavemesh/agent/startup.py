@@ -24,7 +24,7 @@ from weavemesh.base.errors import NewerState, UserError
 from weavemesh.base.logs import Event, log
 from weavemesh.base.own_pod import WORKLOAD
 from weavemesh.base.state_directory import RING_FILE, StateDirectory
-from weavemesh.base.types import Endpoint, IPAddress, IPNetwork
+from weavemesh.base.types import Endpoint, IPAddress
 from weavemesh.config.agent_config import AgentConfig
 from weavemesh.credentials.accepted_secrets import AcceptedSecrets
 from weavemesh.credentials.identity import Identity, verify
@@ -62,17 +62,6 @@ async def open_mtus(kernel: Kernel, *, device_mtu: int, lineage_of: LineageOf) -
     return PathMtus(
         device_mtu=device_mtu, unproven=unproven, adopted=adopted, rng=random.Random(), lineage_of=lineage_of
     )
-
-
-def refuse_overlap(overlapping: tuple[str, ...], ipalloc_range: IPNetwork) -> None:
-    """Raise UserError if `overlapping`, the host's routes that overlap the address range, is not empty."""
-    if overlapping:
-        option = "--ipalloc-range6 CIDR" if ipalloc_range.version == 6 else "--ipalloc-range CIDR"
-        raise UserError(
-            f"the address range {ipalloc_range} overlaps this host's route {overlapping[0]}",
-            remedy=f"choose an unused range with `weavemesh set {option}`, the same on all hosts",
-            code=codes.RANGE_OVERLAP,
-        )
 
 
 def refuse_changed_ipv6_range(config: AgentConfig, folder: StateDirectory) -> None:

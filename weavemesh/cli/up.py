@@ -50,10 +50,11 @@ from weavemesh.config.kept import last_options, unchanged_options
 from weavemesh.config.options import KEPT, LastStart, Options, merge
 from weavemesh.config.proxy import PASSWORD_VARIABLE
 from weavemesh.config.resolution import Source, Sources, well_formed
-from weavemesh.config.start_checks import PlannedStart, raise_first
+from weavemesh.config.start_checks import MeshRanges, PlannedStart, raise_first
 from weavemesh.config.stored_sources import stored_sources
 from weavemesh.credentials.cluster_secret import ENVIRONMENT, ClusterSecret
 from weavemesh.linux.wireguard.datapath import data_path_change
+from weavemesh.mesh.control.codes import OTHER_RANGE
 from weavemesh.mesh.control.requests import CONNECT, ConnectRequest
 from weavemesh.operations.status.requests import BRIEF, STATUS
 
@@ -85,6 +86,8 @@ class _Start:
     given_state_dir: str | None
     no_resume: bool
     wait_s: float
+    is_first: bool = False
+    """True if the host had no address ring before this command."""
 
     @property
     def state_dir(self) -> Path:
@@ -220,7 +223,9 @@ def _set_up(start: _Start, steps: new_host.Steps, arguments: Options, *, in_fore
     planned = start.plan(replace(stored, command_line=arguments, environment=dict(os.environ)), service)
     given = (Source.COMMAND_LINE, Source.VARIABLE)
     raise_first([found for found in planned.invalid_values() if planned.resolved.source(found.option) in given])
-    unusable_options.refuse_new(planned, knows_ranges=steps.invitation is None)
+    start.is_first = MeshRanges.stored(start.state_dir) is None
+    knows_ranges = steps.invitation is None and unusable_options.is_range_certain(planned)
+    unusable_options.refuse_new(planned, knows_ranges=knows_ranges)
     if has_steps:
         return new_host.set_up(steps, planned, service=service, is_running=running is not None)
     return planned.resolved.options_from(*given).with_absolute_paths()
@@ -291,7 +296,8 @@ def _configure(start: _Start, planned: PlannedStart, *, is_service: bool = False
         *risky_changes.warnings(last, resolved.options, state_dir=state),
     ):
         print_note(sentence)
-    for warning in filter(None, (*unusable_options.unusable(config), emptied_file.problem(state))):
+    unusable = unusable_options.unusable(config, knows_ranges=unusable_options.is_range_certain(planned))
+    for warning in filter(None, (*unusable, emptied_file.problem(state))):
         print_note(f"warning: {warning}")
     if config.admin and TrustFiles.of(config).read().has_retired(config.admin):
         print_note("warning: --admin has no effect, because `weavemesh admin` has retired that key on this host")
@@ -587,26 +593,30 @@ def _ready(start: _Start, done: Sequence[str]) -> Result:
     notes = [str(problem)] if problem else []
     with suppress(UserError):
         notes += warnings(dict.fromkeys(start.cli.agent(timeout_s=0, notes_version=False).ask(READY).failures))
+        lines = start.cli.agent(notes_version=False).ask(STATUS, BRIEF).lines if start.is_first else ()
+        notes += (f"warning: {text}" for label, text in lines if label == "Overlap")
     return sentences(done, notes=notes)
 
 
 def _not_ready(start: _Start, pid: int, waiting_for: str) -> Result:
     if start.wait_s == 0:
         return sentences([f"the agent starts (process {pid})"])
+    problem = _first_problem(start)
+    remedy = "it keeps trying; see `weavemesh status`, or stop it with `weavemesh stop`"
     raise UserError(
         f"the agent runs (process {pid}) but is not ready after {start.wait_s:.0f} s: "
-        f"{_first_problem(start) or waiting_for}",
-        remedy="it keeps trying; see `weavemesh status`, or stop it with `weavemesh stop`",
+        f"{problem.sentence if problem else waiting_for}",
+        remedy=problem.remedy if problem and problem.code == OTHER_RANGE.name else remedy,
     )
 
 
-def _first_problem(start: _Start) -> str | None:
+def _first_problem(start: _Start) -> Problem | None:
     """Return the agent's most important problem, if any. It is often more informative than the pending startup step."""
     try:
         report = start.cli.agent().ask(STATUS, BRIEF)
     except UserError:
         return None
-    return report.problems[0].sentence if report.problems and report.problems[0] != report.agent.problem else None
+    return report.problems[0] if report.problems and report.problems[0] != report.agent.problem else None
 
 
 def _progress() -> Callable[[str], None] | None:

@@ -12,9 +12,9 @@ from contextlib import suppress
 from ipaddress import ip_address
 from typing import Final
 
-from weavemesh.base.types import SPECIFIC_PREFIX_LENGTH_MIN, IPAddress, IPNetwork, overlap
+from weavemesh.base.types import IPAddress, IPNetwork
 from weavemesh.linux.interface_names import POD_LINK
-from weavemesh.linux.netlink.rtnetlink import PROTOCOL, KernelRoute, Link, RawAddress, RouteSocket
+from weavemesh.linux.netlink.rtnetlink import Link, RawAddress, RouteSocket
 
 DEFAULT_MTU: Final = 1500
 
@@ -24,57 +24,14 @@ _ADDRESSES_PER_INTERFACE_MAX: Final = 4
 """Maximum number of advertised addresses per interface and address family. The source addresses that the host uses for
 traffic to other networks are exempt from this limit.
 """
-_IPVS: Final = "kube-ipvs0"
+IPVS: Final = "kube-ipvs0"
 """The interface to which kube-proxy in IPVS mode assigns the addresses of all Services."""
 LOCAL_BRIDGES: Final = re.compile(r"docker0|docker_gwbridge|br-[0-9a-f]{12}|podman\d+|cni-podman\d+|nerdctl0")
 """Matches the bridges of container engines, which have the same addresses on every host."""
 _REMOTE_ADDRESSES: Final = ((socket.AF_INET, "192.0.2.1"), (socket.AF_INET6, "2001:db8::1"))
 """Documentation addresses (RFC 5737, RFC 3849), which stand in for a destination outside all local networks."""
 
-_GLOBAL_SCOPE: Final = 0
-_CONNECTED: Final = 2  # RTPROT_KERNEL: the kernel adds the route together with an address
-
-
-def routes_overlapping(
-    netlink: RouteSocket, interface: str, network: IPNetwork, *, gateways: Collection[bytes] = ()
-) -> tuple[str, ...]:
-    """Return the third-party routes that overlap `network`, sorted and formatted like `10.32.0.0/16 dev eth1`.
-
-    Default routes are omitted. So are the routes of another CNI plugin's interface on which this host is the pods'
-    gateway. Such an interface is recognized by having the same address as the tunnel device `interface`, or one of the
-    packed addresses in `gateways`. Pass `gateways` if the tunnel device may not exist, as after `weavemesh down`.
-    """
-    names = dict(socket.if_nameindex())
-    tunnel = netlink.link(interface)
-    own = {entry.address.ip.packed for entry in netlink.addresses(tunnel.index)} if tunnel else set()
-    own.update(gateways)
-    ours = {entry.index for entry in netlink.addresses(wanted=lambda raw: raw.packed in own)} if own else set()
-    routes: dict[str, KernelRoute] = {}
-    for route in netlink.routes(protocol=None):
-        name = names.get(route.index or 0, "")
-        if route.kind not in ("unicast", "local") or route.protocol == PROTOCOL:
-            continue
-        if (
-            name == interface
-            or route.index in ours
-            or POD_LINK.fullmatch(name)
-            or route.destination.prefixlen < SPECIFIC_PREFIX_LENGTH_MIN
-        ):
-            continue
-        if overlap(route.destination, network):
-            routes[f"{route.destination} dev {name or 'none'}"] = route
-    # Omit the local routes to this host's own addresses if the route to their network is already listed.
-    networks = [route for route in routes.values() if route.protocol == _CONNECTED and route.kind == "unicast"]
-    return tuple(
-        sorted(
-            text
-            for text, route in routes.items()
-            if route.kind == "unicast"
-            or not any(
-                network.index == route.index and overlap(network.destination, route.destination) for network in networks
-            )
-        )
-    )
+GLOBAL_SCOPE: Final = 0
 
 
 def host_addresses(netlink: RouteSocket, interface: str) -> tuple[IPAddress, ...]:
@@ -92,7 +49,7 @@ def host_addresses(netlink: RouteSocket, interface: str) -> tuple[IPAddress, ...
     counts: Counter[tuple[int, int]] = Counter()
 
     def is_wanted(raw: RawAddress) -> bool:
-        if raw.scope != _GLOBAL_SCOPE or raw.is_transient or _is_ours(names.get(raw.index, ""), interface):
+        if raw.scope != GLOBAL_SCOPE or raw.is_transient or _is_ours(names.get(raw.index, ""), interface):
             return False
         if raw.index not in defaults and LOCAL_BRIDGES.fullmatch(names.get(raw.index, "")):
             return False
@@ -115,24 +72,28 @@ def host_addresses(netlink: RouteSocket, interface: str) -> tuple[IPAddress, ...
             break
         if entry.index not in is_external:
             link = netlink.link(names.get(entry.index, ""))
-            is_external[entry.index] = link is not None and link.kind != "dummy" and link.name != _IPVS
+            is_external[entry.index] = link is not None and link.kind != "dummy" and link.name != IPVS
         if is_external[entry.index]:
             addresses[entry.address.ip] = None
     return tuple(addresses)
 
 
-def bridges(netlink: RouteSocket, interface: str, networks: Collection[IPNetwork]) -> tuple[str, ...]:
-    """Return the names of other CNI plugins' bridges and veths that have an address in one of `networks`.
+def bridges(
+    netlink: RouteSocket, interface: str, networks: Collection[IPNetwork], *, gateways: Collection[bytes] = ()
+) -> tuple[str, ...]:
+    """Return the names of other CNI plugins' bridges and veths on which this host is the pods' gateway.
 
-    The `bridge` plugin puts such addresses on its bridge, and the `ptp` plugin on its veths. An interface with a
-    default route is excluded, because its address may come from DHCP rather than from a plugin.
+    The `bridge` plugin puts the gateway's address on its bridge, and the `ptp` plugin on its veths. That is the address
+    of the tunnel device `interface`, or one of the packed addresses in `gateways`. Any other address in `networks` is
+    an overlap. So is one on an interface with a default route, because it may come from DHCP.
     """
     names = dict(socket.if_nameindex())
     defaults = {route.index for route in netlink.default_routes()}
-    is_inside = inside(networks)
+    is_inside, tunnel = inside(networks), netlink.link(interface)
+    own = {*gateways, *(entry.address.ip.packed for entry in (netlink.addresses(tunnel.index) if tunnel else ()))}
     candidates = {
         names[entry.index]
-        for entry in netlink.addresses(wanted=lambda raw: is_inside(raw.packed))
+        for entry in netlink.addresses(wanted=lambda raw: raw.packed in own and is_inside(raw.packed))
         if entry.index in names and entry.index not in defaults
     }
     links = [netlink.link(name) for name in sorted(candidates) if not _is_ours(name, interface)]
@@ -159,7 +120,7 @@ def underlay_mtu(netlink: RouteSocket, interface: str) -> int:
     names = dict(socket.if_nameindex())
     uplinks = {route.index for route in netlink.default_routes()}
     if not uplinks:
-        uplinks = {entry.index for entry in netlink.addresses() if entry.scope == _GLOBAL_SCOPE}
+        uplinks = {entry.index for entry in netlink.addresses() if entry.scope == GLOBAL_SCOPE}
     links = [netlink.link(name) for index, name in names.items() if index in uplinks]
     return min((link.mtu for link in links if link and _carries_tunnels(link, interface)), default=DEFAULT_MTU)
 

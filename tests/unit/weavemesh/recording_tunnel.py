@@ -1,12 +1,10 @@
 """A tunnel without a device."""
 
 from collections.abc import Callable
-from ipaddress import IPv4Network
 
 from msgspec.structs import replace
 
 from weavemesh.base.problem import Problem
-from weavemesh.base.types import IPNetwork
 from weavemesh.mesh.tunnel.diff import absent
 from weavemesh.mesh.tunnel.interface import ApplyReport
 from weavemesh.mesh.tunnel.state import DesiredState, ObservedState
@@ -33,6 +31,3 @@ class RecordingTunnel:
 
     async def observe(self, *, with_routes: bool = True) -> ObservedState | None:  # noqa: ARG002
         return replace(absent("wm0", ()), up=True)
-
-    async def routes_overlapping(self, network: IPNetwork) -> tuple[str, ...]:
-        return (str(network),) if network == IPv4Network("10.32.0.0/12") else ()

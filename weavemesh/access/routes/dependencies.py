@@ -1,9 +1,8 @@
-"""Finds the addresses outside the mesh that this host depends on, and that must therefore never be routed through a
-gateway.
-"""
+"""Finds the addresses outside the mesh that this host depends on, which neither a route nor the range may take."""
 
 import asyncio
 import os
+import re
 import time
 from collections.abc import Iterable, Iterator, Mapping
 from contextlib import suppress
@@ -16,6 +15,7 @@ from weavemesh.base.errors import UserError
 from weavemesh.base.host_port import split_address
 from weavemesh.base.types import IPAddress
 from weavemesh.config.agent_config import AgentConfig
+from weavemesh.linux import tcp_sockets, time_servers
 from weavemesh.linux.netlink import conntrack
 from weavemesh.mesh.control.initial_peers import resolve_all
 from weavemesh.mesh.host import Host
@@ -31,8 +31,11 @@ server".
 PROXY: Final = "the proxy of this host"
 _HOST: Final = "at which this host reaches another one"
 _RESOLVER: Final = "a resolver of this host"
+_TIME_SERVER: Final = "a time server of this host"
+_LOGIN: Final = "from which you are logged in"
 _API_SERVER: Final = "the API server"
 _API_SERVER_PORT: Final = 6443
+_NAME: Final = re.compile(r"[\w.-]+", re.ASCII)
 
 
 async def of_options(config: AgentConfig) -> Dependencies:
@@ -69,8 +72,36 @@ async def find(host: Host, *, kernel: Kernel, ssh_connection: str = "") -> Depen
         **dict.fromkeys(hosts, _HOST),
         **await resolvers_and_proxy(host.config),
         **dict.fromkeys(await _api_servers() if host.config.node else (), _API_SERVER),
-        **dict.fromkeys(await logins(ssh_connection), "from which you are logged in"),
+        **dict.fromkeys(await logins(ssh_connection), _LOGIN),
     }
+
+
+async def of_new_host(config: AgentConfig) -> Dependencies:
+    """Return all addresses that a host is known to use before its first start."""
+    return {
+        **dict.fromkeys(await asyncio.to_thread(tcp_sockets.remote_addresses), "to which this host is connected"),
+        **await of_configuration(config, targets=config.targets, resolves_names=True),
+        **dict.fromkeys(host_resolvers(), _RESOLVER),
+        **dict.fromkeys(await logins(os.environ.get("SSH_CONNECTION", "")), _LOGIN),
+    }
+
+
+async def of_configuration(config: AgentConfig, *, targets: Iterable[str], resolves_names: bool) -> Dependencies:
+    """Return the addresses of the host's time servers, targets and proxy. Only `resolves_names` sends queries."""
+    names = dict.fromkeys(await asyncio.to_thread(lambda: list(time_servers.read())), _TIME_SERVER)
+    names |= {split_address(target)[0]: _HOST for target in targets}
+    names |= {split_address(config.proxy.address)[0]: PROXY} if config.proxy else {}
+    literal = {address: role for name, role in names.items() for address in _addresses([name])}
+    resolved = await resolve_all([name for name in names if resolves_names and _NAME.fullmatch(name)])
+    return {address: names[name] for name, addresses in resolved.items() for address in addresses} | literal
+
+
+async def ssh_ports(listeners: Mapping[str, int]) -> set[int]:
+    """Return the ports at which operators log in to this host. `listeners` comes from `tcp_sockets.listening`."""
+    connections = [os.environ.get("SSH_CONNECTION", ""), *await asyncio.to_thread(_ssh_connections)]
+    in_use = {connection.rpartition(" ")[2] for connection in connections}
+    of_logins = {port for port in listeners.values() if str(port) in in_use}
+    return of_logins | await asyncio.to_thread(tcp_sockets.ssh_ports, listeners)
 
 
 async def resolvers_and_proxy(config: AgentConfig) -> Dependencies:

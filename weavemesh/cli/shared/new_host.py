@@ -1,5 +1,6 @@
 """Prepares a new host for `weavemesh up`: sets up the cluster secret and admin key, and enables starting at boot."""
 
+import asyncio
 from collections.abc import Collection
 from pathlib import Path
 from typing import Final, NamedTuple
@@ -15,6 +16,7 @@ from weavemesh.agent.systemd_service import Service
 from weavemesh.base.errors import UserError
 from weavemesh.base.state_directory import RING_FILE, StateDirectory
 from weavemesh.cli.shared.admin import default_key_path, key_advice
+from weavemesh.cli.shared.command import importing
 from weavemesh.cli.shared.joining import Join, existing_secret
 from weavemesh.cli.shared.render import print_note
 from weavemesh.config import emptied_file, options_file
@@ -39,6 +41,7 @@ class Steps(NamedTuple):
 
 
 NO_STEPS: Final = Steps(init=False, invitation=None, enable=False)
+_RANGE_OPTIONS: Final = ("ipalloc_range", "ipalloc_default_subnet")
 
 
 def set_up(steps: Steps, start: PlannedStart, *, service: Service | None, is_running: bool) -> Options:
@@ -76,6 +79,8 @@ def set_up(steps: Steps, start: PlannedStart, *, service: Service | None, is_run
         join = Join(config, given, uses_options_file=uses_file)
         written = join.run(Invitation.parse(steps.invitation), written)
     elif steps.init:
+        if _is_founder(config) and not is_running:
+            written = merge(written, _choose_range(config, start))
         _create_mesh(config, is_running=is_running)
     if steps.enable:
         ClusterSecret.load(config.secret_file, environment=options_file.variables(), force=config.force_weak_secret)
@@ -94,6 +99,30 @@ def _unset(names: Collection[str], *, state_dir: Path, uses_file: bool) -> None:
         options_file.update(Options(), unset=names)
 
 
+def _is_founder(config: AgentConfig) -> bool:
+    return not (config.targets or config.observer or (config.initial_peers or 1) > 1)
+
+
+def _choose_range(config: AgentConfig, start: PlannedStart) -> Options:
+    """Return a free range as an option if the default collides. Raises UserError if a given range does."""
+    # Only a host that creates a mesh pays for this import.
+    with importing():
+        from weavemesh.access.overlap import first_start  # noqa: PLC0415
+
+    chosen = Options()
+    is_default = all(start.resolved.source(name) is Source.DEFAULT for name in _RANGE_OPTIONS)
+    if picked := is_default and asyncio.run(first_start.pick_range(config)):
+        free, reason = picked
+        chosen, config = Options(ipalloc_range=str(free)), replace(config, ipalloc_range=free)
+    asyncio.run(first_start.check(config, creates_mesh=True))
+    if picked:
+        print_note(
+            f"the default range {reason}, so this mesh uses {free}; invitations carry that, but a host that joins with "
+            f"a copied secret needs --ipalloc-range {free}"
+        )
+    return chosen
+
+
 def _create_mesh(config: AgentConfig, *, is_running: bool) -> None:
     """Create a cluster secret unless one exists, and an admin key if this host is starting a new mesh on its own."""
     if existing_secret(config) is None:
@@ -107,8 +136,7 @@ def _create_mesh(config: AgentConfig, *, is_running: bool) -> None:
         ClusterSecret.generate().write(config.secret_file)
         print_note(f"created the cluster secret {config.secret_file}; add hosts with `weavemesh invite`")
     has_state = any((config.state_dir / name).exists() for name in (RING_FILE, saved_revision.FILE))
-    is_founder = not (config.targets or config.observer or (config.initial_peers or 1) > 1)
-    if is_founder and not (has_state or is_running or config.admin):
+    if _is_founder(config) and not (has_state or is_running or config.admin):
         _create_admin_key(config)
 
 

@@ -4,7 +4,9 @@ Earlier releases accepted such values, and a host that has saved such a value mu
 up` therefore rejects only new values, and warns about saved values.
 """
 
+import socket
 from collections.abc import Iterator
+from contextlib import suppress
 from typing import Final
 
 from msgspec.structs import replace
@@ -12,16 +14,18 @@ from msgspec.structs import replace
 from weavemesh.access.devices.requests import PORT as DEVICES_PORT
 from weavemesh.base.errors import UserError
 from weavemesh.base.host_port import RELAY_PORTS
+from weavemesh.base.types import Endpoint
 from weavemesh.cli.shared.targets import unreachable
 from weavemesh.config.agent_config import AgentConfig
 from weavemesh.config.kept import last_options
 from weavemesh.config.options import LastStart, Options
-from weavemesh.config.resolution import Sources
-from weavemesh.config.start_checks import PlannedStart
+from weavemesh.config.resolution import Source, Sources
+from weavemesh.config.start_checks import MeshRanges, PlannedStart
 from weavemesh.linux.firewalls.iptables import MULTICAST_PORT
 from weavemesh.operations.mirror.devices import VXLAN_PORT
 
 _OWN_PORTS: Final = {MULTICAST_PORT: "multicast", DEVICES_PORT: "devices", VXLAN_PORT: "mirrors"}
+_CONNECT_S: Final = 2.0
 
 
 def unusable(config: AgentConfig, *, knows_ranges: bool = True) -> Iterator[UserError]:
@@ -40,6 +44,22 @@ def unusable(config: AgentConfig, *, knows_ranges: bool = True) -> Iterator[User
     for target in (*config.targets, *(endpoint.text() for endpoint in config.advertise)):
         if error := unreachable(target, ranges=ranges, domain=config.dns_domain):
             yield error
+
+
+def is_range_certain(start: PlannedStart) -> bool:
+    """Return False if a new host has only the default range, and a target in that range answers outside the mesh.
+
+    That target's mesh probably has another range, which the agent learns from it.
+    """
+    if start.resolved.source("ipalloc_range") is not Source.DEFAULT or MeshRanges.stored(start.state_dir):
+        return True
+    for target in start.partial_config.targets:
+        with suppress(OSError, ValueError):
+            endpoint = Endpoint.parse(target)
+            if endpoint.address in start.partial_config.ipalloc_range:
+                socket.create_connection((str(endpoint.address), endpoint.port), timeout=_CONNECT_S).close()
+                return False
+    return True
 
 
 def refuse_new(start: PlannedStart, *, knows_ranges: bool) -> None:

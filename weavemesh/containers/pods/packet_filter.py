@@ -1,7 +1,9 @@
 """Builds the nftables table for pods, which blocks spoofing and connections from outside, and does source NAT.
 
-- `sources`: a mesh address is always behind the tunnel device, a pod's interface, or the bridge of another CNI plugin.
+- `outsiders`: a mesh address is always behind the tunnel device, a pod's interface, or another CNI plugin's bridge.
   Packets from a mesh address on any other interface are dropped. `weavemesh.mesh.guard` covers the other direction.
+  `sources` postpones this check for the host's own traffic (`weavemesh.mesh.guard.bypass`), and for packets on a
+  bridge, which may only be passing between its ports. They are checked if the host turns out to route them.
 - `sources`: a pod may send only from its own addresses. Linux has a built-in check only for IPv4. The rules use a
   reverse path lookup (`fib`), or sets of the pods' addresses if the kernel lacks that expression.
 - `sources`: packets from the tunnel must be addressed to a mesh address. WireGuard checks only the source address, so a
@@ -24,7 +26,7 @@
 
 from collections import defaultdict
 from collections.abc import Iterator, Mapping
-from ipaddress import IPv4Network, IPv6Network
+from ipaddress import IPv4Network, IPv6Network, ip_address, ip_network
 from typing import Final
 
 from msgspec import Struct
@@ -36,6 +38,7 @@ from weavemesh.linux.interface_names import DEVICES_INTERFACE, HOST_PREFIX
 from weavemesh.linux.netlink.conntrack import Connection
 from weavemesh.linux.nftables import rules as nft
 from weavemesh.linux.nftables.rules import Chain, Rule, Table
+from weavemesh.mesh.guard.bypass import Bypass, to_own
 from weavemesh.mesh.peers.routes import NODE_MARK, RoutedNetwork
 
 NAME: Final = f"{nft.PREFIX}pods"
@@ -44,6 +47,7 @@ _MULTICAST: Final[Mapping[int, IPNetwork]] = {4: IPv4Network("224.0.0.0/4"), 6: 
 _PODS: Final = f"{HOST_PREFIX}*"
 _LINK_LOCAL: Final = IPv6Network("fe80::/10")
 _NEIGHBOR_SOLICITATION: Final = 135
+_CHECK_OUTSIDER: Final = nft.jump("outsiders")
 _SOURCES: Final[Mapping[int, tuple[nft.Field, nft.DataType]]] = {
     4: ("ip saddr", nft.IPV4_ADDR),
     6: ("ip6 saddr", nft.IPV6_ADDR),
@@ -119,6 +123,9 @@ class PodFilter(Struct, frozen=True, kw_only=True):
     """True if the kernel has the `reject` statement. Without it, packets are dropped instead of rejected."""
     resets_unrouted: bool = False
     """True if the kernel can look up a route and reject a packet in the prerouting hook."""
+    spares_bridged: bool = False
+    """True if the kernel can tell the frames that a bridge passes on from the packets that this host routes."""
+    bypass: Bypass = Bypass()
 
     def table(self) -> Table:
         """Build the nftables table."""
@@ -127,10 +134,14 @@ class PodFilter(Struct, frozen=True, kw_only=True):
             first["sources"].append((nft.iifname(self.interface), nft.has_mark(NODE_MARK), nft.ACCEPT))
         for name, rule in route_rules.rules(self.routes, mesh=self.mesh, tunnel=self.interface, port=self.control_port):
             first[name].append(rule)
+        if first["from_routed"]:
+            first["sources"] += ((nft.iifname(bridge), nft.jump("from_routed")) for bridge in self.bridges)
         if self.has_devices:
             first["sources"].append((nft.iifname(DEVICES_INTERFACE), nft.ACCEPT))
         chains = [
             Chain("sources", (*first["sources"], *self._sources()), "prerouting", nft.RAW),
+            Chain("to_host", tuple((*match, nft.ACCEPT) for match in self.bypass.arriving())),
+            Chain("outsiders", (*first["outsiders"], *self._outsiders())),
             Chain("from_outside", (*first["from_outside"], *self._from_outside())),
             Chain("input", tuple(self._input()), "input", nft.FILTER),
             Chain("output", (*first["output"], *self._output()), "output", nft.FILTER),
@@ -138,13 +149,15 @@ class PodFilter(Struct, frozen=True, kw_only=True):
         ]
         if first["from_routed"]:
             chains.append(Chain("from_routed", tuple(first["from_routed"])))
+        if self.spares_bridged:
+            chains.append(Chain("routed", ((*self._from_other_bridge(), _CHECK_OUTSIDER),), "postrouting", nft.MANGLE))
         if self.resets_unrouted:
             # The chain runs after destination NAT, because the address of a Service needs no route.
             chains.append(Chain("unrouted", tuple(self._unrouted()), "prerouting", nft.SRCNAT))
         source_nat = (*(first["postrouting"] if self.has_nat else ()), *(self._source_nat() if self.masquerade else ()))
         if source_nat:
             chains.append(Chain("postrouting", source_nat, "postrouting", nft.SRCNAT + 10, "nat"))
-        sets = [*self.sources.sets()] if self.sources else []
+        sets = [*self.bypass.sets(), *(self.sources.sets() if self.sources else ())]
         for version, kind in nft.ADDRESS_TYPES.items() if self.without_default_route else ():
             addresses = (ip for pod in self.without_default_route for ip in pod.all() if ip.version == version)
             sets.append(nft.set_of(f"without_default_route{version}", kind, addresses))
@@ -152,7 +165,11 @@ class PodFilter(Struct, frozen=True, kw_only=True):
 
     def missed_nat(self, connection: Connection) -> bool:
         """Return whether a connection leaves or enters the mesh without the source NAT that it needs."""
-        if not self.masquerade or connection.has_source_nat:
+        if (
+            not self.masquerade
+            or connection.has_source_nat
+            or str(ip_address(connection.client)) in self.bypass.addresses
+        ):
             return False
         from_mesh, to_mesh = connection.ends_in(self.mesh)
         if from_mesh == to_mesh:
@@ -168,14 +185,36 @@ class PodFilter(Struct, frozen=True, kw_only=True):
 
     def _sources(self) -> Iterator[Rule]:
         yield from self._sources_of_pods()
-        elsewhere = [nft.no(nft.iifname(name)) for name in ("lo", self.interface, *self.bridges)]
+        elsewhere = self._from_elsewhere()
+        for version in nft.ADDRESS_TYPES:
+            yield *elsewhere, to_own(version), nft.jump("to_host")
+        if self.spares_bridged:
+            yield *self._from_other_bridge(), nft.no(nft.FIB_DADDR_TYPE_LOCAL), nft.ACCEPT
+        yield *elsewhere, _CHECK_OUTSIDER
+        for own in self._own_networks():
+            yield nft.iifname(self.interface), nft.daddr(own), nft.DROP
         for network in self.mesh:
-            yield *elsewhere, nft.saddr(network), nft.DROP
             yield nft.iifname(self.interface), nft.no(nft.daddr(network)), nft.DROP
             unlisted = nft.no(nft.is_in(_SOURCES[network.version][0], f"delegated{network.version}"))
             is_forged = unlisted if self.sources else nft.FIB_SADDR_IIF_OIF_MISSING
             for bridge in self.bridges:
                 yield nft.iifname(bridge), nft.saddr(network), is_forged, nft.DROP
+
+    def _outsiders(self) -> Iterator[Rule]:
+        for network in self.mesh:
+            yield nft.saddr(network), nft.DROP
+
+    def _from_elsewhere(self) -> Rule:
+        """Match the packets that arrive on an interface which is not part of the mesh."""
+        names = self.interface, _PODS, "lo", *self.bridges, *([DEVICES_INTERFACE] if self.has_devices else [])
+        return tuple(nft.no(nft.iifname(name)) for name in names)
+
+    def _from_other_bridge(self) -> Rule:
+        return nft.IIFKIND_BRIDGE, *(nft.no(nft.iifname(name)) for name in self.bridges)
+
+    def _own_networks(self) -> list[IPNetwork]:
+        """Return the host's addresses that lie in the mesh's range, but are not mesh addresses."""
+        return [ip_network(own) for own in self.bypass.addresses_in(self.mesh)]
 
     def _sources_of_pods(self) -> Iterator[Rule]:
         from_pod = nft.iifname(_PODS)
@@ -191,6 +230,8 @@ class PodFilter(Struct, frozen=True, kw_only=True):
 
     def _unrouted(self) -> Iterator[Rule]:
         yield nft.no(nft.CT_STATE_NEW), nft.ACCEPT
+        if self.spares_bridged:
+            yield *self._from_other_bridge(), nft.ACCEPT
         # A missing tunnel or gateway may return before the client gives up.
         for route in self.routes:
             yield nft.daddr(route.network), nft.ACCEPT
@@ -212,6 +253,11 @@ class PodFilter(Struct, frozen=True, kw_only=True):
 
     def _from_outside(self) -> Iterator[Rule]:
         if self.exposed is None:
+            for own in self._own_networks():
+                yield nft.daddr(own), nft.RETURN
+            # The guard drops what this host routes to a mesh address on another bridge.
+            if self.spares_bridged:
+                yield nft.OIFKIND_BRIDGE, *(nft.no(nft.oifname(name)) for name in self.bridges), nft.RETURN
             for network in self.mesh:
                 inwards = nft.no(nft.saddr(network)), nft.daddr(network)
                 # Drop packets that conntrack marks as invalid, because Linux would still deliver some of them, such as
@@ -233,13 +279,14 @@ class PodFilter(Struct, frozen=True, kw_only=True):
 
         Control links must never run through the tunnels that they set up, and pods must not reach the control port.
         """
+        control_link = nft.match("tcp dport", self.control_port)
+        refusal = self._reject_or_drop(nft.REJECT_WITH_TCP_RESET)
         for network in self.mesh:
-            for end in (nft.saddr, nft.daddr):
-                yield (
-                    end(network),
-                    nft.match("tcp dport", self.control_port),
-                    self._reject_or_drop(nft.REJECT_WITH_TCP_RESET),
-                )
+            not_own = nft.no(to_own(network.version))
+            if self.spares_bridged:
+                yield *self._from_other_bridge(), not_own, _CHECK_OUTSIDER
+            yield nft.saddr(network), control_link, refusal
+            yield nft.daddr(network), not_own, control_link, refusal
             yield nft.saddr(network), nft.match("udp dport", self.control_port), nft.DROP
         yield nft.no(nft.iifname("lo")), nft.jump("from_outside")
 
@@ -252,12 +299,17 @@ class PodFilter(Struct, frozen=True, kw_only=True):
 
         The MSS is lowered to fit the route MTU in both directions (`rt mtu`), and is never raised.
         """
+        yield *self._from_elsewhere(), nft.CT_STATUS_DNAT, _CHECK_OUTSIDER
         yield (nft.jump("from_outside"),)
         for through in (nft.oifname, nft.iifname):
             yield through(self.interface), nft.TCP_FLAGS_SYN, nft.MAXSEG_SIZE_SET_RT_MTU
 
     def _source_nat(self) -> Iterator[Rule]:
         tunnel = nft.oifname(self.interface)
+        if self.spares_bridged:
+            yield nft.BRIDGED, nft.ACCEPT
+        for own in self._own_networks():
+            yield nft.saddr(own), nft.ACCEPT
         for network in self.mesh:
             elsewhere = nft.no(nft.daddr(network)), nft.no(nft.daddr(_MULTICAST[network.version])), nft.no(tunnel)
             yield nft.saddr(network), *elsewhere, nft.MASQUERADE_FULLY_RANDOM

@@ -22,7 +22,7 @@ def rules(routes: Collection[RoutedNetwork], *, mesh: tuple[IPNetwork, ...], tun
     """
     ranges = {network.version: network for network in mesh}
     if any(route.role == "client" for route in routes):
-        yield "sources", (nft.no(nft.iifname(tunnel)), nft.no(nft.iifname("lo")), nft.jump("from_routed"))
+        yield "outsiders", (nft.jump("from_routed"),)
         yield "from_routed", (*NEIGHBOR_DISCOVERY, nft.RETURN)
         for client, server in DHCP_PORTS:
             yield "from_routed", (nft.match("udp sport", server), nft.match("udp dport", client), nft.RETURN)

@@ -24,6 +24,7 @@ from weavemesh.base.types import DEVICE_IDENT, EXPOSED_IDENT, HOST_IDENT, IPNetw
 from weavemesh.config.agent_config import AgentConfig
 from weavemesh.containers.pods import codes, exposed_address, model, packet_filter, requests
 from weavemesh.containers.pods.addresses import PodAddresses
+from weavemesh.containers.pods.delegated import stored_gateways
 from weavemesh.containers.pods.ipv6_presence import Ipv6Presence
 from weavemesh.containers.pods.model import (
     IPAM_PREFIX,
@@ -105,6 +106,7 @@ class PodService(Service):
         self._expose_problems: tuple[Problem, ...] = ()
         self._repairs = Repairs()
         routes.changed.watch(self._reconciler.wake)
+        guard.bypass_changed.watch(self._reconciler.wake)
         directory.own_changed.watch(self._on_pods_changed)
 
     async def open(self) -> None:
@@ -309,7 +311,8 @@ class PodService(Service):
     async def _read_bridges(self) -> None:
         # Listing the bridges fails if an interface has just disappeared. That change causes another pass.
         with suppress(OSError):
-            self._bridges = await self._kernel.bridges(self.addresses.mesh())
+            gateways = await asyncio.to_thread(stored_gateways, self._config.state_dir)
+            self._bridges = await self._kernel.bridges(self.addresses.mesh(), gateways=gateways)
         self._guard.set_ranges(self.addresses.mesh(), bridges=self._bridges)
 
     async def _reconcile(self) -> Iterable[Problem]:
@@ -337,6 +340,8 @@ class PodService(Service):
             sources=sources,
             can_reject=features.has(features.REJECT),
             resets_unrouted=self._has_fib and features.rejects_before_routing(),
+            spares_bridged=features.tells_bridged_from_routed(),
+            bypass=self._guard.bypass,
         )
         self._table.declare(wanted.table(), is_stale=wanted.missed_nat)
         self._filtered = mesh

@@ -26,12 +26,15 @@ from weavemesh.linux.netlink import sockets
 from weavemesh.linux.netlink.sockets import KernelError, Message, NetlinkSocket, Request, raw_attribute, request
 
 T = TypeVar("T")
-RouteKind = Literal["unicast", "local", "broadcast", "multicast", "blackhole", "unreachable", "prohibit", "other"]
+RouteKind = Literal[
+    "unicast", "local", "broadcast", "multicast", "blackhole", "unreachable", "prohibit", "throw", "other"
+]
 
 PROTOCOL: Final = 87
 """Routing protocol number (rtm_protocol) that marks all our routes. Values 5 to 255 are available to user space."""
 MAIN_TABLE: Final = 254
 LOCAL_TABLE: Final = 255
+_LARGE_TABLE: Final = 252  # RT_TABLE_COMPAT
 LOOPBACK_INDEX: Final = 1
 """Interface index of `lo`, which is the same in every network namespace."""
 
@@ -43,6 +46,7 @@ _KINDS: Final[dict[int, RouteKind]] = {
     6: "blackhole",
     7: "unreachable",
     8: "prohibit",
+    9: "throw",
 }
 _NUMBERS: Final = {name: number for number, name in _KINDS.items()}
 _SCOPE_UNIVERSE, _SCOPE_LINK, _SCOPE_HOST, _SCOPE_ANY = 0, 253, 254, 255
@@ -50,14 +54,14 @@ _UP: Final = 0x1  # IFF_UP
 _SKIP_STATISTICS: Final = 8  # RTEXT_FILTER_SKIP_STATS
 _NO_LINK_LOCAL: Final = 1  # IN6_ADDR_GEN_MODE_NONE
 _TEMPORARY, _NODAD, _DEPRECATED, _TENTATIVE = 0x01, 0x02, 0x20, 0x40  # IFA_F_*
-_ONLINK, _CLONED = 0x4, 0x200  # RTNH_F_ONLINK, RTM_F_CLONED
+_ONLINK, _CLONED, _LOOKUP_TABLE = 0x4, 0x200, 0x1000  # RTNH_F_ONLINK, RTM_F_CLONED, RTM_F_LOOKUP_TABLE
 _PERMANENT: Final = 0x80  # NUD_PERMANENT
 _ADDRESS_HEADER: Final = struct.Struct("=BBBBI")  # ifaddrmsg
 _IFA_ADDRESS, _IFA_LOCAL = 1, 2
 _RTMSG = struct.Struct("=BB2xBBBBI")
 """Layout of struct rtmsg: family, destination prefix length, table, protocol, scope, type and flags."""
 _RTA_DST, _RTA_OIF, _RTA_GATEWAY, _RTA_PRIORITY, _RTA_PREFSRC, _RTA_METRICS, _RTA_MULTIPATH = 1, 4, 5, 6, 7, 8, 9
-_RTA_TABLE, _RTAX_LOCK, _RTAX_MTU = 15, 1, 2
+_RTA_TABLE, _RTA_MARK, _RTAX_LOCK, _RTAX_MTU = 15, 16, 1, 2
 _NEIGHBOUR_HEADER: Final = struct.Struct("=4xiHxx")  # ndmsg: index, state
 _NDA_DST, _NDA_LLADDR = 1, 2
 _SELF: Final = 0x2  # NTF_SELF
@@ -292,6 +296,21 @@ class RouteSocket(NetlinkSocket):
         """
         return tuple(self._routes(0, wanted=lambda message: message[5] != PROTOCOL))
 
+    def unicast_routes_on(self, indexes: Collection[int]) -> tuple[KernelRoute, ...]:
+        """Return the unicast routes through these interfaces that weavemesh did not add, from all tables."""
+
+        def choose(message: memoryview) -> bool:
+            index = _number(raw_attribute(message, _RTMSG.size, _RTA_OIF))
+            return message[5] != PROTOCOL and (index is None or index in indexes)
+
+        routes = self._routes(0, is_unicast=True, wanted=choose)
+        return tuple(route for route in routes if route.kind == "unicast" and route.index in indexes)
+
+    def own_routes_in(self, tables: Collection[int]) -> tuple[KernelRoute, ...]:
+        """Return our routes in these tables, whose numbers are above 255, without decoding any other routes."""
+        routes = self._routes(PROTOCOL, wanted=lambda message: message[4] == _LARGE_TABLE)
+        return tuple(route for route in routes if route.protocol == PROTOCOL and route.table in tables)
+
     def own_routes_to(self, destinations: Collection[IPNetwork]) -> tuple[KernelRoute, ...]:
         """Return our routes to the given networks, without decoding any other routes."""
         packed = {network.network_address.packed for network in destinations}
@@ -344,17 +363,21 @@ class RouteSocket(NetlinkSocket):
             )
             self.perform(removal, allowed=(errno.ENOENT, errno.EAFNOSUPPORT, errno.EOPNOTSUPP))
 
-    def index_towards(self, destination: IPAddress) -> int | None:
+    def index_towards(self, destination: IPAddress, *, mark: int = 0) -> int | None:
         """Return the index of the outgoing interface for `destination`, or None if there is no route to it."""
-        query = rtmsg()
-        query["family"], query["dst_len"] = _family(destination), destination.max_prefixlen
-        query["attrs"] = [("RTA_DST", str(destination))]
+        route = self.route_towards(destination, mark=mark)
+        return None if route is None else route.index
+
+    def route_towards(self, destination: IPAddress, *, mark: int = 0) -> KernelRoute | None:
+        """Return how the kernel routes this host's packets to `destination`, or None if there is no route to it."""
+        # IPv6 always names the table, and refuses the flag.
+        flags = _LOOKUP_TABLE if destination.version == 4 else 0
+        header = _RTMSG.pack(_family(destination), destination.max_prefixlen, 0, 0, 0, 0, flags)
+        attributes = sockets.pack_attribute(_RTA_DST, destination.packed) + _pack_number(_RTA_MARK, mark)
         try:
-            response = self.ask(request(f"look up the route to {destination}", query, rtnl.RTM_GETROUTE))
+            return _decode_route(self.ask_raw(rtnl.RTM_GETROUTE, header + attributes).content)
         except KernelError:
             return None
-        index: int | None = sockets.attributes(response, "RTA_OIF").get("RTA_OIF")
-        return index
 
 
 # -- links --------------------------------------------------------------------------------------------
@@ -729,9 +752,12 @@ def _decode_route(content: memoryview) -> KernelRoute:
     family, length, table, protocol, _, kind, _ = _RTMSG.unpack_from(content)
     values = dict(sockets.raw_attributes(content[_RTMSG.size :]))
     network = IPv4Network if family == socket.AF_INET else IPv6Network
-    source, gateway = values.get(_RTA_PREFSRC), values.get(_RTA_GATEWAY)
-    # For a multipath route, the first hop's interface index is at offset 4 of struct rtnexthop.
-    index = values.get(_RTA_OIF) or values.get(_RTA_MULTIPATH, b"")[4:8]
+    # A multipath route is described by its first struct rtnexthop: length, flags, interface index and attributes.
+    hops = values.get(_RTA_MULTIPATH, b"")
+    first_hop = dict(sockets.raw_attributes(hops[8 : int.from_bytes(hops[:2], sys.byteorder)]))
+    index = values.get(_RTA_OIF) or hops[4:8]
+    gateway = values.get(_RTA_GATEWAY) or first_hop.get(_RTA_GATEWAY)
+    source = values.get(_RTA_PREFSRC)
     return KernelRoute(
         destination=network((values.get(_RTA_DST, 0), length)),
         kind=_KINDS.get(kind, "other"),

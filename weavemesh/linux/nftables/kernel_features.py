@@ -117,7 +117,16 @@ def rejects_before_routing() -> bool:
 
     The version decides, because older kernels do not validate hooks in a dry run.
     """
-    return has(REJECT) and tuple(map(int, re.findall(r"\d+", os.uname().release)[:2])) >= (5, 11)
+    return has(REJECT) and _version() >= (5, 11)
+
+
+def tells_bridged_from_routed() -> bool:
+    """Return whether `nft.BRIDGED` works. Older kernels have no input interface in the postrouting hook."""
+    return has(FIB) and _version() >= (5, 5)
+
+
+def _version() -> tuple[int, ...]:
+    return tuple(map(int, re.findall(r"\d+", os.uname().release)[:2]))
 
 
 def problem_without(*features: Feature, effect: str) -> Problem | None:

@@ -706,6 +706,14 @@ MAXSEG_SIZE_SET_RT_MTU: Final = (
     Expression("exthdr", {"SREG": expr.REGISTER, "TYPE": 2, "OFFSET": 2, "LEN": 2, "OP": 1}),
 )
 META_MARK_0: Final = (expr.load("meta", Meta.NFT_META_MARK), expr.compare(expr.number(0)))
+NOT_FORWARDED: Final = (expr.load("meta", Meta.NFT_META_IIF), expr.compare(expr.number(0)))
+"""Matches packets without an input interface: `iif 0`. In the postrouting hook, it is reliable only since Linux 5.5."""
+OIFKIND_BRIDGE: Final = (expr.load("meta", 27), expr.compare(packed_ifname("bridge")))
+BRIDGED: Final = (*OIFKIND_BRIDGE, *NOT_FORWARDED, *no(FIB_SADDR_TYPE_LOCAL))
+"""In the postrouting hook, this matches the frames that a bridge passes between its ports.
+
+With `net.bridge.bridge-nf-call-iptables`, these frames traverse the IP hooks as if the host routed them.
+"""
 OIFKIND_VRF: Final = (expr.load("meta", 27), expr.compare(packed_ifname("vrf")))
 OIFTYPE_ETHER: Final = (expr.load("meta", Meta.NFT_META_OIFTYPE), expr.compare((1).to_bytes(2, sys.byteorder)))
 REJECT_ADMIN_PROHIBITED: Final[Part] = (Expression("reject", {"TYPE": 2, "ICMP_CODE": 3}),)
@@ -714,5 +722,6 @@ SOCKET_TRANSPARENT_0: Final = (expr.load("socket", 0), expr.compare(b"\0"))
 """Matches packets that a non-transparent local socket would receive."""
 SOCKET_WILDCARD_1: Final = (expr.load("socket", 2), expr.compare(b"\1"))
 """Matches packets that a socket bound to the wildcard address would receive. Requires Linux 5.10."""
+TCP_FLAGS_ACK: Final = match("tcp flags", 0x10, mask=0x10)
 TCP_FLAGS_SYN: Final = match("tcp flags", 0x02, mask=0x02 | 0x04)
 """Matches TCP segments that have SYN set and RST clear."""

@@ -28,7 +28,7 @@ from weavemesh.base.logs import Event, log
 from weavemesh.base.notifier import Notifier
 from weavemesh.base.problem import Problem
 from weavemesh.base.service import Service
-from weavemesh.base.types import IPNetwork
+from weavemesh.base.types import IPAddress, IPNetwork
 from weavemesh.mesh.control import codes
 from weavemesh.mesh.limits.pass_budget import PassBudget
 from weavemesh.mesh.peers.codes import WRONG_CLOCK
@@ -131,6 +131,9 @@ class AddressPool(Service):
 
         Pods that were started earlier still have addresses with this prefix.
         """
+        self.colliding: Mapping[IPAddress, str] = {}
+        """The addresses in the range that belong to this host's own networks, each with what it is."""
+        self._avoided: frozenset[IPv4Address] = frozenset()
         self._save, self._save_urgently = save, save_urgently or save
         self._ipv6_range = ipv6_range
         self._feed = feed
@@ -203,9 +206,18 @@ class AddressPool(Service):
         self._display_name = lambda owner: display_name(PeerName(owner))
         self.allocator.set_title(self._display_name)
 
+    def set_colliding(self, colliding: Mapping[IPAddress, str], *, avoided: Iterable[IPv4Address]) -> None:
+        """Never assign the `colliding` addresses, and assign the `avoided` ones only on request."""
+        before, self.colliding = self.colliding, colliding
+        self._avoided = frozenset((*avoided, *(address for address in colliding if isinstance(address, IPv4Address))))
+        self.allocator.avoid(self._avoided)
+        if colliding != before:
+            self.changed.notify()
+
     def replace_allocator(self, allocator: Allocator) -> None:
         """Switch to a new allocator because this host is moving to another mesh. Pending address requests fail."""
         allocator.set_title(self._display_name)
+        allocator.avoid(self._avoided)
         self.allocator = allocator
         self.report_ranges()
         self._refuse_allocations(REFUSED("this host is joining another mesh", remedy="try again"))
@@ -254,6 +266,8 @@ class AddressPool(Service):
 
         Raises AllocationRefused if the request is refused or cannot be met within `deadline_s` seconds.
         """
+        if address is not None and address in self.colliding and address != self.address_of(ident):
+            raise AllocationRefused(REFUSED(f"{address} is {self.colliding[address]}", remedy="choose another address"))
         loop = asyncio.get_running_loop()
         answer: asyncio.Future[IPv4Address] = loop.create_future()
         self._waiting.setdefault(ident, []).append(answer)

@@ -121,11 +121,10 @@ RING_UNUSABLE = Code(
 )
 RANGE_OVERLAP = Code(
     name="range-overlap",
-    meaning="The mesh's address range overlaps one of this host's routes, so the agent does not start. On Kubernetes, "
-    "it must not overlap Service or node addresses either.",
-    cause="`ip route` lists the routes.",
-    remedy="On all hosts, run `weavemesh set` with the same unused `--ipalloc-range` or `--ipalloc-range6`.",
-    node_note=node.RANGES,
+    meaning="The mesh's address range contains an address that this host needs outside the mesh, such as that of a "
+    "time server or of a bridge for virtual machines. On Kubernetes, it must not overlap Services or nodes either.",
+    cause="The `Overlap` lines of `weavemesh status` show the host's own networks in the range.",
+    remedy="Move the machine, bridge or container to another address. Only a new mesh can choose another range.",
 )
 TCP_PORT_TAKEN = Code(
     name="tcp-port-taken",

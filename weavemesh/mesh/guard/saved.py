@@ -25,6 +25,8 @@ class Saved(Struct, frozen=True, kw_only=True):
     destinations: Destinations
     route_files: dict[str, bytes] = {}
     """The content of the files that configure the routed networks, so that the loss of one removes no route."""
+    resolvers: dict[str, bool] = {}
+    """The host's resolvers in the mesh's range that have answered, each with whether it is outside the mesh."""
 
 
 def read(directory: Path, *, state_dir: Path) -> Saved | None:

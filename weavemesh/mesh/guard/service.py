@@ -12,6 +12,7 @@ from msgspec.structs import replace
 
 from weavemesh.base import supervision
 from weavemesh.base.autosave import Autosave
+from weavemesh.base.notifier import Notifier
 from weavemesh.base.problem import Problem
 from weavemesh.base.service import Service
 from weavemesh.base.types import IPNetwork
@@ -20,6 +21,7 @@ from weavemesh.linux import systemd
 from weavemesh.linux.nftables import kernel_features, ruleset
 from weavemesh.linux.nftables.table_guard import NftTableGuard
 from weavemesh.mesh.guard import codes, saved, table
+from weavemesh.mesh.guard.bypass import Bypass
 from weavemesh.mesh.peers.routes import RoutedNetwork
 
 UNIT: Final = "weavemesh-guard.service"
@@ -36,6 +38,7 @@ class Guard(Service):
             in_run = None
         empty = saved.Saved(peer=peer, epoch=0, destinations=table.Destinations(tunnel=config.interface))
         self.saved, self._tunnel = replace(in_run or in_state or empty, peer=peer), config.interface
+        self.bypass_changed = Notifier[()]("a change of the host's traffic outside the tunnel")
         self.table = NftTableGuard(table.NAME, takes_over=True)
         write = partial(saved.write, state_dir=config.state_dir, run_dir=config.run_dir)
         self.autosave = Autosave(lambda: msgspec.msgpack.encode(self.saved), write)
@@ -56,7 +59,21 @@ class Guard(Service):
         before = self.saved.destinations
         networks = *map(str, ranges), *(protected.network for protected in before.ranges[len(ranges) :])
         protected = (table.Protected(network, tuple((network, name) for name in bridges)) for network in networks)
-        self._set(replace(self.saved, destinations=replace(before, tunnel=self._tunnel, ranges=tuple(protected))))
+        spares_bridged = kernel_features.tells_bridged_from_routed()
+        destinations = replace(before, tunnel=self._tunnel, ranges=tuple(protected), spares_bridged=spares_bridged)
+        self._set(replace(self.saved, destinations=destinations))
+
+    @property
+    def bypass(self) -> Bypass:
+        return self.saved.destinations.bypass
+
+    def set_bypass(self, bypass: Bypass, *, resolvers: dict[str, bool]) -> None:
+        """Exempt some of the host's own traffic. `resolvers` is stored for the next agent."""
+        before = self.bypass
+        destinations = replace(self.saved.destinations, bypass=bypass)
+        self._set(replace(self.saved, destinations=destinations, resolvers=resolvers))
+        if bypass != before:
+            self.bypass_changed.notify()
 
     def set_routes(self, routes: Iterable[RoutedNetwork], *, files: dict[str, bytes]) -> None:
         """Protect the routed networks. `files` has the content of the state files that configure them."""

@@ -1,7 +1,8 @@
 """Builds the nftables table that drops packets for protected destinations outside the tunnel. This module does no I/O.
 
-All rules are in one chain, which one transaction replaces. A destination that is protected before and after a change
-is therefore protected during it, in whatever order the routes change.
+All rules that drop are in one chain, which one transaction replaces. A destination that is protected before and after a
+change is therefore protected during it, in whatever order the routes change. `bypass` exempts some of the host's own
+traffic.
 """
 
 from collections.abc import Iterable, Iterator
@@ -12,6 +13,7 @@ from msgspec import Struct
 
 from weavemesh.linux.interface_names import DEVICES_INTERFACE, HOST_PREFIX
 from weavemesh.linux.nftables import rules as nft
+from weavemesh.mesh.guard.bypass import CHAIN, Bypass
 from weavemesh.mesh.peers.routes import RoutedNetwork
 
 NAME: Final = f"{nft.PREFIX}guard"
@@ -47,18 +49,35 @@ class Destinations(Struct, frozen=True, kw_only=True):
     tunnel: str
     ranges: tuple[Protected, ...] = ()
     routed: tuple[Protected, ...] = ()
+    bypass: Bypass = Bypass()
+    spares_bridged: bool = False
+    """True if the kernel can tell the frames that a bridge passes on from the packets that this host routes."""
 
     def table(self, *, at_boot: bool = False) -> nft.Table:
         """Build the table. `at_boot` also lets connected networks pass, because the host may have moved."""
-        rules = (*self._unprotected(), *self._protected(at_boot=at_boot))
+        exempt = self.bypass.at_boot() if at_boot else [(nft.jump(CHAIN),)]
+        rules = (*self._unprotected(), *exempt, *self._protected(at_boot=at_boot))
+        leaving = nft.Chain("leaving", rules, "postrouting", nft.FILTER)
         hops = (nft.Map(f"hops{version}", (kind,), None, timeout_s=1) for version, kind in nft.ADDRESS_TYPES.items())
-        return nft.Table(NAME, (nft.Chain("leaving", rules, "postrouting", nft.FILTER),), tuple(hops))
+        if at_boot:
+            return nft.Table(NAME, (leaving,), tuple(hops))
+        ranges = [ip_network(protected.network) for protected in self.ranges]
+        local = [ip_network(prefix) for protected in self.routed for prefix, _ in protected.exceptions]
+        bypass = self.bypass.chains(ranges=ranges, local=local, mesh_interfaces=self.mesh_interfaces())
+        return nft.Table(NAME, (leaving, *bypass), (*hops, *self.bypass.sets()))
+
+    def mesh_interfaces(self) -> tuple[str, ...]:
+        """Return the interfaces behind which mesh addresses are. A trailing `*` is a wildcard."""
+        bridges = (name for protected in self.ranges for _, name in protected.exceptions if name)
+        return self.tunnel, f"{HOST_PREFIX}*", DEVICES_INTERFACE, *dict.fromkeys(bridges)
 
     def _unprotected(self) -> Iterator[nft.Rule]:
         for name in (self.tunnel, f"{HOST_PREFIX}*", "lo", DEVICES_INTERFACE):
             yield nft.oifname(name), nft.ACCEPT
         # A packet in a VRF passes this chain again, with its real interface.
         yield nft.OIFKIND_VRF, nft.ACCEPT
+        if self.spares_bridged:
+            yield nft.BRIDGED, nft.ACCEPT
         yield *NEIGHBOR_DISCOVERY, nft.ACCEPT
         for client, server in DHCP_PORTS:
             yield nft.match("udp sport", client), nft.match("udp dport", server), nft.FROM_OWN_SOCKET, nft.ACCEPT

@@ -14,7 +14,9 @@ WORKING_ROUTES: Final = "working-routes"
 NODE_MARK: Final = 0x100000
 """The bit of the packet mark that selects NODE_TABLE. Neither kube-proxy nor our relay uses it."""
 NODE_TABLE: Final = 6783
-"""The routing table for the addresses of Kubernetes nodes in other clouds."""
+"""The routing table that rules select: for Kubernetes nodes in other clouds, and for blocks that the host's own routes
+would hide.
+"""
 
 Role = Literal["client", "gateway", "inside", "skipped"]
 """A host's role for a routed network, which is a network outside the mesh that is reached through a gateway peer.
@@ -78,6 +80,9 @@ class RouteTable:
         the packets are dropped. `access.nodes` writes them.
         """
         self.nodes_changed = Notifier[()]("a change of the nodes' addresses")
+        self.shadowed: tuple[IPNetwork, ...] = ()
+        """The parts of the mesh's ranges to which the host has routes of its own. `access.overlap` writes them."""
+        self.shadowed_changed = Notifier[()]("a change of the host's routes into the range")
 
     def __iter__(self) -> Iterator[RoutedNetwork]:
         return iter(self._routes)
@@ -93,6 +98,11 @@ class RouteTable:
         if nodes != self.nodes:
             self.nodes = nodes
             self.nodes_changed.notify()
+
+    def set_shadowed(self, networks: tuple[IPNetwork, ...]) -> None:
+        if networks != self.shadowed:
+            self.shadowed = networks
+            self.shadowed_changed.notify()
 
     def tunnelled(self, address: IPAddress) -> RoutedNetwork | None:
         """Return the routed network that contains `address` if this host reaches it through a tunnel, or else None."""

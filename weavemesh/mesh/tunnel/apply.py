@@ -189,24 +189,16 @@ class Kernel:
             raise UserError.of(self._unreadable(error)) from error
         return observed if observed.mtu else None
 
-    async def routes_overlapping(
-        self, network: IPNetwork, *, gateways: frozenset[bytes] = frozenset()
-    ) -> tuple[str, ...]:
-        """Return descriptions of other programs' routes that overlap `network` (see `host.routes_overlapping`)."""
-        return await in_thread(
-            lambda netlink: host.routes_overlapping(netlink, self._interface, network, gateways=gateways)
-        )
-
     async def host_addresses(self) -> tuple[IPAddress, ...]:
         """Return the addresses at which other hosts may be able to reach this host, most likely first."""
         return await in_thread(lambda netlink: host.host_addresses(netlink, self._interface))
 
-    async def bridges(self, networks: Sequence[IPNetwork]) -> tuple[str, ...]:
-        """Return the bridges and veths of other CNI plugins that have an address in `networks`.
+    async def bridges(self, networks: Sequence[IPNetwork], *, gateways: frozenset[bytes]) -> tuple[str, ...]:
+        """Return the bridges and veths of other CNI plugins (see `host.bridges`).
 
         Raises OSError if the netlink query fails.
         """
-        return await in_thread(lambda netlink: host.bridges(netlink, self._interface, networks))
+        return await in_thread(lambda netlink: host.bridges(netlink, self._interface, networks, gateways=gateways))
 
     async def underlay_mtu(self) -> int:
         """Return the MTU in bytes of the underlay network that carries the tunnels."""
@@ -463,7 +455,7 @@ class Kernel:
         return KernelRoute(
             destination=route.destination,
             kind="unicast" if is_device else "unreachable",
-            table=NODE_TABLE if route.is_to_node else MAIN_TABLE,
+            table=NODE_TABLE if route.is_by_rule else MAIN_TABLE,
             index=self._require_index() if is_device else None,
             source=route.source,
             metric=YIELDING_METRIC * yields if is_device else UNREACHABLE_METRIC,

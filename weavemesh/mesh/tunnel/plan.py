@@ -12,7 +12,16 @@ from ipaddress import IPv4Address, IPv4Interface, IPv4Network, IPv6Address, IPv6
 from msgspec import Struct
 
 from gossip import PeerName
-from weavemesh.base.types import Endpoint, IPAddress, IPInterface, IPNetwork, PresharedKey, PrivateKey, PublicKey
+from weavemesh.base.types import (
+    Endpoint,
+    IPAddress,
+    IPInterface,
+    IPNetwork,
+    PresharedKey,
+    PrivateKey,
+    PublicKey,
+    overlap,
+)
 from weavemesh.mesh.peers.ipv6 import embedded_address, embedded_network
 from weavemesh.mesh.peers.peer import PlannedPeer
 from weavemesh.mesh.peers.routes import RoutedNetwork
@@ -55,6 +64,8 @@ class PlanInput(Struct, frozen=True, kw_only=True):
     """Networks outside the mesh whose packets are sent to a gateway peer, or dropped if there is no gateway."""
     nodes: Mapping[IPAddress, PeerName | None] = {}
     """The addresses of Kubernetes nodes in other clouds, each with its peer if it has one."""
+    shadowed: tuple[IPNetwork, ...] = ()
+    """The parts of the mesh's ranges to which the host has routes of its own."""
 
 
 def plan(inputs: PlanInput, tunnels: Tunnels | None = None) -> DesiredState:
@@ -94,6 +105,7 @@ def plan(inputs: PlanInput, tunnels: Tunnels | None = None) -> DesiredState:
             inputs.ranges.get(peer.name, ()),
             routed_by_gateway.get(peer.name, ()),
             nodes_by_peer.get(peer.name, ()),
+            inputs.shadowed,
             inputs.ula_prefix,
             (inputs.address, address6),
             mtu if mtu < inputs.mtu else None,
@@ -123,6 +135,7 @@ def _tunnel(
     ranges: tuple[IPv4Network, ...],
     routed: tuple[RoutedNetwork, ...],
     node_addresses: tuple[IPAddress, ...],
+    shadowed: tuple[IPNetwork, ...],
     prefix: IPv6Network | None,
     sources: tuple[IPv4Address | None, IPv6Address | None],
     mtu: int | None,
@@ -130,14 +143,20 @@ def _tunnel(
 ) -> tuple[WireGuardPeer, tuple[Route, ...]]:
     """Return the WireGuard configuration and the routes for one peer."""
     blocks = tuple(_with_ipv6(ranges, prefix))
-    routes = [Route(block, "device", sources[block.version == 6], mtu) for block in blocks]
+    routes = []
+    for block in blocks:
+        source = sources[block.version == 6]
+        # The kernel refuses a second route with the same destination and metric.
+        routes.append(Route(block, "device", source, mtu, yields=block in shadowed and block.num_addresses > 1))
+        if any(overlap(block, network) for network in shadowed):
+            routes.append(Route(block, "device", source, mtu, is_by_rule=True))
     routes += (
         Route(part, "device", sources[part.version == 6], mtu, part.num_addresses > 1)
         for route in routed
         for part in route.prefixes
     )
     of_node = tuple(map(ip_network, node_addresses))
-    routes += (Route(network, "device", None, mtu, is_to_node=True) for network in of_node)
+    routes += (Route(network, "device", None, mtu, is_by_rule=True) for network in of_node)
     allowed_ips = tuple(dict.fromkeys((*blocks, *(route.network for route in routed), *of_node)))
     return WireGuardPeer(*peer, allowed_ips, is_unproven), tuple(routes)
 

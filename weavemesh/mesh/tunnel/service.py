@@ -76,6 +76,7 @@ class TunnelService(Service):
         peers.watch(self._reconciler.wake)
         peers.routes.changed.watch(self._on_routes_changed)
         peers.routes.nodes_changed.watch(self._on_routes_changed)
+        peers.routes.shadowed_changed.watch(self._on_routes_changed)
         paths.probes.news.watch(self._on_tunnel_event)
 
     async def run(self) -> None:
@@ -128,6 +129,7 @@ class TunnelService(Service):
             unproven={peer.name for peer in peers} - table.lineages.answered,
             routed=tuple(route for route in table.routes if route.role == "client"),
             nodes=table.routes.nodes,
+            shadowed=table.routes.shadowed,
         )
         return plan(known, self._tunnels)
 

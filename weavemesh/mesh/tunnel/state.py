@@ -37,13 +37,13 @@ class Route(Struct, frozen=True, cache_hash=True):
     """True if the route gets a high metric, so that any route to the same network that another program has installed
     takes precedence. Routes to single addresses get that metric regardless.
     """
-    is_to_node: bool = False
-    """True if the route is in the separate table for the addresses of Kubernetes nodes, instead of the main table."""
+    is_by_rule: bool = False
+    """True if the route is in the separate table that routing rules select, instead of the main table."""
 
     @property
-    def key(self) -> tuple[IPNetwork, str, bool]:
+    def key(self) -> tuple[IPNetwork, str, bool, bool]:
         """What identifies the route in the kernel."""
-        return self.destination, self.kind, self.is_to_node
+        return self.destination, self.kind, self.yields, self.is_by_rule
 
 
 class DesiredState(Struct, frozen=True):

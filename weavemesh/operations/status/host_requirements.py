@@ -21,6 +21,7 @@ from weavemesh.linux.host import inside
 from weavemesh.linux.interface_names import POD_LINK
 from weavemesh.linux.netlink.rtnetlink import MAIN_TABLE, RouteSocket
 from weavemesh.linux.sysctl import Settings
+from weavemesh.mesh.guard.bypass import MESH_MARK
 from weavemesh.mesh.peers.routes import RoutedNetwork
 from weavemesh.operations.status import codes
 
@@ -176,7 +177,7 @@ def _effect(netlink: RouteSocket, network: IPNetwork, interfaces: Collection[str
     """Describe where the kernel sends packets for a network, or return "" if it uses one of the expected interfaces."""
     names = dict(socket.if_nameindex())
     # The first and last addresses of a network can have their own routes, so another address is tested.
-    index = netlink.index_towards(network[-2 if network.num_addresses > 2 else 0])
+    index = netlink.index_towards(network[-2 if network.num_addresses > 2 else 0], mark=MESH_MARK)
     actual = None if index is None else names.get(index, "lo")
     if actual in ("lo", *interfaces) or not any(name in names.values() for name in interfaces):
         return ""

@@ -138,12 +138,6 @@ async def test_relay_state_is_restored_unless_it_is_damaged(tmp_path):
         await lives(folder)
 
 
-def test_range_that_overlaps_a_route_is_refused():
-    startup.refuse_overlap((), IPv4Network("10.32.0.0/12"))
-    with pytest.raises(UserError, match=r"overlaps this host's route 10.36.0.0/16 dev eth0"):
-        startup.refuse_overlap(("10.36.0.0/16 dev eth0",), IPv4Network("10.32.0.0/12"))
-
-
 def target(text):
     return TargetView(
         target=Target(text), phase=TargetPhase.WAITING, peer=None, attempts=1, reason=None, next_dial_at=1.0

@@ -48,7 +48,7 @@ def test_a_nodes_address_belongs_to_its_peer_and_has_no_route_in_the_main_table(
         desired = plan(replace(inputs, nodes={address[0]: owner and sample.name(owner)}), cache)
         assert [peer.allowed_ips for peer in desired.peers] == allowed
         routes = [route for route in desired.routes if route.destination == address]
-        assert routes == [Route(address, "device", None, mtu, is_to_node=True) for mtu in mtus]
+        assert routes == [Route(address, "device", None, mtu, is_by_rule=True) for mtu in mtus]
 
 
 def test_the_mtu_of_a_path_is_set_only_on_the_routes_of_that_peer():

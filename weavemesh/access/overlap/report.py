@@ -1,0 +1,77 @@
+"""Says what a host loses where the mesh's range overlaps the addresses around it."""
+
+from collections.abc import Iterator
+from ipaddress import ip_network
+
+from weavemesh.access.overlap.plan import Plan
+from weavemesh.access.overlap.surroundings import Surroundings
+from weavemesh.access.routes.dependencies import Dependencies
+from weavemesh.base.formatting import abridged
+from weavemesh.base.own_pod import WORKLOAD
+from weavemesh.base.problem import Problem
+from weavemesh.base.types import IPAddress, IPNetwork, overlap
+from weavemesh.mesh.control.codes import RANGE_OVERLAP
+from weavemesh.mesh.host import Host
+
+
+def lines(host: Host, plan: Plan, around: Surroundings) -> Iterator[str]:
+    """Yield the losses that may be harmless, and that the operator often cannot avoid."""
+    routes = dict.fromkeys(around.describe(route) for route in plan.overlapping if route.destination.num_addresses > 1)
+    ranges = " and ".join(
+        str(mesh) for mesh in host.pool.networks() if any(overlap(mesh, own.destination) for own in plan.overlapping)
+    )
+    if routes:
+        yield (
+            f"the mesh's range {ranges} overlaps {abridged([*routes], at_most=3)}; of the machines in that range, this "
+            "host reaches only its routers and its resolvers' DNS"
+        )
+    for address, role in plan.colliding.items():
+        if address not in around.addresses:
+            user = _user(host, address)
+            hidden = f", and this host's own programs may not reach {user} at that address" if user else ""
+            yield f"{address}, {role}, is in the mesh's range, so {WORKLOAD}s do not reach it{hidden}"
+
+
+def problems(host: Host, plan: Plan, around: Surroundings, needed: Dependencies) -> Iterator[Problem]:
+    """Yield the losses that are certain."""
+    mesh = host.config.ipalloc_range
+    for name in sorted(around.bridges):
+        yield bridge_problem(name, around, host.pool.networks())
+    for address, role in plan.colliding.items():
+        user = host.directory.user(address)
+        if user is not None and user[1].kind != "host" and user[0] == host.identity.name:
+            sentence = f"{user[1].display_name} is cut off, because its address {address} is also {role}"
+            yield RANGE_OVERLAP(sentence, remedy="create it again with another address", subject=str(address))
+        elif user is not None and address in around.addresses and user[0] != host.identity.name:
+            sentence = f"this host and its {WORKLOAD}s cannot reach {_user(host, address)}, because {address} is {role}"
+            yield RANGE_OVERLAP(sentence, remedy="give one of them another address", subject=str(address))
+    for address, role in needed.items():
+        is_reached = address in around.addresses or address in around.routers or host.directory.user(address)
+        if address in mesh and not is_reached:
+            yield RANGE_OVERLAP(
+                f"this host cannot reach {address}, {role}, because the mesh's range {mesh} contains that address",
+                remedy="use an address outside the range instead",
+                subject=str(address),
+            )
+
+
+def bridge_problem(name: str, around: Surroundings, ranges: tuple[IPNetwork, ...]) -> Problem:
+    address, mesh = next(
+        (own, mesh)
+        for own, interface in around.addresses.items()
+        for mesh in ranges
+        if interface == name and own in mesh
+    )
+    return RANGE_OVERLAP(
+        f"the bridge {name} has the address {address} in the mesh's range {mesh}, so its guests are cut off",
+        remedy="give that bridge another subnet, or remove it",
+        subject=str(ip_network(address)),
+    )
+
+
+def _user(host: Host, address: IPAddress) -> str | None:
+    if (user := host.directory.user(address)) is None:
+        return None
+    peer, entry = user
+    name = host.directory.display_name(peer)
+    return f"the host {name}" if entry.kind == "host" else f"{entry.display_name} on {name}"

@@ -1,0 +1,149 @@
+"""Describes the host's own traffic that stays outside the tunnel, although its other end is protected. No I/O.
+
+An address in the mesh's range or in a routed network can also belong to a machine outside, such as the host's router or
+an operator's ssh client. Routing rules lead the packets between that machine and the host's own addresses past the
+mesh's routes. The rules must be broad, because they know no connections, and because the reverse path filter applies
+them to ARP too. So the guard's table narrows them:
+
+- `from_mesh` tags the connections that reach the host's own addresses from the mesh. Their replies belong in the mesh.
+- `steering` marks the packets that a rule has caught but that `bypass` does not accept. The mark skips the rules.
+- The guard's own chain lets pass what `bypass` accepts. A forwarded packet never gets there.
+"""
+
+from collections.abc import Collection, Iterator
+from ipaddress import ip_address, ip_network
+from typing import Final, Literal
+
+from msgspec import Struct
+
+from weavemesh.base.types import IPAddress, IPNetwork
+from weavemesh.linux.nftables import rules as nft
+from weavemesh.linux.nftables.rules import Chain, Rule
+
+MESH_MARK: Final = 0x200000
+"""The bit of the packet mark that skips the routing rules, and of the conntrack mark that `from_mesh` sets."""
+CHAIN: Final = "bypass"
+
+_AFTER_DNAT: Final = nft.DSTNAT + 25
+_FROM_MESH: Final = nft.ct_mark(MESH_MARK, MESH_MARK)
+
+
+class Server(Struct, frozen=True):
+    """Something at an address in the mesh's range that this host's own sockets reach outside the tunnel."""
+
+    address: str
+    protocol: Literal["tcp", "udp"] | None = None
+    """None stands for all protocols."""
+    port: int = 0
+    source_port: int = 0
+    """The host's own port, or 0 for any."""
+
+    def to_server(self) -> Rule:
+        return nft.daddr(ip_network(self.address)), *self._ports("th dport", "th sport")
+
+    def from_server(self) -> Rule:
+        return nft.saddr(ip_network(self.address)), *self._ports("th sport", "th dport")
+
+    def _ports(self, far: nft.Field, near: nft.Field) -> Iterator[nft.Part]:
+        if self.protocol is not None:
+            yield nft.l4proto(self.protocol)
+            yield nft.match(far, self.port)
+        if self.source_port:
+            yield nft.match(near, self.source_port)
+
+
+class Bypass(Struct, frozen=True, kw_only=True):
+    """The traffic of the host's own sockets that stays outside the tunnel."""
+
+    addresses: tuple[str, ...] = ()
+    """The host's addresses outside the mesh. Only packets from and to these qualify."""
+    servers: tuple[Server, ...] = ()
+    ssh_ports: tuple[int, ...] = ()
+    """The TCP ports that answer all clients outside. Anyone may forge a mesh address here, which ssh does not trust."""
+    client_networks: tuple[str, ...] = ()
+    """The networks whose machines may connect to all TCP ports."""
+
+    def addresses_in(self, networks: Collection[IPNetwork]) -> list[IPAddress]:
+        """Return the host's addresses outside the mesh that lie in one of `networks`."""
+        return [own for own in map(ip_address, self.addresses) if any(own in network for network in networks)]
+
+    def sets(self) -> Iterator[nft.Map]:
+        """Yield the sets of the host's addresses, which a table needs for any of these rules."""
+        for version, kind in nft.ADDRESS_TYPES.items():
+            addresses = (own for own in map(ip_address, self.addresses) if own.version == version)
+            yield nft.set_of(f"own{version}", kind, addresses)
+
+    def arriving(self) -> Iterator[Rule]:
+        """Yield a match for each kind of packet that may arrive from outside at the host's addresses."""
+        for port in self.ssh_ports:
+            yield (nft.match("tcp dport", port),)
+        for network in map(ip_network, self.client_networks):
+            yield nft.saddr(network), nft.l4proto("tcp")
+        for server in self.servers:
+            yield server.from_server()
+
+    def chains(
+        self, *, ranges: Collection[IPNetwork], local: Collection[IPNetwork], mesh_interfaces: Collection[str]
+    ) -> Iterator[Chain]:
+        """Yield the chains that the module's docstring describes. `local` has the local parts of routed networks."""
+        yield Chain(CHAIN, tuple(self._accepted()))
+        yield Chain("steer", ((nft.jump(CHAIN),), (nft.set_mark(MESH_MARK, MESH_MARK),)))
+        yield Chain("steering", tuple(self._steering(ranges, local)), "output", _AFTER_DNAT, "route")
+        if self._answers:
+            yield Chain("from_mesh", tuple(self._from_mesh(ranges, mesh_interfaces)), "input", nft.MANGLE)
+
+    def at_boot(self) -> Iterator[Rule]:
+        """Yield the rules that replace the chains until an agent runs. The host's addresses are not known yet."""
+        # The host cannot have opened a connection to a protected address, so a segment with ACK answers a client.
+        yield nft.NOT_FORWARDED, nft.TCP_FLAGS_ACK, nft.ACCEPT
+        for server in self.servers:
+            yield nft.NOT_FORWARDED, *server.to_server(), nft.ACCEPT
+
+    @property
+    def _answers(self) -> bool:
+        return bool(self.ssh_ports or self.client_networks)
+
+    def _accepted(self) -> Iterator[Rule]:
+        yield nft.no(nft.NOT_FORWARDED), nft.RETURN
+        for version in nft.ADDRESS_TYPES:
+            yield nft.no(from_own(version)), nft.RETURN
+        if self._answers:
+            yield _FROM_MESH, nft.RETURN
+        # Conntrack may have picked up a session in reverse, if it is older than our tables.
+        for port in self.ssh_ports:
+            yield nft.match("tcp sport", port), nft.TCP_FLAGS_ACK, nft.ACCEPT
+        for network in map(ip_network, self.client_networks):
+            yield nft.daddr(network), nft.l4proto("tcp"), nft.CT_DIRECTION_REPLY, nft.ACCEPT
+        for server in self.servers:
+            yield *server.to_server(), nft.ACCEPT
+
+    def _steering(self, ranges: Collection[IPNetwork], local: Collection[IPNetwork]) -> Iterator[Rule]:
+        steer = nft.goto("steer")
+        for network in local:
+            yield nft.daddr(network), nft.ACCEPT
+        for network in ranges:
+            for port in self.ssh_ports:
+                yield nft.daddr(network), from_own(network.version), nft.match("tcp sport", port), steer
+        for network in map(ip_network, self.client_networks):
+            yield nft.daddr(network), from_own(network.version), steer
+        for server in self.servers:
+            yield *server.to_server(), steer
+
+    def _from_mesh(self, ranges: Collection[IPNetwork], mesh_interfaces: Collection[str]) -> Iterator[Rule]:
+        yield nft.iifname("lo"), nft.ACCEPT
+        for name in mesh_interfaces:
+            for version in nft.ADDRESS_TYPES:
+                yield nft.iifname(name), to_own(version), nft.set_ct_mark(MESH_MARK, MESH_MARK)
+            yield nft.iifname(name), nft.ACCEPT
+        for network in ranges:
+            yield nft.saddr(network), _FROM_MESH, nft.DROP
+
+
+def from_own(version: int) -> nft.Part:
+    """Match packets from the host's addresses outside the mesh."""
+    return nft.is_in(nft.SADDR[version], f"own{version}")
+
+
+def to_own(version: int) -> nft.Part:
+    """Match packets to the host's addresses outside the mesh."""
+    return nft.is_in(nft.DADDR[version], f"own{version}")

@@ -73,13 +73,13 @@ class Docker:
 
 
 @contextmanager
-def dockerd(machine: Machine, *options: str) -> Iterator[Docker]:
+def dockerd(machine: Machine, *options: str, is_current: bool = False) -> Iterator[Docker]:
     """A running dockerd. A later one on the same machine finds the same data.
 
-    It is the host's, or Debian sid's with WM_TEST_DOCKER=current.
+    It is the host's, or Debian sid's with `is_current` or WM_TEST_DOCKER=current.
     """
     require("dockerd")
-    choice = os.environ.get("WM_TEST_DOCKER", "")
+    choice = "current" if is_current else os.environ.get("WM_TEST_DOCKER", "")
     assert choice in {"", "current"}, f"WM_TEST_DOCKER must be empty or current, not {choice}"
     if choice:
         machine.environment["PATH"] = f"{current_programs()}:{machine.run('printenv', 'PATH').stdout.strip()}"

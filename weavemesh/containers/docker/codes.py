@@ -42,6 +42,14 @@ DOCKER_SUBNETS = Code(
     remedy="Set `bip` and `default-address-pools` in Docker's daemon.json to ranges outside the mesh, and restart "
     "Docker. Remove the networks that overlap.",
 )
+DOCKER_DEFAULTS_MISSING = Code(
+    name="docker-defaults-missing",
+    meaning="Docker's network `docker_gwbridge` lacks the daemon's defaults. Published ports of mesh containers may "
+    "listen on all addresses, or their MTU may be too large.",
+    cause="The network is older than the defaults, or dockerd created it itself. Compare `docker network inspect "
+    "docker_gwbridge` with `default-network-opts` and `mtu` in daemon.json.",
+    remedy="Stop its containers, remove the network, and start them again. The agent then creates it.",
+)
 CONTAINER_NOT_STARTED = Code(
     name="container-not-started",
     meaning="Docker could not restart a container because of the mesh, and the agent cannot start it either.",

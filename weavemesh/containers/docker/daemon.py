@@ -36,14 +36,28 @@ def process_id() -> str | None:
 
 
 def options() -> set[str]:
-    """Return dockerd's options, such as `iptables=false`, from its configuration file and its arguments."""
-    given: dict[str, object] = {}
+    """Return dockerd's settings in the form `iptables=false`."""
+    return {f"{name}={_BOOLEANS.get(str(value), value)}".lower() for name, value in settings().items()}
+
+
+def settings() -> dict[str, object]:
+    """Return dockerd's settings from its configuration file and its arguments, in the form of daemon.json."""
+    arguments: list[tuple[str, str]] = []
     with suppress(OSError):
-        arguments = Path(f"/proc/{process_id()}/cmdline").read_text(errors="replace")
-        given = {name: value or True for name, value in re.findall(r"\0--([\w-]+)(?:[=\0](?!-)([^\0]+))?", arguments)}
+        line = Path(f"/proc/{process_id()}/cmdline").read_text(errors="replace")
+        arguments = re.findall(r"\0--([\w-]+)(?:[=\0](?!-)([^\0]+))?", line)
+    given: dict[str, object] = {name: value or True for name, value in arguments}
+    network_options: dict[str, dict[str, str]] = {}
+    for name, value in arguments:
+        if name == "default-network-opt":
+            driver, _, option = value.partition("=")
+            key, _, setting = option.partition("=")
+            network_options.setdefault(driver, {})[key] = setting
+    if network_options:
+        given["default-network-opts"] = network_options
     with suppress(OSError, ValueError, TypeError):
         given |= json.loads(Path(translate_path(str(given.get("config-file", "/etc/docker/daemon.json")))).read_bytes())
-    return {f"{name}={_BOOLEANS.get(str(value), value)}".lower() for name, value in given.items()}
+    return given
 
 
 def translate_path(path: str) -> str:

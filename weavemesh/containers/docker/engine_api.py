@@ -63,6 +63,7 @@ class _HostConfig(Struct, rename="pascal"):
     network: str = field(default="", name="NetworkMode")
     restart_policy: _Named = field(default_factory=_Named)
     port_bindings: dict[str, Any] | None = None
+    auto_remove: bool = False
 
 
 class _NetworkSettings(Struct, rename="pascal"):

@@ -16,6 +16,7 @@ from weavemesh.containers.docker.bridge_ports import BridgePorts
 from weavemesh.containers.docker.container_routes import ContainerRoutes
 from weavemesh.containers.docker.containers import Containers
 from weavemesh.containers.docker.driver import DockerNetwork
+from weavemesh.containers.docker.gateway_bridge import GatewayBridge
 from weavemesh.containers.docker.plugin import Plugin
 from weavemesh.containers.docker.publisher import Publisher
 from weavemesh.containers.docker.reattachment import Reattachment
@@ -52,6 +53,7 @@ class DockerService(Service):
             addresses=pods.addresses, wiring=pods.wiring, mtu=pods.mtu, lock=pods.lock, before_start=self._before_start
         )
         self._network = DockerNetwork(plugin, pods.addresses, run_dir=run_dir)
+        self._gateway_bridge = GatewayBridge()
         self._reattachment = Reattachment(pods, perform)
         self._reservations = reservation_collector(self._containers, pods=pods, directory=directory)
         self._has_docker = False
@@ -73,6 +75,7 @@ class DockerService(Service):
         )
 
     async def _before_start(self, ident: str, netns: str) -> None:
+        await self._gateway_bridge.ensure()
         self._publisher.note_join(ident)
         await self.ports.hold(ident, netns=netns)
 
@@ -87,6 +90,7 @@ class DockerService(Service):
     async def problems(self) -> Iterable[Problem]:
         parts = self._network, self._containers, self._publisher, self.ports
         problems = [problem for part in parts for problem in part.problems]
+        problems += await self._gateway_bridge.problems() if self._has_docker else ()
         # `OtherFilters` reports rules that cannot be read.
         with suppress(UserError, OSError):
             if self._has_docker:

@@ -12,9 +12,7 @@ from typing import Final
 from weavemesh.base.problem import Problem
 from weavemesh.base.types import IPNetwork, overlap
 from weavemesh.containers.docker.codes import DOCKER_SUBNETS
-from weavemesh.containers.docker.engine_api import NETWORK, Network, Pool
-
-GATEWAY_BRIDGE: Final = "docker_gwbridge"
+from weavemesh.containers.docker.engine_api import GATEWAY_BRIDGE, NETWORK, Network, Pool
 
 _BUILT_IN: Final = (
     *(Pool(f"172.{number}.0.0/16", 16) for number in range(17, 32)),

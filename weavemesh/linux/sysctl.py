@@ -183,6 +183,7 @@ class Settings(Struct):
 
     def _keep_accepting_ra(self, interface: str) -> bool:
         key = f"net/ipv6/conf/{interface}/accept_ra"
-        if self.read(key) != _ACCEPT_UNLESS_FORWARDING:
+        # An interface that is marked as a router's has ignored advertisements so far.
+        if self.read(key) != _ACCEPT_UNLESS_FORWARDING or self.read(f"net/ipv6/conf/{interface}/forwarding") == "1":
             return True
         return self.ensure(key, _ACCEPT_ALWAYS)

@@ -53,6 +53,13 @@ def test_a_host_that_already_forwards_still_ignores_router_advertisements(tree):
     assert settings.read("net/ipv6/conf/eth0/accept_ra") == "1"
 
 
+def test_an_interface_that_already_forwards_still_ignores_router_advertisements(tree):
+    write(tree, "net/ipv6/conf/eth0/forwarding", "1\n")
+    settings = Settings(root=tree)
+    settings.prepare_host()
+    assert settings.read("net/ipv6/conf/eth0/accept_ra") == "1"
+
+
 def test_ipv6_is_not_forwarded_if_this_loses_router_advertisements(tree, monkeypatch):
     deny(monkeypatch, "eth0/accept_ra")
     settings = Settings(root=tree)

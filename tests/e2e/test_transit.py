@@ -116,3 +116,17 @@ def test_only_the_interfaces_that_forwarded_before_still_do(lab):
     host.weavemesh("up")
     assert routes(neighbour) == [True, False]
     assert not third.answers(BEHIND[0], seconds=1)
+
+
+@pytest.mark.long
+def test_down_does_not_open_a_host_on_which_it_leaves_forwarding_on_for_a_tunnel(lab):
+    host, neighbour = two_lans(lab)
+    host.weavemesh("up")
+    host.ip("tuntap", "add", "tun0", "mode", "tun")
+    host.ip("address", "add", "203.0.113.1/24", "dev", "tun0")
+    host.ip("link", "set", "tun0", "up")
+    assert TABLE in host.weavemesh("down").stdout
+    assert routes(neighbour) == [False, False]
+    host.ip("link", "del", "tun0")
+    host.weavemesh("down")
+    assert TABLE not in host.nft("list tables") and routes(neighbour) == [False, False]

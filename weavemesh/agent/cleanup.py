@@ -93,6 +93,9 @@ def restore_settings(run_dir: Path) -> list[str]:
     except (UserError, OSError) as error:
         messages.append(describe_failure("restoring the policy of the iptables chain FORWARD", error))
     try:
+        if original_settings.left_on_in_doubt(run_dir) and transit_table.NAME in ruleset.tables():
+            kept = f"left the nftables table {transit_table.NAME}, which keeps this host from routing for neighbours"
+            return [*messages, f"{kept}; to remove it, run `nft delete table inet {transit_table.NAME}`"]
         tables = asyncio.run(ruleset.remove_all())
     except OSError as error:
         raise cleanup_error("removing the network", error) from error

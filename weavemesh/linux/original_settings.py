@@ -166,6 +166,20 @@ def restore(run_dir: Path, *, reserved_ports: range) -> list[str]:
     return [*map(str, settings.changed), *messages, *map(str, settings.problems)]
 
 
+def left_on_in_doubt(run_dir: Path) -> bool:
+    """Return whether `restore` has left forwarding on only because of an interface that may not need it.
+
+    Software that adds a routed bridge would have enabled forwarding itself. A tunnel may be that of a VPN client, which
+    would not. Raises OSError if the routes cannot be read.
+    """
+    return any(
+        enabled.taken_over_by is None
+        and Settings().read(FORWARDING[version]) == "1"
+        and not any(link.kind == "bridge" for link in _newer_links(version, enabled.interfaces))
+        for version, enabled in enabled_forwarding(run_dir).items()
+    )
+
+
 def _keep_rest(run_dir: Path, stored: _Record) -> None:
     if stored.values or stored.forward_policies:
         _write(run_dir, stored)
@@ -189,8 +203,12 @@ def _forwarding_users(version: int, stored: _Record) -> Iterator[str]:
     """Yield the configuration files and interfaces that suggest that other software now relies on forwarding."""
     if version not in stored.configured and (path := _forwarding_file(version)):
         yield str(path)
-    known = {index for index, name in socket.if_nameindex() if index in stored.interfaces and name != _DOCKER_BRIDGE}
-    yield from (f"the interface {link.name}" for link in routed_links(version, known=known))
+    yield from (f"the interface {link.name}" for link in _newer_links(version, stored.interfaces))
+
+
+def _newer_links(version: int, earlier: Collection[int]) -> list[Link]:
+    known = {index for index, name in socket.if_nameindex() if index in earlier and name != _DOCKER_BRIDGE}
+    return routed_links(version, known=known)
 
 
 def routed_links(version: int, *, known: Collection[int]) -> list[Link]:

@@ -93,3 +93,17 @@ def test_a_gateway_is_blocked_only_if_nothing_can_pass(pair):
         findings = one.call(lambda: checks.find(traffic))
         assert findings.blocked == ({office} if is_blocked else set()), rules
         assert findings.problems or not is_blocked
+
+
+def test_the_mark_and_address_type_of_the_hosts_own_packets_are_understood(pair):
+    one, other = pair
+    packet = Packet(SYN.destination, SYN.source, SYN.ports, SYN.protocol, out_interface="eth0")
+    for rule, wanted in (
+        ("! -o wg0 -m mark ! --mark 0xca6c -m addrtype ! --dst-type LOCAL -j DROP", CERTAIN),
+        ("-m mark --mark 0xca6c -j DROP", NEVER),
+        ("-m addrtype --dst-type MULTICAST,BROADCAST -j DROP", NEVER),
+        ("-m addrtype --src-type BLACKHOLE -j DROP", POSSIBLE),
+    ):
+        one.run("sh", "-ec", f"iptables-nft -F; iptables-nft -A OUTPUT {rule}")
+        assert one.call(lambda: [is_certain for _, is_certain in checks.dropping(packet)]) == wanted, rule
+        assert other.reaches("192.0.2.1", 80, seconds=0.2 if wanted == CERTAIN else 10) == (wanted != CERTAIN), rule

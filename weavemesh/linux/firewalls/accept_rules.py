@@ -1,7 +1,8 @@
 """Evaluates third-party nftables chains against sample packets, to predict whether they accept or drop them.
 
-Matches on interface name, address, protocol, port and connection state are evaluated. The result of any other condition
-is unknown. `Table.outcomes` evaluates the rules in order and follows both outcomes of an unknown condition.
+Matches on interface name, address, protocol, port and connection state are evaluated, and for the host's own packets
+also the mark and the address type. The result of any other condition is unknown.
+`Table.outcomes` evaluates the rules in order and follows both outcomes of an unknown condition.
 `Table.has_accept_rule` ignores drop rules and only searches for an accept rule that is certain to match, because
 administrators may drop some pod traffic on purpose.
 
@@ -30,6 +31,12 @@ _HEADER_BYTES: Final = 4
 _WITHOUT_EFFECT: Final = ("counter", "log", "comment")
 _XT_CONNTRACK: Final = struct.Struct("=146xHHH")
 """Layout of the end of struct xt_conntrack_mtinfo3: match flags, invert flags and state mask."""
+_XT_MARK: Final = struct.Struct("=II?")
+"""Layout of struct xt_mark_mtinfo1: value, mask and whether the match is inverted."""
+_XT_ADDRTYPE: Final = struct.Struct("=HHI")
+"""Layout of struct xt_addrtype_info_v1: masks of source and destination types, and flags."""
+_INVERT_DESTINATION: Final = 2
+_UNICAST, _MULTICAST = 1, 5  # RTN_* (linux/rtnetlink.h)
 
 
 class _Verdict(Struct, frozen=True):
@@ -177,7 +184,7 @@ class Table:
         for expression in rule.conditions:
             holds: bool | None = True
             match expression.name:
-                case "meta" | "ct" | "payload":
+                case "meta" | "ct" | "payload" | "fib":
                     field = _field(expression, packet)
                     value = field if expression.number(1) == 1 else _concatenate(value, field)
                 case "bitwise" if value is not None:
@@ -190,7 +197,7 @@ class Table:
                     holds = (element is None) == bool(expression.number(5))
                     verdict = _verdict(element) if element and expression.is_verdict_map else verdict
                 case "match":
-                    holds = _has_state(expression, packet)
+                    holds = _iptables_match(expression, packet)
                 case name if name not in passes:
                     value, holds = None, None
                     verdict = _Verdict(_ACCEPT) if expression.is_verdict_map else verdict
@@ -225,8 +232,13 @@ def _field(load: _Expression, packet: Packet) -> bytes | None:
         # Keys 0, 1 and 2 are the conntrack state, direction and status. A status of 0 means that no NAT applies.
         state = _ESTABLISHED if packet.is_reply else _NEW
         return {0: state.to_bytes(4, sys.byteorder), 1: bytes([packet.is_reply]), 2: bytes(4)}.get(load.number(2))
+    if load.name == "fib":
+        # Result 3 with flag 2 is `fib daddr type`.
+        kind = _destination_type(packet) if (load.number(2), load.number(3)) == (3, 2) else None
+        return None if kind is None else kind.to_bytes(4, sys.byteorder)
     if load.name == "meta":
         return {
+            3: bytes(4) if packet.hook == "output" else None,
             4: _index(packet.in_interface),
             5: _index(packet.out_interface),
             6: packet.in_interface.encode().ljust(16, b"\0"),
@@ -248,10 +260,23 @@ def _field(load: _Expression, packet: Packet) -> bytes | None:
     return field[: load.number(4)] if len(field) >= load.number(4) else None
 
 
-def _has_state(match: _Expression, packet: Packet) -> bool | None:
-    """Evaluate the iptables match `-m conntrack --ctstate`. Return None for any other iptables match."""
-    settings = match.attributes.get(3, b"")
-    if _text(match.attributes[1]) != "conntrack" or len(settings) < _XT_CONNTRACK.size:
+def _destination_type(packet: Packet) -> int | None:
+    """Return the route type of a destination to which the host itself sends, or None for other packets."""
+    if packet.hook != "output" or packet.has_any_address:
+        return None
+    return _MULTICAST if packet.destination.is_multicast else _UNICAST
+
+
+def _iptables_match(match: _Expression, packet: Packet) -> bool | None:
+    """Evaluate the iptables matches `--ctstate`, `--mark` and `--dst-type`. Return None for any other."""
+    name, settings = _text(match.attributes[1]), match.attributes.get(3, b"")
+    if name == "mark" and match.number(2) == 1 and packet.hook == "output":
+        value, _, is_inverted = _XT_MARK.unpack_from(settings)
+        return bool((value == 0) != is_inverted)
+    if name == "addrtype" and match.number(2) == 1 and (kind := _destination_type(packet)) is not None:
+        sources, destinations, flags = _XT_ADDRTYPE.unpack_from(settings)
+        return None if sources or flags & ~_INVERT_DESTINATION else bool(destinations & 1 << kind) != bool(flags)
+    if name != "conntrack" or len(settings) < _XT_CONNTRACK.size:
         return None
     fields, inverted, states = _XT_CONNTRACK.unpack_from(settings)
     return bool(states & (_ESTABLISHED if packet.is_reply else _NEW)) != bool(inverted) if fields == 1 else None

@@ -64,19 +64,29 @@ class Findings(Struct):
     problems: list[Problem]
     drops_pods: bool
     drops_devices: bool = False
+    drops_probes: bool = False
     blocked: set[IPNetwork] = set()
     filtered: set[str] = set()
 
 
-def dropping(packet: Packet) -> Iterator[tuple[str, bool]]:
-    """Yield the name of each chain that may drop the packet or its reply, and whether the drop is certain.
+class HostFirewalls:
+    """The third-party nftables chains that exist now. Raises NftablesError or OSError if they cannot be read."""
 
-    Blocks. Raises NftablesError or OSError if the chains cannot be read.
-    """
-    for chain in _chains():
-        outcomes = [_outcomes(chain, sample) for sample in (packet, packet.reply())]
-        if any(False in possible for possible in outcomes):
-            yield chain.full_name, {False} in outcomes
+    def __init__(self) -> None:
+        # iptables drops nothing in its `nat` table, where kube-proxy has thousands of rules.
+        self._chains = [chain for chain in _chains() if chain.table != "nat"]
+
+    def dropping(self, packet: Packet) -> Iterator[tuple[str, bool]]:
+        """Yield the name of each chain that may drop the packet or its reply, and whether the drop is certain."""
+        for chain in self._chains:
+            outcomes = [_outcomes(chain, sample) for sample in (packet, packet.reply())]
+            if any(False in possible for possible in outcomes):
+                yield chain.full_name, {False} in outcomes
+
+
+def dropping(packet: Packet) -> Iterator[tuple[str, bool]]:
+    """Like `HostFirewalls.dropping`, for a single packet."""
+    return HostFirewalls().dropping(packet)
 
 
 def _outcomes(chain: _Chain, packet: Packet) -> set[bool]:
@@ -101,6 +111,10 @@ def find(traffic: Traffic) -> Findings:
         blocked = [network for network in traffic.routes if _drops_all(chain, traffic.to_network(network))]
         findings.blocked.update(blocked)
         findings.filtered.update(_filtered(chain, traffic))
+        if chain.hook != "forward" and chain.table != "nat":
+            findings.drops_probes |= _drops_all(chain, traffic.probes(is_input=chain.hook == "input").packets)
+            if not any(problem.subject == chain.full_name for problem in problems):
+                problems += _conditional_drops(chain, traffic)
         if blocked and not any(problem.subject == chain.full_name for problem in problems):
             sentence = (
                 f"the nftables chain {chain.full_name} drops the packets that this gateway forwards to {blocked[0]}"
@@ -111,6 +125,27 @@ def find(traffic: Traffic) -> Findings:
             sentence = f"the nftables chain {chain.full_name} drops UDP port {port}, so devices cannot connect"
             problems.append(codes.FIREWALL_DROPS(sentence, remedy=_port_remedy(chain, port), subject=f"udp/{port}"))
     return findings
+
+
+def _conditional_drops(chain: _Chain, traffic: Traffic) -> Iterator[Problem]:
+    """Yield a problem if a rule for other traffic, such as a VPN's kill switch, drops what the agent itself needs."""
+    needs = [need for need in traffic.needs(chain.hook) if _drops_all(chain, need.packets)]
+    if not needs or chain.table == firewalld.TABLE:
+        return
+    names = prefixes(traffic.interface)
+    # A kill switch also drops the host's other packets to the mesh. They leave the host only in a tunnel.
+    is_output = chain.hook == "output"
+    if chain.is_iptables and not _is_native(chain, whole_table=True):
+        program = iptables.find_program(4 if chain.family == nft.NFPROTO_IPV4 else 6, "nft")
+        matches = [f"-o {name}+" for name in names] if is_output else iptables.input_matches(traffic.mesh)
+        commands = "; ".join(f"{program} -I {chain.name} {match} -j ACCEPT" for match in matches)
+        remedy = f"run `{commands}`, and add that to the firewall's configuration, so that it precedes the drop"
+    elif is_output:
+        remedy = _insert_remedy(chain, (f'oifname "{name}*"' for name in names))
+    else:
+        remedy = _insert_remedy(chain, (match for need in needs for match in need.matches))
+    sentence = f"the nftables chain {chain.full_name} drops {' and '.join(need.description for need in needs)}"
+    yield codes.FIREWALL_DROPS(sentence, remedy=remedy, subject=chain.full_name)
 
 
 def _filtered(chain: _Chain, traffic: Traffic) -> Iterator[str]:

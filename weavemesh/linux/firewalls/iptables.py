@@ -92,6 +92,11 @@ def forward_remedy(version: Version, networks: Sequence[IPNetwork]) -> str:
     return f"run `{commands}`, and add these rules to the configuration of your firewall"
 
 
+def input_matches(networks: Sequence[IPNetwork]) -> list[str]:
+    """Return the iptables matches for the packets that INPUT must accept."""
+    return list(_local(networks, is_input=True))
+
+
 def _matches(chain: str, networks: Sequence[IPNetwork]) -> Iterable[str]:
     return _forwarded(networks) if chain == "FORWARD" else _local(networks, is_input=chain == "INPUT")
 

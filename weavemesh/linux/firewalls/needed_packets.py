@@ -108,7 +108,7 @@ class Traffic(Struct, frozen=True, kw_only=True):
         is_input = hook == "input"
         if self.has_dns:
             yield self._dns(is_input=is_input)
-        yield self._probes(is_input=is_input)
+        yield self.probes(is_input=is_input)
         if self.has_members if is_input else self.sends_to_groups:
             yield self._multicast(is_input=is_input)
         if self.has_members and not is_input:
@@ -137,7 +137,7 @@ class Traffic(Struct, frozen=True, kw_only=True):
         matches = tuple(f"ip saddr {server} ip daddr {network} {name} sport 53" for name in ("udp", "tcp"))
         return Need("DNS responses to containers (UDP or TCP)", tuple(query.reply() for query in queries), matches)
 
-    def _probes(self, *, is_input: bool) -> Need:
+    def probes(self, *, is_input: bool) -> Need:
         """Describe the probes that a firewall must accept, with a made-up packet to test its rules against.
 
         Both ends of a tunnel send probes between the same ports, so conntrack classifies a peer's probes as replies.

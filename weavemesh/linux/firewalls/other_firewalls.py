@@ -59,6 +59,8 @@ class OtherFilters:
         """`drops_pods` is true if a third-party firewall drops forwarded pod traffic. `drops_devices` is true if such a
         firewall blocks the UDP port to which laptops and phones connect.
         """
+        self.drops_probes = False
+        """True if a third-party firewall is certain to drop the probes that test the tunnels."""
         self.filtered: set[str] | None = None
         """The kinds of `Traffic.samples` that a third-party firewall may drop, or None if that is unknown."""
         self.checked = Notifier[()]("a check of other firewalls")
@@ -121,7 +123,7 @@ class OtherFilters:
         if self._traffic.mesh and (has_changed or has_legacy or self._problems):
             findings = await asyncio.to_thread(checks.find, self._traffic)
             self.blocked, self.drops_pods = frozenset(findings.blocked), findings.drops_pods
-            self.drops_devices = findings.drops_devices
+            self.drops_devices, self.drops_probes = findings.drops_devices, findings.drops_probes
             self.filtered = None if has_legacy else findings.filtered
             self._report(findings.problems)
             self.checked.notify()

@@ -301,12 +301,12 @@ def _path_problems(router: RouterStatus, peers: Sequence[PeerStatus]) -> Iterato
         peer = by_name.get(stream.peer)
         if peer is not None and peer.tunnel == "live" and stream.is_needed and not stream.is_expected:
             by_cause.setdefault(_stream_cause(peer, port=stream.port), []).append(peer)
-    for (cause, action, ports), group in list(by_cause.items())[:PROBLEMS_MAX]:
+    for (cause, advice, ports), group in list(by_cause.items())[:PROBLEMS_MAX]:
         yield codes.UDP_BLOCKED(
             f"{cause} between this host and {join_display_names(group)}, so packets use TCP, which is slower and "
             "stops while either agent restarts",
             # One line restarts the agent, because the operator's session may use a tunnel that the stop pauses.
-            remedy=f"{action} UDP {ports}, or accept TCP on either host with `weavemesh set --expect-tcp`, then "
+            remedy=f"{advice}, or accept TCP on either host with `weavemesh set --expect-tcp`, then "
             "`weavemesh stop && weavemesh up`",
             subject=ports,
             peers=_names(group),
@@ -315,14 +315,17 @@ def _path_problems(router: RouterStatus, peers: Sequence[PeerStatus]) -> Iterato
 
 def _stream_cause(peer: PeerStatus, *, port: int) -> tuple[str, str, str]:
     """Return why a stream is needed, what to do about it, and on which UDP ports."""
+    cause, action, ports = "UDP is blocked", "open", f"port {port}"
     if (peer.via, peer.transport) == ("direct", "udp"):
         # The peer has a direct UDP path, so the stream is only used to reach its relay.
-        return "UDP is blocked", "open", f"ports {RELAY_PORTS[0]} to {RELAY_PORTS[-1]} of the relay"
-    if peer.direct_loss == 1:
-        return "UDP passes, but WireGuard is blocked", "have the firewall allow WireGuard on", f"port {port}"
-    if peer.direct_loss:
-        return "UDP loses many packets", "look for a faulty link or a rate limit on", f"port {port}"
-    return "UDP is blocked", "open", f"port {port}"
+        ports = f"ports {RELAY_PORTS[0]} to {RELAY_PORTS[-1]} of the relay"
+    elif peer.firewall_drop is not None:
+        return cause, peer.firewall_drop, ports
+    elif peer.direct_loss == 1:
+        cause, action = "UDP passes, but WireGuard is blocked", "have the firewall allow WireGuard on"
+    elif peer.direct_loss:
+        cause, action = "UDP loses many packets", "look for a faulty link or a rate limit on"
+    return cause, f"{action} UDP {ports}", ports
 
 
 def _single_problem(peer: PeerStatus) -> Problem | None:
@@ -339,7 +342,8 @@ def _single_problem(peer: PeerStatus) -> Problem | None:
 
 def _tunnel_sentence(peers: Sequence[PeerStatus]) -> str:
     reason = f": {_tunnel_failure(peers[0])}" if len(peers) == 1 else ""
-    if why_no_stream := next((peer.why_no_stream for peer in peers if peer.why_no_stream), None):
+    unexplained = (peer for peer in peers if peer.firewall_drop is None)
+    if why_no_stream := next((peer.why_no_stream for peer in unexplained if peer.why_no_stream), None):
         reason += f", and none over TCP ({'' if len(peers) == 1 else 'for example, '}{why_no_stream})"
     return f"no live tunnel to {join_display_names(peers)}{reason}"
 
@@ -348,6 +352,8 @@ def _unreachable_remedy(peer: PeerStatus, *, port: int) -> str:
     """Return the remedy for a peer whose agent is unreachable."""
     if peer.found_instead is not None:
         return f"if that host was reset or replaced, run `weavemesh rmpeer {peer.name}`"
+    if peer.firewall_drop is not None:
+        return peer.firewall_drop
     # Do not show the remedy for "no route to host" if the peer's tunnel has also stopped answering. The same error
     # occurs when a host on the local network is simply switched off.
     is_silent = peer.tunnel == "silent" and peer.dial_problem and peer.dial_problem.code == NO_ROUTE_TO_HOST.name
@@ -361,6 +367,8 @@ def _tunnel_remedy(peer: PeerStatus, *, port: int) -> str:
         return "run `weavemesh status` on that host"
     if peer.tunnel == "none":
         return "wait a few seconds, then see the agent's log"
+    if peer.firewall_drop is not None:
+        return peer.firewall_drop
     if peer.endpoint is None and peer.last_handshake_s is None:
         return with_node_note(
             "there, run `weavemesh set --advertise ADDRESS` with a reachable address, then `weavemesh stop` and "
@@ -376,7 +384,7 @@ def _relay_advice(peers: Sequence[PeerStatus]) -> str:
     """Return advice to add a relay, to be appended to a remedy. Return "" unless TCP has also failed for one of
     `peers`.
     """
-    is_needed = any(peer.why_no_stream and peer.endpoint for peer in peers)
+    is_needed = any(peer.why_no_stream and peer.endpoint and not peer.firewall_drop for peer in peers)
     return ", or add a relay: a host that both reach, with relaying enabled" if is_needed else ""
 
 

@@ -142,7 +142,7 @@ def _own_path(report: StatusReport, peer: PeerStatus) -> list[str]:
         sentences.append(_OVER_TCP)
     if peer.why_not_direct:
         sentences.append(f"there is no direct path{' over UDP' * (peer.transport == 'tcp')}: {peer.why_not_direct}")
-    if peer.why_no_stream:
+    if peer.why_no_stream and peer.firewall_drop is None:
         sentences.append(f"there is no tunnel over TCP either: {peer.why_no_stream}")
     if peer.agent_is_stopped:
         return [f"the tunnel to {name} works, but its agent does not answer, so it learns of no change in the mesh"]
@@ -153,7 +153,9 @@ def _tunnel_faults(report: StatusReport, peer: PeerStatus) -> list[str]:
     sentences = []
     if peer.tunnel != "live":
         sentences.append("the tunnel does not answer, so packets are lost")
-    if peer.tunnel != "live" and peer.direct_loss == 1 and not peer.why_not_direct:
+    if peer.firewall_drop is not None:
+        sentences.append(peer.firewall_drop)
+    elif peer.tunnel != "live" and peer.direct_loss == 1 and not peer.why_not_direct:
         sentences.append("its UDP port is open, but WireGuard's packets are dropped")
     if peer.is_lossy:
         sentences.append("the path loses many packets, and no better one has been found")

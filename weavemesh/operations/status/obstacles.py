@@ -26,8 +26,8 @@ from weavemesh.operations.status.requests import OBSTACLES, STATED, TRANSIT, Hos
 
 ATTACHMENT: Final = "firewall"
 """Name of the document attachment in which a host announces that its firewalls drop mesh traffic. The value says which
-traffic is affected: that of `pods`, `devices` or both. After `checked` follow the kinds of `Traffic.samples` that the
-firewalls may drop in part.
+traffic is affected: that of `pods`, `devices` or `probes`. After `checked` follow the kinds of `Traffic.samples` that
+the firewalls may drop in part.
 """
 _PROTOCOLS: Final = {"tcp": socket.IPPROTO_TCP, "udp": socket.IPPROTO_UDP, "sctp": socket.IPPROTO_SCTP}
 _DNS_PORT: Final = 53
@@ -43,6 +43,7 @@ class ObstacleService(Service):
 
     def _publish(self) -> None:
         dropped = {b"pods": self._firewalls.drops_pods, b"devices": self._firewalls.drops_devices}
+        dropped[b"probes"] = self._firewalls.drops_probes
         if self._firewalls.filtered is not None and not self._directory.is_node:
             dropped |= {word.encode(): True for word in ("checked", *sorted(self._firewalls.filtered))}
         self._directory.attach(ATTACHMENT, b" ".join(word for word, is_dropped in dropped.items() if is_dropped))

@@ -316,6 +316,8 @@ class PeerStatus(msgspec.Struct, frozen=True, kw_only=True, gc=False):
     """
     has_namesake: bool = True
     """Whether another host has the same nickname, so that messages add the ID."""
+    firewall_drop: str | None = None
+    """Which firewall is known to drop the packets that the connection or tunnel needs, and what to do."""
 
     @property
     def display_name(self) -> str:

@@ -21,7 +21,7 @@ from weavemesh.base.types import EXPOSED_IDENT, HOST_IDENT, IPNetwork
 from weavemesh.containers.pods.model import PodLink, WiringFailed, host_ifname
 from weavemesh.containers.pods.requests import PodStatus
 from weavemesh.containers.pods.service import PodService
-from weavemesh.linux.codes import NFTABLES_FAILED
+from weavemesh.linux.codes import FIREWALL_DROPS, NFTABLES_FAILED
 from weavemesh.linux.nftables.ruleset import NftablesError
 from weavemesh.mesh.connectivity.service import ConnectivityService
 from weavemesh.mesh.connectivity.stopped_agents import StoppedAgents
@@ -30,7 +30,7 @@ from weavemesh.mesh.peers.clones import problem_of_original
 from weavemesh.mesh.peers.summary import Summary, summary_of
 from weavemesh.mesh.tunnel.apply import Kernel
 from weavemesh.mesh.tunnel.state import ObservedState
-from weavemesh.operations.status import collect, host_requirements
+from weavemesh.operations.status import collect, dropping_firewalls, host_requirements, obstacles
 from weavemesh.operations.status.codes import PODS_UNREADABLE, ROUTE_MISSING, ROUTE_OVERRIDDEN
 from weavemesh.operations.status.config_drift import config_drift
 from weavemesh.operations.status.connecting import Connecting, is_connecting
@@ -128,6 +128,7 @@ class StatusService(Service):
         )
         peers = await _collect_in_batches(counted, PEERS_PER_STEP)
         router = await self._router(inputs, findings)
+        peers, router = await self._with_firewalls(peers, router, findings)
         allocations = self._pool.allocator.allocations()
         waiting_for = self._host.readiness.last or "waiting for a host with an address ring"
         ipam = collect.ipam_status(inputs, waiting_for=waiting_for, allocations=allocations)
@@ -163,6 +164,33 @@ class StatusService(Service):
             invitations=fields.get("invitations", ()),
             connecting_s=self._connecting.duration_s(report, inputs.now),
         )
+
+    async def _with_firewalls(
+        self, peers: tuple[PeerStatus, ...], router: RouterStatus, findings: list[Problem]
+    ) -> tuple[tuple[PeerStatus, ...], RouterStatus]:
+        """Add the firewalls that explain why peers or targets do not answer."""
+        port, attachment = self._config.port, self._host.directory.attachment
+        if troubled := [PeerName(peer.name) for peer in peers if dropping_firewalls.is_troubled(peer)]:
+            dropping = {name for name in troubled if b"probes" in attachment(name, obstacles.ATTACHMENT).split()}
+            peers = await asyncio.to_thread(
+                dropping_firewalls.of_peers,
+                peers,
+                targets=router.targets,
+                interface=self._config.interface,
+                port=port,
+                dropping_probes=dropping,
+            )
+        if any(target.problem for target in router.targets):
+            targets = await asyncio.to_thread(dropping_firewalls.of_targets, router.targets, port=port)
+            # Until there is a ring, targets have no problems of their own.
+            if not self._pool.allocator.ready:
+                findings += (
+                    FIREWALL_DROPS(f"no connection to {new.address}", remedy=new.problem.remedy, subject=new.address)
+                    for old, new in zip(router.targets, targets, strict=True)
+                    if new != old and new.problem
+                )
+            router = replace(router, targets=targets)
+        return peers, router
 
     async def _unmet_requirements(
         self, device: ObservedState, peers: Sequence[PeerStatus], pods: Collection[str]

@@ -66,10 +66,12 @@ class Session:
 
 @dataclass(frozen=True)
 class Lookup:
-    """The host resolves a name with glibc."""
+    """A name is resolved with glibc. The host uses its own resolvers, and a box asks the host."""
+
+    client: str = "host"
 
     def __str__(self):
-        return "DNS"
+        return f"DNS for {self.client}"
 
 
 def ssh_from(client):

@@ -82,8 +82,8 @@ class Probes:
                     shell.close()
             case Session(client):
                 return self._session(client).answers(2 * seconds)
-            case Lookup():
-                found = self._site.host.run("getent", "ahostsv4", PEER_NAME, check=False).stdout
+            case Lookup(client):
+                found = self._site.place(client).run("getent", "ahostsv4", PEER_NAME, check=False).stdout
                 return str(self._site.boxes["peer"].ip) in found
         raise AssertionError(check)
 

@@ -31,6 +31,12 @@ ip address add 203.0.113.1/32 dev lo
 nft 'table ip wm_nat {{ chain out {{
     type nat hook postrouting priority srcnat; oifname to-peer ip saddr 10.0.0.0/8 snat to 203.0.113.1; }}; }}'
 """
+# A redirect would lead a box around the host, which it is meant to try.
+_BOX = """
+sysctl -qw net.ipv4.conf.all.accept_redirects=0 net.ipv4.conf.default.accept_redirects=0
+sysctl -qw net.ipv6.conf.default.accept_redirects=0 net.ipv6.conf.default.accept_ra=0
+rm -f /etc/resolv.conf
+"""
 _INSTALLATION = f"""
 rm -rf /etc/sysctl.conf /etc/sysctl.d /etc/docker; mkdir -p /etc/sysctl.d /etc/systemd
 install -D -m 600 $SHARED/key.pub {login.HOME}/.ssh/authorized_keys
@@ -119,11 +125,10 @@ class Site:
         self.run(host, _INSTALLATION)
 
     def _add_box(self, box):
-        # A redirect would lead the box around the host, which it is meant to try.
-        script = "sysctl -qw net.ipv4.conf.all.accept_redirects=0 net.ipv4.conf.default.accept_redirects=0\n"
-        script += "sysctl -qw net.ipv6.conf.default.accept_redirects=0 net.ipv6.conf.default.accept_ra=0\n"
-        # The peer sees the datagrams when they have left the tunnel.
-        machine = self._add_machine(box.name, script + ("" if box.name == "peer" else _COUNT_LEAKS))
+        # The peer sees the secret datagrams when they have left the tunnel.
+        machine = self._add_machine(box.name, _BOX + ("" if box.name == "peer" else _COUNT_LEAKS))
+        resolver = self.boxes["resolver"].ip if box.name == "peer" else self.address("host", seen_from=box.name)
+        machine.write_file("/etc/resolv.conf", f"nameserver {resolver}\n", mode=0o644)
         port, gateway = f"to-{box.name}"[:15], box.gateway
         if box.link in (FAR, LAN):
             self.lab.wire(machine, f"eth0={box.address}", self.router, port)

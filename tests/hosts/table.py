@@ -1,6 +1,6 @@
 """Ordinary hosts. To add one, add a row; `model.py` explains the fields."""
 
-from tests.hosts.model import GATEWAY, HOST, LAN, NTP, Box, Flow, Host, ssh_from
+from tests.hosts.model import GATEWAY, HOST, LAN, NTP, Box, Flow, Host, Lookup, ssh_from
 
 DATABASE = Box("database", "192.168.7.2/24", "eth1", gateway="192.168.7.1")
 PRIVATE_NETWORK = "ip address add 192.168.7.1/24 dev eth1; ip link set eth1 up"
@@ -44,6 +44,38 @@ HOSTS = (
             printf '[Time]\\nNTP=10.40.0.123\\n' >/etc/systemd/timesyncd.conf
         """,
         may_lose=(NTP,),
+    ),
+    Host(
+        # dnsmasq stands in for systemd-resolved, and has its address and its file.
+        "stub-resolver-in-vpc",
+        boxes=(Box("vpc-resolver", "10.33.0.53", serves_dns=True),),
+        trait="""
+            mkdir -p /run/systemd/resolve; echo nameserver 10.33.0.53 >/run/systemd/resolve/resolv.conf
+            dnsmasq --conf-file=/dev/null --resolv-file=/run/systemd/resolve/resolv.conf --cache-size=0 \\
+                --bind-interfaces --listen-address=127.0.0.53
+            echo nameserver 127.0.0.53 >/etc/resolv.conf
+        """,
+    ),
+    Host(
+        "peer-in-same-vpc",
+        boxes=(Box("peer", "10.41.0.9/16", LAN),),
+        trait="ip address add 10.41.0.4/16 dev eth0",
+        # A plain host does not reach this peer.
+        without=("changes", "moves", "upgrades"),
+    ),
+    Host(
+        # LXD picks a random part of 10.0.0.0/8.
+        "guests-in-the-range",
+        boxes=(Box("guest", "10.45.7.2/24", "veth0", gateway="10.45.7.1", host_address="10.45.7.1"),),
+        trait="""
+            ip link add lxdbr0 up type bridge
+            ip address add 10.45.7.1/24 dev lxdbr0
+            ip link set veth0 up master lxdbr0
+            iptables -t nat -A POSTROUTING -s 10.45.7.0/24 ! -d 10.45.7.0/24 -j MASQUERADE
+            sysctl -qw net.ipv4.ip_forward=1
+        """,
+        works=ssh_from("guest"),
+        may_lose=(Flow("guest", "web"), Flow("host", "guest")),
     ),
     Host(
         "droplet",
@@ -211,6 +243,29 @@ HOSTS = (
         closed=(*THROUGH_THE_HOST, Flow("neighbour", "host"), Flow("operator", "host")),
     ),
     Host(
+        # The file begins with a flush, as Debian's does.
+        "nftables-firewall",
+        boxes=(DATABASE,),
+        setup=PRIVATE_NETWORK,
+        trait="""
+            nft 'flush ruleset
+            table inet filter {
+                chain input {
+                    type filter hook input priority filter; policy drop
+                    ct state established,related accept
+                    iifname lo accept; iifname "wm*" accept; meta l4proto ipv6-icmp accept
+                    tcp dport { 22, 6783 } accept; udp dport 6783 accept
+                }
+                chain forward {
+                    type filter hook forward priority filter; policy drop
+                    iifname "wm*" accept; oifname "wm*" accept
+                }
+            }'
+        """,
+        works=(Flow("host", "database"),),
+        closed=(*THROUGH_THE_HOST, Flow("neighbour", "host"), Flow("operator", "host")),
+    ),
+    Host(
         "wg-quick-full-tunnel",
         needs=("wg-quick", "wireguard-go"),
         boxes=(Box("operator", "198.51.100.7", host_address="172.31.0.2"),),
@@ -252,6 +307,15 @@ HOSTS = (
         """,
         works=ssh_from("modem"),
         closed=(Flow("neighbour", "modem"),),
+    ),
+    Host(
+        # Like Pi-hole, it listens at port 53 of all addresses.
+        "name-server-of-the-lan",
+        trait="""
+            dnsmasq --conf-file=/dev/null --no-resolv --server=198.51.100.53 --cache-size=0
+            echo nameserver 127.0.0.1 >/etc/resolv.conf
+        """,
+        works=(Lookup("neighbour"),),
     ),
     Host(
         "dead-name-server",

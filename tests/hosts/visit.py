@@ -70,7 +70,7 @@ class Visit:
         peer = self.site.machines["peer"]
         share_secret(peer, self.site.host)
         peer.environment["PYTHONPATH"] = str(self.source)
-        peer.weavemesh("up", "--wait=300", *self._options(), timeout_s=330)
+        peer.weavemesh("up", "--wait=300", f"--ipalloc-range={DEFAULT_RANGE}", *self._options(), timeout_s=330)
         pod = self.site.machines["remote-container"] = peer.add_pod("pod")
         self._peer_address = str(pod.ipv4)
 
@@ -138,7 +138,7 @@ class Visit:
     def check(self, step):
         """Note what does not work any more, and what arrives although it must not."""
         harm = self._attach_containers() if self._is_running else []
-        losable = [flow for flow in self.row.may_lose if self._is_in_range(self.probes.address(flow))]
+        losable = [flow for flow in self.row.may_lose if self._ends_in_range(flow)]
         checks = dict.fromkeys((*self._mesh_checks, *USUAL_CHECKS, *self.row.works, *self.row.may_lose))
         harm += [f"lost {check}" for check in self._wait_for([check for check in checks if check not in losable])]
         if self._is_running:
@@ -195,7 +195,7 @@ class Visit:
                 self._watch.add_secret(pod.name, str(address))
 
     def _works_or_is_named(self, flow):
-        address = ip_address(self.probes.address(flow))
+        (address,) = self._ends_in_range(flow)
 
         def is_named():
             texts = [problem["sentence"] for problem in self._problems() if problem["code"] == "range-overlap"]
@@ -204,6 +204,10 @@ class Visit:
         with suppress(LabError):
             return wait_until(lambda: is_named() or self.probes.passes(flow), what=str(flow), seconds=DEADLINE_S)
         return False
+
+    def _ends_in_range(self, flow):
+        ends = (self.site.boxes[name].ip for name in (flow.client, flow.server) if name in self.site.boxes)
+        return list(filter(self._is_in_range, ends))
 
     def _is_in_range(self, address):
         return self._range is not None and ip_address(address) in self._range

@@ -14,6 +14,7 @@ from tests.toolkit.lab import running, wait_until
 from tests.toolkit.leaks import COUNTING, PORT, no_leak
 from tests.toolkit.office import NETWORK, NETWORK6, PRINTER, PRINTER6, office_behind, wait_for_answer
 from tests.toolkit.remedies import run_remedy
+from tests.toolkit.skips import require
 
 pytestmark = pytest.mark.root
 
@@ -156,7 +157,7 @@ def test_a_first_start_that_would_do_lasting_harm_is_refused_before_it_changes_a
     assert "--ipalloc-range 10.112.0.0/12" in host.weavemesh("up", check=False).stderr
     host.ip("link", "add", "lxdbr0", "up", "type", "bridge")
     host.ip("address", "add", "10.44.0.1/24", "dev", "lxdbr0")
-    assert "the bridge lxdbr0" in host.weavemesh("up", "192.0.2.1", check=False).stderr
+    assert "overlaps the bridge lxdbr0" in host.weavemesh("up", "192.0.2.1", check=False).stderr
     assert leftovers(host) == [] and "weavemesh" not in host.nft("list tables")
 
 
@@ -294,3 +295,41 @@ def test_guests_on_a_bridge_reach_each_other_whatever_the_mesh_protects(lab):
                 forger.sendto(b"forged", (address, 9))
     assert guest.answers("198.51.100.1")
     assert all("packets 0" in machine.run("nft", "list table ip wm_seen").stdout for machine in (pod, gateway))
+
+
+@pytest.mark.long
+def test_an_ssh_server_at_another_port_answers_a_client_in_the_range(vpc):
+    require("dropbear")
+    net = vpc("192.168.1")
+    host = net.host
+    share_secret(host, net.peer)
+    net.peer.weavemesh("up")
+    host.weavemesh("up", "192.0.2.1")
+    host.write_file("/etc/ssh/sshd_config.d/port.conf", "ListenAddress 0.0.0.0:2200\n")
+    host.run("dropbearkey", "-t", "ed25519", "-f", "/run/host-key")
+    with running(host.start("dropbear", "-F", "-s", "-r", "/run/host-key", "-p", "2222")):
+        scan = ("ssh-keyscan", "-T1", "-t", "ed25519", "-p", "2222", net.address)
+        wait_until(lambda: net.far.run(*scan, check=False).stdout, what="the ssh server")
+    assert connects(net.far, net.address, 2200) and not connects(net.far, net.address, 2201)
+
+
+@pytest.mark.long
+def test_a_lease_is_renewed_by_a_dhcp_server_in_the_range(vpc):
+    net = vpc("10.40.1")
+    share_secret(net.host, net.peer)
+    net.peer.weavemesh("up")
+    net.host.weavemesh("up", "192.0.2.1")
+    with ExitStack() as stack:
+        client, server = (
+            stack.enter_context(machine.call(lambda: socket.socket(type=socket.SOCK_DGRAM)))
+            for machine in (net.host, net.near)
+        )
+        for end, port in ((client, 68), (server, 67)):
+            end.settimeout(60)
+            end.bind(("", port))
+        server.setsockopt(socket.SOL_SOCKET, socket.SO_BROADCAST, 1)
+        client.sendto(b"request", ("10.40.1.6", 67))
+        assert server.recvfrom(100) == (b"request", (net.address, 68))
+        for address in (net.address, "255.255.255.255"):
+            server.sendto(b"ack", (address, 68))
+            assert client.recv(100) == b"ack"

@@ -3,10 +3,12 @@
 import socket
 
 import pytest
+from msgspec.structs import replace
 
 from tests.toolkit.lab import wait_until
-from tests.toolkit.leaks import COUNTING, leaves
+from tests.toolkit.leaks import COUNTING, PORT, leaked, leaves
 from weavemesh.linux.nftables import ruleset
+from weavemesh.mesh.guard.bypass import Bypass, Server
 from weavemesh.mesh.guard.table import Destinations, Protected
 
 pytestmark = pytest.mark.root
@@ -72,3 +74,35 @@ def test_a_host_still_reaches_its_own_network_after_the_interface_is_renamed(lab
     machine.nft(COUNTING)
     lab.wire(machine, "eth0=172.20.0.2/16", lab.machine("router"), "eth0")
     assert leaves(machine, "172.20.0.9")
+
+
+@pytest.mark.parametrize("at_boot", [False, True])
+def test_only_the_hosts_own_packets_reach_a_router_in_the_range(lab, machine, at_boot):
+    bypass = Bypass(addresses=("192.0.2.1", "172.30.0.2"), servers=(Server("10.33.0.1"),), ssh_ports=(22,))
+    machine.call_async(
+        lambda: ruleset.apply(replace(GUARDED, bypass=bypass, spares_bridged=True).table(at_boot=at_boot))
+    )
+    machine.nft(COUNTING)
+    router, guest = lab.machine("router"), lab.machine("guest")
+    lab.wire(machine, "eth0=192.0.2.1/24", router, "eth0=192.0.2.2/24")
+    # The guest has an address that the host once had.
+    lab.wire(machine, "eth1=172.30.0.1/24", guest, "eth0=172.30.0.2/24")
+    machine.ip("route", "add", "default", "via", "192.0.2.2")
+    guest.ip("route", "add", "default", "via", "172.30.0.1")
+    machine.run("sysctl", "-qw", "net.ipv4.ip_forward=1")
+    assert leaves(machine, "10.33.0.1") and not leaves(machine, "10.33.0.2")
+    for address in ("10.33.0.1", "203.0.113.9"):
+        guest.run("bash", "-c", f"echo secret >/dev/udp/{address}/{PORT}")
+    wait_until(lambda: leaked(machine) > 1, what="the packet to the unprotected address")
+    assert leaked(machine) == 2
+    machine.run("nft", "--check", "--file", "-", stdin=machine.nft("list ruleset"))
+
+
+def test_a_host_answers_tcp_from_the_range_at_boot_but_opens_no_connection(lab, machine):
+    guard(machine, at_boot=True)
+    router = lab.machine("router")
+    lab.wire(machine, "eth0=192.0.2.1/24", router, "eth0=192.0.2.2/24")
+    machine.ip("route", "add", "default", "via", "192.0.2.2")
+    router.ip("address", "add", "10.40.1.2", "dev", "lo")
+    router.ip("route", "add", "192.0.2.1", "dev", "eth0", "src", "10.40.1.2")
+    assert router.reaches("192.0.2.1", 2222) and not machine.reaches("10.40.1.2", 22, seconds=0.5)

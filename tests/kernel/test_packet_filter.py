@@ -33,6 +33,7 @@ def test_rules_of_a_host(machine):
         }
         chain to_host { }
         chain outsiders {
+            ip daddr 255.255.255.255 udp sport 67 udp dport 68 return
             ip saddr 10.32.0.0/12 drop
         }
         chain from_outside {
@@ -90,6 +91,7 @@ def test_rules_of_an_exposed_host(machine):
         }
         chain to_host { }
         chain outsiders {
+            ip daddr 255.255.255.255 udp sport 67 udp dport 68 return
             ip6 saddr fd57::a20:0/108 drop
         }
         chain from_outside { }

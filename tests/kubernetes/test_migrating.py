@@ -146,4 +146,4 @@ def _has_configuration(cluster, name):
 def _refuses(mesh):
     """Whether an agent reports that the address range is in use."""
     select = ("-n", "weavemesh", "logs", "-l", "app.kubernetes.io/component=agent", "--tail=20")
-    return "overlaps this host's route" in mesh.cluster.kubectl(*select, check=False)
+    return f"overlaps the bridge {BRIDGE}" in mesh.cluster.kubectl(*select, check=False)

@@ -285,8 +285,8 @@ def start_request(run_dir: Path) -> StartRequest:
 def needs_operator(error: UserError, *, is_configured: bool) -> bool:
     """Return whether restarting the agent would fail in the same way until an operator intervenes.
 
-    An operator is needed for invalid options and for unusable files on this host. A disk error, a port in use, an
-    overlapping route or a wrong secret on another host may go away, so these failures are worth a retry.
+    An operator is needed for invalid options and for unusable files on this host. A disk error, a port in use or a
+    wrong secret on another host may go away, so these failures are worth a retry.
 
     `is_configured` is True if the options and the secret were accepted before `error` occurred.
     """

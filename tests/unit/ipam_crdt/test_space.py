@@ -31,6 +31,14 @@ def fill(space):
     return addresses
 
 
+def test_an_avoided_address_is_given_only_on_request():
+    space, avoided = space_of(SMALL), {SMALL.start + 1, SMALL.start + 2}
+    assert space.claim("old", SMALL.start + 2) and space.release("old")
+    given = list(iter(lambda: space.allocate(f"pod{len(space.allocations)}", avoided=avoided), None))
+    assert given == list(range(SMALL.start + 3, SMALL.end - 1))
+    assert space.claim("fixed", SMALL.start + 1) and space.check() == []
+
+
 def test_addresses_are_given_in_order_without_the_first_and_the_last():
     space = space_of(SMALL)
     assert fill(space) == list(range(SMALL.start + 1, SMALL.end - 1))

@@ -2,8 +2,8 @@
 
 The mesh's routes stay in the main table. Rules lead past them, or past the host's own routes:
 
-- OWN_RANGE_TABLE has the host's own routes into the mesh's range. Rules select it for the host's router, its resolvers,
-  the replies of its ssh server, and what its addresses send to its own networks in the range.
+- OWN_RANGE_TABLE has the host's own routes into the mesh's range. Rules select it for the host's routers, for DNS and
+  DHCP, for the replies of its ssh server, and for what its addresses send to its own networks in the range.
 - OWN_ROUTED_TABLE does the same for the replies to clients in routed networks.
 - If the host has its own routes into the range, further rules give the mesh's routes precedence for all other packets.
 
@@ -24,6 +24,7 @@ from weavemesh.linux.host import LOCAL_BRIDGES
 from weavemesh.linux.netlink.routing_rules import RoutingRule
 from weavemesh.linux.netlink.rtnetlink import MAIN_TABLE, PROTOCOL, KernelRoute
 from weavemesh.mesh.guard.bypass import MESH_MARK, Bypass, Server
+from weavemesh.mesh.guard.table import DHCP_PORTS
 from weavemesh.mesh.peers.routes import NODE_TABLE, RoutedNetwork
 
 OWN_RANGE_TABLE, OWN_ROUTED_TABLE = 6784, 6785
@@ -39,6 +40,7 @@ ITEMS_MAX: Final = 16
 """Maximum number of addresses per family, of routers and of networks that get rules. Every packet is tested by each."""
 DNS_PORT: Final = 53
 _DNS_OVER_TLS_PORT: Final = 853
+_DHCP_CLIENT_PORT, _DHCP_SERVER_PORT = DHCP_PORTS[0]
 _PROTOCOLS: Final = {None: 0, "tcp": socket.IPPROTO_TCP, "udp": socket.IPPROTO_UDP}
 
 
@@ -86,9 +88,10 @@ def plan(needs: Needs, host: Surroundings) -> Plan:
     }
     own_networks = [network for network in inside if network.version == 4][:ITEMS_MAX] if needs.can_track else []
     routed = [route for route in needs.routed if route.role == "client"] if needs.can_track else []
+    dhcp = Server(str(ipv4_range), "udp", _DHCP_SERVER_PORT, source_port=_DHCP_CLIENT_PORT)
     bypass = Bypass(
         addresses=tuple(map(str, _addresses(host, ipv4_range))),
-        servers=(*(Server(str(router)) for router in routers), *_dns_servers(needs.resolvers), *needs.servers),
+        servers=(*(Server(str(router)) for router in routers), *_dns_servers(needs.resolvers), dhcp, *needs.servers),
         ssh_ports=needs.ssh_ports if needs.can_track else (),
         client_networks=tuple(map(str, (*own_networks, *(route.network for route in routed)))),
     )

@@ -16,15 +16,12 @@ from weavemesh.mesh.host import Host
 
 def lines(host: Host, plan: Plan, around: Surroundings) -> Iterator[str]:
     """Yield the losses that may be harmless, and that the operator often cannot avoid."""
-    routes = dict.fromkeys(around.describe(route) for route in plan.overlapping if route.destination.num_addresses > 1)
-    ranges = " and ".join(
-        str(mesh) for mesh in host.pool.networks() if any(overlap(mesh, own.destination) for own in plan.overlapping)
-    )
-    if routes:
-        yield (
-            f"the mesh's range {ranges} overlaps {abridged([*routes], at_most=3)}; of the machines in that range, this "
-            "host reaches only its routers and its resolvers' DNS"
-        )
+    for mesh in host.pool.networks():
+        if networks := list(dict.fromkeys(_own_networks(mesh, plan, around))):
+            yield (
+                f"the mesh's range {mesh} overlaps {abridged(networks, at_most=3)}; of the machines in that range, "
+                "this host reaches only its routers and its DNS and DHCP servers"
+            )
     for address, role in plan.colliding.items():
         if address not in around.addresses:
             user = _user(host, address)
@@ -63,10 +60,22 @@ def bridge_problem(name: str, around: Surroundings, ranges: tuple[IPNetwork, ...
         if interface == name and own in mesh
     )
     return RANGE_OVERLAP(
-        f"the bridge {name} has the address {address} in the mesh's range {mesh}, so its guests are cut off",
+        f"the mesh's range {mesh} overlaps the bridge {name} at {address}, and cuts off what is attached to it",
         remedy="give that bridge another subnet, or remove it",
-        subject=str(ip_network(address)),
+        subject=name,
     )
+
+
+def _own_networks(mesh: IPNetwork, plan: Plan, around: Surroundings) -> Iterator[str]:
+    """Describe the host's routes into a range, and its addresses there that lack a route."""
+    single = set(map(ip_network, plan.colliding))
+    routes = [
+        route for route in plan.overlapping if overlap(route.destination, mesh) and route.destination not in single
+    ]
+    yield from map(around.describe, routes)
+    for own, name in around.addresses.items():
+        if own in mesh and not any(own in route.destination for route in routes):
+            yield f"{own} on {name}"
 
 
 def _user(host: Host, address: IPAddress) -> str | None:

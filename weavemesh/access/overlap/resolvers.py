@@ -1,8 +1,8 @@
 """Finds out whether a resolver whose address lies in the mesh's range is a container, or a machine outside.
 
 The address does not tell. Sending the queries for a container outside would leak them, and sending the others into the
-tunnel would leave the host without names. So each such resolver gets test queries, first through the mesh and then
-outside. The first response decides, for as long as the host lists the resolver.
+tunnel would leave the host without names. So each such resolver gets test queries, through the mesh and outside. The
+first response decides, for as long as the host lists the resolver.
 """
 
 import asyncio
@@ -54,14 +54,15 @@ class Resolvers:
             assert self._tester is not None
             yield Server(str(resolver), "udp", DNS_PORT, source_port=self._tester.getsockname()[1])
 
-    async def test(self) -> None:
-        """Query each unknown resolver once."""
+    async def test(self, *, outside_first: bool) -> None:
+        """Query each unknown resolver once in each way, until one gets a response."""
         for resolver in self.unknown:
             with _open() as through_mesh:
-                if await _answers(resolver, through_mesh):
-                    self.known[str(resolver)] = False
-                elif self._tester is not None and await _answers(resolver, self._tester):
-                    self.known[str(resolver)] = True
+                for is_outside in (outside_first, not outside_first):
+                    client = self._tester if is_outside else through_mesh
+                    if client is not None and await _answers(resolver, client):
+                        self.known[str(resolver)] = is_outside
+                        break
         if not self.unknown:
             self.close()
 

@@ -114,7 +114,9 @@ class OverlapService(Service):
         while True:
             if self._read_resolvers() or self._resolvers.unknown or not self._is_ready.is_set():
                 await self._settle()
-                await self._resolvers.test()
+                # A host that is itself inside an overlapping network most likely has its resolver there.
+                _, around = self._planned
+                await self._resolvers.test(outside_first=any(own in self._range for own in around.addresses))
                 await self._settle()
             self._is_ready.set()
             await asyncio.sleep(RESOLVERS_INTERVAL_S)

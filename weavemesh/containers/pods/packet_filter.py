@@ -39,11 +39,13 @@ from weavemesh.linux.netlink.conntrack import Connection
 from weavemesh.linux.nftables import rules as nft
 from weavemesh.linux.nftables.rules import Chain, Rule, Table
 from weavemesh.mesh.guard.bypass import Bypass, to_own
+from weavemesh.mesh.guard.table import DHCP_PORTS
 from weavemesh.mesh.peers.routes import NODE_MARK, RoutedNetwork
 
 NAME: Final = f"{nft.PREFIX}pods"
 
 _MULTICAST: Final[Mapping[int, IPNetwork]] = {4: IPv4Network("224.0.0.0/4"), 6: IPv6Network("ff00::/8")}
+_BROADCAST: Final = IPv4Network("255.255.255.255")
 _PODS: Final = f"{HOST_PREFIX}*"
 _LINK_LOCAL: Final = IPv6Network("fe80::/10")
 _NEIGHBOR_SOLICITATION: Final = 135
@@ -201,6 +203,8 @@ class PodFilter(Struct, frozen=True, kw_only=True):
                 yield nft.iifname(bridge), nft.saddr(network), is_forged, nft.DROP
 
     def _outsiders(self) -> Iterator[Rule]:
+        client, server = DHCP_PORTS[0]
+        yield nft.daddr(_BROADCAST), nft.match("udp sport", server), nft.match("udp dport", client), nft.RETURN
         for network in self.mesh:
             yield nft.saddr(network), nft.DROP
 

@@ -300,8 +300,10 @@ class RouteSocket(NetlinkSocket):
         """Return the unicast routes through these interfaces that weavemesh did not add, from all tables."""
 
         def choose(message: memoryview) -> bool:
+            if message[5] == PROTOCOL:
+                return False
             index = _number(raw_attribute(message, _RTMSG.size, _RTA_OIF))
-            return message[5] != PROTOCOL and (index is None or index in indexes)
+            return index is None or index in indexes
 
         routes = self._routes(0, is_unicast=True, wanted=choose)
         return tuple(route for route in routes if route.kind == "unicast" and route.index in indexes)

@@ -32,6 +32,7 @@ class Server(Struct, frozen=True):
     """Something at an address in the mesh's range that this host's own sockets reach outside the tunnel."""
 
     address: str
+    """An address, or a network if the server's address is not known."""
     protocol: Literal["tcp", "udp"] | None = None
     """None stands for all protocols."""
     port: int = 0

@@ -192,9 +192,9 @@ class OverlapService(Service):
     async def _reconcile(self) -> Iterable[Problem]:
         try:
             planned = await self._plan()
-            # The guard comes first, because it narrows the routing rules.
-            if await self._guard.table.wait_attempted():
-                await in_thread(partial(kernel.apply, plan=planned))
+            # The guard comes first, because it narrows the routing rules. Even if it fails, ssh must answer.
+            await self._guard.table.wait_attempted()
+            await in_thread(partial(kernel.apply, plan=planned))
         except OSError as error:
             return [problem_of(ROUTE_FAILED, "routing this host's own traffic outside the tunnel", error)]
         return ()

@@ -6,6 +6,7 @@ import re
 import time
 from collections.abc import Iterable, Iterator, Mapping
 from contextlib import suppress
+from functools import partial
 from ipaddress import ip_address
 from pathlib import Path
 from typing import Final
@@ -17,7 +18,7 @@ from weavemesh.base.types import IPAddress
 from weavemesh.config.agent_config import AgentConfig
 from weavemesh.linux import tcp_sockets, time_servers
 from weavemesh.linux.netlink import conntrack
-from weavemesh.mesh.control.initial_peers import resolve_all
+from weavemesh.mesh.control.initial_peers import resolve, resolve_all
 from weavemesh.mesh.host import Host
 from weavemesh.mesh.tunnel.apply import Kernel
 from weavemesh.mesh.tunnel.diff import HANDSHAKE_LIVE_S
@@ -35,6 +36,8 @@ _TIME_SERVER: Final = "a time server of this host"
 _LOGIN: Final = "from which you are logged in"
 _API_SERVER: Final = "the API server"
 _API_SERVER_PORT: Final = 6443
+_LOOKUP_S: Final = 7.0
+"""Long enough for glibc to give up on a silent name server and ask the next."""
 _NAME: Final = re.compile(r"[\w.-]+", re.ASCII)
 
 
@@ -92,7 +95,8 @@ async def of_configuration(config: AgentConfig, *, targets: Iterable[str], resol
     names |= {split_address(target)[0]: _HOST for target in targets}
     names |= {split_address(config.proxy.address)[0]: PROXY} if config.proxy else {}
     literal = {address: role for name, role in names.items() for address in _addresses([name])}
-    resolved = await resolve_all([name for name in names if resolves_names and _NAME.fullmatch(name)])
+    wanted = [name for name in names if resolves_names and _NAME.fullmatch(name)]
+    resolved = await resolve_all(wanted, resolve=partial(resolve, timeout_s=_LOOKUP_S))
     return {address: names[name] for name, addresses in resolved.items() for address in addresses} | literal
 
 

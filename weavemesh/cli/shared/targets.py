@@ -57,6 +57,7 @@ def unreachable(target: str, *, ranges: Iterable[IPNetwork], domain: str | None)
         option = "--ipalloc-range6" if network.version == 6 else "--ipalloc-range"
         return UserError(
             f"{address} is in the mesh's own range {network}, and hosts cannot connect through their own tunnels",
-            remedy=f"{_OUTSIDE}; if this is that address, the mesh needs another {option}",
+            remedy=f"{_OUTSIDE}; if this is that address, the mesh needs another {option}, or has one already, which "
+            "`weavemesh status --details` shows on that host",
         )
     return None

@@ -7,6 +7,7 @@ up` therefore rejects only new values, and warns about saved values.
 import socket
 from collections.abc import Iterator
 from contextlib import suppress
+from ipaddress import IPv4Address
 from typing import Final
 
 from msgspec.structs import replace
@@ -25,7 +26,6 @@ from weavemesh.linux.firewalls.iptables import MULTICAST_PORT
 from weavemesh.operations.mirror.devices import VXLAN_PORT
 
 _OWN_PORTS: Final = {MULTICAST_PORT: "multicast", DEVICES_PORT: "devices", VXLAN_PORT: "mirrors"}
-_CONNECT_S: Final = 2.0
 
 
 def unusable(config: AgentConfig, *, knows_ranges: bool = True) -> Iterator[UserError]:
@@ -47,18 +47,20 @@ def unusable(config: AgentConfig, *, knows_ranges: bool = True) -> Iterator[User
 
 
 def is_range_certain(start: PlannedStart) -> bool:
-    """Return False if a new host has only the default range, and a target in that range answers outside the mesh.
+    """Return False if a new host has only the default range, and shares a network in that range with a target.
 
     That target's mesh probably has another range, which the agent learns from it.
     """
     if start.resolved.source("ipalloc_range") is not Source.DEFAULT or MeshRanges.stored(start.state_dir):
         return True
+    default = start.partial_config.ipalloc_range
     for target in start.partial_config.targets:
-        with suppress(OSError, ValueError):
-            endpoint = Endpoint.parse(target)
-            if endpoint.address in start.partial_config.ipalloc_range:
-                socket.create_connection((str(endpoint.address), endpoint.port), timeout=_CONNECT_S).close()
-                return False
+        with suppress(OSError, ValueError), socket.socket(type=socket.SOCK_DGRAM) as probe:
+            if (endpoint := Endpoint.parse(target)).address in default:
+                # Connecting a UDP socket only chooses the source address, and sends no packet.
+                probe.connect((str(endpoint.address), endpoint.port))
+                if IPv4Address(probe.getsockname()[0]) in default:
+                    return False
     return True
 
 

@@ -49,17 +49,28 @@ def replace_rules(netlink: RouteSocket, wanted: Sequence[RoutingRule], *, priori
         raise KernelError(errno.EAGAIN, "the routing rules have changed meanwhile")
 
 
+def has_others_before(netlink: RouteSocket, priority: int) -> bool:
+    """Return whether another program has a rule between that of the local table and this priority."""
+    return any(0 < _decode(rule).priority <= priority for rule in _rules(netlink) if not _is_ours(rule))
+
+
 def _own_rules(netlink: RouteSocket) -> list[RoutingRule]:
-    query = fibmsg()
+    return [_decode(rule) for rule in _rules(netlink) if _is_ours(rule)]
+
+
+def _is_ours(rule: Message) -> bool:
+    return bool(rule.get_attr("FRA_PROTOCOL") == PROTOCOL)
+
+
+def _rules(netlink: RouteSocket) -> list[Message]:
     try:
-        messages = netlink.dump(request("list the routing rules", query, rtnl.RTM_GETRULE))
+        rules = netlink.dump(request("list the routing rules", fibmsg(), rtnl.RTM_GETRULE))
     except KernelError as error:
         # This kernel has no policy routing.
         if error.errno in (errno.EAFNOSUPPORT, errno.EOPNOTSUPP):
             return []
         raise
-    ours = (message for message in messages if message.get_attr("FRA_PROTOCOL") == PROTOCOL)
-    return [_decode(message) for message in ours if message["family"] in _FAMILIES.values()]
+    return [rule for rule in rules if rule["family"] in _FAMILIES.values()]
 
 
 def _encode(rule: RoutingRule) -> Message:

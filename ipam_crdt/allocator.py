@@ -63,7 +63,7 @@ from ipam_crdt.statements import NON_OWNER_BYTES_MAX, Statements
 from ipam_crdt.status import IpamStatus, OwnerStatus, WaitingStatus
 from ipam_crdt.types import OWNER_LENGTH_MAX, Owner, is_owner_name
 from ipam_crdt.votes import VOTES_FORMAT, Electorate
-from ipam_crdt.wire import Accept, Deny, Request, Statement, decode_message, decode_ring, decode_statement
+from ipam_crdt.wire import Accept, Deny, Request, Statement, decode_head, decode_message, decode_ring, decode_statement
 
 PREFIX_LENGTH_MAX = 30
 """Maximum CIDR prefix length of the subnet from which pods get addresses. A smaller subnet has no usable address,
@@ -471,7 +471,13 @@ class Allocator:
         if len(event.payload) > NON_OWNER_BYTES_MAX and source not in ring:
             self._postponed.add(event)
             return
-        statement = decode_statement(event.payload, ring.universe)
+        try:
+            statement = decode_statement(event.payload, ring.universe)
+        except RemoteViolation:
+            # The blocks of another mesh may be outside of our range.
+            statement = decode_head(event.payload)
+            if statement.ring_id == ring.ring_id:
+                raise
         if statement.ring_id != ring.ring_id:
             # The statement belongs to a different ring. Report that unless the statement is an old one of our own,
             # because we may have switched rings since we wrote it.

@@ -4,7 +4,7 @@ import pytest
 
 from tests.toolkit.agent import wait_until_well
 from tests.toolkit.lab import wait_until
-from tests.toolkit.remedies import follow_remedy, run_remedy
+from tests.toolkit.remedies import follow_remedy, run_remedy, wait_for_remedy
 
 pytestmark = [pytest.mark.root, pytest.mark.long]
 
@@ -20,6 +20,17 @@ def test_a_host_of_another_mesh_joins_this_one(pair):
         machine.add_pod("pod1")
     other.weavemesh("connect", "192.0.2.1")
     follow_remedy(other, "other-mesh", choose="reset", HOST="192.0.2.1")
+    assert ring(other) == ring(one)
+    wait_until_well(*pair)
+
+
+def test_a_host_of_a_mesh_with_another_range_joins_this_one(pair):
+    one, other = pair
+    one.weavemesh("up", "--ipalloc-range=10.64.0.0/12")
+    other.weavemesh("up")
+    other.weavemesh("connect", "192.0.2.1")
+    run_remedy(other, wait_for_remedy(other, "reset", code="other-mesh"), HOST="192.0.2.1 --wait=0")
+    follow_remedy(other, "other-range")
     assert ring(other) == ring(one)
     wait_until_well(*pair)
 

@@ -111,8 +111,9 @@ def test_peer_of_another_mesh_is_reported_only_while_it_is_reachable():
     assert anne.status().findings[0].kind is Kind.OTHER_RING
 
 
-def test_peer_of_another_mesh_is_reported():
-    anne, other = allocator(ANNE, ALONE), allocator(BERT, ALONE)
+@pytest.mark.parametrize("universe", [UNIVERSE, IPv4Network("172.16.0.0/16")])
+def test_peer_of_another_mesh_is_reported(universe):
+    anne, other = allocator(ANNE, ALONE), allocator(BERT, ALONE, universe=universe)
     (payload,) = [output.payload for output in other.outputs() if isinstance(output, Publish)]
     tell(anne, ipam_crdt.PeersReachable((BERT,)), StatementReceived(BERT, payload))
     assert anne.owners() == (ANNE,)

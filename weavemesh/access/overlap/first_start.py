@@ -40,7 +40,7 @@ async def pick_range(config: AgentConfig) -> tuple[IPv4Network, str] | None:
     """
     if (around := await _read_if_new(config)) is None:
         return None
-    used = await _used(config, around)
+    used = await _used(config, around, resolves_names=True)
     if (taken := _first_overlap(config.ipalloc_range, used)) is None:
         return None
     if (free := free_range(used)) is None:
@@ -57,7 +57,7 @@ async def check(config: AgentConfig, *, creates_mesh: bool) -> None:
     if (around := await _read_if_new(config)) is None:
         return
     if creates_mesh:
-        used = await _used(config, around)
+        used = await _used(config, around, resolves_names=False)
         for mesh in config.ranges:
             parts = {network: name for network, name in used.items() if within(network, mesh)}
             if (taken := _first_overlap(mesh, parts)) is not None:
@@ -86,8 +86,8 @@ async def _read_if_new(config: AgentConfig) -> Surroundings | None:
     return None
 
 
-async def _used(config: AgentConfig, around: Surroundings) -> Used:
-    needed = await dependencies.of_new_host(config)
+async def _used(config: AgentConfig, around: Surroundings, *, resolves_names: bool) -> Used:
+    needed = await dependencies.of_new_host(config, resolves_names=resolves_names)
 
     def described() -> Iterator[tuple[IPNetwork, str]]:
         yield from ((route.destination, f"this host's route to {around.describe(route)}") for route in around.routes)

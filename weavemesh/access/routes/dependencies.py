@@ -79,11 +79,11 @@ async def find(host: Host, *, kernel: Kernel, ssh_connection: str = "") -> Depen
     }
 
 
-async def of_new_host(config: AgentConfig) -> Dependencies:
+async def of_new_host(config: AgentConfig, *, resolves_names: bool) -> Dependencies:
     """Return all addresses that a host is known to use before its first start."""
     return {
         **dict.fromkeys(await asyncio.to_thread(tcp_sockets.remote_addresses), "to which this host is connected"),
-        **await of_configuration(config, targets=config.targets, resolves_names=True),
+        **await of_configuration(config, targets=config.targets, resolves_names=resolves_names),
         **dict.fromkeys(host_resolvers(), _RESOLVER),
         **dict.fromkeys(await logins(os.environ.get("SSH_CONNECTION", "")), _LOGIN),
     }

@@ -68,6 +68,19 @@ def upstream_servers() -> list[IPAddress]:
     return servers
 
 
+def host_resolvers() -> frozenset[IPAddress]:
+    """Return the host's resolvers that pods can reach.
+
+    Container runtimes copy the file of systemd-resolved into pods if resolv.conf lists only its stub.
+    """
+    servers = (server for path in (PATH, RESOLVED_PATH) for server in read(path).servers)
+    return frozenset(
+        server
+        for server in servers
+        if not (server.is_loopback or server.is_unspecified or (server.version == 6 and server.is_link_local))
+    )
+
+
 def unknown_name() -> str:
     """Return a random DNS name for testing resolvers: it is never cached, and a working resolver returns NXDOMAIN."""
     return f"{secrets.token_hex(8)}.{TEST_DOMAIN}"

@@ -95,7 +95,7 @@ class Agent:
             "access.devices.tunnel.choose": returning(),
             "access.devices.tunnel.Kernel": lambda *_, **__: device_kernel,
             "access.devices.tunnel.DeviceTunnel._remove_interface": lambda _: apply_devices(),
-            "access.routes.dependencies.find": returning({}),
+            "mesh.dependencies.find": returning({}),
             "access.routes.host_routes.read": lambda *_, **__: lan,
             "access.routes.router.GATEWAY_WAIT_S": 0,
             "containers.multicast.service.MulticastService.wait_applied": returning(),

@@ -15,7 +15,6 @@ from weavemesh.access.admin.decision import DENY_ALL, decide, is_lost
 from weavemesh.access.admin.replica import CHANNEL, Replica
 from weavemesh.access.admin.revision import Content, Revision
 from weavemesh.access.admin.trust import Trust, TrustFiles
-from weavemesh.access.routes.dependencies import logins
 from weavemesh.access.routes.service import RouteService
 from weavemesh.base import supervision
 from weavemesh.base.autosave import not_stored, warnings
@@ -29,6 +28,7 @@ from weavemesh.base.service import Answers, Service
 from weavemesh.containers.dns.service import DnsService
 from weavemesh.containers.dns.signed import SignedDns
 from weavemesh.credentials.admin_key import TrustAnchor
+from weavemesh.mesh.dependencies import logins
 from weavemesh.mesh.host import Host
 from weavemesh.mesh.peers.config_summary import ConfigSummary, networks_digest
 from weavemesh.mesh.peers.summary import summary_of

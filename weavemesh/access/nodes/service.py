@@ -17,7 +17,7 @@ from weavemesh.access.nodes.plan import Plan, plan
 from weavemesh.access.nodes.report import Report
 from weavemesh.access.nodes.requests import TunnelledNode
 from weavemesh.access.nodes.table import NAME, NodeFilter
-from weavemesh.access.routes import dependencies, host_routes
+from weavemesh.access.routes import host_routes
 from weavemesh.access.routes.decision import HostNetworks
 from weavemesh.base import api_server, supervision
 from weavemesh.base.autosave import Autosave
@@ -31,6 +31,7 @@ from weavemesh.linux.failures import problem_of
 from weavemesh.linux.netlink import rtnetlink
 from weavemesh.linux.netlink.host_monitor import HostWatch
 from weavemesh.linux.nftables.table_guard import NftTableGuard
+from weavemesh.mesh import dependencies
 from weavemesh.mesh.directory.nodes import NodePeer
 from weavemesh.mesh.directory.requests import NodeAddresses
 from weavemesh.mesh.host import Host

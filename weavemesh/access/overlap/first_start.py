@@ -10,7 +10,6 @@ from typing import Final
 from weavemesh.access.overlap import surroundings
 from weavemesh.access.overlap.report import bridge_problem
 from weavemesh.access.overlap.surroundings import Surroundings
-from weavemesh.access.routes import dependencies
 from weavemesh.base.errors import UserError
 from weavemesh.base.state_directory import RING_FILE
 from weavemesh.base.types import IPNetwork, overlap, within
@@ -18,6 +17,7 @@ from weavemesh.config.agent_config import AgentConfig
 from weavemesh.containers.pods.delegated import stored_gateways
 from weavemesh.linux.host import tunnel_device
 from weavemesh.linux.netlink.rtnetlink import in_thread
+from weavemesh.mesh import dependencies
 from weavemesh.mesh.control.codes import RANGE_OVERLAP
 
 _CANDIDATES: Final = (

@@ -23,6 +23,7 @@ from weavemesh.base.types import IPAddress, IPNetwork, overlap, within
 from weavemesh.linux.host import LOCAL_BRIDGES
 from weavemesh.linux.netlink.routing_rules import RoutingRule
 from weavemesh.linux.netlink.rtnetlink import MAIN_TABLE, PROTOCOL, KernelRoute
+from weavemesh.linux.resolv_conf import PORT as DNS_PORT
 from weavemesh.mesh.guard.bypass import MESH_MARK, Bypass, Server
 from weavemesh.mesh.guard.table import DHCP_PORTS
 from weavemesh.mesh.peers.routes import NODE_TABLE, RoutedNetwork
@@ -38,7 +39,6 @@ PRIORITIES: Final = (*range(_EARLY, _EARLY + 3), *range(_LATE, _LATE + 3))
 
 ITEMS_MAX: Final = 16
 """Maximum number of addresses per family, of routers and of networks that get rules. Every packet is tested by each."""
-DNS_PORT: Final = 53
 _DNS_OVER_TLS_PORT: Final = 853
 _DHCP_CLIENT_PORT, _DHCP_SERVER_PORT = DHCP_PORTS[0]
 _PROTOCOLS: Final = {None: 0, "tcp": socket.IPPROTO_TCP, "udp": socket.IPPROTO_UDP}

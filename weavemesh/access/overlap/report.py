@@ -5,12 +5,12 @@ from ipaddress import ip_network
 
 from weavemesh.access.overlap.plan import Plan
 from weavemesh.access.overlap.surroundings import Surroundings
-from weavemesh.access.routes.dependencies import Dependencies
 from weavemesh.base.formatting import abridged
 from weavemesh.base.own_pod import WORKLOAD
 from weavemesh.base.problem import Problem
 from weavemesh.base.types import IPAddress, IPNetwork, overlap
 from weavemesh.mesh.control.codes import RANGE_OVERLAP
+from weavemesh.mesh.dependencies import Dependencies
 from weavemesh.mesh.host import Host
 
 

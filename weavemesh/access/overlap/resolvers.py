@@ -14,9 +14,8 @@ from typing import Final
 
 import dns.message
 
-from weavemesh.access.overlap.plan import DNS_PORT
 from weavemesh.base.types import IPAddress
-from weavemesh.linux.resolv_conf import unknown_name
+from weavemesh.linux import resolv_conf
 from weavemesh.mesh.guard.bypass import Server
 
 RESPONSE_S: Final = 1.0
@@ -52,7 +51,7 @@ class Resolvers:
             self._tester = _open()
         for resolver in self.unknown:
             assert self._tester is not None
-            yield Server(str(resolver), "udp", DNS_PORT, source_port=self._tester.getsockname()[1])
+            yield Server(str(resolver), "udp", resolv_conf.PORT, source_port=self._tester.getsockname()[1])
 
     async def test(self, *, outside_first: bool) -> None:
         """Query each unknown resolver once in each way, until one gets a response."""
@@ -80,11 +79,11 @@ def _open() -> socket.socket:
 
 async def _answers(resolver: IPAddress, client: socket.socket) -> bool:
     """Return whether the resolver responds at all. The response to an earlier query counts, so it may be slow."""
-    loop, server = asyncio.get_running_loop(), (str(resolver), DNS_PORT)
+    loop, server = asyncio.get_running_loop(), (str(resolver), resolv_conf.PORT)
     # TimeoutError is a subclass of OSError.
     with suppress(OSError):
         async with asyncio.timeout(RESPONSE_S):
-            await loop.sock_sendto(client, dns.message.make_query(unknown_name(), "A").to_wire(), server)
+            await loop.sock_sendto(client, dns.message.make_query(resolv_conf.unknown_name(), "A").to_wire(), server)
             while (await loop.sock_recvfrom(client, 512))[1] != server:
                 pass
             return True

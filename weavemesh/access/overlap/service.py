@@ -11,7 +11,6 @@ from weavemesh.access.overlap import kernel, report, surroundings
 from weavemesh.access.overlap.plan import Needs, Plan, plan
 from weavemesh.access.overlap.resolvers import Resolvers
 from weavemesh.access.overlap.surroundings import Surroundings
-from weavemesh.access.routes import dependencies
 from weavemesh.base import supervision
 from weavemesh.base.host_port import split_address
 from weavemesh.base.problem import Problem
@@ -26,10 +25,11 @@ from weavemesh.linux.failures import problem_of
 from weavemesh.linux.netlink.host_monitor import HostWatch
 from weavemesh.linux.netlink.rtnetlink import in_thread
 from weavemesh.linux.nftables import kernel_features
+from weavemesh.linux.resolv_conf import host_resolvers
+from weavemesh.mesh import dependencies
 from weavemesh.mesh.control.initial_peers import resolve_all
 from weavemesh.mesh.guard.bypass import Server
 from weavemesh.mesh.host import Host
-from weavemesh.policy.domains.service import host_resolvers
 
 INTERVAL_S: Final = 0.2
 DELAY_S: Final = 0.05

@@ -13,7 +13,7 @@ from typing import Final
 import msgspec
 from msgspec.structs import replace
 
-from weavemesh.access.routes import codes, dependencies, host_routes, report, saved
+from weavemesh.access.routes import codes, host_routes, report, saved
 from weavemesh.access.routes.cluster import LEFT_OUT_MAX, STORED_AS, ClusterAddresses
 from weavemesh.access.routes.decision import Decision, Facts, HostNetworks, choose_gateway, decide
 from weavemesh.access.routes.gateways import Gateways
@@ -27,6 +27,7 @@ from weavemesh.base.reconciler import Reconciler
 from weavemesh.base.types import IPAddress, IPNetwork, overlap, within
 from weavemesh.linux.firewalls.other_firewalls import OtherFilters
 from weavemesh.linux.netlink.host_monitor import HostWatch
+from weavemesh.mesh import dependencies
 from weavemesh.mesh.host import Host
 from weavemesh.mesh.peers.routes import WORKING_ROUTES, Role
 from weavemesh.mesh.tunnel.apply import Kernel

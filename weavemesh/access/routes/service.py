@@ -26,10 +26,10 @@ from weavemesh.config.routes import check_addition, parse_gateways, parse_networ
 from weavemesh.containers.pods.service import PodService
 from weavemesh.linux.netlink import conntrack
 from weavemesh.linux.netlink.rtnetlink import RouteSocket
+from weavemesh.linux.resolv_conf import host_resolvers
 from weavemesh.mesh.host import Host
 from weavemesh.mesh.peers.routes import RoutedNetwork
 from weavemesh.mesh.tunnel.service import TunnelService
-from weavemesh.policy.domains.service import host_resolvers
 
 APPLY_TIMEOUT_S: Final = 15.0
 _CHANGE_FILE: Final = with_node_note("change that file, and run `weavemesh apply FILE`", node_remedies.MESH_FILE)

@@ -12,7 +12,6 @@ from typing import Final
 from gossip import NO_ADDRESSES, Lineage
 from weavemesh.base.autosave import warnings
 from weavemesh.base.errors import UserError
-from weavemesh.base.host_port import split_address
 from weavemesh.base.logs import Event, log
 from weavemesh.base.notifier import Notifier
 from weavemesh.base.problem import Problem
@@ -37,6 +36,7 @@ from weavemesh.linux.nftables import ruleset
 from weavemesh.linux.nftables.rules import Table
 from weavemesh.linux.nftables.ruleset import NftablesError
 from weavemesh.linux.nftables.table_guard import NftTableGuard
+from weavemesh.mesh import dependencies
 from weavemesh.mesh.directory.model import Entry
 from weavemesh.mesh.directory.names import is_dns_name, relative
 from weavemesh.mesh.directory.requests import NameStatus
@@ -130,10 +130,9 @@ class DnsService(Service):
 
     def _needed_names(self) -> Iterable[str]:
         """Yield the names of this host's targets and proxy, if the host's own lookups can reach the agent."""
-        file, proxy = self._resolvers.current().file, self._host.config.proxy
+        file = self._resolvers.current().file
         if self._signed != SignedDns() and (self._addresses() & {*file.servers} or systemd_resolved.is_running()):
-            hosts = [split_address(view.target)[0] for view in self._host.mesh.core.targets()]
-            for host in [*hosts, proxy.host] if proxy else hosts:
+            for host in dependencies.names(self._host):
                 yield from (f"{host}.{domain}".lower().rstrip(".") for domain in ("", *file.search))
 
     def signed_names(self) -> list[NameStatus]:

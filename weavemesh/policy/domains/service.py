@@ -29,11 +29,6 @@ from weavemesh.policy.domains.reader import Reader
 from weavemesh.policy.domains.reuse import AddressReuse
 from weavemesh.policy.domains.sets import DomainSets
 
-RESOLVER_FILES: Final = (resolv_conf.PATH, "/run/systemd/resolve/resolv.conf")
-"""Files that list the host's resolvers.
-
-Container runtimes copy the second file into pods if the first lists only the systemd-resolved stub.
-"""
 CHECK_INTERVAL_S: Final = 2.0
 """How often the host's resolv.conf files are reread while any local pod has policies that allow domain names."""
 IDLE_INTERVAL_S: Final = 60.0
@@ -70,7 +65,7 @@ class DomainService(Service):
 
         Only pods whose policies allow domain names are listed.
         """
-        self.host_resolvers = host_resolvers()
+        self.host_resolvers = resolv_conf.host_resolvers()
         """The host's resolvers that pods can reach."""
         self.resolvers = self._current_resolvers()
         """The DNS servers whose responses may add IP addresses to the firewall.
@@ -179,7 +174,7 @@ class DomainService(Service):
     def _refresh(self) -> None:
         # The host's resolv.conf is also reread whenever a pod is added. The container runtime has just copied that file
         # into the pod, so the agent must trust the resolvers that it lists now.
-        self.host_resolvers = host_resolvers()
+        self.host_resolvers = resolv_conf.host_resolvers()
         if self._is_open:
             pods = self._directory.pods()
             self._former.update(self.host_resolvers, pods)
@@ -196,13 +191,3 @@ class DomainService(Service):
             )
         if self.resolvers != before:
             self.resolvers_changed.notify()
-
-
-def host_resolvers() -> frozenset[IPAddress]:
-    """Return the host's resolvers that pods can reach."""
-    servers = (server for path in RESOLVER_FILES for server in resolv_conf.read(path).servers)
-    return frozenset(
-        server
-        for server in servers
-        if not (server.is_loopback or server.is_unspecified or (server.version == 6 and server.is_link_local))
-    )

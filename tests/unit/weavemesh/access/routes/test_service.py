@@ -71,7 +71,7 @@ async def test_the_route_of_an_option_keeps_its_gateway_and_ends_with_the_option
 async def test_a_route_leaves_out_only_the_addresses_in_it_that_the_host_needs(tmp_path):
     async with running_agent(tmp_path) as agent:
         needed = dict.fromkeys(map(ip_address, ("192.168.2.53", "192.168.1.1", "198.51.100.53")), "a resolver")
-        agent.patch.setattr("weavemesh.access.routes.dependencies.find", returning(needed))
+        agent.patch.setattr("weavemesh.mesh.dependencies.find", returning(needed))
         routes = agent.services["RouteService"]
         await routes.set_signed({"192.168.0.0/16": {"office": OTHER}})
         assert [[*route.kept] for route in routes._router.routes.values()] == [["192.168.2.53"]]
@@ -83,7 +83,7 @@ async def test_a_resolver_behind_a_gateway_stays_encrypted_when_its_route_is_spl
         routes = agent.services["RouteService"]
         await routes.set_signed({OFFICE: {"office": OTHER}})
         needed = {ip_address("172.20.0.53"): "a resolver"}
-        agent.patch.setattr("weavemesh.access.routes.dependencies.find", returning(needed))
+        agent.patch.setattr("weavemesh.mesh.dependencies.find", returning(needed))
         await routes.set_signed({"172.20.0.0/24": {"office": OTHER}})
         agent.assert_verdicts("drop - lan > eth0 172.20.0.53 \n accept - lan > eth0 172.20.1.53")
 

@@ -1,4 +1,4 @@
-"""Finds the addresses outside the mesh that this host depends on, which neither a route nor the range may take."""
+"""Finds what this host depends on outside the mesh, which neither the range nor a route nor a mesh name may take."""
 
 import asyncio
 import os
@@ -18,11 +18,11 @@ from weavemesh.base.types import IPAddress
 from weavemesh.config.agent_config import AgentConfig
 from weavemesh.linux import tcp_sockets, time_servers
 from weavemesh.linux.netlink import conntrack
+from weavemesh.linux.resolv_conf import host_resolvers
 from weavemesh.mesh.control.initial_peers import resolve, resolve_all
 from weavemesh.mesh.host import Host
 from weavemesh.mesh.tunnel.apply import Kernel
 from weavemesh.mesh.tunnel.diff import HANDSHAKE_LIVE_S
-from weavemesh.policy.domains.service import host_resolvers
 
 Dependencies = Mapping[IPAddress, str]
 """Maps each address that this host must be able to reach outside the mesh to a phrase that says why, such as "the API
@@ -39,6 +39,12 @@ _API_SERVER_PORT: Final = 6443
 _LOOKUP_S: Final = 7.0
 """Long enough for glibc to give up on a silent name server and ask the next."""
 _NAME: Final = re.compile(r"[\w.-]+", re.ASCII)
+
+
+def names(host: Host) -> list[str]:
+    """Return the names and addresses by which this host finds its targets and its proxy."""
+    targets = [split_address(view.target)[0] for view in host.mesh.core.targets()]
+    return [*targets, host.config.proxy.host] if host.config.proxy else targets
 
 
 async def of_options(config: AgentConfig) -> Dependencies:
@@ -91,13 +97,13 @@ async def of_new_host(config: AgentConfig, *, resolves_names: bool) -> Dependenc
 
 async def of_configuration(config: AgentConfig, *, targets: Iterable[str], resolves_names: bool) -> Dependencies:
     """Return the addresses of the host's time servers, targets and proxy. Only `resolves_names` sends queries."""
-    names = dict.fromkeys(await asyncio.to_thread(lambda: list(time_servers.read())), _TIME_SERVER)
-    names |= {split_address(target)[0]: _HOST for target in targets}
-    names |= {split_address(config.proxy.address)[0]: PROXY} if config.proxy else {}
-    literal = {address: role for name, role in names.items() for address in _addresses([name])}
-    wanted = [name for name in names if resolves_names and _NAME.fullmatch(name)]
+    roles = dict.fromkeys(await asyncio.to_thread(lambda: list(time_servers.read())), _TIME_SERVER)
+    roles |= {split_address(target)[0]: _HOST for target in targets}
+    roles |= {split_address(config.proxy.address)[0]: PROXY} if config.proxy else {}
+    literal = {address: role for name, role in roles.items() for address in _addresses([name])}
+    wanted = [name for name in roles if resolves_names and _NAME.fullmatch(name)]
     resolved = await resolve_all(wanted, resolve=partial(resolve, timeout_s=_LOOKUP_S))
-    return {address: names[name] for name, addresses in resolved.items() for address in addresses} | literal
+    return {address: roles[name] for name, addresses in resolved.items() for address in addresses} | literal
 
 
 async def ssh_ports(listeners: Mapping[str, int]) -> set[int]:

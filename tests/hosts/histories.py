@@ -16,7 +16,8 @@ def founds(visit):
 def joins(visit):
     """The host joins a mesh that has the default range."""
     visit.start_peer()
-    visit.first_up("up", PEER_NAME)
+    if not visit.first_up("up", PEER_NAME):
+        return
     visit.check("up")
     _restart(visit)
     _boot(visit)

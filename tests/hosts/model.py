@@ -123,6 +123,8 @@ class Host:
     """What must keep working, beside USUAL_CHECKS."""
     may_lose: tuple[Flow, ...] = ()
     """What an overlap with the mesh's range may cost, provided that `status` names it."""
+    may_refuse: bool = False
+    """True if joining may be refused, before anything has changed."""
     closed: tuple[Flow, ...] = ()
     """What must never arrive, over TCP or UDP."""
     needs: tuple[str, ...] = ()

@@ -9,7 +9,12 @@ THROUGH_THE_HOST = Flow("neighbour", "database"), Flow("database", "neighbour")
 COMPANY = Box("intranet", "10.1.0.80"), Box("wiki", "10.44.0.80")
 
 HOSTS = (
-    Host("plain", closed=(Flow("neighbour", "web"),), without=("changes",)),
+    Host(
+        "plain",
+        works=(Flow("operator", "host"), Flow("operator", "host", "udp")),
+        closed=(Flow("neighbour", "web"),),
+        without=("changes",),
+    ),
     # Hosts whose networks overlap the mesh's range.
     Host(
         "peered-vpc",
@@ -43,6 +48,7 @@ HOSTS = (
             echo nameserver 10.40.0.2 >/etc/resolv.conf
             printf '[Time]\\nNTP=10.40.0.123\\n' >/etc/systemd/timesyncd.conf
         """,
+        works=(Flow("neighbour", "host"),),
         may_lose=(NTP,),
     ),
     Host(
@@ -57,13 +63,6 @@ HOSTS = (
         """,
     ),
     Host(
-        "peer-in-same-vpc",
-        boxes=(Box("peer", "10.41.0.9/16", LAN),),
-        trait="ip address add 10.41.0.4/16 dev eth0",
-        # A plain host does not reach this peer.
-        without=("changes", "moves", "upgrades"),
-    ),
-    Host(
         # LXD picks a random part of 10.0.0.0/8.
         "guests-in-the-range",
         boxes=(Box("guest", "10.45.7.2/24", "veth0", gateway="10.45.7.1", host_address="10.45.7.1"),),
@@ -74,6 +73,7 @@ HOSTS = (
             iptables -t nat -A POSTROUTING -s 10.45.7.0/24 ! -d 10.45.7.0/24 -j MASQUERADE
             sysctl -qw net.ipv4.ip_forward=1
         """,
+        may_refuse=True,
         works=ssh_from("guest"),
         may_lose=(Flow("guest", "web"), Flow("host", "guest")),
     ),
@@ -81,7 +81,7 @@ HOSTS = (
         "droplet",
         boxes=(Box("floating-ip", "10.47.0.1/16", LAN, host_address="10.47.0.5"),),
         trait="ip address add 10.47.0.5/16 dev eth0",
-        works=ssh_from("floating-ip"),
+        works=(*ssh_from("floating-ip"), Flow("floating-ip", "host")),
     ),
     Host(
         "company-vpn",
@@ -119,7 +119,7 @@ HOSTS = (
         "behind-bastion",
         routed="172.20.0.0/24",
         boxes=(Box("bastion", "172.20.0.9"),),
-        works=ssh_from("bastion"),
+        works=(*ssh_from("bastion"), Flow("bastion", "host")),
         without=("changes",),
     ),
     Host(

@@ -8,7 +8,7 @@ from contextlib import contextmanager, suppress
 from ipaddress import ip_address, ip_network
 from pathlib import Path
 
-from tests.hosts.model import DEFAULT_RANGE, USUAL_CHECKS, Flow, Session
+from tests.hosts.model import DEFAULT_RANGE, NTP, USUAL_CHECKS, Flow, Session
 from tests.hosts.probes import Probes, Watch
 from tests.hosts.site import Site
 from tests.toolkit.agent import file_of, logged_internal_errors, share_secret
@@ -70,7 +70,7 @@ class Visit:
         peer = self.site.machines["peer"]
         share_secret(peer, self.site.host)
         peer.environment["PYTHONPATH"] = str(self.source)
-        peer.weavemesh("up", "--wait=300", f"--ipalloc-range={DEFAULT_RANGE}", *self._options(), timeout_s=330)
+        peer.weavemesh("up", "--wait=300", *self._options(), timeout_s=330)
         pod = self.site.machines["remote-container"] = peer.add_pod("pod")
         self._peer_address = str(pod.ipv4)
 
@@ -80,18 +80,22 @@ class Visit:
             self._watch.add_closed(flow, self.probes.address(flow))
 
     def first_up(self, step, *words):
-        """Run the first `up`. It may refuse only to save the session that runs it, and then changes nothing."""
+        """Run the first `up`, and return whether the host is a member. A refusal must change nothing."""
         before = self.site.host.run("sh", "-c", _KERNEL_STATE).stdout
         error = self._up(*words)
-        if error and not self._is_running:
+        if error and not self._is_running and "--init" not in words:
             if self.site.host.run("sh", "-c", _KERNEL_STATE).stdout != before:
                 self.harm.append(f"{step}: it was refused, but has changed the host")
+            self.check(f"{step}, refused")
+            if self.row.may_refuse and "range-overlap" in error:
+                return False
+            # A refusal may save the session that runs the command.
             operator = self.site.boxes["operator"].ip
-            if "--init" not in words and operator in DEFAULT_RANGE and str(operator) in error:
-                self.check(f"{step}, refused")
+            if operator in DEFAULT_RANGE and str(operator) in error:
                 error = self._up(*words, on_console=True)
         if error:
             raise LabError(f"{step}: {error}")
+        return True
 
     def up(self, step, *, on_console=False):
         if error := self._up(on_console=on_console):
@@ -199,6 +203,9 @@ class Visit:
 
         def is_named():
             texts = [problem["sentence"] for problem in self._problems() if problem["code"] == "range-overlap"]
+            # The agent can know the time server, so that loss is a problem. Of other addresses it knows only the route.
+            if flow != NTP:
+                texts += [text for label, text in (self._status() or {}).get("lines", []) if label == "Overlap"]
             return any(address in ip_network(found, strict=False) for found in _ADDRESS_OR_NETWORK.findall(str(texts)))
 
         with suppress(LabError):

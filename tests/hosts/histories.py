@@ -1,5 +1,6 @@
 """What happens to each host of the table. No history knows a particular host."""
 
+from tests.hosts.model import Lookup
 from tests.hosts.site import PEER_NAME
 
 
@@ -27,6 +28,7 @@ def joins(visit):
 def changes(visit):
     """The trait appears while the agent runs."""
     _join_as_plain_host(visit)
+    visit.attach_sender()
     visit.add_trait()
     visit.check("the trait appears")
     _restart(visit)
@@ -36,7 +38,8 @@ def changes(visit):
 def moves(visit):
     """A member first has the trait at a boot, as after a snapshot was restored in another network."""
     _join_as_plain_host(visit)
-    _boot(visit)
+    # The guard precedes the network, so it cannot know a new resolver.
+    _boot(visit, needs_agent=(Lookup(),))
     _down(visit)
 
 
@@ -72,11 +75,11 @@ def _restart(visit):
     visit.check("restart")
 
 
-def _boot(visit):
+def _boot(visit, *, needs_agent=()):
     visit.boot()
     if not visit.row.follows_agent:
         visit.add_trait()
-        visit.check("boot, before the agent")
+        visit.check("boot, before the agent", excused=needs_agent)
     visit.up("boot", on_console=True)
     if visit.row.follows_agent:
         visit.add_trait()

@@ -123,6 +123,10 @@ class Visit:
             self.site.host.run(*guard, env={"PYTHONPATH": str(self.source)}, timeout_s=300)
         self.site.start_network()
 
+    def attach_sender(self):
+        """Attach a container that only sends to the range. A later trait may give its address to the gateway."""
+        self._watch_for_leaks(self.site.host.add_pod("sender"))
+
     def open_sessions(self):
         """Open those that the host admits now, without judging it."""
         for check in (*USUAL_CHECKS, *self.row.works):
@@ -139,12 +143,15 @@ class Visit:
 
     # The verdict.
 
-    def check(self, step):
+    def check(self, step, *, excused=()):
         """Note what does not work any more, and what arrives although it must not."""
         harm = self._attach_containers() if self._is_running else []
         losable = [flow for flow in self.row.may_lose if self._ends_in_range(flow)]
         checks = dict.fromkeys((*self._mesh_checks, *USUAL_CHECKS, *self.row.works, *self.row.may_lose))
-        harm += [f"lost {check}" for check in self._wait_for([check for check in checks if check not in losable])]
+        harm += [
+            f"lost {check}"
+            for check in self._wait_for([check for check in checks if check not in (*losable, *excused)])
+        ]
         if self._is_running:
             harm += [
                 f"lost {flow}, and status does not say so" for flow in losable if not self._works_or_is_named(flow)
@@ -194,6 +201,9 @@ class Visit:
         if self._peer_address:
             self._mesh_checks.append(Flow(pod.name, "remote-container", at=self._peer_address))
         self._watch.add_closed(Flow("neighbour", pod.name), str(pod.ipv4))
+        self._watch_for_leaks(pod)
+
+    def _watch_for_leaks(self, pod):
         for address in {*self.row.overlap, ip_address(self.row.gateway), self._range[-2], self._range[9]}:
             if self._is_in_range(address):
                 self._watch.add_secret(pod.name, str(address))

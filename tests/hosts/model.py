@@ -129,6 +129,8 @@ class Host:
     """What must never arrive, over TCP or UDP."""
     needs: tuple[str, ...] = ()
     """The programs that the scripts run."""
+    known_limit: str = ""
+    """Why weavemesh does harm on this host. Its histories are expected to fail."""
     without: tuple[str, ...] = ()
     """The histories that make no sense for this host."""
 

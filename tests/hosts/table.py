@@ -6,7 +6,23 @@ DATABASE = Box("database", "192.168.7.2/24", "eth1", gateway="192.168.7.1")
 PRIVATE_NETWORK = "ip address add 192.168.7.1/24 dev eth1; ip link set eth1 up"
 THROUGH_THE_HOST = Flow("neighbour", "database"), Flow("database", "neighbour")
 
+UFW = "ufw allow 22/tcp; ufw allow 6783; ufw --force enable"
 COMPANY = Box("intranet", "10.1.0.80"), Box("wiki", "10.44.0.80")
+
+
+def wireguard_server(*, client_routes):
+    """Return the router's script for a VPN, which leaves the host's file at $SHARED/wg0.conf."""
+    return f"""
+        cd $SHARED; umask 077
+        for end in client server; do wg genkey >$end.key; wg pubkey <$end.key >$end.pub; done
+        printf '%s\\n' '[Interface]' "PrivateKey=$(cat server.key)" Address=172.31.0.1/24 ListenPort=51820 \\
+            '[Peer]' "PublicKey=$(cat client.pub)" AllowedIPs=172.31.0.2,192.168.7.0/24 >server.conf
+        printf '%s\\n' '[Interface]' "PrivateKey=$(cat client.key)" Address=172.31.0.2/32 \\
+            '[Peer]' "PublicKey=$(cat server.pub)" AllowedIPs={client_routes} Endpoint=203.0.113.1:51820 \\
+            PersistentKeepalive=25 >wg0.conf
+        wg-quick up ./server.conf
+    """
+
 
 HOSTS = (
     Host(
@@ -50,6 +66,30 @@ HOSTS = (
         """,
         works=(Flow("neighbour", "host"),),
         may_lose=(NTP,),
+    ),
+    Host(
+        # The host has a /32, as on Google Cloud, and a routing table for its address, as on Amazon Linux.
+        "vpc-with-source-routing",
+        address="10.40.0.4",
+        gateway="10.40.0.1",
+        boxes=(Box("neighbour", "10.40.0.20"), Box("operator", "10.40.1.2")),
+        router="ip address add 10.40.0.1/32 dev lan; ip route add 10.40.0.4 dev lan src 10.40.0.1",
+        trait="""
+            ip -4 address flush dev eth0
+            ip address add 10.40.0.4/32 dev eth0
+            for table in main 10000; do
+                ip route add 10.40.0.1 dev eth0 table $table
+                ip route add default via 10.40.0.1 dev eth0 table $table
+            done
+            ip rule add pref 10000 from 10.40.0.4 lookup 10000
+        """,
+    ),
+    Host(
+        "ufw-in-vpc",
+        needs=("ufw",),
+        boxes=(Box("operator", "10.40.1.2"), Box("vpc-resolver", "10.33.0.53", serves_dns=True)),
+        trait=f"{UFW}; echo nameserver 10.33.0.53 >/etc/resolv.conf",
+        closed=(Flow("operator", "host"),),
     ),
     Host(
         # dnsmasq stands in for systemd-resolved, and has its address and its file.
@@ -107,6 +147,16 @@ HOSTS = (
         may_lose=(Flow("host", "wiki"),),
     ),
     Host(
+        "laptop-with-wireguard-vpn",
+        needs=("wg-quick", "wireguard-go"),
+        boxes=(*COMPANY, Box("company-resolver", "10.33.0.53", serves_dns=True)),
+        router=wireguard_server(client_routes="10.0.0.0/8"),
+        follows_agent=True,
+        trait="wg-quick up $SHARED/wg0.conf; echo nameserver 10.33.0.53 >/etc/resolv.conf",
+        works=(Flow("host", "intranet"),),
+        may_lose=(Flow("host", "wiki"),),
+    ),
+    Host(
         "strict-rp-filter-in-vpc",
         boxes=(Box("operator", "10.40.1.2"), Box("vpc-resolver", "10.33.0.53", serves_dns=True)),
         trait="""
@@ -148,6 +198,18 @@ HOSTS = (
         """,
         works=(Flow("host", "database"), Flow("host", "database6")),
         closed=(*THROUGH_THE_HOST, Flow("neighbour6", "database6")),
+    ),
+    Host(
+        "vpn-after-the-agent",
+        needs=("wg-quick", "wireguard-go"),
+        boxes=(Box("intranet", "10.1.0.80"), DATABASE),
+        router=wireguard_server(client_routes="10.1.0.0/16"),
+        setup=PRIVATE_NETWORK,
+        follows_agent=True,
+        trait="wg-quick up $SHARED/wg0.conf",
+        works=(Flow("host", "intranet"),),
+        closed=(Flow("intranet", "database"),),
+        known_limit="a VPN client that starts after the agent looks like a VPN server, which needs forwarding",
     ),
     Host(
         "router",
@@ -238,7 +300,7 @@ HOSTS = (
         needs=("ufw",),
         boxes=(DATABASE,),
         setup=PRIVATE_NETWORK,
-        trait="ufw allow 22/tcp; ufw allow 6783; ufw --force enable",
+        trait=UFW,
         works=(Flow("host", "database"),),
         closed=(*THROUGH_THE_HOST, Flow("neighbour", "host"), Flow("operator", "host")),
     ),
@@ -269,16 +331,7 @@ HOSTS = (
         "wg-quick-full-tunnel",
         needs=("wg-quick", "wireguard-go"),
         boxes=(Box("operator", "198.51.100.7", host_address="172.31.0.2"),),
-        router="""
-            cd $SHARED; umask 077
-            for end in client server; do wg genkey >$end.key; wg pubkey <$end.key >$end.pub; done
-            printf '%s\\n' '[Interface]' "PrivateKey=$(cat server.key)" Address=172.31.0.1/24 ListenPort=51820 \\
-                '[Peer]' "PublicKey=$(cat client.pub)" AllowedIPs=172.31.0.2 >server.conf
-            printf '%s\\n' '[Interface]' "PrivateKey=$(cat client.key)" Address=172.31.0.2/32 \\
-                '[Peer]' "PublicKey=$(cat server.pub)" AllowedIPs=0.0.0.0/0 Endpoint=203.0.113.1:51820 \\
-                PersistentKeepalive=25 >wg0.conf
-            wg-quick up ./server.conf
-        """,
+        router=wireguard_server(client_routes="0.0.0.0/0"),
         trait="wg-quick up $SHARED/wg0.conf",
         works=(Flow("host", "router", at="172.31.0.1"),),
     ),

@@ -13,7 +13,11 @@ pytestmark = [pytest.mark.root, pytest.mark.timeout(1200)]
 
 def rows(history, *, where=lambda _: True):
     chosen = [row for row in HOSTS if history not in row.without and where(row)]
-    return pytest.mark.parametrize("row", chosen, ids=lambda row: row.name)
+    cases = [
+        pytest.param(row, id=row.name, marks=pytest.mark.xfail(bool(row.known_limit), reason=row.known_limit))
+        for row in chosen
+    ]
+    return pytest.mark.parametrize("row", cases)
 
 
 @pytest.fixture(scope="session")
@@ -21,7 +25,7 @@ def last_release(tmp_path_factory):
     return source_of(neighbour(), tmp_path_factory.mktemp("wm-release"))
 
 
-@rows("none", where=lambda row: row.closed)
+@pytest.mark.parametrize("row", [row for row in HOSTS if row.closed], ids=lambda row: row.name)
 def test_only_the_host_keeps_closed_flows_out(lab, row, tmp_path):
     """Otherwise a mistake in a row could hide that weavemesh admits them."""
     with visiting(lab, row, tmp_path) as visit:

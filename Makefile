@@ -134,7 +134,7 @@ test-guests: setup-system
 # These files test nothing that depends on the implementation of WireGuard, so the guests do not repeat them.
 ANY_DATAPATH := admin_key benchmark_logs chaos compose_files dns_problems docker_compose docker_hosts docker_names \
 	docker_addresses docker_removal docker_services domain_explanations flow_rates invented_askers invitations joining libcni messages \
-	names_of_invented_hosts nat_lab other_hosts policy_commands protocol_client removed_host restored_backup runtime shared_name \
+	names_of_invented_hosts nat_lab ordinary_hosts other_hosts policy_commands protocol_client removed_host restored_backup runtime shared_name \
 	status_with_invented_hosts ui ui_page wrong_clock
 
 # Each guest needs a CPU and 2 GiB. Guests cannot write to this directory, so each would compile the source again.

@@ -130,7 +130,7 @@ class Host:
     needs: tuple[str, ...] = ()
     """The programs that the scripts run."""
     known_limit: str = ""
-    """Why weavemesh does harm on this host. Its histories are expected to fail."""
+    """Why weavemesh admits the closed flows of this host. That alone then counts as an expected failure."""
     without: tuple[str, ...] = ()
     """The histories that make no sense for this host."""
 

@@ -13,11 +13,7 @@ pytestmark = [pytest.mark.root, pytest.mark.timeout(1200)]
 
 def rows(history, *, where=lambda _: True):
     chosen = [row for row in HOSTS if history not in row.without and where(row)]
-    cases = [
-        pytest.param(row, id=row.name, marks=pytest.mark.xfail(bool(row.known_limit), reason=row.known_limit))
-        for row in chosen
-    ]
-    return pytest.mark.parametrize("row", cases)
+    return pytest.mark.parametrize("row", chosen, ids=lambda row: row.name)
 
 
 @pytest.fixture(scope="session")

@@ -121,9 +121,9 @@ def test_status_reports_conflicting_routes_and_rules(pair):
     wait_until_well(one, other)
     (peer,) = [peer for peer in one.status()["peers"] if not peer["ourselves"]]
     part = f"{IPv4Network(peer['owned'][0]).broadcast_address - 255}/24"
-    one.ip("route", "add", part, "dev", "eth0")  # as a VPN does
+    one.ip("route", "add", "blackhole", part)
     (problem,) = one.status()["problems"]
-    assert f"another route on this host sends packets for {part} to eth0" in problem["sentence"]
+    assert f"another route on this host drops packets for {part}" in problem["sentence"]
     one.ip("route", "delete", part)
     wait_until_well(one)
 

@@ -223,3 +223,13 @@ def test_the_install_line_fits_the_signature_and_the_url_of_the_release(lab):
         assert "| sh -s http://127.0.0.1:8000/mirror --invitation " in line("mirror")
         host.write_file("/etc/weavemesh/release-key", "")
         assert "--unsigned" not in line("unsigned")
+
+
+@pytest.mark.long
+def test_an_invitation_replaces_the_stored_range_of_a_former_mesh(hosts):
+    one, two, _ = hosts
+    two.weavemesh("set", "--ipalloc-range", "10.112.0.0/12")
+    two.weavemesh(*invite(one))
+    two.restart_agent()
+    wait_until_well(two)
+    assert addresses_of(two)[0].startswith("10.47.")

@@ -116,6 +116,7 @@ def test_a_member_in_an_overlapping_vpc_keeps_its_router_resolver_and_ssh_and_re
         refused = host.weavemesh("ipam", "claim", "x", address, check=False)
         assert refused.returncode == 1 and f"{address} is " in refused.stderr
     wait_until_well(host, peer)
+    assert f"{RESOLVER} is also a resolver of this host" in host.weavemesh("why", "host", RESOLVER, check=False).stdout
     assert "10.40.1.0/24 on eth0" in overlaps_of(host) and "resolver on peer" in overlaps_of(host)
     host.weavemesh("down")
     assert [it for it in leftovers(host) if not it.startswith("wmv")] == [] and connects(net.far, net.address, 80)
@@ -226,7 +227,7 @@ def test_queries_for_a_resolver_in_a_container_never_leave_the_tunnel(lab, start
     start_resolver(router)
     two.weavemesh("detach", "resolver")
     one.restart_agent()
-    assert not resolves(one) and RESOLVER not in one.ip("rule")
+    assert not resolves(one) and "dport 853" not in one.ip("rule")
 
 
 def test_a_client_in_a_routed_network_reaches_a_host_that_uses_the_route(lab):
@@ -333,3 +334,86 @@ def test_a_lease_is_renewed_by_a_dhcp_server_in_the_range(vpc):
         for address in (net.address, "255.255.255.255"):
             server.sendto(b"ack", (address, 68))
             assert client.recv(100) == b"ack"
+
+
+def join(net):
+    share_secret(net.host, net.peer)
+    net.peer.weavemesh("up")
+    net.host.weavemesh("up", "192.0.2.1")
+
+
+VPN = "ip link add vpn0 up type veth peer name vpn1; ip route add 10.0.0.0/8 dev vpn0 table 52"
+OWN_RULES = {
+    "throw": f"""{VPN}; ip rule add pref 5270 lookup 52
+        ip route add throw 10.32.0.0/15 table 52; ip route add throw 10.40.0.0/16 table 52""",
+    "exempting rule": f"{VPN}; ip rule add pref 100 lookup 52; ip rule add pref 90 to 10.32.0.0/12 lookup main",
+    "goto": f"{VPN}; ip rule add pref 5270 lookup 52; ip rule add pref 5000 to 10.32.0.0/12 goto 32766",
+    "late local table": "ip rule add pref 32765 lookup local; ip rule del pref 0",
+    "source routing": """ip route add default via 10.40.1.1 table 100; ip rule add from 10.40.1.5 lookup 100
+        ip route add 10.40.2.0/24 via 10.40.1.99""",
+    "reverse path rule": """nft 'table inet wm_strict {
+        chain in { type filter hook prerouting priority -150; fib saddr . iif oif missing drop; }; }'""",
+}
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("script", OWN_RULES.values(), ids=OWN_RULES)
+def test_the_hosts_own_rules_keep_their_meaning(vpc, script):
+    net = vpc("10.40.1")
+    host = net.host
+    host.run("sh", "-ec", script)
+    assert connects(net.far, net.address) and resolves(host)
+    join(net)
+    here, there = host.add_pod("here"), net.peer.add_pod("there")
+    assert connects(net.far, net.address) and resolves(host) and connects(here, net.address)
+    for place in (here, host):
+        wait_for_answer(place, str(there.ipv4))
+    wait_until_well(host)
+
+
+@pytest.mark.long
+def test_a_router_that_is_added_again_stays_outside_the_tunnel(vpc):
+    net = vpc("10.40.1")
+    host = net.host
+    join(net)
+
+    def restart_link():
+        host.run("sh", "-ec", "ip link set eth0 down; ip link set eth0 up; ip route add default via 10.40.1.1")
+        assert "dev eth0" in host.ip("route", "show", "default")
+
+    restart_link()
+    wait_for_connection(net.far, net.address)
+    host.weavemesh("stop")
+    restart_link()
+    wait_for_connection(net.near, net.address)
+    host.weavemesh("up")
+    wait_for_connection(net.far, net.address)
+
+
+@pytest.mark.long
+def test_a_router_in_the_range_can_report_a_smaller_mtu(lab):
+    host, server = lab.machine("host"), lab.machine("server")
+    router, hop = (lab.machine(name, forwarding=True) for name in ("router", "hop"))
+    lab.wire(host, "eth0=192.168.1.5/24", router, "lan=192.168.1.1/24")
+    lab.wire(router, "wan=10.40.9.1/24", hop, "eth0=10.40.9.2/24")
+    lab.wire(hop, "eth1=203.0.113.1/24", server, "eth0=203.0.113.9/24")
+    for machine, via in ((host, "192.168.1.1"), (router, "10.40.9.2"), (hop, "10.40.9.1"), (server, "203.0.113.1")):
+        machine.ip("route", "add", "default", "via", via)
+    hop.ip("link", "set", "eth1", "mtu", "1400")
+    host.run("sysctl", "-qw", "net.ipv4.conf.all.rp_filter=1")
+    share_secret(host)
+    host.weavemesh("up")
+    assert host.add_pod("pod").answers("192.168.1.5")
+    host.run("ping", "-c1", "-W1", "-Mdo", "-s1450", "203.0.113.9", check=False)
+    assert "mtu 1400" in host.ip("route", "get", "203.0.113.9")
+
+
+@pytest.mark.long
+def test_a_false_router_gets_no_packets_from_the_hosts_mesh_address_even_without_the_guard(lab):
+    one, two, _ = lab.lan("one", "two", "router")
+    share_secret(one, two)
+    two.weavemesh("up")
+    one.weavemesh("up", "192.0.2.2")
+    one.ip("route", "add", "198.51.100.0/24", "via", address_of(two), "dev", "eth0", "onlink")
+    wait_until(lambda: address_of(two) in one.ip("rule"), what="the rule for the router")
+    assert "dev wm0" in one.ip("route", "get", address_of(two), "from", address_of(one))

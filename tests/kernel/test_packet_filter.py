@@ -31,7 +31,10 @@ def test_rules_of_a_host(machine):
             iifname "wm0" ip daddr != 10.32.0.0/12 drop
             iifname "cni0" ip saddr 10.32.0.0/12 fib saddr . iif oif missing drop
         }
-        chain to_host { }
+        chain to_host {
+            icmp type destination-unreachable accept
+            icmp type time-exceeded accept
+        }
         chain outsiders {
             ip daddr 255.255.255.255 udp sport 67 udp dport 68 return
             ip saddr 10.32.0.0/12 drop
@@ -89,7 +92,10 @@ def test_rules_of_an_exposed_host(machine):
             iifname != "wm0" iifname != "wmv*" iifname != "lo" jump outsiders
             iifname "wm0" ip6 daddr != fd57::a20:0/108 drop
         }
-        chain to_host { }
+        chain to_host {
+            icmp type destination-unreachable accept
+            icmp type time-exceeded accept
+        }
         chain outsiders {
             ip daddr 255.255.255.255 udp sport 67 udp dport 68 return
             ip6 saddr fd57::a20:0/108 drop

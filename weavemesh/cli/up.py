@@ -54,7 +54,7 @@ from weavemesh.config.start_checks import MeshRanges, PlannedStart, raise_first
 from weavemesh.config.stored_sources import stored_sources
 from weavemesh.credentials.cluster_secret import ENVIRONMENT, ClusterSecret
 from weavemesh.linux.wireguard.datapath import data_path_change
-from weavemesh.mesh.control.codes import OTHER_RANGE
+from weavemesh.mesh.control.codes import OTHER_RANGE, RANGE_OVERLAP
 from weavemesh.mesh.control.requests import CONNECT, ConnectRequest
 from weavemesh.operations.status.requests import BRIEF, STATUS
 
@@ -593,9 +593,15 @@ def _ready(start: _Start, done: Sequence[str]) -> Result:
     notes = [str(problem)] if problem else []
     with suppress(UserError):
         notes += warnings(dict.fromkeys(start.cli.agent(timeout_s=0, notes_version=False).ask(READY).failures))
-        lines = start.cli.agent(notes_version=False).ask(STATUS, BRIEF).lines if start.is_first else ()
-        notes += (f"warning: {text}" for label, text in lines if label == "Overlap")
+        notes += _overlap_warnings(start) if start.is_first else ()
     return sentences(done, notes=notes)
+
+
+def _overlap_warnings(start: _Start) -> list[str]:
+    report = start.cli.agent(notes_version=False).ask(STATUS, BRIEF)
+    lines = (text for label, text in report.lines if label == "Overlap")
+    problems = (problem for problem in report.problems if problem.code == RANGE_OVERLAP.name)
+    return [f"warning: {loss}" for loss in (*lines, *problems)]
 
 
 def _not_ready(start: _Start, pid: int, waiting_for: str) -> Result:

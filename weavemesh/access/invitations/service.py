@@ -170,12 +170,17 @@ class InvitationService(Service):
         if len(self._secrets.fingerprints()) > 1:
             raise UserError("the cluster secret is being changed", remedy="finish that first; see `weavemesh status`")
         own = self._host.mesh.own
-        targets = [endpoint.text() for endpoint in own.public_endpoints()]
+        # This host accepts no control link from a neighbour in the mesh's range.
+        usable = (
+            endpoint for endpoint in own.public_endpoints() if endpoint.address not in self._host.config.ipalloc_range
+        )
+        targets = [endpoint.text() for endpoint in usable]
         if request.endpoint is not None:
             targets = [parse_target(request.endpoint, default_port=own.port)]
         if not targets:
             raise UserError(
-                "this host has no address at which others could reach it", remedy="name one with --endpoint"
+                "this host has no address outside the mesh's range at which others could reach it",
+                remedy="name one with --endpoint, or invite from another host",
             )
         key, fingerprint = secrets.token_bytes(KEY_BYTES), self._secrets.newest.fingerprint()
         invitation = Invitation(key, fingerprint, tuple(targets[:TARGETS_MAX]))

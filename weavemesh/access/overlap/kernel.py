@@ -1,36 +1,51 @@
 """Writes the routing rules and routes of a plan to the kernel. All functions block."""
 
 import errno
-from collections.abc import Collection
+import socket
+from contextlib import suppress
 
 from msgspec.structs import replace
 
-from weavemesh.access.overlap.plan import PRIORITIES, TABLES, Plan
-from weavemesh.linux.netlink import rtnetlink
-from weavemesh.linux.netlink.routing_rules import replace_rules
+from weavemesh.access.overlap.plan import Plan
+from weavemesh.access.overlap.routing import CONTAINER_TABLE, OWN_TABLE, is_managed
+from weavemesh.base.types import IPAddress
+from weavemesh.linux.interface_names import POD_LINK
+from weavemesh.linux.netlink import routing_rules, rtnetlink
 from weavemesh.linux.netlink.rtnetlink import KernelRoute, RouteSocket
+
+_VANISHED = (errno.ESRCH, errno.ENODEV)
 
 
 def apply(netlink: RouteSocket, plan: Plan) -> None:
     """Apply what differs. Raises KernelError for the first change that failed, after trying all others."""
-    held = _comparable(netlink.own_routes_in(TABLES))
-    wanted = {(route.table, route.destination) for route in plan.routes}
+    held = netlink.own_routes_in((OWN_TABLE, CONTAINER_TABLE))
+    wanted = {(route.table, route.destination, route.metric): route for route in reversed(plan.routes)}
+    missing = set(wanted.values()).difference(held)
+    unwanted = (route for route in held if (route.table, route.destination, route.metric) not in wanted)
+    stale = [route for route in unwanted if not _may_be_newer(route, plan)]
     # A route through a router needs the route to that router.
-    missing = sorted((route for route in plan.routes if route not in held), key=lambda route: bool(route.gateway))
-    additions = [rtnetlink.add_route(route, replace=True) for route in missing]
-    removals = [rtnetlink.remove_route(route) for route in held if (route.table, route.destination) not in wanted]
-    failures = netlink.attempt(additions)
-    replace_rules(netlink, plan.rules, priorities=PRIORITIES)
-    failures += netlink.attempt(removals)
+    ordered = sorted(missing, key=lambda route: route.gateway is not None)
+    failures = netlink.attempt([rtnetlink.add_route(route, replace=True) for route in ordered])
+    routing_rules.change(netlink, held=list(filter(is_managed, routing_rules.read(netlink))), wanted=plan.rules)
+    failures += netlink.attempt([rtnetlink.remove_route(route) for route in stale])
     for failure in failures:
-        if failure is not None and failure.errno != errno.ESRCH:
+        if failure is not None and failure.errno not in _VANISHED:
             raise failure
 
 
+def _may_be_newer(route: KernelRoute, plan: Plan) -> bool:
+    """Return whether the route leads to a pod, which may be newer than the plan. It vanishes with that pod."""
+    with suppress(OSError):
+        is_to_pod = POD_LINK.fullmatch(socket.if_indextoname(route.index or 0)) is not None
+        return is_to_pod and route.destination[0] not in plan.colliding
+    return False
+
+
+def add_container(netlink: RouteSocket, *, address: IPAddress, interface: str) -> None:
+    """Copy the route to a new container ahead of the next plan. Raises OSError if that fails."""
+    route = replace(rtnetlink.host_route(address, socket.if_nametoindex(interface)), table=CONTAINER_TABLE)
+    netlink.perform(rtnetlink.add_route(route, replace=True))
+
+
 def remove_rules(netlink: RouteSocket) -> None:
-    replace_rules(netlink, (), priorities=PRIORITIES)
-
-
-def _comparable(routes: Collection[KernelRoute]) -> set[KernelRoute]:
-    """Return the routes without their metric, because IPv6 replaces 0 with 1024."""
-    return {replace(route, metric=0) for route in routes}
+    routing_rules.change(netlink, held=list(filter(is_managed, routing_rules.read(netlink))), wanted=())

@@ -20,13 +20,13 @@ def lines(host: Host, plan: Plan, around: Surroundings) -> Iterator[str]:
         if networks := list(dict.fromkeys(_own_networks(mesh, plan, around))):
             yield (
                 f"the mesh's range {mesh} overlaps {abridged(networks, at_most=3)}; of the machines in that range, "
-                "this host reaches only its routers and its DNS and DHCP servers"
+                "this host reaches only its routers and its DNS and DHCP servers, and none reaches a published port"
             )
     for address, role in plan.colliding.items():
         if address not in around.addresses:
             user = _user(host, address)
             hidden = f", and this host's own programs may not reach {user} at that address" if user else ""
-            yield f"{address}, {role}, is in the mesh's range, so {WORKLOAD}s do not reach it{hidden}"
+            yield f"{address}, {role}, is in the mesh's range, so {WORKLOAD}s do not reach that machine{hidden}"
 
 
 def problems(host: Host, plan: Plan, around: Surroundings, needed: Dependencies) -> Iterator[Problem]:
@@ -50,6 +50,14 @@ def problems(host: Host, plan: Plan, around: Surroundings, needed: Dependencies)
                 remedy="use an address outside the range instead",
                 subject=str(address),
             )
+
+
+def explanation(address: IPAddress, plan: Plan, around: Surroundings) -> Iterator[str]:
+    """Yield a sentence if this address in the mesh's range also belongs to the host's own networks."""
+    if role := plan.colliding.get(address):
+        yield f"{address} is also {role}, outside the tunnel; the following is about that address in the mesh"
+    elif route := next((route for route in plan.overlapping if address in route.destination), None):
+        yield f"{address} also lies in {around.describe(route)}, but the mesh's range hides a machine there"
 
 
 def bridge_problem(name: str, around: Surroundings, ranges: tuple[IPNetwork, ...]) -> Problem:

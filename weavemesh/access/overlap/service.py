@@ -4,21 +4,22 @@ import asyncio
 from collections.abc import Iterable
 from contextlib import closing, suppress
 from functools import partial
-from ipaddress import IPv4Address
+from ipaddress import IPv4Address, ip_address
 from typing import Final
 
 from weavemesh.access.overlap import kernel, report, surroundings
 from weavemesh.access.overlap.plan import Needs, Plan, plan
+from weavemesh.access.overlap.requests import OVERLAP, OverlapQuery
 from weavemesh.access.overlap.resolvers import Resolvers
 from weavemesh.access.overlap.surroundings import Surroundings
 from weavemesh.base import supervision
 from weavemesh.base.host_port import split_address
 from weavemesh.base.problem import Problem
 from weavemesh.base.reconciler import Reconciler
-from weavemesh.base.service import Service
+from weavemesh.base.service import Answers, Service
 from weavemesh.base.types import IPAddress
 from weavemesh.containers.pods.delegated import stored_gateways
-from weavemesh.containers.pods.model import AttachmentSpec, WiredPod
+from weavemesh.containers.pods.model import AttachmentSpec, WiredPod, host_ifname
 from weavemesh.linux import tcp_sockets
 from weavemesh.linux.codes import ROUTE_FAILED
 from weavemesh.linux.failures import problem_of
@@ -80,10 +81,20 @@ class OverlapService(Service):
     async def close(self) -> None:
         self._resolvers.close()
 
-    async def finish_pod(self, _spec: AttachmentSpec, _wired: WiredPod | None) -> None:
-        """Wait until a new pod reaches the host's own addresses, which needs a route only after an overlap."""
-        if self._planned[0].shadowed:
-            await self._settle()
+    async def finish_pod(self, spec: AttachmentSpec, _wired: WiredPod | None) -> None:
+        """Let a new pod reach the host's own addresses at once. If that fails, the next pass makes up for it."""
+        if (address := self._host.pool.address_of(spec.ident)) is not None:
+            with suppress(OSError):
+                await in_thread(partial(kernel.add_container, address=address, interface=host_ifname(spec.ident)))
+
+    def answers(self) -> Answers:
+        return {OVERLAP: self._explain}
+
+    async def _explain(self, query: OverlapQuery) -> list[str]:
+        with suppress(ValueError):
+            if (address := ip_address(query.address)) in self._range:
+                return list(report.explanation(address, *self._planned))
+        return []
 
     def status_lines(self) -> Iterable[tuple[str, str]]:
         return (("Overlap", line) for line in report.lines(self._host, *self._planned))
@@ -142,8 +153,8 @@ class OverlapService(Service):
         planned, _ = self._planned
         targets = [view.target for view in self._host.mesh.core.targets()]
         # A host without any sign of an overlap is spared the queries.
-        has_overlap = bool(planned.overlapping or planned.colliding)
-        needed = await dependencies.of_configuration(self._host.config, targets=targets, resolves_names=has_overlap)
+        config = self._host.config
+        needed = await dependencies.of_configuration(config, targets=targets, resolves_names=planned.has_overlap)
         self._needed = {address: role for address, role in needed.items() if address in self._range}
 
     async def _targets_in_range(self) -> tuple[Server, ...]:
@@ -178,7 +189,7 @@ class OverlapService(Service):
             resolvers=self._resolvers.outside,
             servers=(*self._resolvers.tests(), *(() if host.pool.allocator.ready else self._targets)),
             ssh_ports=self._ssh_ports,
-            local=host.pool.allocator.allocations().values(),
+            is_node=host.config.node is not None,
             can_track=kernel_features.has(kernel_features.CT, kernel_features.CT_MARK),
         )
         planned = plan(needs, around)

@@ -1,20 +1,16 @@
 """Reads the addresses and routes that this host has apart from the mesh."""
 
 import socket
-from collections.abc import Collection, Mapping
-from ipaddress import ip_address
-from typing import Final
+from collections.abc import Collection, Mapping, Sequence
 
 from msgspec import Struct
-from msgspec.structs import replace
 
-from weavemesh.base.types import SPECIFIC_PREFIX_LENGTH_MIN, IPAddress, IPNetwork
+from weavemesh.base.types import SPECIFIC_PREFIX_LENGTH_MIN, IPAddress, IPNetwork, within
 from weavemesh.linux import host
 from weavemesh.linux.interface_names import DEVICES_INTERFACE, POD_LINK
-from weavemesh.linux.netlink.rtnetlink import MAIN_TABLE, KernelRoute, RawAddress, RouteSocket
-
-_ELSEWHERE: Final = (ip_address("192.88.99.1"), ip_address("2001:db8:ffff::1"))
-"""Addresses that nobody uses (RFC 7526, RFC 3849). No packet is sent to them."""
+from weavemesh.linux.netlink import routing_rules
+from weavemesh.linux.netlink.routing_rules import RoutingRule
+from weavemesh.linux.netlink.rtnetlink import MAIN_TABLE, PROTOCOL, KernelRoute, RawAddress, RouteSocket
 
 
 class Surroundings(Struct, frozen=True, kw_only=True):
@@ -25,7 +21,9 @@ class Surroundings(Struct, frozen=True, kw_only=True):
     routes: tuple[KernelRoute, ...] = ()
     """The unicast routes of all tables, except for default routes."""
     defaults: tuple[KernelRoute, ...] = ()
-    """The route that the host's own packets take to other networks, for each address family that has one."""
+    rules: tuple[RoutingRule, ...] = ()
+    to_containers: tuple[KernelRoute, ...] = ()
+    """The IPv4 routes of the main table to this host's containers, and to the bridges of other CNI plugins."""
     routers: tuple[IPAddress, ...] = ()
     names: Mapping[int, str] = {}
     """The name of each interface that is not part of the mesh, by index."""
@@ -37,41 +35,37 @@ class Surroundings(Struct, frozen=True, kw_only=True):
 
 
 def read(
-    netlink: RouteSocket, *, tunnel: str, ranges: Collection[IPNetwork], gateways: Collection[bytes]
+    netlink: RouteSocket, *, tunnel: str, ranges: Sequence[IPNetwork], gateways: Collection[bytes]
 ) -> Surroundings:
     """Read the surroundings. `gateways` identifies the bridges of other CNI plugins, which are part of the mesh.
 
     This function blocks. Raises OSError if a netlink request fails.
     """
-    of_mesh = {tunnel, DEVICES_INTERFACE, host.IPVS, *host.bridges(netlink, tunnel, ranges, gateways=gateways)}
-    names = {index: name for index, name in socket.if_nameindex() if not (name in of_mesh or POD_LINK.fullmatch(name))}
+    bridges = host.bridges(netlink, tunnel, ranges, gateways=gateways)
+    interfaces = dict(socket.if_nameindex())
+    local = {index for index, name in interfaces.items() if name in bridges or POD_LINK.fullmatch(name)}
+    ignored = tunnel, DEVICES_INTERFACE, host.IPVS
+    names = {index: name for index, name in interfaces.items() if index not in local and name not in ignored}
 
     def is_own(raw: RawAddress) -> bool:
         return raw.index in names and raw.scope == host.GLOBAL_SCOPE and not raw.is_transient
 
-    routes = netlink.unicast_routes_on(names)
-    uplinks = {route.index for route in routes if route.destination.prefixlen < SPECIFIC_PREFIX_LENGTH_MIN}
+    unicast = netlink.unicast_routes_on({*names, *local})
+    routes = [route for route in unicast if route.index in names and route.protocol != PROTOCOL]
+    defaults = [route for route in routes if route.destination.prefixlen < SPECIFIC_PREFIX_LENGTH_MIN]
+    to_containers = (route for route in unicast if route.index in local and within(route.destination, ranges[0]))
+    uplinks = {route.index for route in defaults}
     entries = sorted(netlink.addresses(wanted=is_own), key=lambda entry: entry.index not in uplinks)
     addresses = {entry.address.ip: names[entry.index] for entry in entries if not entry.address.is_link_local}
     in_range = {entry.index for entry in entries if any(entry.address.ip in network for network in ranges)}
     links = (netlink.link(names[index]) for index in in_range - uplinks)
-    defaults = (_default_route(netlink, address, routes) for address in _ELSEWHERE)
     return Surroundings(
         addresses=addresses,
         routes=tuple(route for route in routes if route.destination.prefixlen >= SPECIFIC_PREFIX_LENGTH_MIN),
-        defaults=tuple(route for route in defaults if route is not None and route.index in names),
+        defaults=tuple(defaults),
+        rules=tuple(rule for rule in routing_rules.read(netlink) if not rule.is_ours),
+        to_containers=tuple(route for route in to_containers if route.table == MAIN_TABLE),
         routers=tuple(dict.fromkeys(route.gateway for route in routes if route.gateway is not None)),
         names=names,
         bridges=frozenset(link.name for link in links if link is not None and link.kind == "bridge"),
     )
-
-
-def _default_route(netlink: RouteSocket, elsewhere: IPAddress, routes: Collection[KernelRoute]) -> KernelRoute | None:
-    """Return the default route that applies. The kernel is asked, because a VPN's rule may select another table."""
-    matching = [route for route in routes if elsewhere in route.destination]
-    if any(route.destination.prefixlen >= SPECIFIC_PREFIX_LENGTH_MIN for route in matching):
-        in_main = (route for route in matching if route.table == MAIN_TABLE and not route.destination.prefixlen)
-        return min(in_main, key=lambda route: route.metric, default=None)
-    route = netlink.route_towards(elsewhere)
-    # The kernel's answer includes the source address and the path MTU for that one destination.
-    return None if route is None else replace(route, source=None, mtu=None)

@@ -78,6 +78,11 @@ def set_up(steps: Steps, start: PlannedStart, *, service: Service | None, is_run
     if steps.invitation is not None:
         join = Join(config, given, uses_options_file=uses_file)
         written = join.run(Invitation.parse(steps.invitation), written)
+        if uses_file and MeshRanges.stored(state_dir) is None:
+            # The options file may still have the ranges of a former mesh, while this one has the defaults.
+            former = [name for name in (*_RANGE_OPTIONS, "ipalloc_range6") if name not in written.given()]
+            emptied_file.forget(state_dir, former)
+            _unset(former, state_dir=state_dir, uses_file=True)
     elif steps.init:
         if _is_founder(config) and not is_running:
             written = merge(written, _choose_range(config, start))

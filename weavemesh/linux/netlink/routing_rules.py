@@ -1,122 +1,122 @@
-"""Keeps a list of policy routing rules (`ip rule`) in the kernel. All functions block."""
+"""Reads and writes policy routing rules (`ip rule`). All functions that take a netlink socket block.
+
+Selectors stay in the kernel's encoding, so that a rule of another program can be copied with those that pyroute2 does
+not know.
+"""
 
 import errno
 import socket
-from collections.abc import Collection, Sequence
+import struct
+import sys
+from collections.abc import Sequence
 from ipaddress import ip_network
 from typing import Final
 
 from msgspec import Struct
 from pyroute2.netlink import NLM_F_CREATE, rtnl
-from pyroute2.netlink.rtnl.fibmsg import FR_ACT_TO_TBL, fibmsg
+from pyroute2.netlink.rtnl.fibmsg import FR_ACT_GOTO, FR_ACT_TO_TBL, fibmsg
 
 from weavemesh.base.types import IPNetwork
-from weavemesh.linux.netlink import sockets
 from weavemesh.linux.netlink.rtnetlink import PROTOCOL, RouteSocket
-from weavemesh.linux.netlink.sockets import KernelError, Message, request
+from weavemesh.linux.netlink.sockets import KernelError, Request, pack_attribute, raw_attributes, request
+
+Selector = tuple[int, bytes]
 
 _FAMILIES: Final = {4: socket.AF_INET, 6: socket.AF_INET6}
+_HEADER: Final = struct.Struct("=BBBB3xBI")
+"""Layout of struct fib_rule_hdr: family, destination and source prefix lengths, TOS, action and flags."""
+_INVERT: Final = 2
+# linux/fib_rules.h
+_DST, _SRC, _GOTO, _PRIORITY, _TABLE, _FWMASK, _PROTOCOL, _IP_PROTO, _SPORT, _DPORT = 1, 2, 4, 6, 15, 16, 21, 22, 23, 24
+_IMPLIED: Final = {(14, b"\xff" * 4), (28, b"\xff" * 2), (29, b"\xff" * 2)}
+"""Attributes that the kernel lists although nobody has set them: no suppressed prefix length, and full port masks."""
 
 
 class RoutingRule(Struct, frozen=True, kw_only=True):
-    """A rule that looks up packets in a routing table. A selector that is None or 0 matches every packet."""
+    """A rule that looks up the packets that it selects in `table`, or continues at the priority `goto`."""
 
     version: int
     priority: int
-    table: int
+    table: int = 0
+    goto: int = 0
+    action: int = FR_ACT_TO_TBL
+    """Is ignored if the rule has a `goto`."""
     source: IPNetwork | None = None
     destination: IPNetwork | None = None
-    is_from_host: bool = False
-    """True if only this host's own packets match: `iif lo`."""
-    protocol: int = 0
-    source_port: int = 0
-    port: int = 0
-    without_mark: int = 0
-    """The bits of the packet mark that must be clear."""
+    tos: int = 0
+    selectors: frozenset[Selector] = frozenset()
+    is_inverted: bool = False
+    is_ours: bool = True
 
 
-def replace_rules(netlink: RouteSocket, wanted: Sequence[RoutingRule], *, priorities: Collection[int]) -> None:
-    """Make `wanted` our only rules with these priorities. Raises KernelError if the kernel refuses a rule."""
-    held = [rule for rule in _own_rules(netlink) if rule.priority in priorities]
-    for rule in wanted:
-        if rule not in held:
-            netlink.perform(request("add a routing rule", _encode(rule), rtnl.RTM_NEWRULE, flags=NLM_F_CREATE))
-    # The kernel deletes the first rule that has all the given selectors, even if it has more. New rules come last.
-    stale = [rule for rule in held if rule not in wanted]
-    for rule in stale:
-        netlink.perform(request("remove a routing rule", _encode(rule), rtnl.RTM_DELRULE), allowed=(errno.ENOENT,))
-    if stale and set(wanted) != {rule for rule in _own_rules(netlink) if rule.priority in priorities}:
-        raise KernelError(errno.EAGAIN, "the routing rules have changed meanwhile")
+def selectors(*, without_mark: int, protocol: int = 0, source_port: int = 0, port: int = 0) -> frozenset[Selector]:
+    """Select the packets whose mark lacks these bits. A protocol or port of 0 matches every packet."""
+    chosen = {(_FWMASK, _packed(without_mark))}
+    chosen |= {(_IP_PROTO, bytes([protocol]))} if protocol else set()
+    chosen |= {(kind, struct.pack("=HH", one, one)) for kind, one in ((_SPORT, source_port), (_DPORT, port)) if one}
+    return frozenset(chosen)
 
 
-def has_others_before(netlink: RouteSocket, priority: int) -> bool:
-    """Return whether another program has a rule between that of the local table and this priority."""
-    return any(0 < _decode(rule).priority <= priority for rule in _rules(netlink) if not _is_ours(rule))
-
-
-def _own_rules(netlink: RouteSocket) -> list[RoutingRule]:
-    return [_decode(rule) for rule in _rules(netlink) if _is_ours(rule)]
-
-
-def _is_ours(rule: Message) -> bool:
-    return bool(rule.get_attr("FRA_PROTOCOL") == PROTOCOL)
-
-
-def _rules(netlink: RouteSocket) -> list[Message]:
+def read(netlink: RouteSocket) -> list[RoutingRule]:
+    """Return all IPv4 and IPv6 rules, each family in the order in which the kernel applies them."""
     try:
-        rules = netlink.dump(request("list the routing rules", fibmsg(), rtnl.RTM_GETRULE))
+        messages = netlink.dump_raw(request("list the routing rules", fibmsg(), rtnl.RTM_GETRULE))
     except KernelError as error:
         # This kernel has no policy routing.
         if error.errno in (errno.EAFNOSUPPORT, errno.EOPNOTSUPP):
             return []
         raise
-    return [rule for rule in rules if rule["family"] in _FAMILIES.values()]
+    return [_decode(message.content) for message in messages if message.content[0] in _FAMILIES.values()]
 
 
-def _encode(rule: RoutingRule) -> Message:
-    message = fibmsg()
-    message["family"] = _FAMILIES[rule.version]
-    message["action"] = FR_ACT_TO_TBL
-    attributes: list[tuple[str, object]] = [
-        ("FRA_PRIORITY", rule.priority),
-        ("FRA_TABLE", rule.table),
-        ("FRA_PROTOCOL", PROTOCOL),
-    ]
-    for name, length, network in (("FRA_SRC", "src_len", rule.source), ("FRA_DST", "dst_len", rule.destination)):
-        if network is not None:
-            message[length] = network.prefixlen
-            attributes.append((name, str(network.network_address)))
-    if rule.is_from_host:
-        attributes.append(("FRA_IIFNAME", "lo"))
-    if rule.protocol:
-        attributes.append(("FRA_IP_PROTO", rule.protocol))
-    for name, port in (("FRA_SPORT_RANGE", rule.source_port), ("FRA_DPORT_RANGE", rule.port)):
-        if port:
-            attributes.append((name, f"{port}:{port}"))
-    if rule.without_mark:
-        attributes += [("FRA_FWMARK", 0), ("FRA_FWMASK", rule.without_mark)]
-    message["attrs"] = attributes
-    return message
+def change(netlink: RouteSocket, *, held: Sequence[RoutingRule], wanted: Sequence[RoutingRule]) -> None:
+    """Replace the `held` rules with the `wanted` ones. Raises KernelError if the kernel refuses a rule."""
+    # The target of a `goto` comes later, and must exist first.
+    missing = sorted(set(wanted) - set(held), key=lambda rule: -rule.priority)
+    stale = [rule for rule in held if rule not in wanted]
+    netlink.perform(*(Request("add a routing rule", (rtnl.RTM_NEWRULE, NLM_F_CREATE, _encode(it))) for it in missing))
+    removals = (Request("remove a routing rule", (rtnl.RTM_DELRULE, 0, _encode(rule))) for rule in stale)
+    netlink.perform(*removals, allowed=(errno.ENOENT,))
+    # The kernel deletes the first rule that has the given selectors, even if it has more.
+    if stale and not set(read(netlink)).issuperset(wanted):
+        raise KernelError(errno.EAGAIN, "the routing rules have changed meanwhile")
 
 
-def _decode(message: Message) -> RoutingRule:
-    values = sockets.attributes(message)
+def _encode(rule: RoutingRule) -> bytes:
+    attributes = [(_PRIORITY, _packed(rule.priority)), (_PROTOCOL, bytes([PROTOCOL])), *rule.selectors]
+    attributes += ((kind, _packed(number)) for kind, number in ((_TABLE, rule.table), (_GOTO, rule.goto)) if number)
+    ends = (_DST, rule.destination), (_SRC, rule.source)
+    attributes += ((kind, network.network_address.packed) for kind, network in ends if network)
+    lengths = (network.prefixlen if network else 0 for _, network in ends)
+    action = FR_ACT_GOTO if rule.goto else rule.action
+    header = _HEADER.pack(_FAMILIES[rule.version], *lengths, rule.tos, action, _INVERT * rule.is_inverted)
+    return header + b"".join(pack_attribute(kind, content) for kind, content in attributes)
 
-    def network(name: str, length: str) -> IPNetwork | None:
-        return ip_network((values[name], message[length]), strict=False) if name in values else None
 
-    def port(name: str) -> int:
-        return int(values.get(name, "0").partition(":")[0])
+def _decode(content: memoryview) -> RoutingRule:
+    family, destination_length, source_length, tos, action, flags = _HEADER.unpack_from(content)
+    values = dict(raw_attributes(content[_HEADER.size :]))
+
+    def number(kind: int) -> int:
+        return int.from_bytes(values.pop(kind, b""), sys.byteorder)
+
+    def network(kind: int, length: int) -> IPNetwork | None:
+        return ip_network((values.pop(kind), length), strict=False) if kind in values else None
 
     return RoutingRule(
-        version=4 if message["family"] == socket.AF_INET else 6,
-        priority=values.get("FRA_PRIORITY", 0),
-        table=values.get("FRA_TABLE", 0),
-        source=network("FRA_SRC", "src_len"),
-        destination=network("FRA_DST", "dst_len"),
-        is_from_host=values.get("FRA_IIFNAME") == "lo",
-        protocol=values.get("FRA_IP_PROTO", 0),
-        source_port=port("FRA_SPORT_RANGE"),
-        port=port("FRA_DPORT_RANGE"),
-        without_mark=values.get("FRA_FWMASK", 0),
+        version=4 if family == socket.AF_INET else 6,
+        priority=number(_PRIORITY),
+        table=number(_TABLE),
+        goto=number(_GOTO),
+        action=FR_ACT_TO_TBL if action == FR_ACT_GOTO else action,
+        source=network(_SRC, source_length),
+        destination=network(_DST, destination_length),
+        tos=tos,
+        is_inverted=bool(flags & _INVERT),
+        is_ours=number(_PROTOCOL) == PROTOCOL,
+        selectors=frozenset(values.items() - _IMPLIED),
     )
+
+
+def _packed(number: int) -> bytes:
+    return number.to_bytes(4, sys.byteorder)

@@ -26,9 +26,7 @@ from weavemesh.linux.netlink import sockets
 from weavemesh.linux.netlink.sockets import KernelError, Message, NetlinkSocket, Request, raw_attribute, request
 
 T = TypeVar("T")
-RouteKind = Literal[
-    "unicast", "local", "broadcast", "multicast", "blackhole", "unreachable", "prohibit", "throw", "other"
-]
+RouteKind = Literal["unicast", "local", "broadcast", "multicast", "blackhole", "unreachable", "prohibit", "other"]
 
 PROTOCOL: Final = 87
 """Routing protocol number (rtm_protocol) that marks all our routes. Values 5 to 255 are available to user space."""
@@ -46,7 +44,6 @@ _KINDS: Final[dict[int, RouteKind]] = {
     6: "blackhole",
     7: "unreachable",
     8: "prohibit",
-    9: "throw",
 }
 _NUMBERS: Final = {name: number for number, name in _KINDS.items()}
 _SCOPE_UNIVERSE, _SCOPE_LINK, _SCOPE_HOST, _SCOPE_ANY = 0, 253, 254, 255
@@ -54,14 +51,14 @@ _UP: Final = 0x1  # IFF_UP
 _SKIP_STATISTICS: Final = 8  # RTEXT_FILTER_SKIP_STATS
 _NO_LINK_LOCAL: Final = 1  # IN6_ADDR_GEN_MODE_NONE
 _TEMPORARY, _NODAD, _DEPRECATED, _TENTATIVE = 0x01, 0x02, 0x20, 0x40  # IFA_F_*
-_ONLINK, _CLONED, _LOOKUP_TABLE = 0x4, 0x200, 0x1000  # RTNH_F_ONLINK, RTM_F_CLONED, RTM_F_LOOKUP_TABLE
+_ONLINK, _CLONED = 0x4, 0x200  # RTNH_F_ONLINK, RTM_F_CLONED
 _PERMANENT: Final = 0x80  # NUD_PERMANENT
 _ADDRESS_HEADER: Final = struct.Struct("=BBBBI")  # ifaddrmsg
 _IFA_ADDRESS, _IFA_LOCAL = 1, 2
 _RTMSG = struct.Struct("=BB2xBBBBI")
 """Layout of struct rtmsg: family, destination prefix length, table, protocol, scope, type and flags."""
 _RTA_DST, _RTA_OIF, _RTA_GATEWAY, _RTA_PRIORITY, _RTA_PREFSRC, _RTA_METRICS, _RTA_MULTIPATH = 1, 4, 5, 6, 7, 8, 9
-_RTA_TABLE, _RTA_MARK, _RTAX_LOCK, _RTAX_MTU = 15, 16, 1, 2
+_RTA_TABLE, _RTAX_LOCK, _RTAX_MTU = 15, 1, 2
 _NEIGHBOUR_HEADER: Final = struct.Struct("=4xiHxx")  # ndmsg: index, state
 _NDA_DST, _NDA_LLADDR = 1, 2
 _SELF: Final = 0x2  # NTF_SELF
@@ -141,6 +138,8 @@ class KernelRoute(Struct, frozen=True):
     mtu: int | None = None
     """The route's MTU in bytes, or None if the interface's MTU applies."""
     gateway: IPAddress | None = None
+    has_routers: bool = True
+    """False if the kernel must not look here for the router of another route. This is written, but never read."""
 
 
 class VethPeer(Struct, frozen=True):
@@ -245,7 +244,8 @@ class RouteSocket(NetlinkSocket):
             route_filter["family"], route_filter["proto"], neighbour_filter["family"] = family, PROTOCOL, family
             for entry in self._dump_if_any(request("list routes", route_filter, rtnl.RTM_GETROUTE)):
                 content = entry.content
-                if content[5] == PROTOCOL and (out := raw_attribute(content, _RTMSG.size, _RTA_OIF)):
+                is_ours = (content[4], content[5]) == (MAIN_TABLE, PROTOCOL)
+                if is_ours and (out := raw_attribute(content, _RTMSG.size, _RTA_OIF)):
                     destination = raw_attribute(content, _RTMSG.size, _RTA_DST) or b""
                     routes.add((int.from_bytes(out, sys.byteorder), destination))
             for entry in self._dump_if_any(request("list neighbours", neighbour_filter, rtnl.RTM_GETNEIGH)):
@@ -297,11 +297,9 @@ class RouteSocket(NetlinkSocket):
         return tuple(self._routes(0, wanted=lambda message: message[5] != PROTOCOL))
 
     def unicast_routes_on(self, indexes: Collection[int]) -> tuple[KernelRoute, ...]:
-        """Return the unicast routes through these interfaces that weavemesh did not add, from all tables."""
+        """Return the unicast routes through these interfaces, from all tables."""
 
         def choose(message: memoryview) -> bool:
-            if message[5] == PROTOCOL:
-                return False
             index = _number(raw_attribute(message, _RTMSG.size, _RTA_OIF))
             return index is None or index in indexes
 
@@ -367,19 +365,15 @@ class RouteSocket(NetlinkSocket):
 
     def index_towards(self, destination: IPAddress, *, mark: int = 0) -> int | None:
         """Return the index of the outgoing interface for `destination`, or None if there is no route to it."""
-        route = self.route_towards(destination, mark=mark)
-        return None if route is None else route.index
-
-    def route_towards(self, destination: IPAddress, *, mark: int = 0) -> KernelRoute | None:
-        """Return how the kernel routes this host's packets to `destination`, or None if there is no route to it."""
-        # IPv6 always names the table, and refuses the flag.
-        flags = _LOOKUP_TABLE if destination.version == 4 else 0
-        header = _RTMSG.pack(_family(destination), destination.max_prefixlen, 0, 0, 0, 0, flags)
-        attributes = sockets.pack_attribute(_RTA_DST, destination.packed) + _pack_number(_RTA_MARK, mark)
+        query = rtmsg()
+        query["family"], query["dst_len"] = _family(destination), destination.max_prefixlen
+        query["attrs"] = [("RTA_DST", str(destination)), ("RTA_MARK", mark)]
         try:
-            return _decode_route(self.ask_raw(rtnl.RTM_GETROUTE, header + attributes).content)
+            response = self.ask(request(f"look up the route to {destination}", query, rtnl.RTM_GETROUTE))
         except KernelError:
             return None
+        index: int | None = sockets.attributes(response, "RTA_OIF").get("RTA_OIF")
+        return index
 
 
 # -- links --------------------------------------------------------------------------------------------
@@ -697,7 +691,7 @@ def _pack_number(kind: int, number: int) -> bytes:
 
 
 def _scope(route: KernelRoute) -> int:
-    if route.destination.version == 6 or route.gateway is not None:
+    if route.destination.version == 6 or route.gateway is not None or not route.has_routers:
         return _SCOPE_UNIVERSE
     return {"unicast": _SCOPE_LINK, "local": _SCOPE_HOST}.get(route.kind, _SCOPE_UNIVERSE)
 

@@ -6,7 +6,7 @@ mesh's routes. The rules must be broad, because they know no connections, and be
 them to ARP too. So the guard's table narrows them:
 
 - `from_mesh` tags the connections that reach the host's own addresses from the mesh. Their replies belong in the mesh.
-- `steering` marks the packets that a rule has caught but that `bypass` does not accept. The mark skips the rules.
+- `steering` marks the packets that a rule may have caught but that `bypass` does not accept. The mark skips the rules.
 - The guard's own chain lets pass what `bypass` accepts. A forwarded packet never gets there.
 """
 
@@ -25,6 +25,8 @@ MESH_MARK: Final = 0x200000
 CHAIN: Final = "bypass"
 
 _AFTER_DNAT: Final = nft.DSTNAT + 25
+_ICMP_ERRORS: Final = (3, 11)
+"""Destination unreachable, which includes a smaller MTU, and time exceeded."""
 _FROM_MESH: Final = nft.ct_mark(MESH_MARK, MESH_MARK)
 
 
@@ -76,6 +78,8 @@ class Bypass(Struct, frozen=True, kw_only=True):
 
     def arriving(self) -> Iterator[Rule]:
         """Yield a match for each kind of packet that may arrive from outside at the host's addresses."""
+        for kind in _ICMP_ERRORS:
+            yield (nft.match("icmp type", kind),)
         for port in self.ssh_ports:
             yield (nft.match("tcp dport", port),)
         for network in map(ip_network, self.client_networks):
@@ -115,6 +119,9 @@ class Bypass(Struct, frozen=True, kw_only=True):
             yield nft.match("tcp sport", port), nft.TCP_FLAGS_ACK, nft.ACCEPT
         for network in map(ip_network, self.client_networks):
             yield nft.daddr(network), nft.l4proto("tcp"), nft.CT_DIRECTION_REPLY, nft.ACCEPT
+        # An ICMP error could quote a packet from the mesh.
+        for kind in _ICMP_ERRORS:
+            yield nft.match("icmp type", kind), nft.RETURN
         for server in self.servers:
             yield *server.to_server(), nft.ACCEPT
 
@@ -122,13 +129,8 @@ class Bypass(Struct, frozen=True, kw_only=True):
         steer = nft.goto("steer")
         for network in local:
             yield nft.daddr(network), nft.ACCEPT
-        for network in ranges:
-            for port in self.ssh_ports:
-                yield nft.daddr(network), from_own(network.version), nft.match("tcp sport", port), steer
-        for network in map(ip_network, self.client_networks):
+        for network in (*ranges, *map(ip_network, self.client_networks)):
             yield nft.daddr(network), from_own(network.version), steer
-        for server in self.servers:
-            yield *server.to_server(), steer
 
     def _from_mesh(self, ranges: Collection[IPNetwork], mesh_interfaces: Collection[str]) -> Iterator[Rule]:
         yield nft.iifname("lo"), nft.ACCEPT

@@ -461,6 +461,8 @@ class Kernel:
             metric=YIELDING_METRIC * yields if is_device else UNREACHABLE_METRIC,
             protocol=PROTOCOL,
             mtu=route.mtu,
+            # Otherwise `ip route add default via ROUTER` would lead into the tunnel if that router is in the range.
+            has_routers=False,
         )
 
 

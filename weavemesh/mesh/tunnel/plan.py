@@ -146,9 +146,10 @@ def _tunnel(
     routes = []
     for block in blocks:
         source = sources[block.version == 6]
+        is_shadowed = any(overlap(block, network) for network in shadowed)
         # The kernel refuses a second route with the same destination and metric.
-        routes.append(Route(block, "device", source, mtu, yields=block in shadowed and block.num_addresses > 1))
-        if any(overlap(block, network) for network in shadowed):
+        routes.append(Route(block, "device", source, mtu, yields=is_shadowed and block.num_addresses > 1))
+        if is_shadowed:
             routes.append(Route(block, "device", source, mtu, is_by_rule=True))
     routes += (
         Route(part, "device", sources[part.version == 6], mtu, part.num_addresses > 1)

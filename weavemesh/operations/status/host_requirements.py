@@ -19,7 +19,6 @@ from weavemesh.base.problem import Problem
 from weavemesh.base.types import IPNetwork, overlap
 from weavemesh.linux.host import inside
 from weavemesh.linux.interface_names import POD_LINK
-from weavemesh.linux.netlink.routing_rules import has_others_before
 from weavemesh.linux.netlink.rtnetlink import MAIN_TABLE, RouteSocket
 from weavemesh.linux.sysctl import Settings
 from weavemesh.mesh.guard.bypass import MESH_MARK
@@ -28,8 +27,6 @@ from weavemesh.operations.status import codes
 
 SETTLE_S: Final = 0.3
 
-_REMEDY_PRIORITY: Final = 110
-"""The priority of the suggested rule. It follows the rules that keep the host's own traffic outside the tunnel."""
 _FORWARDING: Final = {4: "net/ipv4/ip_forward", 6: "net/ipv6/conf/all/forwarding"}
 _NEIGHBOURS: Final = {4: ("arp_cache", "net/ipv4/neigh"), 6: ("ndisc_cache", "net/ipv6/neigh")}
 _PROC_NET_STAT: Final = Path("/proc/net/stat")
@@ -148,7 +145,6 @@ def _overriding_rule(
     `wanted` maps each destination to the interface through which it should be routed.
     """
     effects: dict[IPNetwork, str] = {}
-    priority = 1
     with suppress(OSError), RouteSocket() as netlink:
         # A routing rule covers whole networks, so it is enough to test one route in each network.
         for whole in mesh:
@@ -166,14 +162,10 @@ def _overriding_rule(
             for prefix in route.prefixes[-1:] if route.network in wanted else ():
                 if not _missing({prefix: wanted[route.network]}):
                     effects[route.network] = _effect(netlink, prefix, {wanted[route.network]})
-        if any(effects.values()) and not has_others_before(netlink, _REMEDY_PRIORITY):
-            priority = _REMEDY_PRIORITY
     effects = {network: effect for network, effect in effects.items() if effect}
     if not effects:
         return None
-    commands = (
-        f"ip {'-6 ' * (whole.version == 6)}rule add pref {priority} to {whole} lookup main" for whole in effects
-    )
+    commands = (f"ip {'-6 ' * (whole.version == 6)}rule add to {whole} lookup main" for whole in effects)
     first, effect = next(iter(effects.items()))
     return codes.ROUTE_OVERRIDDEN(
         f"a routing rule on this host {effect}, so they do not reach {'the mesh' if first in mesh else 'that network'}",

@@ -8,6 +8,7 @@ from typing import Final
 
 from msgspec.structs import replace
 
+from weavemesh.access.overlap.requests import OVERLAP, OverlapQuery
 from weavemesh.access.routes.requests import RouteStatus
 from weavemesh.api.client import ApiClient
 from weavemesh.base.errors import UserError
@@ -57,7 +58,7 @@ def explain(
     )
     connection = partial(_explain_connection, client, report, agent_of=agent_of, node_labels=node_labels or {})
     if destination is None or resolution is None:
-        return connection(start, destination, port, other=other)
+        return [*_overlaps(client, start, destination), *connection(start, destination, port, other=other)]
     name = destination if resolution.source or resolution.is_service else None
 
     def explained(address: str) -> list[str]:
@@ -145,6 +146,17 @@ def _explain_connection(
     missing = (_end_warning(client, report, end, is_ipv6=is_ipv6) for end in dict.fromkeys(ends))
     sentences += map(printable, filter(None, missing))
     return [*sentences, *_obstacles(client, report, ends[0], ends[1], port, other=other)]
+
+
+def _overlaps(client: ApiClient, *ends: str | None) -> list[str]:
+    """Return a sentence for each end that is an address both in the mesh's range and in this host's own networks."""
+    sentences: list[str] = []
+    for end in filter(None, ends):
+        # ValueError means that the end is a name. Agents of older releases do not know the request.
+        with suppress(ValueError, UserError):
+            answer = client.ask(OVERLAP, OverlapQuery(str(ip_address(end))))
+            sentences += answer
+    return [printable(sentence) for sentence in sentences]
 
 
 def _transit(client: ApiClient, start: str, destination: str) -> list[str]:

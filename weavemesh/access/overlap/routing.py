@@ -1,0 +1,122 @@
+"""Builds the rules and routes that route some packets as the host would without the mesh. This module does no I/O.
+
+The mesh's routes are in the main table, and no rule can look past them. So OWN_TABLE has a copy of the host's own
+routes there, and a block of rules after all others repeats the host's own rules with that table in place of the main
+table. The host's VPNs, source routing and exceptions therefore keep their meaning. The first rules select the packets
+for that block. Where the host has its own routes into the range, the next ones prefer the mesh for all other packets.
+"""
+
+from collections.abc import Collection, Iterator, Sequence
+from typing import Final
+
+from msgspec import Struct
+from msgspec.structs import replace
+
+from weavemesh.access.overlap.surroundings import Surroundings
+from weavemesh.base.types import IPNetwork, overlap, within
+from weavemesh.linux.netlink.routing_rules import RoutingRule, Selector
+from weavemesh.linux.netlink.rtnetlink import LOCAL_TABLE, MAIN_TABLE, PROTOCOL, KernelRoute
+from weavemesh.mesh.peers.routes import NODE_TABLE
+
+OWN_TABLE: Final = 6784
+CONTAINER_TABLE: Final = 6785
+"""Has a copy of the routes to this host's containers. Packets from the host's own addresses look there first."""
+_BLOCK: Final = 678_300_000
+"""The priority of the block's first rule."""
+_BLOCK_END: Final = _BLOCK + 99_999
+_FIRST_RULES: Final = 5
+_MAIN_RULE: Final = 32766
+
+
+class Selection(Struct, frozen=True):
+    """Packets that are routed as without the mesh."""
+
+    source: IPNetwork
+    destination: IPNetwork
+    selectors: frozenset[Selector]
+
+
+def routes(
+    selections: Collection[Selection], host: Surroundings, *, colliding: Collection[IPNetwork]
+) -> list[KernelRoute]:
+    """Return the content of both tables."""
+    destinations = {selection.destination for selection in selections}
+    in_main = (route for route in (*host.routes, *host.defaults) if route.table == MAIN_TABLE)
+    own = (route for route in in_main if any(overlap(route.destination, network) for network in destinations))
+    to_containers = (route for route in host.to_containers if route.destination not in colliding)
+    return [
+        *(replace(route, table=OWN_TABLE, protocol=PROTOCOL) for route in own),
+        *(replace(route, table=CONTAINER_TABLE, protocol=PROTOCOL) for route in to_containers),
+    ]
+
+
+def rules(
+    selections: Collection[Selection], host: Surroundings, *, ranges: Collection[IPNetwork]
+) -> Iterator[RoutingRule]:
+    """Yield all rules for both address families."""
+    for version in (4, 6):
+        others = [rule for rule in host.rules if rule.version == version and rule.priority > 0]
+        # A rule that another program adds without a priority goes before all others, so ours are as late as possible.
+        first = max(min((rule.priority for rule in others), default=_MAIN_RULE) - _FIRST_RULES, 1)
+        if selected := [selection for selection in selections if selection.source.version == version]:
+            yield from _select(selected, priority=first)
+            yield from _block(version, [rule for rule in others if _may_match(rule, selected)])
+        for mesh in ranges:
+            if mesh.version == version:
+                yield from _prefer_mesh(mesh, host, priority=first + 2)
+
+
+def is_managed(rule: RoutingRule) -> bool:
+    """Return whether a rule comes from this module. `access.nodes` has our only other rule."""
+    return rule.is_ours and not (rule.table == NODE_TABLE and rule.destination is None)
+
+
+def _select(selections: Collection[Selection], *, priority: int) -> Iterator[RoutingRule]:
+    for source in {selection.source for selection in selections}:
+        if source.version == 4 and not source[0].is_unspecified:
+            yield RoutingRule(version=4, priority=priority, table=CONTAINER_TABLE, source=source)
+    for selection in selections:
+        yield RoutingRule(
+            version=selection.source.version,
+            priority=priority + 1,
+            goto=_BLOCK + 1,
+            source=selection.source,
+            destination=selection.destination,
+            selectors=selection.selectors,
+        )
+
+
+def _may_match(rule: RoutingRule, selections: Collection[Selection]) -> bool:
+    return rule.is_inverted or any(
+        overlap(rule.source or selection.source, selection.source)
+        and overlap(rule.destination or selection.destination, selection.destination)
+        for selection in selections
+    )
+
+
+def _block(version: int, others: Sequence[RoutingRule]) -> Iterator[RoutingRule]:
+    # A packet without any route gets here too.
+    yield RoutingRule(version=version, priority=_BLOCK, goto=_BLOCK_END)
+    copied = list(enumerate(others, start=_BLOCK + 1))
+    for priority, rule in copied:
+        targets = (later for later, target in copied if target.priority >= rule.goto)
+        goto = next(targets, _BLOCK_END) if rule.goto else 0
+        table = OWN_TABLE if rule.table == MAIN_TABLE else rule.table
+        yield replace(rule, priority=priority, table=table, goto=goto, is_ours=True)
+    # If a link has lost its copied routes while no agent runs, its own subnet still works.
+    yield RoutingRule(version=version, priority=_BLOCK_END, table=MAIN_TABLE)
+
+
+def _prefer_mesh(mesh: IPNetwork, host: Surroundings, *, priority: int) -> Iterator[RoutingRule]:
+    overlapping = [route for route in host.routes if overlap(route.destination, mesh)]
+    is_inside = any(within(route.destination, mesh) for route in overlapping)
+    is_in_other_table = any(route.table != MAIN_TABLE for route in overlapping)
+    tables = {
+        # The rule for the local table may have been moved back, as for VRFs.
+        LOCAL_TABLE: is_inside or is_in_other_table,
+        NODE_TABLE: is_inside,
+        MAIN_TABLE: is_in_other_table,
+    }
+    for offset, (table, is_needed) in enumerate(tables.items()):
+        if is_needed:
+            yield RoutingRule(version=mesh.version, priority=priority + offset, table=table, destination=mesh)

@@ -14,8 +14,13 @@ from weavemesh.base.types import IPAddress
 SSH_PORT: Final = 22
 
 _ESTABLISHED, _LISTEN = "01", "0A"
-_SSH_CONFIG: Final = Path("/etc/ssh")
-_PORT_LINE: Final = re.compile(r"(?im)^\s*(?:Port[\s=]+|ListenAddress[\s=]+(?:\[.*\]|[^\s:]+):)(\d{1,5})\b")
+_SSH_FILES: Final = (
+    *("ssh/sshd_config", "ssh/sshd_config.d/*.conf"),
+    *("systemd/system/ssh*.socket", "systemd/system/ssh*.socket.d/*.conf"),
+)
+_PORT_LINE: Final = re.compile(
+    r"(?im)^\s*(?:(?:Port|ListenStream)[\s=]+|Listen(?:Address|Stream)[\s=]+(?:\[.*\]|[^\s:]+):)(\d{1,5})(?![\w.:])"
+)
 _SSH_SERVERS: Final = (b"sshd\n", b"dropbear\n")
 
 
@@ -30,13 +35,13 @@ def listening() -> dict[str, int]:
     return {inode: int(port, 16) for inode, address, port in ends if not _address(address).is_loopback}
 
 
-def ssh_ports(listeners: Mapping[str, int]) -> set[int]:
+def ssh_ports(listeners: Mapping[str, int], *, etc: Path = Path("/etc")) -> set[int]:
     """Return the standard port, the ports in sshd's configuration, and those of `listeners` that an ssh server holds.
 
     The configuration covers a server that starts later, or for which systemd listens.
     """
     ports = {SSH_PORT}
-    for path in (_SSH_CONFIG / "sshd_config", *_SSH_CONFIG.glob("sshd_config.d/*.conf")):
+    for path in (path for pattern in _SSH_FILES for path in etc.glob(pattern)):
         with suppress(OSError):
             ports.update(map(int, _PORT_LINE.findall(path.read_text(errors="replace"))))
     ports.update(listeners[inode] for inode in _sockets_of_ssh_servers() if inode in listeners)

@@ -1,11 +1,11 @@
-"""A new mesh gets a range that overlaps nothing that its first host uses."""
+"""The agent finds what a host uses, and a new mesh gets a range that overlaps none of it."""
 
 from ipaddress import ip_network
 
 import pytest
 
 from weavemesh.access.overlap.first_start import free_range
-from weavemesh.linux import time_servers
+from weavemesh.linux import tcp_sockets, time_servers
 
 
 @pytest.mark.parametrize(
@@ -31,3 +31,14 @@ def test_time_servers_are_read_from_each_daemons_files(tmp_path):
         (tmp_path / name).parent.mkdir(parents=True, exist_ok=True)
         (tmp_path / name).write_text(text)
     assert set(time_servers.read(tmp_path)) == {"ntp.example", "10.33.0.123", "10.33.0.124", "10.33.0.125", "fd00::1"}
+
+
+def test_ssh_ports_are_read_from_sshd_and_its_socket_unit(tmp_path):
+    for name, text in {
+        "ssh/sshd_config": "#Port 23\nPort 2201\nListenAddress 10.0.0.1\nListenAddress [fd00::1]:2202\nPort 99999\n",
+        "ssh/sshd_config.d/own.conf": "  listenaddress=10.0.0.1:2203\nListenAddress fd00::24\n",
+        "systemd/system/ssh.socket.d/port.conf": "ListenStream=\nListenStream=2204\nListenStream=10.0.0.1:2205\n",
+    }.items():
+        (tmp_path / name).parent.mkdir(parents=True, exist_ok=True)
+        (tmp_path / name).write_text(text)
+    assert tcp_sockets.ssh_ports({}, etc=tmp_path) == {22, 2201, 2202, 2203, 2204, 2205}

@@ -149,6 +149,12 @@ class MadeUpAgent(DirectClient):
     def obstacles_stated(self, _):
         return []
 
+    def obstacles_transit(self, _):
+        return []
+
+    def overlap(self, _):
+        return []
+
     def names(self, _):
         hosts = (_name(peer, peer.nickname, peer.addresses[0], kind="host") for peer in self._mesh.peers)
         return (*hosts, *self._mesh.pods)

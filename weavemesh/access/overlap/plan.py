@@ -125,13 +125,12 @@ def _selections(bypass: Bypass, needs: Needs, *, has_overlap: bool) -> Iterator[
     yield from _to_servers(_UNBOUND, bypass.servers)
     for own in map(ip_address, bypass.addresses):
         source = ip_network(own)
-        networks = (network for network in map(ip_network, bypass.client_networks) if network.version == own.version)
-        yield from (Selection(source, network, everything) for network in networks)
-        if own.version == 6:
-            continue
         is_reached = needs.is_node or any(own in network for network in served)
-        if has_overlap and not is_reached:
-            yield Selection(source, ipv4_range, everything)
+        networks = [network for network in map(ip_network, bypass.client_networks) if network.version == own.version]
+        if own.version == 4 and has_overlap and not is_reached:
+            networks = [ipv4_range, *(network for network in networks if not within(network, ipv4_range))]
+        yield from (Selection(source, network, everything) for network in networks)
+        if own.version == 6 or ipv4_range in networks:
             continue
         yield from _to_servers(source, bypass.servers)
         for port in bypass.ssh_ports:

@@ -230,6 +230,7 @@ def test_queries_for_a_resolver_in_a_container_never_leave_the_tunnel(lab, start
     assert not resolves(one) and "dport 853" not in one.ip("rule")
 
 
+@pytest.mark.long
 def test_a_client_in_a_routed_network_reaches_a_host_that_uses_the_route(lab):
     gateway, host, router = lab.lan("gateway", "host", "router")
     office = office_behind(lab, gateway, router)
@@ -262,6 +263,7 @@ def test_a_client_in_a_routed_network_reaches_a_host_that_uses_the_route(lab):
         host.call(connect_from_own_address)
 
 
+@pytest.mark.long
 def test_guests_on_a_bridge_reach_each_other_whatever_the_mesh_protects(lab):
     gateway, host = lab.lan("gateway", "host")
     office_behind(lab, gateway)

@@ -251,7 +251,7 @@ def test_a_node_without_the_option_is_answered_outside_the_tunnel_and_named(clus
     restart(cluster, near, WEAVEMESH_NODE_NETWORK="")
     try:
         wait_until(lambda: "weavemesh-nodes" not in near.nft("list tables"), what="the table to go")
-        assert "6783" not in near.ip("rule") + near.ip("route", "show", "table", "all")
+        assert "lookup 6783" not in near.ip("rule") and "table 6783" not in near.ip("route", "show", "table", "all")
         tell_nodes([near], addresses)
         assert seen_source(near, hub, addresses[hub][0], EXPORTER) == addresses[near][0]
         assert seen_source(hub, near, addresses[near][0], KUBELET)

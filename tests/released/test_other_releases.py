@@ -48,8 +48,8 @@ def test_a_file_of_a_newer_release_stops_the_start_and_nothing_is_lost(lab):
     (folder / "last-options.json").write_text(json.dumps(options))
 
     def stored():
-        # Each start counts itself, and copies options that were edited.
-        changing = ("lock", "epoch", "epoch.copy", "last-options.json.copy")
+        # Each start counts itself, also in the guard, and copies options that were edited.
+        changing = ("lock", "epoch", "epoch.copy", "guard", "guard.copy", "last-options.json.copy")
         return {path.name: path.read_bytes() for path in folder.iterdir() if path.name not in changing}
 
     for name, change in NEWER:

@@ -116,6 +116,7 @@ class TransitFilter(Service):
             families[version] = Interfaces(frozenset(own - enabled.forwarding), enabled.forwarding)
         closed = {name for family in families.values() for name in family.closed}
         return Transit(
+            tunnel=self._interface,
             families=families,
             bridges=frozenset(link.name for link in links if link.kind == "bridge" and link.name in closed),
             like_docker=frozenset(name for name in (*names, *ours) if name.startswith("br-")),

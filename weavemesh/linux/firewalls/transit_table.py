@@ -15,6 +15,7 @@ from typing import Final
 from msgspec import Struct
 
 from weavemesh.linux.firewalls.iptables import RELAYED_MARK, RELAYED_MASK
+from weavemesh.linux.interface_names import HOST_PREFIX
 from weavemesh.linux.nftables import rules as nft
 
 NAME: Final = f"{nft.PREFIX}transit"
@@ -35,6 +36,7 @@ class Interfaces(Struct, frozen=True):
 class Transit(Struct, frozen=True, kw_only=True):
     """The inputs from which the table is built."""
 
+    tunnel: str = "wm0"
     families: Mapping[int, Interfaces] = {}
     """The interfaces for each IP version in which the host forwards only because of the agent."""
     bridges: frozenset[str] = frozenset()
@@ -55,7 +57,10 @@ class Transit(Struct, frozen=True, kw_only=True):
         """Build the table, or return None if the host is a router in both address families."""
         if not self.families:
             return None
-        forward: list[nft.Rule] = [(nft.meta_mark(RELAYED_MARK, RELAYED_MASK), nft.ACCEPT)]
+        # The mesh's own packets skip the lookups, which would cost each of them a microsecond.
+        ours = f"{HOST_PREFIX}*", self.tunnel
+        forward: list[nft.Rule] = [(end(name), nft.ACCEPT) for end in (nft.iifname, nft.oifname) for name in ours]
+        forward.append((nft.meta_mark(RELAYED_MARK, RELAYED_MASK), nft.ACCEPT))
         # With br_netfilter, bridged frames pass this hook, too. Their sender needs no router to reach that network.
         forward += ((nft.iifname(name), nft.oifname(name), nft.ACCEPT) for name in sorted(self.bridges))
         sets = [_names("like_docker", self.like_docker)]

@@ -33,7 +33,7 @@ from weavemesh.mesh.control.codes import INITIAL_PEERS_DIFFER, LEFT, NO_RING
 from weavemesh.mesh.control.mesh_merge import MeshMerge
 from weavemesh.mesh.host import Host
 from weavemesh.mesh.peers import clones
-from weavemesh.mesh.peers.summary import RingMembership
+from weavemesh.mesh.peers.summary import RingMembership, summary_of
 from weavemesh.mesh.tunnel.service import TunnelService
 
 ADDRESS_TIMEOUT_S = 2.0
@@ -48,6 +48,8 @@ host was removed from the mesh.
 """
 FIRST_TUNNELS_S = 2.0
 """Maximum time that startup waits for the tunnels to reachable peers to answer."""
+FIRST_RECORD_S = 0.5
+"""Maximum time that startup waits until this host's record has its address."""
 SERVING_S = 5.0
 """Maximum time that startup waits until pods can use all services. A busy dockerd takes seconds to create a network."""
 ADDRESS_CHECK_S = 0.3
@@ -243,6 +245,9 @@ class Lifecycle(Service):
             await self._changed.wait_until(self._has_link, timeout_s=FIRST_LINK_S)
         self.readiness.step("waiting for the tunnels to answer")
         await self._changed.wait_until(self._has_tunnels, timeout_s=FIRST_TUNNELS_S)
+        # Gossip delays a record that follows another closely. Until then, the peers do not know this host's address.
+        if self._mesh.core.links():
+            await self._changed.wait_until(partial(self._has_published, address), timeout_s=FIRST_RECORD_S)
         with suppress(TimeoutError):
             async with asyncio.timeout(SERVING_S):
                 for service in self._services:
@@ -256,6 +261,11 @@ class Lifecycle(Service):
         self._is_member = True
         self.readiness.finish(sentence)
         self._on_ready(sentence)
+
+    def _has_published(self, address: IPv4Address) -> bool:
+        view = self._mesh.core.peer(self._identity.name)
+        summary = summary_of(view) if view else None
+        return summary is not None and summary.overlay_ipv4 == str(address)
 
     def _has_link(self) -> bool:
         """Return whether a control link has been established, or the host has left the mesh and needs none."""

@@ -156,8 +156,9 @@ def test_a_first_start_that_would_do_lasting_harm_is_refused_before_it_changes_a
     assert host.run("test", "-e", "/etc/weavemesh/secret", check=False).returncode
     share_secret(host)
     assert "--ipalloc-range 10.112.0.0/12" in host.weavemesh("up", check=False).stderr
-    host.ip("link", "add", "lxdbr0", "up", "type", "bridge")
-    host.ip("address", "add", "10.44.0.1/24", "dev", "lxdbr0")
+    for bridge in ("lxdbr0", "lxdbr1"):
+        host.ip("link", "add", bridge, "up", "type", "bridge")
+        host.ip("address", "add", "10.44.0.1/24", "dev", bridge)
     assert "overlaps the bridge lxdbr0" in host.weavemesh("up", "192.0.2.1", check=False).stderr
     assert leftovers(host) == [] and "weavemesh" not in host.nft("list tables")
 

@@ -62,8 +62,8 @@ async def check(config: AgentConfig, *, creates_mesh: bool) -> None:
             parts = {network: name for network, name in used.items() if within(network, mesh)}
             if (taken := _first_overlap(mesh, parts)) is not None:
                 raise _refusal(mesh, used[taken], used)
-    for name in sorted(around.bridges):
-        raise UserError.of(bridge_problem(name, around, config.ranges))
+    for name, address in sorted(around.bridges.items()):
+        raise UserError.of(bridge_problem(name, address))
 
 
 def free_range(used: Used) -> IPv4Network | None:

@@ -32,8 +32,8 @@ def lines(host: Host, plan: Plan, around: Surroundings) -> Iterator[str]:
 def problems(host: Host, plan: Plan, around: Surroundings, needed: Dependencies) -> Iterator[Problem]:
     """Yield the losses that are certain."""
     mesh = host.config.ipalloc_range
-    for name in sorted(around.bridges):
-        yield bridge_problem(name, around, host.pool.networks())
+    for name, address in sorted(around.bridges.items()):
+        yield bridge_problem(name, address)
     for address, role in plan.colliding.items():
         user = host.directory.user(address)
         if user is not None and user[1].kind != "host" and user[0] == host.identity.name:
@@ -60,15 +60,9 @@ def explanation(address: IPAddress, plan: Plan, around: Surroundings) -> Iterato
         yield f"{address} also lies in {around.describe(route)}, but the mesh's range hides a machine there"
 
 
-def bridge_problem(name: str, around: Surroundings, ranges: tuple[IPNetwork, ...]) -> Problem:
-    address, mesh = next(
-        (own, mesh)
-        for own, interface in around.addresses.items()
-        for mesh in ranges
-        if interface == name and own in mesh
-    )
+def bridge_problem(name: str, address: IPAddress) -> Problem:
     return RANGE_OVERLAP(
-        f"the mesh's range {mesh} overlaps the bridge {name} at {address}, and cuts off what is attached to it",
+        f"the mesh's range overlaps the bridge {name} at {address}, and cuts off what is attached to it",
         remedy="give that bridge another subnet, or remove it",
         subject=name,
     )

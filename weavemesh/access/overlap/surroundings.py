@@ -27,8 +27,8 @@ class Surroundings(Struct, frozen=True, kw_only=True):
     routers: tuple[IPAddress, ...] = ()
     names: Mapping[int, str] = {}
     """The name of each interface that is not part of the mesh, by index."""
-    bridges: frozenset[str] = frozenset()
-    """The bridges that have an address in the mesh's ranges and no default route, like those of virtual machines."""
+    bridges: Mapping[str, IPAddress] = {}
+    """The bridges without a default route, like those of virtual machines, each with its address in a mesh range."""
 
     def describe(self, route: KernelRoute) -> str:
         return f"{route.destination} on {self.names[route.index or 0]}"
@@ -57,8 +57,8 @@ def read(
     uplinks = {route.index for route in defaults}
     entries = sorted(netlink.addresses(wanted=is_own), key=lambda entry: entry.index not in uplinks)
     addresses = {entry.address.ip: names[entry.index] for entry in entries if not entry.address.is_link_local}
-    in_range = {entry.index for entry in entries if any(entry.address.ip in network for network in ranges)}
-    links = (netlink.link(names[index]) for index in in_range - uplinks)
+    in_range = {entry.index: entry.address.ip for entry in entries if any(entry.address.ip in mesh for mesh in ranges)}
+    links = {index: netlink.link(names[index]) for index in in_range.keys() - uplinks}
     return Surroundings(
         addresses=addresses,
         routes=tuple(route for route in routes if route.destination.prefixlen >= SPECIFIC_PREFIX_LENGTH_MIN),
@@ -67,5 +67,5 @@ def read(
         to_containers=tuple(route for route in to_containers if route.table == MAIN_TABLE),
         routers=tuple(dict.fromkeys(route.gateway for route in routes if route.gateway is not None)),
         names=names,
-        bridges=frozenset(link.name for link in links if link is not None and link.kind == "bridge"),
+        bridges={link.name: in_range[index] for index, link in links.items() if link and link.kind == "bridge"},
     )

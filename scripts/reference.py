@@ -50,6 +50,7 @@ Some changes can cut hosts off, and `set` warns about them:
 Arguments of `up` take precedence over variables, these over the options file, and the file over kept values. With the
 systemd service, `up` refuses an option that the next boot would lose. Without it, the agent reads the file only once
 `set` was used for it, and takes no secrets from it. `options.agent` names that one agent. Both files survive `reset`.
+If `options.agent` is lost, the stored options stop applying to that agent, including `--policy-from`.
 
 `set` replaces the whole list of a repeatable option. It does not test whether a port is free, or a secret is the
 mesh's. An argument or variable applies to one start. Only these are kept without `set`:
@@ -103,6 +104,7 @@ value, `set` accepts only changes that repair one.
 The agent starts with an empty or missing file, but without an option such as `--policy-from` it can admit more than
 before. So if the file loses all its options, `status` reports `options-emptied`, also after a restart. The problem
 ends when each option is stored again, removed with `weavemesh set --unset`, or named in a comment of the file.
+If the file loses only some of its lines, `status` reports that only until the next start.
 """
 METRICS = """\
 # Metrics

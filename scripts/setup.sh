@@ -36,4 +36,9 @@ if [ ! -x build/cni/weavemesh-ipam ] || [ weavemesh/containers/cni/shim.c -nt bu
     say "building the CNI executable"
     sh deploy/cni/build.sh build/cni
 fi
+if [ ! -x build/weavemesh-guard ] || [ weavemesh/mesh/guard/loader.c -nt build/weavemesh-guard ]; then
+    say "building the guard's loader"
+    musl-gcc -std=gnu11 -Os -static -s -o build/weavemesh-guard weavemesh/mesh/guard/loader.c
+fi
+ln -sf ../../build/weavemesh-guard .venv/bin/weavemesh-guard
 say "ready"

@@ -123,8 +123,7 @@ class Visit:
         self.site.power_cycle()
         self._watch, self._mesh_checks = Watch(self.site), []
         if self._range:
-            guard = (str(BIN / "python"), "-P", "-m", "weavemesh.mesh.guard.boot")
-            self.site.host.run(*guard, env={"PYTHONPATH": str(self.source)}, timeout_s=300)
+            self.site.host.run(str(BIN / "weavemesh-guard"), "load")
         self.site.start_network()
 
     def attach_sender(self):

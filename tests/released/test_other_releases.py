@@ -50,6 +50,7 @@ def test_a_file_of_a_newer_release_stops_the_start_and_nothing_is_lost(lab):
     def stored():
         # Each start counts itself, also in the guard, and copies options that were edited.
         changing = ("lock", "epoch", "epoch.copy", "guard", "guard.copy", "last-options.json.copy")
+        changing += ("guard.boot", "guard.boot.copy")
         return {path.name: path.read_bytes() for path in folder.iterdir() if path.name not in changing}
 
     for name, change in NEWER:

@@ -22,9 +22,11 @@ mkdir -p $units/weavemesh.service.d /run/wm-private/generators
 for target in sysinit basic multi-user network-pre; do
     printf '[Unit]\nDefaultDependencies=no\n' >$units/$target.target
 done
-for name in weavemesh weavemesh-guard; do
+for name in weavemesh weavemesh-guard weavemesh-guard-shutdown; do
     sed "s|/opt/weavemesh/bin|$bin|" "$source/$name.service" >$units/$name.service
 done
+mkdir $units/nftables.service.d
+sed "s|/opt/weavemesh/bin|$bin|" "$source/weavemesh-guard.conf" >$units/nftables.service.d/weavemesh-guard.conf
 # Python and the project may be in a home folder or in /tmp, and there is no journal.
 printf '[Service]\nProtectHome=read-only\nPrivateTmp=no\nStandardOutput=append:%s\n' "$log" \
     >$units/weavemesh.service.d/lab.conf

@@ -100,8 +100,9 @@ async def assemble(config: AgentConfig, stack: AsyncExitStack) -> Assembly:
 
     clock, started_at = asyncio.get_running_loop().time, time.time()
     guard = Guard(config, peer=identity.name)
+    # The stored guard gets the new epoch first, or a power cut between the two writes would outdate it.
+    await guard.enter_epoch(folder.coming_epoch(started_at))
     epoch = folder.next_epoch(started_at)
-    await guard.enter_epoch(epoch)
     core = startup.open_mesh(config, identity, secrets, folder, host_addresses, epoch=epoch, now=clock())
     allocator = (
         lost_ring.allocator() if lost_ring else startup.open_allocator(config, identity, founders, saved_ring, clock())

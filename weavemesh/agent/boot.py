@@ -18,7 +18,7 @@ from weavemesh.config.options import DEFAULT_RUN_DIR, Options
 from weavemesh.config.sandbox import STANDARD, Sandbox
 from weavemesh.credentials.cluster_secret import ENVIRONMENT
 from weavemesh.linux import systemd
-from weavemesh.mesh.guard import service as guard
+from weavemesh.mesh.guard import boot_check as guard
 
 _PACKAGE: Final = Path(weavemesh.__file__).resolve().parent
 _TEMPLATES: Final = (_PACKAGE / "share", _PACKAGE.parent / "deploy" / "systemd")

@@ -29,6 +29,7 @@ from weavemesh.linux.nftables import ruleset
 from weavemesh.linux.nftables.rules import PREFIX
 from weavemesh.linux.wireguard.device import DeviceError
 from weavemesh.linux.wireguard.userspace import Userspace
+from weavemesh.mesh.guard import boot_record
 from weavemesh.mesh.peers.routes import NODE_MARK, NODE_TABLE
 from weavemesh.operations.mirror import devices as mirror_devices
 
@@ -84,6 +85,7 @@ def restore_settings(run_dir: Path) -> list[str]:
 
     Raises UserError if a setting cannot be restored.
     """
+    boot_record.turn_off(run_dir)
     try:
         messages = original_settings.restore(run_dir, reserved_ports=RELAY_PORTS)
     except OSError as error:

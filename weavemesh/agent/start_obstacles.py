@@ -25,7 +25,10 @@ from weavemesh.credentials.identity import IDENTITY_FILE
 from weavemesh.linux.wireguard import datapath, userspace
 from weavemesh.mesh.host import Host
 
-_DISPENSABLE: Final = ("mesh", "relay", "answered", "machine", "multicast", "guard", "resolvers", "rotation")
+_DISPENSABLE: Final = (
+    *("mesh", "relay", "answered", "machine", "multicast", "resolvers", "rotation"),
+    *("guard", "guard.boot"),
+)
 """State files without which the agent starts if it may not read them."""
 
 

@@ -199,7 +199,7 @@ def is_state_name(name: str) -> bool:
     for suffix in (DAMAGED, LOST):
         if name.endswith(suffix):
             name = name.removesuffix(suffix).rstrip("0123456789").removesuffix(".")
-    return name.removesuffix(COPY) in (*FILES, *_GRANTS, *_ALWAYS_URGENT, "guard", LOCK_FILE)
+    return name.removesuffix(COPY) in (*FILES, *_GRANTS, *_ALWAYS_URGENT, "guard", "guard.boot", LOCK_FILE)
 
 
 def _newer_state_error(path: Path, error: SealTooNew, *, has_copy: bool) -> NewerState:
@@ -345,18 +345,21 @@ class StateDirectory:
                     _write_copy(path, content)
 
     def next_epoch(self, unix_now: float) -> int:
-        """Store and return the epoch of this agent run, which is greater than the epochs of all earlier runs.
+        """Store and return the epoch of this agent run. Raises UserError if the epoch cannot be stored."""
+        epoch = self.coming_epoch(unix_now)
+        self.write(EPOCH_FILE, b"%d" % epoch)
+        return epoch
+
+    def coming_epoch(self, unix_now: float) -> int:
+        """Return the epoch that `next_epoch` will store, which is greater than the epochs of all earlier runs.
 
         The epoch is normally the Unix time, which keeps increasing even if the directory is restored from a backup. If
-        the clock was set back, the previous epoch plus one is used instead. Raises UserError if the epoch cannot be
-        stored.
+        the clock was set back, the previous epoch plus one is used instead.
         """
         last = self.read(EPOCH_FILE)
         if last is not None and not last.isdigit():
             raise UserError(f"{self.path / EPOCH_FILE} does not contain a number", remedy="remove it and its copy")
-        epoch = max(int(last or b"0") + 1, int(unix_now))
-        self.write(EPOCH_FILE, b"%d" % epoch)
-        return epoch
+        return max(int(last or b"0") + 1, int(unix_now))
 
 
 def refuse_foreign_owner(path: Path) -> None:

@@ -16,6 +16,7 @@ from weavemesh.cli.shared.plain_hosts import refuse_in_pod
 from weavemesh.cli.shared.result import Result, sentences
 from weavemesh.cli.stop import stop_agent
 from weavemesh.containers.cni import installation
+from weavemesh.mesh.guard import boot_check
 
 
 @click.command(cls=Command, example="uninstall")
@@ -37,5 +38,6 @@ def uninstall(cli: Invocation, state_dir: str | None, interface: str | None) -> 
     finally:
         installed = removal.Installed(cli, state_dir, interface)
         done += removal.remove_network(installed, keep_pods=False, all_docker_networks=True)
+    boot_check.stop_unit()
     done += removal.remove_run_files(cli.run_dir) + removal.remove_deferred_deletes()
     return sentences(done, notes=removal.notes())

@@ -30,6 +30,7 @@ from weavemesh.containers.cni import deferred_deletes
 from weavemesh.containers.compose.files import has_header
 from weavemesh.containers.docker import cutoff, engine_api
 from weavemesh.containers.docker import driver as docker
+from weavemesh.mesh.guard import boot_record
 from weavemesh.mesh.guard import saved as guard
 
 STATE_FILE_MAGIC = b"weavemesh-state "
@@ -44,7 +45,7 @@ STATE_SUBDIRECTORIES = ("cni", fresh_start.FORMER_FOLDER)
 RUN_FILES = (
     guest.KEY_FILE,
     trust.FILE,
-    guard.FILE,
+    *(guard.FILE, boot_record.FILE, boot_record.HELD_FILE),
     REJECTION_FILE,
     *("agent.sock", "agent.sock.new", "agent.pid", "agent.log", "agent.log.1", "cni.sock", "cni.sock.new"),
     *("original-settings", systemd_service.REQUEST_FILE, systemd_service.FAILURE_FILE),

@@ -30,6 +30,10 @@ RouteKind = Literal["unicast", "local", "broadcast", "multicast", "blackhole", "
 
 PROTOCOL: Final = 87
 """Routing protocol number (rtm_protocol) that marks all our routes. Values 5 to 255 are available to user space."""
+UNREACHABLE_METRIC: Final = 4278198272
+"""Metric of `unreachable` routes, so high that any other route to the destination takes precedence. Kubernetes CNI
+plugins use the same value.
+"""
 MAIN_TABLE: Final = 254
 LOCAL_TABLE: Final = 255
 _LARGE_TABLE: Final = 252  # RT_TABLE_COMPAT

@@ -18,6 +18,8 @@ from weavemesh.linux.nftables import elements as nft_elements
 from weavemesh.linux.nftables import rules as nft_rules
 from weavemesh.linux.nftables.expressions import Expression
 
+_BATCH: Final = (0x10, 0x11)
+"""The message types NFNL_MSG_BATCH_BEGIN and NFNL_MSG_BATCH_END (linux/netfilter/nfnetlink.h)."""
 _COMMENT_BYTES_MAX: Final = 127
 _ELEMENTS_MAX: Final = 500
 """Maximum number of set elements per message, because a netlink attribute is limited to 64 KiB."""
@@ -37,6 +39,15 @@ class Message(Struct):
     def encode(self, number: int, family: nft_rules.Family) -> bytes:
         kind, flags = NFNL_SUBSYS_NFTABLES << 8 | self.kind, NLM_F_REQUEST | NLM_F_CREATE | NLM_F_APPEND
         return pack_message(kind, flags, number, bytes([nft_rules.FAMILIES[family], 0, 0, 0]) + self.content)
+
+
+def transaction(messages: Iterable[Message], family: nft_rules.Family, *, is_dry_run: bool = False) -> bytes:
+    """Encode messages as one datagram, of which the kernel applies all or nothing."""
+    header = bytes(2) + NFNL_SUBSYS_NFTABLES.to_bytes(2)
+    begin, end = (pack_message(kind, NLM_F_REQUEST, 0, header) for kind in _BATCH)
+    content = begin + b"".join(message.encode(number, family) for number, message in enumerate(messages))
+    # Without the end-of-batch marker, the kernel rolls back the batch.
+    return content if is_dry_run else content + end
 
 
 def _message(of: Any, kind: int, **attributes: Any) -> Message:

@@ -14,7 +14,7 @@ from contextlib import contextmanager, suppress
 from typing import Any, Final
 
 from msgspec.structs import replace
-from pyroute2.netlink import NETLINK_NETFILTER, NLM_F_REQUEST
+from pyroute2.netlink import NETLINK_NETFILTER
 from pyroute2.netlink.nfnetlink import NFNL_SUBSYS_NFTABLES, NFNLGRP_NFTABLES
 from pyroute2.netlink.nfnetlink import nftsocket as nft
 
@@ -28,8 +28,6 @@ from weavemesh.linux.nftables.rules import Family, Table
 
 _REMEDY: Final = "check that the kernel is Linux 5.3 or newer, with the module nf_tables and the modules nft_*"
 
-_BATCH: Final = (0x10, 0x11)
-"""The message types NFNL_MSG_BATCH_BEGIN and NFNL_MSG_BATCH_END (linux/netfilter/nfnetlink.h)."""
 _SOL_NETLINK, _ADD_MEMBERSHIP = 270, 1  # linux/netlink.h
 _ERROR_MESSAGE: Final = struct.Struct("=IHHIIi")
 """Layout of a netlink error message: the header, followed by the error number."""
@@ -313,12 +311,7 @@ def commit_on(kernel: socket.socket, messages: Sequence[Message], family: Family
 
     Raises NftablesError if the kernel rejects the transaction. The caller must then close the socket.
     """
-    header = bytes(2) + NFNL_SUBSYS_NFTABLES.to_bytes(2)
-    begin, end = (netlink.pack_message(kind, NLM_F_REQUEST, 0, header) for kind in _BATCH)
-    content = begin + b"".join(message.encode(number, family) for number, message in enumerate(messages))
-    # For a dry run, omit the end-of-batch marker. Without it, the kernel rolls back the batch.
-    if not is_dry_run:
-        content += end
+    content = nft_messages.transaction(messages, family, is_dry_run=is_dry_run)
     kernel.setsockopt(socket.SOL_SOCKET, _SO_SNDBUFFORCE, 2 * len(content))
     committing.add(kernel)
     try:

@@ -1,4 +1,7 @@
-"""Installs the stored guard before the network starts. `weavemesh-guard.service` runs this module."""
+"""Installs the stored guard for the `weavemesh-guard.service` of 0.5.0, which an upgrade with pip leaves in place.
+
+The unit of this release runs `loader.c` instead.
+"""
 
 import asyncio
 import os
@@ -7,28 +10,26 @@ from pathlib import Path
 
 from weavemesh.base.errors import UserError
 from weavemesh.base.state_directory import EPOCH_FILE
-from weavemesh.config.folders import kept_state_dir
-from weavemesh.config.options import DEFAULT_RUN_DIR
+from weavemesh.config.folders import directories_of_service
 from weavemesh.linux.nftables import ruleset
 from weavemesh.mesh.guard import saved, table
 
 
-def install() -> None:
+def install(*, state_dir: Path, run_dir: Path) -> None:
     """Install the guard unless an agent has. Raises UserError if a member of a mesh would boot without it."""
-    run_dir = Path(os.environ.get("WEAVEMESH_RUN_DIR") or DEFAULT_RUN_DIR)
-    state_dir = Path(os.environ.get("WEAVEMESH_STATE_DIR") or kept_state_dir(run_dir))
     is_boot = not run_dir.exists()
-    if (stored := saved.read(state_dir, state_dir=state_dir)) is None:
-        # The unit also starts in an upgrade, when no stored guard is expected.
-        if (state_dir / EPOCH_FILE).exists() and is_boot:
-            raise UserError(f"{state_dir / saved.FILE} is missing, damaged or outdated", remedy="start the agent")
+    stored = saved.read(state_dir, state_dir=state_dir)
+    # The unit also starts in an upgrade, when no stored guard is expected.
+    if stored is None and is_boot and (state_dir / EPOCH_FILE).exists():
+        raise UserError(f"{state_dir / saved.FILE} is missing, damaged or outdated", remedy="start the agent")
     # A ruleset that was saved to nftables.conf brings an outdated table.
-    elif is_boot or table.NAME not in ruleset.tables():
+    if stored is not None and (is_boot or table.NAME not in ruleset.tables()):
         asyncio.run(ruleset.apply(stored.destinations.table(at_boot=True)))
 
 
 if __name__ == "__main__":
     try:
-        install()
+        state_dir, run_dir = directories_of_service(os.environ)
+        install(state_dir=state_dir, run_dir=run_dir)
     except UserError as error:
         sys.exit(f"weavemesh: {error}")

@@ -6,6 +6,8 @@ BOOT_GUARD_FAILED = Code(
     name="boot-guard-failed",
     meaning="Between the last boot and the agent's start, packets for the mesh and routed networks could leave this "
     "host unencrypted. They are protected now.",
-    cause="See `journalctl -b -u weavemesh-guard`.",
-    remedy="Fix the cause, and run `systemctl restart weavemesh-guard`. The agent has already replaced a lost file.",
+    cause="`weavemesh-guard.service` failed, is masked or missing, or did not run. Or a firewall script has flushed "
+    "its table. See `journalctl -b -u weavemesh-guard`.",
+    remedy="Fix the cause, and run `systemctl restart weavemesh-guard`. The agent has already replaced a lost file, "
+    "and `weavemesh up --enable` installs a missing unit.",
 )

@@ -13,6 +13,7 @@ from weavemesh.base import state_directory
 from weavemesh.base.errors import UserError
 from weavemesh.base.private_file import write_private
 from weavemesh.base.state_directory import EPOCH_FILE, SealBroken
+from weavemesh.mesh.guard import boot_file
 from weavemesh.mesh.guard.table import Destinations
 
 FILE: Final = "guard"
@@ -44,14 +45,25 @@ def _content(path: Path) -> bytes:
 
 
 def write(content: bytes, *, state_dir: Path, run_dir: Path) -> None:
-    """Write both files. Raises UserError if the one in the state directory cannot be written."""
-    sealed, path = state_directory.seal(content), state_dir / FILE
+    """Write an encoded `Saved` to all files. Raises UserError if one in the state directory cannot be written."""
+    sealed = state_directory.seal(content)
     try:
         write_private(run_dir / FILE, sealed, overwrite=True)
     except UserError:
         # An outdated file would bring back a removed route.
         with suppress(OSError):
             (run_dir / FILE).unlink()
+    write_boot_file(msgspec.msgpack.decode(content, type=Saved), state_dir=state_dir)
+    _write_state(state_dir / FILE, sealed)
+
+
+def write_boot_file(saved: Saved, *, state_dir: Path) -> None:
+    """Write what the loader needs at the next boot. Raises UserError if that fails."""
+    content = boot_file.encode(saved.destinations, epoch=saved.epoch)
+    _write_state(state_dir / boot_file.FILE, state_directory.seal(content))
+
+
+def _write_state(path: Path, sealed: bytes) -> None:
     if path.is_dir():
         state_directory.set_aside(path, state_directory.DAMAGED)
     state_directory.write_file(path, sealed, is_urgent=True)

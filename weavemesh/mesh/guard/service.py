@@ -1,11 +1,8 @@
 """Keeps the guard's table and files in step with the mesh's ranges and the routed networks."""
 
 import asyncio
-import os
-import shutil
 from collections.abc import Iterable, Sequence
 from functools import partial
-from typing import Final
 
 import msgspec
 from msgspec.structs import replace
@@ -17,14 +14,12 @@ from weavemesh.base.problem import Problem
 from weavemesh.base.service import Service
 from weavemesh.base.types import IPNetwork
 from weavemesh.config.agent_config import AgentConfig
-from weavemesh.linux import systemd
-from weavemesh.linux.nftables import kernel_features, ruleset
+from weavemesh.linux.nftables import kernel_features
 from weavemesh.linux.nftables.table_guard import NftTableGuard
-from weavemesh.mesh.guard import codes, saved, table
+from weavemesh.mesh.guard import saved, table
+from weavemesh.mesh.guard.boot_check import BootCheck, has_table
 from weavemesh.mesh.guard.bypass import Bypass
 from weavemesh.mesh.peers.routes import RoutedNetwork
-
-UNIT: Final = "weavemesh-guard.service"
 
 
 class Guard(Service):
@@ -33,8 +28,11 @@ class Guard(Service):
     def __init__(self, config: AgentConfig, *, peer: str) -> None:
         """Load what the last agent protected. Call this before the epoch advances."""
         in_run, in_state = (saved.read(path, state_dir=config.state_dir) for path in (config.run_dir, config.state_dir))
+        # The guard of an earlier boot is on disk, and this is the first agent since.
+        follows_boot = (config.state_dir / saved.FILE).exists() and not (config.run_dir / saved.FILE).exists()
+        self._boot = BootCheck(config.run_dir, follows_boot=follows_boot)
         # A new identity without the table means a reset. With the table, the state directory was lost.
-        if in_run and in_run.peer != peer and not (ruleset.is_available() and table.NAME in ruleset.tables()):
+        if in_run and in_run.peer != peer and not has_table():
             in_run = None
         empty = saved.Saved(peer=peer, epoch=0, destinations=table.Destinations(tunnel=config.interface))
         self.saved, self._tunnel = replace(in_run or in_state or empty, peer=peer), config.interface
@@ -42,10 +40,6 @@ class Guard(Service):
         self.table = NftTableGuard(table.NAME, takes_over=True)
         write = partial(saved.write, state_dir=config.state_dir, run_dir=config.run_dir)
         self.autosave = Autosave(lambda: msgspec.msgpack.encode(self.saved), write)
-        # An agent in a container has no `systemctl`, and no unit for the guard.
-        is_service = systemd.service_of(os.getpid()) == "weavemesh.service" and shutil.which("systemctl")
-        self._is_boot_in_doubt = bool(is_service)
-        self._lacks_unit = False
 
     async def enter_epoch(self, epoch: int) -> None:
         """Keep the stored guard valid in the new epoch, even if this start fails."""
@@ -97,23 +91,11 @@ class Guard(Service):
         await self.table.wait_attempted()
 
     async def serving(self) -> None:
-        await asyncio.gather(self.autosave.save_now(), self._boot_problems())
+        await asyncio.gather(self.autosave.save_now(), self._boot.problems())
 
     def status_lines(self) -> Iterable[tuple[str, str]]:
-        note = f"{UNIT} does not protect this host while it boots; `weavemesh up --enable` installs it"
-        return [("Note", note)] if self._lacks_unit else []
+        return [("Note", note) for note in self._boot.notes]
 
     async def problems(self) -> Iterable[Problem]:
         rejected = self.table.problems if kernel_features.has(kernel_features.NF_TABLES) else ()
-        return *rejected, *self.autosave.unstored("the guard"), *await self._boot_problems()
-
-    async def _boot_problems(self) -> tuple[Problem, ...]:
-        if not self._is_boot_in_doubt:
-            return ()
-        unit = await asyncio.to_thread(systemd.Unit.named, UNIT)
-        has_failed = unit is not None and unit.has_failed
-        self._is_boot_in_doubt = unit is None or not (unit.is_started or (unit.is_enabled and not has_failed))
-        self._lacks_unit = self._is_boot_in_doubt and not has_failed
-        sentence = f"{UNIT} failed, so packets could leave this host unencrypted until the agent started"
-        remedy = f"see `journalctl -b -u {UNIT}`, and then run `systemctl restart {UNIT}`"
-        return (codes.BOOT_GUARD_FAILED(sentence, remedy=remedy),) if has_failed else ()
+        return *rejected, *self.autosave.unstored("the guard"), *await self._boot.problems()

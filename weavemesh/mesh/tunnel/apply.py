@@ -30,7 +30,15 @@ from weavemesh.base.types import IPAddress, IPNetwork
 from weavemesh.linux import codes, host
 from weavemesh.linux.failures import FAILURES, problem_of
 from weavemesh.linux.netlink import rtnetlink
-from weavemesh.linux.netlink.rtnetlink import MAIN_TABLE, PROTOCOL, KernelRoute, Link, RouteSocket, in_thread
+from weavemesh.linux.netlink.rtnetlink import (
+    MAIN_TABLE,
+    PROTOCOL,
+    UNREACHABLE_METRIC,
+    KernelRoute,
+    Link,
+    RouteSocket,
+    in_thread,
+)
 from weavemesh.linux.netlink.sockets import KernelError, Request
 from weavemesh.linux.sysctl import FORWARDING, PROC_SYS, Change, ForwardingGate, Settings
 from weavemesh.linux.wireguard.datapath import TUNNEL_KINDS, Datapath, choose, name_is_taken
@@ -41,11 +49,6 @@ from weavemesh.mesh.tunnel import diff
 from weavemesh.mesh.tunnel.describe import describe
 from weavemesh.mesh.tunnel.interface import ApplyReport
 from weavemesh.mesh.tunnel.state import DesiredState, ObservedState, Route
-
-UNREACHABLE_METRIC: Final = 4278198272
-"""Metric of `unreachable` routes, so high that any other route to the destination takes precedence. Kubernetes CNI
-plugins use the same value.
-"""
 
 YIELDING_METRIC: Final = 2048
 """Metric of routes to single addresses and to networks outside the mesh. Routes to local pods have metric 0 in IPv4 and

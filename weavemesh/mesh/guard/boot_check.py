@@ -1,0 +1,73 @@
+"""Reports if the guard did not protect this boot, or will not protect the next one."""
+
+import asyncio
+import os
+import shutil
+from contextlib import suppress
+from pathlib import Path
+from typing import Final
+
+from weavemesh.base.errors import UserError
+from weavemesh.base.problem import Problem
+from weavemesh.linux import systemd
+from weavemesh.linux.nftables import ruleset
+from weavemesh.mesh.guard import boot_record, codes, table
+from weavemesh.mesh.guard.boot_record import Word
+
+UNIT: Final = "weavemesh-guard.service"
+_PYTHON_LOADER: Final = "weavemesh.mesh.guard.boot"
+
+
+def has_table() -> bool:
+    """Return whether the kernel has the guard's table. This call blocks."""
+    return ruleset.is_available() and table.NAME in ruleset.tables()
+
+
+def stop_unit() -> None:
+    """Make the service's next start run the loader again, because its record is being deleted. This call blocks."""
+    with suppress(UserError):
+        if (unit := systemd.Unit.named(UNIT)) is not None:
+            unit.stop()
+
+
+class BootCheck:
+    """Compares what the loader has recorded with what it should have done."""
+
+    def __init__(self, run_dir: Path, *, follows_boot: bool) -> None:
+        """Call this before the agent installs the table. `follows_boot` marks a member's first agent in a boot."""
+        self._run_dir = run_dir
+        is_service = systemd.service_of(os.getpid()) == "weavemesh.service"
+        is_expected = is_service and follows_boot
+        word = boot_record.at_start(boot_record.read(run_dir), is_expected=is_expected, has_table=has_table())
+        boot_record.write(run_dir, word)
+        # An agent in a container has no `systemctl`.
+        self._is_unit_in_doubt = is_service and shutil.which("systemctl") is not None
+        self._lacks_unit = False
+        self.notes: tuple[str, ...] = ()
+        """What `problems` last found about the next boot."""
+
+    async def problems(self) -> tuple[Problem, ...]:
+        if self._is_unit_in_doubt:
+            await asyncio.to_thread(self._look_at_unit)
+        if boot_record.read(self._run_dir) is not Word.FAILED:
+            return ()
+        sentence = "the guard did not protect this boot, so packets could leave unencrypted until the agent started"
+        if self._lacks_unit:
+            remedy = f"run `systemctl unmask {UNIT}`, `weavemesh up --enable` and `systemctl restart {UNIT}`"
+        else:
+            remedy = f"see `journalctl -b -u {UNIT}`, and then run `systemctl restart {UNIT}`"
+        return (codes.BOOT_GUARD_FAILED(sentence, remedy=remedy),)
+
+    def _look_at_unit(self) -> None:
+        unit = systemd.Unit.named(UNIT)
+        self._lacks_unit = unit is None
+        if unit is None or not (unit.is_started or unit.is_enabled or unit.has_failed):
+            self.notes = (f"{UNIT} does not protect this host while it boots; `weavemesh up --enable` installs it",)
+        elif _PYTHON_LOADER in unit.command:
+            self.notes = (f"{UNIT} protects this host only while Python works; `weavemesh up --enable` updates it",)
+            # The unit of 0.5.0 writes no record, but it is active only after a success.
+            if unit.is_started and boot_record.read(self._run_dir) is Word.FAILED:
+                boot_record.write(self._run_dir, Word.ON)
+        else:
+            self.notes = ()
+        self._is_unit_in_doubt = bool(self.notes)

@@ -62,6 +62,7 @@ lint: setup
 	@$(BIN)/mypy
 	@$(BIN)/lint-imports
 	@musl-gcc -std=gnu11 -Wall -Wextra -Werror -Os -c -o /dev/null weavemesh/containers/cni/shim.c
+	@musl-gcc -std=gnu11 -Wall -Wextra -Werror -Os -c -o /dev/null weavemesh/mesh/guard/loader.c
 
 # The percentage of their seeds that random tests run. `make test-all` runs all.
 SEEDED := WEAVEMESH_SEEDS=$${WEAVEMESH_SEEDS:-20} $(BIN)/pytest -q

@@ -38,7 +38,7 @@ if [ ! -x build/cni/weavemesh-ipam ] || [ weavemesh/containers/cni/shim.c -nt bu
 fi
 if [ ! -x build/weavemesh-guard ] || [ weavemesh/mesh/guard/loader.c -nt build/weavemesh-guard ]; then
     say "building the guard's loader"
-    musl-gcc -std=gnu11 -Os -static -s -o build/weavemesh-guard weavemesh/mesh/guard/loader.c
+    sh deploy/cni/build.sh build weavemesh/mesh/guard/loader.c
 fi
 ln -sf ../../build/weavemesh-guard .venv/bin/weavemesh-guard
 say "ready"

@@ -1,8 +1,9 @@
 #!/bin/sh
-# Builds the CNI executable for any processor, with Debian's musl: deploy/cni/cross.sh OUTPUT_DIR amd64|arm64
+# Builds the static executables for any processor, with Debian's musl: deploy/cni/cross.sh OUTPUT_DIR amd64|arm64
 #
+# The CNI executable goes to OUTPUT_DIR/cni, and the boot guard's loader to OUTPUT_DIR/bin.
 # musl is downloaded and unpacked, not installed, so dpkg needs no foreign architecture. Its version and its licence are
-# written beside the executable, which contains parts of it.
+# written to OUTPUT_DIR/cni, because both executables contain parts of it.
 set -eu
 case ${2:-} in
     amd64) machine=x86_64 ;;
@@ -23,7 +24,7 @@ apt() {
         -o Acquire::GzipIndexes=false -o APT::Sandbox::User="$(id -un)" "$@"
 }
 architecture=$2
-mkdir -p "$work/lists/partial" "$work/cache" "$1"
+mkdir -p "$work/lists/partial" "$work/cache"
 # A source that has nothing to do with musl may fail.
 apt update >"$work/log" 2>&1 || true
 (cd "$work" && apt download musl-dev) || {
@@ -34,9 +35,14 @@ apt update >"$work/log" 2>&1 || true
 dpkg-deb --extract "$work"/musl-dev_*.deb "$work"
 
 lib=$work/usr/lib/$machine-linux-musl
-"$compiler" -std=gnu11 -Os -static -no-pie -s -fno-asynchronous-unwind-tables -ffunction-sections -fdata-sections \
-    -Wl,--gc-sections -nostdinc -isystem "$work/usr/include/$machine-linux-musl" -nostdlib -o "$work/weavemesh" \
-    "$lib/crt1.o" "$lib/crti.o" "$project/weavemesh/containers/cni/shim.c" -Wl,--start-group "$lib/libc.a" -lgcc -Wl,--end-group "$lib/crtn.o"
-install -m 755 "$work/weavemesh" "$1/weavemesh"
-install -m 644 "$work/usr/share/doc/musl-dev/copyright" "$1/musl.copyright"
-dpkg-deb --field "$work"/musl-dev_*.deb Version >"$1/musl.version"
+# build SOURCE OUTPUT
+build() {
+    "$compiler" -std=gnu11 -Os -static -no-pie -s -fno-asynchronous-unwind-tables -ffunction-sections -fdata-sections \
+        -Wl,--gc-sections -nostdinc -isystem "$work/usr/include/$machine-linux-musl" -nostdlib -o "$work/built" \
+        "$lib/crt1.o" "$lib/crti.o" "$1" -Wl,--start-group "$lib/libc.a" -lgcc -Wl,--end-group "$lib/crtn.o"
+    install -D -m 755 "$work/built" "$2"
+}
+build "$project/weavemesh/containers/cni/shim.c" "$1/cni/weavemesh"
+build "$project/weavemesh/mesh/guard/loader.c" "$1/bin/weavemesh-guard"
+install -m 644 "$work/usr/share/doc/musl-dev/copyright" "$1/cni/musl.copyright"
+dpkg-deb --field "$work"/musl-dev_*.deb Version >"$1/cni/musl.version"

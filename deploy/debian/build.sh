@@ -51,8 +51,9 @@ unpack() {
     for folder in "$packages"/*.data/*lib; do
         if [ -d "$folder" ]; then cp -r "$folder/." "$packages"; fi
     done
-    [ -f "$packages/weavemesh/share/cni/weavemesh" ] ||
-        fail "${wheel##*/} has no CNI executable; install gcc and musl-tools, and build it again"
+    loader=$(echo "$packages"/weavemesh-*.data)/scripts/weavemesh-guard
+    [ -f "$packages/weavemesh/share/cni/weavemesh" ] && [ -f "$loader" ] ||
+        fail "${wheel##*/} lacks a static executable; install gcc and musl-tools, and build it again"
     chmod 755 "$packages"/weavemesh/share/cni/*
 }
 
@@ -65,6 +66,7 @@ make_environment() {
     printf '#!/opt/weavemesh/bin/python\nimport sys\n\nfrom weavemesh.cli.main import main\n\nsys.exit(main())\n' \
         >"$environment/bin/weavemesh"
     chmod 755 "$environment/bin/weavemesh"
+    install -m 755 "$loader" "$environment/bin"
     # Links would not do: dpkg does not replace a folder of an older package with a link.
     for minor in $(seq $oldest $newest); do
         mkdir -p "$environment/lib/python3.$minor/site-packages"
@@ -75,6 +77,7 @@ make_environment() {
 # Put the other files where Debian expects them.
 add_system_files() {
     install -D -m 644 -t "$root/usr/lib/systemd/system" "$packages"/weavemesh/share/*.service
+    install -D -m 644 -t "$root/usr/lib/systemd/system/nftables.service.d" "$packages/weavemesh/share/weavemesh-guard.conf"
     mkdir -p "$root/etc/weavemesh" # so that the secret can be copied there
     mkdir -p "$root/usr/bin" "$root/usr/share/man/man8" "$root/usr/share/doc/weavemesh"
     ln -s /opt/weavemesh/bin/weavemesh "$root/usr/bin/weavemesh"

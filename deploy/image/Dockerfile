@@ -33,12 +33,13 @@ COPY . .
 # The output of scripts/version.py. The build has no .git from which to read it.
 ARG WEAVEMESH_BUILD_VERSION
 WORKDIR /image/usr/local/lib/python3.11/dist-packages
-# No compiler is installed yet, so the wheel has only Python files. cross.sh installs one, and adds the CNI executable.
+# No compiler is installed yet, so the wheel has only Python files. cross.sh installs one, and builds the static executables.
 RUN pip wheel --no-index --find-links /wheels --no-deps -w /wheels /source \
     && pip install --root-user-action ignore --no-compile --no-index --find-links /wheels --only-binary :all: \
         $(cat /platforms) --platform "linux_$(uname -m)" --target . 'weavemesh[kubernetes]' \
     && mv bin /image/usr/local && rm -r share \
-    && sh /source/deploy/cni/cross.sh weavemesh/share/cni "$(cat /architecture)" \
+    && sh /source/deploy/cni/cross.sh /static "$(cat /architecture)" \
+    && cp -r /static/cni weavemesh/share && cp -r /static/bin /image/usr/local \
     && sed -i "s/$(uname -m)/$(cat /machine)/" weavemesh-*.dist-info/WHEEL
 
 # Delete unused files and symbols, then compile the Python files, because the container's root is read-only.

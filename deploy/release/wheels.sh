@@ -1,8 +1,8 @@
 #!/bin/sh
 # Builds the sdist, and from it a wheel for each processor: deploy/release/wheels.sh OUTPUT_DIR [amd64|arm64…]
 #
-# The wheels differ only in the CNI executable. It is static, so each wheel is for glibc and for musl. It also builds the
-# wheel of the plugin for kubectl.
+# The wheels differ only in the CNI executable and the boot guard's loader. Both are static, so each wheel is for glibc
+# and for musl. It also builds the wheel of the plugin for kubectl.
 set -eu
 [ $# -ge 1 ] || { echo "usage: $0 OUTPUT_DIR [amd64|arm64…]" >&2; exit 2; }
 output=$(readlink -m "$1")
@@ -23,7 +23,8 @@ share=$(find "$tree" -path "*/weavemesh/share")
 for architecture; do
     [ "$architecture" = amd64 ] && machine=x86_64 || machine=aarch64
     rm -rf "$share/cni"
-    cp -r "$work/$architecture" "$share/cni"
+    cp -r "$work/$architecture/cni" "$share/cni"
+    install -D -t "$(echo "$tree"/*.data)/scripts" "$work/$architecture/bin/weavemesh-guard"
     sed -i "/^Tag: py3-none-musl/d; s/^Tag: .*/Tag: py3-none-manylinux_2_17_$machine\nTag: py3-none-musllinux_1_1_$machine/" \
         "$tree"/*.dist-info/WHEEL
     build/tools/bin/python -m wheel pack --dest-dir "$work/built" "$tree" >/dev/null

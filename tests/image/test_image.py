@@ -95,6 +95,8 @@ def test_programs_run(image, run):
         assert "comment match options" in run(f"/usr/sbin/iptables-{variant}", "-m", "comment", "--help")
     assert "lo" in run("/usr/bin/tcpdump", "--list-interfaces")
     assert '"cniVersion"' in run(f"/{PACKAGES}/weavemesh/share/cni/weavemesh")
+    # Without the record of a boot, this verb does nothing.
+    run("/usr/local/bin/weavemesh-guard", "hold")
 
 
 def test_all_machine_code_is_for_its_processor_and_has_its_libraries(image):

@@ -173,11 +173,12 @@ def test_all_compiled_files_are_for_their_processor(unpacked, architecture):
         heads = {name: (place / name).read_bytes()[:20] for name in names(place)}
         compiled = {name: head[18] for name, head in heads.items() if head.startswith(b"\x7fELF")}
         assert any(name.endswith("share/cni/weavemesh") for name in compiled)
+        assert any(name.endswith(("bin/weavemesh-guard", "scripts/weavemesh-guard")) for name in compiled)
         assert set(compiled.values()) == {MACHINES[architecture][1]}
 
 
 @pytest.mark.parametrize("architecture", MACHINES)
-def test_cni_executable_runs(unpacked, architecture):
+def test_static_executables_run(unpacked, architecture):
     machine = MACHINES[architecture][0]
     emulator = [] if machine == os.uname().machine else [shutil.which(f"qemu-{machine}")]
     if None in emulator:
@@ -185,6 +186,8 @@ def test_cni_executable_runs(unpacked, architecture):
     (program,) = (unpacked / deb(architecture)).rglob("share/cni/weavemesh")
     printed = subprocess.check_output([*emulator, program], env={"CNI_COMMAND": "VERSION"}, input=b"{}")
     assert "1.1.0" in json.loads(printed)["supportedVersions"]
+    loader = unpacked / deb(architecture) / "opt/weavemesh/bin/weavemesh-guard"
+    assert subprocess.run([*emulator, loader], capture_output=True).stderr.startswith(b"usage: weavemesh-guard")
 
 
 @pytest.mark.parametrize("platform", ["manylinux_2_28_aarch64", "musllinux_1_2_aarch64", "musllinux_1_2_x86_64"])

@@ -16,6 +16,7 @@ from tests.toolkit.systemd import OPTIONS_FILE, shown, systemd_machine
 pytestmark = [pytest.mark.root, pytest.mark.timeout(600)]
 
 MEMBER = "10.40.0.9"
+SEND = f'-bash -c "echo >/dev/udp/{MEMBER}/{PORT}; echo >/dev/udp/{PRINTER}/{PORT}"'
 PREPARE = f"""
 cp -a %(disk)s/state /var/lib/weavemesh; cp -a %(disk)s/etc /etc/weavemesh
 nft '{COUNTING}'
@@ -25,16 +26,31 @@ After=network-pre.target
 Before=weavemesh.service
 [Service]
 Type=oneshot
+RemainAfterExit=yes
 ExecStart=ip link add eth0 up type veth peer name wire
 ExecStart=ip link set wire up
 ExecStart=ip address add 192.0.2.1/24 dev eth0
 ExecStart=ip route add default via 192.0.2.99
-ExecStart=-bash -c "echo >/dev/udp/{MEMBER}/{PORT}; echo >/dev/udp/{PRINTER}/{PORT}"
+ExecStart={SEND}
 END
 printf 'Wants=network.service\\nAfter=weavemesh.service\\n' >>$units/multi-user.target
 mkdir $units/multi-user.target.wants; ln -s $units/weavemesh.service $units/multi-user.target.wants/
 %(change)s
 """
+# This is Debian's service, which also sends two packets right after each of its flushes.
+NFTABLES = f"""
+echo 'flush ruleset; {COUNTING}' >/etc/nftables.conf
+cp /lib/systemd/system/nftables.service $units/; ln -s $units/nftables.service $units/multi-user.target.wants/
+printf '[Unit]\\nDefaultDependencies=no\\n' >$units/shutdown.target
+cat >$units/nftables.service.d/send.conf <<END
+[Service]
+ExecStart={SEND}
+ExecStop=nft -f /etc/nftables.conf
+ExecStop={SEND}
+END
+"""
+AFTER_NETWORK = r"sed -i 's/^Before=network-pre.target /After=network.service\nBefore=/' $units/nftables.service"
+BROKEN_PYTHON = 'mount --bind /dev/null "$(readlink -f $bin/python)"; sed -i /^Restart=/d $units/weavemesh.service'
 
 
 @pytest.fixture(scope="module")
@@ -73,6 +89,7 @@ def test_a_host_whose_agent_fails_is_guarded_and_admits_ssh_from_a_routed_networ
         host.weavemesh("up")
         assert "guard" not in f"{codes_of(host)} {notes_of(host)}" and not leaves(host, PRINTER)
         host.weavemesh("down")
+        host.run("systemctl", "restart", "weavemesh-guard")
         assert leaves(host, PRINTER) and leaves(host, MEMBER)
 
 
@@ -80,6 +97,41 @@ def test_the_boot_continues_without_the_guard_and_status_says_so(boot):
     with boot("echo damaged | tee /var/lib/weavemesh/guard*") as host:
         assert leaked(host) == 2 and not leaves(host, PRINTER)
         assert "boot-guard-failed" in codes_of(host)
+        follow_remedy(host, "boot-guard-failed")
+
+
+@pytest.mark.parametrize("order", ["", AFTER_NETWORK], ids=["firewall first", "network first"])
+def test_without_python_the_guard_holds_through_each_flush_and_the_shutdown(boot, order):
+    with boot(f"{NFTABLES}\n{order}\n{BROKEN_PYTHON}") as host:
+        assert shown(host, "ActiveState") == "failed"
+        for unit in ("network", "nftables", "weavemesh-guard"):
+            wait_until(lambda unit=unit: shown(host, "ActiveState", unit=unit) == "active", what=f"the start of {unit}")
+        assert leaked(host) == 0 and not leaves(host, MEMBER) and leaves(host, "203.0.113.9")
+        assert "unreachable" not in host.ip("route")
+
+        host.run("systemctl", "reload", "nftables")
+        assert not leaves(host, MEMBER)
+        host.run("systemctl", "start", "shutdown.target")
+        assert shown(host, "ActiveState", unit="nftables") == "inactive" and leaked(host) == 0
+
+
+@pytest.mark.parametrize(
+    "change",
+    [
+        pytest.param("ln -sf /dev/null $units/weavemesh-guard.service", id="masked", marks=pytest.mark.long),
+        pytest.param(
+            "sed -i '/^\\[Unit]/a ConditionPathExists=/run/weavemesh' $units/weavemesh-guard.service", id="skipped"
+        ),
+        pytest.param(
+            "sed -i '/^Type=/a ExecStart=nft delete table inet weavemesh-guard' $units/network.service",
+            id="flushed",
+            marks=pytest.mark.long,
+        ),
+    ],
+)
+def test_a_guard_that_did_not_protect_the_boot_is_a_problem_until_it_runs(boot, change):
+    with boot(change) as host:
+        assert leaked(host) == 2 and "boot-guard-failed" in codes_of(host)
         follow_remedy(host, "boot-guard-failed")
 
 

@@ -8,6 +8,7 @@ import pytest
 from tests.released import configured_host, state
 from tests.released.messages import differences
 from tests.released.record import FOLDER
+from tests.toolkit.lab import BIN
 from tests.toolkit.leaks import COUNTING, leaves
 
 pytestmark = [pytest.mark.root, pytest.mark.slow]
@@ -22,13 +23,18 @@ def test_a_host_continues_with_the_stored_options_of_a_release(lab, folder):
 
 
 @pytest.mark.parametrize("release", sorted(path.parents[2].name for path in FOLDER.glob("*/state/one/guard")))
-def test_the_stored_guard_of_a_release_protects_the_first_boot_after_an_upgrade(lab, release):
+@pytest.mark.parametrize("unit", ["old", "new"])
+def test_the_stored_guard_of_a_release_protects_the_first_boot_after_an_upgrade(lab, release, unit):
     one, _ = state.hosts(lab)
     one.ip("route", "add", "default", "via", "192.0.2.2")
     one.nft(COUNTING)
     state.restore(FOLDER / release / "state", one)
     protected = ("10.48.200.9", "198.51.100.9")
     assert all(leaves(one, address) for address in protected)
-    one.run(sys.executable, "-m", "weavemesh.mesh.guard.boot")
+    if unit == "old":
+        one.run(sys.executable, "-m", "weavemesh.mesh.guard.boot")
+    else:
+        one.run(sys.executable, "-m", "weavemesh.mesh.guard.upgrade")
+        one.run(str(BIN / "weavemesh-guard"), "load")
     assert not any(leaves(one, address) for address in protected)
     assert leaves(one, "203.0.113.9")

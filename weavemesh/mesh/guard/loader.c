@@ -299,7 +299,8 @@ static int load(void) {
     const char *fault = read_guard(&guard);
     int is_boot = !has_agent_run();
     /* A new host has no guard yet, and neither has one in the middle of an upgrade. */
-    if (fault && !(is_boot && exists(state_dir, "epoch"))) {
+    int is_needed = exists(state_dir, "epoch") && (is_boot || is_recorded("failed"));
+    if (fault && !is_needed) {
         record("on");
         return 0;
     }

@@ -5,6 +5,7 @@ from ipaddress import IPv4Address
 
 import pytest
 
+from tests.toolkit.lab import UNSAVED
 from tests.toolkit.waiting import until
 from tests.unit.weavemesh.directory_host import FAR, LIAR, OTHER, Host
 from weavemesh.base.types import HOST_IDENT
@@ -69,7 +70,7 @@ def test_rules_and_interfaces_follow_the_mirrors(machine, tmp_path, monkeypatch)
 
     async def add(mirrors):
         await mirrors.add(MIRROR)
-        assert machine.nft("list ruleset") == RULES
+        assert machine.nft("list ruleset").replace(UNSAVED, "") == RULES
         machine.ip("link", "delete", "wmm0a200046-in")
         machine.nft("flush ruleset")
         await until(lambda: machine.nft("list ruleset").count('dup to "wmm0a200046-in"') == 2)

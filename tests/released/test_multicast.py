@@ -1,10 +1,12 @@
 """An agent of a release without multicast can be in a mesh with groups, also after a downgrade."""
 
+from functools import partial
+
 import pytest
 
-from tests.toolkit.agent import codes_of, start_mesh, wait_until_connected, wait_until_well
-from tests.toolkit.lab import wait_until
-from tests.toolkit.multicast import Member, listed, send, wait_until_served
+from tests.toolkit.agent import codes_of, restart_from, start_mesh, wait_until_connected, wait_until_well
+from tests.toolkit.lab import PROJECT, wait_until
+from tests.toolkit.multicast import Member, every_datagram_once, listed, send, wait_until_served
 
 pytestmark = [pytest.mark.long, pytest.mark.root, pytest.mark.timeout(600)]
 
@@ -39,3 +41,23 @@ def test_a_downgraded_host_reads_all_names_and_leaves_its_groups_with_the_device
         del old.environment["PYTHONPATH"]
         old.weavemesh("up", "192.0.2.1")
         wait_until_served(sender, stays, downgraded)
+
+
+@pytest.mark.parametrize("old_source", ["0.5.0"], indirect=True)
+def test_a_downgrade_and_an_upgrade_lose_no_datagram(pair, old_source):
+    """The tables of that release have other sets and chains."""
+    one, other = pair
+    start_mesh(one, other)
+    sender, near, far = one.add_pod("sender"), one.add_pod("near"), other.add_pod("far")
+    with Member(near, "239.1.1.1") as here, Member(far, "239.1.1.1") as there:
+        wait_until_served(sender, here, there)
+        with every_datagram_once(sender, here, there):
+            for source, is_old in ((old_source, True), (PROJECT, False)):
+                for host in pair:
+                    restart_from(host, source)
+                    wait_until(partial(has_tables, host, is_old=is_old), what="the takeover")
+
+
+def has_tables(host, *, is_old):
+    shown = host.nft("list ruleset")
+    return all((text in shown) == is_old for text in ("set reporters", "chain vxlan", "ff dup to"))

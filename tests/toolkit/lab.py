@@ -36,6 +36,8 @@ BIN = Path(sys.executable).parent
 CNI_PLUGIN = PROJECT / "build" / "cni" / "weavemesh"
 CGROUPS = Path("/sys/fs/cgroup")
 CNI_CONFIG = {"cniVersion": "1.0.0", "name": "weavemesh", "type": "weavemesh"}
+UNSAVED = 'iifname != "/" # not saved:" '
+"""How `nft` lists the start of what a saved ruleset leaves out."""
 
 PRIVATE_FOLDERS = """
 set -e
@@ -235,7 +237,10 @@ class Machine(NetworkNamespace):
 
     def assert_nft_shows(self, ruleset: str) -> None:
         """Assert that the kernel holds these rules, and that `nft` can load what it lists."""
-        shown = self.nft("list ruleset")
+        saved = self.nft("list ruleset")
+        self.nft("flush ruleset")
+        self.nft(saved)
+        shown = saved.replace(UNSAVED, "")
         for text in (ruleset, shown):
             self.nft("flush ruleset")
             self.nft(text)

@@ -11,7 +11,7 @@ from typing import NamedTuple
 from msgspec.structs import replace
 
 from weavemesh.access.overlap import first_start
-from weavemesh.agent import startup
+from weavemesh.agent import saved_tables, startup
 from weavemesh.agent.lost_ring import LostRing, was_member
 from weavemesh.api.readiness import ReadinessLog
 from weavemesh.base.service import Service
@@ -86,6 +86,7 @@ async def assemble(config: AgentConfig, stack: AsyncExitStack) -> Assembly:
     host_addresses = await kernel.host_addresses()
     device_mtu = config.mtu or tunnel_mtu(await kernel.underlay_mtu())
     folder = stack.enter_context(StateDirectory.open(config.state_dir))
+    await saved_tables.remove_after_boot(config)
     identity = Identity.load_or_create(folder.path, nickname=config.nickname)
     saved_ring = folder.read(RING_FILE)
     founders = None

@@ -65,7 +65,8 @@ def table(restricted: Mapping[str, Collection[IPInterface]], *, known: Collectio
     is_restricted = nft.iifname_in("restricted")
     to_host = [(_ARP, nft.ACCEPT), (_NEIGHBOR_DISCOVERY, nft.ACCEPT), (is_restricted, _FROM_LINK_LOCAL, nft.DROP)]
     if known is not None:
-        to_host.append((nft.iifname(_DOCKER_PORTS), nft.no(nft.iifname_in("known")), nft.DROP))
+        # A saved ruleset would otherwise block all containers, and only an agent would end that.
+        to_host.append((nft.iifname(_DOCKER_PORTS), nft.no(nft.iifname_in("known")), nft.unsaved(nft.DROP)))
     chains = (
         nft.Chain("sources", (*sources, (_ARP, nft.ACCEPT), (_FROM_LINK_LOCAL, nft.ACCEPT), (nft.DROP,))),
         nft.Chain("prerouting", ((is_restricted, nft.goto("sources")),), "prerouting", nft.RAW),

@@ -38,11 +38,11 @@ def table(hosts: Collection[HostMembers], *, interface: str, prefix: IPv6Network
     `interface` is the name of the tunnel device, and `prefix` is the mesh's IPv6 prefix.
     """
     only = nft.iifname(interface), nft.match("ip ttl", device.TTL), nft.match("udp sport", device.SOURCE_PORTS)
-    arriving = (nft.match("udp dport", MULTICAST_PORT), nft.goto("vxlan"))
+    arriving = (nft.match("udp dport", MULTICAST_PORT), nft.goto("from-hosts"))
     by_host = {host.address: cache(_from_host, host.address, host.blocks, prefix) for host in hosts}
     chains = (
         nft.Chain("input", (arriving,), "input", nft.FILTER - 10),
-        nft.Chain("vxlan", ((*only, nft.vmap("ip saddr", "hosts")), (nft.DROP,))),
+        nft.Chain("from-hosts", ((*only, nft.vmap("ip saddr", "hosts")), (nft.DROP,))),
         nft.Chain(TOO_FAST, ((nft.is_in("ip saddr", TOO_FAST),), (nft.COUNTER, nft.DROP))),
         nft.Chain(FOREIGN_SOURCE, ((nft.COUNTER, nft.DROP),)),
         *by_host.values(),

@@ -247,7 +247,8 @@ class Forwarder:
 
 
 def _has_table() -> bool:
-    """Return whether the kernel has the nftables table that replicates multicast packets."""
+    """Return whether the kernel has an nftables table that validates or replicates multicast packets."""
     with suppress(ruleset.NftablesError):
-        return any(name.startswith(f"{nft.PREFIX}multicast") for name in ruleset.tables("netdev"))
+        is_copying = any(name.startswith(f"{nft.PREFIX}multicast") for name in ruleset.tables("netdev"))
+        return is_copying or admission.NAME in ruleset.tables()
     return False

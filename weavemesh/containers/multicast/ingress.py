@@ -20,7 +20,7 @@ from weavemesh.policy import model
 from weavemesh.policy.enforce import compiler
 from weavemesh.policy.enforce.compiled import CompiledPolicies
 from weavemesh.policy.enforce.members import PortMembers
-from weavemesh.policy.enforce.names import describe
+from weavemesh.policy.enforce.names import address_set, describe
 
 
 def log_denial(direction: model.Direction) -> nft.Rule:
@@ -106,6 +106,9 @@ class Ingress:
                 else:
                     number, comment = compiled.numbers[selected], describe(selected)
                     sets.append(nft.Set(name + family.suffix, (family.type,), number, family.prefix, comment))
+        # Only pods send to groups, so the sets of the nodes' addresses can stay empty.
+        for addresses in host.addresses:
+            maps += (nft.set_of(address_set(addresses, family.version), family.type, ()) for family in families)
         verdicts = {address: pod.verdicts["to-pods"][1] for address, pod in self._pods.items() if pod.chains}
         return IngressRules(verdicts, host.chains, tuple(maps), tuple(sets))
 

@@ -55,12 +55,13 @@ def table() -> nft.Table:
     MLD reports may have the unspecified source address.
     """
     kinds = nft.l4proto("igmp"), *(nft.match("icmpv6 type", kind) for kind in _MLD_REPORTS)
-    limited = nft.limit_by_iif("reporters", PER_SECOND_MAX, burst=BURST), nft.log(LOG_GROUP, "", packet_bytes=0xFFFF)
+    rates = nft.Map("rates", (nft.IFNAME,), None, timeout_s=60)
+    within = nft.limit_by_iifname(rates.name, PER_SECOND_MAX, burst=BURST)
     chains = (
         nft.Chain("prerouting", tuple((kind, nft.goto("report")) for kind in kinds), "prerouting", nft.RAW - 10),
-        nft.Chain("report", ((nft.iifname(f"{HOST_PREFIX}*"), *limited),)),
+        nft.Chain("report", ((nft.iifname(f"{HOST_PREFIX}*"), within, nft.log(LOG_GROUP, "", packet_bytes=0xFFFF)),)),
     )
-    return nft.Table(NAME, chains, (nft.Map("reporters", (nft.IFACE_INDEX,), None, timeout_s=60),))
+    return nft.Table(NAME, chains, (rates,))
 
 
 def changes(packet: bytes) -> list[tuple[Group, Change]]:

@@ -58,7 +58,8 @@ async def statement(queue: int) -> nft.Part:
     target = (Expression("target", {"NAME": "NFQUEUE", "REV": 3, "INFO": struct.pack("=HHH2x", queue, 1, 1)}),)
     with suppress(ruleset.NftablesError):
         return await _checked(native)
-    return await _checked(target)
+    # `nft` lists the target as the native statement, which this kernel could not load.
+    return await _checked(nft.unsaved(target))
 
 
 async def _checked(part: nft.Part) -> nft.Part:

@@ -90,7 +90,8 @@ def is_longer(size_bytes: int) -> Part:
 
 def has_ether_saddr_bits(bits: bytes) -> Part:
     """Match frames whose source MAC address has all of `bits` set: `ether saddr & BITS == BITS`."""
-    return _read(_FRAME, 6, 6), expr.masked(bits), expr.compare(bits)
+    # Some versions of `nft` list this mask in a form that they cannot load.
+    return nft.unsaved((_read(_FRAME, 6, 6), expr.masked(bits), expr.compare(bits)))
 
 
 def set_ether(*, daddr: bytes, saddr: bytes) -> Part:
@@ -186,9 +187,11 @@ def _read_datagram(version: int) -> Part:
     source, words = expr.REGISTER + 1, ADDRESS_TYPES[version].size // 4
     last = source + 2 * words
     of_ipv4 = _read(_PACKET, 4, 2, last), _read(_PACKET, 9, 1, last + 1)
-    return (
+    key = (
         expr.load("meta", Meta.NFT_META_MARK),
         _read_address("saddr", version, source),
         _read_address("daddr", version, source + words),
         *(of_ipv4 if version == 4 else (_read_fragment_header(4, 4, last),)),
     )
+    # `nft` has no type for the identification field, so it cannot load a rule that uses this key.
+    return nft.unsaved(key)

@@ -2,7 +2,8 @@
 
 A rule is a tuple of parts, in the same order as in nft(8). A part is one match or statement, and most functions in this
 module return a part. Each part consists of exactly the expressions that `nft` would generate, because `nft list` could
-not otherwise display the rule properly. This module does no I/O.
+not otherwise display the rule properly. `nft` must also load what it lists, on a host without our interfaces. So no
+name may be one of its keywords, and no set may hold interface indexes. This module does no I/O.
 """
 
 import sys
@@ -82,7 +83,6 @@ IPV4_ADDR: Final = DataType(7, 4)
 IPV6_ADDR: Final = DataType(8, 16)
 INET_PROTO: Final = DataType(12, 1)
 INET_SERVICE: Final = DataType(13, 2)
-IFACE_INDEX: Final = DataType(20, 4, sys.byteorder)
 IFNAME: Final = DataType(41, 16, sys.byteorder)
 MARK: Final = DataType(19, 4, sys.byteorder)
 VERDICT: Final = DataType(0xFFFFFF00, 16)
@@ -544,7 +544,9 @@ def _write(field: Field) -> Expression:
 def log(group: int, prefix: str, *, packet_bytes: int, at_once: bool = False) -> Part:
     """Log the first `packet_bytes` of the packet to an NFLOG group, in batches unless `at_once` is set."""
     threshold = {"QTHRESHOLD": (1).to_bytes(2)} if at_once else {}
-    return (Expression("log", {"GROUP": group.to_bytes(2), "PREFIX": prefix, "SNAPLEN": packet_bytes, **threshold}),)
+    # Newer versions of `nft` list an empty prefix, but refuse to load it.
+    named = {"PREFIX": prefix} if prefix else {}
+    return (Expression("log", {"GROUP": group.to_bytes(2), **named, "SNAPLEN": packet_bytes, **threshold}),)
 
 
 def comment(text: str) -> Part:
@@ -562,10 +564,10 @@ def limit_over(per_second: int, *, burst: int | None = None) -> Part:
     return (Expression("limit", {**limit(per_second, burst=burst)[0].attributes, "FLAGS": 1}),)
 
 
-def limit_by_iif(name: str, per_second: int, *, burst: int) -> Part:
-    """Match packets up to a separate rate limit for each input interface: `update @NAME { iif limit rate … }`."""
+def limit_by_iifname(name: str, per_second: int, *, burst: int) -> Part:
+    """Match packets up to a separate rate limit for each input interface: `update @NAME { iifname limit rate … }`."""
     update = {"SET_NAME": name, "OP": 1, "SREG_KEY": expr.REGISTER, "EXPR": limit(per_second, burst=burst)[0]}
-    return expr.load("meta", Meta.NFT_META_IIF), Expression("dynset", update)
+    return expr.load("meta", Meta.NFT_META_IIFNAME), Expression("dynset", update)
 
 
 def limit_by(field: Field, name: str, per_second: int, *, burst: int | None = None, is_over: bool = False) -> Part:
@@ -621,14 +623,24 @@ def _nat(version: int, *, kind: int) -> Expression:
     return Expression("nat", {"TYPE": kind, "FAMILY": family, "REG_ADDR_MIN": expr.REGISTER})
 
 
+def unsaved(part: Part) -> Part:
+    """Keep `part` and the rest of its rule out of a ruleset that is saved with `nft list ruleset`.
+
+    Operators load such a file at boot, and `nft` refuses all of it if one statement names a missing interface. nftables
+    cannot hide a rule from the listing. But `nft` prints interface names verbatim, so a match that every packet passes
+    can start a comment: `iifname != "/" # not saved:" dup to "wmcast"`.
+    """
+    return *no(iifname('/" # not saved:')), *part
+
+
 def dup(index: int) -> Part:
     """Send a copy of the packet out through the interface `index`. Valid only in the `netdev` family."""
-    return expr.constant(expr.number(index)), Expression("dup", {"SREG_DEV": expr.REGISTER})
+    return unsaved((expr.constant(expr.number(index)), Expression("dup", {"SREG_DEV": expr.REGISTER})))
 
 
 def fwd(index: int) -> Part:
     """Redirect the packet out through the interface `index`. Valid only in the `netdev` family."""
-    return expr.constant(expr.number(index)), Expression("fwd", {"SREG_DEV": expr.REGISTER})
+    return unsaved((expr.constant(expr.number(index)), Expression("fwd", {"SREG_DEV": expr.REGISTER})))
 
 
 def jump(chain: str) -> Part:

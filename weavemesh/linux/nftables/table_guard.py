@@ -72,6 +72,8 @@ class NftTableGuard:
         self.attempted = self._reconciler.passes
         """Fires after each attempt to write the table, when `problems` may have changed."""
         self._is_declared = asyncio.Event()
+        self._is_due = asyncio.Event()
+        """Wakes `_keep_absent`."""
         self._is_applied = asyncio.Event()
         """Set while the kernel has the table that was last passed to `declare`."""
         self._is_damaged = False
@@ -103,6 +105,7 @@ class NftTableGuard:
         if table != self._declared or not self._is_declared.is_set():
             self._declared = table
             self._is_declared.set()
+            self._is_due.set()
             self._is_applied.clear()
             self._reconciler.wake()
 
@@ -144,10 +147,28 @@ class NftTableGuard:
 
     async def run(self) -> None:
         """Apply the declared table and keep it intact until cancelled."""
+        # The first attempt to apply the table reports why nftables is unusable.
+        with suppress(NftablesError, OSError):
+            await self._keep_absent()
         await self._is_declared.wait()
         with ExitStack() as self._watch:
             self._is_watching = False
             await self._reconciler.run()
+
+    async def _keep_absent(self) -> None:
+        """Until a table is declared, remove those that a saved ruleset brings back. That of an earlier agent stays."""
+        if self._is_declared.is_set() or await self._present():
+            return
+        with ruleset.watch(self._name, self._is_due.set):
+            while not self._is_declared.is_set():
+                await self._is_due.wait()
+                self._is_due.clear()
+                if not self._is_declared.is_set():
+                    await self._apply(None)
+
+    async def _present(self) -> list[str]:
+        """Return the names under which the kernel has the table."""
+        return [name for name in await asyncio.to_thread(ruleset.tables, self._family) if name.startswith(self._name)]
 
     def _restore(self) -> None:
         if not self._is_damaged and self._is_applied.is_set():
@@ -222,9 +243,7 @@ class NftTableGuard:
                 await self._clear_marks()
                 self._marks_are_clear = False
             return table
-        present = [
-            name for name in await asyncio.to_thread(ruleset.tables, self._family) if name.startswith(self._name)
-        ]
+        present = await self._present()
         if table is None:
             if present:
                 await ruleset.remove(*present, family=self._family)

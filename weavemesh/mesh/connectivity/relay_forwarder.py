@@ -4,7 +4,7 @@ The kernel forwards the packets where possible, and the agent forwards the rest 
 """
 
 import asyncio
-from contextlib import ExitStack
+from contextlib import ExitStack, nullcontext, suppress
 from logging import WARNING
 from typing import Final
 
@@ -79,7 +79,8 @@ class RelayForwarder:
 
     async def _follow(self) -> None:
         with ExitStack() as stack:
-            if self._relay.enabled:
+            # A saved ruleset can bring the table back even if relaying is off.
+            with nullcontext() if self._relay.enabled else suppress(NftablesError):
                 stack.enter_context(ruleset.watch(TABLE, self._restore))
             while True:
                 await self._changed.wait()

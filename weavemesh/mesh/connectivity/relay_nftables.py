@@ -69,7 +69,7 @@ class KernelRelay:
         self._table: nft.Table | None = None
         """The nftables table as it was last applied, or None if it must be applied in full."""
         self._has_old_table = False
-        """True while the nftables table left by the previous run of the agent is still in place."""
+        """True while the kernel may have a table that the previous agent or another process has written."""
         self._is_damaged = False
         self._applying = asyncio.Lock()
 
@@ -99,8 +99,13 @@ class KernelRelay:
             ends = {(pair.first_name, pair.second_name): (pair.first, pair.second) for pair in pairs}
             ends |= {(pair.second_name, pair.first_name): (pair.second, pair.first) for pair in pairs}
             if self._is_damaged:
-                self._is_damaged, self._ends, self._table = False, {}, None
+                self._is_damaged, self._has_old_table, self._ends, self._table = False, True, {}, None
             if ends == self._ends and not self._has_old_table:
+                return
+            if not ends and self._table is None:
+                if TABLE in await asyncio.to_thread(ruleset.tables):
+                    await ruleset.remove(TABLE)
+                self._has_old_table = False
                 return
             marks = {direction: mark for direction, mark in self._marks.items() if direction in ends}
             used = set(marks.values())

@@ -203,6 +203,7 @@ class Mirrors:
         """Reconcile the interfaces and nftables rules, adding new ones before removing obsolete ones."""
         present = await asyncio.to_thread(devices.present)
         if not self._mirrors and not present:
+            self._guard.declare(None)
             return ()
         lack = features.problem_without(features.DUP, features.FWD, effect="packets cannot be mirrored")
         if lack and self._mirrors:

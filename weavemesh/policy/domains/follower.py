@@ -128,6 +128,8 @@ class Follower:
         if self._has_log and spec != self._declared:
             self._declared = spec
             self._guard.declare(spec.table())
+        elif not self._has_had_pods:
+            self._guard.declare(None)
         self._changed.notify()
 
     async def _read_log(self) -> None:

@@ -173,9 +173,13 @@ class Enforcer(Service):
 
     async def run(self) -> None:
         """Keep the kernel's rules up to date until cancelled. The rules stay in the kernel afterwards."""
+        # The guard runs even without policies, because a saved ruleset can bring back old ones.
+        await supervision.supervise(self._guard.run, self._enforce)
+
+    async def _enforce(self) -> None:
         await self._sources.changed.wait_until(lambda: self._is_active)
         # Open the NFLOG socket before applying any rules, so that it captures the first packet that they deny.
-        await supervision.supervise(self.denials.run, self._guard.run, self._follow)
+        await supervision.supervise(self.denials.run, self._follow)
 
     async def ready(self) -> None:
         # If a previous agent's rules are still in the kernel, do not wait for new ones. New rules need the labels from

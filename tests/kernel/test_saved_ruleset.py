@@ -1,0 +1,139 @@
+"""What `nft list ruleset` prints of our tables loads on a host without our interfaces, and does no harm there."""
+
+import asyncio
+import errno
+import socket
+import sys
+from functools import partial
+
+import pytest
+
+from tests.toolkit.current_nft import nft_of
+from tests.toolkit.sample_tables import INTERFACES, chains_and_sets, samples
+from tests.toolkit.waiting import until
+from weavemesh.agent.leftovers import KNOWN_TABLES
+from weavemesh.linux.nftables import messages, ruleset
+from weavemesh.linux.nftables import rules as nft
+from weavemesh.linux.nftables.table_guard import NftTableGuard
+from weavemesh.mesh.connectivity.relay_nftables import TABLE as RELAY
+from weavemesh.mesh.connectivity.relay_nftables import KernelRelay
+
+pytestmark = pytest.mark.root
+
+
+def add_interfaces(machine):
+    machine.run("ip", "-batch", "-", stdin="\n".join(f"link add {name} type bridge" for name in INTERFACES))
+
+
+def write(machine, tables, how=ruleset.apply):
+    async def main():
+        for table in tables:
+            await how(table)
+
+    machine.call_async(main)
+
+
+def fill_sets(tables):
+    """Add an element to each set that packets or DNS responses fill. Each field is the index of an interface."""
+    index = socket.if_nametoindex("wmcast").to_bytes(4, sys.byteorder)
+    for table in tables:
+        for named in (named for named in table.maps if named.timeout_s or named.is_live):
+            fields = (b"wmcast" if kind == nft.IFNAME else index for kind in named.key)
+            key = tuple(field.ljust(16, b"\0")[: kind.size] for field, kind in zip(fields, named.key, strict=True))
+            added = messages.change_keys(table.name, named.name, [messages.map_key(named, key)], [])
+            with ruleset.open_socket() as kernel:
+                ruleset.commit_on(kernel, list(added), table.family)
+
+
+@pytest.fixture
+def variants(machine):
+    add_interfaces(machine)
+    return machine.call_async(samples)
+
+
+def test_every_table_has_a_sample(variants):
+    assert {table.name.removeprefix(nft.PREFIX): table.family for table in variants[0]} == KNOWN_TABLES
+
+
+@pytest.mark.parametrize("suite", [None, *(pytest.param(name, marks=pytest.mark.long) for name in ("trixie", "sid"))])
+def test_a_saved_ruleset_loads(lab, machine, variants, suite):
+    program, booted = nft_of(suite) if suite else ["nft"], lab.machine("booted")
+    probe = 'table netdev wm { chain one { type filter hook ingress device "wm-missing" priority 0; }; }'
+    if booted.run("nft", "--check", probe, check=False).returncode:
+        # This kernel refuses every chain of a missing interface, which `status` reports.
+        add_interfaces(booted)
+    for tables in variants:
+        machine.nft("flush ruleset")
+        write(machine, tables)
+        for options in ([], ["-s"]):
+            machine.call(partial(fill_sets, tables))
+            saved = machine.run(*program, *options, "list ruleset").stdout
+            booted.run(*program, "flush ruleset")
+            booted.run(*program, "-f", "-", stdin=saved)
+            assert len(booted.run(*program, "list tables").stdout.splitlines()) == len(tables)
+
+
+@pytest.mark.long
+def test_tables_from_a_saved_ruleset_are_taken_over(machine, variants):
+    for tables in variants:
+        machine.nft("flush ruleset")
+        write(machine, tables)
+        wanted = chains_and_sets(machine)
+        machine.run("nft", "-f", "-", stdin="flush ruleset\n" + machine.nft("list ruleset"))
+        assert chains_and_sets(machine) != wanted
+        write(machine, tables, ruleset.take_over)
+        assert chains_and_sets(machine) == wanted
+
+
+@pytest.mark.parametrize(
+    ("own", "client"),
+    [("192.0.2.77", "10.33.0.9"), ("172.21.0.5", "172.21.0.9"), ("10.33.0.6", "10.33.0.9"), ("10.33.0.6", "192.0.2.9")],
+)
+def test_saved_tables_admit_ssh_to_a_host_with_a_new_address(lab, machine, variants, own, client):
+    outside = lab.machine("outside")
+    lab.wire(machine, f"eth1={own}/32", outside, f"eth0={client}/32")
+    machine.ip("route", "add", "default", "via", client, "dev", "eth1", "onlink")
+    outside.ip("route", "add", "default", "dev", "eth0")
+
+    def is_closed(port):
+        try:
+            return not outside.reaches(own, port, seconds=0.2)
+        except OSError as error:
+            return error.errno == errno.EHOSTUNREACH
+
+    assert outside.reaches(own, 22)
+    write(machine, variants[0])
+    assert is_closed(22), "the agent's own tables admit ssh only at the known addresses"
+    machine.run("nft", "-f", "-", stdin="flush ruleset\n" + machine.nft("list ruleset"))
+    assert outside.reaches(own, 22)
+    assert is_closed(80)
+
+
+def test_a_table_that_was_never_declared_is_removed_unless_an_earlier_agent_left_it(machine):
+    earlier, unused = (f"{nft.PREFIX}{name}" for name in ("earlier", "unused"))
+    machine.nft(f"table inet {earlier}")
+
+    async def main():
+        async with asyncio.TaskGroup() as group:
+            running = [group.create_task(NftTableGuard(name).run()) for name in (earlier, unused)]
+            await until(lambda: is_watched(machine))
+            machine.nft(f"add chain inet {earlier} one; table inet {unused}-a")
+            await until(lambda: ruleset.tables() == [earlier])
+            for task in running:
+                task.cancel()
+
+    machine.call_async(main)
+
+
+def is_watched(machine):
+    """Return whether a netfilter socket has joined the group for changes of nftables."""
+    sockets = (line.split() for line in machine.run("cat", "/proc/net/netlink").stdout.splitlines())
+    return any(protocol == "12" and groups == "00000040" for _, protocol, _, groups, *_ in sockets)
+
+
+def test_a_relay_without_pairs_removes_a_saved_table(machine, variants):
+    write(machine, [table for table in variants[0] if table.name == RELAY])
+    relay = KernelRelay()
+    relay.invalidate()
+    machine.call_async(lambda: relay.forward([]))
+    assert not machine.nft("list ruleset")

@@ -20,6 +20,7 @@ EXPECTED_ON_HOST = {
     # These run only if the host's kernel allows it.
     "needs a kernel without WireGuard",
     "needs a kernel with SCTP",
+    "needs a kernel with table ownership",
 }
 EXPECTED_IN_GUEST = {"needs a kernel without WireGuard"}
 

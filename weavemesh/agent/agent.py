@@ -26,6 +26,7 @@ from weavemesh.agent.lost_files import LostFiles
 from weavemesh.agent.next_start import NextStartCheck
 from weavemesh.agent.process import AgentProcess
 from weavemesh.agent.start_obstacles import StartObstacles
+from weavemesh.agent.table_ownership import TableOwnership
 from weavemesh.api.agent_process import SOCKET_NAME
 from weavemesh.api.server import ApiServer
 from weavemesh.base import logs, supervision
@@ -203,6 +204,7 @@ def build_services(mesh: Assembly, *, on_ready: Callable[[str], None]) -> tuple[
     services += [
         # Order matters: the guard and the filters precede the tunnels and forwarding, and existing pods must have
         # claimed their addresses before the mesh can give any addresses to other peers.
+        TableOwnership(),
         host.guard,
         mesh.transit,
         overlap,

@@ -69,6 +69,15 @@ NFTABLES_FAILED = Code(
     cause="`lsmod | grep nf` lists the loaded modules.",
     remedy="Use Linux 5.3 or later, with the nf_tables and nft_* modules. The agent retries every 2 s.",
 )
+RULESET_HAS_OUR_TABLES = Code(
+    name="ruleset-has-our-tables",
+    meaning="The ruleset that nftables.service loads has copies of the agent's tables. The kernel can refuse the whole "
+    "file because of them, which leaves the host without its firewall. Until they are gone, the agent gives up the "
+    "ownership of its tables, so `nft flush ruleset` suspends policies for a moment.",
+    cause="`nft list ruleset` also prints the tables whose names begin with `weavemesh-`.",
+    remedy="Delete the lines that the message names. The agent notices that within a second.",
+    severity="warning",
+)
 LEFTOVERS_STAY = Code(
     name="leftovers-stay",
     meaning="The agent cannot remove nftables tables or interfaces that a newer release may have left. After a "

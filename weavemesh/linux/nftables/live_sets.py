@@ -17,7 +17,7 @@ from weavemesh.linux.netlink import sockets
 from weavemesh.linux.nftables import messages as nft_messages
 from weavemesh.linux.nftables import ruleset
 from weavemesh.linux.nftables.rules import Table
-from weavemesh.linux.nftables.ruleset import NftablesError
+from weavemesh.linux.nftables.ruleset import NftablesError, dump_raw
 
 Keys = Mapping[str, Collection[bytes]]
 """Set keys in network byte order, by set name."""
@@ -29,8 +29,6 @@ Adding 100 elements takes 0.2 ms, unless the kernel is busy with another process
 """
 INLINE_BACKOFF_S: Final = 600.0
 """How long additions to nftables sets run in a worker thread after one has blocked the event loop for too long."""
-_HEADER_BYTES: Final = 4
-"""Size of struct nfgenmsg, which precedes the attributes."""
 _SET_NAME, _ELEMENTS, _KEY, _VALUE = 2, 3, 1, 1  # linux/netfilter/nf_tables.h
 
 
@@ -113,7 +111,7 @@ class LiveSets:
         The event loop is preferred, because a pod's DNS response is held until the elements are added. A worker thread
         would cost 25% more CPU time per DNS query, and add up to 2 ms of latency.
         """
-        is_free = not ruleset.committing and time.monotonic() >= self._backoff_until
+        is_free = not ruleset.writer.is_busy() and time.monotonic() >= self._backoff_until
         return is_free and self._present is not None and sum(map(len, added.values())) <= INLINE_KEYS_MAX
 
     def _add_inline(self, added: Keys) -> None:
@@ -137,8 +135,6 @@ class LiveSets:
             ruleset.commit_on(self._kernel, messages, "inet")
         except NftablesError:
             self._present = None
-            # Discard the socket, because further error messages may be queued on it.
-            self.close()
             raise
 
     def _list(self, name: str) -> list[bytes]:
@@ -146,13 +142,13 @@ class LiveSets:
         return [
             message
             for table in tables
-            for message in _dump(nft.nft_set_elem_list_msg, nft.NFT_MSG_GETSETELEM, {"TABLE": table, "SET": name})
+            for message in dump_raw(nft.nft_set_elem_list_msg, nft.NFT_MSG_GETSETELEM, {"TABLE": table, "SET": name})
         ]
 
     def _tables(self) -> Mapping[str, Collection[str]]:
         if self._present is None:
             self._present = {
-                table: set(map(_set_name, _dump(nft.nft_set_msg, nft.NFT_MSG_GETSET, {"TABLE": table})))
+                table: set(map(_set_name, dump_raw(nft.nft_set_msg, nft.NFT_MSG_GETSET, {"TABLE": table})))
                 for table in ruleset.tables()
                 if table.startswith(self._name)
             }
@@ -161,18 +157,6 @@ class LiveSets:
 
 def _live(table: Table | None) -> set[str]:
     return {live.name for live in table.maps if live.is_live} if table else set()
-
-
-def _dump(of: object, kind: int, attributes: Mapping[str, str]) -> list[bytes]:
-    """Run a dump and return the raw attributes of each message. pyroute2 takes seconds to decode 10,000 elements."""
-    messages: list[bytes] = []
-
-    def keep(content: memoryview) -> bool:
-        messages.append(bytes(content[_HEADER_BYTES:]))
-        return False
-
-    ruleset.dump(of, kind, attributes, wanted=keep)
-    return messages
 
 
 def _attribute(content: bytes, kind: int) -> bytes:

@@ -9,6 +9,7 @@ import errno
 import os
 import socket
 import struct
+import threading
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from typing import Any, Final
@@ -40,10 +41,26 @@ _TABLE_NAME: Final = 1
 _EVENT_BUFFER_BYTES = 1 << 23
 """Receive buffer size for change notifications, enough for another process to replace 100,000 set elements."""
 
-committing: Final[set[socket.socket]] = set()
-"""The sockets on which this process is currently committing a transaction. A new transaction would block until these
-transactions have finished.
-"""
+
+class Writer:
+    """What the threads of this process share to commit transactions."""
+
+    def __init__(self) -> None:
+        self.lock = threading.RLock()
+        """Held during a transaction, so that each thread reads only the errors of its own."""
+        self.owning_socket: socket.socket | None = None
+        """The socket that owns our tables, or None if they have no owner. `ownership` opens and closes it."""
+        self.is_kept: Callable[[str], bool] = lambda _name: False
+        """Selects, by their names, the tables that `owning_socket` owns."""
+
+    def is_busy(self) -> bool:
+        """Return whether a new transaction would have to wait for another thread."""
+        if is_free := self.lock.acquire(blocking=False):
+            self.lock.release()
+        return not is_free
+
+
+writer: Final = Writer()
 
 
 class NftablesError(UserError):
@@ -158,8 +175,7 @@ def check(*chains: nft_rules.Chain, family: Family = "inet") -> None:
     This call blocks.
     """
     table = Table(f"{nft_rules.PREFIX}dry-run", chains, family=family)
-    with open_socket() as kernel:
-        commit_on(kernel, list(additions(Table(table.name), table)), family, is_dry_run=True)
+    dry_run(list(additions(Table(table.name), table)), family)
 
 
 async def has_egress() -> bool:
@@ -206,6 +222,18 @@ def dump(
             return kernel.dump(netlink.request("list", message, NFNL_SUBSYS_NFTABLES << 8 | kind), wanted=wanted)
     except OSError as error:
         raise _error_for(of, error) from error
+
+
+def dump_raw(of: Any, kind: int, attributes: Mapping[str, str], *, family: Family = "inet") -> list[bytes]:
+    """Run a dump and return the raw attributes of each message. pyroute2 takes seconds to decode 10,000 elements."""
+    messages: list[bytes] = []
+
+    def keep(content: memoryview) -> bool:
+        messages.append(bytes(content[_HEADER_BYTES:]))
+        return False
+
+    dump(of, kind, attributes, family=nft_rules.FAMILIES[family], wanted=keep)
+    return messages
 
 
 async def counters(table: Table, name: str) -> dict[tuple[nft_rules.Value, ...], tuple[int, int]]:
@@ -302,30 +330,59 @@ def open_socket() -> socket.socket:
 
 
 def _commit(messages: Sequence[Message], family: Family) -> None:
+    # Closing any such socket waits until no packet uses what the transaction has deleted. So one is opened even if the
+    # owning socket sends.
     with open_socket() as kernel:
         commit_on(kernel, messages, family)
 
 
-def commit_on(kernel: socket.socket, messages: Sequence[Message], family: Family, *, is_dry_run: bool = False) -> None:
-    """Commit `messages` as one transaction on the socket `kernel`. Blocks.
+def commit_on(kernel: socket.socket, messages: Sequence[Message], family: Family) -> None:
+    """Commit `messages` as one transaction on the socket `kernel`, or on the owning socket if there is one. Blocks.
 
-    Raises NftablesError if the kernel rejects the transaction. The caller must then close the socket.
+    Raises NftablesError if the kernel rejects the transaction.
+    """
+    with writer.lock:
+        if writer.owning_socket is None:
+            send_batch(kernel, messages, family)
+        else:
+            send_batch(writer.owning_socket, list(nft_messages.with_ownership(messages, writer.is_kept)), family)
+
+
+def dry_run(messages: Sequence[Message], family: Family) -> None:
+    """Raise NftablesError if the kernel would reject `messages`. Blocks for an RCU grace period."""
+    with open_socket() as kernel, writer.lock:
+        send_batch(kernel, messages, family, is_dry_run=True)
+
+
+def send_batch(kernel: socket.socket, messages: Sequence[Message], family: Family, *, is_dry_run: bool = False) -> None:
+    """Send `messages` unchanged, as one transaction. The caller holds `writer.lock`.
+
+    Raises NftablesError if the kernel rejects the transaction. The socket remains usable.
     """
     content = nft_messages.transaction(messages, family, is_dry_run=is_dry_run)
     kernel.setsockopt(socket.SOL_SOCKET, _SO_SNDBUFFORCE, 2 * len(content))
-    committing.add(kernel)
-    try:
-        kernel.send(content)
-    finally:
-        committing.discard(kernel)
-    try:
-        reply = kernel.recv(_ERROR_MESSAGE.size, socket.MSG_DONTWAIT)
-    except BlockingIOError:
-        # The kernel responds before `send` returns, and only with errors, so no response means success.
-        return
-    _, _, _, number, _, code = _ERROR_MESSAGE.unpack_from(reply)
-    error = OSError(-code, os.strerror(-code))
-    raise _error_for(messages[number].of, error) from error
+    kernel.send(content)
+    # The kernel responds before `send` returns, and only with errors, so no response means success.
+    if errors := _drain_errors(kernel):
+        number, code = errors[0]
+        error = OSError(code, os.strerror(code))
+        raise _error_for(messages[number].of, error) from error
+
+
+def _drain_errors(kernel: socket.socket) -> list[tuple[int, int]]:
+    """Return the message number and errno of all queued errors. One that stayed would fail the next transaction."""
+    errors, overflow = [], []
+    while True:
+        try:
+            _, _, _, number, _, code = _ERROR_MESSAGE.unpack(kernel.recv(_ERROR_MESSAGE.size, socket.MSG_DONTWAIT))
+            errors.append((number, -code))
+        except BlockingIOError:
+            return errors or overflow
+        except OSError as error:
+            # The kernel reports a full receive buffer before the errors that did fit into it.
+            if error.errno != errno.ENOBUFS:
+                raise
+            overflow = [(0, errno.ENOBUFS)]
 
 
 def _error_for(of: Any, error: OSError) -> NftablesError:

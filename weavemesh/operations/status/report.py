@@ -420,6 +420,10 @@ class StatusReport(msgspec.Struct, frozen=True, kw_only=True):
     """This host's open invitations and its last 100 closed ones, oldest first."""
     lines: tuple[tuple[str, str], ...] = ()
     """The label and text of further status lines, such as notes and missing kernel features."""
+    nftables: str | None = None
+    """`owned` if the kernel keeps other processes from changing the agent's filter tables, or `repaired` if the agent
+    restores them afterwards. None for agents up to 0.5.0, which repair them.
+    """
     connecting_s: float = 0.0
     """How long some peers have been connecting, or 0 once all are connected."""
 

@@ -162,6 +162,7 @@ class StatusService(Service):
             report,
             routes=fields.get("routes", ()),
             invitations=fields.get("invitations", ()),
+            nftables=fields.get("nftables"),
             connecting_s=self._connecting.duration_s(report, inputs.now),
         )
 

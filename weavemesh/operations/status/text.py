@@ -126,6 +126,10 @@ def _overview(report: StatusReport) -> Iterator[Line]:
     yield from report.lines
     yield None
     yield "Service", Styled("agent", "strong")
+    if report.nftables == "owned":
+        yield "Tables", "owned; the kernel keeps them when another process flushes the nftables ruleset"
+    else:
+        yield "Tables", "repaired; the agent restores them after another process flushes the nftables ruleset"
     yield "PID", str(agent.pid)
     yield "Uptime", duration(agent.uptime_s)
     yield "Memory", size(agent.memory_bytes)

@@ -7,12 +7,14 @@ import pytest
 
 from tests.toolkit.lab import wait_until
 from tests.toolkit.slow_agent import agent_pid, paused
+from tests.toolkit.small_kernel import without_table_ownership
 
 pytestmark = [pytest.mark.root, pytest.mark.timeout(300)]
 
 
 def test_a_flow_from_outside_is_cut_off_although_conntrack_saw_its_reply_first(lab):
     host, outside = lab.lan("one", "outside")
+    without_table_ownership(host)
     host.weavemesh("up", "--init")
     web, (address, _) = host.add_container("web")
     outside.ip("route", "add", address, "via", "192.0.2.1")

@@ -97,7 +97,10 @@ def test_no_rule_is_named_while_the_kernel_rejects_the_table(hosts):
     wait_for(three, "which cannot apply its policies", is_known=False)
     wait_for(two, "ingress is unknown: this host cannot apply its policies")
     # Repeated failures leave tables behind, until all names are taken.
-    two.run("nft", "; ".join(f"add table inet weavemesh-policy-{letter}" for letter in ascii_lowercase[:-1]))
+    for letter in ascii_lowercase[:-1]:
+        # The agent may own a table of this name already.
+        two.run("nft", f"add table inet weavemesh-policy-{letter}", check=False)
+    assert two.nft("list tables").count("weavemesh-policy-") >= len(ascii_lowercase) - 1
     two.write_file("/run/wm-release", "")
     owner.wait()
     wait_for(three, DENIED)

@@ -21,7 +21,7 @@ table inet admin {
   chain forward { type filter hook forward priority filter; policy accept; ip daddr 203.0.113.9 drop; }
 }
 """
-OWN_TABLE = re.compile(r"^table \S+ weavemesh\S* \{\n.*?^\}\n", re.MULTILINE | re.DOTALL)
+OWN_TABLE = re.compile(r"^table \S+ weavemesh\S* \{[^\n]*\n.*?^\}\n", re.MULTILINE | re.DOTALL)
 KUBERNETES_RULE = re.compile(r"KUBE-|CNI-|^#|^COMMIT|^\*")
 
 

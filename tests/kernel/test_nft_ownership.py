@@ -4,11 +4,14 @@ import asyncio
 import re
 import socket
 import threading
+from functools import partial
 from ipaddress import IPv4Address
 
 import pytest
+from tests.toolkit.sample_tables import INTERFACES, chains_and_sets, samples
 
 from tests.toolkit.small_kernel import needs_table_ownership
+from weavemesh.agent import table_ownership
 from weavemesh.linux.nftables import ownership, ruleset
 from weavemesh.linux.nftables import rules as nft
 from weavemesh.linux.nftables.ruleset import NftablesError
@@ -64,6 +67,21 @@ def test_the_content_stays_and_only_the_owned_table_survives_a_flush(machine):
         assert ("flags owner" in machine.nft("list ruleset")) == (change is claim)
     machine.nft("flush ruleset")
     assert machine.nft("list tables") == f"table inet {NAME}\n"
+
+
+def test_each_table_that_the_agent_owns_can_be_copied(machine, caplog):
+    """The kernel does not accept everything that it dumps."""
+    for name in INTERFACES:
+        machine.ip("link", "add", name, "type", "bridge")
+    for tables in machine.call_async(samples):
+        for table in tables:
+            if table_ownership.is_kept(table.name):
+                machine.call_async(partial(ruleset.apply, table))
+        before = chains_and_sets(machine)
+        for change in (ownership.claim, ownership.release):
+            machine.call(partial(change, table_ownership.is_kept))
+            assert chains_and_sets(machine) == before
+    assert not caplog.records and not re.search("^\tflags", machine.nft("list ruleset"), re.MULTILINE)
 
 
 def test_no_packet_is_lost_or_let_through(machine):

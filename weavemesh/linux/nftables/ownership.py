@@ -11,17 +11,17 @@ All functions block.
 """
 
 import socket
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from contextlib import suppress
 from logging import WARNING
-from typing import Any, Final
+from typing import Final
 
 from msgspec import Struct
 from pyroute2.netlink.nfnetlink import nftsocket as nft
 
 from weavemesh.base.logs import Event, log
-from weavemesh.linux.netlink.sockets import pack_attribute, raw_attributes
-from weavemesh.linux.nftables import ruleset
+from weavemesh.linux.netlink.sockets import raw_attributes
+from weavemesh.linux.nftables import ruleset, snapshot
 from weavemesh.linux.nftables.messages import OWNED, PERSIST, Message, delete_table, flush_table, new_table
 from weavemesh.linux.nftables.rules import FAMILIES, PREFIX, Family
 from weavemesh.linux.nftables.ruleset import NftablesError, writer
@@ -29,16 +29,7 @@ from weavemesh.linux.nftables.ruleset import NftablesError, writer
 INTERIM: Final = "-interim"
 """The suffix of an interim copy's name. If a crash leaves one behind, the next agent removes it as an unknown table."""
 
-# These are attribute types from linux/netfilter/nf_tables.h. A dump also has handles and statistics, which are dropped.
-_TABLE, _NAME, _TABLE_FLAGS, _OWNER, _SET_ID = 1, 2, 2, 7, 10
-_OF_CHAIN: Final = {3, 4, 5, 7, 12}
-"""Name, hook, policy, type and user data."""
-_OF_SET: Final = {2, 3, 4, 5, 6, 7, 8, 9, 11, 12, 13, 17, 18}
-"""Name, flags, key and data types, policy, size, timeouts, user data and expressions."""
-_OF_ELEMENTS: Final = {2, 3}
-"""Set and elements."""
-_OF_RULE: Final = {2, 4, 7}
-"""Chain, expressions and user data."""
+_NAME, _FLAGS, _OWNER = 1, 2, 7  # linux/netfilter/nf_tables.h
 
 
 class _Table(Struct, frozen=True):
@@ -101,7 +92,8 @@ def _tables(is_kept: Callable[[str], bool]) -> list[_Table]:
         for message in ruleset.dump_raw(nft.nft_table_msg, nft.NFT_MSG_GETTABLE, {}, family=family):
             attributes = dict(raw_attributes(message))
             owner = int.from_bytes(attributes[_OWNER]) if _OWNER in attributes else None
-            tables.append(_Table(family, _text(attributes[_TABLE]), int.from_bytes(attributes[_TABLE_FLAGS]), owner))
+            name = attributes[_NAME].rstrip(b"\0").decode(errors="replace")
+            tables.append(_Table(family, name, int.from_bytes(attributes[_FLAGS]), owner))
     return [table for table in tables if is_kept(table.name)]
 
 
@@ -114,12 +106,10 @@ def _recreate(kernel: socket.socket, tables: list[_Table], *, wanted: Callable[[
         if not table.name.endswith(INTERIM) and table.name + INTERIM not in names:
             # Another process may have removed the table.
             with suppress(NftablesError):
-                contents[table] = list(_content(table))
+                contents[table] = list(snapshot.take(table.name, table.family))
 
     def create(table: _Table, name: str) -> list[Message]:
-        prefix = pack_attribute(_TABLE, name.encode() + b"\0")
-        content = (Message(message.of, message.kind, prefix + message.content) for message in contents[table])
-        return [*delete_table(name), new_table(name, flags), *content]
+        return [*delete_table(name), new_table(name, flags), *snapshot.into(name, contents[table])]
 
     # Rules are flushed before their table is deleted, so that no packet meets sets that are being emptied.
     steps: tuple[Callable[[_Table], list[Message]], ...] = (
@@ -143,30 +133,3 @@ def _recreate(kernel: socket.socket, tables: list[_Table], *, wanted: Callable[[
 def _wait_for_packets_in_flight() -> None:
     """Wait for an RCU grace period, as the kernel does when it rolls back a transaction."""
     ruleset.dry_run([new_table(f"{PREFIX}dry-run")], "inet")
-
-
-def _content(table: _Table) -> Iterator[Message]:
-    """Yield the messages that create the table's present content, including its counters, but without a table name."""
-
-    def dump(of: Any, kind: int, **selector: str) -> list[dict[int, bytes]]:
-        messages = ruleset.dump_raw(of, kind, {"TABLE": table.name, **selector}, family=table.family)
-        # The kernel dumps the chains of all tables.
-        decoded = (dict(raw_attributes(message)) for message in messages)
-        return [attributes for attributes in decoded if _text(attributes[_TABLE]) == table.name]
-
-    def pack(attributes: dict[int, bytes], kinds: set[int]) -> bytes:
-        return b"".join(pack_attribute(kind, value) for kind, value in attributes.items() if kind in kinds)
-
-    for chain in dump(nft.nft_chain_msg, nft.NFT_MSG_GETCHAIN):
-        yield Message(nft.nft_chain_msg, nft.NFT_MSG_NEWCHAIN, pack(chain, _OF_CHAIN))
-    for number, nft_set in enumerate(dump(nft.nft_set_msg, nft.NFT_MSG_GETSET)):
-        content = pack(nft_set, _OF_SET) + pack_attribute(_SET_ID, number.to_bytes(4))
-        yield Message(nft.nft_set_msg, nft.NFT_MSG_NEWSET, content)
-        for elements in dump(nft.nft_set_elem_list_msg, nft.NFT_MSG_GETSETELEM, SET=_text(nft_set[_NAME])):
-            yield Message(nft.nft_set_elem_list_msg, nft.NFT_MSG_NEWSETELEM, pack(elements, _OF_ELEMENTS))
-    for rule in dump(nft.nft_rule_msg, nft.NFT_MSG_GETRULE):
-        yield Message(nft.nft_rule_msg, nft.NFT_MSG_NEWRULE, pack(rule, _OF_RULE))
-
-
-def _text(attribute: bytes) -> str:
-    return attribute.rstrip(b"\0").decode(errors="replace")

@@ -371,7 +371,8 @@ def send_batch(kernel: socket.socket, messages: Sequence[Message], family: Famil
 
 def _drain_errors(kernel: socket.socket) -> list[tuple[int, int]]:
     """Return the message number and errno of all queued errors. One that stayed would fail the next transaction."""
-    errors, overflow = [], []
+    errors: list[tuple[int, int]] = []
+    overflow: list[tuple[int, int]] = []
     while True:
         try:
             _, _, _, number, _, code = _ERROR_MESSAGE.unpack(kernel.recv(_ERROR_MESSAGE.size, socket.MSG_DONTWAIT))

@@ -8,8 +8,8 @@ from functools import partial
 from ipaddress import IPv4Address
 
 import pytest
-from tests.toolkit.sample_tables import INTERFACES, chains_and_sets, samples
 
+from tests.toolkit.sample_tables import INTERFACES, chains_and_sets, samples
 from tests.toolkit.small_kernel import needs_table_ownership
 from weavemesh.agent import table_ownership
 from weavemesh.linux.nftables import ownership, ruleset

@@ -49,7 +49,16 @@ install_with_pip() {
     $PREFIX/bin/python -m pip install --quiet --disable-pip-version-check --constraint "$work/pins" .
     mkdir -p /usr/local/bin
     ln -sf $PREFIX/bin/weavemesh /usr/local/bin/
-    if [ -d /run/systemd/system ]; then systemctl try-restart weavemesh 2>/dev/null || true; fi
+    if [ -e /etc/systemd/system/weavemesh.service ]; then
+        # The second module stores the guard for the next boot, because a stopped agent does not.
+        for module in agent.guard_units mesh.guard.upgrade; do
+            $PREFIX/bin/python -P -m weavemesh.$module || say "the next boot may be unguarded; run \`weavemesh up --enable\`" >&2
+        done
+    fi
+    if [ -d /run/systemd/system ]; then
+        systemctl daemon-reload
+        systemctl try-restart weavemesh 2>/dev/null || true
+    fi
 }
 
 [ "$(uname -s)" = Linux ] || fail "weavemesh runs only on Linux"

@@ -250,6 +250,22 @@ link_for_sudo() {
         say "sudo does not search /usr/local/bin, and $link cannot be written; run \`sudo /usr/local/bin/weavemesh\`" >&2
 }
 
+install_guard() {
+    if [ -e $PREFIX/bin/weavemesh-guard ]; then
+        # The second module stores the guard for the next boot, because a stopped agent does not.
+        for module in agent.guard_units mesh.guard.upgrade; do
+            $PREFIX/bin/python -P -m weavemesh.$module || say "the next boot may be unguarded; run \`weavemesh up --enable\`" >&2
+        done
+        return
+    fi
+    # Release 0.5.0 has one unit and no loader. Earlier ones have no guard.
+    units=/etc/systemd/system
+    rm -f $units/weavemesh-guard-shutdown.service $units/nftables.service.d/weavemesh-guard.conf
+    for guard in "$PREFIX"/lib/python3*/site-packages/weavemesh/share/weavemesh-guard.service; do
+        if [ -e "$guard" ]; then cp "$guard" $units; else rm -f "$units/${guard##*/}" "$units"/*.wants/weavemesh-guard.service; fi
+    done
+}
+
 install_wheel() {
     fetch 'weavemesh-[^/]*\.tar\.gz'
     tar -xzOf "$file" "${file%.tar.gz}/constraints.txt" >hashes
@@ -297,10 +313,7 @@ install_wheel() {
         else
             say "keeping $unit, which you have changed"
         fi
-        # Releases before 0.5.0 have no guard.
-        for guard in "$PREFIX"/lib/python3*/site-packages/weavemesh/share/weavemesh-guard.service; do
-            if [ -e "$guard" ]; then cp "$guard" /etc/systemd/system/; else rm -f "/etc/systemd/system/${guard##*/}"; fi
-        done
+        install_guard
     fi
     if [ -d /run/systemd/system ]; then
         systemctl daemon-reload

@@ -138,7 +138,7 @@ def test_help_for_a_passing_problem_advises_nothing_drastic():
 WORK_IN_THE_POD = {"manifest", "kubernetes", "completion", "stdio", "attach", "detach", "dns-args", "expose", "hide"}
 NEVER_ON_NODES = re.compile(
     r"weavemesh/(cli/|containers/(docker|compose)/|config/(weavenet|options|folders|codes)|linux/systemd|kube/manifest"
-    r"|agent/(boot|background|systemd_service|cleanup)|access/invitations/|mesh/guard/"
+    r"|agent/(boot|guard_units|background|systemd_service|cleanup)|access/invitations/|mesh/guard/"
     r"|config/(emptied_file|resolution)|credentials/admin_key|base/node_remedies)"
 )
 OPTIONS = "|".join(name.replace("_", "-") for name in FLAGS)

@@ -98,13 +98,16 @@ def test_wheel_needs_no_compiler(hosts):
 
 
 @each_release
-def test_sdist_without_a_compiler_says_how_to_get_the_cni_plugin(hosts):
+def test_sdist_without_a_compiler_says_how_to_get_the_static_executables(hosts):
     hosts.install(commands(INSTALL, "With pip") + commands(INSTALL, "sdist") + TOOLS)
     assert_hosts_connect(hosts)
     remedy = re.search(r"`(apt-get install .+?)`", hosts.host2("weavemesh cni install", status=1))
     assert remedy is not None
     hosts.host2(f"{remedy[1]} -y --no-install-recommends", online=True)
     assert_cni_plugin_works(hosts)
+    assert remedy[1] in hosts.host2("weavemesh up --enable")
+    hosts.host2(commands(INSTALL, "sdist").replace("install", "install --force-reinstall"), online=True)
+    assert_service_runs(hosts)
 
 
 @each_release
@@ -181,7 +184,7 @@ def test_docker_and_podman_of_the_release_work_also_after_uninstalling(hosts, re
 def test_python_of_conda_forge(hosts, version):
     add_micromamba(hosts)
     python = re.sub(r"python=[\d.]+", f"python={version}", commands(INSTALL, "Another Python"))
-    hosts.install(f"{python}{commands(INSTALL, 'sdist')}apt-get update\n{TOOLS} wireguard-go")
+    hosts.install(f"{python}apt-get update\n{TOOLS} wireguard-go gcc libc6-dev\n{commands(INSTALL, 'sdist')}")
     for host in hosts:
         assert json.loads(host("weavemesh version --json"))["python"].startswith(f"{version}.")
         if version == "3.13":
@@ -252,5 +255,6 @@ def assert_service_runs(hosts):
     host = hosts.host2
     pid = json.loads(host("weavemesh status --json || :"))["agent"]["pid"]
     assert host("systemctl show --value -p MainPID weavemesh") == f"{pid}\n"
+    host("systemctl is-active weavemesh-guard")
     host("ip netns add late; weavemesh attach late; ip netns exec late ping -c1 -w60 10.32.0.2")
     wait_until(lambda: "all is well" in host("weavemesh status || :"), what="a good status")

@@ -55,6 +55,12 @@ def test_install_upgrade_remove_and_purge(guest, package):
     confined = guest.run("grep", "-E", "^(Seccomp|NoNewPrivs):", f"/proc/{before}/status").stdout
     assert confined.split() == ["NoNewPrivs:", "1", "Seccomp:", "2"]
 
+    guest.run("systemctl", "is-active", "weavemesh-guard-shutdown")
+    # This enables the guard's unit too, with a link that the package does not own.
+    guest.run("weavemesh", "up", "--enable", timeout_s=INSTALL_S)
+    assert guest.run("find", "/etc/systemd/system", "-type", "f", "-name", "weavemesh*").stdout == ""
+    before = main_pid(guest)
+
     address = guest.run(POD, "add", "pod1").stdout.strip()
     ping = guest.start("ping", "-n", "-i0.05", "-c200", address)
     guest.run("dpkg", "-i", "/run/weavemesh.deb", timeout_s=INSTALL_S)
@@ -65,6 +71,8 @@ def test_install_upgrade_remove_and_purge(guest, package):
     guest.run("dpkg", "--remove", "weavemesh")
     assert guest.run("ip", "link", "show", "wm0", check=False).returncode != 0
     assert guest.run("ip", "route", "show", "table", "all", "proto", "87").stdout == ""
+    assert guest.run("find", "/etc/systemd", "/usr/lib/systemd", "/opt", "-name", "weavemesh-guard*").stdout == ""
+    assert guest.run("systemctl", "list-units", "--no-legend", "weavemesh*").stdout == ""
     guest.run("test", "-f", "/var/lib/weavemesh/identity.key")
     guest.run("dpkg", "--purge", "weavemesh")
     left = "ls -d /var/lib/weavemesh /etc/weavemesh /opt/weavemesh /usr/bin/weavemesh /run/weavemesh/*.sock"

@@ -5,12 +5,10 @@ import re
 import sys
 from contextlib import suppress
 from pathlib import Path
-from typing import Final
 
-import weavemesh
+from weavemesh.agent import guard_units, unit_files
 from weavemesh.agent.systemd_service import UNIT
 from weavemesh.base.errors import UserError
-from weavemesh.base.private_file import write_private
 from weavemesh.base.state_directory import DEFAULT_STATE_DIR
 from weavemesh.config import options_file
 from weavemesh.config.agent_config import AgentConfig
@@ -19,11 +17,6 @@ from weavemesh.config.sandbox import STANDARD, Sandbox
 from weavemesh.credentials.cluster_secret import ENVIRONMENT
 from weavemesh.linux import systemd
 from weavemesh.mesh.guard import boot_check as guard
-
-_PACKAGE: Final = Path(weavemesh.__file__).resolve().parent
-_TEMPLATES: Final = (_PACKAGE / "share", _PACKAGE.parent / "deploy" / "systemd")
-"""Directories of the unit file templates: the first in an installed wheel, the second in a source checkout."""
-_BIN: Final = "/opt/weavemesh/bin"
 
 
 def sandbox() -> Sandbox:
@@ -43,35 +36,37 @@ def check(config: AgentConfig) -> None:
         remedy = "leave out --enable, and set up the service with `systemctl edit weavemesh`"
         raise UserError("--enable works only with the default state and run directories", remedy=remedy)
     if systemd.Unit.named(UNIT) is None:
-        for path in (sys.executable, os.path.realpath(sys.executable), str(_PACKAGE)):
+        for path in (sys.executable, os.path.realpath(sys.executable), str(unit_files.PACKAGE)):
             if STANDARD.hides(Path(path)) or not re.fullmatch(r"[\w/.+@-]+", path):
                 raise UserError(f"the service cannot use {path}", remedy="install weavemesh in /opt/weavemesh")
 
 
-def enable(options: Options) -> None:
-    """Write the options to the options file, install the systemd units if they are missing, and enable them.
+def enable(options: Options) -> list[str]:
+    """Write the options to the options file, install and enable the systemd units, and return notes for the user.
 
-    Raises UserError if a file cannot be written, or if the unit is masked or cannot be enabled.
+    Raises UserError if a file of the service cannot be written, or if its unit is masked or cannot be enabled.
     """
     options_file.update(options)
-    _install(UNIT)
-    systemd.enable(UNIT)
-    # An operator may have masked the guard's unit. `status` has a note while that unit is not in use.
-    with suppress(UserError):
-        _install(guard.UNIT)
-        systemd.enable(guard.UNIT)
-
-
-def _install(unit: str) -> None:
-    if systemd.Unit.named(unit) is not None:
-        return
-    text = next(path / unit for path in _TEMPLATES if (path / unit).exists()).read_text()
-    if Path(sys.executable).parent != Path(_BIN):
-        text = text.replace(f"{_BIN}/python", sys.executable)
-        text = text.replace(f"{_BIN}/weavemesh", f"{sys.executable} -P -m weavemesh")
-    path = Path("/etc/systemd/system", unit)
+    if systemd.Unit.named(UNIT) is None:
+        _install_service()
+    # The agent works without the boot guard, and `status` reports that it has not run.
     try:
-        write_private(path, text.encode(), overwrite=False)
+        notes = guard_units.install()
+    except UserError as error:
+        notes = [f"warning: the boot guard was not installed: {error}"]
+    systemd.enable(UNIT)
+    # An operator may have masked the guard's unit.
+    with suppress(UserError):
+        systemd.enable(guard.UNIT)
+    return notes
+
+
+def _install_service() -> None:
+    text = unit_files.template(UNIT)
+    if Path(sys.executable).parent != Path(unit_files.BIN):
+        text = text.replace(f"{unit_files.BIN}/weavemesh", f"{sys.executable} -P -m weavemesh")
+    path = unit_files.DIRECTORY / UNIT
+    try:
+        unit_files.write(path, text, overwrite=False)
     except FileExistsError:
-        raise UserError(f"{path} is masked or invalid", remedy=f"see `systemctl status {unit}`") from None
-    path.chmod(0o644)
+        raise UserError(f"{path} is masked or invalid", remedy=f"see `systemctl status {UNIT}`") from None

@@ -92,7 +92,8 @@ def set_up(steps: Steps, start: PlannedStart, *, service: Service | None, is_run
         targets = tuple(dict.fromkeys((*(well_formed(sources.file).targets or ()), *(written.targets or ()))))
         # Move the options that were saved by `up --invitation` from the state directory to the service's options file.
         invited = start.resolved.options_from(Source.INVITATION)
-        boot.enable(merge(replace(written, targets=targets or None), invited))
+        for note in boot.enable(merge(replace(written, targets=targets or None), invited)):
+            print_note(note)
         save_invited(state_dir, Options())
     return written
 

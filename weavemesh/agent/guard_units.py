@@ -1,0 +1,100 @@
+"""Installs and updates the boot guard's systemd files where no package provides them.
+
+`weavemesh up --enable` calls this, and the installation scripts run it as a module. Each file ends with a checksum, by
+which a later release tells whether the operator has changed it.
+"""
+
+import hashlib
+import re
+import sys
+import sysconfig
+from pathlib import Path
+from typing import Final
+
+from weavemesh.agent import unit_files
+from weavemesh.base.errors import UserError
+from weavemesh.base.private_file import make_directory
+from weavemesh.mesh.guard.boot_check import UNIT
+
+_FILES: Final = ("weavemesh-guard-shutdown.service", "nftables.service.d/weavemesh-guard.conf", UNIT)
+"""Paths below a directory of units. The main unit comes last, because it wants the first."""
+_LOADER: Final = "weavemesh-guard"
+_LOADERS: Final = (unit_files.PACKAGE.parent / "build" / _LOADER, Path(sysconfig.get_path("scripts"), _LOADER))
+"""Possible locations of the loader: in a source checkout after `make setup`, and beside the installed commands."""
+_OTHER_DIRECTORIES: Final = tuple(Path(root, "systemd/system") for root in ("/run", "/usr/local/lib", "/usr/lib"))
+"""Directories whose files one of ours would override, such as the Debian package's units or a temporary mask."""
+_CHECKSUM_LABEL: Final = "# weavemesh updates this file unless you change it. Checksum: "
+_CHECKSUM_OF_0_5_0: Final = "d4200b25cfa8e7ab"
+"""Release 0.5.0 wrote its unit without a checksum. This is that of its template."""
+
+
+def install() -> list[str]:
+    """Write the files that are missing or outdated, and return a note for each that the operator has changed.
+
+    systemd must reload its units afterwards. Raises UserError if the loader is missing or a file cannot be written.
+    """
+    if any(_is_masked(directory / UNIT) for directory in (unit_files.DIRECTORY, *_OTHER_DIRECTORIES)):
+        return []
+    notes = []
+    for name in _FILES:
+        path = unit_files.DIRECTORY / name
+        if _is_masked(path):
+            continue
+        if _is_changed(path):
+            notes.append(f"keeping {path}, which you have changed; to update it, delete it and repeat `up --enable`")
+        elif any((directory / name).exists() for directory in _OTHER_DIRECTORIES):
+            unit_files.remove(path)
+        else:
+            _write(path)
+    return notes
+
+
+def _write(path: Path) -> None:
+    text = unit_files.template(path.name).replace(f"{unit_files.BIN}/{_LOADER}", str(_loader()))
+    make_directory(path.parent, mode=0o755)
+    unit_files.write(path, f"{text}{_CHECKSUM_LABEL}{_checksum(text)}\n", overwrite=True)
+
+
+def _loader() -> Path:
+    for path in _LOADERS:
+        if path.is_file():
+            return path
+    raise UserError(
+        f"{_LOADERS[-1]} is missing, as after an installation without a C compiler",
+        remedy="install a release's wheel, or run `apt-get install gcc libc6-dev` (on Fedora: `dnf install gcc "
+        "glibc-static`) and install weavemesh again with pip's --force-reinstall; then run `weavemesh up --enable`",
+    )
+
+
+def _is_masked(path: Path) -> bool:
+    """systemd takes both a link to /dev/null and an empty file for a mask."""
+    return path.exists() and path.stat().st_size == 0
+
+
+def _is_changed(path: Path) -> bool:
+    """Return whether the file exists, and is not as a release of weavemesh wrote it."""
+    if path.is_symlink():
+        return True
+    if not path.exists():
+        return False
+    text, _, checksum = path.read_text(errors="replace").partition(_CHECKSUM_LABEL)
+    if checksum:
+        return checksum != f"{_checksum(text)}\n"
+    # The installation script of 0.5.0 copies the template of any release.
+    if text == unit_files.template(path.name):
+        return False
+    # Release 0.5.0 put the path of its own Python into the template.
+    text = re.sub(r"(?m)^(Exec\w+=)\S+", rf"\1{unit_files.BIN}/python", text)
+    return _checksum(text) != _CHECKSUM_OF_0_5_0
+
+
+def _checksum(text: str) -> str:
+    return hashlib.sha256(text.encode()).hexdigest()[:16]
+
+
+if __name__ == "__main__":
+    try:
+        for note in install():
+            sys.stderr.write(f"weavemesh: {note}\n")
+    except UserError as error:
+        sys.exit(f"weavemesh: {error}")

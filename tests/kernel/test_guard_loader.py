@@ -209,3 +209,14 @@ def test_nothing_happens_while_the_service_is_disabled_or_after_down(member):
     for verb in ("load", "hold", "restore", "shutdown"):
         member.loader(verb)
         assert MEMBER in member.leaking()
+
+
+@pytest.mark.parametrize("verbs", [("load", "hold"), ("hold", "load")], ids=" before ".join)
+def test_a_ruleset_with_an_owned_guard_loads_at_boot(member, verbs):
+    """The kernel would refuse to add the saved flag to our table, and with it the operator's whole file."""
+    for verb in verbs:
+        member.loader(verb)
+    assert member.leaking() == {LOCAL, OUTSIDE}
+    member.machine.nft("table inet operator { }; table inet weavemesh-guard { flags owner; }")
+    member.loader("restore")
+    assert member.leaking() == {LOCAL, OUTSIDE} and not member.routes() and member.record is Word.LOADED

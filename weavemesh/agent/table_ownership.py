@@ -93,7 +93,7 @@ class TableOwnership(Service):
 def _problem(path: str, lines: Lines) -> Problem:
     ranges = ", ".join(str(first) if first == last else f"{first}-{last}" for first, last in lines)
     return codes.RULESET_HAS_OUR_TABLES(
-        f"{path} has copies of weavemesh's tables, so nftables.service may refuse it, and a reload suspends policies",
+        f"{path} has copies of weavemesh's tables, so nftables.service may fail to load it, or suspend policies",
         remedy=f"delete its lines {ranges} before you reload or restart that service",
         subject=path,
     )

@@ -2,7 +2,8 @@
 
 The content begins with the line `guard 1 EPOCH SIZE SIZE SIZE`, and three parts of those sizes follow:
 
-1. The transaction that replaces the nftables table. Its second message creates the table if that is missing.
+1. The transaction that replaces the nftables table. Its second message creates the table if that is missing, and its
+   third deletes it.
 2. The routes that stand in for the table while nftables.service starts.
 3. The routes that stand in for it during a shutdown.
 """

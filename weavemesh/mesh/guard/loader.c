@@ -16,6 +16,7 @@
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
+#include <sys/file.h>
 #include <sys/socket.h>
 #include <sys/stat.h>
 #include <unistd.h>
@@ -251,6 +252,18 @@ static int install_table(struct bytes table, int has_agent_run) {
                     strerror(error));
 }
 
+/* Sends only the first three messages of the transaction, which delete the table, and the one that ends it. */
+static void delete_table(struct bytes table) {
+    struct nlmsghdr header;
+    struct bytes rest = table, end = {0};
+    for (int i = 0; i < 3; i++) next_message(&rest, &header);
+    char *fourth = rest.start;
+    for (struct bytes message; (message = next_message(&rest, &header)).start;) end = message;
+    if (!end.start) return;
+    memmove(fourth, end.start, end.size);
+    send_to_kernel(NETLINK_NETFILTER, (struct bytes){table.start, fourth + end.size - table.start});
+}
+
 /* Returns the exit status. A route may exist already, and IPv6 may be disabled. */
 static int add_routes(struct bytes routes) {
     struct nlmsghdr header;
@@ -293,6 +306,23 @@ static int is_in_use(struct guard *guard) {
     return exists(run_dir, RECORD_FILE) && !is_recorded("off") && !read_guard(guard);
 }
 
+/* A saved ruleset can have our table with the flag `owner`. If the table exists without that flag, the kernel refuses
+ * the operator's whole file. So at boot, only the routes protect the host from `hold` until `restore`.
+ */
+static int hold(void) {
+    struct guard guard;
+    int is_boot = !has_agent_run();
+    if (!is_in_use(&guard)) {
+        /* `load` may still come, and learns from this file that nftables.service is starting. */
+        if (is_boot && !read_guard(&guard)) write_to_run_dir(HELD_FILE, (struct bytes){"", 0}, O_APPEND);
+        return 0;
+    }
+    /* The agent may change the stored guard before `restore` runs, so the routes are noted. */
+    int status = write_to_run_dir(HELD_FILE, guard.held_routes, O_APPEND) ? add_routes(guard.held_routes) : 1;
+    if (is_boot && !status) delete_table(guard.table);
+    return status;
+}
+
 static int load(void) {
     if (is_recorded("off")) return 0;
     struct guard guard;
@@ -306,17 +336,11 @@ static int load(void) {
     }
     /* nftables.service may flush the table at any moment, and `restore` then needs the record. */
     record(is_boot ? "loaded" : "on");
+    if (!fault && is_boot && exists(run_dir, HELD_FILE)) return hold();
     int status = fault ? complain("%s/%s %s; the agent replaces it when it starts", state_dir, BOOT_FILE, fault)
                        : install_table(guard.table, !is_boot);
     if (status) record("failed");
     return status;
-}
-
-static int hold(void) {
-    struct guard guard;
-    if (!is_in_use(&guard)) return 0;
-    /* The agent may change the stored guard before `restore` runs, so the routes are noted. */
-    return write_to_run_dir(HELD_FILE, guard.held_routes, O_APPEND) ? add_routes(guard.held_routes) : 1;
 }
 
 static int restore(void) {
@@ -335,6 +359,8 @@ static int shut_down(void) {
 int main(int count, char **arguments) {
     const char *verb = count == 2 ? arguments[1] : "";
     find_directories();
+    /* `load` has no order against the other verbs, so this lock lets only one run at a time. */
+    flock(open(state_dir, O_RDONLY | O_DIRECTORY), LOCK_EX);
     if (strcmp(verb, "load") == 0) return load();
     if (strcmp(verb, "hold") == 0) return hold();
     if (strcmp(verb, "restore") == 0) return restore();

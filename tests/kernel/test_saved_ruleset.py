@@ -9,9 +9,11 @@ from functools import partial
 import pytest
 
 from tests.toolkit.current_nft import nft_of
-from tests.toolkit.sample_tables import INTERFACES, chains_and_sets, samples
+from tests.toolkit.sample_tables import INTERFACES, MESH, chains_and_sets, samples
 from tests.toolkit.waiting import until
 from weavemesh.agent.leftovers import KNOWN_TABLES
+from weavemesh.linux.firewalls import checks
+from weavemesh.linux.firewalls.needed_packets import Traffic
 from weavemesh.linux.nftables import messages, ruleset
 from weavemesh.linux.nftables import rules as nft
 from weavemesh.linux.nftables.table_guard import NftTableGuard
@@ -19,6 +21,9 @@ from weavemesh.mesh.connectivity.relay_nftables import TABLE as RELAY
 from weavemesh.mesh.connectivity.relay_nftables import KernelRelay
 
 pytestmark = pytest.mark.root
+
+SUITES = [None, *(pytest.param(name, marks=pytest.mark.long) for name in ("trixie", "sid"))]
+"""The releases of Debian whose `nft` is tried. None is this machine's."""
 
 
 def add_interfaces(machine):
@@ -55,7 +60,7 @@ def test_every_table_has_a_sample(variants):
     assert {table.name.removeprefix(nft.PREFIX): table.family for table in variants[0]} == KNOWN_TABLES
 
 
-@pytest.mark.parametrize("suite", [None, *(pytest.param(name, marks=pytest.mark.long) for name in ("trixie", "sid"))])
+@pytest.mark.parametrize("suite", SUITES)
 def test_a_saved_ruleset_loads(lab, machine, variants, suite):
     program, booted = nft_of(suite) if suite else ["nft"], lab.machine("booted")
     probe = 'table netdev wm { chain one { type filter hook ingress device "wm-missing" priority 0; }; }'
@@ -71,6 +76,25 @@ def test_a_saved_ruleset_loads(lab, machine, variants, suite):
             booted.run(*program, "flush ruleset")
             booted.run(*program, "-f", "-", stdin=saved)
             assert len(booted.run(*program, "list tables").stdout.splitlines()) == len(tables)
+
+
+@pytest.mark.parametrize("suite", SUITES)
+def test_our_rules_in_iptables_are_recognised_after_a_boot(lab, machine, suite):
+    program, booted = nft_of(suite) if suite else ["nft"], lab.machine("booted")
+    traffic = Traffic(interface="wm0", mesh=MESH)
+
+    def rules_of(host):
+        return [host.run(iptables, "-S").stdout for iptables in ("iptables-nft", "ip6tables-nft")]
+
+    for iptables in ("iptables-nft", "ip6tables-nft"):
+        machine.run(f"{iptables}-restore", stdin="*filter\n:FORWARD DROP\n:OUTPUT DROP\n-A INPUT -j DROP\nCOMMIT\n")
+    operators = rules_of(machine)
+    assert not machine.call(partial(checks.find, traffic)).problems
+    booted.run(*program, "-f", "-", stdin=machine.run(*program, "list ruleset").stdout)
+    assert not booted.call(partial(checks.find, traffic)).problems
+    assert rules_of(booted) == rules_of(machine) != operators
+    booted.call(lambda: list(checks.remove(["wm0"])))
+    assert rules_of(booted) == operators
 
 
 @pytest.mark.long

@@ -21,6 +21,7 @@ from msgspec import Struct
 from pyroute2.netlink.nfnetlink import NFNL_SUBSYS_NFTABLES
 from pyroute2.netlink.nfnetlink import nftsocket as nft
 
+from weavemesh.linux.firewalls import rule_comments
 from weavemesh.linux.firewalls.needed_packets import Packet
 from weavemesh.linux.netlink.sockets import KernelError, NetlinkSocket, pack_attribute, raw_attributes, request
 
@@ -68,7 +69,9 @@ class Rule(Struct, frozen=True):
     userdata: bytes
     """The rule's user data, which contains its comment."""
     is_iptables: bool
-    """True if the rule has an xtables match or target, which only iptables generates."""
+    """True if the rule has an xtables match or target, which only iptables generates, or if it is one of ours that
+    `rule_comments` has converted.
+    """
 
     def compared_values(self) -> set[bytes]:
         """Return the constants that the rule compares against."""
@@ -93,7 +96,9 @@ class Table:
             message["nfgen_family"] = self._family
             message["attrs"] = [("NFTA_RULE_TABLE", self._name), *([("NFTA_RULE_CHAIN", chain)] if chain else [])]
             replies = self._kernel.dump_raw(request("list", message, NFNL_SUBSYS_NFTABLES << 8 | nft.NFT_MSG_GETRULE))
-            self._rules[chain] = [_rule(_nested(reply.content[_HEADER_BYTES:])) for reply in replies]
+            self._rules[chain] = [
+                _rule(_nested(reply.content[_HEADER_BYTES:]), family=self._family) for reply in replies
+            ]
         return self._rules[chain]
 
     def has_final_drop(self, chain: str) -> bool:
@@ -307,7 +312,7 @@ def _compare(test: _Expression, value: bytes) -> bool:
     ]
 
 
-def _rule(attributes: Mapping[int, bytes]) -> Rule:
+def _rule(attributes: Mapping[int, bytes], *, family: int) -> Rule:
     expressions = list(_expressions(attributes.get(4, b"")))
     conditions: list[_Expression] = []
     verdict = None
@@ -320,8 +325,11 @@ def _rule(attributes: Mapping[int, bytes]) -> Rule:
             verdict = _Verdict(_DROP)
         elif name not in _WITHOUT_EFFECT:
             conditions.append(expression)
-    is_iptables = any(expression.name in ("match", "target") for expression in expressions)
-    return Rule(tuple(conditions), verdict, attributes.get(7, b""), is_iptables)
+    names, userdata = {expression.name for expression in expressions}, attributes.get(7, b"")
+    # iptables gives each rule a counter, which the rules in our remedies for `nft` lack.
+    is_converted = userdata == rule_comments.USERDATA and "counter" in names and _text(attributes[1]) == "filter"
+    is_converted &= family != nft.NFPROTO_INET
+    return Rule(tuple(conditions), verdict, userdata, is_converted or not names.isdisjoint(("match", "target")))
 
 
 def _expressions(content: bytes) -> Iterator[_Expression]:

@@ -18,7 +18,7 @@ from weavemesh.base.problem import Problem
 from weavemesh.base.types import IPNetwork
 from weavemesh.linux import codes
 from weavemesh.linux.failures import problem_of
-from weavemesh.linux.firewalls import firewalld, iptables
+from weavemesh.linux.firewalls import firewalld, iptables, rule_comments
 from weavemesh.linux.firewalls.accept_rules import Table
 from weavemesh.linux.firewalls.iptables import COMMENT, Variant, Version
 from weavemesh.linux.firewalls.needed_packets import CLIENT_PORT, Need, Packet, Traffic, prefixes
@@ -233,6 +233,10 @@ def _update_iptables(
         else:
             yield as_problem(error)
         return
+    if variant == "nft":
+        # The rules work either way, and another process's change triggers the next check.
+        with suppress(ruleset.NftablesError):
+            rule_comments.convert(version)
     # No accept rules are inserted before a jump from FORWARD to a chain that drops packets, because they would bypass
     # that chain's rules for specific pods. Report a problem if pod traffic is still dropped.
     for chain in chains:
@@ -307,7 +311,8 @@ def _unmet(chain: _Chain, table: Table, needs: Sequence[Need]) -> list[Need]:
         return []
     # A rule with weavemesh's comment shows that the administrator has added or adapted the rules that our remedy
     # suggests. Any remaining restriction on pods is then deliberate.
-    if chain.hook == "forward" and any(COMMENT.encode() in rule.userdata for rule in table.rules(chain.name)):
+    by_hand = (rule for rule in table.rules(chain.name) if not rule.is_iptables)
+    if chain.hook == "forward" and any(COMMENT.encode() in rule.userdata for rule in by_hand):
         return []
     return [
         need

@@ -6,7 +6,9 @@ import re
 import pytest
 
 from tests.toolkit.agent import codes_of, kill_agent, log_lines, share_secret, wait_for_code, wait_until_well
-from tests.toolkit.lab import wait_until
+from tests.toolkit.current_nft import nft_of
+from tests.toolkit.lab import BIN, wait_until
+from tests.toolkit.leaks import COUNTING, leaves, no_leak
 from tests.toolkit.policy_stream import PolicyStream
 from tests.toolkit.small_kernel import HAS_TABLE_OWNERSHIP, needs_table_ownership, without_table_ownership
 
@@ -107,3 +109,39 @@ def test_an_older_kernel_keeps_the_tables_after_a_crash_and_the_agent_repairs_th
     with stream.checked():
         kill_agent(host)
         assert loads_at_boot(host)
+
+
+@pytest.mark.long
+@needs_table_ownership
+def test_the_boot_guards_table_is_taken_over_without_a_gap(host):
+    host.nft(COUNTING)
+    host.weavemesh("up")
+    # This rule wins against the agent's routes, so only the guard's table stops the packets.
+    host.ip("route", "add", "default", "via", "192.0.2.99", "table", "100")
+    host.ip("rule", "add", "to", "10.40.0.9", "table", "100")
+    host.weavemesh("stop")
+    host.nft("delete table inet weavemesh-guard")
+    assert leaves(host, "10.40.0.9")
+    host.run(str(BIN / "weavemesh-guard"), "load")
+    with no_leak(host, [host], "10.40.0.9"):
+        host.weavemesh("up")
+    assert "guard" in owned(host)
+
+
+@pytest.mark.long
+@needs_table_ownership
+def test_a_current_nft_loads_what_it_saved_and_the_agent_takes_over(host):
+    nft = nft_of("trixie")
+    host.weavemesh("up")
+    stream = PolicyStream(host)
+    assert json.loads(host.run(*nft, "--json", "list ruleset").stdout)
+    while_running = host.run(*nft, "list ruleset").stdout
+    kill_agent(host)
+    for saved in (host.run(*nft, "list ruleset").stdout, while_running):
+        assert "persist" in saved
+        host.run(*nft, "--file", "-", stdin=f"flush ruleset\n{saved}")
+        with stream.checked():
+            host.weavemesh("up")
+            host.run(*nft, "--file", FILE)
+            host.weavemesh("stop")
+        assert "persist" not in host.run(*nft, "list ruleset").stdout

@@ -1,13 +1,15 @@
 """An operator saves the ruleset while the agent runs, and the host loads that file at its next boot."""
 
+import re
+
 import pytest
 
-from tests.toolkit.agent import file_of, wait_until_well
+from tests.toolkit.agent import file_of, wait_for_code, wait_for_only
 from tests.toolkit.lab import wait_until
 from tests.toolkit.multicast import Member, wait_until_served
-from tests.toolkit.sample_tables import chains_and_sets
+from tests.toolkit.sample_tables import chains_and_sets, refuses_missing_devices
 
-pytestmark = [pytest.mark.root, pytest.mark.timeout(600)]
+pytestmark = [pytest.mark.long, pytest.mark.root, pytest.mark.timeout(600)]
 
 FIREWALL = "table inet operator { chain input { type filter hook input priority 0; tcp dport 8080 drop; }; }"
 POLICY = """
@@ -19,6 +21,7 @@ policies:
     for: app=db
     in: [{from: app=web}]
 """
+FILE = "/etc/nftables.conf"
 STATE = ("etc/weavemesh", "var/lib/weavemesh")
 
 
@@ -37,6 +40,7 @@ def our_tables(host):
 
 def test_a_saved_ruleset_closes_the_operators_port_after_a_boot_and_leaves_nothing_stale(lab, pair):
     first, _ = pair
+    is_refused = refuses_missing_devices(first)
     first.nft(FIREWALL)
     first.weavemesh("up")
     first.apply_policy(POLICY)
@@ -45,7 +49,12 @@ def test_a_saved_ruleset_closes_the_operators_port_after_a_boot_and_leaves_nothi
     with Member(db, "239.1.1.1") as member:
         wait_until_served(web, member, size=4000)
         saved = first.nft("list ruleset")
+        assert ("cannot load a saved ruleset" in first.weavemesh("status").stdout) == is_refused
     assert all(f"weavemesh-{name}" in saved for name in ("policy", "domains", "mirror", "multicast-copies"))
+    first.write_file(FILE, saved)
+    assert ("boot without your firewall" in wait_for_code(first, "ruleset-has-our-tables")["sentence"]) == is_refused
+    if is_refused:
+        saved = re.sub(r"^table netdev .*?^\}", "", saved, flags=re.DOTALL | re.MULTILINE)
 
     # From here on, all those features are off.
     first.weavemesh("mirror", "web", "--stop")
@@ -63,7 +72,7 @@ def test_a_saved_ruleset_closes_the_operators_port_after_a_boot_and_leaves_nothi
     wait_until(lambda: our_tables(host) == our_tables(plain), what="the same tables as without the file")
     assert neighbour.reaches("192.0.2.1", 8081) and not neighbour.reaches("192.0.2.1", 8080, seconds=0.5)
 
-    host.write_file("/etc/nftables.conf", f"flush ruleset\n{saved}")
-    wait_until(lambda: not host.run("nft", "-f", "/etc/nftables.conf", check=False).returncode, what="the reload")
+    host.write_file(FILE, f"flush ruleset\n{saved}")
+    wait_until(lambda: not host.run("nft", "-f", FILE, check=False).returncode, what="the reload")
     wait_until(lambda: our_tables(host) == our_tables(plain), what="the same tables after the reload")
-    wait_until_well(plain)
+    wait_for_only("ruleset-has-our-tables", host)

@@ -9,7 +9,7 @@ from functools import partial
 import pytest
 
 from tests.toolkit.current_nft import nft_of
-from tests.toolkit.sample_tables import INTERFACES, MESH, chains_and_sets, samples
+from tests.toolkit.sample_tables import INTERFACES, MESH, chains_and_sets, refuses_missing_devices, samples
 from tests.toolkit.waiting import until
 from weavemesh.agent.leftovers import KNOWN_TABLES
 from weavemesh.linux.firewalls import checks
@@ -63,9 +63,8 @@ def test_every_table_has_a_sample(variants):
 @pytest.mark.parametrize("suite", SUITES)
 def test_a_saved_ruleset_loads(lab, machine, variants, suite):
     program, booted = nft_of(suite) if suite else ["nft"], lab.machine("booted")
-    probe = 'table netdev wm { chain one { type filter hook ingress device "wm-missing" priority 0; }; }'
-    if booted.run("nft", "--check", probe, check=False).returncode:
-        # This kernel refuses every chain of a missing interface, which `status` reports.
+    if refuses_missing_devices(booted):
+        # `status` warns of that.
         add_interfaces(booted)
     for tables in variants:
         machine.nft("flush ruleset")

@@ -241,6 +241,12 @@ def _policies(*, is_enforced):
     yield from plan.Planner(interface="wm0", is_enforced=is_enforced).tables(facts)
 
 
+def refuses_missing_devices(machine):
+    """Return whether the kernel refuses a `netdev` chain whose interface does not exist."""
+    table = 'table netdev wm { chain one { type filter hook ingress device "wm-missing" priority 0; }; }'
+    return bool(machine.run("nft", "--check", table, check=False).returncode)
+
+
 def chains_and_sets(machine):
     """Return the text of each chain and set, by table and name. Their order in the listing does not matter."""
     tables = re.findall(

@@ -13,7 +13,7 @@ from typing import Final
 from weavemesh.base.problem import Problem
 from weavemesh.base.service import Service
 from weavemesh.linux import codes
-from weavemesh.linux.nftables import ownership, ruleset
+from weavemesh.linux.nftables import kernel_features, ownership, ruleset
 from weavemesh.linux.nftables.rules import PREFIX
 from weavemesh.linux.nftables.ruleset import NftablesError
 from weavemesh.linux.nftables.saved_ruleset import Lines, SavedRuleset
@@ -48,13 +48,15 @@ class TableOwnership(Service):
         """None until the tables have been claimed or released."""
         self._attempted = asyncio.Event()
         self._is_closed = False
+        self._unloadable: list[str] = []
+        """The tables in the kernel with which a saved ruleset would not load at boot."""
 
     async def open(self) -> None:
         self._is_supported = await asyncio.to_thread(ownership.is_supported)
 
     async def run(self) -> None:
         try:
-            while self._is_supported:
+            while True:
                 with suppress(NftablesError):
                     await asyncio.to_thread(self._update)
                 self._attempted.set()
@@ -74,26 +76,50 @@ class TableOwnership(Service):
     def _update(self) -> None:
         our_lines = self._saved.our_lines()
         may_own = not our_lines
-        if may_own != self._is_owner:
+        if self._is_supported and may_own != self._is_owner:
             with ruleset.writer.lock:
                 # The thread of a cancelled task runs on, and must not claim what `close` has released.
                 if may_own and not self._is_closed:
                     ownership.claim(is_kept)
                 else:
                     ownership.release(is_kept)
-        self._is_owner, self._our_lines = may_own, our_lines
+        self._is_owner, self._our_lines = self._is_supported and may_own, our_lines
 
     async def status(self) -> Mapping[str, object]:
         return {"nftables": "owned" if self._is_owner else "repaired"}
 
     async def problems(self) -> Iterable[Problem]:
-        return [_problem(path, lines) for path, lines in self._our_lines.items()]
+        with suppress(NftablesError):
+            self._unloadable = await asyncio.to_thread(_unloadable_tables)
+        return await asyncio.to_thread(self._problems)
+
+    def _problems(self) -> list[Problem]:
+        problems = []
+        for path, lines in self._our_lines.items():
+            fails_at_boot = self._saved.has_netdev_tables(path) and not kernel_features.accepts_missing_devices()
+            problems.append(_problem(path, lines, fails_at_boot=fails_at_boot))
+        return problems
+
+    def status_lines(self) -> Iterable[tuple[str, str]]:
+        if self._unloadable:
+            names = " and ".join(self._unloadable)
+            yield "Kernel", f"cannot load a saved ruleset at boot unless you delete {names} from it"
 
 
-def _problem(path: str, lines: Lines) -> Problem:
+def _unloadable_tables() -> list[str]:
+    names = [name for name in ruleset.tables("netdev") if name.startswith(PREFIX)]
+    return [] if not names or kernel_features.accepts_missing_devices() else names
+
+
+def _problem(path: str, lines: Lines, *, fails_at_boot: bool) -> Problem:
     ranges = ", ".join(str(first) if first == last else f"{first}-{last}" for first, last in lines)
+    effect = (
+        "this host will boot without your firewall"
+        if fails_at_boot
+        else "nftables.service may fail to load it, or suspend policies"
+    )
     return codes.RULESET_HAS_OUR_TABLES(
-        f"{path} has copies of weavemesh's tables, so nftables.service may fail to load it, or suspend policies",
-        remedy=f"delete its lines {ranges} before you reload or restart that service",
+        f"{path} has copies of weavemesh's tables, so {effect}",
+        remedy=f"delete its lines {ranges} before the next boot, and before you reload or restart nftables.service",
         subject=path,
     )

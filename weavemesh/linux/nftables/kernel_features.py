@@ -125,6 +125,12 @@ def tells_bridged_from_routed() -> bool:
     return has(FIB) and _version() >= (5, 5)
 
 
+@cache
+def accepts_missing_devices() -> bool:
+    """Return whether a `netdev` chain can be created before its interface, as a saved ruleset needs. Blocks once."""
+    return _accepts([Feature("", "", nft.Chain("probe", (), "ingress", device="wm-missing"), "netdev")])
+
+
 def _version() -> tuple[int, ...]:
     return tuple(map(int, re.findall(r"\d+", os.uname().release)[:2]))
 

@@ -27,6 +27,7 @@ class _File(Struct, frozen=True):
     version: tuple[int, ...]
     includes: tuple[str, ...]
     our_lines: Lines
+    has_netdev_tables: bool
 
 
 class SavedRuleset:
@@ -49,6 +50,11 @@ class SavedRuleset:
         self._files = files
         return {path: file.our_lines for path, file in sorted(files.items()) if file.our_lines}
 
+    def has_netdev_tables(self, path: str) -> bool:
+        """Return whether `our_lines` has found tables in this file whose chains are bound to our interfaces."""
+        file = self._files.get(path)
+        return file is not None and file.has_netdev_tables
+
     def _read(self, path: str) -> _File | None:
         location = Path(self._root + path)
         try:
@@ -62,7 +68,8 @@ class SavedRuleset:
         except OSError:
             return None
         includes = _INCLUDE.findall(text) if "include" in text else ()
-        return _File(version, tuple(includes), _our_lines(text) if PREFIX in text else ())
+        our_lines = _our_lines(text) if PREFIX in text else ()
+        return _File(version, tuple(includes), our_lines, f"\ntable netdev {PREFIX}" in f"\n{text}")
 
     def _expand(self, pattern: str, *, beside: str) -> Iterator[str]:
         # Depending on its version, nft looks for a relative path in /etc or beside the file.

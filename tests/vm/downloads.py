@@ -3,6 +3,7 @@
 from tests.toolkit import resolved
 from tests.toolkit.compose import compose_program
 from tests.toolkit.conda import conda_program
+from tests.toolkit.current_nft import nft_of
 from tests.toolkit.traefik import traefik_program
 
 if __name__ == "__main__":
@@ -10,3 +11,5 @@ if __name__ == "__main__":
     conda_program("nginx")
     traefik_program()
     resolved.unpack()
+    nft_of("trixie")
+    nft_of("sid")

@@ -128,7 +128,7 @@ def _overview(report: StatusReport) -> Iterator[Line]:
     yield "Service", Styled("agent", "strong")
     if report.nftables == "owned":
         yield "Tables", "owned; the kernel keeps them when another process flushes the nftables ruleset"
-    else:
+    elif report.nftables == "repaired":
         yield "Tables", "repaired; the agent restores them after another process flushes the nftables ruleset"
     yield "PID", str(agent.pid)
     yield "Uptime", duration(agent.uptime_s)

@@ -1,7 +1,8 @@
 """Passes a packet through our nftables tables without a kernel, by interpreting their expressions.
 
-The test says what routing and conntrack make of the packet. Packets are never fragments, no socket listens, and
-dynamic sets stay empty. The numeric constants come from linux/netfilter/nf_tables.h.
+The test says what routing and conntrack make of the packet. Packets are never fragments, no socket listens, every
+destination is a neighbour on Ethernet, and dynamic sets start empty. The numeric constants come from
+linux/netfilter/nf_tables.h.
 """
 
 import operator
@@ -96,6 +97,7 @@ class _Machine:
         meta = {0: bytes(4), 1: b"\x86\xdd" if is_ipv6 else b"\x08\0", 15: b"\x0a" if is_ipv6 else b"\2"}
         meta |= {key: name.encode().ljust(16, b"\0") for key, name in ((6, packet.iif), (7, packet.oif))}
         meta |= {16: bytes([_PROTOCOLS[packet.protocol]]), 19: bytes([2 * ip_address(destination).is_multicast])}
+        meta |= {9: number(1)[:2]}
         meta |= {10: bytes(4)} if packet.iif == "-" else {}
         ct = {0: number(next((bit for name, bit in _STATES.items() if name in packet.flags), 8))}
         if not {"invalid", "untracked"} & {*packet.flags}:
@@ -105,6 +107,7 @@ class _Machine:
             ct |= {(saddr, 0): ip_address(packet.client or client).packed, (saddr, 1): server}
             ct[saddr + 1, 0] = ip_address(packet.target or server).packed
         self.keys = {"meta": meta, "ct": ct}
+        self.next_hop, self.noted = destination, set()
 
     def run(self, table, name):
         self.table = table
@@ -149,6 +152,12 @@ class _Machine:
             fields, number({(3, 2): address_type, (1, 41): has_reverse_path}[fields["RESULT"], fields["FLAGS"]])
         )
 
+    def rt(self, fields):
+        return self._load(fields, self.next_hop)
+
+    def dynset(self, fields):
+        self.noted.add((fields["SET_NAME"], self._read(fields["SREG_KEY"], len(self.next_hop))))
+
     def socket(self, _):
         return False
 
@@ -179,6 +188,7 @@ class _Machine:
             keys = packed(keys_of(self.table.groups, [named.number])[named.number], has_port=len(named.key) > 1)
             elements = {named.prefix + key for key in keys}
         key = self._read(fields["SREG"], sum(kind.size + -kind.size % 4 for kind in named.key))
+        elements = {*elements, key} if (named.name, key) in self.noted else elements
         if "DREG" not in fields or key not in elements:
             return (key in elements) != ("FLAGS" in fields) and None
         value = elements[key]
@@ -201,7 +211,7 @@ class _Machine:
     def reject(self, _):
         return ["reject"]
 
-    byteorder = comment = counter = dynset = log = notrack = lambda *_: None
+    byteorder = comment = counter = log = notrack = lambda *_: None
 
 
 def _data(attribute):

@@ -31,9 +31,9 @@ server".
 
 PROXY: Final = "the proxy of this host"
 _HOST: Final = "at which this host reaches another one"
-_RESOLVER: Final = "a resolver of this host"
+RESOLVER: Final = "a resolver of this host"
 _TIME_SERVER: Final = "a time server of this host"
-_LOGIN: Final = "from which you are logged in"
+LOGIN: Final = "from which you are logged in"
 _API_SERVER: Final = "the API server"
 _API_SERVER_PORT: Final = 6443
 _LOOKUP_S: Final = 7.0
@@ -58,7 +58,7 @@ async def of_options(config: AgentConfig) -> Dependencies:
     return {
         **{address: _HOST for addresses in targets.values() for address in addresses},
         **{address: PROXY for addresses in proxy.values() for address in addresses},
-        **dict.fromkeys(host_resolvers() if is_proxy_named else (), _RESOLVER),
+        **dict.fromkeys(host_resolvers() if is_proxy_named else (), RESOLVER),
         **dict.fromkeys(await configured_api_server() if config.node else (), _API_SERVER),
     }
 
@@ -81,7 +81,7 @@ async def find(host: Host, *, kernel: Kernel, ssh_connection: str = "") -> Depen
         **dict.fromkeys(hosts, _HOST),
         **await resolvers_and_proxy(host.config),
         **dict.fromkeys(await _api_servers() if host.config.node else (), _API_SERVER),
-        **dict.fromkeys(await logins(ssh_connection), _LOGIN),
+        **dict.fromkeys(await logins(ssh_connection), LOGIN),
     }
 
 
@@ -90,8 +90,8 @@ async def of_new_host(config: AgentConfig, *, resolves_names: bool) -> Dependenc
     return {
         **dict.fromkeys(await asyncio.to_thread(tcp_sockets.remote_addresses), "to which this host is connected"),
         **await of_configuration(config, targets=config.targets, resolves_names=resolves_names),
-        **dict.fromkeys(host_resolvers(), _RESOLVER),
-        **dict.fromkeys(await logins(os.environ.get("SSH_CONNECTION", "")), _LOGIN),
+        **dict.fromkeys(host_resolvers(), RESOLVER),
+        **dict.fromkeys(await logins(os.environ.get("SSH_CONNECTION", "")), LOGIN),
     }
 
 
@@ -119,7 +119,7 @@ async def resolvers_and_proxy(config: AgentConfig) -> Dependencies:
     proxy = await resolve_all([config.proxy.address] if config.proxy else [])
     return {
         **{address: PROXY for addresses in proxy.values() for address in addresses},
-        **dict.fromkeys(host_resolvers(), _RESOLVER),
+        **dict.fromkeys(host_resolvers(), RESOLVER),
     }
 
 

@@ -13,12 +13,14 @@ from msgspec import Struct
 from weavemesh.access.overlap import routing
 from weavemesh.access.overlap.routing import Selection
 from weavemesh.access.overlap.surroundings import Surroundings
+from weavemesh.access.routes.decision import HostNetworks, HostRoute
 from weavemesh.base.types import IPAddress, IPNetwork, overlap, within
 from weavemesh.linux import resolv_conf
 from weavemesh.linux.host import LOCAL_BRIDGES
 from weavemesh.linux.netlink.routing_rules import RoutingRule, selectors
 from weavemesh.linux.netlink.rtnetlink import KernelRoute
 from weavemesh.mesh.guard.bypass import MESH_MARK, Bypass, Server
+from weavemesh.mesh.guard.exits import Exits
 from weavemesh.mesh.guard.table import DHCP_PORTS
 from weavemesh.mesh.peers.routes import RoutedNetwork
 
@@ -83,6 +85,7 @@ def plan(needs: Needs, host: Surroundings) -> Plan:
         servers=(*(Server(str(router)) for router in routers), *_dns_servers(needs.resolvers), dhcp, *needs.servers),
         ssh_ports=needs.ssh_ports if needs.can_track else (),
         client_networks=tuple(map(str, client_networks)) if needs.can_track else (),
+        exits=_exits(host, ipv4_range) if routers or needs.resolvers or needs.servers else None,
     )
     selections = list(_selections(bypass, needs, has_overlap=bool(overlapping or colliding)))
     return Plan(
@@ -103,6 +106,15 @@ def _addresses(host: Surroundings, ipv4_range: IPNetwork) -> Iterator[IPAddress]
     ]
     for version in (4, 6):
         yield from [own for own in others if own.version == version][:ITEMS_MAX]
+
+
+def _exits(host: Surroundings, ipv4_range: IPNetwork) -> Exits | None:
+    routes = *host.routes, *host.defaults
+    own = (
+        HostRoute(route.destination, host.names[route.index or 0], route.gateway, table=route.table) for route in routes
+    )
+    multipath = (route.destination for route in routes if route.is_multipath)
+    return HostNetworks(tuple(own), multipath=tuple(multipath)).exits(ipv4_range)
 
 
 def _dns_servers(resolvers: Iterable[IPAddress]) -> Iterator[Server]:

@@ -45,8 +45,8 @@ def routes(
     own = (route for route in in_main if any(overlap(route.destination, network) for network in destinations))
     to_containers = (route for route in host.to_containers if route.destination not in colliding)
     return [
-        *(replace(route, table=OWN_TABLE, protocol=PROTOCOL) for route in own),
-        *(replace(route, table=CONTAINER_TABLE, protocol=PROTOCOL) for route in to_containers),
+        *(replace(route, table=OWN_TABLE, protocol=PROTOCOL, is_multipath=False) for route in own),
+        *(replace(route, table=CONTAINER_TABLE, protocol=PROTOCOL, is_multipath=False) for route in to_containers),
     ]
 
 

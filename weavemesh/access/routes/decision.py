@@ -13,6 +13,7 @@ from msgspec.structs import replace
 
 from gossip import PeerName
 from weavemesh.base.types import SPECIFIC_PREFIX_LENGTH_MIN, IPAddress, IPNetwork, overlap, within, without
+from weavemesh.mesh.guard.exits import Exits
 from weavemesh.mesh.peers.routes import LocalPrefix, Role, RoutedNetwork
 
 
@@ -27,6 +28,7 @@ class HostRoute(Struct, frozen=True):
     """True if a container engine created the interface. Such a bridge never leads to a routed network."""
     containers: tuple[IPAddress, ...] = ()
     """The addresses of the containers attached to the interface through veth pairs, if it is a bridge."""
+    table: int = 0
 
     @property
     def is_specific(self) -> bool:
@@ -49,6 +51,8 @@ class HostNetworks(Struct, frozen=True):
     """The host's own addresses that lie in a routed network, each with the name of its interface."""
     down: frozenset[str] = frozenset()
     """The interfaces in `addresses` that are down or have no carrier."""
+    multipath: tuple[IPNetwork, ...] = ()
+    """The destinations of the routes whose next hops are not all known."""
 
     def overlapping(self, network: IPNetwork) -> list[HostRoute]:
         """Return the routes that overlap the network, other than default routes."""
@@ -91,6 +95,46 @@ class HostNetworks(Struct, frozen=True):
         These are the routes to all or part of `network` whose link has a carrier or is a container bridge.
         """
         return [route for route in self.overlapping(network) if route.is_live and within(route.destination, network)]
+
+    def exits(self, network: IPNetwork) -> Exits | None:
+        """Return the ways in which the host's own routes lead to `network`, or None if they are not all known."""
+        if any(overlap(destination, network) for destination in self.multipath):
+            return None
+        carrying = self._carrying(network)
+        connected = self._connected(carrying)
+        routers = set()
+        for route in carrying:
+            if route.router is not None:
+                subnets = [subnet for subnet in connected if route.router in subnet]
+                routers.add(max(subnets, key=lambda subnet: subnet.prefixlen, default=ip_network(route.router)))
+        return Exits(
+            interfaces=tuple(sorted({route.interface for route in carrying})),
+            subnets=tuple(sorted(map(str, connected))),
+            routers=tuple(sorted(map(str, routers))),
+        )
+
+    def subnets(self, network: IPNetwork) -> set[IPNetwork]:
+        """Return the connected networks of the interfaces that lead to `network`. They tell where the host is."""
+        return self._connected(self._carrying(network))
+
+    def _carrying(self, network: IPNetwork) -> list[HostRoute]:
+        """Return the routes that a packet for `network` can take, whichever table and interface it is bound to."""
+        routes = [route for route in self.routes if overlap(route.destination, network)]
+        longest: dict[tuple[int, str], int] = {}
+        for route in routes:
+            if within(network, route.destination):
+                key = route.table, route.interface
+                longest[key] = max(longest.get(key, 0), route.destination.prefixlen)
+        return [
+            route for route in routes if route.destination.prefixlen >= longest.get((route.table, route.interface), 0)
+        ]
+
+    def _connected(self, routes: Iterable[HostRoute]) -> set[IPNetwork]:
+        links = {(route.interface, route.destination.version) for route in routes if not route.is_container_bridge}
+        direct = (route for route in self.routes if route.router is None and route.is_specific)
+        subnets = (route.destination for route in direct if (route.interface, route.destination.version) in links)
+        # Every link has the same link-local network.
+        return {subnet for subnet in subnets if not (subnet.is_link_local or subnet.is_multicast)}
 
 
 class Facts(Struct, frozen=True, kw_only=True):

@@ -19,7 +19,7 @@ def read(networks: Collection[IPNetwork], *, tunnel: str) -> HostNetworks:
     # Ignore routes that others have added through the tunnel device, because they do not lead to a local network.
     names, is_routed = {index: name for index, name in socket.if_nameindex() if name != tunnel}, inside(networks)
     with RouteSocket() as netlink:
-        held = (route for route in netlink.others_routes() if route.kind == "unicast")
+        held = [route for route in netlink.others_routes() if route.kind == "unicast"]
         unicast = [(route, names[route.index]) for route in held if route.index in names]
         own = netlink.addresses(wanted=lambda raw: is_routed(raw.packed))
         addresses = {entry.address.ip: names[entry.index] for entry in own if entry.index in names}
@@ -39,11 +39,13 @@ def read(networks: Collection[IPNetwork], *, tunnel: str) -> HostNetworks:
             has_carrier=carriers[name],
             is_container_bridge=bool(LOCAL_BRIDGES.fullmatch(name)),
             containers=containers.get(name, ()),
+            table=route.table,
         )
         for route, name in unicast
     )
     down = (name for name in addresses.values() if not carriers[name] and not LOCAL_BRIDGES.fullmatch(name))
-    return HostNetworks(routes, addresses, frozenset(down))
+    multipath = (route.destination for route in held if route.is_multipath or route.index is None)
+    return HostNetworks(routes, addresses, frozenset(down), tuple(multipath))
 
 
 def _containers_on(netlink: RouteSocket, interface: str) -> Iterator[IPAddress]:

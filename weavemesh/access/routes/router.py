@@ -6,7 +6,7 @@ import asyncio
 from collections.abc import Collection, Iterable, Mapping
 from contextlib import closing, suppress
 from functools import partial
-from ipaddress import ip_address
+from ipaddress import ip_address, ip_network
 from logging import INFO
 from typing import Final
 
@@ -27,6 +27,7 @@ from weavemesh.base.reconciler import Reconciler
 from weavemesh.base.types import IPAddress, IPNetwork, overlap, within
 from weavemesh.linux.firewalls.other_firewalls import OtherFilters
 from weavemesh.linux.netlink.host_monitor import HostWatch
+from weavemesh.linux.resolv_conf import host_resolvers
 from weavemesh.mesh import dependencies
 from weavemesh.mesh.host import Host
 from weavemesh.mesh.peers.routes import WORKING_ROUTES, Role
@@ -39,7 +40,7 @@ The gateway usually receives the route at about the same time as this host.
 """
 INTERVAL_S: Final = 0.1
 RESYNC_S: Final = 5.0
-"""Interval for polling container addresses, which have no change events."""
+"""Interval for polling container addresses and resolvers, which have no change events."""
 JOINING_CHECK_S: Final = 1.0
 """Interval at which a new host looks for addresses that it needs in order to join."""
 _STATES: Final[Mapping[Role, State]] = {"gateway": "serving", "inside": "skipped", "skipped": "skipped"}
@@ -70,6 +71,7 @@ class Router:
         self._signed_file = saved.RouteFile(host.folder, name=saved.SIGNED_FILE)
         networks = (*self.local, *self.signed)
         self._networks = host_routes.read(networks, tunnel=host.config.interface) if networks else HostNetworks()
+        self._resolvers = host_resolvers()
         self.statuses: dict[IPNetwork, RouteStatus] = {}
         self.problems: list[Problem] = []
         self._reconciler = Reconciler(self._reconcile, interval_s=INTERVAL_S)
@@ -192,6 +194,7 @@ class Router:
         self._networks = await asyncio.to_thread(
             host_routes.read, (*self.routes, *new), tunnel=self._host.config.interface
         )
+        self._resolvers = host_resolvers()
 
     async def _watch_host(self) -> None:
         with closing(HostWatch.open(self._host.config.interface, "routes")) as watch:
@@ -199,8 +202,9 @@ class Router:
                 await self._read_host()
                 self._reconciler.wake()
                 has_overlap = any(problem.code == codes.ROUTE_OVERLAP.name for problem in self.problems)
+                has_moved = any(self._has_moved(network, route) for network, route in self.routes.items())
                 with suppress(TimeoutError):
-                    async with asyncio.timeout(RESYNC_S if has_overlap else None):
+                    async with asyncio.timeout(RESYNC_S if has_overlap or has_moved else None):
                         await watch.changed()
 
     async def _check_safety(self) -> None:
@@ -235,11 +239,30 @@ class Router:
     def _kept(self, network: IPNetwork, route: Route) -> dict[str, str]:
         """Return the addresses that the route leaves out, each with the reason."""
         needed = {**self._of_options, **({} if route.is_checked else self._until_joined)}
-        return route.kept | {
+        return self._still_kept(network, route) | {
             str(address): role
             for address, role in needed.items()
             if address in network and not self._networks.keeps(address, against=network)
         }
+
+    def _still_kept(self, network: IPNetwork, route: Route) -> dict[str, str]:
+        """Return the stored addresses whose reason holds where the host is now. All apply again if it returns."""
+        if not self._has_moved(network, route):
+            return route.kept
+        was_inside = any(overlap(ip_network(subnet), network) for subnet in route.subnets)
+        if was_inside and not any(overlap(subnet, network) for subnet in self._networks.subnets(network)):
+            return {}
+        return {
+            address: role
+            for address, role in route.kept.items()
+            if role not in (dependencies.RESOLVER, dependencies.LOGIN) or ip_address(address) in self._resolvers
+        }
+
+    def _has_moved(self, network: IPNetwork, route: Route) -> bool:
+        """Return whether the host has left all subnets in which it found the addresses that the route leaves out."""
+        if not (route.kept and route.subnets):
+            return False
+        return self._networks.subnets(network).isdisjoint(map(ip_network, route.subnets))
 
     def _of_cluster(self, network: IPNetwork) -> dict[str, str]:
         """Return the nodes and API servers that a route of the mesh file leaves out, each with the reason."""
@@ -259,6 +282,8 @@ class Router:
         table, statuses, decisions = [], {}, {}
         for network, route in self.routes.items():
             route.had_own_route |= self._is_gateway(route) and bool(self._networks.paths(network))
+            if route.kept and not route.subnets:
+                route.subnets = tuple(sorted(map(str, self._networks.subnets(network))))
             decision = decisions[network] = self._decision(network, route)
             status = statuses[network] = self._status(decision, route)
             if status != self.statuses.get(network):
@@ -286,7 +311,7 @@ class Router:
         files = {saved.FILE: self._local_file.content, saved.SIGNED_FILE: self._signed_file.content}
         if self._cluster.nodes:
             files[STORED_AS] = msgspec.json.encode(self._cluster)
-        self._host.guard.set_routes(table, files=files)
+        self._host.guard.set_routes(table, files=files, exits_to=self._networks.exits)
 
     def _decision(self, network: IPNetwork, route: Route) -> Decision:
         of_cluster = self._of_cluster(network)

@@ -47,6 +47,8 @@ class Route(Struct, kw_only=True):
     """Maps each address that is left out of the route, because this host depended on it when the route was set up, to a
     phrase that explains the dependency.
     """
+    subnets: tuple[str, ...] = ()
+    """The connected networks in which the host was when it depended on `kept`. Empty if they are not known."""
 
     @property
     def is_checked(self) -> bool:
@@ -64,6 +66,7 @@ class Route(Struct, kw_only=True):
         addresses to leave out. The gateway in use is kept only if both routes list the same gateways.
         """
         self.is_safe, self.kept, self.had_own_route = before.is_safe, before.kept, before.had_own_route
+        self.subnets = before.subnets
         self.active = before.active if self.has_gateways_of(before) else None
 
 

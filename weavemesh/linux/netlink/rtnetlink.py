@@ -144,6 +144,8 @@ class KernelRoute(Struct, frozen=True):
     gateway: IPAddress | None = None
     has_routers: bool = True
     """False if the kernel must not look here for the router of another route. This is written, but never read."""
+    is_multipath: bool = False
+    """True if the route has further next hops. This is read, but never written."""
 
 
 class VethPeer(Struct, frozen=True):
@@ -768,6 +770,7 @@ def _decode_route(content: memoryview) -> KernelRoute:
         protocol=protocol,
         mtu=_number(dict(sockets.raw_attributes(values.get(_RTA_METRICS, b""))).get(_RTAX_MTU)),
         gateway=ip_address(gateway) if gateway else None,
+        is_multipath=bool(hops),
     )
 
 

@@ -334,6 +334,18 @@ def note_next_hop(version: int, name: str) -> Part:
     return expr.load("rt", 1 if version == 4 else 2), update
 
 
+def next_hop_in(network: IPv4Network | IPv6Network) -> Part:
+    """Match packets whose route has its next hop in `network`: `rt ip nexthop NETWORK`."""
+    load = expr.load("rt", 1 if network.version == 4 else 2)
+    return load, expr.masked(network.netmask.packed), expr.compare(network[0].packed)
+
+
+def note(field: Field, name: str) -> Part:
+    """Add a header field to a dynamic set: `update @NAME { FIELD }`."""
+    update = Expression("dynset", {"SET_NAME": name, "OP": 1, "SREG_KEY": expr.REGISTER})
+    return *_LOCATIONS[field].protocol, _read(field), update
+
+
 def ct_saddr_vmap(direction: Direction, version: int, name: str) -> Part:
     """Look up the connection's source address in a verdict map: `ct original ip saddr vmap @NAME`.
 
@@ -711,6 +723,11 @@ FIB_SADDR_IIF_OIF_MISSING: Final = (
 """Matches packets that fail the reverse path check: a reply would not leave through their input interface."""
 FROM_OWN_SOCKET: Final = (expr.load("meta", Meta.NFT_META_SKUID), expr.compare(b"\xff" * 4, expr.NOT_EQUAL))
 """Matches packets sent by a local socket: `meta skuid != -1`. No user has UID -1, and forwarded packets have no UID."""
+HAS_LINK_HEADER: Final = (
+    Expression("payload", {"DREG": expr.REGISTER, "BASE": 0, "OFFSET": 12, "LEN": 2}),
+    expr.compare(bytes(2), expr.NOT_EQUAL),
+)
+"""Matches packets that have arrived in a frame: `@ll,96,16 != 0`."""
 IIFKIND_BRIDGE: Final = (expr.load("meta", 26), expr.compare(packed_ifname("bridge")))
 """In the postrouting hook, this matches packets that are routed from a bridge, and only since Linux 5.5."""
 MASQUERADE_FULLY_RANDOM: Final[Part] = (Expression("masq", {"FLAGS": ["NF_NAT_RANGE_PROTO_RANDOM_FULLY"]}),)

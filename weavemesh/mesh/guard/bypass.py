@@ -19,6 +19,7 @@ from msgspec import Struct
 from weavemesh.base.types import IPAddress, IPNetwork
 from weavemesh.linux.nftables import rules as nft
 from weavemesh.linux.nftables.rules import Chain, Rule
+from weavemesh.mesh.guard.exits import Exits, exception_rules
 
 MESH_MARK: Final = 0x200000
 """The bit of the packet mark that skips the routing rules, and of the conntrack mark that `from_mesh` sets."""
@@ -27,6 +28,9 @@ IF_SAVED: Final = Chain("if_saved", ((nft.unsaved(nft.RETURN),), (nft.ACCEPT,)))
 """Accepts only in a table from a saved ruleset. Its addresses may be outdated, which must not keep ssh clients out."""
 
 _AFTER_DNAT: Final = nft.DSTNAT + 25
+_AFTER_FIREWALLS: Final = nft.FILTER + 50
+_CLIENT_TIMEOUT_S: Final = 5 * 24 * 3600
+"""Time for which the host can resume a connection whose client is silent."""
 _ICMP_ERRORS: Final = (3, 11)
 """Destination unreachable, which includes a smaller MTU, and time exceeded."""
 _FROM_MESH: Final = nft.ct_mark(MESH_MARK, MESH_MARK)
@@ -67,6 +71,8 @@ class Bypass(Struct, frozen=True, kw_only=True):
     """The TCP ports that answer all clients outside. Anyone may forge a mesh address here, which ssh does not trust."""
     client_networks: tuple[str, ...] = ()
     """The networks whose machines may connect to all TCP ports."""
+    exits: Exits | None = None
+    """How the host reaches the servers. At boot, this stands in for `addresses`. None allows any exit."""
 
     def addresses_in(self, networks: Collection[IPNetwork]) -> list[IPAddress]:
         """Return the host's addresses outside the mesh that lie in one of `networks`."""
@@ -106,12 +112,24 @@ class Bypass(Struct, frozen=True, kw_only=True):
         if self._answers:
             yield Chain("from_mesh", tuple(self._from_mesh(ranges, mesh_interfaces)), "input", nft.MANGLE)
 
-    def at_boot(self) -> Iterator[Rule]:
-        """Yield the rules that replace the chains until an agent runs. The host's addresses are not known yet."""
-        # The host cannot have opened a connection to a protected address, so a segment with ACK answers a client.
-        yield nft.NOT_FORWARDED, nft.TCP_FLAGS_ACK, nft.ACCEPT
+    def at_boot(self, *, served: Collection[IPNetwork], known_source: nft.Part) -> Iterator[Rule]:
+        """Yield the rules that replace the chains until an agent runs. The host may have other addresses by then.
+
+        Members reach the host's own addresses in `served`. The verdict `known_source` checks the source address.
+        """
+        is_reply = nft.NOT_FORWARDED, nft.TCP_FLAGS_ACK
+        for version in nft.ADDRESS_TYPES:
+            # After a flush, the routing rules also lead connections of the mesh here, so ACK alone proves nothing.
+            yield *is_reply, nft.is_in(nft.DADDR[version], f"clients{version}"), nft.ACCEPT
+            # The client of an ssh session that is older than this table may be waiting in silence.
+            elsewhere = [nft.no(nft.saddr(network)) for network in served if network.version == version]
+            for port in self.ssh_ports:
+                yield nft.nfproto(version), *elsewhere, *is_reply, nft.match("tcp sport", port), nft.ACCEPT
         for server in self.servers:
-            yield nft.NOT_FORWARDED, *server.to_server(), nft.ACCEPT
+            match = nft.NOT_FORWARDED, *server.to_server()
+            yield from exception_rules(
+                match, network=ip_network(server.address), exits=self.exits, verdict=known_source
+            )
 
     @property
     def _answers(self) -> bool:
@@ -150,6 +168,25 @@ class Bypass(Struct, frozen=True, kw_only=True):
             yield nft.iifname(name), nft.ACCEPT
         for network in ranges:
             yield nft.saddr(network), _FROM_MESH, nft.DROP
+
+
+def clients_chain(
+    *, protected: Collection[IPNetwork], local: Collection[IPNetwork], mesh_interfaces: Collection[str]
+) -> Chain:
+    """Return the chain that notes for `Bypass.at_boot` which protected addresses are TCP clients outside the mesh."""
+    rules: list[Rule] = [(nft.iifname(name), nft.ACCEPT) for name in ("lo", *mesh_interfaces)]
+    # The host opens connections of its own to the local parts, so only a SYN from there shows a client.
+    rules += ((nft.saddr(network), nft.TCP_FLAGS_ACK, nft.ACCEPT) for network in local)
+    for network in protected:
+        note = nft.note(nft.SADDR[network.version], f"clients{network.version}")
+        rules.append((nft.saddr(network), nft.l4proto("tcp"), note))
+    return Chain("clients", tuple(rules), "input", _AFTER_FIREWALLS)
+
+
+def client_sets() -> Iterator[nft.Map]:
+    """Yield the sets that `clients_chain` fills."""
+    for version, kind in nft.ADDRESS_TYPES.items():
+        yield nft.Map(f"clients{version}", (kind,), None, timeout_s=_CLIENT_TIMEOUT_S)
 
 
 def from_own(version: int) -> nft.Part:

@@ -1,8 +1,9 @@
 """Keeps the guard's table and files in step with the mesh's ranges and the routed networks."""
 
 import asyncio
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from functools import partial
+from ipaddress import ip_network
 
 import msgspec
 from msgspec.structs import replace
@@ -16,7 +17,7 @@ from weavemesh.base.types import IPNetwork
 from weavemesh.config.agent_config import AgentConfig
 from weavemesh.linux.nftables import kernel_features
 from weavemesh.linux.nftables.table_guard import NftTableGuard
-from weavemesh.mesh.guard import saved, table
+from weavemesh.mesh.guard import exits, saved, table
 from weavemesh.mesh.guard.boot_check import BootCheck, has_table
 from weavemesh.mesh.guard.bypass import Bypass
 from weavemesh.mesh.peers.routes import RoutedNetwork
@@ -64,14 +65,26 @@ class Guard(Service):
     def set_bypass(self, bypass: Bypass, *, resolvers: dict[str, bool]) -> None:
         """Exempt some of the host's own traffic. `resolvers` is stored for the next agent."""
         before = self.bypass
+        bypass = replace(bypass, exits=exits.updated(bypass.exits, before=before.exits))
         destinations = replace(self.saved.destinations, bypass=bypass)
         self._set(replace(self.saved, destinations=destinations, resolvers=resolvers))
         if bypass != before:
             self.bypass_changed.notify()
 
-    def set_routes(self, routes: Iterable[RoutedNetwork], *, files: dict[str, bytes]) -> None:
+    def set_routes(
+        self,
+        routes: Iterable[RoutedNetwork],
+        *,
+        files: dict[str, bytes],
+        exits_to: Callable[[IPNetwork], exits.Exits | None],
+    ) -> None:
         """Protect the routed networks. `files` has the content of the state files that configure them."""
-        destinations = replace(self.saved.destinations, routed=tuple(table.of_routes(routes)))
+        before, routed = self.saved.destinations, tuple(table.of_routes(routes))
+        by_prefix = {}
+        for prefix in dict.fromkeys(prefix for protected in routed for prefix, _ in protected.exceptions):
+            if current := exits.updated(exits_to(ip_network(prefix)), before=before.exits.get(prefix)):
+                by_prefix[prefix] = current
+        destinations = replace(before, routed=routed, exits=by_prefix)
         self._set(replace(self.saved, destinations=destinations, route_files=files))
 
     def _set(self, wanted: saved.Saved) -> None:

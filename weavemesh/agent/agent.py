@@ -19,6 +19,7 @@ from weavemesh.access.routes.gateways import Gateways
 from weavemesh.access.routes.service import RouteService
 from weavemesh.agent import cleanup
 from weavemesh.agent.assembly import Assembly, assemble
+from weavemesh.agent.boot_gate import BootGate
 from weavemesh.agent.health import HealthService
 from weavemesh.agent.leftovers import Leftovers
 from weavemesh.agent.lifecycle import Lifecycle
@@ -68,7 +69,7 @@ about 1,300 sockets, and DNS about 14,000.
 """
 
 
-async def run_agent(config: AgentConfig, *, on_ready: Callable[[str], None]) -> None:
+async def run_agent(config: AgentConfig, *, on_ready: Callable[[str], None], gate: BootGate) -> None:
     """Run an agent until it receives SIGTERM, SIGINT or a stop request. Tunnels and pods stay connected afterwards.
 
     Raises UserError if the host's identity, secret, options, state, ports or tunnel device are unusable. A host that is
@@ -84,6 +85,7 @@ async def run_agent(config: AgentConfig, *, on_ready: Callable[[str], None]) -> 
         host = mesh.host
         services, lifecycle, process = build_services(mesh, on_ready=on_ready)
         for service in services:
+            gate.note_step()
             if not mesh.is_member:
                 await service.check_new_host()
             await service.open()
@@ -96,7 +98,7 @@ async def run_agent(config: AgentConfig, *, on_ready: Callable[[str], None]) -> 
             loop.add_signal_handler(number, process.stopped.set)
         is_untouched = not mesh.is_member and config.node is None and await cleanup.is_untouched()
         try:
-            await run_services(services, until=process.stopped, may_refuse=lifecycle.may_refuse)
+            await run_services(services, until=process.stopped, may_refuse=lifecycle.may_refuse, gate=gate)
         except Exception:
             # A new host learns of a wrong secret only after its guard is installed, and nobody would run `down` then.
             if is_untouched and lifecycle.may_refuse():
@@ -255,17 +257,21 @@ def build_services(mesh: Assembly, *, on_ready: Callable[[str], None]) -> tuple[
     return services, lifecycle, process
 
 
-async def run_services(services: Sequence[Service], *, until: asyncio.Event, may_refuse: Callable[[], bool]) -> None:
+async def run_services(
+    services: Sequence[Service], *, until: asyncio.Event, may_refuse: Callable[[], bool], gate: BootGate
+) -> None:
     """Start each service once the previous service is ready, and cancel them in reverse order when `until` is set.
 
-    Errors are handled by `supervision.supervise`.
+    The host is protected once all services are ready. Errors are handled by `supervision.supervise`.
     """
     async with asyncio.TaskGroup() as group:
         tasks = []
         for service in services:
+            gate.note_step()
             tasks.append(group.create_task(supervision.supervise(service.run, may_refuse=may_refuse)))
             with supervision.contained("the start of a service"):
                 await service.ready()
+        gate.note_protected()
         await until.wait()
         for task in reversed(tasks):
             task.cancel()

@@ -15,6 +15,7 @@ from typing import Protocol
 import msgspec
 
 from weavemesh.agent import systemd_service
+from weavemesh.agent.boot_gate import BootGate
 from weavemesh.agent.cleanup import remove_tunnel_device
 from weavemesh.api.agent_process import AgentLock
 from weavemesh.api.start_progress import NOTIFY_ENV, REPORT_ENV, StartReport
@@ -34,11 +35,6 @@ from weavemesh.config.options import (
 )
 from weavemesh.linux.wireguard.datapath import kernel_has_wireguard
 
-BOOT_DELAY_S_MAX = 30.0
-"""Maximum time for which the agent may delay the boot. Docker and other units wait for the agent's service, so after
-this time the agent reports readiness to systemd even if it is still waiting for another host.
-"""
-
 SAVE_RETRY_S = 1.0
 """Interval between attempts to save the options, for example until a full disk has free space again."""
 
@@ -46,7 +42,7 @@ SAVE_RETRY_S = 1.0
 class RunAgent(Protocol):
     """A function that runs the agent until it is stopped, and raises UserError if the agent cannot start."""
 
-    def __call__(self, config: AgentConfig, *, on_ready: Callable[[str], None]) -> Awaitable[None]: ...
+    def __call__(self, config: AgentConfig, *, on_ready: Callable[[str], None], gate: BootGate) -> Awaitable[None]: ...
 
 
 def run_in_foreground(
@@ -102,9 +98,10 @@ def _run(
                 say(sentence)
 
             async def run() -> None:
-                asyncio.get_running_loop().call_later(BOOT_DELAY_S_MAX, reporter.notify, "READY=1")
+                gate = BootGate(reporter.notify)
+                gate.note_step()
                 effective = config if saved.last is None else await _retire_old_device(config, saved.last.options, say)
-                await _run_and_unwrap(run_agent, effective, on_ready)
+                await _run_and_unwrap(run_agent(effective, on_ready=on_ready, gate=gate))
 
             reporter.notify("STATUS=starting")
             asyncio.run(run())
@@ -130,10 +127,10 @@ async def _retire_old_device(config: AgentConfig, last: Options, say: Callable[[
     return config
 
 
-async def _run_and_unwrap(run_agent: RunAgent, config: AgentConfig, on_ready: Callable[[str], None]) -> None:
+async def _run_and_unwrap(agent: Awaitable[None]) -> None:
     """Run the agent. If it raises an exception group that contains only UserErrors, raise the first of them instead."""
     try:
-        await run_agent(config, on_ready=on_ready)
+        await agent
     except BaseExceptionGroup as group:
         error: BaseException = group
         while isinstance(error, BaseExceptionGroup):

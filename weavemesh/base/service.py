@@ -36,7 +36,8 @@ class Service:
     async def ready(self) -> None:
         """Wait until the agent may start the next service. The agent starts its services one at a time, in order.
 
-        Wait for an attempt, never for its success, which may not come.
+        Wait for an attempt, never for its success, which may not come. A service that protects the host or its pods
+        waits without a deadline, because the boot continues once all services are ready.
         """
 
     async def serving(self) -> None:

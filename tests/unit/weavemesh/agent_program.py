@@ -20,7 +20,7 @@ from weavemesh.config.agent_config import AgentConfig, check
 from weavemesh.config.options import Options
 
 
-async def run_sample(config: AgentConfig, *, on_ready: Callable[[str], None]) -> None:
+async def run_sample(config: AgentConfig, *, on_ready: Callable[[str], None], **_) -> None:
     behaviour = sys.argv[1]
     if behaviour == "fails":
         async with asyncio.TaskGroup():

@@ -26,6 +26,9 @@ class RecordingTunnel:
         self.on_apply()
         return ApplyReport((), (), self.failures.pop(0) if self.failures else ())
 
+    async def apply_unreachable(self, _routes) -> ApplyReport:
+        return ApplyReport((), (), ())
+
     def invalidate(self) -> None:
         self.invalidations += 1
 

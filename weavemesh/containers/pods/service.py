@@ -129,8 +129,9 @@ class PodService(Service):
 
     async def ready(self) -> None:
         await self._is_recovered.wait()
-        with suppress(NotEnforced):
-            await self._protect()
+        if await self._declare():
+            await self._guard.table.wait_attempted()
+            await self._table.wait_attempted()
 
     async def serving(self) -> None:
         await self._is_reconnected.wait()

@@ -16,7 +16,7 @@ import asyncio
 import errno
 import os
 import time
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Collection, Iterable, Iterator, Sequence
 from contextlib import suppress
 from itertools import groupby, islice
 from typing import Final, Self, assert_never
@@ -228,6 +228,20 @@ class Kernel:
             report = await self._read_and_apply(desired)
             self._applied = None if report.problems else desired
             return report
+
+    async def apply_unreachable(self, desired: Collection[Route]) -> ApplyReport:
+        """Apply only the `unreachable` routes, which need neither the device nor an address."""
+        has_ipv6 = _has_ipv6(Settings())
+        possible = {route for route in desired if has_ipv6 or route.destination.version == 4}
+        async with self.applying:
+            self._applied = None
+            try:
+                held = set(_routes(await in_thread(lambda netlink: netlink.routes()), None))
+            except FAILURES as error:
+                return ApplyReport((), (), (problem_of(codes.ROUTE_FAILED, "reading the routes", error),))
+            actions: list[diff.Action] = [*map(diff.AddRoute, possible - held), *map(diff.RemoveRoute, held - possible)]
+            done, problems = await self._perform_all(actions)
+        return ApplyReport(tuple(done), (), _bounded(problems))
 
     async def _read_and_apply(self, desired: DesiredState) -> ApplyReport:
         self._is_invalid = False

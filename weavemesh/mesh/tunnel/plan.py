@@ -117,8 +117,7 @@ def plan(inputs: PlanInput, tunnels: Tunnels | None = None) -> DesiredState:
         )
         peers.append(cached[1])
         routes += cached[2]
-    routes += _unreachable_routes(inputs.universe, inputs.ula_prefix)
-    routes += (Route(prefix, "unreachable", None) for routed in inputs.routed for prefix in routed.prefixes)
+    routes += unreachable_routes(inputs.universe, ula_prefix=inputs.ula_prefix, routed=inputs.routed)
     return DesiredState(
         interface=inputs.interface,
         mtu=inputs.mtu,
@@ -128,6 +127,14 @@ def plan(inputs: PlanInput, tunnels: Tunnels | None = None) -> DesiredState:
         peers=tuple(peers),
         routes=tuple(routes),
     )
+
+
+def unreachable_routes(
+    universe: IPv4Network, *, ula_prefix: IPv6Network | None, routed: Iterable[RoutedNetwork]
+) -> tuple[Route, ...]:
+    """Return the routes that reject the packets for which there is no tunnel."""
+    of_routed = (Route(prefix, "unreachable", None) for network in routed for prefix in network.prefixes)
+    return *_unreachable_ranges(universe, ula_prefix), *of_routed
 
 
 def _tunnel(
@@ -163,7 +170,7 @@ def _tunnel(
 
 
 @lru_cache(maxsize=1)
-def _unreachable_routes(universe: IPv4Network, prefix: IPv6Network | None) -> tuple[Route, ...]:
+def _unreachable_ranges(universe: IPv4Network, prefix: IPv6Network | None) -> tuple[Route, ...]:
     """Return the routes that reject packets to mesh addresses that no peer owns."""
     return tuple(Route(network, "unreachable", None) for network in _with_ipv6((universe,), prefix))
 

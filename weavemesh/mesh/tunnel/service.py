@@ -24,8 +24,8 @@ from weavemesh.mesh.peers.table import PeerTable
 from weavemesh.mesh.tunnel.apply import Kernel, missing_ipv6
 from weavemesh.mesh.tunnel.describe import changed_by_others, describe
 from weavemesh.mesh.tunnel.interface import ApplyReport
-from weavemesh.mesh.tunnel.plan import PlanInput, Tunnels, plan
-from weavemesh.mesh.tunnel.state import DesiredState
+from weavemesh.mesh.tunnel.plan import PlanInput, Tunnels, plan, unreachable_routes
+from weavemesh.mesh.tunnel.state import DesiredState, Route
 
 COALESCE_S = 0.02
 """Delay before the tunnels are reconfigured, so that a burst of changes (such as a record followed by a ring update) is
@@ -67,6 +67,8 @@ class TunnelService(Service):
         """The last tunnel configuration, or None unless it was applied without failures. If the kernel's state later
         differs from it, another process must have interfered.
         """
+        self._unreachable: tuple[Route, ...] = ()
+        """The `unreachable` routes that were last applied while the host had no address."""
         self._has_device = False
         """True if the last pass left the device up, with this host's key, port and IPv4 address."""
         self._repairs = Repairs()
@@ -81,6 +83,12 @@ class TunnelService(Service):
 
     async def run(self) -> None:
         await supervision.supervise(self._reconciler.run, self._watch_device)
+
+    async def ready(self) -> None:
+        """Wait for the `unreachable` routes."""
+        self._pace.hurry()
+        self._reconciler.wake()
+        await self._reconciler.wait_attempted()
 
     async def problems(self) -> Iterable[Problem]:
         return (*self.failures, *self._repairs.problems, *missing_ipv6())
@@ -144,7 +152,11 @@ class TunnelService(Service):
     async def _reconcile(self) -> Iterable[Problem]:
         self._has_device = False
         if (desired := self.plan()) is None:
-            return ()
+            problems = await self._apply_unreachable()
+            # If the address has arrived meanwhile, the end of this pass must mean that the device has its peers.
+            if (desired := self.plan()) is None:
+                return problems
+        self._unreachable = ()
         by, self._changed_by = self._changed_by, None
         report = await self.kernel.apply(desired)
         _log(report, known=self._reconciler.problems)
@@ -156,6 +168,17 @@ class TunnelService(Service):
         # Retry immediately after the first failure, which may only mean that the device was replaced during `apply`.
         if report.is_handover or (report.problems and not self._reconciler.problems):
             self._reconciler.hurry()
+        return report.problems
+
+    async def _apply_unreachable(self) -> Iterable[Problem]:
+        """Protect a host that has no address. It may wait for other hosts for any time, while its boot continues."""
+        routed = (route for route in self._peers.routes if route.role == "client")
+        desired = unreachable_routes(self._config.ipalloc_range, ula_prefix=self._pool.ula, routed=routed)
+        if desired == self._unreachable:
+            return ()
+        report = await self.kernel.apply_unreachable(desired)
+        _log(report, known=self._reconciler.problems)
+        self._unreachable = () if report.problems else desired
         return report.problems
 
     async def _is_configured(self, desired: DesiredState) -> bool:

@@ -186,10 +186,11 @@ class Enforcer(Service):
         # other hosts, which arrive only after this service is ready and the mesh has started.
         if self._keeps_earlier_rules:
             self._follow_domains(self._sources.policies)
-        elif self._sources.policies.policies:
+        elif self._is_active and self._sources.policies.policies:
             # Do not fail the agent's startup if the kernel rejects the rules. The status reports the problem.
-            with suppress(UserError):
-                await self.wait_applied()
+            has_failed = await self._reconciler.wait_attempted()
+            if not has_failed and not self._awaits_cluster():
+                await self._guard.wait_attempted()
 
     async def problems(self) -> Iterable[Problem]:
         return tuple(self._problems())

@@ -28,24 +28,24 @@ def mask():
     os.umask(before)
 
 
-async def gets_ready(config, *, on_ready):
+async def gets_ready(config, *, on_ready, **_):
     assert saved_options(config.state_dir) == OPTIONS
     with pytest.raises(UserError, match="runs already"):
         run(config.run_dir.parent, gets_ready)
     on_ready("ready: all")
 
 
-async def fails(config, *, on_ready):
+async def fails(config, *, on_ready, **_):
     del config, on_ready
     raise ExceptionGroup("tasks", [ExceptionGroup("more", [UserError("no", remedy="yes")])])
 
 
-async def breaks(config, *, on_ready):
+async def breaks(config, *, on_ready, **_):
     del config, on_ready
     raise ExceptionGroup("tasks", [UserError("no", remedy="yes"), KeyError("bug")])
 
 
-async def fails_later(config, *, on_ready):
+async def fails_later(config, *, on_ready, **_):
     del config
     on_ready("ready")
     raise UserError("no", remedy="yes")
@@ -73,7 +73,7 @@ def test_failed_first_start_leaves_no_state(tmp_path):
 
 
 def test_no_options_are_kept_if_the_mesh_refused_the_first_start(tmp_path):
-    async def is_refused(config, *, on_ready):
+    async def is_refused(config, *, on_ready, **_):
         Identity.load_or_create(config.state_dir, nickname="host")
         await fails(config, on_ready=on_ready)
 
@@ -98,7 +98,7 @@ def test_old_options_count_until_the_agent_is_ready(tmp_path):
     (tmp_path / "state").mkdir(mode=0o700)
     save_options(tmp_path / "state", before)
 
-    async def starts(config, *, on_ready):
+    async def starts(config, *, on_ready, **_):
         assert resolve(Sources(last=last_start(config.state_dir))).options == before
         on_ready("ready")
         assert resolve(Sources(last=last_start(config.state_dir))).options == OPTIONS
@@ -165,8 +165,8 @@ def test_systemd_is_notified(tmp_path, *, abstract):
         systemd.bind(f"\0{name[1:]}" if abstract else name)
         run(tmp_path, gets_ready, {NOTIFY_ENV: name})
         systemd.setblocking(False)
-        heard = [systemd.recv(4096).decode() for _ in range(3)]
-    assert heard == ["STATUS=starting", "READY=1\nSTATUS=ready: all", "STOPPING=1"]
+        heard = [systemd.recv(4096).decode() for _ in range(4)]
+    assert heard == ["STATUS=starting", "EXTEND_TIMEOUT_USEC=300000000", "READY=1\nSTATUS=ready: all", "STOPPING=1"]
 
 
 def test_agent_runs_if_systemd_does_not_listen(tmp_path):

@@ -16,6 +16,7 @@ from tests.unit.weavemesh.sample_host import lone_host
 from tests.unit.weavemesh.sample_pods import pod_service
 from tests.unit.weavemesh.sample_pool import Disk, open_pool, running
 from weavemesh.agent.agent import run_services
+from weavemesh.agent.boot_gate import BootGate
 from weavemesh.agent.process import AgentProcess
 from weavemesh.api.agent_process import SOCKET_NAME
 from weavemesh.api.client import ApiClient
@@ -150,7 +151,7 @@ async def test_services_start_when_the_one_before_is_ready_and_stop_in_reverse()
         async def ready(self):
             await self.runs.wait()
 
-    await run_services([*map(Step, range(3))], until=stopped, may_refuse=lambda: False)
+    await run_services([*map(Step, range(3))], until=stopped, may_refuse=lambda: False, gate=BootGate(id))
     assert events == ["0 runs", "1 runs", "2 runs", "2 ends", "1 ends", "0 ends"]
 
 

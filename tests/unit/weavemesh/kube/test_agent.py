@@ -70,7 +70,7 @@ class Host:
     def install_executables(self):
         self.done.append("executables")
 
-    async def run_agent(self, config, *, on_ready):
+    async def run_agent(self, config, *, on_ready, **_):
         self.started = config
         on_ready("ready")
 

@@ -106,8 +106,10 @@ def test_a_vpn_keeps_its_local_part_with_any_address(machine, at_boot):
 
 
 def test_every_next_hop_of_a_multipath_route_stays_usable(machine):
-    hops = "nexthop via 192.168.1.7 nexthop via 192.168.2.7"
-    shell(machine, UPLINK, HOME, f"ip address add 192.168.2.2/24 dev eth0; ip route add 172.20.0.0/16 {hops}")
+    hops = "nexthop", "via", "192.168.1.7", "nexthop", "via", "192.168.2.7"
+    shell(machine, UPLINK, HOME, "ip address add 192.168.2.2/24 dev eth0")
+    if machine.run("ip", "route", "add", "172.20.0.0/16", *hops, check=False).returncode != 0:
+        pytest.skip("needs a kernel with multipath routes")
     install(machine, with_route(machine, "172.20.0.0/16"), at_boot=False)
     assert all(leaves(machine, f"172.20.1.{number}") for number in range(1, 9))
 
@@ -148,8 +150,7 @@ def test_the_boot_form_needs_no_further_kernel_module():
 
 @pytest.mark.parametrize(("prefix", "length"), [("172.20.0.", 24), ("fd20::", 64)])
 def test_the_boot_form_spares_bridged_frames_but_not_the_hosts_own(lab, machine, prefix, length):
-    if machine.run("sysctl", "-qw", "net.bridge.bridge-nf-call-iptables=1", check=False).returncode:
-        pytest.skip("the kernel has no br_netfilter")
+    machine.run("sysctl", "-qw", "net.bridge.bridge-nf-call-iptables=1")
     guests = [lab.machine(f"guest{number}") for number in (1, 2)]
     shell(machine, "sysctl -qw net.bridge.bridge-nf-call-ip6tables=1; ip link add eth0 up type bridge", HOME)
     shell(machine, "ip address add fd01::2/64 dev eth0 nodad; ip route add ::/0 via fd01::1")

@@ -30,6 +30,7 @@ from weavemesh.mesh.connectivity.relay import End
 from weavemesh.mesh.directory.model import DockerDetails, Entry, NamedPort
 from weavemesh.mesh.guard import table as guard
 from weavemesh.mesh.guard.bypass import Bypass, Server
+from weavemesh.mesh.guard.exits import Exits
 from weavemesh.mesh.peers.ipv6 import embedded_address, embedded_network
 from weavemesh.mesh.peers.routes import LocalPrefix, RoutedNetwork
 from weavemesh.operations.mirror import rules as mirror
@@ -55,7 +56,10 @@ HOST, WEB, DB, FAR = (
 _OUTSIDE = ip_address("192.0.2.1"), ip_address("2001:db8::1")
 _ELSEWHERE = ip_address("198.51.100.7"), ip_address("2001:db8:1::7")
 _DOCKER = DockerDetails("c0ffee", bridged=("172.18.0.2/16", "fd00:18::2/64"))
+_SUBNETS = "192.0.2.0/24", "192.0.2.128/25", "192.0.2.9/32", "2001:db8::/64", "fe80::/10", "fe80::1/128"
+_EXITS = Exits(interfaces=("eth0", "ppp0"), subnets=_SUBNETS, routers=_SUBNETS)
 _BYPASS = Bypass(
+    exits=_EXITS,
     addresses=("10.33.0.5", *map(str, _OUTSIDE)),
     servers=(Server("10.33.0.1"), Server("10.33.0.2", "udp", 53), Server("10.34.0.0/16", "udp", 67, 68)),
     ssh_ports=(22,),
@@ -83,6 +87,8 @@ async def samples():
     protected = guard.Destinations(
         tunnel="wm0", ranges=ranges, routed=tuple(guard.of_routes(routes())), bypass=_BYPASS, spares_bridged=True
     )
+    exceptions = (prefix for routed in protected.routed for prefix, _ in routed.exceptions)
+    protected = replace(protected, exits=dict.fromkeys(exceptions, _EXITS))
     pods = PodFilter(
         mesh=MESH,
         interface="wm0",

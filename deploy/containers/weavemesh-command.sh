@@ -5,27 +5,74 @@
 # script through two pipes (weavemesh/linux/container_host.py).
 set -eu
 image=localhost/weavemesh:current
+root=/var/lib/weavemesh-image
+units=/etc/systemd/system
 
 fail() { echo "weavemesh: $*" >&2; exit 1; }
 has_service() { [ "$(systemctl show --value -p LoadState weavemesh 2>/dev/null)" = loaded ]; }
 
-# Gives weavemesh-flatcar.service the files of the image. No other service has this root folder.
+# Unpacks the image for weavemesh-flatcar.service.
 unpack() {
-    root=/var/lib/weavemesh-image
-    [ "$(systemctl show --value -p RootDirectory weavemesh)" = $root ] || return 0
     [ "$(cat $root/id 2>/dev/null)" != "$id" ] || return 0
-    rm -rf $root.new && mkdir $root.new && container=$($engine create "$id") || return
+    rm -rf --one-file-system $root.new $root.old && mkdir $root.new && container=$($engine create "$id") || return
     $engine export -o $root.new/tar "$container" && tar -xf $root.new/tar -C $root.new && rm $root.new/tar
     status=$?
     $engine rm "$container" >/dev/null
     if [ $status != 0 ]; then rm -rf $root.new; return $status; fi
-    echo "$id" >$root.new/id && sync -f $root.new && rm -rf --one-file-system $root && mv $root.new $root
+    echo "$id" >$root.new/id && sync -f $root.new || return
+    # A power cut must leave one whole image, because the next boot needs its loader. Older versions of mv lack --exchange.
+    if ! mv --exchange -T $root.new $root 2>/dev/null; then
+        if [ -e $root ]; then mv -T $root $root.old || return; fi
+        mv -T $root.new $root || return
+    fi
+    sync -f $root && rm -rf --one-file-system $root.new $root.old
+}
+
+# systemd takes both a link to /dev/null and an empty file for a mask.
+is_masked() {
+    for place in $units /run/systemd/system; do
+        if [ -e "$place/$1" ] && [ ! -s "$place/$1" ]; then return 0; fi
+    done
+    return 1
+}
+
+# Installs the boot guard's systemd files from the unpacked image, or removes them if it has no loader.
+install_guard() {
+    loader=$root/usr/local/bin/weavemesh-guard
+    is_wanted=
+    if [ -e $loader ] && ! is_masked weavemesh-guard.service; then is_wanted=yes; fi
+    for name in weavemesh-guard-shutdown.service nftables.service.d/weavemesh-guard.conf weavemesh-guard.service; do
+        if is_masked $name; then continue; fi
+        if [ -z "$is_wanted" ]; then
+            rm -f $units/$name $units/weavemesh.service.wants/$name || return
+            continue
+        fi
+        text=$(echo "# \`weavemesh up\` overwrites this file. Put your changes into a drop-in." &&
+            sed "s|/opt/weavemesh/bin/weavemesh-guard|$loader|g" $root/usr/local/lib/*/*/weavemesh/share/${name##*/}) || return
+        [ "$text" != "$(cat $units/$name 2>/dev/null)" ] || continue
+        printf '%s\n' "$text" | install -D -m 644 /dev/stdin $units/$name.new &&
+            sync $units/$name.new && mv $units/$name.new $units/$name || return
+    done
+    # Both commands make systemd read the files.
+    if [ -n "$is_wanted" ]; then systemctl --quiet enable weavemesh-guard; else systemctl daemon-reload; fi && sync -f $units
+}
+
+start_service() {
+    # Only weavemesh-flatcar.service has this root directory.
+    if [ "$(systemctl show --value -p RootDirectory weavemesh)" = $root ]; then
+        unpack || return
+        # The agent must start even if /etc is read-only. It reports a guard that has not run.
+        install_guard
+        # `weavemesh uninstall` deletes the loader's record, but cannot stop its unit, which must then run again.
+        [ -e /run/weavemesh/boot-guard ] || systemctl stop weavemesh-guard 2>/dev/null
+    fi
+    systemctl start --no-block weavemesh
 }
 
 # Answers one request. Its output and exit status go to the command.
 serve() {
     case $1 in
-    start) if has_service; then unpack && systemctl start --no-block weavemesh; else $engine start weavemesh; fi ;;
+    start) if has_service; then start_service; else $engine start weavemesh; fi ;;
     stop) if has_service; then systemctl stop weavemesh; else $engine stop weavemesh; fi ;;
     pid) $engine inspect --type=container -f '{{.State.Pid}}' -- "$2" ;;
     *) echo "this script does not know the request $1; install that of the image's release"; return 1 ;;

@@ -8,7 +8,9 @@ from dataclasses import dataclass
 
 import pytest
 
-from tests.platforms.debian import Host, boot
+from tests.kubernetes.release import released_image
+from tests.platforms.debian import Host, boot, disks, power_on
+from tests.platforms.early_packets import leaked_at_boot, send_at_boot
 from tests.toolkit.containerimage import build_root
 from tests.toolkit.lab import CNI_CONFIG, PROJECT, wait_until
 from tests.toolkit.pages import blocks
@@ -209,9 +211,9 @@ def test_commands_work_as_on_other_hosts(mesh):
     host("echo WEAVEMESH_MTU=big >/etc/weavemesh/options; weavemesh stop")
     host("weavemesh status", status=3)
     assert "'big' is not a number" in host("weavemesh up || :")
-    host("echo WEAVEMESH_METRICS_ADDR=0.0.0.0:22 >/etc/weavemesh/options")
+    host("echo WEAVEMESH_PORT=22 >/etc/weavemesh/options")
     assert "22" in host("weavemesh up", status=1).splitlines()[-2], "the agent itself finds that sshd has this port"
-    host("weavemesh set --mtu=1300 --unset=metrics-addr; weavemesh up")
+    host("weavemesh set --mtu=1300 --unset=port; weavemesh up")
     assert host.agent()["mtu"] == 1300
 
     name = host.agent()["name"]
@@ -220,12 +222,55 @@ def test_commands_work_as_on_other_hosts(mesh):
     assert host.agent()["name"] == name
     if host.way != "Compose":
         # As at boot.
+        if host.way == "systemd unit":
+            host("systemctl stop weavemesh-guard")
         host("weavemesh down; rm -r /run/weavemesh; systemctl stop docker; systemctl start multi-user.target")
         assert host.agent()["name"] == name
     host("weavemesh down --leave")
     assert "with 1 other host" in host("weavemesh up host1")
     assert host.agent()["name"] != name
     assert_nothing_stays(mesh)
+
+
+def test_the_unit_gets_the_boot_guard_with_an_upgrade_and_loses_it_with_a_downgrade(root, archive):
+    def switch_to(image, host):
+        shutil.copy(image, host.host.path(_ARCHIVE))
+        host(f"mount --make-rshared /; {_PUBLISH}")
+        host.follow("Load the image")
+        host.follow("Install the command")
+
+    old_image, guard_files = released_image("0.5.0"), "find /etc/systemd -name 'weavemesh-guard*'"
+    with disks(root, count=2) as folders:
+        with power_on(root, folders) as hosts:
+            host = ContainerHost(hosts.host1, "systemd unit")
+            send_at_boot(host.host)
+            switch_to(old_image, host)
+            host.follow("The secret and the options", 1)
+            host.follow(host.way)
+
+        with power_on(root, folders) as hosts:
+            host = ContainerHost(hosts.host1, "systemd unit")
+            assert leaked_at_boot(host.host), "that release has no boot guard on such a host"
+            switch_to(archive, host)
+            host.replace_container()
+            host.agent()
+
+        with power_on(root, folders) as hosts:
+            host = ContainerHost(hosts.host1, "systemd unit")
+            assert not leaked_at_boot(host.host)
+            # Docker's images are in memory here.
+            switch_to(archive, host)
+            host.agent()
+            host("ln -sf /dev/null /etc/systemd/system/weavemesh-guard-shutdown.service")
+            host.replace_container()
+            host("test -L /etc/systemd/system/weavemesh-guard-shutdown.service")
+            host("systemctl unmask weavemesh-guard-shutdown")
+            host.replace_container()
+            assert len(host(guard_files).split()) == 4, "the three files, and the link that enables one"
+            switch_to(old_image, host)
+            host.replace_container()
+            host.agent()
+            assert host(guard_files) == ""
 
 
 def assert_secret_is_only_in_its_file(host):

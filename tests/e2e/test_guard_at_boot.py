@@ -135,6 +135,35 @@ def test_a_guard_that_did_not_protect_the_boot_is_a_problem_until_it_runs(boot, 
         follow_remedy(host, "boot-guard-failed")
 
 
+# The state appears only once the guard has asked for it, and another local mount needs the network.
+LATE_MOUNTS = """
+mv /var/lib/weavemesh /var/lib/wm-unmounted
+cat >$units/var.service <<END
+[Unit]
+DefaultDependencies=no
+[Service]
+Type=oneshot
+ExecStart=sh -c 'until [ -e /run/wm-asked ]; do sleep 0.1; done; mv /var/lib/wm-unmounted /var/lib/weavemesh'
+END
+cat >$units/local-fs.target <<END
+[Unit]
+DefaultDependencies=no
+Wants=var.service
+After=var.service network.service
+END
+echo Wants=local-fs.target >>$units/multi-user.target
+sed -i 's|sleep 0.1|touch /run/wm-asked; &|' $units/weavemesh-guard.service
+"""
+
+
+@pytest.mark.long
+def test_the_guard_waits_for_its_own_files_but_not_for_other_mounts(boot):
+    with boot(LATE_MOUNTS) as host:
+        wait_until(lambda: shown(host, "ActiveState", unit="local-fs.target") == "active", what="the last mount")
+        assert shown(host, "ActiveState", unit="network") == "active"
+        assert leaked(host) == 0 and "boot-guard-failed" not in codes_of(host)
+
+
 def test_an_invited_service_keeps_the_admin_key_outside_its_state(lab):
     with systemd_machine("host") as host:
         first = lab.machine("first")

@@ -147,7 +147,29 @@ def test_a_new_host_needs_no_guard(member):
     for path in member.state.iterdir():
         path.unlink()
     member.loader("load")
-    assert member.record is Word.ON
+    assert member.record is None
+
+
+@pytest.mark.parametrize("was_down", [False, True])
+def test_a_soft_reboot_is_like_a_real_one(member, was_down):
+    member.loader("load")
+    (member.run / "agent.pid").touch()
+    if was_down:
+        boot_record.turn_off(member.run)
+    member.loader("shutdown")
+    member.flush()
+    member.loader("load")
+    assert member.leaking() == {LOCAL, OUTSIDE} and not member.routes() and member.record is Word.LOADED
+
+
+def test_the_table_waits_for_a_firewall_that_started_before_the_state_was_mounted(member):
+    unmounted = member.state.rename(member.state.with_name("unmounted"))
+    member.loader("hold")
+    unmounted.rename(member.state)
+    member.loader("load")
+    assert "weavemesh" not in member.machine.nft("list tables") and member.leaking() == {LOCAL, OUTSIDE}
+    member.loader("restore")
+    assert member.leaking() == {LOCAL, OUTSIDE} and not member.routes()
 
 
 def test_it_finds_the_state_directory_that_the_agent_has_kept(member):

@@ -45,7 +45,7 @@ STATE_SUBDIRECTORIES = ("cni", fresh_start.FORMER_FOLDER)
 RUN_FILES = (
     guest.KEY_FILE,
     trust.FILE,
-    *(guard.FILE, boot_record.FILE, boot_record.HELD_FILE),
+    *(guard.FILE, boot_record.FILE, *boot_record.LOADER_FILES),
     REJECTION_FILE,
     *("agent.sock", "agent.sock.new", "agent.pid", "agent.log", "agent.log.1", "cni.sock", "cni.sock.new"),
     *("original-settings", systemd_service.REQUEST_FILE, systemd_service.FAILURE_FILE),

@@ -14,8 +14,8 @@ from weavemesh.base.errors import UserError
 from weavemesh.base.private_file import write_private
 
 FILE: Final = "boot-guard"
-HELD_FILE: Final = "guard.held"
-"""The loader notes in this file which routes it must remove after nftables.service has started."""
+LOADER_FILES: Final = ("guard.held", "guard.shutdown")
+"""The other files of the loader in the run directory. They note the routes that it has added."""
 
 
 class Word(StrEnum):

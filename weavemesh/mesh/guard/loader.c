@@ -26,6 +26,8 @@
 #define BOOT_FILE "guard.boot"
 #define RECORD_FILE "boot-guard"
 #define HELD_FILE "guard.held"
+#define SHUTDOWN_FILE "guard.shutdown"
+#define AGENT_LOCK_FILE "agent.pid"
 
 /* musl comes without the kernel's headers, so these repeat linux/netlink.h and linux/rtnetlink.h. */
 enum { NETLINK_ROUTE = 0, NETLINK_NETFILTER = 12, NLMSG_ERROR = 2, RTM_DELROUTE = 25 };
@@ -162,7 +164,6 @@ static struct bytes read_state(const char *directory, const char *name) {
 
 /* `mode` is O_TRUNC or O_APPEND. Returns whether all was written. */
 static int write_to_run_dir(const char *name, struct bytes content, int mode) {
-    mkdir(run_dir, 0700);
     int file = open(path_of(run_dir, name), O_WRONLY | O_CREAT | mode, 0600);
     int is_written = file >= 0 && write(file, content.start, content.size) == (ssize_t)content.size;
     if (!is_written) complain("cannot write %s/%s: %s", run_dir, name, strerror(errno));
@@ -276,8 +277,9 @@ static int add_routes(struct bytes routes) {
     return status;
 }
 
-static void remove_held_routes(void) {
-    char *path = path_of(run_dir, HELD_FILE);
+/* Removes the routes that are noted in this file of the run directory, and the file. */
+static void remove_routes(const char *name) {
+    char *path = path_of(run_dir, name);
     struct bytes routes = read_file(path);
     struct nlmsghdr header;
     for (struct bytes route; (route = next_message(&routes, &header)).start;) {
@@ -299,7 +301,7 @@ static int is_recorded(const char *word) {
 }
 
 /* The agents of all releases create this file, and leave it until the next boot. */
-static int has_agent_run(void) { return exists(run_dir, "agent.pid"); }
+static int has_agent_run(void) { return exists(run_dir, AGENT_LOCK_FILE); }
 
 /* Returns whether weavemesh is in use in this boot, and has a usable guard. If so, it fills `guard`. */
 static int is_in_use(struct guard *guard) {
@@ -313,8 +315,8 @@ static int hold(void) {
     struct guard guard;
     int is_boot = !has_agent_run();
     if (!is_in_use(&guard)) {
-        /* `load` may still come, and learns from this file that nftables.service is starting. */
-        if (is_boot && !read_guard(&guard)) write_to_run_dir(HELD_FILE, (struct bytes){"", 0}, O_APPEND);
+        /* `load` may still come, once /var is mounted. It learns from this file that nftables.service is starting. */
+        if (is_boot) write_to_run_dir(HELD_FILE, (struct bytes){"", 0}, O_APPEND);
         return 0;
     }
     /* The agent may change the stored guard before `restore` runs, so the routes are noted. */
@@ -323,7 +325,18 @@ static int hold(void) {
     return status;
 }
 
+/* A soft reboot keeps the run directory and the routes, so this removes what a real reboot would. */
+static void forget_last_boot(void) {
+    char *agent_lock = path_of(run_dir, AGENT_LOCK_FILE);
+    int is_agent_running = flock(open(agent_lock, O_RDONLY), LOCK_EX | LOCK_NB) < 0 && errno == EWOULDBLOCK;
+    if (is_agent_running) return;
+    unlink(agent_lock);
+    unlink(path_of(run_dir, RECORD_FILE));
+    remove_routes(SHUTDOWN_FILE);
+}
+
 static int load(void) {
+    if (exists(run_dir, SHUTDOWN_FILE)) forget_last_boot();
     if (is_recorded("off")) return 0;
     struct guard guard;
     const char *fault = read_guard(&guard);
@@ -331,7 +344,8 @@ static int load(void) {
     /* A new host has no guard yet, and neither has one in the middle of an upgrade. */
     int is_needed = exists(state_dir, "epoch") && (is_boot || is_recorded("failed"));
     if (fault && !is_needed) {
-        record("on");
+        /* At boot, the state directory may only be unmounted. Without a record, a member's agent reports that. */
+        if (!is_boot) record("on");
         return 0;
     }
     /* nftables.service may flush the table at any moment, and `restore` then needs the record. */
@@ -347,25 +361,35 @@ static int restore(void) {
     struct guard guard;
     int status = is_in_use(&guard) ? install_table(guard.table, has_agent_run()) : 0;
     /* The routes know no exceptions, so they must go even if the table is missing. They could lock the owner out. */
-    remove_held_routes();
+    remove_routes(HELD_FILE);
     return status;
 }
 
 static int shut_down(void) {
     struct guard guard;
-    return is_in_use(&guard) ? add_routes(guard.shutdown_routes) : 0;
+    struct bytes routes = is_in_use(&guard) ? guard.shutdown_routes : (struct bytes){"", 0};
+    write_to_run_dir(SHUTDOWN_FILE, routes, O_TRUNC);
+    return add_routes(routes);
+}
+
+static int (*verb_named(const char *name))(void) {
+    if (strcmp(name, "load") == 0) return load;
+    if (strcmp(name, "hold") == 0) return hold;
+    if (strcmp(name, "restore") == 0) return restore;
+    if (strcmp(name, "shutdown") == 0) return shut_down;
+    return NULL;
 }
 
 int main(int count, char **arguments) {
-    const char *verb = count == 2 ? arguments[1] : "";
+    int (*verb)(void) = count == 2 ? verb_named(arguments[1]) : NULL;
+    if (!verb) {
+        fputs("usage: weavemesh-guard load|hold|restore|shutdown\n", stderr);
+        fputs("Only the systemd units of weavemesh run this program.\n", stderr);
+        return 2;
+    }
     find_directories();
     /* `load` has no order against the other verbs, so this lock lets only one run at a time. */
-    flock(open(state_dir, O_RDONLY | O_DIRECTORY), LOCK_EX);
-    if (strcmp(verb, "load") == 0) return load();
-    if (strcmp(verb, "hold") == 0) return hold();
-    if (strcmp(verb, "restore") == 0) return restore();
-    if (strcmp(verb, "shutdown") == 0) return shut_down();
-    fputs("usage: weavemesh-guard load|hold|restore|shutdown\n", stderr);
-    fputs("Only the systemd units of weavemesh run this program.\n", stderr);
-    return 2;
+    mkdir(run_dir, 0700);
+    flock(open(run_dir, O_RDONLY | O_DIRECTORY), LOCK_EX);
+    return verb();
 }

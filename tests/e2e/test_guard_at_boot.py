@@ -135,6 +135,15 @@ def test_a_guard_that_did_not_protect_the_boot_is_a_problem_until_it_runs(boot, 
         follow_remedy(host, "boot-guard-failed")
 
 
+def test_the_operators_rules_load_even_if_the_kernel_refuses_our_tables_in_the_file(boot):
+    refused = "table netdev weavemesh-mirror {\n\tflags \n}\n"
+    with boot(NFTABLES) as host:
+        host.nft("add table inet operator")
+        host.write_file("/etc/nftables.conf", refused + host.nft("list ruleset"))
+        assert host.run("systemctl", "restart", "nftables", check=False).returncode != 0
+        assert "table inet operator" in host.nft("list tables")
+
+
 # The state appears only once the guard has asked for it, and another local mount needs the network.
 LATE_MOUNTS = """
 mv /var/lib/weavemesh /var/lib/wm-unmounted

@@ -52,7 +52,7 @@ def test_a_saved_ruleset_closes_the_operators_port_after_a_boot_and_leaves_nothi
         assert ("cannot load a saved ruleset" in first.weavemesh("status").stdout) == is_refused
     assert all(f"weavemesh-{name}" in saved for name in ("policy", "domains", "mirror", "multicast-copies"))
     first.write_file(FILE, saved)
-    assert ("boot without your firewall" in wait_for_code(first, "ruleset-has-our-tables")["sentence"]) == is_refused
+    assert ("fail at the next boot" in wait_for_code(first, "ruleset-has-our-tables")["sentence"]) == is_refused
     if is_refused:
         saved = re.sub(r"^table netdev .*?^\}", "", saved, flags=re.DOTALL | re.MULTILINE)
 

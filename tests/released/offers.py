@@ -122,9 +122,8 @@ def settings() -> Table:
 
 def files() -> Table:
     """The files and folders that users, runtimes and other programs know."""
-    found = re.findall(
-        r"/(?:etc|opt|run|usr|var)/[\w./-]*(?:weavemesh|cni)(?:[\w./-]*\w)?", _sources("weavemesh", "deploy/systemd")
-    )
+    text = _sources("weavemesh", "deploy/systemd") + (PROJECT / "deploy/debian/postinst").read_text()
+    found = re.findall(r"/(?:etc|opt|run|usr|var)/[\w./-]*(?:weavemesh|cni)(?:[\w./-]*\w)?", text)
     return {path: {"is": "used"} for path in found}
 
 

@@ -114,7 +114,7 @@ def _unloadable_tables() -> list[str]:
 def _problem(path: str, lines: Lines, *, fails_at_boot: bool) -> Problem:
     ranges = ", ".join(str(first) if first == last else f"{first}-{last}" for first, last in lines)
     effect = (
-        "this host will boot without your firewall"
+        "nftables.service will fail at the next boot"
         if fails_at_boot
         else "nftables.service may fail to load it, or suspend policies"
     )

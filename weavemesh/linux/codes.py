@@ -72,11 +72,12 @@ NFTABLES_FAILED = Code(
 RULESET_HAS_OUR_TABLES = Code(
     name="ruleset-has-our-tables",
     meaning="The ruleset that nftables.service loads has copies of the agent's tables. The kernel can refuse the whole "
-    "file because of them, which leaves the host without its firewall. Until they are gone, the agent gives up the "
+    "file because of them, so that the service fails. Until they are gone, the agent gives up the "
     "ownership of its tables, so `nft flush ruleset` suspends policies for a moment.",
     cause="`nft list ruleset` also prints the tables whose names begin with `weavemesh-`. Older kernels refuse those "
     "of multicast and mirrors at boot, because their interfaces do not exist yet.",
-    remedy="Delete the lines that the message names. The agent notices that within a second.",
+    remedy="Delete the lines that the message names. The agent notices that within a second. If nftables.service has "
+    "failed, start it again.",
     severity="warning",
 )
 LEFTOVERS_STAY = Code(

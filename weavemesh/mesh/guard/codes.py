@@ -9,5 +9,6 @@ BOOT_GUARD_FAILED = Code(
     cause="`weavemesh-guard.service` failed, is masked or missing, or did not run. Or a firewall script has flushed "
     "its table. See `journalctl -b -u weavemesh-guard`.",
     remedy="Fix the cause, and run `systemctl restart weavemesh-guard`. The agent has already replaced a lost file, "
-    "and `weavemesh up --enable` installs a missing unit.",
+    "and `weavemesh up --enable` installs a missing unit. On a host that runs only containers, install this "
+    "release's weavemesh-command.sh and run `weavemesh up` instead.",
 )

@@ -24,7 +24,7 @@
 	test-kernel-smoke test-kubernetes-smoke dist deb image release docs screenshots bench bench-kernel bench-kubernetes \
 	test-long test-histories constraints clean test-all coverage audit setup-system setup-long test-image test-guests \
 	setup-kubernetes setup-kubernetes-suite test-kubernetes-clusters test-kubernetes-emulated bench-apps test-docker \
-	test-kubernetes-suite test-kubernetes-recipe test-kubernetes-upgrade test-hosts
+	test-kubernetes-suite test-kubernetes-recipe test-kubernetes-upgrade test-hosts test-boot
 
 BIN := .venv/bin
 
@@ -94,6 +94,12 @@ test-docker: setup-system
 # HOSTS selects rows and histories of the table of ordinary hosts, as `pytest -k` does.
 test-hosts: setup-system
 	@$(BIN)/pytest -q -n $(WORKERS) tests/hosts -k '$(HOSTS)'
+
+# CASES selects tests, as `pytest -k` does. The emulated machine needs a CPU to itself.
+test-boot: setup
+	@sh scripts/packages.sh qemu-system-x86_64:qemu-system-x86 qemu-img:qemu-utils mmdebstrap:mmdebstrap mke2fs:e2fsprogs \
+		ssh:openssh-client tcpdump:tcpdump
+	@$(BIN)/pytest -q tests/boot -k '$(CASES)'
 
 test-all: setup
 	@$(BIN)/python -m tests.all $(PARTS)

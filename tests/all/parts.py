@@ -14,6 +14,7 @@ PARTS = {
     **_shards("long", 4),
     "docker": "make test-docker",
     "hosts": "make test-hosts",
+    "boot": "make test-boot",
     "nat": "make test-nat",
     "histories": "make test-histories",
     "fuzz": "make fuzz",

@@ -151,12 +151,17 @@ def copy_project(folder: Path) -> Path:
     return folder
 
 
-def make_root(release: int, folder: Path, *, project: Path) -> Path:
-    """Install the smallest Debian that has systemd and sshd. Unlike a real host, it lacks `ip` and `ping`."""
+def bootstrap(release: int, folder: Path, *, packages: Sequence[str]) -> None:
+    """Install a minimal Debian with these packages."""
     settings = subprocess.check_output(["apt-config", "dump", "--no-empty", *_APT_SETTINGS], text=True)
     options = [f"--aptopt={line}" for line in settings.splitlines()]
-    packages = ("--variant=minbase", "--include=systemd-sysv,openssh-server")
-    subprocess.run(["mmdebstrap", "--quiet", *packages, *options, RELEASES[release], folder], check=True)
+    selection = ("--variant=minbase", f"--include={','.join(packages)}")
+    subprocess.run(["mmdebstrap", "--quiet", *selection, *options, RELEASES[release], folder], check=True)
+
+
+def make_root(release: int, folder: Path, *, project: Path) -> Path:
+    """Install the smallest Debian that has systemd and sshd. Unlike a real host, it lacks `ip` and `ping`."""
+    bootstrap(release, folder, packages=("systemd-sysv", "openssh-server"))
     subprocess.run(["chroot", folder, "sh", "-ec", _PREPARE], check=True)
     names = "".join(f"{address} {name}\n" for name, address in ADDRESSES.items())
     (folder / "etc/hosts").write_text(f"127.0.0.1 localhost\n{names}")

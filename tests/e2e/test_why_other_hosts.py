@@ -6,6 +6,7 @@ import pytest
 
 from tests.toolkit.lab import wait_until
 from tests.toolkit.mesh_file import apply, found_mesh
+from weavemesh.linux.nftables import ruleset
 from weavemesh.operations.status.why import explain
 
 pytestmark = [pytest.mark.root, pytest.mark.timeout(600)]
@@ -100,7 +101,8 @@ def test_no_rule_is_named_while_the_kernel_rejects_the_table(hosts):
     for letter in ascii_lowercase[:-1]:
         # The agent may own a table of this name already.
         two.run("nft", f"add table inet weavemesh-policy-{letter}", check=False)
-    assert two.nft("list tables").count("weavemesh-policy-") >= len(ascii_lowercase) - 1
+    # `nft list tables` starts again at each of the agent's retries, so on a busy machine it never ends.
+    assert sum(name.startswith("weavemesh-policy-") for name in two.call(ruleset.tables)) >= len(ascii_lowercase) - 1
     two.write_file("/run/wm-release", "")
     owner.wait()
     wait_for(three, DENIED)

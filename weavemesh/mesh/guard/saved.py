@@ -53,8 +53,11 @@ def write(content: bytes, *, state_dir: Path, run_dir: Path) -> None:
         # An outdated file would bring back a removed route.
         with suppress(OSError):
             (run_dir / FILE).unlink()
-    write_boot_file(msgspec.msgpack.decode(content, type=Saved), state_dir=state_dir)
-    _write_state(state_dir / FILE, sealed)
+    # On a full disk, one file may still fit into its old blocks.
+    try:
+        write_boot_file(msgspec.msgpack.decode(content, type=Saved), state_dir=state_dir)
+    finally:
+        _write_state(state_dir / FILE, sealed)
 
 
 def write_boot_file(saved: Saved, *, state_dir: Path) -> None:

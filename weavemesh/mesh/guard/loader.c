@@ -1,8 +1,8 @@
 /* Installs the guard that the agent has stored, without Python, so that a broken installation still fails closed.
  *
  *   weavemesh-guard load       installs the nftables table, before the network starts
- *   weavemesh-guard hold       adds `unreachable` routes, before nftables.service flushes all tables
- *   weavemesh-guard restore    installs the table again after that flush, and removes those routes
+ *   weavemesh-guard hold       adds `unreachable` routes before nftables.service starts, and at boot removes the table
+ *   weavemesh-guard restore    installs the table again after that service's flush, and removes those routes
  *   weavemesh-guard shutdown   adds `unreachable` routes that stay until the host is off
  *
  * This program knows no rules. It checks a file of finished netlink messages, which boot_file.py describes, and sends

@@ -8,7 +8,6 @@ peer named in the check.
 
 from collections.abc import Mapping
 from enum import IntEnum
-from math import inf
 
 from msgspec import Struct
 
@@ -105,8 +104,8 @@ class TunnelAlive(Struct, frozen=True):
     """True if this is the peer's first response, or its first since the tunnel went silent."""
     loss: float = 0.0
     """The tunnel's loss if that is heavy, and otherwise 0."""
-    lost_at: float = -inf
-    """When the last lost probe was sent."""
+    lost_at: float | None = None
+    """When the last lost probe was sent, or None if no probe was lost."""
 
 
 class TunnelDead(Struct, frozen=True):

@@ -28,7 +28,7 @@ from weavemesh.mesh.connectivity.path_table import PathTable
 from weavemesh.mesh.connectivity.peer_path import PeerPath, Search
 from weavemesh.mesh.connectivity.relay_client import RelayClient
 from weavemesh.mesh.connectivity.stream_demand import StreamDemand
-from weavemesh.mesh.connectivity.timers import Timers
+from weavemesh.mesh.connectivity.timers import Timers, earliest
 from weavemesh.mesh.connectivity.trials import Trials
 from weavemesh.mesh.limits.fair_queue import FairQueue
 from weavemesh.mesh.limits.lineages import LineageOf, is_unproven, unrelated
@@ -89,7 +89,7 @@ class PathFinder:
 
     def tick(self, now: float) -> None:
         self._set_timers()
-        self._timeouts.timer_fired(min(self._timers.next_at(), now), now)
+        self._timeouts.timer_fired(earliest(self._timers.next_at(), now), now)
         for peer in self._timers.take_due(now):
             self._table.touched.append(peer)
             self._tick_path(self._paths[peer], now)
@@ -101,14 +101,16 @@ class PathFinder:
 
     def deadline(self) -> float | None:
         self._set_timers()
-        deadline = min(self._timers.next_at(), self._rounds.next_at())
-        return None if deadline == inf else deadline
+        return earliest(self._timers.next_at(), self._rounds.next_at())
 
     def _set_timers(self) -> None:
         while self._table.touched:
             peer = self._table.touched.pop()
             path = self._paths.get(peer)
-            self._timers.set(peer, inf if path is None else path.deadline())
+            if path is None or (deadline := path.deadline()) == inf:
+                self._timers.cancel(peer)
+            else:
+                self._timers.set(peer, deadline)
             if path is None or path.search is None or path.search.next_at < inf:
                 self._rounds.remove(peer)
 
@@ -212,7 +214,8 @@ class PathFinder:
     def _tunnel_answered(self, path: PeerPath, event: events.TunnelAlive, now: float) -> None:
         if event.loss and not path.loss:
             self._table.search(path, now)
-        path.is_alive, path.loss, path.lost_at = True, event.loss, event.lost_at
+        path.is_alive, path.loss = True, event.loss
+        path.lost_at = -inf if event.lost_at is None else event.lost_at
         if not path.works:
             self._adopt_device_path(path, now)
         path.rtt_s = event.rtt_s

@@ -47,7 +47,7 @@ class ProbeHistory:
         self.loss = 0.0
         self.recent_losses = 0
         """Number of losses among the last `PROBES_MIN` probes."""
-        self.lost_at = -inf
+        self.lost_at: float | None = None
         self.heavy_since = inf
 
     def find(self, nonce: int) -> Probe | None:
@@ -70,7 +70,8 @@ class ProbeHistory:
                 break
             if (is_lost := probe.is_lost(overdue_before)) is not None:
                 samples.append(is_lost)
-                self.lost_at = max(self.lost_at, probe.sent_at) if is_lost else self.lost_at
+                if is_lost and (self.lost_at is None or probe.sent_at > self.lost_at):
+                    self.lost_at = probe.sent_at
         self.loss, self.recent_losses = sum(samples) / (len(samples) or 1), sum(samples[:PROBES_MIN])
         if self.loss >= HEAVY_LOSS and sum(samples) >= HEAVY_LOSS_PROBES:
             self.heavy_since = min(self.heavy_since, now)

@@ -1,10 +1,25 @@
 """A heap of named timers, so that finding the next deadline stays cheap in a large mesh. This module does no I/O."""
 
 import heapq
-from math import inf
 from typing import Generic, TypeVar
 
 Name = TypeVar("Name", bound=str)
+
+STALE_ENTRIES_TOLERATED = 16
+"""By how many entries the stale ones may outnumber the timers before the heap is rebuilt."""
+
+
+def earliest(*times: float | None) -> float | None:
+    """Return the earliest of the times that are not None, or None if there is no such time.
+
+    >>> earliest(2.0, None, 0.0), earliest(None, None)
+    (0.0, None)
+    """
+    result = None
+    for time in times:
+        if time is not None and (result is None or time < result):
+            result = time
+    return result
 
 
 class Timers(Generic[Name]):
@@ -15,37 +30,51 @@ class Timers(Generic[Name]):
     (None, None, None)
     >>> timers.take_due(2.5), timers.next_at()
     (['bert'], 3.0)
+    >>> timers.cancel("anne")
+    >>> timers.get("anne"), timers.next_at()
+    (None, None)
     """
 
     def __init__(self) -> None:
         self._times: dict[Name, float] = {}
         self._heap: list[tuple[float, Name]] = []
-        """Min-heap of deadlines. It may contain stale entries for timers that were replaced or removed."""
+        """Min-heap of deadlines. It may contain stale entries for timers that were replaced or cancelled."""
 
-    def get(self, name: Name) -> float:
-        """Return the deadline of a timer, or `inf` if it is not set."""
-        return self._times.get(name, inf)
+    def get(self, name: Name) -> float | None:
+        """Return the deadline of a timer, or None if it is not set."""
+        return self._times.get(name)
 
     def set(self, name: Name, when: float) -> None:
-        """Set or replace a timer. `inf` removes it."""
-        if when == inf:
-            self._times.pop(name, None)
-        elif when != self._times.get(name):
+        """Set or replace a timer."""
+        if when != self._times.get(name):
             self._times[name] = when
             heapq.heappush(self._heap, (when, name))
-        if len(self._heap) > 2 * len(self._times) + 16:
-            self._heap = sorted((at, owner) for owner, at in self._times.items())
+            self._limit_stale_entries()
 
-    def next_at(self) -> float:
-        """Return the earliest deadline, or `inf` if no timer is set."""
-        while self._heap and self._times.get(self._heap[0][1]) != self._heap[0][0]:
+    def cancel(self, name: Name) -> None:
+        """Remove a timer, if it is set."""
+        self._times.pop(name, None)
+        self._limit_stale_entries()
+
+    def next_at(self) -> float | None:
+        """Return the earliest deadline, or None if no timer is set."""
+        while self._heap:
+            when, name = self._heap[0]
+            if self._times.get(name) == when:
+                return when
             heapq.heappop(self._heap)
-        return self._heap[0][0] if self._heap else inf
+        return None
 
     def take_due(self, now: float) -> list[Name]:
         """Remove the timers that are due, and return their names, the earliest first."""
         due = []
-        while self.next_at() <= now:
-            due.append(heapq.heappop(self._heap)[1])
-            del self._times[due[-1]]
+        while (when := self.next_at()) is not None and when <= now:
+            _, name = heapq.heappop(self._heap)
+            del self._times[name]
+            due.append(name)
         return due
+
+    def _limit_stale_entries(self) -> None:
+        if len(self._heap) > 2 * len(self._times) + STALE_ENTRIES_TOLERATED:
+            # A sorted list is a valid heap.
+            self._heap = sorted((when, name) for name, when in self._times.items())

@@ -21,7 +21,7 @@ from weavemesh.base.types import Endpoint
 from weavemesh.mesh.connectivity import events, timing
 from weavemesh.mesh.connectivity.path_mtu import MtuOutput, PathMtus, SendProbe
 from weavemesh.mesh.connectivity.probe_history import HEAVY_LOSS, WINDOW_S, Probe, ProbeHistory
-from weavemesh.mesh.connectivity.timers import Timers
+from weavemesh.mesh.connectivity.timers import Timers, earliest
 from weavemesh.mesh.limits.fair_queue import FairQueue
 from weavemesh.mesh.limits.lineages import LineageOf, is_unproven, unrelated
 from weavemesh.mesh.limits.timeouts import SharedTimeouts
@@ -186,7 +186,7 @@ class Prober:
                 self._early_paths[event.peer] = event.endpoint, now
 
     def tick(self, now: float) -> None:
-        self.timeouts.timer_fired(min(self._timers.next_at(), now), now)
+        self.timeouts.timer_fired(earliest(self._timers.next_at(), now), now)
         self.mtus.tick(now)
         for name in self._timers.take_due(now):
             target, queue = self._targets[name], self._later_probes if name in self._answering else self._first_probes
@@ -198,9 +198,8 @@ class Prober:
             self._probe(self._targets[name], now)
 
     def deadline(self) -> float | None:
-        queued_at = min(self._first_probes.next_at(), self._later_probes.next_at())
-        deadline = min(self._timers.next_at(), queued_at, self.mtus.deadline() or inf)
-        return None if deadline == inf else deadline
+        queued_at = earliest(self._first_probes.next_at(), self._later_probes.next_at())
+        return earliest(self._timers.next_at(), queued_at, self.mtus.deadline())
 
     def outputs(self) -> list[ProbeOutput]:
         outputs, self._outputs = self._outputs, []
@@ -221,7 +220,9 @@ class Prober:
             del self._targets[name]
             self.mtus.remove(name)
             self._answering.discard(name)
-            self._probe_at(name, inf)
+            self._first_probes.remove(name)
+            self._later_probes.remove(name)
+            self._timers.cancel(name)
         new = [_Target(name, addresses[name]) for name in sorted(addresses.keys() - self._targets.keys())]
         self._targets |= {target.name: target for target in new}
         for target in new:
@@ -266,7 +267,8 @@ class Prober:
     def _probe_within(self, target: _Target, within_s: float, now: float) -> None:
         """Bring the next probe forward, unless that would hasten a verdict."""
         is_retrying = target.test or (target.unanswered and target.report_from <= now)
-        if not is_retrying and now + within_s < self._timers.get(target.name) < inf:
+        due = self._timers.get(target.name)
+        if not is_retrying and due is not None and now + within_s < due:
             self._timers.set(target.name, now + self._rng.uniform(0, within_s))
 
     def _send(self, target: _Target, history: ProbeHistory, probe: Probe) -> None:

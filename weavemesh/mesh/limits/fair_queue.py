@@ -71,7 +71,7 @@ class FairQueue(Generic[Name]):
         """Dequeue and yield each peer whose turn has come, deducting the tokens that it asked for from the rate
         limiter.
         """
-        while self.next_at() <= now:
+        while (ready_at := self.next_at()) is not None and ready_at <= now:
             peer = self._next()
             lineage, count, _ = self._waiting[peer]
             self._bucket.spend(lineage, now, count=count)
@@ -79,12 +79,10 @@ class FairQueue(Generic[Name]):
             self._note_turn(peer, lineage, now)
             yield peer
 
-    def next_at(self) -> float:
-        """Return the time at which the rate limit lets the next peer leave the queue, or infinity if the queue is
-        empty.
-        """
+    def next_at(self) -> float | None:
+        """Return when the rate limit lets the next peer leave the queue, or None if the queue is empty."""
         if not self._waiting:
-            return inf
+            return None
         lineage, count, since = self._waiting[self._next()]
         return self._bucket.ready_at(lineage, max(since, self._turn_at), count=count)
 

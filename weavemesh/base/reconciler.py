@@ -7,6 +7,7 @@ from typing import Final
 
 from weavemesh.base import codes
 from weavemesh.base.debounce import interval_after
+from weavemesh.base.doubling_delay import DoublingDelay
 from weavemesh.base.notifier import Notifier
 from weavemesh.base.problem import Problem
 
@@ -77,14 +78,19 @@ class Reconciler:
     async def run(self) -> None:
         """Reconcile until cancelled. If `reconcile` raises an exception, the next `run` repeats the pass."""
         clock = asyncio.get_running_loop().time
-        retry_s = 0.0
+        backoff = DoublingDelay(first_s=RETRY_S, longest_s=RETRY_S_MAX)
+        retry_s: float | None = None
         while True:
             await _wait(self._woken, timeout_s=retry_s or self.resync_s)
             if self._delay is not None:
                 await self._delay()
             began = clock()
             await self._pass()
-            retry_s = min(max(2 * retry_s, RETRY_S), RETRY_S_MAX) if self.problems else 0.0
+            if self.problems:
+                retry_s = backoff.take()
+            else:
+                retry_s = None
+                backoff.reset()
             if self.interval_s is not None:
                 took_s = clock() - began
                 await _wait(self._hurried, timeout_s=interval_after(took_s, at_least_s=self.interval_s) - took_s)

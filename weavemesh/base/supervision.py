@@ -14,6 +14,7 @@ from math import inf
 from typing import Any, Final
 
 from weavemesh.base import codes
+from weavemesh.base.doubling_delay import DoublingDelay
 from weavemesh.base.errors import UserError
 from weavemesh.base.logs import Event, log
 from weavemesh.base.problem import Problem
@@ -107,7 +108,7 @@ async def supervise(*loops: Loop, may_refuse: Callable[[], bool] = lambda: False
 
 async def _keep_running(loop: Loop, may_refuse: Callable[[], bool]) -> None:
     clock = asyncio.get_running_loop().time
-    pause_s = RESTART_S
+    backoff = DoublingDelay(first_s=RESTART_S, longest_s=RESTART_S_MAX)
     while True:
         began = clock()
         # Each attempt runs in its own task, so that an exception during cancellation cannot swallow the cancellation.
@@ -116,9 +117,8 @@ async def _keep_running(loop: Loop, may_refuse: Callable[[], bool]) -> None:
         if not attempt.cancelled() and attempt.result():
             return
         if clock() - began > RESTART_S_MAX:
-            pause_s = RESTART_S
-        await asyncio.sleep(pause_s)
-        pause_s = min(2 * pause_s, RESTART_S_MAX)
+            backoff.reset()
+        await asyncio.sleep(backoff.take())
 
 
 async def _attempt(loop: Loop, may_refuse: Callable[[], bool], *, work: Hashable) -> bool:

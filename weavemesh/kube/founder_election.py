@@ -10,6 +10,7 @@ from typing import Final
 
 from msgspec import Struct
 
+from weavemesh.base.doubling_delay import DoublingDelay
 from weavemesh.kube.cluster_api import Cluster, ClusterError, Conflict, jittered
 from weavemesh.kube.decisions import choose_founder, founder_is_lost
 from weavemesh.kube.founder_record import FounderRecord
@@ -53,7 +54,8 @@ def elect_founder(
     a mesh yet, `check_new_mesh` is first called with the nodes. It may raise UserError to abort, or ClusterError to
     retry. `on_failure` is called before each retry, and may raise UserError to end the wait.
     """
-    backoff_s, last_reason = RETRY_S, ""
+    backoff = DoublingDelay(first_s=RETRY_S, longest_s=RETRY_S_MAX)
+    last_reason = ""
     while True:
         try:
             nodes = cluster.nodes()
@@ -74,8 +76,7 @@ def elect_founder(
                 last_reason = str(error)
                 say(f"waiting for the API server: {last_reason}")
             on_failure(error)
-        sleep(jittered(backoff_s))
-        backoff_s = min(2 * backoff_s, RETRY_S_MAX)
+        sleep(jittered(backoff.take()))
 
 
 def _has_former_peer(node: Node, peer: str) -> bool:

@@ -10,6 +10,7 @@ from typing import Final, Generic, TypeVar
 
 import msgspec
 
+from weavemesh.base.doubling_delay import DoublingDelay
 from weavemesh.base.logs import Event, FailureLog
 from weavemesh.kube.cluster_api import Cluster, ClusterError, Gone, Missing, Resource, jittered
 from weavemesh.kube.objects import WatchEvent, meta_of
@@ -55,7 +56,7 @@ class Informer(Generic[T]):
         self._expired_version = ""
         self.is_missing = False
         """True if the kind is optional and the API server does not serve it."""
-        self._backoff_s = RETRY_S
+        self._backoff = DoublingDelay(first_s=RETRY_S, longest_s=RETRY_S_MAX)
         self._failures = FailureLog(Event.CLUSTER_FAILED)
         self._failure_count = 0
         self.failure: ClusterError | msgspec.DecodeError | None = None
@@ -76,8 +77,7 @@ class Informer(Generic[T]):
                 time.sleep(jittered(RETRY_S))
             except (ClusterError, msgspec.DecodeError) as error:
                 self._failed(error)
-                time.sleep(jittered(self._backoff_s))
-                self._backoff_s = min(2 * self._backoff_s, RETRY_S_MAX)
+                time.sleep(jittered(self._backoff.take()))
 
     def _failed(self, error: ClusterError | msgspec.DecodeError) -> None:
         self._failures.failed(f"the API server, {self._resource.path}: {error}")
@@ -103,7 +103,7 @@ class Informer(Generic[T]):
                 self._list(cluster)
             for event in cluster.watch(self._resource, self._version or "", opened=self._clear_failure):
                 self._version = self._apply(event)
-                self._backoff_s = RETRY_S
+                self._backoff.reset()
                 self._failures.succeeded()
         except Missing:
             if not self._resource.is_optional:
@@ -111,7 +111,8 @@ class Informer(Generic[T]):
             self.tried.set()
             self._clear_failure()
             self._failures.succeeded()
-            self._version, self._backoff_s = None, RETRY_S
+            self._version = None
+            self._backoff.reset()
             # Clear the objects only after a second 404, because a server that just started may not serve all kinds yet.
             if self.is_missing:
                 self._set({})

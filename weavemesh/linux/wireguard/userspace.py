@@ -23,6 +23,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final, Literal
 
+from weavemesh.base.doubling_delay import DoublingDelay
 from weavemesh.base.errors import permission_remedy
 from weavemesh.base.formatting import program_error
 from weavemesh.base.types import IPNetwork, PrivateKey, PublicKey
@@ -64,7 +65,7 @@ class Userspace:
         self._interface = interface
         self._held = held
         self._was_served = False
-        self._start_timeout_s = _START_TIMEOUT_S
+        self._start_timeout = DoublingDelay(first_s=_START_TIMEOUT_S, longest_s=_START_TIMEOUT_S_MAX)
         self._path = SOCKET_DIR / f"{interface}.sock"
         self._socket_lock = asyncio.Lock()
         self._reader = uapi.StateReader()
@@ -108,12 +109,12 @@ class Userspace:
             start_new_session=True,
             env={"PATH": os.defpath},
         )
-        timeout_s = self._start_timeout_s
+        timeout_s = self._start_timeout.current_s
         try:
             async with asyncio.timeout(timeout_s):
                 output, _ = await process.communicate()
         except TimeoutError:
-            self._start_timeout_s = min(2 * timeout_s, _START_TIMEOUT_S_MAX)
+            self._start_timeout.double()
             # The process may have exited just after the timeout.
             with suppress(ProcessLookupError):
                 process.kill()

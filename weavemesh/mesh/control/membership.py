@@ -19,6 +19,7 @@ from gossip.wire import RECORDS_MAX
 from ipam_crdt import Allocator, Owner
 from ipam_crdt.ring import DIVISIONS_MAX
 from ipam_crdt.votes import VOTES_FORMAT
+from weavemesh.base.doubling_delay import DoublingDelay
 from weavemesh.base.formatting import display_name
 from weavemesh.base.logs import Event, log
 from weavemesh.mesh.control.address_pool import RING_CHANNEL, AddressPool
@@ -70,7 +71,7 @@ class Membership:
         self._feed = feed
         self._clock = clock
         self._ring_budget = FairBucket(burst=RING_BYTES_BURST, per_second=RING_BYTES_PER_S)
-        self._requests: dict[Owner, tuple[float, float]] = {}
+        self._requests: dict[Owner, tuple[float, DoublingDelay]] = {}
         """Maps each peer to the earliest time to ask it for the ring again, and how long to wait after asking."""
         self._entered: bytes | None = None
         self._named: frozenset[PeerName] = frozenset()
@@ -176,11 +177,14 @@ class Membership:
         room for another link. Retries use exponential backoff, because a peer responds slowly while a hundred hosts are
         joining it.
         """
+        if self._pool.allocator.ready:
+            return
         now = self._clock()
-        for owner in () if self._pool.allocator.ready else self._initial:
-            due_at, pause_s = self._requests.get(owner, (now, REQUEST_PAUSE_S))
+        for owner in self._initial:
+            first_backoff = DoublingDelay(first_s=REQUEST_PAUSE_S, longest_s=REQUEST_PAUSE_S_MAX)
+            due_at, backoff = self._requests.get(owner, (now, first_backoff))
             if due_at <= now and self._has_ring(PeerName(owner)):
-                self._requests[owner] = now + pause_s, min(2 * pause_s, REQUEST_PAUSE_S_MAX)
+                self._requests[owner] = (now + backoff.take(), backoff)
                 self._feed(gossip.SendUnicast(NEWCOMER_CHANNEL, PeerName(owner), b""))
 
     def nicknames(self) -> dict[str, str]:

@@ -27,7 +27,6 @@ from weavemesh.linux.netlink.conntrack import Connection, ConnectionEvents, Coun
 from weavemesh.linux.sysctl import ACCOUNTING, Settings
 from weavemesh.mesh.directory.model import DEVICE_LABEL
 from weavemesh.mesh.directory.service import Directory
-from weavemesh.mesh.limits.cpu_budget import CpuBudget
 from weavemesh.operations.flows.former_pods import Departures
 from weavemesh.operations.flows.own_pods import OwnPods
 from weavemesh.operations.flows.rates import History
@@ -224,19 +223,17 @@ class Collector:
 
         The kernel drops events that overflow its buffer.
         """
-        with CpuBudget(BUDGET_S) as budget:
-            pods, names, now = self._pods(), _Names(self._directory), time.time()
-            departures = self._departures()
-            while not budget.is_used_up() and (event := events.receive()):
-                if pods.has(event):
-                    event = pods.in_mesh(event)
-                    state: State = "new" if not event.has_ended else "ended" if event.is_answered else "unanswered"
-                    counters = event.counters() if event.has_ended else None
-                    traffic = None if counters is None else (counters.packets, counters.bytes_)
-                    former = _former(event, departures)
-                    self._add(
-                        _flow(event, names, former=former, at=now, state=state, traffic=traffic), names.ends(event)
-                    )
+        cpu_deadline = time.thread_time() + BUDGET_S
+        pods, names, now = self._pods(), _Names(self._directory), time.time()
+        departures = self._departures()
+        while time.thread_time() < cpu_deadline and (event := events.receive()):
+            if pods.has(event):
+                event = pods.in_mesh(event)
+                state: State = "new" if not event.has_ended else "ended" if event.is_answered else "unanswered"
+                counters = event.counters() if event.has_ended else None
+                traffic = None if counters is None else (counters.packets, counters.bytes_)
+                former = _former(event, departures)
+                self._add(_flow(event, names, former=former, at=now, state=state, traffic=traffic), names.ends(event))
         lost = events.lost()
         self._count += lost - self._lost
         self._lost = lost

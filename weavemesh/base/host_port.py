@@ -6,6 +6,8 @@ from typing import Final
 
 CONTROL_PORT: Final = 6783
 """Default port for control links. Weave Net uses the same port."""
+DNS_PORT: Final = 53
+DNS_OVER_TLS_PORT: Final = 853
 PROBE_PORT: Final = 6784
 """UDP port for probes inside the tunnels. It must differ from WireGuard's port, because WireGuard listens on all
 addresses, including the tunnel's.

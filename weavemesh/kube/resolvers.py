@@ -13,6 +13,7 @@ from typing import Final
 
 import msgspec
 
+from weavemesh.base.host_port import DNS_PORT
 from weavemesh.base.logs import Event, FailureLog
 from weavemesh.base.problem import Problem
 from weavemesh.kube.cluster_api import WATCH_S, Cluster, ClusterError, Forbidden, jittered, remedy_for, services_in
@@ -21,7 +22,6 @@ from weavemesh.policy.codes import CLUSTER_DNS_UNKNOWN
 from weavemesh.policy.domains.node_dns_cache import cache_addresses
 
 NAMESPACES: Final = ("kube-system", "openshift-dns")
-DNS_PORT: Final = 53
 CHECK_S: Final = 5.0
 """How often to look for a node-local DNS cache. The cluster's DNS Services are looked up as often, until one is found.
 """

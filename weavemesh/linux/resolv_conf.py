@@ -12,13 +12,13 @@ from msgspec import Struct
 
 from weavemesh.base import user_text
 from weavemesh.base.errors import UserError
+from weavemesh.base.host_port import DNS_PORT
 from weavemesh.base.types import IPAddress
 
 PATH: Final = "/etc/resolv.conf"
 RESOLVED_PATH: Final = "/run/systemd/resolve/resolv.conf"
 """The file in which systemd-resolved lists its own resolvers."""
 RESOLVED_STUBS: Final = ("127.0.0.53", "127.0.0.54")
-PORT: Final = 53
 SERVERS_MAX: Final = 3
 """The C library ignores further name servers."""
 TEST_DOMAIN: Final = "weavemesh-test"
@@ -92,6 +92,6 @@ def has_route(servers: Sequence[str]) -> bool:
         family = socket.AF_INET6 if ":" in server else socket.AF_INET
         with suppress(OSError), socket.socket(family, socket.SOCK_DGRAM) as client:
             # Connecting a UDP socket only looks up the route and sends no packet.
-            client.connect((server, PORT))
+            client.connect((server, DNS_PORT))
             return True
     return False

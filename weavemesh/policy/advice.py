@@ -8,6 +8,7 @@ from typing import Final
 from msgspec.structs import replace
 
 from weavemesh.base.formatting import protocol_and_port
+from weavemesh.base.host_port import DNS_OVER_TLS_PORT, DNS_PORT
 from weavemesh.base.own_pod import WORKLOAD
 from weavemesh.mesh.directory.model import CLUSTER_LABEL, Entry
 from weavemesh.policy import model
@@ -114,7 +115,7 @@ def advised(
     if not naming or server.names or server.is_resolver or node_at(policies, server) is not None:
         return decision
     resolver = "the cluster's DNS" if client.entry.kind == "pod" else "the mesh's DNS or a resolver of the host"
-    if port[1] in (53, 853):
+    if port[1] in (DNS_PORT, DNS_OVER_TLS_PORT):
         return replace(decision, remedy=f"let it ask {resolver}: responses of other resolvers are ignored for domains")
     return replace(
         decision,

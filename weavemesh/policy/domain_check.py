@@ -18,6 +18,7 @@ from typing import Final
 from msgspec.structs import replace
 
 from weavemesh.base.formatting import abridged
+from weavemesh.base.host_port import DNS_PORT
 from weavemesh.base.problem import Problem
 from weavemesh.base.types import IPAddress
 from weavemesh.linux.netlink import conntrack
@@ -40,7 +41,6 @@ UNANSWERED_S: Final = 1.0
 """Age at which a DNS query without a response is considered unanswered."""
 _WITHOUT_DEFAULT_ROUTE: Final = "attached/"
 """Ident prefix of containers that were attached manually without `--default-route`."""
-_PORT: Final = 53
 _NAMESPACES: Final = ("kube-system", "openshift-dns")
 _USUAL_LABELS: Final = {"k8s-app": "kube-dns"}
 
@@ -114,7 +114,7 @@ class DomainCheck:
         queries: list[conntrack.Connection] = []
         with suppress(OSError):
             if former:
-                queries = await asyncio.to_thread(conntrack.connections, lambda query: query.target_port == _PORT)
+                queries = await asyncio.to_thread(conntrack.connections, lambda query: query.target_port == DNS_PORT)
         answered: set[IPAddress] = set()
         unanswered: dict[IPAddress, tuple[str, IPAddress]] = {}
         for query in queries:
@@ -177,24 +177,24 @@ class DomainCheck:
     def _servers(self, nameservers: Nameservers) -> list[tuple[Endpoint, int]]:
         """Return the resolvers that a pod queries, each with its port, most likely first."""
         if nameservers is not None:
-            return [(replace(self._endpoints.at(address), is_resolver=True), _PORT) for address in nameservers]
+            return [(replace(self._endpoints.at(address), is_resolver=True), DNS_PORT) for address in nameservers]
         if not self._sources.is_node:
             addresses = self._domains.resolvers
             ends = sorted(
                 map(self._endpoints.at, addresses), key=lambda end: (not end.address.is_link_local, end.is_mesh)
             )
-            return [(replace(end, is_resolver=True), _PORT) for end in ends]
+            return [(replace(end, is_resolver=True), DNS_PORT) for end in ends]
         # If there is a node-local DNS cache, pods send all queries to the cache, so a rule that allows the DNS pods
         # does not help. Pods use the DNS Service's address if the cache listens there, and otherwise one of the cache's
         # link-local addresses. On AKS the cache has two link-local addresses: one for the node and one for pods.
         if caches := cache_addresses():
             of_service = [cache for cache in caches if not cache.is_link_local]
             for_pods = [cache for cache in caches if cache not in self._domains.host_resolvers]
-            return [(Endpoint(cache), _PORT) for cache in of_service or for_pods or caches]
+            return [(Endpoint(cache), DNS_PORT) for cache in of_service or for_pods or caches]
         address = IPv4Address(self._endpoints.networks()[0][-1])
-        usual = Entry(address, "coredns", "pod", _NAMESPACES[0], _USUAL_LABELS, (NamedPort("dns", "UDP", _PORT),))
+        usual = Entry(address, "coredns", "pod", _NAMESPACES[0], _USUAL_LABELS, (NamedPort("dns", "UDP", DNS_PORT),))
         pod = self._dns_pod or usual
-        return [(Endpoint(pod.address, pod, True), _dns_port(pod) or _PORT)]
+        return [(Endpoint(pod.address, pod, True), _dns_port(pod) or DNS_PORT)]
 
     async def _search(self) -> Entry | None:
         for host in filterfalse(self._directory.clusters.is_foreign, self._directory.hosts()):
@@ -259,7 +259,7 @@ def _ignored(display_names: Sequence[str]) -> Problem:
 
 
 def _dns_port(pod: Entry) -> int | None:
-    ports = (port for port in pod.ports if port.protocol == "UDP" and (port.number == _PORT or port.name == "dns"))
+    ports = (port for port in pod.ports if port.protocol == "UDP" and (port.number == DNS_PORT or port.name == "dns"))
     return next((port.number for port in ports), None)
 
 

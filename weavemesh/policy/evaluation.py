@@ -9,6 +9,7 @@ from typing import Final, assert_never
 
 from msgspec import Struct
 
+from weavemesh.base.host_port import DNS_PORT
 from weavemesh.base.own_pod import WORKLOAD
 from weavemesh.linux.firewalls.iptables import DNS_SERVER
 from weavemesh.policy import model
@@ -16,7 +17,6 @@ from weavemesh.policy.advice import rule_to_add
 from weavemesh.policy.endpoints import Endpoint
 from weavemesh.policy.requests import Decision
 
-_DNS_PORT: Final = 53
 _NAMES_MAX: Final = 3
 """Maximum number of policies to name when explaining why a connection is denied."""
 
@@ -38,7 +38,7 @@ def evaluate(
     """
     subject, peer = (server, client) if direction == "ingress" else (client, server)
     connection = _Connection(policies, direction, subject, peer, server, protocol, port)
-    if direction == "egress" and client.is_device and (str(server.address), port) == (DNS_SERVER, _DNS_PORT):
+    if direction == "egress" and client.is_device and (str(server.address), port) == (DNS_SERVER, DNS_PORT):
         # A laptop or phone in the mesh sends all its DNS queries to the mesh's DNS server. Denying those queries would
         # cut it off from the internet.
         return Decision(True, (), "a device can always query the DNS server of its host")

@@ -10,6 +10,7 @@ from msgspec.structs import replace
 from gossip import PeerName
 from weavemesh.base.errors import UserError
 from weavemesh.base.formatting import abridged
+from weavemesh.base.host_port import DNS_OVER_TLS_PORT, DNS_PORT
 from weavemesh.base.own_pod import WORKLOAD
 from weavemesh.base.types import IPAddress, IPNetwork
 from weavemesh.linux import name_lookup
@@ -40,7 +41,6 @@ ADDRESSES_MAX: Final = 4
 """Maximum number of a name's addresses that are evaluated and shown."""
 _NO_ADDRESS: Final = IPv4Address(0)
 """Placeholder for a name that resolves to no address. Only rules for all addresses match it."""
-_DNS_PORTS: Final = (53, 853)
 
 _OF_NODE: Final = Decision(None, (), "the node's own firewall decides, because no policy protects a node")
 
@@ -148,7 +148,7 @@ class Explanation:
         if self._enforcer.is_failing and subject.entry in self._directory.pods().values():
             return Decision(None, (), "this host cannot apply its policies", "see `weavemesh status`")
         if direction == "egress" and client.is_device:
-            if self._request.port == _DNS_PORTS[0] and server.address.version == 4 and self._is_host_of(server, client):
+            if self._request.port == DNS_PORT and server.address.version == 4 and self._is_host_of(server, client):
                 server = Endpoint(ip_address(DNS_SERVER), is_resolver=True)
             elif host and not server.is_mesh:
                 if not self._endpoints.is_routed_on(host, server.address):
@@ -194,7 +194,7 @@ class Explanation:
             is_public = self._closed is not None and not any(server.address in closed for closed in self._closed)
             is_routed = self._endpoints.is_routed(server.address)
             return self._endpoints.leads_to_network(server.address) if is_routed else is_public
-        is_dns = is_local and server.is_resolver and self._request.port == _DNS_PORTS[0]
+        is_dns = is_local and server.is_resolver and self._request.port == DNS_PORT
         return is_dns or (server.entry is not None and server.entry.kind != "host")
 
     def _is_host_of(self, host: Endpoint, pod: Endpoint) -> bool:
@@ -444,7 +444,8 @@ def _queried_resolvers(pod: IPAddress) -> set[IPAddress]:
 
     Raises OSError if the conntrack table cannot be read.
     """
+    dns_ports = (DNS_PORT, DNS_OVER_TLS_PORT)
     questions = conntrack.connections(
-        lambda connection: connection.client[-4:] == pod.packed[-4:] and connection.target_port in _DNS_PORTS
+        lambda connection: connection.client[-4:] == pod.packed[-4:] and connection.target_port in dns_ports
     )
     return {ip_address(connection.target) for connection in questions}

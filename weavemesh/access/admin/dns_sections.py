@@ -9,9 +9,8 @@ from ipaddress import IPv6Address, ip_address, ip_network
 from typing import Any, Final
 
 from weavemesh.base.errors import UserError
-from weavemesh.base.host_port import join_address, split_address
+from weavemesh.base.host_port import DNS_PORT, join_address, split_address
 from weavemesh.base.types import IPAddress
-from weavemesh.containers.dns.sockets import PORT
 from weavemesh.containers.pods.model import GATEWAY_IPV4
 from weavemesh.linux.resolv_conf import RESOLVED_STUBS
 from weavemesh.mesh.directory.names import is_dns_name
@@ -59,7 +58,7 @@ def parse_servers(written: object) -> tuple[str, ...]:
         except ValueError:
             remedy = "write it like 172.20.0.53 or 172.20.0.53:8600"
             raise UserError(f"{text!r} is not the address of a server", remedy=remedy) from None
-        servers.append(str(address) if port in (None, PORT) else join_address(str(address), port or PORT))
+        servers.append(str(address) if port in (None, DNS_PORT) else join_address(str(address), port or DNS_PORT))
     refuse_loop(servers, hosts=(str(GATEWAY_IPV4), *RESOLVED_STUBS))
     return tuple(dict.fromkeys(servers))
 

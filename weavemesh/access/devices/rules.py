@@ -17,8 +17,8 @@ from typing import Final
 
 from msgspec import Struct
 
+from weavemesh.base.host_port import DNS_PORT
 from weavemesh.base.types import IPNetwork
-from weavemesh.containers.dns.sockets import PORT
 from weavemesh.containers.pods.model import GATEWAY_IPV4
 from weavemesh.linux.interface_names import DEVICES_INTERFACE
 from weavemesh.linux.nftables import rules as nft
@@ -50,7 +50,7 @@ class DeviceFilter(Struct, frozen=True, kw_only=True):
 
     def _filter(self, *, has_internet: bool) -> Iterator[nft.Chain]:
         anywhere: list[nft.Rule] = [(nft.CT_DIRECTION_REPLY,)]
-        anywhere += ((protocol, nft.ct_target(GATEWAY_IPV4, PORT)) for protocol in _DNS_PROTOCOLS)
+        anywhere += ((protocol, nft.ct_target(GATEWAY_IPV4, DNS_PORT)) for protocol in _DNS_PROTOCOLS)
         if self.is_node:
             anywhere.append((nft.CT_STATUS_DNAT,))
         forwarded: list[nft.Rule] = []
@@ -99,8 +99,8 @@ def _routed(route: RoutedNetwork, *, hook: nft.Hook, tunnel: str) -> Iterator[nf
 
 def _dns_translation(address: IPv4Address) -> Iterator[nft.Chain]:
     host, server = IPv4Network(address), IPv4Network(GATEWAY_IPV4)
-    query = nft.match("th dport", PORT), nft.move("ip daddr", host, server)
-    response = nft.match("th sport", PORT), nft.move("ip saddr", server, host)
+    query = nft.match("th dport", DNS_PORT), nft.move("ip daddr", host, server)
+    response = nft.match("th sport", DNS_PORT), nft.move("ip saddr", server, host)
     to_device = nft.oifname(DEVICES_INTERFACE)
     yield nft.Chain("queries", tuple((_FROM_DEVICE, kind, *query) for kind in _DNS_PROTOCOLS), "prerouting", _FIRST)
     yield nft.Chain("responses", tuple((to_device, kind, *response) for kind in _DNS_PROTOCOLS), "postrouting", _LAST)

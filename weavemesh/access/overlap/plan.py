@@ -14,8 +14,8 @@ from weavemesh.access.overlap import routing
 from weavemesh.access.overlap.routing import Selection
 from weavemesh.access.overlap.surroundings import Surroundings
 from weavemesh.access.routes.decision import HostNetworks, HostRoute
+from weavemesh.base.host_port import DNS_PORT
 from weavemesh.base.types import IPAddress, IPNetwork, overlap, within
-from weavemesh.linux import resolv_conf
 from weavemesh.linux.host import LOCAL_BRIDGES
 from weavemesh.linux.netlink.routing_rules import RoutingRule, selectors
 from weavemesh.linux.netlink.rtnetlink import KernelRoute
@@ -119,8 +119,8 @@ def _exits(host: Surroundings, ipv4_range: IPNetwork) -> Exits | None:
 
 def _dns_servers(resolvers: Iterable[IPAddress]) -> Iterator[Server]:
     for resolver in map(str, resolvers):
-        yield Server(resolver, "udp", resolv_conf.PORT)
-        yield Server(resolver, "tcp", resolv_conf.PORT)
+        yield Server(resolver, "udp", DNS_PORT)
+        yield Server(resolver, "tcp", DNS_PORT)
         yield Server(resolver, "tcp", _DNS_OVER_TLS_PORT)
 
 

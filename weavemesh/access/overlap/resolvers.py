@@ -14,6 +14,7 @@ from typing import Final
 
 import dns.message
 
+from weavemesh.base.host_port import DNS_PORT
 from weavemesh.base.types import IPAddress
 from weavemesh.linux import resolv_conf
 from weavemesh.mesh.guard.bypass import Server
@@ -51,7 +52,7 @@ class Resolvers:
             self._tester = _open()
         for resolver in self.unknown:
             assert self._tester is not None
-            yield Server(str(resolver), "udp", resolv_conf.PORT, source_port=self._tester.getsockname()[1])
+            yield Server(str(resolver), "udp", DNS_PORT, source_port=self._tester.getsockname()[1])
 
     async def test(self, *, outside_first: bool) -> None:
         """Query each unknown resolver once in each way, until one gets a response."""
@@ -79,7 +80,7 @@ def _open() -> socket.socket:
 
 async def _answers(resolver: IPAddress, client: socket.socket) -> bool:
     """Return whether the resolver responds at all. The response to an earlier query counts, so it may be slow."""
-    loop, server = asyncio.get_running_loop(), (str(resolver), resolv_conf.PORT)
+    loop, server = asyncio.get_running_loop(), (str(resolver), DNS_PORT)
     # TimeoutError is a subclass of OSError.
     with suppress(OSError):
         async with asyncio.timeout(RESPONSE_S):

@@ -9,6 +9,7 @@ import hashlib
 import re
 from typing import Final
 
+from weavemesh.base.host_port import DNS_PORT
 from weavemesh.containers.compose.project import Project, Service
 from weavemesh.containers.pods.model import GATEWAY_IPV4
 from weavemesh.mesh.directory.model import PROJECT_LABEL
@@ -44,7 +45,7 @@ def policies(project: Project) -> dict[str, dict[str, object]]:
         name = _name(name, selector=members, is_ambiguous=is_ambiguous)
         written[name] = {"for": members, "in": "any" if network.is_mesh else [{"from": members}]}
         if any(key in service.networks and project.is_internal(service) for service in services):
-            resolver = {"to": str(GATEWAY_IPV4), "ports": ["udp/53", "tcp/53"]}
+            resolver = {"to": str(GATEWAY_IPV4), "ports": [f"udp/{DNS_PORT}", f"tcp/{DNS_PORT}"]}
             confined = f"{members},{_INTERNAL}"
             written[_name(f"{name}.internal", selector=confined)] = {
                 "for": confined,

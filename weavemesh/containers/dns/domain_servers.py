@@ -12,10 +12,10 @@ from typing import Final
 from dns.message import make_query
 from dns.rdatatype import RdataType
 
+from weavemesh.base.host_port import DNS_PORT
 from weavemesh.base.problem import Problem
 from weavemesh.containers.dns import codes
 from weavemesh.containers.dns.resolvers import REMEMBERED_S
-from weavemesh.containers.dns.sockets import PORT
 from weavemesh.containers.dns.upstream import Reply, Upstream
 
 DEADLINE_S: Final = 4.5
@@ -25,7 +25,7 @@ TEST_INTERVAL_S, FAILING_TEST_INTERVAL_S = 60.0, 5.0
 
 class _Domain:
     def __init__(self, servers: Sequence[str]) -> None:
-        self.servers, self.upstream = servers, Upstream(servers, (), port=PORT)
+        self.servers, self.upstream = servers, Upstream(servers, (), port=DNS_PORT)
         self.failing: list[str] = []
         """The servers that failed the last health check."""
         self.failed_at = -inf
@@ -90,7 +90,7 @@ class DomainServers:
 
 async def _test(name: str, domain: _Domain) -> None:
     async def fails(server: str) -> bool:
-        upstream = Upstream([server], (), port=PORT)
+        upstream = Upstream([server], (), port=DNS_PORT)
         query = make_query(f"wm-test-{secrets.token_hex(4)}.{name}", RdataType.A)
         reply = await upstream.ask(query.to_wire()[2:], deadline_s=DEADLINE_S)
         if reply is None or reply.is_final:

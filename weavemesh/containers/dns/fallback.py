@@ -21,9 +21,9 @@ from functools import lru_cache
 from ipaddress import IPv4Address, IPv4Network
 from typing import Final
 
+from weavemesh.base.host_port import DNS_PORT
 from weavemesh.base.types import IPNetwork
 from weavemesh.containers.dns import cookies
-from weavemesh.containers.dns.sockets import PORT
 from weavemesh.containers.pods.model import GATEWAY_IPV4
 from weavemesh.linux.nftables import rules as nft
 from weavemesh.linux.nftables.rules import Chain, Field, Rule, Table
@@ -71,16 +71,21 @@ def table(
     absent: list[Rule] = [(nft.jump("older-agent"),)]
     for field in _FIELDS.values():
         absent.append(
-            (nft.rewrite(field, PORT, port), nft.SOCKET_TRANSPARENT_0, nft.rewrite(field, port, PORT), nft.ACCEPT)
+            (
+                nft.rewrite(field, DNS_PORT, port),
+                nft.SOCKET_TRANSPARENT_0,
+                nft.rewrite(field, port, DNS_PORT),
+                nft.ACCEPT,
+            )
         )
-        absent.append((nft.rewrite(field, port, PORT),))
+        absent.append((nft.rewrite(field, port, DNS_PORT),))
     absent += (nft.jump("sort"),), (nft.l4proto("udp"), nft.jump("cookies"))
     if resolver.is_loopback:
         chains = _to_loopback(resolver, pods)
     else:
         absent.append((nft.set_ct_zone(ZONE),))
         chains = _to_elsewhere(resolver)
-    questions = tuple((*question, nft.match(field, PORT), nft.goto("absent")) for field in _FIELDS.values())
+    questions = tuple((*question, nft.match(field, DNS_PORT), nft.goto("absent")) for field in _FIELDS.values())
     first = Chain("questions", questions, "prerouting", nft.RAW + 10), Chain("absent", tuple(absent))
     # Leave the query alone if an agent of release 0.1.0 is listening on port 53. Such an agent binds the gateway
     # address, whereas other name servers bind the wildcard address.
@@ -107,14 +112,14 @@ def _to_loopback(resolver: IPv4Address, pods: IPv4Network) -> tuple[Chain, ...]:
     return (
         Chain(
             "input",
-            tuple((*question, nft.match(field, PORT), nft.goto("inwards")) for field in _FIELDS.values()),
+            tuple((*question, nft.match(field, DNS_PORT), nft.goto("inwards")) for field in _FIELDS.values()),
             "input",
             _LAST,
         ),
         Chain("inwards", ((nft.jump("older-agent"),), inwards)),
         Chain(
             "output",
-            tuple((nft.saddr(server), nft.match(field, PORT), *outwards) for field in _FIELDS),
+            tuple((nft.saddr(server), nft.match(field, DNS_PORT), *outwards) for field in _FIELDS),
             "output",
             _FIRST,
             "route",

@@ -18,6 +18,7 @@ from dns.rdata import GenericRdata
 from dns.rdatatype import RdataType
 from dns.rdtypes.ANY.CNAME import CNAME
 
+from weavemesh.base.host_port import DNS_PORT
 from weavemesh.base.notifier import Notifier
 from weavemesh.containers.dns.domain_servers import DomainServers
 from weavemesh.containers.dns.resolvers import Resolvers, State
@@ -54,7 +55,7 @@ class Forwarder:
     domain.
     """
 
-    def __init__(self, resolvers: Resolvers, *, port: int = 53) -> None:
+    def __init__(self, resolvers: Resolvers, *, port: int = DNS_PORT) -> None:
         self._resolvers, self._port = resolvers, port
         self._state = resolvers.current()
         self._upstream = Upstream(self._state.servers, self._state.file.options, port=port)

@@ -17,7 +17,7 @@ from collections.abc import Collection, Mapping
 from ipaddress import IPv4Address, IPv4Network
 from typing import Final
 
-from weavemesh.containers.dns.sockets import PORT
+from weavemesh.base.host_port import DNS_PORT
 from weavemesh.linux.netlink.conntrack import Connection
 from weavemesh.linux.nftables import rules as nft
 from weavemesh.linux.nftables.rules import Chain, Field, Rule, Table
@@ -49,11 +49,15 @@ def table(ports: Mapping[IPv4Address, int], *, tunnel: str) -> Table:
     for address, port in sorted(ports.items()):
         from_server, to_server = nft.saddr(IPv4Network(address)), nft.daddr(IPv4Network(address))
         for source, destination in _FIELDS.items():
-            questions.append((nft.iifname(tunnel), to_server, nft.match(destination, PORT), nft.jump("from_tunnel")))
-            questions.append((to_server, nft.rewrite(destination, PORT, port), nft.SOCKET_TRANSPARENT_0, nft.ACCEPT))
-            questions.append((to_server, nft.rewrite(destination, port, PORT)))
-            answers.append((from_server, nft.rewrite(source, port, PORT)))
-            translations.append((to_server, nft.match(destination, PORT), nft.dnat(address)))
+            questions.append(
+                (nft.iifname(tunnel), to_server, nft.match(destination, DNS_PORT), nft.jump("from_tunnel"))
+            )
+            questions.append(
+                (to_server, nft.rewrite(destination, DNS_PORT, port), nft.SOCKET_TRANSPARENT_0, nft.ACCEPT)
+            )
+            questions.append((to_server, nft.rewrite(destination, port, DNS_PORT)))
+            answers.append((from_server, nft.rewrite(source, port, DNS_PORT)))
+            translations.append((to_server, nft.match(destination, DNS_PORT), nft.dnat(address)))
     chains = (
         Chain("from_tunnel", ((nft.limit(TUNNEL_PACKETS_PER_S), nft.RETURN), (nft.DROP,))),
         Chain("questions", tuple(questions), "input", _LAST),
@@ -69,5 +73,5 @@ def missed_nat(addresses: Collection[IPv4Address], connection: Connection) -> bo
 
     Connections that the `fallback` table has diverted do not match, because they are in a separate conntrack zone.
     """
-    is_diverted = connection.target_port == PORT and connection.is_diverted
+    is_diverted = connection.target_port == DNS_PORT and connection.is_diverted
     return is_diverted and not connection.zone and any(connection.target == address.packed for address in addresses)

@@ -12,6 +12,7 @@ from typing import Final
 from gossip import NO_ADDRESSES, Lineage
 from weavemesh.base.autosave import warnings
 from weavemesh.base.errors import UserError
+from weavemesh.base.host_port import DNS_PORT
 from weavemesh.base.logs import Event, log
 from weavemesh.base.notifier import Notifier
 from weavemesh.base.problem import Problem
@@ -26,7 +27,7 @@ from weavemesh.containers.dns.resolvers import Resolvers
 from weavemesh.containers.dns.server import Server
 from weavemesh.containers.dns.service_names import ServiceNames
 from weavemesh.containers.dns.signed import SignedDns
-from weavemesh.containers.dns.sockets import PORT, open_first_free
+from weavemesh.containers.dns.sockets import open_first_free
 from weavemesh.containers.dns.zone import Zone
 from weavemesh.containers.pods import exposed_address
 from weavemesh.containers.pods.addresses import PodAddresses
@@ -372,7 +373,7 @@ class DnsService(Service):
                 # module.
                 self._can_redirect = await _try_table(
                     redirect.table(dict.fromkeys(self._addresses(), redirect.SOCKET_PORTS[0]), tunnel=self._interface),
-                    loss=f"no other name server can share port {PORT} with the agent",
+                    loss=f"no other name server can share port {DNS_PORT} with the agent",
                 )
         for address in self._served.keys() - self._addresses():
             self._served.pop(address)[1].cancel()
@@ -423,7 +424,7 @@ class DnsService(Service):
             log(WARNING, Event.KERNEL_FAILED, reason=f"{GATEWAY_IPV4}: {error.reason}")
 
     async def _open(self, address: IPv4Address) -> tuple[socket.socket, socket.socket] | None:
-        ports = redirect.SOCKET_PORTS if self._can_redirect else (PORT,)
+        ports = redirect.SOCKET_PORTS if self._can_redirect else (DNS_PORT,)
         try:
             sockets = await asyncio.to_thread(open_first_free, address, ports)
         except UserError as error:

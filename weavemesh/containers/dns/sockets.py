@@ -10,9 +10,9 @@ from pathlib import Path
 from typing import Final
 
 from weavemesh.base.errors import UserError
+from weavemesh.base.host_port import DNS_PORT
 from weavemesh.containers.dns import codes
 
-PORT: Final = 53
 _BACKLOG: Final = 2048
 _SO_SNDBUFFORCE, _SO_RCVBUFFORCE = 32, 33
 _BUFFER_BYTES: Final = 4 * 2**20
@@ -23,7 +23,7 @@ assigned later or be removed briefly.
 """
 
 
-def open_sockets(address: IPv4Address, *, port: int = PORT) -> tuple[socket.socket, socket.socket]:
+def open_sockets(address: IPv4Address, *, port: int = DNS_PORT) -> tuple[socket.socket, socket.socket]:
     """Return a UDP socket and a listening TCP socket that are bound to `address`. Raises UserError if the port is in
     use or a socket cannot be opened.
     """

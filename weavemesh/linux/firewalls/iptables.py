@@ -15,7 +15,7 @@ from typing import Final, Literal
 
 from weavemesh.base.errors import UserError
 from weavemesh.base.formatting import program_error
-from weavemesh.base.host_port import PROBE_PORT
+from weavemesh.base.host_port import DNS_PORT, PROBE_PORT
 from weavemesh.base.types import IPNetwork
 from weavemesh.linux import codes
 from weavemesh.linux.interface_names import HOST_PREFIX
@@ -116,7 +116,7 @@ def _local(networks: Sequence[IPNetwork], *, is_input: bool) -> Iterator[str]:
     for network in (network for network in networks if network.version == 4):
         ends = f"-s {network} -d {DNS_SERVER}/32" if is_input else f"-s {DNS_SERVER}/32 -d {network}"
         for protocol in ("udp", "tcp"):
-            yield f"{ends} -p {protocol} -m {protocol} --{'d' if is_input else 's'}port 53"
+            yield f"{ends} -p {protocol} -m {protocol} --{'d' if is_input else 's'}port {DNS_PORT}"
         yield f"-s {network} -d {network} -p udp -m udp --dport {PROBE_PORT}"
         sources = f"{MULTICAST_SOURCE_PORTS[0]}:{MULTICAST_SOURCE_PORTS[-1]}"
         yield f"-s {network} -d {network} -p udp -m udp --sport {sources} --dport {MULTICAST_PORT}"

@@ -11,7 +11,7 @@ from typing import Final
 from msgspec import Struct
 from msgspec.structs import replace
 
-from weavemesh.base.host_port import PROBE_PORT
+from weavemesh.base.host_port import DNS_PORT, PROBE_PORT
 from weavemesh.base.own_pod import WORKLOAD
 from weavemesh.base.types import IPAddress, IPNetwork
 from weavemesh.linux.firewalls.iptables import ALL_NODES, DNS_SERVER, MULTICAST_PORT, MULTICAST_SOURCE_PORTS
@@ -128,13 +128,13 @@ class Traffic(Struct, frozen=True, kw_only=True):
         network, server = self.mesh[0], IPv4Address(DNS_SERVER)
         local, _ = self._addresses(network)
         queries = tuple(
-            Packet(local, server, (CLIENT_PORT, 53), protocol, in_interface=_POD_INTERFACE)
+            Packet(local, server, (CLIENT_PORT, DNS_PORT), protocol, in_interface=_POD_INTERFACE)
             for protocol in (socket.IPPROTO_UDP, socket.IPPROTO_TCP)
         )
         if is_input:
-            matches = tuple(f"ip saddr {network} ip daddr {server} {name} dport 53" for name in ("udp", "tcp"))
+            matches = tuple(f"ip saddr {network} ip daddr {server} {name} dport {DNS_PORT}" for name in ("udp", "tcp"))
             return Need("DNS queries of containers (UDP or TCP)", queries, matches)
-        matches = tuple(f"ip saddr {server} ip daddr {network} {name} sport 53" for name in ("udp", "tcp"))
+        matches = tuple(f"ip saddr {server} ip daddr {network} {name} sport {DNS_PORT}" for name in ("udp", "tcp"))
         return Need("DNS responses to containers (UDP or TCP)", tuple(query.reply() for query in queries), matches)
 
     def probes(self, *, is_input: bool) -> Need:

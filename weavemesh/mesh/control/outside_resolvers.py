@@ -20,7 +20,7 @@ import dns.message
 from weavemesh.base import state_directory
 from weavemesh.base.autosave import Autosave
 from weavemesh.base.errors import UserError
-from weavemesh.base.host_port import split_address
+from weavemesh.base.host_port import DNS_PORT, split_address
 from weavemesh.base.types import IPAddress
 from weavemesh.linux import resolv_conf
 from weavemesh.mesh.control.initial_peers import Resolved
@@ -83,7 +83,7 @@ async def _ask(server: IPAddress, name: str, kind: str) -> list[IPAddress]:
         socket.socket(family, socket.SOCK_DGRAM | socket.SOCK_NONBLOCK) as client,
     ):
         query = dns.message.make_query(name, kind)
-        client.connect(socket.getaddrinfo(str(server), resolv_conf.PORT, flags=socket.AI_NUMERICHOST)[0][4])
+        client.connect(socket.getaddrinfo(str(server), DNS_PORT, flags=socket.AI_NUMERICHOST)[0][4])
         client.send(query.to_wire())
         async with asyncio.timeout(TIMEOUT_S):
             response = dns.message.from_wire(await loop.sock_recv(client, _MESSAGE_BYTES_MAX))

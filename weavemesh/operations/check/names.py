@@ -7,6 +7,7 @@ from typing import Final
 
 import dns.message
 
+from weavemesh.base.host_port import DNS_PORT
 from weavemesh.containers.pods.model import GATEWAY_IPV4
 from weavemesh.linux import resolv_conf
 from weavemesh.operations.check.diagnose import NamesResult
@@ -17,7 +18,6 @@ TIMEOUT_S: Final = 3.5
 """Timeout of a query for a mesh name. It allows for Linux retransmitting a SYN after 1 s and 3 s."""
 OUTSIDE_TIMEOUT_S: Final = 10.0
 """Timeout of a query for an external name. The DNS server itself waits up to 9 s for the host's resolvers."""
-_PORT: Final = 53
 _NOERROR, _NXDOMAIN = 0, 3
 
 
@@ -46,7 +46,7 @@ async def _query(name: str, netns_fd: int, kind: int, *, timeout_s: float) -> in
     is_tcp = kind == socket.SOCK_STREAM
     with suppress(OSError, TimeoutError), await socket_in(netns_fd, 4, kind) as client:
         async with asyncio.timeout(timeout_s):
-            await loop.sock_connect(client, (str(GATEWAY_IPV4), _PORT))
+            await loop.sock_connect(client, (str(GATEWAY_IPV4), DNS_PORT))
             await loop.sock_sendall(client, dns.message.make_query(name, "A").to_wire(prepend_length=is_tcp))
             header = (await loop.sock_recv(client, 512))[2 if is_tcp else 0 :]
             return header[3] & 0x0F if len(header) > 3 else None

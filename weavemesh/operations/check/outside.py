@@ -8,6 +8,7 @@ import asyncio
 from collections.abc import Iterator
 from typing import Final
 
+from weavemesh.base.host_port import DNS_PORT
 from weavemesh.base.types import Endpoint, IPAddress
 from weavemesh.linux import resolv_conf
 from weavemesh.operations.check.diagnose import OutsideResult
@@ -18,7 +19,6 @@ CANDIDATES_MAX: Final = 8
 HOST_TIMEOUT_S: Final = 1.0
 POD_TIMEOUT_S: Final = 3.5
 """Connection timeout in the pod. It allows for Linux retransmitting the SYN after 1 s and 3 s."""
-_DNS_PORT: Final = 53
 
 
 async def check_outside(report: StatusReport, netns_fd: int, *, masquerades: bool) -> list[OutsideResult]:
@@ -56,4 +56,4 @@ def _hosts(report: StatusReport) -> Iterator[tuple[IPAddress, int]]:
 def _name_servers() -> Iterator[tuple[IPAddress, int]]:
     for address in resolv_conf.read().servers:
         if not address.is_loopback and not address.is_link_local:
-            yield address, _DNS_PORT
+            yield address, DNS_PORT

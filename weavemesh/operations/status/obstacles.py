@@ -11,6 +11,7 @@ from msgspec.structs import replace
 
 from gossip import PeerName
 from weavemesh.base.errors import UserError
+from weavemesh.base.host_port import DNS_PORT
 from weavemesh.base.service import Answers, Service
 from weavemesh.base.types import IPAddress
 from weavemesh.containers.pods.model import GATEWAY_IPV4
@@ -30,7 +31,6 @@ traffic is affected: that of `pods`, `devices` or `probes`. After `checked` foll
 the firewalls may drop in part.
 """
 _PROTOCOLS: Final = {"tcp": socket.IPPROTO_TCP, "udp": socket.IPPROTO_UDP, "sctp": socket.IPPROTO_SCTP}
-_DNS_PORT: Final = 53
 
 
 class ObstacleService(Service):
@@ -108,7 +108,7 @@ class ObstacleService(Service):
         if user is None or user[0] != self._host.identity.name:
             return client, server, []
         entry = user[1]
-        if DEVICE_LABEL in entry.labels and (server, port) == (self._host.peers.own_address, _DNS_PORT):
+        if DEVICE_LABEL in entry.labels and (server, port) == (self._host.peers.own_address, DNS_PORT):
             return client, GATEWAY_IPV4, []
         bridged = [interface for interface in entry.bridged if interface.version == server.version]
         if not bridged or server == GATEWAY_IPV4 or any(server in network for network in self._host.pool.networks()):

@@ -16,6 +16,7 @@ from typing import Final
 
 from msgspec import Struct
 
+from weavemesh.base.host_port import DNS_PORT
 from weavemesh.base.types import IPAddress, IPNetwork
 from weavemesh.linux.nftables import rules as nft
 from weavemesh.linux.nftables.rules import Chain, Field, Map, Rule, Table
@@ -54,7 +55,6 @@ Excess packets are delivered without being copied.
 ALL_LOGGED_PER_S: Final = 1000
 """Combined rate limit for logging the DNS packets of all pods without domain rules."""
 
-_PORT: Final = 53
 _QUESTION_BYTES: Final = 400
 """Number of bytes logged per query, enough for the headers and the longest name."""
 _ANSWER_BYTES: Final = 1500
@@ -98,8 +98,8 @@ class TableSpec(Struct, frozen=True, kw_only=True):
     def table(self) -> Table:
         """Build the nftables table that passes the pods' DNS traffic to the agent."""
         local = nft.CT_STATE_UNTRACKED, nft.FIB_SADDR_TYPE_LOCAL if self.has_fib else nft.FROM_OWN_SOCKET
-        answers = ((nft.match("th sport", _PORT), nft.l4proto(name), nft.goto("from-53")) for name in ("udp", "tcp"))
-        alive = nft.update_with("udp sport", _PORT, "alive")
+        answers = ((nft.match("th sport", DNS_PORT), nft.l4proto(name), nft.goto("from-53")) for name in ("udp", "tcp"))
+        alive = nft.update_with("udp sport", DNS_PORT, "alive")
         renew = nft.oifname("lo"), nft.l4proto("udp"), nft.carried(8, ALIVE), alive, nft.DROP
         from_53 = (
             (nft.is_in(version.saddr, f"resolvers{version.suffix}"), *real, nft.goto("from-resolver"))
@@ -107,7 +107,11 @@ class TableSpec(Struct, frozen=True, kw_only=True):
             for real in ((nft.CT_DIRECTION_REPLY,), local)
         )
         questions = (
-            (nft.match("udp dport", _PORT), nft.is_in(version.daddr, f"resolvers{version.suffix}"), nft.goto("asked"))
+            (
+                nft.match("udp dport", DNS_PORT),
+                nft.is_in(version.daddr, f"resolvers{version.suffix}"),
+                nft.goto("asked"),
+            )
             for version in _VERSIONS
         )
         chains = (

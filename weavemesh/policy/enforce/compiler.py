@@ -25,6 +25,7 @@ from typing import Final, assert_never
 from msgspec import Struct
 from msgspec.structs import replace
 
+from weavemesh.base.host_port import DNS_PORT
 from weavemesh.base.types import IPInterface, IPNetwork
 from weavemesh.linux.firewalls.iptables import DNS_SERVER
 from weavemesh.linux.nftables import rules as nft
@@ -53,7 +54,6 @@ _EGRESS_ALLOWED, _INGRESS_ALLOWED = 0x80000000, 0x40000000
 
 The ingress bit is only ever set together with the egress bit.
 """
-_DNS: Final = 53
 _MESH_DNS: Final = IPv4Address(DNS_SERVER)
 _DNS_FIELDS: Final[Mapping[str, nft.Field]] = {"udp": "udp dport", "tcp": "tcp dport"}
 _NEIGHBOR_DISCOVERY: Final = range(133, 137)
@@ -408,9 +408,9 @@ class Compiler:
         pod, server = Endpoint(entry.address, entry, True), Endpoint(_MESH_DNS, is_resolver=True)
         if (key := (pod.is_device, tuple(selecting))) not in self._dns_rules:
             self._dns_rules[key] = [
-                (nft.l4proto(protocol), nft.ct_target(_MESH_DNS, _DNS), side.allow)
+                (nft.l4proto(protocol), nft.ct_target(_MESH_DNS, DNS_PORT), side.allow)
                 for protocol in _DNS_FIELDS
-                if evaluate(self.policies, pod, server, protocol, _DNS, "egress").allowed
+                if evaluate(self.policies, pod, server, protocol, DNS_PORT, "egress").allowed
             ]
         return self._dns_rules[key]
 
@@ -585,7 +585,9 @@ def _untracked_dns(rule: model.Rule, side: Side, to_this_host: nft.Part) -> Iter
     conntrack-based matches do not apply to its queries.
     """
     ports = rule.ports if rule.ports is not None else (model.PortRange("udp"), model.PortRange("tcp"))
-    covered = {port.protocol for port in ports if isinstance(port, model.PortRange) and port.first <= _DNS <= port.last}
+    covered = {
+        port.protocol for port in ports if isinstance(port, model.PortRange) and port.first <= DNS_PORT <= port.last
+    }
     for protocol, field in _DNS_FIELDS.items() if side is EGRESS and rule.peers != () else ():
         if protocol in covered:
-            yield nft.CT_STATE_UNTRACKED, to_this_host, nft.match(field, _DNS)
+            yield nft.CT_STATE_UNTRACKED, to_this_host, nft.match(field, DNS_PORT)

@@ -23,6 +23,7 @@ from typing import Any, Final, Literal, TypeVar, cast
 
 from msgspec import UNSET, Struct, UnsetType, field
 
+from weavemesh.base.host_port import DNS_PORT
 from weavemesh.base.types import CLUSTER_NAME
 from weavemesh.mesh.directory.model import CLUSTER_LABEL
 from weavemesh.policy import model
@@ -33,7 +34,9 @@ from weavemesh.policy.selector import EVERYTHING, Requirement, Selector
 
 ANY: Final = "any"
 DOMAIN: Final = "domain:"
-_DNS: Final = Rule(peers=(Resolvers(),), ports=(PortRange("udp", 53, 53), PortRange("tcp", 53, 53)))
+_DNS: Final = Rule(
+    peers=(Resolvers(),), ports=(PortRange("udp", DNS_PORT, DNS_PORT), PortRange("tcp", DNS_PORT, DNS_PORT))
+)
 _ALL_NETWORKS: Final = ("0.0.0.0/0", "::/0")
 _PORTS = re.compile(r"(tcp|udp|sctp)(?:/(\d{1,5})(?:-(\d{1,5}))?)?")
 _NETWORK = re.compile(r"[0-9.]+(/.*)?|[0-9a-fA-F]*:.*")

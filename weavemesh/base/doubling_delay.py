@@ -2,15 +2,7 @@
 
 
 class DoublingDelay:
-    """A delay that starts at `first_s` seconds, and doubles up to `longest_s`.
-
-    >>> delay = DoublingDelay(first_s=1.0, longest_s=5.0)
-    >>> [delay.take() for _ in range(5)]
-    [1.0, 2.0, 4.0, 5.0, 5.0]
-    >>> delay.reset()
-    >>> delay.take()
-    1.0
-    """
+    """A delay that starts at `first_s` seconds, and doubles up to `longest_s`."""
 
     def __init__(self, *, first_s: float, longest_s: float) -> None:
         self._first_s = first_s

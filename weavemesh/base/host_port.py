@@ -6,14 +6,17 @@ from typing import Final
 
 CONTROL_PORT: Final = 6783
 """Default port for control links. Weave Net uses the same port."""
-DNS_PORT: Final = 53
-DNS_OVER_TLS_PORT: Final = 853
 PROBE_PORT: Final = 6784
 """UDP port for probes inside the tunnels. It must differ from WireGuard's port, because WireGuard listens on all
 addresses, including the tunnel's.
 """
 RELAY_PORTS: Final = range(26783, 26911)
 """UDP ports for relayed packets. They are below Linux's ephemeral port range."""
+
+DNS_PORT: Final = 53
+DNS_OVER_TLS_PORT: Final = 853
+API_SERVER_PORT: Final = 6443
+"""The usual port of a Kubernetes API server."""
 
 
 def join_address(host: str, port: int) -> str:

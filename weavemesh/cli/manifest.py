@@ -14,7 +14,7 @@ from msgspec.structs import replace
 import weavemesh
 from weavemesh.base import user_text
 from weavemesh.base.errors import UserError
-from weavemesh.base.host_port import split_address
+from weavemesh.base.host_port import API_SERVER_PORT, split_address
 from weavemesh.base.version import image_tag
 from weavemesh.cli.shared import completion
 from weavemesh.cli.shared.command import Command
@@ -38,7 +38,6 @@ _SUBDOMAIN: Final = re.compile(r"(?!.{254})[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0
 """Matches the name of a Secret."""
 _IMAGE: Final = re.compile(r"[A-Za-z0-9][A-Za-z0-9._/:@-]{0,511}")
 _STDIN_BYTES_MAX: Final = 8192
-_API_SERVER_PORT: Final = 6443
 _HTTPS_PORT: Final = 443
 
 
@@ -154,7 +153,7 @@ def manifest(
 def _api_server_variables(given: str) -> dict[str, str]:
     """Return the variables that tell a Kubernetes client where the API server is. Raises UserError if it is invalid."""
     remedy = "write HOST, HOST:PORT or https://HOST:PORT, as `kubectl cluster-info` shows it"
-    address, default_port = given, _API_SERVER_PORT
+    address, default_port = given, API_SERVER_PORT
     if given.startswith("https://"):
         address, default_port = given.removeprefix("https://").removesuffix("/"), _HTTPS_PORT
     # The message does not quote such a URL, because it may contain a password.

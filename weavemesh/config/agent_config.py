@@ -19,7 +19,7 @@ from ipam_crdt.block import Block
 from ipam_crdt.ring import smallest_length
 from weavemesh.base import node_remedies
 from weavemesh.base.errors import UserError
-from weavemesh.base.host_port import PROBE_PORT, split_address
+from weavemesh.base.host_port import CONTROL_PORT, PROBE_PORT, split_address
 from weavemesh.base.own_pod import with_node_note
 from weavemesh.base.types import CLUSTER_NAME, Endpoint, IPNetwork
 from weavemesh.config.options import Options, flag_of, merge, variable
@@ -34,7 +34,7 @@ LogLevel = Literal["debug", "info", "warning", "error"]
 PolicyMode = Literal["enforce", "observe"]
 
 DEFAULT_INTERFACE = "wm0"
-DEFAULT_PORT = 6783
+DEFAULT_PORT = CONTROL_PORT
 DEFAULT_IPALLOC_RANGE = "10.32.0.0/12"
 DEFAULT_DNS_DOMAIN = "mesh.internal"
 """Default DNS domain. `.internal` is reserved for private use (ICANN, 2024), while `.local` is for mDNS (RFC 6762)."""

@@ -19,9 +19,9 @@ from weavemesh.base.problem import Problem
 from weavemesh.kube.cluster_api import WATCH_S, Cluster, ClusterError, Forbidden, jittered, remedy_for, services_in
 from weavemesh.kube.services import Service
 from weavemesh.policy.codes import CLUSTER_DNS_UNKNOWN
+from weavemesh.policy.domain_check import DNS_NAMESPACES
 from weavemesh.policy.domains.node_dns_cache import cache_addresses
 
-NAMESPACES: Final = ("kube-system", "openshift-dns")
 CHECK_S: Final = 5.0
 """How often to look for a node-local DNS cache. The cluster's DNS Services are looked up as often, until one is found.
 """
@@ -91,13 +91,13 @@ class Resolvers:
         if self.addresses == ():
             return CLUSTER_DNS_UNKNOWN(
                 "no DNS server of the cluster is known, so rules with domains ignore its answers",
-                remedy=f"give the cluster's DNS a Service with port {DNS_PORT} in the namespace {NAMESPACES[0]}",
+                remedy=f"give the cluster's DNS a Service with port {DNS_PORT} in the namespace {DNS_NAMESPACES[0]}",
             )
         return None
 
     def _list_services(self) -> None:
         try:
-            listed = [item for name in NAMESPACES for item in self._connected().list(services_in(name)).items]
+            listed = [item for name in DNS_NAMESPACES for item in self._connected().list(services_in(name)).items]
             services = [msgspec.json.decode(content, type=Service) for content in listed]
         except (ClusterError, msgspec.DecodeError) as error:
             if self.needed.is_set():

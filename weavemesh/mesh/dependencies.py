@@ -13,7 +13,7 @@ from typing import Final
 
 from weavemesh.base import api_server
 from weavemesh.base.errors import UserError
-from weavemesh.base.host_port import split_address
+from weavemesh.base.host_port import API_SERVER_PORT, split_address
 from weavemesh.base.types import IPAddress
 from weavemesh.config.agent_config import AgentConfig
 from weavemesh.linux import tcp_sockets, time_servers
@@ -35,7 +35,6 @@ RESOLVER: Final = "a resolver of this host"
 _TIME_SERVER: Final = "a time server of this host"
 LOGIN: Final = "from which you are logged in"
 _API_SERVER: Final = "the API server"
-_API_SERVER_PORT: Final = 6443
 _LOOKUP_S: Final = 7.0
 """Long enough for glibc to give up on a silent name server and ask the next."""
 _NAME: Final = re.compile(r"[\w.-]+", re.ASCII)
@@ -151,7 +150,7 @@ async def _api_servers() -> set[IPAddress]:
     named = {server.packed for server in servers}
     with suppress(OSError):
         connections = await asyncio.to_thread(
-            conntrack.connections, lambda connection: connection.target in named or connection.port == _API_SERVER_PORT
+            conntrack.connections, lambda connection: connection.target in named or connection.port == API_SERVER_PORT
         )
         servers.update(ip_address(connection.server) for connection in connections if connection.is_answered)
     return servers

@@ -41,7 +41,8 @@ UNANSWERED_S: Final = 1.0
 """Age at which a DNS query without a response is considered unanswered."""
 _WITHOUT_DEFAULT_ROUTE: Final = "attached/"
 """Ident prefix of containers that were attached manually without `--default-route`."""
-_NAMESPACES: Final = ("kube-system", "openshift-dns")
+DNS_NAMESPACES: Final = ("kube-system", "openshift-dns")
+"""The namespaces in which Kubernetes distributions run the cluster's DNS."""
 _USUAL_LABELS: Final = {"k8s-app": "kube-dns"}
 
 Nameservers = tuple[IPAddress, ...] | None
@@ -192,13 +193,13 @@ class DomainCheck:
             for_pods = [cache for cache in caches if cache not in self._domains.host_resolvers]
             return [(Endpoint(cache), DNS_PORT) for cache in of_service or for_pods or caches]
         address = IPv4Address(self._endpoints.networks()[0][-1])
-        usual = Entry(address, "coredns", "pod", _NAMESPACES[0], _USUAL_LABELS, (NamedPort("dns", "UDP", DNS_PORT),))
+        usual = Entry(address, "coredns", "pod", DNS_NAMESPACES[0], _USUAL_LABELS, (NamedPort("dns", "UDP", DNS_PORT),))
         pod = self._dns_pod or usual
         return [(Endpoint(pod.address, pod, True), _dns_port(pod) or DNS_PORT)]
 
     async def _search(self) -> Entry | None:
         for host in filterfalse(self._directory.clusters.is_foreign, self._directory.hosts()):
-            pods = (entry for entry in self._directory.users(host) if entry.namespace in _NAMESPACES)
+            pods = (entry for entry in self._directory.users(host) if entry.namespace in DNS_NAMESPACES)
             if pod := next(filter(_dns_port, pods), None):
                 return pod
             await asyncio.sleep(0)

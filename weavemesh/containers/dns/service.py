@@ -38,7 +38,7 @@ from weavemesh.linux.nftables.rules import Table
 from weavemesh.linux.nftables.ruleset import NftablesError
 from weavemesh.linux.nftables.table_guard import NftTableGuard
 from weavemesh.mesh import dependencies
-from weavemesh.mesh.directory.model import Entry
+from weavemesh.mesh.directory.model import NAME_CHARACTERS_MAX, Entry
 from weavemesh.mesh.directory.names import is_dns_name, relative
 from weavemesh.mesh.directory.requests import NameStatus
 from weavemesh.mesh.host import Host
@@ -63,8 +63,6 @@ BACKUP_TEST_INTERVAL_S: Final = 30.0
 """Interval between health checks while a backup resolver would get the queries if the agent stopped."""
 CATCH_UP_S, CATCH_UP_POLL_S = 4.0, 0.05
 """How long negative answers may wait after a start. glibc retries after 5 s."""
-
-_NAME_CHARACTERS_MAX: Final = 253
 
 
 class DnsService(Service):
@@ -227,7 +225,7 @@ class DnsService(Service):
         """
         domain = self._domain or ""
         short = name.rstrip(".").lower().removesuffix(f".{domain}")
-        if not is_dns_name(short) or len(short) + 1 + len(domain) > _NAME_CHARACTERS_MAX:
+        if not is_dns_name(short) or len(short) + 1 + len(domain) > NAME_CHARACTERS_MAX:
             raise UserError(f"{name!r} is not a DNS name", remedy="write it like web, or web.shop", exit_status=2)
         return short
 

@@ -11,7 +11,13 @@ from functools import partial
 from ipaddress import IPv4Network, IPv6Address, IPv6Network
 from typing import Final
 
-from weavemesh.containers.pods.model import DOCKER_IDENT, AttachmentSpec, PodAddress, WiredPod, pod_link_of
+from weavemesh.containers.pods.model import (
+    WITHOUT_DEFAULT_ROUTE,
+    AttachmentSpec,
+    PodAddress,
+    WiredPod,
+    pod_link_of,
+)
 from weavemesh.linux import netns_by_id
 from weavemesh.linux.netlink import rtnetlink
 from weavemesh.linux.netlink.rtnetlink import LOCAL_TABLE, MAIN_TABLE, PROTOCOL, KernelRoute, RouteSocket
@@ -34,10 +40,6 @@ over the multicast route that the kernel adds for each interface.
 _NO_IPV6: Final = (errno.EACCES, errno.EAFNOSUPPORT, errno.EOPNOTSUPP, errno.EINVAL)
 _ONLY_OURS: Final = 2
 """Number of interfaces in a pod that has only the mesh interface and `lo`."""
-_WITHOUT_DEFAULT_ROUTE: Final = (DOCKER_IDENT, "attached/")
-"""Ident prefixes of the pods that get no default route through the mesh (see
-`weavemesh.containers.cni.manual_attachment`).
-"""
 
 
 def are_needed(wired: WiredPod, *, mtu: int | None) -> bool:
@@ -66,7 +68,7 @@ def route_running(name: str, address: PodAddress, *, mtu: int | None) -> bool:
         if link is None or link.peer_netns is None or not outside.peer_has_address(link, address.ipv4):
             return False
         known = pod_link_of(name, link.alias)
-        has_default = not (known and known.ident and known.ident.startswith(_WITHOUT_DEFAULT_ROUTE))
+        has_default = not (known and known.ident and known.ident.startswith(WITHOUT_DEFAULT_ROUTE))
         if mtu is None and has_default and outside.count_links_up(link.peer_netns) <= _ONLY_OURS:
             return True
         with netns_by_id.opened(link.peer_netns, outside) as netns_fd:

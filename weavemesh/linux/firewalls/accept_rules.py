@@ -23,12 +23,17 @@ from pyroute2.netlink.nfnetlink import nftsocket as nft
 
 from weavemesh.linux.firewalls import rule_comments
 from weavemesh.linux.firewalls.needed_packets import Packet
-from weavemesh.linux.netlink.sockets import KernelError, NetlinkSocket, pack_attribute, raw_attributes, request
+from weavemesh.linux.netlink.sockets import (
+    NFGENMSG_BYTES,
+    KernelError,
+    NetlinkSocket,
+    pack_attribute,
+    raw_attributes,
+    request,
+)
 
 _DROP, _ACCEPT, _GOTO, _RETURN = 0, 1, -4, -5
 _ESTABLISHED, _NEW = 2, 8
-_HEADER_BYTES: Final = 4
-"""Size of struct nfgenmsg, which precedes the attributes."""
 _WITHOUT_EFFECT: Final = ("counter", "log", "comment")
 _XT_CONNTRACK: Final = struct.Struct("=146xHHH")
 """Layout of the end of struct xt_conntrack_mtinfo3: match flags, invert flags and state mask."""
@@ -97,7 +102,7 @@ class Table:
             message["attrs"] = [("NFTA_RULE_TABLE", self._name), *([("NFTA_RULE_CHAIN", chain)] if chain else [])]
             replies = self._kernel.dump_raw(request("list", message, NFNL_SUBSYS_NFTABLES << 8 | nft.NFT_MSG_GETRULE))
             self._rules[chain] = [
-                _rule(_nested(reply.content[_HEADER_BYTES:]), family=self._family) for reply in replies
+                _rule(_nested(reply.content[NFGENMSG_BYTES:]), family=self._family) for reply in replies
             ]
         return self._rules[chain]
 
@@ -149,7 +154,7 @@ class Table:
         for reply in self._kernel.dump_raw(
             request("list", message, NFNL_SUBSYS_NFTABLES << 8 | nft.NFT_MSG_GETSETELEM)
         ):
-            for _, content in raw_attributes(_nested(reply.content[_HEADER_BYTES:]).get(3, b"")):
+            for _, content in raw_attributes(_nested(reply.content[NFGENMSG_BYTES:]).get(3, b"")):
                 element = _nested(content)
                 if _verdict(element[2]) == _Verdict(_DROP):
                     yield _nested(element[1])[1]
@@ -227,7 +232,7 @@ class Table:
         reply = self._kernel.ask_raw(
             NFNL_SUBSYS_NFTABLES << 8 | kind, bytes([self._family, 0, 0, 0]) + table + attributes
         )
-        return _nested(reply.content[_HEADER_BYTES:])
+        return _nested(reply.content[NFGENMSG_BYTES:])
 
 
 def _field(load: _Expression, packet: Packet) -> bytes | None:

@@ -25,13 +25,11 @@ from weavemesh.linux.firewalls.needed_packets import CLIENT_PORT, Need, Packet, 
 from weavemesh.linux.host import host_addresses
 from weavemesh.linux.interface_names import DEVICES_INTERFACE
 from weavemesh.linux.netlink.rtnetlink import RouteSocket
-from weavemesh.linux.netlink.sockets import KernelError, NetlinkSocket, raw_attributes
+from weavemesh.linux.netlink.sockets import NFGENMSG_BYTES, KernelError, NetlinkSocket, raw_attributes
 from weavemesh.linux.nftables import ruleset
 from weavemesh.linux.nftables.rules import HOOKS, PREFIX
 
 _NFTA_CHAIN_HOOK: Final = 4
-_HEADER_BYTES: Final = 4
-"""Size of struct nfgenmsg, which precedes the attributes."""
 _FAMILY_OF_VERSION: Final = {4: nft.NFPROTO_IPV4, 6: nft.NFPROTO_IPV6}
 _HOOKS: Final = {HOOKS[hook]: hook for hook in ("forward", "input", "output")}
 _FAMILIES: Final = {nft.NFPROTO_INET: "inet", nft.NFPROTO_IPV4: "ip", nft.NFPROTO_IPV6: "ip6"}
@@ -351,7 +349,7 @@ def _chains() -> list[_Chain]:
 
 def _has_hook(content: memoryview) -> bool:
     """Return whether a raw message describes a base chain. This avoids decoding kube-proxy's thousands of chains."""
-    return any(kind == _NFTA_CHAIN_HOOK for kind, _ in raw_attributes(content[_HEADER_BYTES:]))
+    return any(kind == _NFTA_CHAIN_HOOK for kind, _ in raw_attributes(content[NFGENMSG_BYTES:]))
 
 
 def as_problem(error: UserError | OSError) -> Problem:

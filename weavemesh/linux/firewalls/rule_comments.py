@@ -12,7 +12,7 @@ from typing import Final
 from pyroute2.netlink.nfnetlink import nftsocket as nft
 
 from weavemesh.linux.firewalls.iptables import COMMENT, Version
-from weavemesh.linux.netlink.sockets import pack_attribute, raw_attributes
+from weavemesh.linux.netlink.sockets import NFGENMSG_BYTES, pack_attribute, raw_attributes
 from weavemesh.linux.nftables import ruleset
 from weavemesh.linux.nftables.messages import Message
 from weavemesh.linux.nftables.rules import FAMILIES, Family
@@ -24,7 +24,6 @@ USERDATA: Final = bytes([0, len(_TEXT)]) + _TEXT
 _TABLE, _CHAIN, _HANDLE, _EXPRESSIONS, _COMPAT, _POSITION, _USERDATA = range(1, 8)
 _NAME, _DATA, _INFO = 1, 2, 3
 _PROTOCOL, _FLAGS = 1, 2
-_HEADER_BYTES: Final = 4
 _PROTOCOLS: Final = {b"tcp\0": socket.IPPROTO_TCP, b"udp\0": socket.IPPROTO_UDP}
 
 
@@ -34,7 +33,7 @@ def convert(version: Version) -> None:
     messages: list[Message] = []
 
     def collect(content: memoryview) -> bool:
-        if _TEXT in (rule := bytes(content[_HEADER_BYTES:])):
+        if _TEXT in (rule := bytes(content[NFGENMSG_BYTES:])):
             messages.extend(_replacement(dict(raw_attributes(rule))))
         return False
 

@@ -18,6 +18,7 @@ from pyroute2.netlink.nfnetlink import nfctsocket as nfct
 
 from weavemesh.base.types import IPNetwork
 from weavemesh.linux.netlink import sockets
+from weavemesh.linux.netlink.sockets import NFGENMSG_BYTES
 
 # linux/netfilter/nfnetlink_conntrack.h
 _NESTED: Final = 0x8000
@@ -34,8 +35,6 @@ _TCP_STATE: Final = slice(8, 9)
 """Position of the TCP state within the `_PROTOINFO` attribute."""
 _CLOSED: Final = (b"\7", b"\10")
 """The TCP states TIME_WAIT and CLOSE (linux/netfilter/nf_conntrack_tcp.h)."""
-_HEADER_BYTES: Final = 4
-"""Size of struct nfgenmsg, which precedes the attributes."""
 _BATCH_REQUESTS_MAX: Final = 100
 
 _TUPLES: Final[Mapping[int, struct.Struct]] = {
@@ -94,9 +93,9 @@ class Connection(Struct, frozen=True):
         """Decode a conntrack entry from a dump or event message."""
         content = message.content
         parts = _TUPLES[content[0]]
-        client, target, protocol, _, target_port = parts.unpack_from(content, _HEADER_BYTES)
-        (length,) = struct.unpack_from("=H", content, _HEADER_BYTES)
-        server, _, _, port, _ = parts.unpack_from(content, _HEADER_BYTES + length)
+        client, target, protocol, _, target_port = parts.unpack_from(content, NFGENMSG_BYTES)
+        (length,) = struct.unpack_from("=H", content, NFGENMSG_BYTES)
+        server, _, _, port, _ = parts.unpack_from(content, NFGENMSG_BYTES + length)
         return cls(client, target, target_port, server, port, protocol, message)
 
     @property
@@ -123,8 +122,8 @@ class Connection(Struct, frozen=True):
     def source(self) -> bytes:
         """The client's address after source NAT, to which the server replies."""
         content = self.message.content
-        (length,) = struct.unpack_from("=H", content, _HEADER_BYTES)
-        return bytes(_TUPLES[content[0]].unpack_from(content, _HEADER_BYTES + length)[1])
+        (length,) = struct.unpack_from("=H", content, NFGENMSG_BYTES)
+        return bytes(_TUPLES[content[0]].unpack_from(content, NFGENMSG_BYTES + length)[1])
 
     @property
     def zone(self) -> int:
@@ -137,23 +136,23 @@ class Connection(Struct, frozen=True):
         return any(client in network for network in networks), any(server in network for network in networks)
 
     def _number(self, kind: int) -> int:
-        return int.from_bytes(sockets.raw_attribute(self.message.content, _HEADER_BYTES, kind) or b"")
+        return int.from_bytes(sockets.raw_attribute(self.message.content, NFGENMSG_BYTES, kind) or b"")
 
     @property
     def is_closed(self) -> bool:
         """Whether this is a TCP connection that has closed, but whose conntrack entry has not expired yet."""
-        details = sockets.raw_attribute(self.message.content, _HEADER_BYTES, _NESTED | _PROTOINFO) or b""
+        details = sockets.raw_attribute(self.message.content, NFGENMSG_BYTES, _NESTED | _PROTOINFO) or b""
         return self.protocol == socket.IPPROTO_TCP and details[_TCP_STATE] in _CLOSED
 
     @property
     def started_at(self) -> float | None:
         """Unix time of the connection's first packet. None if timestamping is off or this is a new-connection event."""
-        times = sockets.raw_attribute(self.message.content, _HEADER_BYTES, _NESTED | _TIMESTAMP) or b""
+        times = sockets.raw_attribute(self.message.content, NFGENMSG_BYTES, _NESTED | _TIMESTAMP) or b""
         return int.from_bytes(dict(sockets.raw_attributes(times)).get(_START, b"")) / 1e9 or None
 
     def counters(self) -> Counters | None:
         """Return the connection's counters, or None if accounting was disabled or this is a new-connection event."""
-        values = dict(sockets.raw_attributes(bytes(self.message.content[_HEADER_BYTES:])))
+        values = dict(sockets.raw_attributes(bytes(self.message.content[NFGENMSG_BYTES:])))
         if _COUNTERS_REPLY not in values:
             return None
         sent, received = (dict(sockets.raw_attributes(values[kind])) for kind in (_COUNTERS_ORIG, _COUNTERS_REPLY))
@@ -255,7 +254,7 @@ def _send_for_each(messages: Sequence[sockets.RawMessage], kind: int, attributes
 
 def _identity(content: memoryview) -> bytes:
     """Return the header, original tuple and zone that identify a conntrack entry in a request."""
-    values = ((kind, sockets.raw_attribute(content, _HEADER_BYTES, kind)) for kind in (_NESTED | _TUPLE_ORIG, _ZONE))
-    return bytes(content[:_HEADER_BYTES]) + b"".join(
+    values = ((kind, sockets.raw_attribute(content, NFGENMSG_BYTES, kind)) for kind in (_NESTED | _TUPLE_ORIG, _ZONE))
+    return bytes(content[:NFGENMSG_BYTES]) + b"".join(
         sockets.pack_attribute(kind, value) for kind, value in values if value
     )

@@ -10,7 +10,14 @@ from pyroute2.netlink.nfnetlink import NFNL_SUBSYS_ULOG, nfgen_msg
 
 from weavemesh.base.errors import UserError
 from weavemesh.linux import codes
-from weavemesh.linux.netlink.sockets import KernelError, NetlinkSocket, RawMessage, raw_attributes, request
+from weavemesh.linux.netlink.sockets import (
+    NFGENMSG_BYTES,
+    KernelError,
+    NetlinkSocket,
+    RawMessage,
+    raw_attributes,
+    request,
+)
 
 DELAY_S: Final = 0.1
 """How long the kernel collects logged packets into one batch. Batching saves CPU time at high packet rates."""
@@ -19,7 +26,6 @@ DELAY_S: Final = 0.1
 _PACKET, _CONFIGURATION = NFNL_SUBSYS_ULOG << 8, NFNL_SUBSYS_ULOG << 8 | 1
 _BIND: Final = 1
 _MARK, _INTERFACE, _PAYLOAD, _PREFIX = 2, 4, 9, 10
-_HEADER_BYTES: Final = 4
 
 
 class LoggedPacket(Struct, frozen=True):
@@ -85,7 +91,7 @@ class PacketLog:
 
 def _decode(message: RawMessage) -> LoggedPacket:
     """Decode a logged packet without pyroute2, which takes 0.2 ms per packet, or 2% of a CPU at 100 packets/s."""
-    values = dict(raw_attributes(message.content[_HEADER_BYTES:]))
+    values = dict(raw_attributes(message.content[NFGENMSG_BYTES:]))
     prefix, payload, mark, interface = (values.get(kind, b"") for kind in (_PREFIX, _PAYLOAD, _MARK, _INTERFACE))
     text = prefix.rstrip(b"\0").decode(errors="replace")
     return LoggedPacket(text, payload, int.from_bytes(mark), int.from_bytes(interface))

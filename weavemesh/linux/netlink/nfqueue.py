@@ -10,7 +10,7 @@ from msgspec import Struct
 from pyroute2.netlink import NETLINK_NETFILTER
 from pyroute2.netlink.nfnetlink import NFNL_SUBSYS_QUEUE
 
-from weavemesh.linux.netlink.sockets import NetlinkSocket, Request, pack_attribute, raw_attributes
+from weavemesh.linux.netlink.sockets import NFGENMSG_BYTES, NetlinkSocket, Request, pack_attribute, raw_attributes
 from weavemesh.linux.nftables import rules as nft
 from weavemesh.linux.nftables import ruleset
 from weavemesh.linux.nftables.expressions import Expression
@@ -28,7 +28,6 @@ _PACKET_HEADER, _VERDICT_HEADER, _PAYLOAD = 1, 2, 10
 _COMMAND, _PARAMETERS, _LENGTH_MAX, _FLAGS_MASK, _FLAGS = 1, 2, 3, 4, 5
 _BIND, _COPY_PACKET, _FAIL_OPEN = 1, 2, 1
 _DROP, _ACCEPT = 0, 1
-_HEADER_BYTES: Final = 4
 
 
 class QueuedPacket(Struct, frozen=True):
@@ -111,7 +110,7 @@ class PacketQueue:
         """Return the next batch of queued packets without blocking."""
         packets = []
         for message in self._kernel.waiting(_PACKET, messages_max=BATCH_PACKETS_MAX):
-            values = dict(raw_attributes(message.content[_HEADER_BYTES:]))
+            values = dict(raw_attributes(message.content[NFGENMSG_BYTES:]))
             self._last = int.from_bytes(values[_PACKET_HEADER][:4])
             packets.append(QueuedPacket(self._last, values.get(_PAYLOAD, b"")))
         return packets

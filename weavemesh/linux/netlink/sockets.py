@@ -32,6 +32,8 @@ TIMEOUT_S: Final = 10.0
 """Timeout for socket operations. The kernel responds before `send` returns, so a timeout means a broken socket."""
 BATCH_REQUESTS_MAX: Final = 200
 """Maximum number of requests per batch. The responses must fit in the receive buffer even if every request fails."""
+NFGENMSG_BYTES: Final = 4
+"""Size of struct nfgenmsg, which precedes the attributes of every netfilter message."""
 _BUFFER_BYTES: Final = 1 << 20
 _RECEIVE_BYTES: Final = 1 << 18
 DUMP_ATTEMPTS: Final = 20

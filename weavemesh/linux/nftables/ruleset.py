@@ -22,6 +22,7 @@ from pyroute2.netlink.nfnetlink import nftsocket as nft
 from weavemesh.base.errors import UserError, permission_remedy
 from weavemesh.linux import codes
 from weavemesh.linux.netlink import sockets as netlink
+from weavemesh.linux.netlink.sockets import NFGENMSG_BYTES
 from weavemesh.linux.nftables import messages as nft_messages
 from weavemesh.linux.nftables import rules as nft_rules
 from weavemesh.linux.nftables.messages import Message, additions, delete_table, flush_table, map_key, removals
@@ -34,8 +35,6 @@ _ERROR_MESSAGE: Final = struct.Struct("=IHHIIi")
 """Layout of a netlink error message: the header, followed by the error number."""
 _SO_SNDBUFFORCE, _SO_RCVBUFFORCE = 32, 33  # asm-generic/socket.h
 _RECEIVE_BYTES = 1 << 18
-_HEADER_BYTES: Final = 4
-"""Size of struct nfgenmsg, which precedes the attributes."""
 _TABLE_NAME: Final = 1
 """Type of the attribute that holds the table name, which is the same in all nftables messages."""
 _EVENT_BUFFER_BYTES = 1 << 23
@@ -127,7 +126,7 @@ def _hook_of(chain: Any) -> tuple[int, int] | None:
 
 
 def _belongs_to(content: memoryview, table: str) -> bool:
-    return netlink.raw_attribute(content, _HEADER_BYTES, _TABLE_NAME) == table.encode() + b"\0"
+    return netlink.raw_attribute(content, NFGENMSG_BYTES, _TABLE_NAME) == table.encode() + b"\0"
 
 
 def _without_old_hooks(before: Table, after: Table) -> Table:
@@ -229,7 +228,7 @@ def dump_raw(of: Any, kind: int, attributes: Mapping[str, str], *, family: Famil
     messages: list[bytes] = []
 
     def keep(content: memoryview) -> bool:
-        messages.append(bytes(content[_HEADER_BYTES:]))
+        messages.append(bytes(content[NFGENMSG_BYTES:]))
         return False
 
     dump(of, kind, attributes, family=nft_rules.FAMILIES[family], wanted=keep)
@@ -316,7 +315,7 @@ def watch(name: str | None, changed: Callable[[], None]) -> Iterator[None]:
 def _is_about(datagram: bytes, name: bytes) -> bool:
     """Return whether any message in the datagram concerns a table with the name prefix `name`."""
     return name in datagram and any(
-        (netlink.raw_attribute(message.content, _HEADER_BYTES, _TABLE_NAME) or b"").startswith(name)
+        (netlink.raw_attribute(message.content, NFGENMSG_BYTES, _TABLE_NAME) or b"").startswith(name)
         for message in netlink.raw_messages(datagram)
     )
 

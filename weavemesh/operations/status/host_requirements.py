@@ -20,14 +20,13 @@ from weavemesh.base.types import IPNetwork, overlap
 from weavemesh.linux.host import inside
 from weavemesh.linux.interface_names import POD_LINK
 from weavemesh.linux.netlink.rtnetlink import MAIN_TABLE, RouteSocket
-from weavemesh.linux.sysctl import Settings
+from weavemesh.linux.sysctl import FORWARDING, Settings
 from weavemesh.mesh.guard.bypass import MESH_MARK
 from weavemesh.mesh.peers.routes import RoutedNetwork
 from weavemesh.operations.status import codes
 
 SETTLE_S: Final = 0.3
 
-_FORWARDING: Final = {4: "net/ipv4/ip_forward", 6: "net/ipv6/conf/all/forwarding"}
 _NEIGHBOURS: Final = {4: ("arp_cache", "net/ipv4/neigh"), 6: ("ndisc_cache", "net/ipv6/neigh")}
 _PROC_NET_STAT: Final = Path("/proc/net/stat")
 
@@ -50,7 +49,7 @@ def unmet_settings(
     settings: Settings, *, interfaces: Collection[str] = (), stat: Path = _PROC_NET_STAT
 ) -> Iterator[Problem]:
     """Yield the problems with sysctl settings. The subject of each problem is the name of the setting."""
-    for version, key in _FORWARDING.items():
+    for version, key in FORWARDING.items():
         if settings.read(key) == "0":
             name = key.replace("/", ".")
             yield codes.FORWARDING_OFF(
@@ -58,7 +57,7 @@ def unmet_settings(
                 remedy=f"run `sysctl -w {name}=1` on the host",
                 subject=name,
             )
-    if settings.read(_FORWARDING[4]) != "0":
+    if settings.read(FORWARDING[4]) != "0":
         keys = (
             f"net/ipv4/conf/{interface}/forwarding" for interface in sorted(interfaces) if POD_LINK.fullmatch(interface)
         )

@@ -20,6 +20,7 @@ from weavemesh.kube.node import ADDRESS, PEER
 from weavemesh.kube.pod import read_pod
 from weavemesh.kube.ranges import API_SERVER_SLICES
 from weavemesh.mesh.directory.model import Endpoint, NamedPort, PodDetails
+from weavemesh.policy.domain_check import DNS_NAMESPACES
 from weavemesh.policy.requests import NodeDetails
 
 PODS = pods_on("n1")
@@ -73,7 +74,7 @@ def cluster(monkeypatch):
     monkeypatch.setattr(resolvers, "CHECK_S", 0.01)
     monkeypatch.setattr(resolvers, "SERVICES_S", 0.01)
     one = FakeCluster()
-    for resource in (PODS, NAMESPACES, NETWORK_POLICIES, *map(services_in, resolvers.NAMESPACES)):
+    for resource in (PODS, NAMESPACES, NETWORK_POLICIES, *map(services_in, DNS_NAMESPACES)):
         one.others[resource] = {}
     # In a cluster without exports, the missing permission must not be reported as a problem.
     one.refused.add(EXPORTED_SLICES)

@@ -200,9 +200,6 @@ test-kubernetes-emulated: setup-kubernetes
 
 bench-kubernetes: setup image
 	@$(BIN)/python -m tests.kubernetes install
-	@$(BIN)/python -m tests.bench.kubernetes
-	@$(BIN)/python -m tests.bench.kubernetes_start
-	@$(BIN)/python -m tests.bench.kubernetes_policy
 	@$(BIN)/python -m tests.bench.exports
 
 # Coverage-guided fuzzing of everything that other hosts and containers can send.
@@ -250,7 +247,6 @@ bench: setup
 	@$(BIN)/python -m tests.bench.dns_queries
 	@sh scripts/packages.sh dockerd:docker.io
 	@$(BIN)/python -m tests.bench.compose
-	@$(BIN)/python -m tests.bench.turnover
 	@$(BIN)/python -m tests.bench.routes failover
 	@$(BIN)/python -m tests.bench.tcp_fallback
 	@$(BIN)/python -m tests.bench.lossy_paths
@@ -262,13 +258,8 @@ bench: setup
 	@$(BIN)/python -m tests.bench.light_peers
 	@$(BIN)/python -m tests.bench.devices idle
 	@$(BIN)/python -m tests.bench.other_hosts
-	@sh scripts/packages.sh chromium:chromium chromedriver:chromium-driver
-	@$(BIN)/python -m tests.bench.map_page
 	@$(BIN)/python -m tests.bench.map_cost
-	@sh scripts/packages.sh iperf:iperf git:git
-	@$(BIN)/python -m tests.bench.multicast
-	@sh scripts/packages.sh mmdebstrap:mmdebstrap git:git
-	@$(BIN)/python -m tests.bench.getting_started
+	@$(BIN)/python -m tests.bench.flows
 
 # This needs root, and micromamba for nginx.
 POSTGRES := $(firstword $(wildcard /usr/lib/postgresql/*/bin/postgres) /usr/lib/postgresql/bin/postgres)
@@ -278,12 +269,9 @@ bench-apps: setup
 
 # Benchmarks with the kernel's WireGuard, in a virtual machine.
 bench-kernel: setup
-	@for program in throughput kernel_peers kernel_changes; do \
-		$(BIN)/python -m tests.vm run -m 768 -- $(BIN)/python tests/bench/$$program.py || exit 1; done
+	@$(BIN)/python -m tests.vm run -m 768 -- $(BIN)/python -m tests.bench.throughput
 	@$(BIN)/python -m tests.vm run -m 768 -- $(BIN)/python -m tests.bench.routes throughput
 	@$(BIN)/python -m tests.vm run -m 768 -- $(BIN)/python -m tests.bench.devices throughput
-	@sh scripts/packages.sh iperf:iperf
-	@$(BIN)/python -m tests.vm run -m 768 -- $(BIN)/python -m tests.bench.multicast throughput wire
 
 docs: setup
 	@$(BIN)/python -m scripts.reference

@@ -23,8 +23,8 @@ WIRE_NEWEST = 1
 """The newest wire version that this release speaks."""
 
 FRAME_BYTES_MAX = 1024 * 1024
-"""Maximum size of an encoded frame. It is ample for the address ring, which takes about 40 KiB for 1,000 peers. Larger
-frames would delay heartbeats on a slow connection.
+"""Maximum size of an encoded frame. It is ample for the address ring, which takes about 40 KiB for 1,000 peers
+(`tests/bench/ipam.py`). Larger frames would delay heartbeats on a slow connection.
 """
 
 PAYLOAD_BYTES_MAX = FRAME_BYTES_MAX - 4096

@@ -2,8 +2,9 @@
 
     python -m tests.bench.exports [--rounds 10]
 
-It needs the same as `tests.bench.kubernetes`. The time starts when a watch of the pod reports the change. The reference
-is a watch of the EndpointSlice in the pod's own cluster, on which kube-proxy and CoreDNS depend, too.
+It needs the image and the programs of Kubernetes, which `make bench-kubernetes` prepares. The time starts when a watch
+of the pod reports the change, and the goal is 2 s. The reference is a watch of the EndpointSlice in the pod's own
+cluster, on which kube-proxy and CoreDNS depend, too.
 """
 
 import argparse
@@ -14,7 +15,6 @@ import time
 from queue import Queue
 from statistics import median
 
-from tests.bench.kubernetes import Table
 from tests.kubernetes.pod import apply, look_up, pods_of
 from tests.kubernetes.product import Mesh, cloud_options
 from tests.kubernetes.two_clusters import set_ready, shop, two_clusters
@@ -44,10 +44,9 @@ def main():
                 in_dns.append(time.monotonic() - began)
                 in_slice.append(slice_changes.get(timeout=60) - began)
                 time.sleep(1)
-    table = Table()
-    for what, times, goal in (("the other cluster's CoreDNS", in_dns, "2 s"), ("the EndpointSlice", in_slice, "")):
-        table.add(f"until {what} has the change", f"{median(times):.2f} s, at most {max(times):.2f} s", goal)
-    print(f"\n{table}\n{os.cpu_count()} processors, load {os.getloadavg()[0]:.1f} at the end")
+    for what, times in (("the other cluster's CoreDNS", in_dns), ("the EndpointSlice", in_slice)):
+        print(f"until {what} has the change: {median(times):.2f} s, at most {max(times):.2f} s")
+    print(f"{os.cpu_count()} processors, load {os.getloadavg()[0]:.1f} at the end")
 
 
 def join(east, west):

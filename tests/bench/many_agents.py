@@ -182,21 +182,6 @@ class Scene:
         names = {site.name for site in self.sites}
         return "" not in names and all(site.reachable.keys() == names - {site.name} for site in self.sites)
 
-    def wait_for_all(self, sites: list[AgentHost], *, at_most_s: float, holds: Callable[[StatusReport], bool]) -> float:
-        """Ask each agent until the condition holds for its status. Return the time."""
-        begin = time.monotonic()
-        for site in sites:
-            while (report := site.status()) is None or not holds(report):
-                if time.monotonic() - begin > at_most_s:
-                    raise SystemExit(f"FAILED: after {at_most_s:.0f} s it does not hold at host{site.number}")
-                time.sleep(0.2)
-        return time.monotonic() - begin
-
-
-def reaches(count: int) -> Callable[[StatusReport], bool]:
-    """Whether so many peers are known and reachable, itself included."""
-    return lambda report: sum(peer.reachable for peer in report.peers) == count
-
 
 def form(scene: Scene) -> float:
     """Start all agents at once. Return the seconds until all pairs have exchanged a ping."""

@@ -27,7 +27,6 @@ from statistics import mean, median
 
 from tabulate import tabulate
 
-from tests.bench.against_release import PACKAGES
 from tests.bench.agent_logs import lab_keeping_logs
 from tests.bench.many_agents import PAGE_BYTES, READY_S_MAX, TICKS_PER_S, Scene
 from tests.bench.pair_pings import PairPings
@@ -199,7 +198,9 @@ def main():
     if not shutil.which("nebula"):
         raise SystemExit("Nebula is missing; run `sh scripts/packages.sh nebula:nebula`")
     # An installed package has its bytecode, too.
-    subprocess.run([sys.executable, "-m", "compileall", "-qq", *PACKAGES], cwd=PROJECT, check=False)
+    subprocess.run(
+        [sys.executable, "-m", "compileall", "-qq", "weavemesh", "gossip", "ipam_crdt"], cwd=PROJECT, check=False
+    )
     rows = []
     for name in [options.only] if options.only else parts:
         with lab_keeping_logs() as lab:

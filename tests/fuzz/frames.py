@@ -9,7 +9,7 @@
 
 The input is a list of pieces, each a mutation of what the protocol itself would say. A crash is written to a file by
 libFuzzer and can be run again by naming it. Hypothesis tests the same codecs without coverage in every `make test`
-(tests/property); a running agent is attacked over its port by tests/bench/hostile_peers.py.
+(tests/property); a running agent is attacked over its port by tests/e2e/test_attacks_on_limits.py.
 """
 
 import os

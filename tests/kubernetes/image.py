@@ -13,7 +13,6 @@ import shutil
 import subprocess
 import tarfile
 import tempfile
-import time
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from pathlib import Path
@@ -181,11 +180,3 @@ def _member(tar: tarfile.TarFile, name: str) -> bytes:
 
 
 _REFERENCE = "org.opencontainers.image.ref.name"
-
-
-def measure_store(archives: Sequence[Path]) -> float:
-    """The time in seconds to import these images into a new store."""
-    began = time.monotonic()
-    with tempfile.TemporaryDirectory(dir=images_folder(), prefix="new-") as folder:
-        _import(Path(folder), archives)
-    return time.monotonic() - began

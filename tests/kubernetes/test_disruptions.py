@@ -15,7 +15,7 @@ pytestmark = [pytest.mark.root, pytest.mark.timeout(900)]
 
 SANDBOXES = 10
 DOWN_S = 60.0
-"""How long the API server is down. In the benchmark it is down for five minutes."""
+"""How long the API server is down."""
 
 
 @pytest.fixture(scope="module")

@@ -1,4 +1,4 @@
-"""Made-up meshes whose agents answer what the map asks, for its pictures, tests and benchmark."""
+"""Made-up meshes whose agents answer what the map asks, for its pictures and tests."""
 
 import asyncio
 import random

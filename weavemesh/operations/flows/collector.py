@@ -37,7 +37,7 @@ from weavemesh.policy.service import PolicyService
 INTERVAL_S: Final = 0.1
 BUDGET_S: Final = 0.015
 """Maximum CPU time spent reading conntrack events in each INTERVAL_S. It is chosen so that reading events and answering
-API requests together use less than 20% of a core.
+API requests together use less than 20% of a core. `tests/bench/flows.py` measures that.
 """
 WATCHED_S: Final = 10.0
 """How long the agent stays subscribed to conntrack events after a client's last poll."""

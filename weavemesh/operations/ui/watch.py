@@ -34,7 +34,7 @@ MESH_PAUSE_FACTOR: Final = 2
 """Multiplier for the interval at which the live map polls one agent for the list of all hosts and pods.
 
 Hosts and pods change less often than connections, so they can be polled less often. The longer interval keeps the
-polled agent below 1% of a core, including the cost of its regular probes.
+polled agent below 1% of a core, including the cost of its regular probes. `tests/bench/map_cost.py` measures that.
 """
 RETRY_S: Final = 10.0
 LOOKED_AT_S: Final = 5.0

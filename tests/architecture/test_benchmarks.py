@@ -1,0 +1,17 @@
+"""A benchmark exists only while a published figure rests on it."""
+
+import re
+
+from tests.toolkit.lab import PROJECT
+
+BENCHMARKS = PROJECT / "tests/bench"
+
+
+def test_each_benchmark_is_named_beside_its_figure_or_is_part_of_another():
+    page = (PROJECT / "docs/performance.md").read_text()
+    published = set(re.findall(r"`(?:make bench-)?(\w+)[ `]", page))
+    used_by_others = set()
+    for path in BENCHMARKS.glob("*.py"):
+        used_by_others |= set(re.findall(r"tests\.bench\.(\w+)", path.read_text())) - {path.stem}
+    names = {path.relative_to(BENCHMARKS).parts[0].removesuffix(".py") for path in BENCHMARKS.rglob("*.py")}
+    assert names - published - used_by_others == set()

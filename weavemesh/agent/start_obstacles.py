@@ -26,8 +26,8 @@ from weavemesh.linux.wireguard import datapath, userspace
 from weavemesh.mesh.host import Host
 
 _DISPENSABLE: Final = (
-    *("mesh", "relay", "answered", "machine", "multicast", "resolvers", "rotation"),
-    *("guard", "guard.boot"),
+    *("mesh", "relay", "answered", "machine", "groups", "resolvers", "outside-resolvers", "rotation"),
+    *("guard", "guard.boot", "stored-options"),
 )
 """State files without which the agent starts if it may not read them."""
 

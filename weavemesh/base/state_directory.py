@@ -58,6 +58,10 @@ _GRANTS: Final = ("routes", "mirrors", "names", "last-options.json")
 """Files that list what has access. They do not grow when access is taken away."""
 _ALWAYS_URGENT: Final = ("policies", "revision", "signed-routes", "admin.trust", EPOCH_FILE)
 """Files in which any change can take access away, and the one that each start must write."""
+_OTHERS: Final = (
+    *("guard", "guard.boot", "devices", "invitations", "invited-options", "stored-options", "nodes", "cluster-nodes"),
+    *("groups", "machine", "resolvers", "outside-resolvers", "rotation", "wait-for-ring", "domains", "reserve"),
+)
 COPY, DAMAGED, LOST = ".copy", ".damaged", ".lost"
 """Suffixes for the names of state files. COPY marks a backup copy, DAMAGED a corrupt file that had a usable backup
 copy, and LOST a corrupt file that had none.
@@ -199,7 +203,7 @@ def is_state_name(name: str) -> bool:
     for suffix in (DAMAGED, LOST):
         if name.endswith(suffix):
             name = name.removesuffix(suffix).rstrip("0123456789").removesuffix(".")
-    return name.removesuffix(COPY) in (*FILES, *_GRANTS, *_ALWAYS_URGENT, "guard", "guard.boot", LOCK_FILE)
+    return name.removesuffix(COPY) in (*FILES, *_GRANTS, *_ALWAYS_URGENT, *_OTHERS, LOCK_FILE)
 
 
 def _newer_state_error(path: Path, error: SealTooNew, *, has_copy: bool) -> NewerState:

@@ -7,9 +7,10 @@ import pytest
 
 from tests.unit.weavemesh import program
 from weavemesh.api.agent_process import RunningAgent
+from weavemesh.base.errors import UserError
 from weavemesh.base.state_directory import StateDirectory, seal
 from weavemesh.cli.main import main
-from weavemesh.cli.shared.removal import KEY_FILE_MAGIC, STATE_FILE_MAGIC
+from weavemesh.cli.shared.removal import KEY_FILE_MAGIC, STATE_FILE_MAGIC, refuse_foreign_files
 from weavemesh.config.options import Options, save_options
 from weavemesh.credentials.identity import IDENTITY_FILE, Identity
 
@@ -72,3 +73,12 @@ def test_our_files_are_recognised_by_their_first_bytes(tmp_path):
     assert seal(b"").startswith(STATE_FILE_MAGIC)
     Identity.load_or_create(tmp_path)
     assert (tmp_path / IDENTITY_FILE).read_bytes().startswith(KEY_FILE_MAGIC)
+
+
+@pytest.mark.parametrize("name", ["ring.copy", "devices.lost", "invitations.damaged", "machine.2.damaged", "domains"])
+def test_a_damaged_state_file_is_ours_only_beside_an_intact_one(tmp_path, name):
+    (tmp_path / name).write_bytes(bytes(100))
+    with pytest.raises(UserError, match="not from weavemesh"):
+        refuse_foreign_files(tmp_path)
+    (tmp_path / "epoch").write_bytes(seal(b"1"))
+    refuse_foreign_files(tmp_path)

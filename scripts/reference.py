@@ -11,6 +11,7 @@ import click
 import msgspec
 
 from scripts.json_reference import json_page
+from scripts.state_reference import with_current_tables
 from tests.unit.weavemesh.sample import ailing_report
 from weavemesh.access.routes.requests import RouteStatus
 from weavemesh.cli.help import all_codes
@@ -173,6 +174,7 @@ def pages() -> dict[str, str]:
         "json.md": json_page(),
         "metrics.md": metrics_page(),
         "problems.md": problems_page(),
+        "state.md": with_current_tables((FOLDER / "state.md").read_text()),
     }
 
 

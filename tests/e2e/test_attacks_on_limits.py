@@ -11,7 +11,8 @@ from tests.toolkit.hostile import DISTANT, LISTEN, MANY_FLOWS, PLAY_BACK, SILENT
 from tests.toolkit.lab import wait_until
 from tests.toolkit.pings import Pings
 from tests.toolkit.remedies import run_remedy
-from weavemesh.base.state_directory import seal, write_file
+from weavemesh.base import state_files
+from weavemesh.base.state_directory import write_file
 
 pytestmark = [pytest.mark.root, pytest.mark.timeout(180)]
 
@@ -193,7 +194,7 @@ def test_a_relay_forgets_a_forged_nonce_when_the_key_changes(trio):
     two.weavemesh("up", "192.0.2.1")
     relay.weavemesh("stop")
     forged = json.dumps({two.status()["agent"]["name"]: 2**64 - 1})
-    write_file(file_of(relay, "/var/lib/weavemesh/relay"), seal(forged.encode()))
+    write_file(file_of(relay, "/var/lib/weavemesh"), state_files.RELAY, forged.encode())
     relay.weavemesh("up")
     three.weavemesh("up", "192.0.2.1")
     wait_until(lambda: "no-tunnel" in str(three.status()["problems"]), what="the lockout")

@@ -6,7 +6,7 @@ from functools import partial
 
 import pytest
 
-from weavemesh.base import reserve
+from weavemesh.base import reserve, state_files
 from weavemesh.base.errors import UserError
 from weavemesh.base.private_file import full_disk
 from weavemesh.base.state_directory import StateDirectory
@@ -40,17 +40,17 @@ def fill(disk):
 
 def test_a_failed_write_keeps_the_old_state(small_disk):
     with StateDirectory.open(small_disk) as folder:
-        folder.write("ring", b"old")
+        folder.write(state_files.RING, b"old")
         fill(small_disk)
         with pytest.raises(
             UserError, match=r"the disk that holds .* is full, so ring was not written; free some space there"
         ):
-            folder.write("ring", b"new" * 5000)
-        assert folder.read("ring") == b"old"
+            folder.write(state_files.RING, b"new" * 5000)
+        assert folder.read(state_files.RING) == b"old"
         assert sorted(os.listdir(small_disk)) == ["filler", "lock", "ring", "ring.copy"]
         (small_disk / "filler").unlink()
-        folder.write("ring", b"new")
-        assert folder.read("ring") == b"new"
+        folder.write(state_files.RING, b"new")
+        assert folder.read(state_files.RING) == b"new"
 
 
 def test_the_epoch_grows_on_a_full_disk_although_the_clock_goes_back(small_disk):
@@ -99,7 +99,7 @@ def test_the_reserve_serves_several_writes_although_the_disk_fills_again(small_d
     assert sorted(os.listdir(small_disk)) == sorted([*"abcdefgh", "filler"])
     (small_disk / "filler").unlink()
     reserve.refill(small_disk)
-    assert (small_disk / reserve.FILE).stat().st_size == reserve.SIZE_BYTES
+    assert state_files.RESERVE.path(small_disk).stat().st_size == reserve.SIZE_BYTES
 
 
 def test_a_read_only_disk_is_reported(small_disk):
@@ -110,13 +110,13 @@ def test_a_read_only_disk_is_reported(small_disk):
 
 def test_a_removal_is_stored_without_any_free_space(small_disk):
     with StateDirectory.open(small_disk) as folder:
-        folder.write("routes", b"x" * 20_000)
+        folder.write(state_files.ROUTES, b"x" * 20_000)
         for size in range(19_000, 0, -1000):
             fill(small_disk)
-            folder.write("routes", b"x" * size)
+            folder.write(state_files.ROUTES, b"x" * size)
         with pytest.raises(UserError, match="is full"):
-            folder.write("routes", b"x" * 1001)
-        assert folder.read("routes") == b"x" * 1000
+            folder.write(state_files.ROUTES, b"x" * 1001)
+        assert folder.read(state_files.ROUTES) == b"x" * 1000
         assert (small_disk / "routes.copy").read_bytes() == (small_disk / "routes").read_bytes()
 
 
@@ -125,8 +125,8 @@ def test_policies_use_the_reserve_but_leave_room_for_four_secrets(small_disk):
     reserve.refill(small_disk)
     with StateDirectory.open(small_disk) as folder:
         fill(small_disk)
-        folder.write("policies", b"x" * 20_000)
+        folder.write(state_files.POLICIES, b"x" * 20_000)
         with pytest.raises(UserError, match="is full"):
-            folder.write("policies", b"x" * 60_000)
-        assert folder.read("policies") == b"x" * 20_000
+            folder.write(state_files.POLICIES, b"x" * 60_000)
+        assert folder.read(state_files.POLICIES) == b"x" * 20_000
     assert (small_disk / "reserve").stat().st_size == 64 * 1024

@@ -8,7 +8,7 @@ from msgspec.structs import replace
 
 from tests.toolkit.lab import BIN
 from tests.toolkit.leaks import COUNTING, leaves
-from weavemesh.base import state_directory
+from weavemesh.base import state_directory, state_files
 from weavemesh.config.folders import keep_state_dir
 from weavemesh.linux.nftables import ruleset
 from weavemesh.mesh.guard import boot_record, saved
@@ -41,7 +41,7 @@ class Member:
         saved.write(content, state_dir=self.state, run_dir=self.state / "run of the last boot")
 
     def set_epoch(self, epoch):
-        state_directory.write_file(self.state / "epoch", state_directory.seal(b"%d" % epoch))
+        state_directory.write_file(self.state, state_files.EPOCH, b"%d" % epoch)
 
     def loader(self, verb, *, check=True):
         return self.machine.run(str(BIN / "weavemesh-guard"), verb, check=check, env=self.environment)
@@ -91,7 +91,7 @@ def test_it_loads_thousands_of_routes(member):
 def test_its_checksum_agrees_with_the_agents_at_every_padding(member):
     for length in range(50, 130):
         epoch = b"1001".rjust(length, b"0")
-        state_directory.write_file(member.state / "epoch", state_directory.seal(epoch))
+        state_directory.write_file(member.state, state_files.EPOCH, epoch)
         assert "is outdated" in member.loader("load", check=False).stderr
 
 
@@ -134,7 +134,7 @@ def test_a_file_that_a_downgraded_agent_has_left_behind_loads_nothing(member):
 
 
 def test_a_failure_stands_until_there_is_a_guard_to_load(member):
-    state_directory.remove_file(member.state / "guard.boot")
+    state_directory.remove_file(member.state, state_files.GUARD_BOOT)
     assert "is missing" in member.loader("load", check=False).stderr
     (member.run / "agent.pid").touch()
     assert member.loader("load", check=False).returncode == 1 and member.record is Word.FAILED
@@ -197,7 +197,7 @@ def test_routes_stand_in_during_a_flush_and_go_even_if_the_file_has(member):
     member.loader("hold")
     member.flush()
     assert member.leaking() == {LOCAL, OUTSIDE} and "fd32::/48" in member.routes()
-    state_directory.remove_file(member.state / "guard.boot")
+    state_directory.remove_file(member.state, state_files.GUARD_BOOT)
     member.loader("restore")
     assert not member.routes()
 

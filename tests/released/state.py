@@ -24,8 +24,8 @@ from weavemesh.access.admin.trust import TrustFiles
 from weavemesh.access.devices import saved as saved_devices
 from weavemesh.access.invitations import service as invitations
 from weavemesh.access.routes import saved as saved_routes
-from weavemesh.agent import startup
-from weavemesh.base.state_directory import RING_FILE, StateDirectory, seal, unseal
+from weavemesh.base import state_files
+from weavemesh.base.state_directory import StateDirectory, seal, unseal
 from weavemesh.config.kept import invited_options
 from weavemesh.config.options import saved_options
 from weavemesh.containers.multicast import model as groups
@@ -34,7 +34,6 @@ from weavemesh.containers.pods.model import GATEWAY_IPV4
 from weavemesh.credentials.identity import Identity
 from weavemesh.kube.cluster_cache import ClusterCache, load_cache
 from weavemesh.mesh.connectivity.answered_peers import read_answered
-from weavemesh.mesh.directory import clusters
 from weavemesh.mesh.directory import service as names
 from weavemesh.mesh.guard import saved as saved_guard
 from weavemesh.operations.mirror import saved as saved_mirrors
@@ -189,8 +188,8 @@ def record(folder: Path) -> None:
             machine.weavemesh("stop")
         # Only a host that relays packets of others has the first file, and only a node of Kubernetes the others.
         with StateDirectory.open(file_of(one, STATE)) as opened:
-            opened.write(startup.RELAY_FILE, json.dumps({seen["other"]["name"]: 7}).encode())
-            opened.write(clusters.FILE, json.dumps({"node2": seen["other"]["name"]}).encode())
+            opened.write(state_files.RELAY, json.dumps({seen["other"]["name"]: 7}).encode())
+            opened.write(state_files.CLUSTER_NODES, json.dumps({"node2": seen["other"]["name"]}).encode())
         cache = ClusterCache(cluster="uid", founder="node1", targets=("192.0.2.2:6783",), advertised=(), place="a/b")
         cache.save(file_of(one, STATE))
         for machine in (one, other, _host_with_bridge(lab)):
@@ -239,7 +238,7 @@ def copy(recorded: Path, target: Path) -> None:
         (target / file.name).touch(mode=0o600)
         (target / file.name).write_bytes(file.read_bytes())
     # The addresses of domains are kept until the next boot, so the copy must be one of this boot.
-    if (domains := target / address_file.NAME).exists():
+    if (domains := state_files.DOMAINS.path(target)).exists():
         recorded_boot = seal((recorded.parent / "boot-id").read_bytes())
         domains.write_bytes(domains.read_bytes().replace(recorded_boot, seal(BOOT_ID.read_bytes())))
 
@@ -357,37 +356,33 @@ def stored(folder: StateDirectory) -> dict[str, Any]:
         # The next epoch would make the guard outdated, so it is read first.
         "guard": plain(saved_guard.read(folder.path, state_dir=folder.path)),
         "epoch": folder.next_epoch(0),
-        "ipv6-range": plain(folder.read(startup.IPV6_FILE)),
-        "mesh": plain(decode_snapshot(folder.read(startup.MESH_FILE) or b"")),
-        "ring": plain(read_snapshot(folder.read(RING_FILE) or b"")),
+        "ipv6-range": plain(folder.read(state_files.IPV6_RANGE)),
+        "mesh": plain(decode_snapshot(folder.read(state_files.MESH) or b"")),
+        "ring": plain(read_snapshot(folder.read(state_files.RING) or b"")),
         "names": plain(names._read(folder)),
         "policies": plain(policies._load(folder)),
         "mirrors": plain(saved_mirrors.read(folder)),
-        "relay": json.loads(folder.read(startup.RELAY_FILE) or b"{}"),
+        "relay": json.loads(folder.read(state_files.RELAY) or b"{}"),
         "kubernetes": plain(load_cache(folder)),
         "answered": read_answered(folder),
         "delegated": plain(delegated._load(folder.path)),
-        "groups": plain(groups.decode(folder.read(groups.ATTACHMENT) or b"")),
+        "groups": plain(groups.decode(folder.read(state_files.GROUPS) or b"")),
         "domains": plain(address_file.AddressFile(folder.path).read(now=0)),
         "routes": plain(saved_routes.read(folder, options={})),
-        "signed-routes": plain(saved_routes.read_file(folder, name=saved_routes.SIGNED_FILE)),
+        "signed-routes": plain(saved_routes.read_file(folder, file=state_files.SIGNED_ROUTES)),
         "revision": plain(saved_revision.read(folder)),
         "admin.trust": plain(TrustFiles(folder.path, folder.path, folder.path / "secret").read()),
         "invited-options": plain(invited_options(folder.path)),
-        "cluster-nodes": clusters._read(folder),
-        "resolvers": plain(
-            msgspec.json.decode(folder.read(former_resolvers.FILE) or b"null", type=former_resolvers._Saved | None)
-        ),
+        "cluster-nodes": folder.load(state_files.CLUSTER_NODES, dict[str, str]),
+        "resolvers": plain(folder.load(state_files.RESOLVERS, former_resolvers._Saved)),
         "devices": _stored_devices(folder),
-        "invitations": plain(
-            msgspec.msgpack.decode(folder.read(invitations.FILE) or b"\x80", type=dict[str, invitations.Record])
-        ),
+        "invitations": plain(folder.load(state_files.INVITATIONS, dict[str, invitations.Record]) or {}),
     }
 
 
 def _stored_devices(folder: StateDirectory) -> Any:
     """None without a file, because the reader then generates a host key. `plain` would redact the keys."""
-    if folder.read(saved_devices.FILE) is None:
+    if folder.read(state_files.DEVICES) is None:
         return None
     encoded = msgspec.msgpack.encode(saved_devices.read(folder), enc_hook=saved_devices._raw)
     return plain(msgspec.msgpack.decode(encoded))

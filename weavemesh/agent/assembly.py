@@ -14,8 +14,9 @@ from weavemesh.access.overlap import first_start
 from weavemesh.agent import saved_tables, startup
 from weavemesh.agent.lost_ring import LostRing, was_member
 from weavemesh.api.readiness import ReadinessLog
+from weavemesh.base import state_files
 from weavemesh.base.service import Service
-from weavemesh.base.state_directory import RING_FILE, StateDirectory
+from weavemesh.base.state_directory import StateDirectory
 from weavemesh.config.agent_config import AgentConfig
 from weavemesh.credentials.accepted_secrets import AcceptedSecrets
 from weavemesh.credentials.cluster_secret import DEFAULT_FILE
@@ -88,7 +89,7 @@ async def assemble(config: AgentConfig, stack: AsyncExitStack) -> Assembly:
     folder = stack.enter_context(StateDirectory.open(config.state_dir))
     await saved_tables.remove_after_boot(config)
     identity = Identity.load_or_create(folder.path, nickname=config.nickname)
-    saved_ring = folder.read(RING_FILE)
+    saved_ring = folder.read(state_files.RING)
     founders = None
     # A member with its ring needs no founders, so a silent resolver does not delay its start.
     if not (saved_ring and was_member(folder)):
@@ -123,13 +124,13 @@ async def assemble(config: AgentConfig, stack: AsyncExitStack) -> Assembly:
         peers,
         own=replace(own, moved_at=machine.moved_at),
         secrets=secrets,
-        save=partial(folder.write, startup.MESH_FILE),
+        save=partial(folder.write, state_files.MESH),
     )
     pool = AddressPool(
         allocator,
         ipv6_range=config.ipalloc_range6,
-        save=partial(folder.write, RING_FILE),
-        save_urgently=partial(folder.write, RING_FILE, is_urgent=True),
+        save=partial(folder.write, state_files.RING),
+        save_urgently=partial(folder.write, state_files.RING, is_urgent=True),
         feed=mesh.feed,
         ranges_changed=peers.set_ranges,
     )

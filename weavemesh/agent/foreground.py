@@ -19,13 +19,13 @@ from weavemesh.agent.boot_gate import BootGate
 from weavemesh.agent.cleanup import remove_tunnel_device
 from weavemesh.api.agent_process import AgentLock
 from weavemesh.api.start_progress import NOTIFY_ENV, REPORT_ENV, StartReport
+from weavemesh.base import state_files
 from weavemesh.base.errors import NewerState, UserError
-from weavemesh.base.state_directory import LOCK_FILE, LOST, StateDirectory, set_aside, write_file
+from weavemesh.base.state_directory import LOST, StateDirectory, set_aside, write_file
 from weavemesh.config.agent_config import DEFAULT_INTERFACE, AgentConfig, changed_options
 from weavemesh.config.folders import keep_state_dir
 from weavemesh.config.options import (
     KEPT,
-    OPTIONS_FILE,
     LastStart,
     Options,
     confirm_start,
@@ -162,6 +162,7 @@ class _SavedOptions:
 
     def __enter__(self) -> "_SavedOptions":
         self._dir_existed = self._state_dir.exists()
+        path = state_files.LAST_OPTIONS.path(self._state_dir)
         with StateDirectory.open(self._state_dir):
             try:
                 self.last = last_start(self._state_dir, repair=True)
@@ -170,10 +171,10 @@ class _SavedOptions:
             except UserError:
                 # The options file from the last run is unreadable. Move it aside, because the user has supplied new
                 # options.
-                set_aside(self._state_dir / OPTIONS_FILE, LOST)
+                set_aside(path, LOST)
             # Keep the raw bytes of the options file, to restore it if startup fails. It may contain options that only a
             # newer release knows.
-            self._previous_content = None if self.last is None else (self._state_dir / OPTIONS_FILE).read_bytes()
+            self._previous_content = None if self.last is None else path.read_bytes()
             before = None if self.last is None else self.last.succeeded
             if self.last is not None and before is not None:
                 before = before.without(self.last.unset or ())
@@ -212,13 +213,14 @@ class _SavedOptions:
             if self._previous_content is None:
                 save_start(self._state_dir, None)
             else:
-                write_file(self._state_dir / OPTIONS_FILE, self._previous_content)
+                write_file(self._state_dir, state_files.LAST_OPTIONS, self._previous_content)
             self._remove_if_empty()
 
     def _remove_if_empty(self) -> None:
         """Remove the state directory if it did not exist before this run and contains only the lock file."""
-        if not self._dir_existed and [entry.name for entry in self._state_dir.iterdir()] == [LOCK_FILE]:
-            (self._state_dir / LOCK_FILE).unlink()
+        lock = state_files.LOCK.path(self._state_dir)
+        if not self._dir_existed and list(self._state_dir.iterdir()) == [lock]:
+            lock.unlink()
             self._state_dir.rmdir()
 
 

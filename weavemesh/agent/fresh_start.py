@@ -9,10 +9,10 @@ import shutil
 from pathlib import Path
 from typing import Final
 
-from weavemesh.base.private_file import PRIVATE_DIR_MODE, unwritable, write_private
-from weavemesh.base.state_directory import LOCK_FILE, StateDirectory
+from weavemesh.base import state_files
+from weavemesh.base.private_file import PRIVATE_DIR_MODE, unwritable
+from weavemesh.base.state_directory import StateDirectory, write_file
 
-REQUEST_FILE: Final = "reset-requested"
 FORMER_FOLDER: Final = "former"
 """Directory in which each reset of the node archives the old contents of the state directory, in a numbered
 subdirectory. The highest number is the most recent.
@@ -23,11 +23,11 @@ _UNFINISHED: Final = "unfinished"
 
 def request(state_dir: Path) -> None:
     """Make the node's agent start as a new host next time. Raises UserError if the marker file cannot be written."""
-    write_private(state_dir / REQUEST_FILE, b"", overwrite=True)
+    write_file(state_dir, state_files.RESET_REQUESTED, b"")
 
 
 def is_requested(state_dir: Path) -> bool:
-    return (state_dir / REQUEST_FILE).exists()
+    return state_files.RESET_REQUESTED.path(state_dir).exists()
 
 
 def set_aside(folder: StateDirectory) -> Path:
@@ -43,13 +43,13 @@ def set_aside(folder: StateDirectory) -> Path:
         for directory in (former, unfinished):
             directory.mkdir(mode=PRIVATE_DIR_MODE, exist_ok=True)
         for entry in list(folder.path.iterdir()):
-            if entry.name not in (LOCK_FILE, REQUEST_FILE, FORMER_FOLDER, "lost+found"):
+            if entry.name not in (state_files.LOCK.name, state_files.RESET_REQUESTED.name, FORMER_FOLDER, "lost+found"):
                 entry.rename(unfinished / entry.name)
         numbers = sorted(int(entry.name) for entry in former.iterdir() if entry.name.isdecimal())
         kept = unfinished.rename(former / str(max(numbers, default=0) + 1))
         for number in numbers[: 1 - FORMER_MAX]:
             shutil.rmtree(former / str(number), ignore_errors=True)
-        (folder.path / REQUEST_FILE).unlink(missing_ok=True)
+        state_files.RESET_REQUESTED.path(folder.path).unlink(missing_ok=True)
     except OSError as error:
         raise unwritable(former, error) from error
     return kept

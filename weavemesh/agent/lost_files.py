@@ -1,7 +1,7 @@
 """Reports state files that were lost without a usable backup, and isolates containers if their policies were lost.
 
-Only files whose contents cannot be recovered are reported. The other state files are rebuilt from other hosts, the
-Kubernetes API server, the clock or the options. `weavemesh.agent.lost_ring` handles the address ring.
+Only files that declare a `loss_report` are reported. Most others are rebuilt from other hosts, the Kubernetes API
+server, the clock or the options. `weavemesh.agent.lost_ring` handles the address ring.
 """
 
 import asyncio
@@ -9,8 +9,7 @@ from collections.abc import Iterable
 from contextlib import suppress
 from typing import Final
 
-from weavemesh.base import codes
-from weavemesh.base.own_pod import WORKLOAD
+from weavemesh.base import codes, state_files
 from weavemesh.base.problem import Problem
 from weavemesh.base.service import Service
 from weavemesh.mesh.directory import document
@@ -23,22 +22,6 @@ DEFAULT_DENY_POLICY: Final = "policies-were-lost"
 """Name of the default-deny policy that replaces lost policies until an operator deletes it. Other policies can still
 allow traffic, because policies are additive.
 """
-
-_LOSSES: Final = {
-    "names": (
-        "the labels of this host's containers and the names that were added by hand",
-        f"restart the {WORKLOAD}s that need labels, repeat `weavemesh dns add`",
-    ),
-    "mirrors": ("the traffic mirrors of this host", "start them again with `weavemesh mirror`"),
-    "devices": ("the laptops and phones of this host", "repeat `weavemesh device add`"),
-    "routes": ("any routes that `weavemesh route list` lacks", "repeat `weavemesh route add` for them"),
-    "invited-options": ("the options that came with this host's invitation", "join again with a new invitation"),
-    "delegated": (
-        f"the bridges of the {WORKLOAD}s that another CNI plugin has connected",
-        f"restart those {WORKLOAD}s",
-    ),
-}
-"""Maps the name of a state file to a description of its contents and the way to restore them."""
 
 
 class LostFiles(Service):
@@ -54,25 +37,27 @@ class LostFiles(Service):
 
         This runs after the services have read their files, and before any service changes the kernel's rules.
         """
-        self._lost = {name: self._folder.lost(name) for name in _LOSSES}
+        self._lost = {file: self._folder.lost(file) for file in state_files.ALL if file.loss_report}
         await self._deny_if_policies_are_lost()
         self._folder.complete_copies()
 
     async def problems(self) -> Iterable[Problem]:
         """Return a problem for each state file that could not be recovered, until the operator has dealt with it."""
-        problems = [
-            codes.STATE_LOST(
-                f"{self._folder.path / name} was damaged and had no usable copy, so {content} are lost",
-                remedy=f"{remedy}, and then remove {' '.join(kept)}",
-                subject=name,
-            )
-            for name, (content, remedy) in _LOSSES.items()
-            if (kept := [str(path) for path in self._lost[name] if path.exists()])
-        ]
+        problems = []
+        for file, versions in self._lost.items():
+            kept = " ".join(str(path) for path in versions if path.exists())
+            if kept and (report := file.loss_report):
+                problems.append(
+                    codes.STATE_LOST(
+                        f"{file.path(self._folder.path)} was damaged and had no usable copy, so {report.what} are lost",
+                        remedy=f"{report.remedy}, and then remove {kept}",
+                        subject=file.name,
+                    )
+                )
         if any(policy.name == DEFAULT_DENY_POLICY for policy in self._sources.by_source.get(policy_sources.LOCAL, ())):
             problems.append(
                 POLICIES_LOST(
-                    f"the network policies in {self._folder.path / policy_sources.FILE} were lost, so all "
+                    f"the network policies in {state_files.POLICIES.path(self._folder.path)} were lost, so all "
                     "connections that no policy allows are denied",
                     remedy=f"apply the policies again, and then run `weavemesh policy delete {DEFAULT_DENY_POLICY}`",
                 )
@@ -85,9 +70,9 @@ class LostFiles(Service):
         Kubernetes nodes are exempt: their existing kernel rules stay in force until the API server supplies the
         policies again.
         """
-        if self._sources.is_node or (self._folder.path / policy_sources.FILE).exists():
+        if self._sources.is_node or state_files.POLICIES.path(self._folder.path).exists():
             return
-        is_lost = self._had_policies or bool(self._folder.lost(policy_sources.FILE))
+        is_lost = self._had_policies or bool(self._folder.lost(state_files.POLICIES))
         # A leftover nftables table for network policies suggests that this host had local policies and has lost them.
         # Ignore the table if the host trusts an admin key: the table may then come from the mesh file, whose loss
         # `weavemesh.access.admin` handles.

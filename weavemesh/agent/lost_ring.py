@@ -24,12 +24,14 @@ from ipam_crdt import Allocator, Electorate, Owner, RemoteViolation
 from ipam_crdt.block import Block
 from ipam_crdt.wire import Statement, decode_statement
 from weavemesh.agent import startup
+from weavemesh.base import state_files
 from weavemesh.base.errors import UserError
 from weavemesh.base.formatting import abridged
 from weavemesh.base.logs import Event, log
 from weavemesh.base.own_pod import WORKLOAD
 from weavemesh.base.problem import Problem
-from weavemesh.base.state_directory import EPOCH_FILE, RING_FILE, StateDirectory
+from weavemesh.base.state_directory import StateDirectory
+from weavemesh.base.state_file import StateFile
 from weavemesh.base.types import EXPOSED_IDENT, HOST_IDENT
 from weavemesh.config.agent_config import AgentConfig
 from weavemesh.containers.pods.delegated import stored_addresses
@@ -41,15 +43,10 @@ from weavemesh.mesh.connectivity.answered_peers import read_answered
 from weavemesh.mesh.control import codes
 from weavemesh.mesh.control.address_pool import AddressPool
 from weavemesh.mesh.directory import saved
-from weavemesh.mesh.directory import service as directory
 from weavemesh.mesh.peers.ipv6 import ipv6_prefix
 from weavemesh.mesh.tunnel.apply import Kernel
 from weavemesh.mesh.tunnel.state import ObservedState
 
-WAIT_FILE: Final = "wait-for-ring"
-"""Marker file that exists in the state directory while this host waits for other hosts to send the ring. If no other
-host has the ring, an operator removes the file to make this host recreate the ring.
-"""
 LISTEN_S: Final = 10.0
 """How long an agent waits for connections from other hosts before it creates a ring, if it has run before but finds no
 sign that it ever joined a mesh.
@@ -95,7 +92,8 @@ class LostRing:
         Call this only if the state directory has no ring, and before storing the epoch of this run. A stored epoch is
         taken as evidence that the agent has run before.
         """
-        traces = {name for name in (EPOCH_FILE, startup.IPV6_FILE, WAIT_FILE) if _was_written(folder, name)}
+        evidence = (state_files.EPOCH, state_files.IPV6_RANGE, state_files.WAIT_FOR_RING)
+        traces = {file for file in evidence if _was_written(folder, file)}
         statement = _last_statement(config, identity, folder)
         if not traces and statement is None:
             return None
@@ -103,26 +101,26 @@ class LostRing:
         with suppress(UserError):
             device = await kernel.observe()
         addresses = [interface.ip for interface in device.addresses] if device else []
-        if statement is None and not addresses and traces == {EPOCH_FILE}:
+        if statement is None and not addresses and traces == {state_files.EPOCH}:
             # The host's first start was probably interrupted before a ring existed.
             if founders is None or founders.expected > 1:
                 return None
             wait_s = LISTEN_S
-        elif WAIT_FILE not in traces and _was_alone(config, identity, folder, statement, device):
+        elif state_files.WAIT_FOR_RING not in traces and _was_alone(config, identity, folder, statement, device):
             wait_s = 0.0
         else:
             wait_s = inf
-            folder.write(WAIT_FILE, b"")
+            folder.write(state_files.WAIT_FOR_RING, b"")
         ring_id = statement.ring_id if statement else None
         ula = next((IPv6Network((int(ip), 96), strict=False) for ip in addresses if ip.version == 6), None)
         held = await _held(config, folder, next((ip for ip in addresses if ip.version == 4), None))
-        log(WARNING, Event.STATE_UNUSABLE, file=folder.path / RING_FILE, reason=_LOST, held=len(held))
+        log(WARNING, Event.STATE_UNUSABLE, file=state_files.RING.path(folder.path), reason=_LOST, held=len(held))
         ula = ula or ipv6_prefix(config.ipalloc_range6, ring_id)
         return cls(config, identity, folder, ring_id=ring_id, held=held, ula=ula, wait_s=wait_s)
 
     def may_create(self) -> bool:
         """Return whether this host may recreate the ring, because no other host is expected to have it."""
-        if self._create_at == inf and not (self._folder.path / WAIT_FILE).exists():
+        if self._create_at == inf and not state_files.WAIT_FOR_RING.path(self._folder.path).exists():
             self._create_at = -inf
         return asyncio.get_running_loop().time() >= self._create_at
 
@@ -150,7 +148,7 @@ class LostRing:
         return codes.RING_LOST(
             f"{_LOST}, and no other host of its mesh has sent it yet",
             remedy="start one of them, or name one with `weavemesh connect HOST`; only if no other host has the ring "
-            f"any more, remove {self._folder.path / WAIT_FILE}, and this host creates it again",
+            f"any more, remove {state_files.WAIT_FOR_RING.path(self._folder.path)}, and this host creates it again",
         )
 
     def end(self) -> None:
@@ -158,7 +156,7 @@ class LostRing:
         has a ring again.
         """
         with suppress(OSError):
-            self._folder.remove(WAIT_FILE)
+            self._folder.remove(state_files.WAIT_FOR_RING)
 
     def problems(self, pool: AddressPool) -> tuple[Problem, ...]:
         """Return a problem if this host had to recreate its lost ring and got a different IPv6 range as a result, which
@@ -180,17 +178,17 @@ def was_member(folder: StateDirectory) -> bool:
 
     A stored ring does not prove that, because a new host can still refuse the mesh after it has received the ring.
     """
-    return any(_was_written(folder, name) for name in (startup.IPV6_FILE, WAIT_FILE))
+    return any(_was_written(folder, file) for file in (state_files.IPV6_RANGE, state_files.WAIT_FOR_RING))
 
 
-def _was_written(folder: StateDirectory, name: str) -> bool:
-    return folder.read(name) is not None or bool(folder.lost(name))
+def _was_written(folder: StateDirectory, file: StateFile) -> bool:
+    return folder.read(file) is not None or bool(folder.lost(file))
 
 
 def _last_statement(config: AgentConfig, identity: Identity, folder: StateDirectory) -> Statement | None:
     """Return the ring ID and blocks that this host last published, or None if the gossip snapshot lacks its record."""
     with suppress(UserError, gossip.GossipError, RemoteViolation):
-        for record in decode_snapshot(folder.read(startup.MESH_FILE) or b"").records:
+        for record in decode_snapshot(folder.read(state_files.MESH) or b"").records:
             if record.origin == identity.name:
                 return decode_statement(open_body(record).addresses, Block.of(config.ipalloc_range))
     return None
@@ -222,7 +220,7 @@ async def _held(config: AgentConfig, folder: StateDirectory, own: IPv4Address | 
     claims = [*stored_addresses(folder.path).items()]
     # Ignore damage to the state file of pod names here. The directory service owns that file and reports the damage.
     with suppress(msgspec.DecodeError):
-        entries = saved.decode(folder.read(directory.FILE) or b"\x80")
+        entries = saved.decode(folder.read(state_files.NAMES) or b"\x80")
         claims += [(ident, entry.address) for ident, entry in entries.items() if entry.kind != "custom"]
     with suppress(OSError, WiringFailed):
         routes = await in_thread(lambda netlink: netlink.routes())

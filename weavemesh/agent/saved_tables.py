@@ -9,12 +9,13 @@ from contextlib import suppress
 from logging import INFO
 from typing import Final
 
+from weavemesh.base import state_files
 from weavemesh.base.logs import Event, log
 from weavemesh.config.agent_config import AgentConfig
 from weavemesh.linux.firewalls import transit_table
 from weavemesh.linux.interface_names import DEVICES_INTERFACE, POD_LINK
 from weavemesh.linux.nftables import ruleset
-from weavemesh.mesh.guard import saved, table
+from weavemesh.mesh.guard import table
 
 _PROTECT_THE_HOST: Final = table.NAME, transit_table.NAME
 """These tables matter even without pods. Their services replace them at once."""
@@ -25,7 +26,7 @@ async def remove_after_boot(config: AgentConfig) -> None:
     names = [name for _, name in socket.if_nameindex()]
     has_interfaces = any(name in (config.interface, DEVICES_INTERFACE) or POD_LINK.fullmatch(name) for name in names)
     # Neither sign is enough alone: a userspace tunnel device can die, and the run directory can be lost.
-    if has_interfaces or (config.run_dir / saved.FILE).exists():
+    if has_interfaces or state_files.GUARD.path(config.run_dir).exists():
         return
     # If this fails, the services still take the tables over.
     with suppress(ruleset.NftablesError):

@@ -11,25 +11,17 @@ from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
 from functools import partial
 from pathlib import Path
-from typing import Final
 
 from weavemesh.access.admin.trust import TrustFiles
-from weavemesh.base import codes, state_directory
+from weavemesh.base import codes, state_directory, state_files
 from weavemesh.base.errors import UserError
 from weavemesh.base.private_file import unwritable
 from weavemesh.base.problem import Problem
 from weavemesh.base.service import Service
-from weavemesh.base.state_directory import COPY, EPOCH_FILE, LOCK_FILE, SealBroken
-from weavemesh.config.options import OPTIONS_FILE
-from weavemesh.credentials.identity import IDENTITY_FILE
+from weavemesh.base.state_directory import COPY, SealBroken
+from weavemesh.base.state_file import StateFile
 from weavemesh.linux.wireguard import datapath, userspace
 from weavemesh.mesh.host import Host
-
-_DISPENSABLE: Final = (
-    *("mesh", "relay", "answered", "machine", "groups", "resolvers", "outside-resolvers", "rotation"),
-    *("guard", "guard.boot", "stored-options"),
-)
-"""State files without which the agent starts if it may not read them."""
 
 
 class StartObstacles(Service):
@@ -51,11 +43,13 @@ class StartObstacles(Service):
 
     def _of_state(self) -> Iterator[Problem]:
         directory = self._directory
-        files = _needed_files(directory)
+        checks: dict[Path, Callable[[], None]] = {}
+        for file in _needed_files(directory):
+            checks[file.path(directory)] = partial(_check_readable, directory, file)
         if self._config.node is None:
-            files.append(TrustFiles.of(self._config).beside_secret)
-        checks: dict[Path, Callable[[], None]] = {path: partial(_check_readable, path) for path in files}
-        checks[directory / IDENTITY_FILE] = partial(self._identity.check_stored, directory)
+            replica = TrustFiles.of(self._config).beside_secret
+            checks[replica] = partial(_check_readable, replica.parent, state_files.named(replica.name))
+        checks[state_files.IDENTITY_KEY.path(directory)] = partial(self._identity.check_stored, directory)
         if directory.is_dir():
             checks[directory] = partial(state_directory.refuse_foreign_owner, directory)
         for path, check in checks.items():
@@ -70,26 +64,31 @@ def _obstacle(error: UserError, *, subject: str) -> Problem:
     return codes.NEXT_START_FAILS(sentence, remedy=error.remedy, subject=subject)
 
 
-def _needed_files(directory: Path) -> list[Path]:
-    """Return the state files that a start must be able to read. Only state files have a copy."""
-    names = {copy.name.removesuffix(COPY) for copy in directory.glob(f"*{COPY}")}.union(state_directory.FILES)
-    return [directory / name for name in sorted(names.difference(_DISPENSABLE))]
+def _needed_files(directory: Path) -> list[StateFile]:
+    """Return the state files that a start must be able to read.
+
+    A file with a copy is a state file, even if only a later release knows its name.
+    """
+    names = {copy.name.removesuffix(COPY) for copy in directory.glob(f"*{COPY}")}
+    names.update(file.name for file in state_files.ALL if file.predates_copies)
+    files = map(state_files.named, sorted(names))
+    return [file for file in files if not file.is_dispensable]
 
 
-def _check_readable(path: Path) -> None:
+def _check_readable(directory: Path, file: StateFile) -> None:
     # A start sets a damaged file aside, and continues without it.
     with suppress(SealBroken):
-        state_directory.read_file(path, state_directory.unseal)
+        state_directory.read_file(directory, file)
 
 
 def _write_failures(directory: Path) -> list[Problem]:
     """Return a problem if the files that each start writes are read-only or immutable. Nothing is written."""
-    for path in (directory / name for name in (LOCK_FILE, EPOCH_FILE, OPTIONS_FILE)):
+    for path in (file.path(directory) for file in state_files.ALL if file.is_written_at_start):
         try:
             os.close(os.open(path, os.O_WRONLY | os.O_CLOEXEC | os.O_NOFOLLOW | os.O_NONBLOCK))
         except OSError as error:
             if error.errno in (errno.EROFS, errno.EPERM):
                 return [unwritable(path, error).problem]
     if directory.is_dir() and not os.access(directory, os.W_OK):
-        return [unwritable(directory / EPOCH_FILE, OSError(errno.EPERM, os.strerror(errno.EPERM))).problem]
+        return [unwritable(state_files.EPOCH.path(directory), OSError(errno.EPERM, os.strerror(errno.EPERM))).problem]
     return []

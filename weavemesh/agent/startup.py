@@ -19,11 +19,12 @@ import ipam_crdt
 from gossip import Mesh, MeshOptions, PeerName, PeerView, Target, TargetView
 from ipam_crdt import Allocator, Electorate, Owner
 from weavemesh import __version__
+from weavemesh.base import state_files
 from weavemesh.base.autosave import Autosave
 from weavemesh.base.errors import NewerState, UserError
 from weavemesh.base.logs import Event, log
 from weavemesh.base.own_pod import WORKLOAD
-from weavemesh.base.state_directory import RING_FILE, StateDirectory
+from weavemesh.base.state_directory import StateDirectory
 from weavemesh.base.types import Endpoint, IPAddress
 from weavemesh.config.agent_config import AgentConfig
 from weavemesh.credentials.accepted_secrets import AcceptedSecrets
@@ -41,9 +42,6 @@ from weavemesh.mesh.peers.summary import Summary, endpoint_texts, summary_of
 from weavemesh.mesh.peers.table import dial_addresses
 from weavemesh.mesh.tunnel.apply import Kernel
 from weavemesh.mesh.tunnel.mtu import unproven_mtu
-
-MESH_FILE, RELAY_FILE, IPV6_FILE = "mesh", "relay", "ipv6-range"
-"""Names of files in the state directory."""
 
 
 async def open_mtus(kernel: Kernel, *, device_mtu: int, lineage_of: LineageOf) -> PathMtus:
@@ -66,7 +64,7 @@ async def open_mtus(kernel: Kernel, *, device_mtu: int, lineage_of: LineageOf) -
 
 def refuse_changed_ipv6_range(config: AgentConfig, folder: StateDirectory) -> None:
     """Raise UserError if the configured IPv6 range differs from the stored one, which pods may still be using."""
-    kept = folder.read(IPV6_FILE)
+    kept = folder.read(state_files.IPV6_RANGE)
     if kept is not None and kept.decode() != chosen_ipv6_range(config):
         raise UserError(
             f"this host was started {_with_ipv6_range(kept.decode())} before, and its {WORKLOAD}s still "
@@ -84,7 +82,7 @@ def settle_ipv6_range(config: AgentConfig, folder: StateDirectory, peers: Collec
     Once a range is stored, the peers' ranges are no longer checked. Otherwise a single malicious peer could prevent the
     agent from restarting by advertising a different range.
     """
-    if folder.read(IPV6_FILE) is not None:
+    if folder.read(state_files.IPV6_RANGE) is not None:
         return
     ours = chosen_ipv6_range(config)
     summaries = [summary for view in peers if view.hops != 0 and (summary := summary_of(view))]
@@ -95,7 +93,7 @@ def settle_ipv6_range(config: AgentConfig, folder: StateDirectory, peers: Collec
             remedy=f"run {_set_ipv6_range(theirs[0])} on this host",
             code=codes.OTHER_RANGE,
         )
-    folder.write(IPV6_FILE, ours.encode())
+    folder.write(state_files.IPV6_RANGE, ours.encode())
 
 
 def chosen_ipv6_range(config: AgentConfig) -> str:
@@ -168,9 +166,10 @@ def open_mesh(
         )
 
     try:
-        return mesh(folder.read(MESH_FILE))
+        return mesh(folder.read(state_files.MESH))
     except (UserError, gossip.SnapshotCorrupt) as error:
-        log(WARNING, Event.STATE_UNUSABLE, file=folder.path / MESH_FILE, reason=getattr(error, "sentence", error))
+        path = state_files.MESH.path(folder.path)
+        log(WARNING, Event.STATE_UNUSABLE, file=path, reason=getattr(error, "sentence", error))
         return mesh(None)
 
 
@@ -181,14 +180,15 @@ def open_relay(config: AgentConfig, folder: StateDirectory, *, lineage_of: Linea
     """
     last_nonces: dict[PeerName, int] = {}
     try:
-        last_nonces = msgspec.json.decode(folder.read(RELAY_FILE) or b"{}", type=dict[PeerName, int])
+        last_nonces = state_files.RELAY.decode(folder.read(state_files.RELAY) or b"{}", dict[PeerName, int])
     except NewerState:
         raise
     except (UserError, msgspec.DecodeError) as error:
-        log(WARNING, Event.STATE_UNUSABLE, file=folder.path / RELAY_FILE, reason=getattr(error, "sentence", error))
+        path = state_files.RELAY.path(folder.path)
+        log(WARNING, Event.STATE_UNUSABLE, file=path, reason=getattr(error, "sentence", error))
     relay = Relay(enabled=config.relay, last_nonces=last_nonces, lineage_of=lineage_of)
     return relay, Autosave(
-        lambda: msgspec.json.encode(relay.last_nonces()), lambda content: folder.write(RELAY_FILE, content)
+        lambda: state_files.RELAY.encode(relay.last_nonces()), partial(folder.write, state_files.RELAY)
     )
 
 
@@ -207,6 +207,7 @@ def open_allocator(
     `electorate` specifies the initial peers that create the ring, and is ignored if there is a snapshot. Without a
     snapshot, `ring_id` is the ring to join, if any, and `held` contains the addresses that are already in use.
     """
+    path = state_files.RING.path(config.state_dir)
     try:
         return Allocator(
             owner=Owner(identity.name),
@@ -231,16 +232,16 @@ def open_allocator(
         ) from error
     except ipam_crdt.SnapshotForeign as error:
         raise UserError(
-            f"{config.state_dir / RING_FILE} belongs to the host {error.belongs_to}, but this one is {identity.name}",
+            f"{path} belongs to the host {error.belongs_to}, but this one is {identity.name}",
             remedy="restore all files of one host, or run `weavemesh reset` and then `weavemesh up HOST` to join as a "
             "new host",
             code=codes.RING_UNUSABLE,
         ) from error
     except ipam_crdt.SnapshotTooNew as error:
-        raise NewerState(config.state_dir / RING_FILE, error.reason) from error
+        raise NewerState(path, error.reason) from error
     except ipam_crdt.SnapshotCorrupt as error:
         raise UserError(
-            f"{config.state_dir / RING_FILE}: {error}",
+            f"{path}: {error}",
             remedy="restore it from a backup, or run `weavemesh reset` and then `weavemesh up HOST` to join as a new "
             "host",
             code=codes.RING_UNUSABLE,

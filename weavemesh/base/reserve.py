@@ -9,12 +9,12 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final, TypeVar
 
+from weavemesh.base import state_files
 from weavemesh.base.errors import UserError
 from weavemesh.base.private_file import full_disk, size_bytes, write_private
 
 T = TypeVar("T")
 
-FILE: Final = "reserve"
 SIZE_BYTES: Final = 128 * 1024
 FOR_KEYS_BYTES: Final = 64 * 1024
 """The part that only secrets and keys may use. Unlike other changes, they cannot take effect before they are stored."""
@@ -29,11 +29,12 @@ _HEADER: Final = b"weavemesh-state 1 "
 
 def refill(state_dir: Path) -> None:
     """Restore the file that reserves disk space to full size, unless that would fill the disk. This call blocks."""
-    if size_bytes(state_dir / FILE) < SIZE_BYTES and full_disk(state_dir, after_bytes=SIZE_BYTES) is None:
+    path = state_files.RESERVE.path(state_dir)
+    if size_bytes(path) < SIZE_BYTES and full_disk(state_dir, after_bytes=SIZE_BYTES) is None:
         # The content is random, so that the file system cannot compress it.
         content = _HEADER + os.urandom(SIZE_BYTES - len(_HEADER))
         with suppress(UserError):
-            write_private(state_dir / FILE, content, overwrite=True)
+            write_private(path, content, overwrite=True)
 
 
 def write_with_reserve(write: Callable[[], T], *, state_dir: Path, otherwise: str) -> T:
@@ -49,15 +50,16 @@ def write_with_reserve(write: Callable[[], T], *, state_dir: Path, otherwise: st
         except UserError as error:
             if not error.is_disk_full:
                 raise
-            if not _release_step(state_dir / FILE):
+            if not _release_step(state_files.RESERVE.path(state_dir)):
                 error.extend_remedy(f"; {otherwise}")
                 raise
 
 
 def release_for_state(state_dir: Path, *, needed_bytes: int) -> bool:
     """Release part of the reserve for a state file of this size. Return False if that cannot help."""
-    has_spare = size_bytes(state_dir / FILE) > FOR_KEYS_BYTES
-    return has_spare and needed_bytes <= SIZE_BYTES - FOR_KEYS_BYTES and _release_step(state_dir / FILE)
+    path = state_files.RESERVE.path(state_dir)
+    has_spare = size_bytes(path) > FOR_KEYS_BYTES
+    return has_spare and needed_bytes <= SIZE_BYTES - FOR_KEYS_BYTES and _release_step(path)
 
 
 def _release_step(path: Path) -> bool:

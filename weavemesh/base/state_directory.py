@@ -1,10 +1,10 @@
 """The state directory: small files that survive crashes and power failures, used by one agent at a time.
 
-Each file is *sealed*: it begins with a header line that holds the format version and a checksum, so that corruption is
-detected. The keys and the options are in the same directory, but have their own formats.
+`weavemesh.base.state_files` declares the files, and every function here takes such a declaration. Most files are
+*sealed*: they begin with a header line that holds the format version and a checksum, so that corruption is detected.
 
-Each file has a backup copy next to it, from which a damaged or missing file is restored. A damaged file is kept under
-another name. If there is no usable copy, the reader continues as if the file did not exist (see
+Most files have a backup copy next to them, from which a damaged or missing file is restored. A damaged file is kept
+under another name. If there is no usable copy, the reader continues as if the file did not exist (see
 `weavemesh.agent.lost_files` and `weavemesh.agent.lost_ring`).
 """
 
@@ -20,52 +20,27 @@ from logging import WARNING
 from pathlib import Path
 from typing import Final, Self, TypeVar
 
-from weavemesh.base import node_remedies, private_file, reserve
+from weavemesh.base import node_remedies, private_file, reserve, state_files
 from weavemesh.base.errors import NewerState, UserError
 from weavemesh.base.logs import Event, log
 from weavemesh.base.own_pod import other_agent_remedy, with_node_note
 from weavemesh.base.private_file import PRIVATE_DIR_MODE, PRIVATE_MODE, Unusable, unwritable, write_private
+from weavemesh.base.state_file import Copy, Header, StateFile
 
 T = TypeVar("T")
 
 DEFAULT_STATE_DIR: Final = Path("/var/lib/weavemesh")
-LOCK_FILE: Final = "lock"
-RING_FILE: Final = "ring"
-IPV6_RANGE_FILE: Final = "ipv6-range"
-EPOCH_FILE: Final = "epoch"
 SEAL_VERSION: Final = 1
 _SEAL: Final = b"weavemesh-state"
 FILE_BYTES_MAX: Final = 64 * 1024 * 1024
 """Maximum size of a state file. The address ring of 1,000 peers takes about 1 MiB."""
 
-_UNSEALED: Final = ("identity.key", "wireguard.key", "last-options.json")
-"""State files that, unlike the others, do not begin with a checksum line. Only their backup copies have a checksum."""
-_WRITTEN_OFTEN: Final = ("ring", "names", "delegated", "mesh", "answered")
-"""Files whose backup copies are not synced to disk. After a power failure, such a copy may be 30 s out of date."""
-FILES: Final = (
-    *_UNSEALED,
-    *_WRITTEN_OFTEN,
-    *("policies", "mirrors", "relay", IPV6_RANGE_FILE, "state-folder", "kubernetes", EPOCH_FILE),
-)
-"""State files for which the agent creates any missing backup copy, because earlier releases wrote them without one.
-Files introduced since then need not be listed.
-"""
-_WRITTEN_AT_EACH_START: Final = (EPOCH_FILE, "last-options.json")
-"""State files that are written early in every startup. Writing such a file updates an existing backup copy but never
-creates one, so that a failed startup leaves no new files behind. `complete_copies` creates the copy later.
-"""
-_GRANTS: Final = ("routes", "mirrors", "names", "last-options.json")
-"""Files that list what has access. They do not grow when access is taken away."""
-_ALWAYS_URGENT: Final = ("policies", "revision", "signed-routes", "admin.trust", EPOCH_FILE)
-"""Files in which any change can take access away, and the one that each start must write."""
-_OTHERS: Final = (
-    *("guard", "guard.boot", "devices", "invitations", "invited-options", "stored-options", "nodes", "cluster-nodes"),
-    *("groups", "machine", "resolvers", "outside-resolvers", "rotation", "wait-for-ring", "domains", "reserve"),
-)
-COPY, DAMAGED, LOST = ".copy", ".damaged", ".lost"
-"""Suffixes for the names of state files. COPY marks a backup copy, DAMAGED a corrupt file that had a usable backup
-copy, and LOST a corrupt file that had none.
-"""
+COPY: Final = ".copy"
+"""Suffix of a backup copy."""
+DAMAGED: Final = ".damaged"
+"""Suffix of a corrupt file that had a usable backup copy."""
+LOST: Final = ".lost"
+"""Suffix of a corrupt file that had none."""
 
 
 class SealBroken(ValueError):
@@ -100,20 +75,22 @@ def unseal(sealed: bytes) -> bytes:
     return content
 
 
-def copy_of(path: Path) -> Path:
-    """Return the path of a file's backup copy."""
-    return path.with_name(path.name + COPY)
+def read_file(directory: Path, file: StateFile) -> bytes | None:
+    """Return the content of a sealed file, or else that of its backup copy, or None if neither exists.
 
-
-def read_file(path: Path, decode: Callable[[bytes], T], *, repair: bool = False) -> T | None:
-    """Read and decode a file, falling back to its backup copy. Return None if neither exists.
-
-    `decode` must raise SealBroken for corrupt content. With `repair`, the copy also replaces a damaged or missing file;
-    the caller must then hold the directory's lock.
-
-    Raises SealBroken if the file is corrupt and has no usable copy, NewerState if a later release wrote it, and
-    UserError if it cannot be read or repaired.
+    Nothing is changed, so the caller needs no lock. Raises SealBroken if the file is corrupt and has no usable copy,
+    NewerState if a later release wrote it, and UserError if it cannot be read.
     """
+    return read_with(directory, file, unseal)
+
+
+def read_with(directory: Path, file: StateFile, decode: Callable[[bytes], T], *, repair: bool = False) -> T | None:
+    """Read a file like `read_file`, but let `decode` verify it. That must raise SealBroken for corrupt content.
+
+    With `repair`, the copy also replaces a damaged or missing file. The caller must then hold the directory's lock, and
+    gets a UserError if the repair fails.
+    """
+    path = file.path(directory)
     damage: SealBroken | None = None
     try:
         if (content := _content(path)) is not None:
@@ -121,12 +98,12 @@ def read_file(path: Path, decode: Callable[[bytes], T], *, repair: bool = False)
     except SealTooNew as error:
         # A flipped bit in the format version makes the file appear to come from a later release, so the error also
         # suggests restoring the backup copy.
-        has_copy = _read_copy(path) is not None
+        has_copy = _read_copy(directory, file) is not None
         raise _newer_state_error(path, error, has_copy=has_copy) from error
     except SealBroken as error:
         damage = error
     with suppress(SealBroken, SealTooNew):
-        if (content := _read_copy(path)) is not None:
+        if (content := _read_copy(directory, file)) is not None:
             decoded = decode(content)
             if repair:
                 kept = None if damage is None else set_aside(path, DAMAGED)
@@ -139,40 +116,57 @@ def read_file(path: Path, decode: Callable[[bytes], T], *, repair: bool = False)
     return None
 
 
-def read_or_set_aside(path: Path, decode: Callable[[bytes], T]) -> T | None:
-    """Read and repair a file like `read_file`. If it is damaged beyond repair, set it aside and return None."""
+def read_or_set_aside(directory: Path, file: StateFile, decode: Callable[[bytes], bytes] = unseal) -> bytes | None:
+    """Read and repair a file like `read_with`. If it is damaged beyond repair, set it aside and return None."""
     try:
-        return read_file(path, decode, repair=True)
+        return read_with(directory, file, decode, repair=True)
     except SealBroken as error:
+        path = file.path(directory)
         log(WARNING, Event.STATE_UNUSABLE, file=path, reason=error, kept_as=set_aside(path, LOST))
         return None
 
 
-def write_file(path: Path, content: bytes, *, is_urgent: bool = False) -> None:
-    """Replace a file and its backup copy. Raises UserError if the file cannot be written.
+def write_file(directory: Path, file: StateFile, content: bytes, *, is_urgent: bool = False) -> None:
+    """Replace a file and its backup copy, with a seal if the file has one. Raises UserError if that fails.
 
-    On a full disk, a write that is urgent or may take access away reuses the file's blocks, or else uses the reserve.
+    On a full disk, an urgent write reuses the file's blocks, or else uses the reserve. The declaration says which
+    writes are urgent even without `is_urgent`.
     """
+    path = file.path(directory)
+    stored = seal(content) if file.header is Header.SEAL else content
     while True:
         try:
-            write_private(path, content, overwrite=True)
+            write_private(path, stored, overwrite=True)
             break
         except UserError as error:
-            is_removal = path.name in _GRANTS and len(content) <= private_file.size_bytes(path)
-            if not (error.is_disk_full and (is_urgent or is_removal or path.name in _ALWAYS_URGENT)):
+            must_succeed = is_urgent or file.is_urgent(old_bytes=private_file.size_bytes(path), new_bytes=len(stored))
+            if not (error.is_disk_full and must_succeed):
                 raise
-            if _overwrite(path, content):
+            if _overwrite(directory, file, stored):
                 return
-            if not reserve.release_for_state(path.parent, needed_bytes=len(content)):
+            if not reserve.release_for_state(directory, needed_bytes=len(stored)):
                 raise
-    if path.name not in _WRITTEN_AT_EACH_START or copy_of(path).exists():
-        _write_copy(path, content)
+    if file.copy is Copy.NONE:
+        return
+    # `StateDirectory.complete_copies` creates the copy of such a file once the start has come far enough.
+    if file.is_written_at_start and not _copy_of(path).exists():
+        return
+    _write_copy(directory, file, stored)
 
 
-def remove_file(path: Path) -> None:
+def remove_file(directory: Path, file: StateFile) -> None:
     """Delete a file and its backup copy, if they exist."""
-    copy_of(path).unlink(missing_ok=True)
+    path = file.path(directory)
+    _copy_of(path).unlink(missing_ok=True)
     path.unlink(missing_ok=True)
+
+
+def lost_versions(directory: Path, file: StateFile) -> list[Path]:
+    """Return the paths of the file's corrupt versions that could not be restored from a backup copy.
+
+    They are kept under other names until a user removes them.
+    """
+    return sorted(directory.glob(f"{file.name}*{LOST}"))
 
 
 def set_aside(path: Path, suffix: str) -> Path:
@@ -188,12 +182,12 @@ def set_aside(path: Path, suffix: str) -> Path:
         raise unwritable(path, error) from error
 
 
-def refuse_flipped_bit(path: Path, content: bytes) -> None:
+def refuse_flipped_bit(directory: Path, file: StateFile, content: bytes) -> None:
     """Detect corruption in a state file that has no checksum, by comparing its `content` with the file's backup copy.
 
     Raises SealBroken if exactly one bit differs, which suggests corruption rather than an edit.
     """
-    copy = _read_copy(path) or b""
+    copy = _read_copy(directory, file) or b""
     if len(copy) == len(content) and (int.from_bytes(copy) ^ int.from_bytes(content)).bit_count() == 1:
         raise SealBroken("one bit is flipped")
 
@@ -203,14 +197,18 @@ def is_state_name(name: str) -> bool:
     for suffix in (DAMAGED, LOST):
         if name.endswith(suffix):
             name = name.removesuffix(suffix).rstrip("0123456789").removesuffix(".")
-    return name.removesuffix(COPY) in (*FILES, *_GRANTS, *_ALWAYS_URGENT, *_OTHERS, LOCK_FILE)
+    return any(file.name == name.removesuffix(COPY) for file in state_files.ALL)
+
+
+def _copy_of(path: Path) -> Path:
+    return path.with_name(path.name + COPY)
 
 
 def _newer_state_error(path: Path, error: SealTooNew, *, has_copy: bool) -> NewerState:
     newer = NewerState(path, error)
     if has_copy:
         newer.extend_remedy(
-            f"; if none has run here, the file is damaged: remove it, and {copy_of(path)} takes its place"
+            f"; if none has run here, the file is damaged: remove it, and {_copy_of(path)} takes its place"
         )
     return newer
 
@@ -222,59 +220,69 @@ def _content(path: Path) -> bytes | None:
         raise SealBroken(error.sentence) from error
 
 
-def _read_copy(path: Path) -> bytes | None:
-    """Return the file's content as saved in its backup copy, or None if the copy is missing or unusable."""
+def _read_copy(directory: Path, file: StateFile) -> bytes | None:
+    """Return the bytes that the file had when its backup copy was written, or None if there is no usable copy."""
     with suppress(SealBroken, SealTooNew, UserError):
-        sealed = _content(copy_of(path)) or b""
+        sealed = _content(_copy_of(file.path(directory))) or b""
         content = unseal(sealed)
-        return content if path.name in _UNSEALED else sealed
+        return sealed if file.header is Header.SEAL else content
     return None
 
 
-def _write_copy(path: Path, content: bytes) -> None:
+def _sealed_for_copy(file: StateFile, stored: bytes) -> bytes:
+    """Return the bytes of the backup copy of a file that has the bytes `stored`."""
+    return stored if file.header is Header.SEAL else seal(stored)
+
+
+def _write_copy(directory: Path, file: StateFile, stored: bytes) -> None:
     """Write a file's backup copy. If that fails, remove the old copy, because it could restore stale state."""
-    copy, sealed = copy_of(path), seal(content) if path.name in _UNSEALED else content
+    copy = _copy_of(file.path(directory))
+    sealed = _sealed_for_copy(file, stored)
     try:
         if copy.is_dir():
             set_aside(copy, DAMAGED)
-        if path.name not in _WRITTEN_OFTEN:
+        if file.copy is Copy.SYNCED:
             write_private(copy, sealed, overwrite=True)
             return
         # Write in place, because some file systems flush to disk when a file is renamed over an existing file.
         flags = os.O_WRONLY | os.O_CREAT | os.O_CLOEXEC | os.O_NOFOLLOW | os.O_NONBLOCK
-        with open(os.open(copy, flags, PRIVATE_MODE), "wb") as file:
-            file.write(sealed)
-            file.truncate()
+        with open(os.open(copy, flags, PRIVATE_MODE), "wb") as stream:
+            stream.write(sealed)
+            stream.truncate()
     except (OSError, UserError):
         with suppress(OSError):
             copy.unlink()
 
 
-def _overwrite(path: Path, content: bytes) -> bool:
-    """Overwrite a file and its copy if `content` fits into their blocks, and return whether that succeeded.
+def _overwrite(directory: Path, file: StateFile, stored: bytes) -> bool:
+    """Overwrite a file and its copy if `stored` fits into their blocks, and return whether that succeeded.
 
     This is not atomic, but a crash damages only one of the two.
     """
+    path = file.path(directory)
     with suppress(OSError, UserError):
-        if len(content) <= max(path.stat().st_size, path.stat().st_blocks * 512):
-            if copy_of(path).exists():
-                private_file.overwrite_in_place(copy_of(path), seal(content) if path.name in _UNSEALED else content)
-            private_file.overwrite_in_place(path, content)
+        if len(stored) <= max(path.stat().st_size, path.stat().st_blocks * 512):
+            if _copy_of(path).exists():
+                private_file.overwrite_in_place(_copy_of(path), _sealed_for_copy(file, stored))
+            private_file.overwrite_in_place(path, stored)
             return True
     return False
 
 
-def _drop_outdated_copies(folder: Path) -> None:
+def _drop_outdated_copies(directory: Path) -> None:
     """Remove the backup copies if an earlier release, which does not update them, has run since they were written.
 
     Every run rewrites the epoch file, so such a run is detected by the epoch file differing from its copy.
     """
     with suppress(SealBroken, SealTooNew, UserError):
-        epoch, copy = _content(folder / EPOCH_FILE), _read_copy(folder / EPOCH_FILE)
-        if epoch is not None and copy is not None and unseal(epoch) != unseal(copy):
-            for name in FILES:
+        epoch = _content(state_files.EPOCH.path(directory))
+        copy = _read_copy(directory, state_files.EPOCH)
+        if epoch is None or copy is None or unseal(epoch) == unseal(copy):
+            return
+        for file in state_files.ALL:
+            if file.predates_copies:
                 with suppress(OSError):
-                    copy_of(folder / name).unlink()
+                    _copy_of(file.path(directory)).unlink()
 
 
 class StateDirectory:
@@ -312,46 +320,55 @@ class StateDirectory:
             os.close(self._lock)
             self._lock = -1
 
-    def read(self, name: str) -> bytes | None:
-        """Return the content last written under `name`, or None if the file is missing or damaged beyond repair.
+    def read(self, file: StateFile) -> bytes | None:
+        """Return the content of a sealed file, or None if it is missing or damaged beyond repair.
 
-        Raises UserError if the file cannot be read. The checksum shows that weavemesh wrote the content, so a caller
-        that cannot decode it should raise NewerState.
+        Raises NewerState if a later release has sealed the file, and UserError if it cannot be read.
         """
-        return read_or_set_aside(self.path / name, unseal)
+        return read_or_set_aside(self.path, file)
 
-    def write(self, name: str, content: bytes, *, is_urgent: bool = False) -> None:
-        """Replace the content stored under `name`, and sync it to disk.
+    def load(self, file: StateFile, schema: type[T]) -> T | None:
+        """Read a file like `read`, and decode it. Raises NewerState if its content does not match `schema`."""
+        if not (content := self.read(file)):
+            return None
+        with file.refusing_newer_format(self.path):
+            return file.decode(content, schema)
+
+    def write(self, file: StateFile, content: bytes, *, is_urgent: bool = False) -> None:
+        """Replace the content of a file, and sync it to disk.
 
         This blocks for milliseconds to seconds. Raises UserError if the disk is full, read-only or failing.
         """
-        write_file(self.path / name, seal(content), is_urgent=is_urgent)
+        write_file(self.path, file, content, is_urgent=is_urgent)
 
-    def remove(self, name: str) -> None:
-        """Delete the content stored under `name`, if any. Raises UserError if it cannot be deleted."""
+    def remove(self, file: StateFile) -> None:
+        """Delete a file, if it exists. Raises UserError if it cannot be deleted."""
         try:
-            remove_file(self.path / name)
+            remove_file(self.path, file)
         except OSError as error:
-            raise unwritable(self.path / name, error) from error
+            raise unwritable(file.path(self.path), error) from error
 
-    def lost(self, name: str) -> list[Path]:
-        """Return the paths of corrupt versions of the state file `name` that could not be restored from a backup copy.
-
-        These files are kept under other names until a user removes them.
-        """
-        return sorted(self.path.glob(f"{name}*{LOST}"))
+    def lost(self, file: StateFile) -> list[Path]:
+        """Return the paths of the file's corrupt versions that had no usable copy, until a user removes them."""
+        return lost_versions(self.path, file)
 
     def complete_copies(self) -> None:
-        """Write all missing or stale backup copies. Call this after reading the files, and before other writes."""
-        for path in (self.path / name for name in FILES):
+        """Write the backup copies that an earlier release has left missing or stale.
+
+        Call this after reading the files, and before other writes.
+        """
+        for file in state_files.ALL:
+            if not file.predates_copies:
+                continue
             with suppress(SealBroken, UserError):
-                if (content := _content(path)) is not None and content != _read_copy(path):
-                    _write_copy(path, content)
+                stored = _content(file.path(self.path))
+                if stored is not None and stored != _read_copy(self.path, file):
+                    _write_copy(self.path, file, stored)
 
     def next_epoch(self, unix_now: float) -> int:
         """Store and return the epoch of this agent run. Raises UserError if the epoch cannot be stored."""
         epoch = self.coming_epoch(unix_now)
-        self.write(EPOCH_FILE, b"%d" % epoch)
+        self.write(state_files.EPOCH, b"%d" % epoch)
         return epoch
 
     def coming_epoch(self, unix_now: float) -> int:
@@ -360,9 +377,10 @@ class StateDirectory:
         The epoch is normally the Unix time, which keeps increasing even if the directory is restored from a backup. If
         the clock was set back, the previous epoch plus one is used instead.
         """
-        last = self.read(EPOCH_FILE)
+        last = self.read(state_files.EPOCH)
         if last is not None and not last.isdigit():
-            raise UserError(f"{self.path / EPOCH_FILE} does not contain a number", remedy="remove it and its copy")
+            path = state_files.EPOCH.path(self.path)
+            raise UserError(f"{path} does not contain a number", remedy="remove it and its copy")
         return max(int(last or b"0") + 1, int(unix_now))
 
 
@@ -394,7 +412,7 @@ def _restrict_access(path: Path) -> None:
 
 def _lock(path: Path) -> int:
     """Lock the directory and return the descriptor that holds the lock. Child processes do not inherit it (PEP 446)."""
-    file = path / LOCK_FILE
+    file = state_files.LOCK.path(path)
     if file.is_dir():
         set_aside(file, DAMAGED)
     try:

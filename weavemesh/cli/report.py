@@ -18,7 +18,7 @@ import msgspec
 
 from weavemesh import __version__
 from weavemesh.api.client import AgentNotRunning
-from weavemesh.base import user_text
+from weavemesh.base import state_files, user_text
 from weavemesh.base.errors import UserError
 from weavemesh.cli.shared.command import Command
 from weavemesh.cli.shared.invocation import Invocation
@@ -28,7 +28,7 @@ from weavemesh.cli.shared.parameters import (
 from weavemesh.cli.shared.remote_program import command_words, run_on_each
 from weavemesh.cli.shared.render import json_text
 from weavemesh.cli.shared.result import Output, Result
-from weavemesh.config.options import OPTIONS_FILE, Options, environment_options, saved_options
+from weavemesh.config.options import Options, environment_options, saved_options
 from weavemesh.config.proxy import PASSWORD_FILE, PASSWORD_VARIABLE
 from weavemesh.credentials.cluster_secret import DEFAULT_FILE, ENVIRONMENT, NEXT
 from weavemesh.operations.status.requests import REPORT
@@ -149,7 +149,7 @@ def _options(state: Path) -> object:
     try:
         return saved_options(state)
     except UserError as error:
-        return {"unreadable": f"{OPTIONS_FILE}: {error.sentence}"}
+        return {"unreadable": f"{state_files.LAST_OPTIONS.name}: {error.sentence}"}
 
 
 def _tail(path: Path) -> list[str]:

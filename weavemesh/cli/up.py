@@ -30,11 +30,12 @@ from weavemesh.api.agent_process import RunningAgent
 from weavemesh.api.client import ApiClient
 from weavemesh.api.requests import READY
 from weavemesh.api.start_progress import REPORT_ENV, StartProgress
+from weavemesh.base import state_files
 from weavemesh.base.autosave import warnings
 from weavemesh.base.errors import UserError
 from weavemesh.base.private_file import full_disk
 from weavemesh.base.problem import Problem
-from weavemesh.base.state_directory import DEFAULT_STATE_DIR, LOCK_FILE
+from weavemesh.base.state_directory import DEFAULT_STATE_DIR
 from weavemesh.cli.shared import completion, new_host, planning, risky_changes, unusable_options
 from weavemesh.cli.shared.agent_log import print_to_log
 from weavemesh.cli.shared.command import Command, importing
@@ -532,7 +533,7 @@ def _compare_with_running(start: _Start, written: Options, pid: int, service: Se
         planned = start.plan(replace(stored, request=written.only(KEPT)), service)
         _refuse_lost_options(written, planned, service)
         wanted = planned.resolved.written
-    if start.given_state_dir and not (start.state_dir / LOCK_FILE).exists():
+    if start.given_state_dir and not state_files.LOCK.path(start.state_dir).exists():
         raise UserError(
             f"an agent already runs (process {pid}), with another --state-dir",
             remedy="stop it first with `weavemesh stop`, or choose another --run-dir for a second agent",

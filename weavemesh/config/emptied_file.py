@@ -8,17 +8,14 @@ import shlex
 from collections.abc import Collection
 from contextlib import suppress
 from pathlib import Path
-from typing import Final
 
 import msgspec
 
-from weavemesh.base import state_directory
+from weavemesh.base import state_directory, state_files
 from weavemesh.base.errors import UserError
 from weavemesh.base.problem import Problem
 from weavemesh.config import codes, environment_file, options_file
 from weavemesh.config.options import KEPT, Options, flag_of, merge, variable
-
-FILE: Final = "stored-options"
 
 
 class _Record(msgspec.Struct, frozen=True, kw_only=True):
@@ -79,11 +76,11 @@ def forget(state_dir: Path, names: Collection[str]) -> None:
 def _read(state_dir: Path) -> _Record:
     # The record only serves a warning, so its loss must not stop anything.
     with suppress(UserError, state_directory.SealBroken, msgspec.DecodeError):
-        if content := state_directory.read_file(state_dir / FILE, state_directory.unseal):
-            return msgspec.json.decode(content, type=_Record)
+        if content := state_directory.read_file(state_dir, state_files.STORED_OPTIONS):
+            return state_files.STORED_OPTIONS.decode(content, _Record)
     return _Record()
 
 
 def _write(state_dir: Path, record: _Record) -> None:
     if record != _read(state_dir):
-        state_directory.write_file(state_dir / FILE, state_directory.seal(msgspec.json.encode(record)), is_urgent=True)
+        state_directory.write_file(state_dir, state_files.STORED_OPTIONS, state_files.STORED_OPTIONS.encode(record))

@@ -4,16 +4,12 @@ import os
 from collections.abc import Mapping
 from contextlib import suppress
 from pathlib import Path
-from typing import Final
 
-from weavemesh.base import state_directory
+from weavemesh.base import state_directory, state_files
 from weavemesh.base.errors import UserError
 from weavemesh.base.private_file import PRIVATE_DIR_MODE, make_directory
 from weavemesh.base.state_directory import DEFAULT_STATE_DIR
 from weavemesh.config.options import DEFAULT_RUN_DIR
-
-STATE_DIR_FILE: Final = "state-folder"
-"""Name of the file that records the path of a non-default state directory."""
 
 
 def kept_state_dir(run_dir: Path) -> Path:
@@ -22,13 +18,14 @@ def kept_state_dir(run_dir: Path) -> Path:
     Raises UserError if the file that records the path is damaged, because falling back to the default directory would
     give this host a new identity.
     """
-    path = _state_dir_file(run_dir)
+    directory = _directory_of_file(run_dir)
     # The directory is unreadable if it does not exist or if the user is not root.
-    if not os.access(path.parent, os.R_OK):
+    if not os.access(directory, os.R_OK):
         return DEFAULT_STATE_DIR
     try:
-        kept = state_directory.read_file(path, state_directory.unseal)
+        kept = state_directory.read_file(directory, state_files.STATE_FOLDER)
     except state_directory.SealBroken as error:
+        path = state_files.STATE_FOLDER.path(directory)
         raise UserError(
             f"{path} names the state directory of this host, but it is damaged: {error}",
             remedy="name that directory with `weavemesh up --state-dir`",
@@ -44,11 +41,11 @@ def directories_of_service(environment: Mapping[str, str]) -> tuple[Path, Path]:
 
 def keep_state_dir(run_dir: Path, *, state_dir: Path) -> None:
     """Record `state_dir` so that later commands find it. Raises UserError if it cannot be written."""
-    path = _state_dir_file(run_dir)
-    kept = state_directory.read_or_set_aside(path, state_directory.unseal)
+    directory = _directory_of_file(run_dir)
+    kept = state_directory.read_or_set_aside(directory, state_files.STATE_FOLDER)
     if (kept or os.fsencode(DEFAULT_STATE_DIR)) != os.fsencode(state_dir):
-        make_directory(path.parent, mode=PRIVATE_DIR_MODE)
-        state_directory.write_file(path, state_directory.seal(os.fsencode(state_dir)))
+        make_directory(directory, mode=PRIVATE_DIR_MODE)
+        state_directory.write_file(directory, state_files.STATE_FOLDER, os.fsencode(state_dir))
 
 
 def forget_state_dir(run_dir: Path, *, state_dir: Path) -> None:
@@ -56,13 +53,14 @@ def forget_state_dir(run_dir: Path, *, state_dir: Path) -> None:
 
     Does nothing if the file names a different state directory.
     """
+    directory = _directory_of_file(run_dir)
     with suppress(OSError, UserError):
-        if state_dir == kept_state_dir(run_dir) and _state_dir_file(run_dir).exists():
-            state_directory.remove_file(_state_dir_file(run_dir))
-            _state_dir_file(run_dir).parent.rmdir()
+        if state_dir == kept_state_dir(run_dir) and state_files.STATE_FOLDER.path(directory).exists():
+            state_directory.remove_file(directory, state_files.STATE_FOLDER)
+            directory.rmdir()
 
 
-def _state_dir_file(run_dir: Path) -> Path:
+def _directory_of_file(run_dir: Path) -> Path:
     # The file that names the state directory normally lives in the run directory. The default run directory is emptied
     # at reboot, so its file lives in the default state directory instead.
-    return (DEFAULT_STATE_DIR if run_dir == DEFAULT_RUN_DIR else run_dir) / STATE_DIR_FILE
+    return DEFAULT_STATE_DIR if run_dir == DEFAULT_RUN_DIR else run_dir

@@ -7,25 +7,14 @@ import shlex
 from collections.abc import Collection
 from contextlib import suppress
 from pathlib import Path
-from typing import Final
 
-import msgspec
 from msgspec.structs import replace
 
-from weavemesh.base import state_directory
+from weavemesh.base import state_directory, state_files
 from weavemesh.base.errors import UserError
 from weavemesh.base.private_file import PRIVATE_DIR_MODE, make_directory
-from weavemesh.base.state_file import StateFile
 from weavemesh.config import emptied_file, options_file
 from weavemesh.config.options import KEPT, Options, last_start, merge, save_start
-
-INVITED_FILE: Final = "invited-options"
-"""File in the state directory that stores the options passed to `weavemesh up --invitation`. It omits the options that
-always carry over to the agent's next start.
-"""
-
-
-_INVITED = StateFile(INVITED_FILE, msgspec.json.Decoder(Options).decode, "remove it, and give the options again")
 
 
 def invited_options(state_dir: Path) -> Options:
@@ -34,11 +23,13 @@ def invited_options(state_dir: Path) -> Options:
     If the last agent that became ready used another value for an option, that value is returned instead. Raises
     UserError if the saved options cannot be read or decoded.
     """
-    path = state_dir / INVITED_FILE
-    invited = _INVITED.decode(state_directory.read_or_set_aside(path, state_directory.unseal), path=path) or Options()
+    invited = Options()
+    if content := state_directory.read_or_set_aside(state_dir, state_files.INVITED_OPTIONS):
+        with state_files.INVITED_OPTIONS.refusing_newer_format(state_dir):
+            invited = state_files.INVITED_OPTIONS.decode(content, Options)
     with suppress(UserError):
         if (last := last_start(state_dir)) is not None and last.succeeded is not None:
-            if not invited.given() and any(state_dir.glob(f"{INVITED_FILE}*{state_directory.LOST}")):
+            if not invited.given() and state_directory.lost_versions(state_dir, state_files.INVITED_OPTIONS):
                 # Without --policy-from, the containers would be open until the operator has dealt with the loss.
                 return last.succeeded.only({"policy_from", "dns_domain"})
             return merge(last.succeeded.only(invited.given()), invited)
@@ -52,9 +43,9 @@ def save_invited(state_dir: Path, options: Options) -> None:
     """
     if options.given():
         make_directory(state_dir, mode=PRIVATE_DIR_MODE)
-        state_directory.write_file(state_dir / INVITED_FILE, state_directory.seal(msgspec.json.encode(options)))
+        state_directory.write_file(state_dir, state_files.INVITED_OPTIONS, state_files.INVITED_OPTIONS.encode(options))
     else:
-        state_directory.remove_file(state_dir / INVITED_FILE)
+        state_directory.remove_file(state_dir, state_files.INVITED_OPTIONS)
 
 
 def last_options(state_dir: Path) -> Options:

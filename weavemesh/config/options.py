@@ -12,12 +12,12 @@ from typing import Annotated, Final, get_args, get_type_hints
 
 import msgspec
 
-from weavemesh.base import user_text
+from weavemesh.base import state_files, user_text
 from weavemesh.base.errors import UserError
 from weavemesh.base.state_directory import (
     SealBroken,
     SealTooNew,
-    read_file,
+    read_with,
     refuse_flipped_bit,
     remove_file,
     write_file,
@@ -25,8 +25,6 @@ from weavemesh.base.state_directory import (
 
 DEFAULT_RUN_DIR: Final = Path("/run/weavemesh")
 
-OPTIONS_FILE = "last-options.json"
-"""Name of the file in the state directory that stores the options of the agent's last run. It contains no secrets."""
 
 KEPT: Final = frozenset(
     (
@@ -374,10 +372,10 @@ def last_start(state_dir: Path, *, repair: bool = False) -> LastStart | None:
     With `repair`, a damaged file is replaced by its backup copy. Raises UserError if the file is damaged and has no
     usable copy.
     """
-    path = state_dir / OPTIONS_FILE
+    path = state_files.LAST_OPTIONS.path(state_dir)
 
     def decode(content: bytes) -> LastStart:
-        refuse_flipped_bit(path, content)
+        refuse_flipped_bit(state_dir, state_files.LAST_OPTIONS, content)
         try:
             text = user_text.decode(content, what="it")
             if (number := msgspec.json.decode(text, type=_Format).format) > _FORMAT:
@@ -387,7 +385,7 @@ def last_start(state_dir: Path, *, repair: bool = False) -> LastStart | None:
             raise SealBroken(error.sentence if isinstance(error, UserError) else error) from error
 
     try:
-        return read_file(path, decode, repair=repair)
+        return read_with(state_dir, state_files.LAST_OPTIONS, decode, repair=repair)
     except SealBroken as error:
         raise UserError(
             f"the options of the last start in {path} cannot be read: {error}",
@@ -403,9 +401,10 @@ def save_options(state_dir: Path, options: Options | None) -> None:
 def save_start(state_dir: Path, start: LastStart | None) -> None:
     """Save the options and outcome of a startup, or delete the file if `start` is None. Raises UserError on failure."""
     if start is None:
-        remove_file(state_dir / OPTIONS_FILE)
+        remove_file(state_dir, state_files.LAST_OPTIONS)
     else:
-        write_file(state_dir / OPTIONS_FILE, msgspec.json.format(msgspec.json.encode(start), indent=2) + b"\n")
+        indented = msgspec.json.format(state_files.LAST_OPTIONS.encode(start), indent=2)
+        write_file(state_dir, state_files.LAST_OPTIONS, indented + b"\n")
 
 
 def confirm_start(state_dir: Path) -> None:

@@ -13,8 +13,9 @@ from msgspec.structs import replace
 
 from ipam_crdt import SnapshotCorrupt, SnapshotTooNew
 from ipam_crdt.snapshot import read_snapshot
+from weavemesh.base import state_files
 from weavemesh.base.errors import UserError
-from weavemesh.base.state_directory import IPV6_RANGE_FILE, RING_FILE, SealBroken, read_file, unseal
+from weavemesh.base.state_directory import SealBroken, read_file
 from weavemesh.config import options_file
 from weavemesh.config.agent_config import AgentConfig, InvalidOption, check, redacted
 from weavemesh.config.options import Options, flag_of, variable
@@ -40,8 +41,8 @@ class MeshRanges(Struct, frozen=True):
     def stored(cls, state_dir: Path) -> Self | None:
         """Return the ranges in the state directory, or None if it has no usable address ring."""
         with suppress(UserError, SealBroken, SnapshotCorrupt, SnapshotTooNew):
-            ring = read_snapshot(read_file(state_dir / RING_FILE, unseal) or b"").ring
-            ipv6 = read_file(state_dir / IPV6_RANGE_FILE, unseal)
+            ring = read_snapshot(read_file(state_dir, state_files.RING) or b"").ring
+            ipv6 = read_file(state_dir, state_files.IPV6_RANGE)
             return cls(ring.universe.network(), None if ipv6 is None else ipv6.decode())
         return None
 

@@ -27,7 +27,7 @@ from pathlib import Path
 from typing import Final, Self
 
 from gossip import Proofs
-from weavemesh.base import state_directory
+from weavemesh.base import state_directory, state_files
 from weavemesh.base.errors import UserError
 from weavemesh.base.logs import Event, log
 from weavemesh.base.private_file import unwritable
@@ -39,10 +39,6 @@ from weavemesh.credentials.identity import Identity
 
 POLL_INTERVAL_S: Final = 5.0
 """Interval between two checks of the secret files."""
-ROTATION_FILE: Final = "rotation"
-"""File in the state directory that records the last rotation of the cluster secret: the fingerprint of the new secret,
-then that of the old one.
-"""
 
 
 class AcceptedSecrets:
@@ -254,12 +250,12 @@ def _is_leftover(secrets: tuple[ClusterSecret, ...], *, state_dir: Path) -> bool
         return False
     pair, last = [secret.fingerprint().encode() for secret in secrets], list[bytes]()
     with suppress(UserError, state_directory.SealBroken):
-        last = (state_directory.read_file(state_dir / ROTATION_FILE, state_directory.unseal) or b"").split()
+        last = (state_directory.read_file(state_dir, state_files.ROTATION) or b"").split()
     if last[:1] == pair[:1]:
         return last != pair
     # If the fingerprints cannot be saved, the next poll of the secret files tries again.
     with suppress(UserError):
-        state_directory.write_file(state_dir / ROTATION_FILE, state_directory.seal(b" ".join(pair)))
+        state_directory.write_file(state_dir, state_files.ROTATION, b" ".join(pair))
     return False
 
 

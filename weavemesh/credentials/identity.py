@@ -23,14 +23,12 @@ from cryptography.exceptions import InvalidSignature
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey, Ed25519PublicKey
 
 from gossip import PeerName
-from weavemesh.base import user_text
+from weavemesh.base import state_files, user_text
 from weavemesh.base.errors import UserError
-from weavemesh.base.state_directory import SealBroken, SealTooNew, read_file, read_or_set_aside, write_file
+from weavemesh.base.state_directory import SealBroken, SealTooNew, read_or_set_aside, read_with, write_file
+from weavemesh.base.state_file import StateFile
 from weavemesh.base.types import PrivateKey, PublicKey
 from weavemesh.credentials.codes import KEY_DAMAGED
-
-IDENTITY_FILE: Final = "identity.key"
-WIREGUARD_FILE: Final = "wireguard.key"
 
 SIGNATURE_DOMAIN: Final = b"weavemesh/1 signed record\x00"
 """Domain separator prepended to every signed record, so that signatures made for other purposes are not accepted."""
@@ -123,16 +121,17 @@ class Identity:
         The caller must hold the lock on the directory. Raises UserError if the identity key is damaged beyond repair,
         or if a key is readable by other users or cannot be written.
         """
+        identity_key = _load_or_create(folder, state_files.IDENTITY_KEY, kind="identity")
         return cls(
-            identity_key=Ed25519PrivateKey.from_private_bytes(_load_or_create(folder / IDENTITY_FILE, kind="identity")),
-            wireguard_seed=_load_or_create(folder / WIREGUARD_FILE, kind="wireguard"),
+            identity_key=Ed25519PrivateKey.from_private_bytes(identity_key),
+            wireguard_seed=_load_or_create(folder, state_files.WIREGUARD_KEY, kind="wireguard"),
             nickname=_nickname(nickname),
         )
 
     def check_stored(self, folder: Path) -> None:
         """Raise UserError unless `load_or_create` would return this identity key. Nothing is changed."""
-        path = folder / IDENTITY_FILE
-        stored = _load(path, kind="identity", repair=False)
+        path = state_files.IDENTITY_KEY.path(folder)
+        stored = _load(folder, state_files.IDENTITY_KEY, kind="identity", repair=False)
         if stored != self._identity_key.private_bytes_raw():
             state = "is missing, and there is no usable copy" if stored is None else "belongs to another host"
             raise _unusable_key(f"the identity key in {path} {state}")
@@ -140,7 +139,7 @@ class Identity:
     def renew_wireguard_key(self, folder: Path) -> None:
         """Generate a new WireGuard key, persist it, and start using it. Raises UserError if it cannot be written."""
         seed = _new_key()
-        write_file(folder / WIREGUARD_FILE, _render("wireguard", seed))
+        write_file(folder, state_files.WIREGUARD_KEY, _render("wireguard", seed))
         self._use_wireguard_key(seed)
 
     def _use_wireguard_key(self, seed: bytes) -> None:
@@ -195,17 +194,17 @@ def _nickname(given: str | None) -> str:
     return given or socket.gethostname() or "unnamed"
 
 
-def _load_or_create(path: Path, *, kind: str) -> bytes:
-    """Return the private key stored at `path`, creating it if it does not exist."""
-    known = _load(path, kind=kind, repair=True)
+def _load_or_create(folder: Path, file: StateFile, *, kind: str) -> bytes:
+    """Return the private key stored in `file`, creating it if it does not exist."""
+    known = _load(folder, file, kind=kind, repair=True)
     if known is None:
         known = _new_key()
-        write_file(path, _render(kind, known))
+        write_file(folder, file, _render(kind, known))
     return known
 
 
-def _load(path: Path, *, kind: str, repair: bool) -> bytes | None:
-    """Return the private key stored at `path`, or None if there is none.
+def _load(folder: Path, file: StateFile, *, kind: str, repair: bool) -> bytes | None:
+    """Return the private key stored in `file`, or None if there is none.
 
     A damaged WireGuard key counts as missing. A damaged identity key raises UserError instead, because with
     a new identity this host would lose its addresses.
@@ -219,8 +218,11 @@ def _load(path: Path, *, kind: str, repair: bool) -> bytes | None:
         return private
 
     try:
-        return read_file(path, decode, repair=repair) if kind == "identity" else read_or_set_aside(path, decode)
+        if kind == "identity":
+            return read_with(folder, file, decode, repair=repair)
+        return read_or_set_aside(folder, file, decode)
     except SealBroken as error:
+        path = file.path(folder)
         raise _unusable_key(f"the {kind} key in {path} is damaged ({error}), and there is no usable copy") from error
 
 

@@ -21,12 +21,12 @@ from functools import partial
 from logging import INFO
 from pathlib import Path
 
-from weavemesh.base import node_remedies, reserve, supervision
+from weavemesh.base import node_remedies, reserve, state_files, supervision
 from weavemesh.base.errors import UserError
 from weavemesh.base.logs import Event, log
 from weavemesh.base.own_pod import with_node_note
 from weavemesh.base.types import PublicKey
-from weavemesh.credentials.identity import WIREGUARD_FILE, Identity
+from weavemesh.credentials.identity import Identity
 
 DEVICE_S = 10.0
 """How long `rotate` waits for the WireGuard device to accept a new private key. After a timeout, the rotation continues
@@ -98,7 +98,7 @@ class KeyRotation:
     def age_s(self) -> float:
         """Return the age of the WireGuard key in seconds, based on the modification time of its file."""
         try:
-            return time.time() - (self._folder / WIREGUARD_FILE).stat().st_mtime
+            return time.time() - state_files.WIREGUARD_KEY.path(self._folder).stat().st_mtime
         except OSError:
             # If the file is missing, treat the key in use as new.
             return 0.0

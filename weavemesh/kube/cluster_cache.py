@@ -5,14 +5,11 @@ peer that creates the mesh.
 """
 
 from pathlib import Path
-from typing import Final
 
 import msgspec
 
-from weavemesh.base.state_directory import StateDirectory, seal, write_file
-from weavemesh.base.state_file import StateFile
-
-FILE: Final = "kubernetes"
+from weavemesh.base import state_files
+from weavemesh.base.state_directory import StateDirectory, write_file
 
 
 class ClusterCache(msgspec.Struct, frozen=True, kw_only=True):
@@ -39,7 +36,7 @@ class ClusterCache(msgspec.Struct, frozen=True, kw_only=True):
 
     def save(self, state_dir: Path) -> None:
         """Write the cache file durably. Raises UserError if it cannot be written."""
-        write_file(state_dir / FILE, seal(msgspec.json.encode(self)))
+        write_file(state_dir, state_files.KUBERNETES, state_files.KUBERNETES.encode(self))
 
 
 def load_cache(folder: StateDirectory) -> ClusterCache | None:
@@ -47,5 +44,4 @@ def load_cache(folder: StateDirectory) -> ClusterCache | None:
 
     Raises NewerState if a newer release wrote it.
     """
-    otherwise = "remove it, because the API server has its content"
-    return StateFile(FILE, msgspec.json.Decoder(ClusterCache).decode, otherwise).read(folder)
+    return folder.load(state_files.KUBERNETES, ClusterCache)

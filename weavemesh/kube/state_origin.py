@@ -19,7 +19,8 @@ from msgspec import Struct
 
 from ipam_crdt import SnapshotCorrupt
 from ipam_crdt.snapshot import read_snapshot
-from weavemesh.base.state_directory import RING_FILE, StateDirectory
+from weavemesh.base import state_files
+from weavemesh.base.state_directory import StateDirectory
 from weavemesh.kube import cluster_cache
 from weavemesh.kube.cluster_api import SYSTEM_NAMESPACE, Cluster, ClusterError, Forbidden, Missing, jittered
 from weavemesh.kube.cluster_cache import ClusterCache
@@ -63,8 +64,8 @@ def read_stored_state(folder: StateDirectory, *, peer: str) -> StoredState:
     cache, ring = cluster_cache.load_cache(folder), None
     # A corrupt ring can be ignored at this point, because the agent reports it when it starts.
     with suppress(SnapshotCorrupt):
-        ring = read_snapshot(folder.read(RING_FILE) or b"").ring.ring_id.hex()
-    cached_at = None if cache is None else (folder.path / cluster_cache.FILE).stat().st_mtime
+        ring = read_snapshot(folder.read(state_files.RING) or b"").ring.ring_id.hex()
+    cached_at = None if cache is None else state_files.KUBERNETES.path(folder.path).stat().st_mtime
     return StoredState(peer=peer, ring=ring, cache=cache, cached_at=cached_at)
 
 

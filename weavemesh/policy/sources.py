@@ -17,7 +17,7 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from gossip import UNPROVEN, Mesh, PeerName, is_peer_name
-from weavemesh.base import node_remedies, supervision
+from weavemesh.base import node_remedies, state_files, supervision
 from weavemesh.base.autosave import Autosave
 from weavemesh.base.errors import UserError
 from weavemesh.base.formatting import abridged
@@ -27,7 +27,6 @@ from weavemesh.base.own_pod import with_node_note
 from weavemesh.base.problem import Problem
 from weavemesh.base.service import Service
 from weavemesh.base.state_directory import StateDirectory
-from weavemesh.base.state_file import StateFile
 from weavemesh.config.agent_config import AgentConfig
 from weavemesh.mesh.directory import document
 from weavemesh.mesh.directory.model import Labels, split_labels
@@ -42,8 +41,6 @@ from weavemesh.policy.formats.read import read, selects_pods, split
 from weavemesh.policy.model import Node, Policies, Policy
 from weavemesh.policy.requests import NodeDetails
 
-FILE: Final = "policies"
-"""Name of the state file that stores the network policies."""
 KUBERNETES: Final = "kubernetes"
 LOCAL: Final = "local"
 MESH_FILE: Final = "mesh file"
@@ -212,8 +209,10 @@ class PolicySources(Service):
         """The reason why this host may lack policies that a new container needs. None if it has all policies."""
         self.changed = Notifier[()]("a change of network policies")
         self._file = Autosave(
-            lambda: msgspec.json.encode(replace(_Saved.of(self._sources, self.hosts), node_peers=self._node_peers)),
-            lambda content: folder.write(FILE, content),
+            lambda: state_files.POLICIES.encode(
+                replace(_Saved.of(self._sources, self.hosts), node_peers=self._node_peers)
+            ),
+            lambda content: folder.write(state_files.POLICIES, content),
         )
         for name in saved.sources:
             if name in (LOCAL, KUBERNETES, *self.hosts):
@@ -563,11 +562,14 @@ def _read(content: msgspec.Raw, *, is_local: bool) -> tuple[Policy, ...]:
 
 
 def _load(folder: StateDirectory) -> _Saved:
-    return StateFile(FILE, _decode, "remove it, and apply the network policies again").read(folder) or _Saved()
+    if not (stored := folder.read(state_files.POLICIES)):
+        return _Saved()
+    with state_files.POLICIES.refusing_newer_format(folder.path):
+        return _decode(stored)
 
 
 def _decode(stored: bytes) -> _Saved:
-    saved = msgspec.json.decode(stored, type=_Saved)
+    saved = state_files.POLICIES.decode(stored, _Saved)
     # Reject the whole file if a local policy is no longer valid, because skipping the policy would leave its containers
     # unprotected.
     for content in saved.sources.get(LOCAL, Source()).objects:

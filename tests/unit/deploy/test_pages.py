@@ -24,7 +24,8 @@ FILES = [
     *(PROJECT / name for name in ("README.md", "ARCHITECTURE.md", "CHANGELOG.md", "CONTRIBUTING.md", "SECURITY.md")),
 ]
 PAGES = {str(path.relative_to(PROJECT)): path for path in FILES}
-GENERATED = [FOLDER / name for name in pages()]
+GENERATED = [FOLDER / name for name in pages() if name != "state.md"]
+"""The pages that have no text written by hand."""
 GUIDES = [name for name, path in PAGES.items() if path.parent.name in ("guides", "reference") and path not in GENERATED]
 MIGRATING = DOCS / "reference" / "weave-net.md"
 

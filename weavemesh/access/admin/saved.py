@@ -1,15 +1,10 @@
 """Stores the active revision of the mesh file in the state directory."""
 
-from typing import Final
-
-import msgspec
 from msgspec import Struct
 
 from weavemesh.access.admin.revision import Revision
+from weavemesh.base import state_files
 from weavemesh.base.state_directory import StateDirectory
-from weavemesh.base.state_file import StateFile
-
-FILE: Final = "revision"
 
 
 class Saved(Struct, frozen=True):
@@ -20,12 +15,9 @@ class Saved(Struct, frozen=True):
     """True if all hosts have reported `revision`."""
 
 
-_STORED: Final = StateFile(FILE, msgspec.msgpack.Decoder(Saved).decode, "remove it; other hosts send it again")
-
-
 def read(folder: StateDirectory) -> Saved:
     """Load the stored revision. Raises UserError if the file exists but cannot be read or decoded."""
-    return _STORED.read(folder) or Saved()
+    return folder.load(state_files.REVISION, Saved) or Saved()
 
 
 def write(folder: StateDirectory, saved: Saved) -> None:
@@ -34,6 +26,6 @@ def write(folder: StateDirectory, saved: Saved) -> None:
     If there is no revision, the file is removed instead, which succeeds even on a full disk.
     """
     if saved.revision is None:
-        folder.remove(FILE)
+        folder.remove(state_files.REVISION)
     else:
-        folder.write(FILE, msgspec.msgpack.encode(saved))
+        folder.write(state_files.REVISION, state_files.REVISION.encode(saved))

@@ -12,23 +12,18 @@ newest copy wins:
 import time
 from contextlib import suppress
 from pathlib import Path
-from typing import Final, NamedTuple, Self
+from typing import NamedTuple, Self
 
-import msgspec
 from msgspec import Struct
 from msgspec.structs import replace
 
-from weavemesh.base import node_remedies, state_directory
+from weavemesh.base import state_directory, state_files
 from weavemesh.base.errors import UserError
-from weavemesh.base.own_pod import with_node_note
 from weavemesh.base.private_file import PRIVATE_DIR_MODE, make_directory, overwrite_in_place, write_private
-from weavemesh.base.state_file import StateFile
 from weavemesh.config.agent_config import AgentConfig
 from weavemesh.containers.dns.signed import SignedDns
 from weavemesh.credentials.admin_key import TrustAnchor
 from weavemesh.credentials.cluster_secret import DEFAULT_FILE
-
-FILE: Final = "admin.trust"
 
 
 class Trust(Struct, frozen=True, kw_only=True):
@@ -78,13 +73,6 @@ class Trust(Struct, frozen=True, kw_only=True):
         return anchor.key in self.retired and (self.anchor is None or self.anchor.key != anchor.key)
 
 
-_STORED: Final = StateFile(
-    FILE,
-    msgspec.json.Decoder(Trust).decode,
-    with_node_note("remove it, and run `weavemesh admin trust KEY`", node_remedies.GIVE_ADMIN_KEY),
-)
-
-
 class TrustFiles(NamedTuple):
     """Reads and writes the file that records which admin key this host trusts. All methods perform blocking I/O.
 
@@ -102,28 +90,31 @@ class TrustFiles(NamedTuple):
 
     @property
     def beside_secret(self) -> Path:
+        name = state_files.ADMIN_TRUST.name
         is_default = self.secret_file.name == DEFAULT_FILE.name
-        return self.secret_file.with_name(FILE if is_default else f"{self.secret_file.name}.{FILE}")
+        return self.secret_file.with_name(name if is_default else f"{self.secret_file.name}.{name}")
+
+    @property
+    def _in_state_dir(self) -> Path:
+        return state_files.ADMIN_TRUST.path(self.state_dir)
+
+    @property
+    def _in_run_dir(self) -> Path:
+        return state_files.ADMIN_TRUST.path(self.run_dir)
 
     def is_complete(self) -> bool:
         """Return whether the copies that the agent can write exist. A reboot removes the one in the run directory."""
-        return all((directory / FILE).exists() for directory in (self.state_dir, self.run_dir))
+        return self._in_state_dir.exists() and self._in_run_dir.exists()
 
     def read(self) -> Trust:
         """Return the host's trust settings from the newest undamaged copy of the file `admin.trust`.
 
         Raises UserError if a copy cannot be accessed or was written in a newer format.
         """
-        records = [Trust()]
-        for path in (self.state_dir / FILE, self.beside_secret, self.run_dir / FILE):
-            try:
-                content = state_directory.read_file(path, state_directory.unseal)
-            except state_directory.SealBroken:
-                continue
-            if (record := _STORED.decode(content, path=path)) is not None:
-                records.append(record)
+        paths = (self._in_state_dir, self.beside_secret, self._in_run_dir)
+        records = [Trust(), *filter(None, map(_read_record, paths))]
         trust = max(records, key=lambda record: record.changed_at)
-        if trust.anchor and trust.anchor.revision == 1 and not (self.state_dir / FILE).exists():
+        if trust.anchor and trust.anchor.revision == 1 and not self._in_state_dir.exists():
             # Only a copy outside the state directory names the trusted admin key, so this host may be joining a new
             # mesh. The copy requires revision 1 of the mesh file, which is always empty, so let containers start
             # without waiting for it.
@@ -137,13 +128,13 @@ class TrustFiles(NamedTuple):
         Raises UserError if the copy in the state directory cannot be written.
         """
         changed_at = max(time.time(), self.read().changed_at + 1)
-        sealed = state_directory.seal(msgspec.json.encode(replace(trust, changed_at=changed_at)))
-        path = self.state_dir / FILE
+        content = state_files.ADMIN_TRUST.encode(replace(trust, changed_at=changed_at))
+        path = self._in_state_dir
         try:
             make_directory(self.state_dir, mode=PRIVATE_DIR_MODE)
             if path.is_dir():
                 state_directory.set_aside(path, state_directory.DAMAGED)
-            state_directory.write_file(path, sealed)
+            state_directory.write_file(self.state_dir, state_files.ADMIN_TRUST, content)
         except UserError as error:
             if not error.is_disk_full or trust.dns is None:
                 raise
@@ -152,25 +143,39 @@ class TrustFiles(NamedTuple):
             return
         # Ignore failures to write the backup copies. Under systemd, the agent cannot write to the directory of the
         # secret file, and the run directory exists only after an agent has started.
-        for other in (self.beside_secret, self.run_dir / FILE):
+        for other in (self.beside_secret, self._in_run_dir):
             with suppress(UserError):
-                _write_replica(other, sealed)
+                _write_replica(other, content)
 
     def copy_beside_secret(self) -> None:
         """Copy the file that records the trusted admin key to the directory of the cluster secret, on behalf of an
         agent that cannot write there.
         """
         with suppress(UserError):
-            sealed = state_directory.seal(msgspec.json.encode(self.read()))
-            _write_replica(self.beside_secret, sealed)
+            _write_replica(self.beside_secret, state_files.ADMIN_TRUST.encode(self.read()))
 
 
-def _write_replica(path: Path, sealed: bytes) -> None:
+def _read_record(path: Path) -> Trust | None:
+    """Return the record in one of the three places, or None if it is missing or damaged."""
+    # Beside a secret with an unusual name, the file has another name, too.
+    file = replace(state_files.ADMIN_TRUST, name=path.name)
+    try:
+        content = state_directory.read_file(path.parent, file)
+    except state_directory.SealBroken:
+        return None
+    if not content:
+        return None
+    with file.refusing_newer_format(path.parent):
+        return file.decode(content, Trust)
+
+
+def _write_replica(path: Path, content: bytes) -> None:
     """Write a backup copy of the file that records the trusted admin key, overwriting it in place if the disk is full.
 
     Skipping the write is not safe: after `weavemesh reset`, a stale copy would make the host trust a replaced key
     again.
     """
+    sealed = state_directory.seal(content)
     try:
         write_private(path, sealed, overwrite=True)
     except UserError as error:

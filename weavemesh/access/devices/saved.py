@@ -3,16 +3,13 @@
 import secrets
 from collections.abc import Mapping
 from ipaddress import IPv4Address
-from typing import Any, Final
+from typing import Any
 
-import msgspec
 from msgspec import Struct, field
 
+from weavemesh.base import state_files
 from weavemesh.base.state_directory import StateDirectory
-from weavemesh.base.state_file import StateFile
 from weavemesh.base.types import KEY_BYTES, PresharedKey, PrivateKey, PublicKey
-
-FILE: Final = "devices"
 
 
 class Device(Struct, frozen=True, kw_only=True):
@@ -46,18 +43,17 @@ class Saved(Struct, frozen=True, kw_only=True):
     """The devices, keyed by name, or by "namespace/name" on Kubernetes."""
 
 
-_DECODER: Final = msgspec.msgpack.Decoder(Saved, dec_hook=lambda kind, raw: kind(raw))
-_STORED: Final = StateFile(FILE, _DECODER.decode, "remove it, and add the devices again")
-
-
 def read(folder: StateDirectory) -> Saved:
     """Load the stored devices. Raises UserError if the file exists but cannot be read or decoded."""
-    return _STORED.read(folder) or Saved()
+    if not (content := folder.read(state_files.DEVICES)):
+        return Saved()
+    with state_files.DEVICES.refusing_newer_format(folder.path):
+        return state_files.DEVICES.decode(content, Saved, dec_hook=lambda kind, raw: kind(raw))
 
 
 def encode(saved: Saved) -> bytes:
     """Serialize the devices for the state file."""
-    return msgspec.msgpack.encode(saved, enc_hook=_raw)
+    return state_files.DEVICES.encode(saved, enc_hook=_raw)
 
 
 def _raw(value: Any) -> bytes:

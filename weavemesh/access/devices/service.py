@@ -17,7 +17,7 @@ from weavemesh.access.devices import requests, saved
 from weavemesh.access.devices.requests import PORT
 from weavemesh.access.devices.saved import Device
 from weavemesh.access.devices.tunnel import DeviceTunnel
-from weavemesh.base import supervision, types
+from weavemesh.base import state_files, supervision, types
 from weavemesh.base.autosave import Autosave, warnings
 from weavemesh.base.errors import UserError
 from weavemesh.base.formatting import abridged
@@ -61,7 +61,7 @@ class DeviceService(Service):
         self._is_removal = False
         self._file = Autosave(
             lambda: saved.encode(self._tunnel.saved),
-            lambda content: host.folder.write(saved.FILE, content, is_urgent=self._is_removal),
+            lambda content: host.folder.write(state_files.DEVICES, content, is_urgent=self._is_removal),
         )
         self._file.mark_loaded()
 
@@ -226,7 +226,8 @@ class DeviceService(Service):
         If the write fails, return the error. The write is then retried later.
         """
         # Undoing the first addition, which was never stored, must not use up the reserve.
-        self._is_removal = len(devices) < len(self._devices) and (self._host.folder.path / saved.FILE).exists()
+        is_stored = state_files.DEVICES.path(self._host.folder.path).exists()
+        self._is_removal = len(devices) < len(self._devices) and is_stored
         self._tunnel.saved = replace(self._tunnel.saved, devices=devices)
         self._file.changed()
         await self._file.save_now()

@@ -16,7 +16,7 @@ from weavemesh.access.invitations import requests
 from weavemesh.access.invitations.record import Record
 from weavemesh.access.invitations.token import SEALED_FEATURE, TARGETS_MAX, Grant, Invitation, Refusal
 from weavemesh.access.routes.service import RouteService
-from weavemesh.base import supervision
+from weavemesh.base import state_files, supervision
 from weavemesh.base.autosave import Autosave, warnings
 from weavemesh.base.errors import UserError
 from weavemesh.base.formatting import abridged, duration
@@ -25,7 +25,6 @@ from weavemesh.base.logs import Event, log
 from weavemesh.base.problem import Problem
 from weavemesh.base.request import Changed
 from weavemesh.base.service import Answers, Service
-from weavemesh.base.state_file import StateFile
 from weavemesh.base.types import KEY_BYTES
 from weavemesh.config.agent_config import parse_target
 from weavemesh.config.options import Options
@@ -34,7 +33,6 @@ from weavemesh.mesh.host import Host
 from weavemesh.mesh.peers.summary import summary_of
 from weavemesh.policy.sources import LOCAL, PolicySources
 
-FILE: Final = "invitations"
 OPEN_MAX: Final = 100
 ENDED_MAX: Final = 100
 """Maximum number of expired, used or revoked invitations to keep, so that a host that presents one can be told why it
@@ -42,7 +40,6 @@ is refused.
 """
 LISTED_MAX: Final = 10
 """Maximum number of invitations in the text status, and of hosts listed under one invitation. JSON has no limit."""
-_STORED: Final = StateFile(FILE, msgspec.msgpack.Decoder(dict[str, Record]).decode, "remove it, and invite again")
 
 
 class InvitationService(Service):
@@ -58,14 +55,16 @@ class InvitationService(Service):
         self._host, self._guests, self._routes, self._policies, self._admin = host, guests, routes, policies, admin
         self._secrets = host.mesh.secrets
         self._changing = asyncio.Lock()
-        self._set(_STORED.read(host.folder) or {})
+        self._set(host.folder.load(state_files.INVITATIONS, dict[str, Record]) or {})
         self._fingerprints: tuple[str, ...] = ()
         self._outdated: set[str] = set()
         """IDs of the invitations that became invalid during this run because the cluster secret changed. The state file
         may not record that yet.
         """
         self._is_revocation = False
-        self._file = Autosave(self._encode, lambda data: host.folder.write(FILE, data, is_urgent=self._is_revocation))
+        self._file = Autosave(
+            self._encode, lambda data: host.folder.write(state_files.INVITATIONS, data, is_urgent=self._is_revocation)
+        )
         self._file.mark_loaded()
         self._invalidate_on_secret_change()
         host.peers.watch(self._invalidate_on_secret_change)
@@ -137,7 +136,7 @@ class InvitationService(Service):
             for name, record in self._records.items()
             if name in self._outdated
         }
-        return msgspec.msgpack.encode(self._records | ended)
+        return state_files.INVITATIONS.encode(self._records | ended)
 
     def _refusal(self, record: Record, *, guest: str | None = None) -> Refusal | None:
         if record.invitation.name in self._outdated:

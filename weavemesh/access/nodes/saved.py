@@ -1,12 +1,9 @@
 """Stores what this node knows of the other nodes, so that a restart without the API server changes no route."""
 
 from collections.abc import Mapping
-from typing import Final
 
-import msgspec
 from msgspec import Struct
 
-from weavemesh.base.state_file import StateFile
 from weavemesh.mesh.directory.nodes import NodePeer
 from weavemesh.mesh.directory.requests import NodeAddresses
 
@@ -19,8 +16,3 @@ class Saved(Struct, frozen=True, kw_only=True):
     """For each address, the name of the node that claimed it first."""
     api_servers: tuple[str, ...] = ()
     """Where the agent reaches the API server, each as ADDRESS:PORT."""
-
-
-FILE: Final = StateFile(
-    "nodes", msgspec.json.Decoder(Saved).decode, "remove it, because the API server has its content"
-)

@@ -9,8 +9,6 @@ from functools import partial
 from ipaddress import ip_address
 from typing import Final
 
-import msgspec
-
 from gossip import PeerName
 from weavemesh.access.nodes import saved
 from weavemesh.access.nodes.plan import Plan, plan
@@ -19,7 +17,7 @@ from weavemesh.access.nodes.requests import TunnelledNode
 from weavemesh.access.nodes.table import NAME, NodeFilter
 from weavemesh.access.routes import host_routes
 from weavemesh.access.routes.decision import HostNetworks
-from weavemesh.base import api_server, supervision
+from weavemesh.base import api_server, state_files, supervision
 from weavemesh.base.autosave import Autosave
 from weavemesh.base.errors import UserError
 from weavemesh.base.problem import Problem
@@ -53,8 +51,10 @@ class NodeService(Service):
     def __init__(self, host: Host) -> None:
         self._host, self._config = host, host.config
         self._networks = host.config.node_networks if host.config.node else ()
-        self._saved = saved.FILE.read(host.folder) if self._networks else None
-        self._autosave = Autosave(lambda: msgspec.json.encode(self._saved), partial(host.folder.write, saved.FILE.name))
+        self._saved = host.folder.load(state_files.NODES, saved.Saved) if self._networks else None
+        self._autosave = Autosave(
+            lambda: state_files.NODES.encode(self._saved), partial(host.folder.write, state_files.NODES)
+        )
         self._autosave.mark_loaded()
         self._table = NftTableGuard(NAME, takes_over=True)
         self._reconciler = Reconciler(self._reconcile, interval_s=INTERVAL_S)
@@ -217,7 +217,7 @@ class NodeService(Service):
         # The routing rules and the file have no effect without the table.
         with suppress(OSError, UserError):
             await rtnetlink.in_thread(lambda netlink: netlink.remove_mark_rules(mark=NODE_MARK, table=NODE_TABLE))
-            await asyncio.to_thread(self._host.folder.remove, saved.FILE.name)
+            await asyncio.to_thread(self._host.folder.remove, state_files.NODES)
         self._table.declare(None)
         await self._table.run()
 

@@ -10,8 +10,8 @@ from typing import Final
 from weavemesh.access.overlap import surroundings
 from weavemesh.access.overlap.report import bridge_problem
 from weavemesh.access.overlap.surroundings import Surroundings
+from weavemesh.base import state_files
 from weavemesh.base.errors import UserError
-from weavemesh.base.state_directory import RING_FILE
 from weavemesh.base.types import IPNetwork, overlap, within
 from weavemesh.config.agent_config import AgentConfig
 from weavemesh.containers.pods.delegated import stored_gateways
@@ -75,7 +75,7 @@ def free_range(used: Used) -> IPv4Network | None:
 async def _read_if_new(config: AgentConfig) -> Surroundings | None:
     """Return the host's networks, or None if it has been a member. The agent reports a failure to read them."""
     with suppress(OSError):
-        if (config.state_dir / RING_FILE).exists():
+        if state_files.RING.path(config.state_dir).exists():
             return None
         if await in_thread(partial(tunnel_device, interface=config.interface)) is not None:
             return None

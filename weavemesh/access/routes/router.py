@@ -19,7 +19,7 @@ from weavemesh.access.routes.decision import Decision, Facts, HostNetworks, choo
 from weavemesh.access.routes.gateways import Gateways
 from weavemesh.access.routes.requests import RouteStatus, Source, State
 from weavemesh.access.routes.saved import Route, non_overlapping
-from weavemesh.base import supervision
+from weavemesh.base import state_files, supervision
 from weavemesh.base.errors import UserError
 from weavemesh.base.logs import Event, log
 from weavemesh.base.problem import Problem
@@ -58,7 +58,7 @@ class Router:
         self._host, self._gateways, self._kernel, self._firewalls = host, gateways, kernel, firewalls
         guarded = host.guard.saved.route_files
         self.local = saved.read(host.folder, guarded=guarded, options=host.config.routes)
-        self.signed = saved.read_file(host.folder, name=saved.SIGNED_FILE, guarded=guarded)
+        self.signed = saved.read_file(host.folder, file=state_files.SIGNED_ROUTES, guarded=guarded)
         self._cluster = ClusterAddresses.decode(guarded.get(STORED_AS, b"") if host.config.node else b"")
         self._of_options: dependencies.Dependencies = {}
         self._until_joined: dict[IPAddress, str] = {}
@@ -67,8 +67,8 @@ class Router:
         """The new routes that wait for their preferred gateway."""
         self.routes: dict[IPNetwork, Route] = {}
         """The effective routes: all routes of the mesh file, plus the local routes that do not overlap them."""
-        self._local_file = saved.RouteFile(host.folder, name=saved.FILE)
-        self._signed_file = saved.RouteFile(host.folder, name=saved.SIGNED_FILE)
+        self._local_file = saved.RouteFile(host.folder, file=state_files.ROUTES)
+        self._signed_file = saved.RouteFile(host.folder, file=state_files.SIGNED_ROUTES)
         networks = (*self.local, *self.signed)
         self._networks = host_routes.read(networks, tunnel=host.config.interface) if networks else HostNetworks()
         self._resolvers = host_resolvers()
@@ -308,7 +308,10 @@ class Router:
             self.problems += report.problems_of(decisions[network], statuses[network], kept=kept, is_any_up=is_any_up)
         self._local_file.update(self.local)
         self._signed_file.update(self.signed)
-        files = {saved.FILE: self._local_file.content, saved.SIGNED_FILE: self._signed_file.content}
+        files = {
+            state_files.ROUTES.name: self._local_file.content,
+            state_files.SIGNED_ROUTES.name: self._signed_file.content,
+        }
         if self._cluster.nodes:
             files[STORED_AS] = msgspec.json.encode(self._cluster)
         self._host.guard.set_routes(table, files=files, exits_to=self._networks.exits)

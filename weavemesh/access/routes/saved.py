@@ -3,24 +3,16 @@
 from collections.abc import Mapping
 from functools import partial
 from ipaddress import ip_network
-from typing import Final
 
-import msgspec
 from msgspec import Struct
 
 from gossip import PeerName
+from weavemesh.base import state_files
 from weavemesh.base.autosave import Autosave
 from weavemesh.base.errors import UserError
 from weavemesh.base.state_directory import StateDirectory
 from weavemesh.base.state_file import StateFile
 from weavemesh.base.types import IPNetwork, overlap
-
-FILE: Final = "routes"
-SIGNED_FILE: Final = "signed-routes"
-"""Name of the state file for the mesh file's routes.
-
-They are stored separately from local routes, because a route of each kind may exist for the same network.
-"""
 
 
 class Route(Struct, kw_only=True):
@@ -78,10 +70,11 @@ def read(
     Raises UserError if the state file cannot be read, or if a network given with `--route` overlaps a different network
     that was added with the command.
     """
-    stored = read_file(folder, name=FILE, guarded=guarded)
+    stored = read_file(folder, file=state_files.ROUTES, guarded=guarded)
     # The operator has not removed an option that was lost with its file.
-    for route in stored.values() if folder.lost("invited-options") else ():
-        route.is_option = False
+    if folder.lost(state_files.INVITED_OPTIONS):
+        for route in stored.values():
+            route.is_option = False
     routes = {network: route for network, route in stored.items() if not route.is_option and network not in options}
     for network, names in options.items():
         if added := next((other for other in routes if overlap(network, other)), None):
@@ -94,14 +87,14 @@ def read(
     return routes
 
 
-def read_file(folder: StateDirectory, *, name: str, guarded: Mapping[str, bytes] = {}) -> dict[IPNetwork, Route]:
-    """Load all routes from the state file `name`. Raises UserError if it exists but cannot be read or decoded.
+def read_file(folder: StateDirectory, *, file: StateFile, guarded: Mapping[str, bytes] = {}) -> dict[IPNetwork, Route]:
+    """Load all routes from a state file. Raises UserError if it exists but cannot be read or decoded.
 
     `guarded` has the guard's copies of these files. Their routes stay if a file was lost, or restored from a backup.
     """
-    file = StateFile(name, _decode, "remove it, and add the routes again")
-    kept = file.decode(guarded.get(name), path=folder.path / name) or {}
-    return non_overlapping(file.read(folder) or {}, kept) | kept
+    kept = _decode(guarded.get(file.name), folder=folder, file=file)
+    stored = _decode(folder.read(file), folder=folder, file=file)
+    return non_overlapping(stored, kept) | kept
 
 
 def non_overlapping(routes: Mapping[IPNetwork, Route], others: Mapping[IPNetwork, Route]) -> dict[IPNetwork, Route]:
@@ -109,8 +102,11 @@ def non_overlapping(routes: Mapping[IPNetwork, Route], others: Mapping[IPNetwork
     return {network: route for network, route in routes.items() if not any(overlap(network, other) for other in others)}
 
 
-def _decode(content: bytes) -> dict[IPNetwork, Route]:
-    return {ip_network(text): route for text, route in msgspec.json.decode(content, type=dict[str, Route]).items()}
+def _decode(content: bytes | None, *, folder: StateDirectory, file: StateFile) -> dict[IPNetwork, Route]:
+    if not content:
+        return {}
+    with file.refusing_newer_format(folder.path):
+        return {ip_network(text): route for text, route in file.decode(content, dict[str, Route]).items()}
 
 
 def add_missing(folder: StateDirectory, routes: Mapping[IPNetwork, tuple[str, ...]]) -> None:
@@ -118,27 +114,29 @@ def add_missing(folder: StateDirectory, routes: Mapping[IPNetwork, tuple[str, ..
 
     The agent must not be running. Raises UserError if the state file cannot be read or written.
     """
-    stored = {network: route for network, route in read_file(folder, name=FILE).items() if not route.is_option}
+    stored = read_file(folder, file=state_files.ROUTES)
+    stored = {network: route for network, route in stored.items() if not route.is_option}
     for network, names in routes.items():
         if not any(overlap(network, other) for other in stored):
             stored[network] = Route(gateways=dict.fromkeys(names))
-    folder.write(FILE, encode(stored))
+    folder.write(state_files.ROUTES, encode(stored, file=state_files.ROUTES))
 
 
 class RouteFile:
     """Keeps a set of routes in a state file, and writes the file automatically shortly after each change."""
 
-    def __init__(self, folder: StateDirectory, *, name: str) -> None:
-        self.content = folder.read(name) or encode({})
-        self.autosave = Autosave(lambda: self.content, partial(folder.write, name))
+    def __init__(self, folder: StateDirectory, *, file: StateFile) -> None:
+        self._file = file
+        self.content = folder.read(file) or encode({}, file=file)
+        self.autosave = Autosave(lambda: self.content, partial(folder.write, file))
         self.autosave.mark_loaded()
 
     def update(self, routes: Mapping[IPNetwork, Route]) -> None:
-        if (content := encode(routes)) != self.content:
+        if (content := encode(routes, file=self._file)) != self.content:
             self.content = content
             self.autosave.changed()
 
 
-def encode(routes: Mapping[IPNetwork, Route]) -> bytes:
+def encode(routes: Mapping[IPNetwork, Route], *, file: StateFile) -> bytes:
     """Serialize the routes for a state file."""
-    return msgspec.json.encode({str(network): route for network, route in routes.items()})
+    return file.encode({str(network): route for network, route in routes.items()})

@@ -7,10 +7,11 @@ from typing import Final
 import click
 from msgspec.structs import replace
 
-from weavemesh.access.admin import requests, saved
+from weavemesh.access.admin import requests
 from weavemesh.access.admin.revision import Revision
 from weavemesh.access.admin.trust import TrustFiles
 from weavemesh.api.client import AgentNotRunning, ApiClient
+from weavemesh.base import state_files
 from weavemesh.base.errors import UserError
 from weavemesh.base.formatting import printable
 from weavemesh.base.state_directory import StateDirectory
@@ -85,7 +86,7 @@ def change_trust(files: TrustFiles, request: requests.TrustRequest, *, agent: Ap
             trust = files.read().trusting(TrustAnchor.parse(request.anchor) if request.anchor else None)
             files.write(replace(trust, protected_by="") if request.clear else trust)
             if request.clear:
-                folder.remove(saved.FILE)
+                folder.remove(state_files.REVISION)
     files.copy_beside_secret()
 
 

@@ -15,9 +15,10 @@ from weavemesh.access.routes import saved as saved_routes
 from weavemesh.access.routes.requests import ADD_ROUTE, LIST_ROUTES, AddRouteRequest
 from weavemesh.api.agent_process import SOCKET_NAME
 from weavemesh.api.client import AgentNotRunning, ApiClient
+from weavemesh.base import state_files
 from weavemesh.base.errors import UserError
 from weavemesh.base.private_file import make_directory
-from weavemesh.base.state_directory import RING_FILE, StateDirectory
+from weavemesh.base.state_directory import StateDirectory
 from weavemesh.base.types import overlap
 from weavemesh.cli.shared.admin import change_trust
 from weavemesh.cli.shared.render import print_note
@@ -59,7 +60,7 @@ class Join(NamedTuple):
                 "run `weavemesh reset`",
                 code=INVITATION_REFUSED,
             )
-        if existing is not None and config.targets and (config.state_dir / RING_FILE).exists():
+        if existing is not None and config.targets and state_files.RING.path(config.state_dir).exists():
             print_note("this host is already a member, so the invitation is not used")
             trust = TrustFiles.of(config).read()
             self._persist(None if config.admin is None or trust.anchor or trust.retired else config.admin)

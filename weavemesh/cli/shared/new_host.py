@@ -13,8 +13,9 @@ from weavemesh.access.admin.trust import Trust, TrustFiles
 from weavemesh.access.invitations.token import Invitation
 from weavemesh.agent import boot
 from weavemesh.agent.systemd_service import Service
+from weavemesh.base import state_files
 from weavemesh.base.errors import UserError
-from weavemesh.base.state_directory import RING_FILE, StateDirectory
+from weavemesh.base.state_directory import StateDirectory
 from weavemesh.cli.shared.admin import default_key_path, key_advice
 from weavemesh.cli.shared.command import importing
 from weavemesh.cli.shared.joining import Join, existing_secret
@@ -141,7 +142,7 @@ def _create_mesh(config: AgentConfig, *, is_running: bool) -> None:
         drop_next(config.secret_file)
         ClusterSecret.generate().write(config.secret_file)
         print_note(f"created the cluster secret {config.secret_file}; add hosts with `weavemesh invite`")
-    has_state = any((config.state_dir / name).exists() for name in (RING_FILE, saved_revision.FILE))
+    has_state = any(file.path(config.state_dir).exists() for file in (state_files.RING, state_files.REVISION))
     if _is_founder(config) and not (has_state or is_running or config.admin):
         _create_admin_key(config)
 

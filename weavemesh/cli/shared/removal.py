@@ -12,26 +12,26 @@ from contextlib import suppress
 from pathlib import Path
 from typing import NamedTuple
 
-from weavemesh.access.admin import trust
 from weavemesh.access.invitations import guest
 from weavemesh.agent import fresh_start, systemd_service
 from weavemesh.agent.cleanup import cleanup_error, pods_left, remove_everything, restore_settings
+from weavemesh.base import state_files
 from weavemesh.base.errors import UserError
 from weavemesh.base.private_file import TEMPORARY_SUFFIX
-from weavemesh.base.state_directory import LOCK_FILE, StateDirectory, is_state_name
+from weavemesh.base.state_directory import StateDirectory, is_state_name
+from weavemesh.base.state_file import Header
 from weavemesh.cli.shared.admin import trust_files
 from weavemesh.cli.shared.invocation import Invocation
 from weavemesh.cli.stop import stop_agent
 from weavemesh.config.folders import forget_state_dir
 from weavemesh.config.kept import last_options
-from weavemesh.config.options import OPTIONS_FILE, environment_options
+from weavemesh.config.options import environment_options
 from weavemesh.config.proxy import REJECTION_FILE
 from weavemesh.containers.cni import deferred_deletes
 from weavemesh.containers.compose.files import has_header
 from weavemesh.containers.docker import cutoff, engine_api
 from weavemesh.containers.docker import driver as docker
 from weavemesh.mesh.guard import boot_record
-from weavemesh.mesh.guard import saved as guard
 
 STATE_FILE_MAGIC = b"weavemesh-state "
 """Magic prefix of the state files that `weavemesh.base.state_directory` writes."""
@@ -44,8 +44,9 @@ STATE_SUBDIRECTORIES = ("cni", fresh_start.FORMER_FOLDER)
 
 RUN_FILES = (
     guest.KEY_FILE,
-    trust.FILE,
-    *(guard.FILE, boot_record.FILE, *boot_record.LOADER_FILES),
+    state_files.ADMIN_TRUST.name,
+    state_files.GUARD.name,
+    *(boot_record.FILE, *boot_record.LOADER_FILES),
     REJECTION_FILE,
     *("agent.sock", "agent.sock.new", "agent.pid", "agent.log", "agent.log.1", "cni.sock", "cni.sock.new"),
     *("original-settings", systemd_service.REQUEST_FILE, systemd_service.FAILURE_FILE),
@@ -100,7 +101,7 @@ def remove_from_host(installed: Installed) -> list[str]:
     state, run = installed.state_dir, installed.cli.run_dir
     sentences = down(installed)
     if state.is_dir():
-        if (state / trust.FILE).exists():
+        if state_files.ADMIN_TRUST.path(state).exists():
             trust_files(installed.cli, state_dir=state).copy_beside_secret()
         # Opening the state directory locks it, and so fails if an agent with another run directory is using it.
         with StateDirectory.open(state):
@@ -180,7 +181,7 @@ def _is_ours(entry: Path) -> bool:
         return False
     if entry.is_dir():
         return entry.name in STATE_SUBDIRECTORIES
-    if entry.name in (LOCK_FILE, OPTIONS_FILE, fresh_start.REQUEST_FILE) or entry.name.endswith(TEMPORARY_SUFFIX):
+    if state_files.named(entry.name).header is Header.NONE or entry.name.endswith(TEMPORARY_SUFFIX):
         return True
     try:
         with entry.open("rb") as file:

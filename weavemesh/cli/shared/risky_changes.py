@@ -6,8 +6,9 @@ from pathlib import Path
 
 from ipam_crdt import SnapshotCorrupt
 from ipam_crdt.snapshot import read_snapshot
+from weavemesh.base import state_files
 from weavemesh.base.errors import UserError
-from weavemesh.base.state_directory import RING_FILE, SealBroken, read_file, unseal
+from weavemesh.base.state_directory import SealBroken, read_file
 from weavemesh.config.agent_config import AgentConfig, check, parse_target
 from weavemesh.config.options import Options
 
@@ -18,7 +19,7 @@ def warnings(last: Options, wanted: Options, *, state_dir: Path) -> list[str]:
     with suppress(UserError, SealBroken, SnapshotCorrupt):
         old, new = (check(options, state_dir=state_dir, run_dir=Path(), environment={}) for options in (last, wanted))
         risks = [f"warning: {sentence}" for sentence in _risks(old, new, targets=wanted.targets or ())]
-        if risks and len(read_snapshot(read_file(state_dir / RING_FILE, unseal) or b"").ring.owners()) > 1:
+        if risks and len(read_snapshot(read_file(state_dir, state_files.RING) or b"").ring.owners()) > 1:
             return risks
     return []
 

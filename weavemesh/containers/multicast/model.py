@@ -13,7 +13,7 @@ from weavemesh.containers.multicast.addresses import Group, is_forwarded
 from weavemesh.mesh.directory.document import fits_as_attachment
 
 ATTACHMENT: Final = "groups"
-"""Name under which a host's multicast memberships are stored, both in its document and in its state directory."""
+"""Name under which a host's multicast memberships are attached to its document."""
 SLOTS: Final = 256
 """Maximum number of pods per host that can join multicast groups. Each such pod gets a number below this limit, called
 its slot. Senders use these numbers to say which pods may receive a frame.

@@ -14,7 +14,7 @@ from typing import Final
 from msgspec.structs import replace
 
 from gossip.token_bucket import TokenBucket
-from weavemesh.base import supervision
+from weavemesh.base import state_files, supervision
 from weavemesh.base.autosave import Autosave
 from weavemesh.base.errors import UserError
 from weavemesh.base.formatting import and_more
@@ -89,7 +89,7 @@ class OwnMembers:
         self._guard = NftTableGuard(reports.NAME, takes_over=True)
         self._guard.replaced.watch(self._on_reports_lost)
         self._file = Autosave(
-            lambda: model.encode(self.members, self._slots.quarantined), partial(host.folder.write, model.ATTACHMENT)
+            lambda: model.encode(self.members, self._slots.quarantined), partial(host.folder.write, state_files.GROUPS)
         )
         pods.changed.watch(self._on_pods_changed)
 

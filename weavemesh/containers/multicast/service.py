@@ -11,7 +11,7 @@ from itertools import islice
 from typing import Final
 
 from gossip import PeerName
-from weavemesh.base import supervision
+from weavemesh.base import state_files, supervision
 from weavemesh.base.errors import UserError
 from weavemesh.base.problem import Problem
 from weavemesh.base.request import Nothing
@@ -43,7 +43,7 @@ class MulticastService(Service):
         saved = b""
         # Ignore an unreadable file of saved multicast memberships, because the pods will report their groups again.
         with suppress(UserError):
-            saved = host.folder.read(model.ATTACHMENT) or b""
+            saved = host.folder.read(state_files.GROUPS) or b""
         self._pods = OwnPods(pods)
         self._own = OwnMembers(host, self._pods, saved)
         # Publish the saved multicast memberships in this host's very first document, so that other hosts do not stop

@@ -16,13 +16,12 @@ from ipaddress import IPv4Address, ip_address
 from pathlib import Path
 from typing import Final
 
-import msgspec
 from msgspec import Struct
 from msgspec.structs import replace
 
+from weavemesh.base import state_files
 from weavemesh.base.errors import UserError
-from weavemesh.base.state_directory import SealBroken, StateDirectory, read_file, unseal
-from weavemesh.base.state_file import StateFile
+from weavemesh.base.state_directory import SealBroken, StateDirectory, read_file
 from weavemesh.base.types import IPAddress, IPInterface
 from weavemesh.containers.pods import delegated_links
 from weavemesh.containers.pods.addresses import PodAddresses
@@ -31,7 +30,6 @@ from weavemesh.containers.pods.model import IPAM_PREFIX, Bridge, WiringFailed
 from weavemesh.containers.pods.wiring import has_ipv6
 from weavemesh.linux.netlink.rtnetlink import in_thread
 
-FILE: Final = "delegated"
 VETH_DEADLINE_S: Final = 30.0
 """How long to wait for a third-party CNI plugin to create a pod's interface after weavemesh has allocated its address.
 The agent holds the pod's network namespace open while it waits.
@@ -79,7 +77,7 @@ class DelegatedPods:
         self._addresses = addresses
         self._folder = folder
         # This read only serves to make `StateDirectory` repair any damage to the file that lists the pods.
-        folder.read(FILE)
+        folder.read(state_files.DELEGATED)
         self._stored = _load(folder.path)
         self._pods = dict(self._stored.pods)
         self._gateways = self._stored.gateways
@@ -139,8 +137,9 @@ class DelegatedPods:
                 self._routed = wanted
             if (stored := _Stored(dict(self._pods), self._gateways)) != self._stored:
                 # A failed write can be ignored: the status reports a full disk, and the next call retries.
+                content = state_files.DELEGATED.encode(stored)
                 with suppress(UserError):
-                    await asyncio.to_thread(self._folder.write, FILE, msgspec.msgpack.encode(stored))
+                    await asyncio.to_thread(self._folder.write, state_files.DELEGATED, content)
                     self._stored = stored
 
     def without_veth(self) -> list[str]:
@@ -222,9 +221,11 @@ def _load(state_dir: Path) -> _Stored:
     A damaged file is treated as empty, which is safe because the agent never frees the address of an unlisted pod on
     its own. Raises NewerState if a newer release wrote the file.
     """
-    path = state_dir / FILE
     try:
-        content = read_file(path, unseal)
+        content = read_file(state_dir, state_files.DELEGATED)
     except SealBroken:
         return _Stored()
-    return StateFile(FILE, msgspec.msgpack.Decoder(_Stored).decode).decode(content, path=path) or _Stored()
+    if not content:
+        return _Stored()
+    with state_files.DELEGATED.refusing_newer_format(state_dir):
+        return state_files.DELEGATED.decode(content, _Stored)

@@ -2,9 +2,9 @@
 
 from functools import partial
 from logging import WARNING
-from typing import Final
 
 from gossip import PeerName
+from weavemesh.base import state_files
 from weavemesh.base.autosave import Autosave
 from weavemesh.base.errors import UserError
 from weavemesh.base.logs import Event, log
@@ -14,16 +14,14 @@ from weavemesh.mesh.connectivity.events import TunnelAlive
 from weavemesh.mesh.connectivity.probe_service import TunnelEvent, TunnelProbes
 from weavemesh.mesh.peers.table import PeerTable
 
-FILE: Final = "answered"
-"""Name of the file in the state directory that lists the proven peers, one per line."""
-
 
 def read_answered(folder: StateDirectory) -> list[PeerName]:
     """Return the saved names of proven peers. An unreadable file is ignored, because probing rebuilds the list."""
     try:
-        return [PeerName(name) for name in (folder.read(FILE) or b"").decode(errors="replace").split()]
+        content = folder.read(state_files.ANSWERED) or b""
+        return [PeerName(name) for name in content.decode(errors="replace").split()]
     except UserError as error:
-        log(WARNING, Event.STATE_UNUSABLE, file=folder.path / FILE, reason=error.sentence)
+        log(WARNING, Event.STATE_UNUSABLE, file=state_files.ANSWERED.path(folder.path), reason=error.sentence)
         return []
 
 
@@ -32,7 +30,9 @@ class AnsweredPeers(Service):
 
     def __init__(self, probes: TunnelProbes, peers: PeerTable, folder: StateDirectory) -> None:
         self._peers = peers
-        self._file = Autosave(lambda: "\n".join(sorted(peers.lineages.answered)).encode(), partial(folder.write, FILE))
+        self._file = Autosave(
+            lambda: "\n".join(sorted(peers.lineages.answered)).encode(), partial(folder.write, state_files.ANSWERED)
+        )
         probes.news.watch(self._on_tunnel_event)
 
     async def run(self) -> None:

@@ -17,7 +17,7 @@ from typing import Final
 import dns.exception
 import dns.message
 
-from weavemesh.base import state_directory
+from weavemesh.base import state_directory, state_files
 from weavemesh.base.autosave import Autosave
 from weavemesh.base.errors import UserError
 from weavemesh.base.host_port import DNS_PORT, split_address
@@ -27,7 +27,6 @@ from weavemesh.mesh.control.initial_peers import Resolved
 from weavemesh.mesh.control.transport.tcp import is_ip_address
 from weavemesh.mesh.peers.routes import RouteTable
 
-FILE: Final = "outside-resolvers"
 TIMEOUT_S: Final = 3.0
 TARGETS_MAX: Final = 8
 """Maximum number of targets to look up. One that answers is enough to find all other hosts."""
@@ -39,17 +38,18 @@ class OutsideResolvers:
     """Remembers the last resolvers that this host has reached without a tunnel, and queries them."""
 
     def __init__(self, folder: Path, routes: RouteTable) -> None:
-        self._path, self._routes = folder / FILE, routes
+        self._folder = folder
+        self._routes = routes
         self._servers: list[IPAddress] = []
         self.autosave = Autosave(
             lambda: " ".join(map(str, self._servers)).encode(),
-            lambda content: state_directory.write_file(self._path, state_directory.seal(content)),
+            lambda content: state_directory.write_file(folder, state_files.OUTSIDE_RESOLVERS, content),
         )
 
     def load(self) -> None:
         """Read the resolvers that the previous agent has saved. An unusable file is ignored."""
         with suppress(UserError, ValueError):
-            content = state_directory.read_or_set_aside(self._path, state_directory.unseal) or b""
+            content = state_directory.read_or_set_aside(self._folder, state_files.OUTSIDE_RESOLVERS) or b""
             self._servers = [ip_address(word) for word in content.decode().split()]
 
     async def stand_in(self, resolved: Resolved) -> Resolved:

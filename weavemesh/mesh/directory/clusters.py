@@ -11,17 +11,16 @@ from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping
 from typing import Final, NamedTuple
 
-import msgspec
 from msgspec.structs import replace
 
 from gossip import Mesh, PeerName
+from weavemesh.base import state_files
 from weavemesh.base.autosave import Autosave
 from weavemesh.base.formatting import abridged, display_name, printable
 from weavemesh.base.notifier import Notifier
 from weavemesh.base.problem import Problem
 from weavemesh.base.service import Service
 from weavemesh.base.state_directory import StateDirectory
-from weavemesh.base.state_file import StateFile
 from weavemesh.base.version import release_of
 from weavemesh.mesh.directory import codes
 from weavemesh.mesh.directory.model import CLUSTER_LABEL, Entry
@@ -29,8 +28,6 @@ from weavemesh.mesh.directory.nodes import NodeTable
 from weavemesh.mesh.peers.summary import summary_of
 from weavemesh.mesh.peers.table import PeerTable
 
-FILE: Final = "cluster-nodes"
-"""Name of the file in the state directory that maps each node of this cluster to its peer."""
 LISTED_MAX: Final = 4
 """Maximum number of clusters or hosts that are listed in a status line or a problem."""
 _SHORT_ID_CHARACTERS: Final = 8
@@ -81,14 +78,19 @@ class Clusters(Service):
 
         The value is kept while the host's agent restarts and its record is temporarily incomplete.
         """
-        self._node_peers = _read(folder) if self.own_name else None
+        self._node_peers: Mapping[str, PeerName] | None = None
         """The peer of each node of this cluster, by node name. None until the API server has listed the nodes once."""
+        if self.own_name:
+            self._node_peers = folder.load(state_files.CLUSTER_NODES, dict[str, PeerName])
         self._confirmed = frozenset((self._node_peers or {}).values())
         self._owners: set[PeerName] = set()
         self._stale: set[PeerName] = set()
         self._unannounced: set[PeerName] = set()
         self._unconfirmed_since: dict[PeerName, float] = {}
-        self._file = Autosave(lambda: msgspec.json.encode(self._node_peers), lambda saved: folder.write(FILE, saved))
+        self._file = Autosave(
+            lambda: state_files.CLUSTER_NODES.encode(self._node_peers),
+            lambda saved: folder.write(state_files.CLUSTER_NODES, saved),
+        )
         self._file.mark_loaded()
         peers.watch_each(self._stale.add)
         peers.watch(self._on_peers_changed)
@@ -170,7 +172,7 @@ class Clusters(Service):
         if self.own and not self.own_name:
             # Delete the file that lists this cluster's nodes. It is not updated while the cluster has no name, so it
             # would be stale if the cluster were named again later.
-            self._folder.remove(FILE)
+            self._folder.remove(state_files.CLUSTER_NODES)
 
     async def run(self) -> None:
         try:
@@ -266,8 +268,3 @@ class Clusters(Service):
             else:
                 self._unconfirmed_since.pop(peer, None)
             self.changed.notify(peer)
-
-
-def _read(folder: StateDirectory) -> Mapping[str, PeerName] | None:
-    otherwise = "remove it, because the API server has its content"
-    return StateFile(FILE, msgspec.json.Decoder(dict[str, PeerName]).decode, otherwise).read(folder)

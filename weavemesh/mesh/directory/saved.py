@@ -5,6 +5,7 @@ from collections.abc import Mapping
 import msgspec
 from msgspec.structs import asdict, replace
 
+from weavemesh.base import state_files
 from weavemesh.mesh.directory.model import FIRST_MAX, Entry, NamedPort, split_labels
 
 
@@ -21,7 +22,7 @@ class _Overflow(msgspec.Struct, frozen=True):
 
 def encode(entries: Mapping[str, Entry]) -> bytes:
     """Return the content of the state file for these entries, which are keyed by ident."""
-    return msgspec.msgpack.encode({ident: _split(entry) for ident, entry in entries.items()}, enc_hook=int)
+    return state_files.NAMES.encode({ident: _split(entry) for ident, entry in entries.items()}, enc_hook=int)
 
 
 def _split(entry: Entry) -> object:
@@ -34,8 +35,8 @@ def _split(entry: Entry) -> object:
 
 def decode(content: bytes) -> dict[str, Entry]:
     """Return the entries in the state file by ident. Raises msgspec.DecodeError if the content is malformed."""
-    entries = msgspec.msgpack.decode(content, type=dict[str, Entry], dec_hook=lambda kind, value: kind(value))
-    for ident, rest in msgspec.msgpack.decode(content, type=dict[str, _Overflow]).items():
+    entries = state_files.NAMES.decode(content, dict[str, Entry], dec_hook=lambda kind, value: kind(value))
+    for ident, rest in state_files.NAMES.decode(content, dict[str, _Overflow]).items():
         first = entries[ident]
         entries[ident] = replace(
             first, labels={**first.labels, **rest.more_labels}, ports=first.ports + rest.more_ports

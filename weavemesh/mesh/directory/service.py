@@ -18,6 +18,7 @@ from msgspec.structs import replace
 
 from gossip import FairBucket, PeerName
 from ipam_crdt import Owner
+from weavemesh.base import state_files
 from weavemesh.base.autosave import Autosave
 from weavemesh.base.debounce import Debounce
 from weavemesh.base.errors import UserError
@@ -27,7 +28,6 @@ from weavemesh.base.notifier import Notifier
 from weavemesh.base.problem import Problem
 from weavemesh.base.service import Service
 from weavemesh.base.state_directory import StateDirectory
-from weavemesh.base.state_file import StateFile
 from weavemesh.base.types import HOST_IDENT, IPAddress
 from weavemesh.mesh.control.address_pool import AddressPool, NotDurable
 from weavemesh.mesh.control.membership import peer_display_name
@@ -45,8 +45,6 @@ from weavemesh.mesh.directory.presence import Presence
 from weavemesh.mesh.peers.ipv6 import embedded_address
 from weavemesh.mesh.peers.table import PeerTable
 
-FILE: Final = "names"
-"""Name of the file in the state directory that stores this host's entries."""
 PUBLISH_INTERVAL_S: Final = 0.05
 """Minimum interval between two documents from this host.
 
@@ -101,7 +99,7 @@ class Directory(Service):
         self._host_has_ipv6 = True
         self.own_changed = Notifier[()]("a change of a name")
         """Notifies watchers when an entry of this host has changed."""
-        self._file = Autosave(lambda: saved.encode(self._own), lambda content: folder.write(FILE, content))
+        self._file = Autosave(lambda: saved.encode(self._own), lambda content: folder.write(state_files.NAMES, content))
         self._file.mark_loaded()
         self._pods: Mapping[tuple[str, str], PodDetails] = {}
         """The Kubernetes details of this host's pods, keyed by namespace and name."""
@@ -618,5 +616,7 @@ def _custom_ident(entry: Entry) -> str:
 
 
 def _read(folder: StateDirectory) -> dict[str, Entry]:
-    otherwise = "remove it, and create the containers again to give them names"
-    return StateFile(FILE, saved.decode, otherwise).read(folder) or {}
+    if not (content := folder.read(state_files.NAMES)):
+        return {}
+    with state_files.NAMES.refusing_newer_format(folder.path):
+        return saved.decode(content)

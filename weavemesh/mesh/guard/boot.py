@@ -8,8 +8,8 @@ import os
 import sys
 from pathlib import Path
 
+from weavemesh.base import state_files
 from weavemesh.base.errors import UserError
-from weavemesh.base.state_directory import EPOCH_FILE
 from weavemesh.config.folders import directories_of_service
 from weavemesh.linux.nftables import ruleset
 from weavemesh.mesh.guard import saved, table
@@ -20,8 +20,9 @@ def install(*, state_dir: Path, run_dir: Path) -> None:
     is_boot = not run_dir.exists()
     stored = saved.read(state_dir, state_dir=state_dir)
     # The unit also starts in an upgrade, when no stored guard is expected.
-    if stored is None and is_boot and (state_dir / EPOCH_FILE).exists():
-        raise UserError(f"{state_dir / saved.FILE} is missing, damaged or outdated", remedy="start the agent")
+    if stored is None and is_boot and state_files.EPOCH.path(state_dir).exists():
+        path = state_files.GUARD.path(state_dir)
+        raise UserError(f"{path} is missing, damaged or outdated", remedy="start the agent")
     # A ruleset that was saved to nftables.conf brings an outdated table.
     if stored is not None and (is_boot or table.NAME not in ruleset.tables()):
         asyncio.run(ruleset.apply(stored.destinations.table(at_boot=True)))

@@ -22,7 +22,6 @@ from weavemesh.linux.nftables import messages
 from weavemesh.linux.nftables.rules import Table
 from weavemesh.mesh.guard.table import Destinations
 
-FILE: Final = "guard.boot"
 _HELD_METRIC: Final = UNREACHABLE_METRIC + 1
 """This differs from the agent's metric, so that the loader never removes one of the agent's routes."""
 

@@ -4,19 +4,17 @@ backup does not replace. All functions block.
 
 from contextlib import suppress
 from pathlib import Path
-from typing import Final
 
 import msgspec
 from msgspec import Struct
 
-from weavemesh.base import state_directory
+from weavemesh.base import state_directory, state_files
 from weavemesh.base.errors import UserError
 from weavemesh.base.private_file import write_private
-from weavemesh.base.state_directory import EPOCH_FILE, SealBroken
+from weavemesh.base.state_directory import SealBroken
+from weavemesh.base.state_file import StateFile
 from weavemesh.mesh.guard import boot_file
 from weavemesh.mesh.guard.table import Destinations
-
-FILE: Final = "guard"
 
 
 class Saved(Struct, frozen=True, kw_only=True):
@@ -33,40 +31,41 @@ class Saved(Struct, frozen=True, kw_only=True):
 def read(directory: Path, *, state_dir: Path) -> Saved | None:
     """Return the file in `directory`, or None if it is missing, unusable or outdated."""
     with suppress(ValueError, msgspec.DecodeError):
-        saved = msgspec.msgpack.decode(_content(directory / FILE), type=Saved)
-        return saved if saved.epoch >= int(_content(state_dir / EPOCH_FILE) or 0) else None
+        saved = state_files.GUARD.decode(_content(directory, state_files.GUARD), Saved)
+        return saved if saved.epoch >= int(_content(state_dir, state_files.EPOCH) or 0) else None
     return None
 
 
-def _content(path: Path) -> bytes:
+def _content(directory: Path, file: StateFile) -> bytes:
     with suppress(SealBroken, UserError):
-        return state_directory.read_file(path, state_directory.unseal) or b""
+        return state_directory.read_file(directory, file) or b""
     return b""
 
 
 def write(content: bytes, *, state_dir: Path, run_dir: Path) -> None:
     """Write an encoded `Saved` to all files. Raises UserError if one in the state directory cannot be written."""
-    sealed = state_directory.seal(content)
+    replica = state_files.GUARD.path(run_dir)
     try:
-        write_private(run_dir / FILE, sealed, overwrite=True)
+        write_private(replica, state_directory.seal(content), overwrite=True)
     except UserError:
         # An outdated file would bring back a removed route.
         with suppress(OSError):
-            (run_dir / FILE).unlink()
+            replica.unlink()
     # On a full disk, one file may still fit into its old blocks.
     try:
-        write_boot_file(msgspec.msgpack.decode(content, type=Saved), state_dir=state_dir)
+        write_boot_file(state_files.GUARD.decode(content, Saved), state_dir=state_dir)
     finally:
-        _write_state(state_dir / FILE, sealed)
+        _write_state(state_dir, state_files.GUARD, content)
 
 
 def write_boot_file(saved: Saved, *, state_dir: Path) -> None:
     """Write what the loader needs at the next boot. Raises UserError if that fails."""
     content = boot_file.encode(saved.destinations, epoch=saved.epoch)
-    _write_state(state_dir / boot_file.FILE, state_directory.seal(content))
+    _write_state(state_dir, state_files.GUARD_BOOT, content)
 
 
-def _write_state(path: Path, sealed: bytes) -> None:
+def _write_state(state_dir: Path, file: StateFile, content: bytes) -> None:
+    path = file.path(state_dir)
     if path.is_dir():
         state_directory.set_aside(path, state_directory.DAMAGED)
-    state_directory.write_file(path, sealed, is_urgent=True)
+    state_directory.write_file(state_dir, file, content)

@@ -5,10 +5,9 @@ from collections.abc import Callable, Iterable, Sequence
 from functools import partial
 from ipaddress import ip_network
 
-import msgspec
 from msgspec.structs import replace
 
-from weavemesh.base import supervision
+from weavemesh.base import state_files, supervision
 from weavemesh.base.autosave import Autosave
 from weavemesh.base.notifier import Notifier
 from weavemesh.base.problem import Problem
@@ -30,7 +29,8 @@ class Guard(Service):
         """Load what the last agent protected. Call this before the epoch advances."""
         in_run, in_state = (saved.read(path, state_dir=config.state_dir) for path in (config.run_dir, config.state_dir))
         # The guard of an earlier boot is on disk, and this is the first agent since.
-        follows_boot = (config.state_dir / saved.FILE).exists() and not (config.run_dir / saved.FILE).exists()
+        is_on_disk = state_files.GUARD.path(config.state_dir).exists()
+        follows_boot = is_on_disk and not state_files.GUARD.path(config.run_dir).exists()
         self._boot = BootCheck(config.run_dir, follows_boot=follows_boot)
         # A new identity without the table means a reset. With the table, the state directory was lost.
         if in_run and in_run.peer != peer and not has_table():
@@ -40,7 +40,7 @@ class Guard(Service):
         self.bypass_changed = Notifier[()]("a change of the host's traffic outside the tunnel")
         self.table = NftTableGuard(table.NAME, takes_over=True)
         write = partial(saved.write, state_dir=config.state_dir, run_dir=config.run_dir)
-        self.autosave = Autosave(lambda: msgspec.msgpack.encode(self.saved), write)
+        self.autosave = Autosave(lambda: state_files.GUARD.encode(self.saved), write)
 
     async def enter_epoch(self, epoch: int) -> None:
         """Keep the stored guard valid in the new epoch, even if this start fails."""

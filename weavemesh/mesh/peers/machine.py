@@ -6,19 +6,14 @@ If two machines share an identity, this shows which of them is the copy, regardl
 import asyncio
 from collections.abc import Iterable
 from contextlib import suppress
-from typing import Final
 
 import msgspec
 
+from weavemesh.base import state_files
 from weavemesh.base.errors import UserError
 from weavemesh.base.service import Service
 from weavemesh.base.state_directory import StateDirectory
 from weavemesh.base.types import IPAddress
-
-FILE: Final = "machine"
-"""Name of the file that records the host's IP addresses, so that the agent can detect that its state directory has
-moved to another machine.
-"""
 
 
 class _Stored(msgspec.Struct, frozen=True):
@@ -37,8 +32,8 @@ class Machine(Service):
         self._folder = folder
         present = frozenset(map(str, addresses))
         before = None
-        with suppress(UserError, msgspec.DecodeError):
-            before = msgspec.json.decode(folder.read(FILE) or b"", type=_Stored)
+        with suppress(UserError):
+            before = folder.load(state_files.MACHINE, _Stored)
         self._before = before
         if before is None:
             self._now = _Stored(present, 0.0)
@@ -55,4 +50,4 @@ class Machine(Service):
     async def run(self) -> None:
         if self._now != self._before:
             with suppress(UserError):
-                await asyncio.to_thread(self._folder.write, FILE, msgspec.json.encode(self._now))
+                await asyncio.to_thread(self._folder.write, state_files.MACHINE, state_files.MACHINE.encode(self._now))

@@ -1,17 +1,13 @@
 """Stores this host's mirrors in the state directory."""
 
 from collections.abc import Iterable
-from typing import Final
 
-import msgspec
 from msgspec import Struct
 
 from gossip import PeerName
+from weavemesh.base import state_files
 from weavemesh.base.state_directory import StateDirectory
-from weavemesh.base.state_file import StateFile
 from weavemesh.operations.mirror.requests import Port
-
-FILE: Final = "mirrors"
 
 
 class Mirror(Struct, frozen=True):
@@ -31,14 +27,13 @@ class Mirror(Struct, frozen=True):
 
 def read(folder: StateDirectory) -> tuple[Mirror, ...]:
     """Load the stored mirrors. Raises UserError if the file exists but cannot be read or decoded."""
-    decoder = msgspec.msgpack.Decoder(tuple[Mirror, ...])
-    return StateFile(FILE, decoder.decode, "remove it, and start the mirrors again").read(folder) or ()
+    return folder.load(state_files.MIRRORS, tuple[Mirror, ...]) or ()
 
 
 def encode(mirrors: Iterable[Mirror]) -> bytes:
     """Serialize the mirrors for `write`. The result is empty if there are no mirrors."""
     listed = sorted(mirrors, key=lambda mirror: mirror.pod)
-    return msgspec.msgpack.encode(listed) if listed else b""
+    return state_files.MIRRORS.encode(listed) if listed else b""
 
 
 def write(folder: StateDirectory, content: bytes) -> None:
@@ -47,6 +42,6 @@ def write(folder: StateDirectory, content: bytes) -> None:
     If `content` is empty, the file is removed instead, which succeeds even on a full disk.
     """
     if content:
-        folder.write(FILE, content)
+        folder.write(state_files.MIRRORS, content)
     else:
-        folder.remove(FILE)
+        folder.remove(state_files.MIRRORS)

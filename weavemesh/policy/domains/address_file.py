@@ -14,13 +14,12 @@ from typing import Final
 
 import msgspec
 
+from weavemesh.base import state_files
 from weavemesh.base.errors import UserError
 from weavemesh.base.private_file import PRIVATE_MODE, TEMPORARY_SUFFIX, read_private, unwritable
 from weavemesh.base.state_directory import seal
 from weavemesh.policy.domains.learned import Record, Records
 
-NAME: Final = "domains"
-"""Name of the state file that stores the IP addresses that pods have resolved for allowed domain names."""
 BYTES_MAX: Final = 1 << 29
 """Maximum size of the state file of resolved IP addresses that the agent will read.
 
@@ -50,7 +49,7 @@ class AddressFile:
     """
 
     def __init__(self, folder: Path) -> None:
-        self._path = folder / NAME
+        self._path = state_files.DOMAINS.path(folder)
         self._header = seal(_boot_id())
         self._has_header = False
         """True if the file begins with the ID of the current boot."""
@@ -114,7 +113,7 @@ class AddressFile:
 
         Lines that are appended during the rewrite are kept.
         """
-        temporary = self._path.with_name(f".{NAME}{TEMPORARY_SUFFIX}")
+        temporary = self._path.with_name(f".{self._path.name}{TEMPORARY_SUFFIX}")
         appended = self._appended_during_rewrite = list[bytes]()
         try:
             temporary.unlink(missing_ok=True)

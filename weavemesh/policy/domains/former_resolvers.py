@@ -8,17 +8,13 @@ from collections.abc import Collection
 from contextlib import suppress
 from ipaddress import ip_address
 from pathlib import Path
-from typing import Final
 
 import msgspec
 
-from weavemesh.base import state_directory
+from weavemesh.base import state_directory, state_files
 from weavemesh.base.autosave import Autosave
 from weavemesh.base.errors import UserError
 from weavemesh.base.types import IPAddress
-
-FILE: Final = "resolvers"
-"""Name of the state file that stores the DNS resolvers that running pods were started with."""
 
 
 class _Saved(msgspec.Struct, frozen=True):
@@ -31,7 +27,7 @@ class FormerResolvers:
     """Remembers the original resolvers of each pod that was running when the host's resolvers changed."""
 
     def __init__(self, folder: Path) -> None:
-        self._path = folder / FILE
+        self._folder = folder
         self._current: frozenset[IPAddress] | None = None
         """The host's resolvers at the last update. None until the host has had a pod."""
         self._by_pod: dict[str, frozenset[IPAddress]] = {}
@@ -51,8 +47,8 @@ class FormerResolvers:
         """
         self._pods = frozenset(pods)
         with suppress(UserError, msgspec.DecodeError, ValueError):
-            if content := state_directory.read_or_set_aside(self._path, state_directory.unseal):
-                saved = msgspec.json.decode(content, type=_Saved)
+            if content := state_directory.read_or_set_aside(self._folder, state_files.RESOLVERS):
+                saved = state_files.RESOLVERS.decode(content, _Saved)
                 self._by_pod = {pod: frozenset(map(ip_address, texts)) for pod, texts in saved.by_pod.items()}
                 self._current = frozenset(map(ip_address, saved.current))
 
@@ -75,7 +71,7 @@ class FormerResolvers:
 
     def _encode(self) -> bytes:
         by_pod = {pod: sorted(map(str, given)) for pod, given in self._by_pod.items()}
-        return msgspec.json.encode(_Saved(sorted(map(str, self._current or ())), by_pod))
+        return state_files.RESOLVERS.encode(_Saved(sorted(map(str, self._current or ())), by_pod))
 
     def _write(self, content: bytes) -> None:
-        state_directory.write_file(self._path, state_directory.seal(content))
+        state_directory.write_file(self._folder, state_files.RESOLVERS, content)

@@ -10,10 +10,11 @@ import pytest
 from weavemesh.agent.foreground import run_in_foreground
 from weavemesh.api.agent_process import RunningAgent
 from weavemesh.api.start_progress import NOTIFY_ENV, REPORT_ENV, StartReport
+from weavemesh.base import state_files
 from weavemesh.base.errors import UserError
 from weavemesh.base.state_directory import StateDirectory
 from weavemesh.config.agent_config import check
-from weavemesh.config.options import OPTIONS_FILE, Options, last_start, save_options, saved_options
+from weavemesh.config.options import Options, last_start, save_options, saved_options
 from weavemesh.config.resolution import Sources, resolve
 from weavemesh.credentials.identity import Identity
 
@@ -114,7 +115,7 @@ def test_failure_after_the_start_keeps_the_options(tmp_path):
 
 def test_unreadable_options_are_replaced(tmp_path):
     (tmp_path / "state").mkdir(mode=0o700)
-    (tmp_path / "state" / OPTIONS_FILE).write_text("{")
+    (tmp_path / "state" / state_files.LAST_OPTIONS.name).write_text("{")
     run(tmp_path, gets_ready)
     assert saved_options(tmp_path / "state") == OPTIONS
 

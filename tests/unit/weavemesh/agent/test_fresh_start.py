@@ -5,6 +5,7 @@ from pathlib import Path
 import pytest
 
 from weavemesh.agent import fresh_start
+from weavemesh.base import state_files
 from weavemesh.base.errors import UserError
 from weavemesh.base.state_directory import StateDirectory
 from weavemesh.cli.shared.removal import refuse_foreign_files
@@ -17,7 +18,7 @@ def names(directory):
 def test_the_last_three_states_are_kept_privately(tmp_path):
     with StateDirectory.open(tmp_path) as folder:
         for number in range(1, 12):
-            folder.write("ring", b"ring %d" % number)
+            folder.write(state_files.RING, b"ring %d" % number)
             fresh_start.request(tmp_path)
             refuse_foreign_files(tmp_path)
             kept = fresh_start.set_aside(folder)
@@ -35,7 +36,7 @@ def test_the_next_start_finishes_an_interrupted_attempt(tmp_path, monkeypatch):
         return rename(path, target)
 
     with StateDirectory.open(tmp_path) as folder:
-        folder.write("ring", b"ring")
+        folder.write(state_files.RING, b"ring")
         fresh_start.request(tmp_path)
         with monkeypatch.context() as patch:
             patch.setattr(Path, "rename", fail_after_one_file)

@@ -8,6 +8,7 @@ import pytest
 from gossip import Mesh
 from tests.toolkit.waiting import until
 from tests.unit.weavemesh.sample_agent import ADDRESSES, forever, returning, running_agent
+from weavemesh.base import state_files
 from weavemesh.containers.pods.model import host_ifname
 from weavemesh.containers.pods.requests import EXPOSE, HIDE
 from weavemesh.linux.netlink.veths import Veth
@@ -16,7 +17,7 @@ from weavemesh.mesh.directory import document
 from weavemesh.mesh.directory.model import DockerDetails
 from weavemesh.policy.enforce.enforcer import NotEnforced
 from weavemesh.policy.requests import APPLY
-from weavemesh.policy.sources import FILE, PolicySources
+from weavemesh.policy.sources import PolicySources
 
 
 @pytest.mark.parametrize(
@@ -24,7 +25,7 @@ from weavemesh.policy.sources import FILE, PolicySources
 )
 async def test_lost_policies_close_all_containers(tmp_path, monkeypatch, evidence, verdict):
     if evidence == "file":
-        (tmp_path / FILE).touch(0o600)
+        state_files.POLICIES.path(tmp_path).touch(0o600)
     elif evidence == "document":
         monkeypatch.setattr(Mesh, "document", lambda *_: document.encode((), document.pack_policies(b"[{}]"))[0])
     for tables in ({"policy": None} if evidence == "table" else {}, {}):
@@ -37,7 +38,7 @@ async def test_lost_policies_close_all_containers(tmp_path, monkeypatch, evidenc
 async def test_the_replacement_of_lost_policies_is_stored_at_once(tmp_path, monkeypatch):
     monkeypatch.setattr(PolicySources, "run", forever)
     async with running_agent(tmp_path, tables={"policy": None}):
-        assert b"policies-were-lost" in (tmp_path / FILE).read_bytes()
+        assert b"policies-were-lost" in state_files.POLICIES.path(tmp_path).read_bytes()
 
 
 async def test_without_reverse_path_lookups_a_pod_sends_only_from_its_own_address(tmp_path, monkeypatch):

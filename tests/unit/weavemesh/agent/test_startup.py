@@ -15,7 +15,8 @@ from tests.toolkit.fake_tunnel import FakeKernel
 from tests.unit.weavemesh.mesh.tunnel.overlay_sample import peer, plan_input
 from tests.unit.weavemesh.sample_views import summary, view
 from weavemesh.agent import startup
-from weavemesh.agent.startup import MESH_FILE, open_allocator, open_relay, refuse_wrong_secret, settle_ipv6_range
+from weavemesh.agent.startup import open_allocator, open_relay, refuse_wrong_secret, settle_ipv6_range
+from weavemesh.base import state_files
 from weavemesh.base.errors import UserError
 from weavemesh.base.private_file import write_private
 from weavemesh.base.state_directory import FILE_BYTES_MAX, StateDirectory, seal
@@ -104,13 +105,13 @@ def test_unusable_ring_file_is_reported_with_a_remedy(damage, sentence, remedy):
 def test_unusable_mesh_file_is_ignored(tmp_path, content):
     with StateDirectory.open(tmp_path) as folder:
         if content is not None:
-            write_private(tmp_path / MESH_FILE, content, overwrite=True)
+            write_private(tmp_path / "mesh", content, overwrite=True)
         mesh = startup.open_mesh(
             config(), IDENTITY, AcceptedSecrets(ClusterSecret.generate()), folder, (), epoch=1, now=0.0
         )
         assert [peer.name for peer in mesh.peers()] == [IDENTITY.name]
-        folder.write(MESH_FILE, mesh.snapshot())
-        assert folder.read(MESH_FILE) == mesh.snapshot(), "it is replaced"
+        folder.write(state_files.MESH, mesh.snapshot())
+        assert folder.read(state_files.MESH) == mesh.snapshot(), "it is replaced"
 
 
 def test_gossip_checks_real_signatures_and_proofs_of_the_secret(monkeypatch):
@@ -129,9 +130,9 @@ async def test_relay_state_is_restored_unless_it_is_damaged(tmp_path):
         autosave.changed()
         await autosave.save_now()
         assert open_relay(config(), folder, lineage_of=unrelated)[0].last_nonces() == {"a": 2**63}
-        (tmp_path / f"{startup.RELAY_FILE}.copy").unlink()
+        (tmp_path / "relay.copy").unlink()
         for damaged in (b"torn", seal(b"no mapping")):
-            write_private(tmp_path / startup.RELAY_FILE, damaged, overwrite=True)
+            write_private(tmp_path / "relay", damaged, overwrite=True)
             assert open_relay(config(), folder, lineage_of=unrelated)[0].last_nonces() == {}
 
     with StateDirectory.open(tmp_path) as folder:

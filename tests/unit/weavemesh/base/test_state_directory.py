@@ -10,9 +10,9 @@ import signal
 import pytest
 
 from tests.toolkit.damage import DAMAGES
+from weavemesh.base import state_files
 from weavemesh.base.errors import UserError
 from weavemesh.base.state_directory import (
-    EPOCH_FILE,
     SealBroken,
     SealTooNew,
     StateDirectory,
@@ -42,60 +42,61 @@ def test_any_damage_to_a_sealed_file_is_detected():
 
 def test_next_agent_reads_what_was_written(tmp_path):
     with StateDirectory.open(tmp_path / "state") as folder:
-        assert folder.read("ring") is None
-        folder.write("ring", b"one")
-        folder.write("ring", b"two")
-        folder.remove("nothing")
+        assert folder.read(state_files.RING) is None
+        folder.write(state_files.RING, b"one")
+        folder.write(state_files.RING, b"two")
+        folder.remove(state_files.MIRRORS)
     with StateDirectory.open(tmp_path / "state") as folder:
-        assert folder.read("ring") == b"two"
-        folder.remove("ring")
-        assert folder.read("ring") is None
+        assert folder.read(state_files.RING) == b"two"
+        folder.remove(state_files.RING)
+        assert folder.read(state_files.RING) is None
 
 
 @pytest.mark.parametrize("name", ["ring", "policies"])
 @pytest.mark.parametrize("damage", DAMAGES)
 def test_the_copy_replaces_a_damaged_file(tmp_path, name, damage):
+    file = state_files.named(name)
     with StateDirectory.open(tmp_path) as folder:
-        folder.write(name, b"an earlier and longer content")
-        folder.write(name, b"one")
+        folder.write(file, b"an earlier and longer content")
+        folder.write(file, b"one")
         whole = (tmp_path / name).read_bytes()
         for _ in range(2):
             DAMAGES[damage](tmp_path / name)
-            assert folder.read(name) == b"one"
+            assert folder.read(file) == b"one"
             assert (tmp_path / name).read_bytes() == whole
         assert len([*tmp_path.glob(f"{name}*.damaged")]) == (0 if damage == "missing" else 2)
-        assert not folder.lost(name)
+        assert not folder.lost(file)
         assert all(is_state_name(path.name) for path in tmp_path.iterdir())
 
 
 @pytest.mark.parametrize("damage", DAMAGES)
 def test_a_damaged_copy_is_written_again(tmp_path, damage):
     with StateDirectory.open(tmp_path) as folder:
-        folder.write("ring", b"one")
+        folder.write(state_files.RING, b"one")
         DAMAGES[damage](tmp_path / "ring.copy")
         folder.complete_copies()
         (tmp_path / "ring").unlink()
-        assert folder.read("ring") == b"one"
+        assert folder.read(state_files.RING) == b"one"
 
 
 def test_a_copy_is_not_used_after_a_release_without_copies_has_run(tmp_path):
     with StateDirectory.open(tmp_path) as folder:
         folder.next_epoch(1)
-        folder.write("policies", b"open")
+        folder.write(state_files.POLICIES, b"open")
         folder.complete_copies()
     (tmp_path / "epoch").write_bytes(seal(b"2"))
     (tmp_path / "policies").write_bytes(seal(b"closed")[:-1])
     with StateDirectory.open(tmp_path) as folder:
-        assert folder.read("policies") is None
-        assert [path.read_bytes() for path in folder.lost("policies")] == [seal(b"closed")[:-1]]
+        assert folder.read(state_files.POLICIES) is None
+        assert [path.read_bytes() for path in folder.lost(state_files.POLICIES)] == [seal(b"closed")[:-1]]
 
 
 def test_a_file_of_a_newer_release_is_not_replaced_by_its_copy(tmp_path):
     with StateDirectory.open(tmp_path) as folder:
-        folder.write("ring", b"one")
+        folder.write(state_files.RING, b"one")
         (tmp_path / "ring").write_bytes(seal(b"one").replace(b" 1 ", b" 9 ", 1))
         with pytest.raises(UserError, match=r"newer weavemesh .*upgrade.*if none has run here.*ring.copy"):
-            folder.read("ring")
+            folder.read(state_files.RING)
 
 
 def test_state_folder_is_private(tmp_path):
@@ -153,16 +154,16 @@ def test_epoch_is_the_time_and_always_grows(tmp_path):
 def test_epoch_grows_after_a_restored_backup(tmp_path):
     with StateDirectory.open(tmp_path) as folder:
         folder.next_epoch(1000.0)
-        backup = (tmp_path / EPOCH_FILE).read_bytes()
+        backup = (tmp_path / "epoch").read_bytes()
         last = max(folder.next_epoch(1000.0 + hour) for hour in range(50))
-    (tmp_path / EPOCH_FILE).write_bytes(backup)
+    (tmp_path / "epoch").write_bytes(backup)
     with StateDirectory.open(tmp_path) as folder:
         assert folder.next_epoch(5000.0) > last
 
 
 def test_epoch_file_without_a_number_is_refused(tmp_path):
     with StateDirectory.open(tmp_path) as folder:
-        folder.write(EPOCH_FILE, b"many")
+        folder.write(state_files.EPOCH, b"many")
         with pytest.raises(UserError, match="does not contain a number"):
             folder.next_epoch(0.0)
 

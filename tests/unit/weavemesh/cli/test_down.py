@@ -7,12 +7,13 @@ import pytest
 
 from tests.unit.weavemesh import program
 from weavemesh.api.agent_process import RunningAgent
+from weavemesh.base import state_files
 from weavemesh.base.errors import UserError
 from weavemesh.base.state_directory import StateDirectory, seal
 from weavemesh.cli.main import main
 from weavemesh.cli.shared.removal import KEY_FILE_MAGIC, STATE_FILE_MAGIC, refuse_foreign_files
 from weavemesh.config.options import Options, save_options
-from weavemesh.credentials.identity import IDENTITY_FILE, Identity
+from weavemesh.credentials.identity import Identity
 
 
 def test_stop_ends_the_agent_and_can_be_repeated(tmp_path, capsys):
@@ -37,7 +38,7 @@ def test_stop_after_a_kill_is_no_error(tmp_path, capsys):
 def test_reset_removes_nothing_if_there_are_foreign_files(tmp_path, foreign, capsys):
     state = tmp_path / "state"
     with StateDirectory.open(state) as folder:
-        folder.write("ring", b"content")
+        folder.write(state_files.RING, b"content")
     Identity.load_or_create(state)
     save_options(state, Options(port="7"))
     if foreign.endswith("/"):
@@ -72,7 +73,7 @@ def test_a_peer_that_cannot_leave_keeps_everything(tmp_path, capsys):
 def test_our_files_are_recognised_by_their_first_bytes(tmp_path):
     assert seal(b"").startswith(STATE_FILE_MAGIC)
     Identity.load_or_create(tmp_path)
-    assert (tmp_path / IDENTITY_FILE).read_bytes().startswith(KEY_FILE_MAGIC)
+    assert (tmp_path / state_files.IDENTITY_KEY.name).read_bytes().startswith(KEY_FILE_MAGIC)
 
 
 @pytest.mark.parametrize("name", ["ring.copy", "devices.lost", "invitations.damaged", "machine.2.damaged", "domains"])

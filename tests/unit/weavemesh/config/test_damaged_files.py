@@ -7,9 +7,9 @@ import pytest
 from tests.toolkit.damage import DAMAGES
 from weavemesh.base.errors import UserError
 from weavemesh.base.state_directory import StateDirectory
-from weavemesh.config.folders import STATE_DIR_FILE, forget_state_dir, keep_state_dir, kept_state_dir
-from weavemesh.config.kept import INVITED_FILE, invited_options
-from weavemesh.config.options import OPTIONS_FILE, Options, save_options, saved_options
+from weavemesh.config.folders import forget_state_dir, keep_state_dir, kept_state_dir
+from weavemesh.config.kept import invited_options
+from weavemesh.config.options import Options, save_options, saved_options
 
 
 def test_no_flipped_bit_changes_the_kept_options(tmp_path):
@@ -17,16 +17,16 @@ def test_no_flipped_bit_changes_the_kept_options(tmp_path):
     save_options(tmp_path, options)
     with StateDirectory.open(tmp_path) as folder:
         folder.complete_copies()
-    whole = (tmp_path / OPTIONS_FILE).read_bytes()
+    whole = (tmp_path / "last-options.json").read_bytes()
     for at in range(len(whole)):
-        (tmp_path / OPTIONS_FILE).write_bytes(whole[:at] + bytes([whole[at] ^ 2]) + whole[at + 1 :])
+        (tmp_path / "last-options.json").write_bytes(whole[:at] + bytes([whole[at] ^ 2]) + whole[at + 1 :])
         assert saved_options(tmp_path) == options
 
 
 @pytest.mark.parametrize("damage", DAMAGES)
 def test_the_kept_state_folder_is_found_after_damage(tmp_path, damage):
     keep_state_dir(tmp_path, state_dir=Path("/srv/state"))
-    DAMAGES[damage](tmp_path / STATE_DIR_FILE)
+    DAMAGES[damage](tmp_path / "state-folder")
     assert kept_state_dir(tmp_path) == Path("/srv/state")
 
 
@@ -44,5 +44,5 @@ def test_a_lost_state_folder_is_not_taken_for_the_default(tmp_path):
 def test_a_host_that_has_lost_the_options_of_its_invitation_still_follows_its_policies(tmp_path):
     save_options(tmp_path, Options(policy_from=("host1",), policy="observe"))
     assert invited_options(tmp_path) == Options()
-    (tmp_path / INVITED_FILE).touch(mode=0o600)
+    (tmp_path / "invited-options").touch(mode=0o600)
     assert invited_options(tmp_path) == invited_options(tmp_path) == Options(policy_from=("host1",))

@@ -6,7 +6,7 @@ import pytest
 
 from weavemesh.base.errors import UserError
 from weavemesh.config import options
-from weavemesh.config.options import OPTIONS_FILE, Options, environment_options, save_options, saved_options
+from weavemesh.config.options import Options, environment_options, save_options, saved_options
 
 ALL = Options(
     targets=("host1", "host2:7000"),
@@ -66,7 +66,7 @@ def test_saved_options_can_be_loaded(tmp_path):
     assert saved_options(tmp_path) is None
     save_options(tmp_path, ALL)
     assert saved_options(tmp_path) == ALL
-    assert stat.S_IMODE((tmp_path / OPTIONS_FILE).stat().st_mode) == 0o600
+    assert stat.S_IMODE((tmp_path / "last-options.json").stat().st_mode) == 0o600
 
 
 def test_deleting_options_removes_the_file(tmp_path):
@@ -86,8 +86,8 @@ def test_saving_targets_keeps_the_other_options(tmp_path):
 
 @pytest.mark.parametrize("content", ["", "{", '{"options": {"port": 7}}', "[]", '{"options": {"targets": "a"}}'])
 def test_a_damaged_file_is_an_error_with_a_remedy(tmp_path, content):
-    (tmp_path / OPTIONS_FILE).write_text(content)
-    (tmp_path / OPTIONS_FILE).chmod(0o600)
+    (tmp_path / "last-options.json").write_text(content)
+    (tmp_path / "last-options.json").chmod(0o600)
     with pytest.raises(UserError, match="cannot be read") as caught:
         saved_options(tmp_path)
     assert "--no-resume" in caught.value.remedy

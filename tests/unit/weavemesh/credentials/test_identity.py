@@ -8,7 +8,7 @@ from cryptography.hazmat.primitives.asymmetric.x25519 import X25519PrivateKey
 from gossip import PeerName, is_peer_name
 from weavemesh.base.errors import UserError
 from weavemesh.base.types import PublicKey
-from weavemesh.credentials.identity import IDENTITY_FILE, WIREGUARD_FILE, Identity, name_of, verify, wireguard_key_of
+from weavemesh.credentials.identity import Identity, name_of, verify, wireguard_key_of
 
 
 def test_identity_is_created_once(tmp_path):
@@ -16,7 +16,7 @@ def test_identity_is_created_once(tmp_path):
     kept = Identity.load_or_create(tmp_path, nickname="host1")
     assert (kept.name, kept.public_key, kept.wireguard_key) == (made.name, made.public_key, made.wireguard_key)
     assert is_peer_name(made.name)
-    assert {name.removesuffix(".copy") for name in os.listdir(tmp_path)} == {IDENTITY_FILE, WIREGUARD_FILE}
+    assert {name.removesuffix(".copy") for name in os.listdir(tmp_path)} == {"identity.key", "wireguard.key"}
     assert all((tmp_path / name).stat().st_mode & 0o777 == 0o600 for name in os.listdir(tmp_path))
 
 
@@ -71,7 +71,7 @@ def test_private_keys_are_not_shown():
     assert one.wireguard_key.text() not in f"{one!r} {one.wireguard_key!r}"
 
 
-@pytest.mark.parametrize("file", [IDENTITY_FILE, WIREGUARD_FILE])
+@pytest.mark.parametrize("file", ["identity.key", "wireguard.key"])
 def test_damage_at_any_byte_of_a_key_file_is_repaired(tmp_path, file):
     Identity.load_or_create(tmp_path)
     path = tmp_path / file
@@ -89,12 +89,12 @@ def test_damage_at_any_byte_of_a_key_file_is_repaired(tmp_path, file):
 
 def test_without_copies_only_the_wireguard_key_is_replaced(tmp_path):
     before = Identity.load_or_create(tmp_path)
-    for path in tmp_path.glob(f"{WIREGUARD_FILE}*"):
+    for path in tmp_path.glob("wireguard.key*"):
         path.write_bytes(b"")
     after = Identity.load_or_create(tmp_path)
     assert after.name == before.name
     assert after.wireguard_public_key != before.wireguard_public_key
-    for path in tmp_path.glob(f"{IDENTITY_FILE}*"):
+    for path in tmp_path.glob("identity.key*"):
         path.write_bytes(b"")
     with pytest.raises(UserError, match=r"identity.key is damaged.*weavemesh reset"):
         Identity.load_or_create(tmp_path)
@@ -102,7 +102,7 @@ def test_without_copies_only_the_wireguard_key_is_replaced(tmp_path):
 
 def test_key_file_that_others_can_read_is_refused(tmp_path):
     Identity.load_or_create(tmp_path)
-    (tmp_path / IDENTITY_FILE).chmod(0o640)
+    (tmp_path / "identity.key").chmod(0o640)
     with pytest.raises(UserError, match="readable by others"):
         Identity.load_or_create(tmp_path)
 

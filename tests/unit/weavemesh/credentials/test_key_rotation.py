@@ -8,7 +8,7 @@ import pytest
 
 from weavemesh.base.errors import UserError
 from weavemesh.credentials import key_rotation
-from weavemesh.credentials.identity import WIREGUARD_FILE, Identity, wireguard_key_of
+from weavemesh.credentials.identity import Identity, wireguard_key_of
 from weavemesh.credentials.key_rotation import KeyRotation
 from weavemesh.mesh.control import keys
 
@@ -93,11 +93,11 @@ def test_key_that_cannot_be_stored_is_not_used(tmp_path):
         world = Surroundings(tmp_path)
         former = world.identity.wireguard_key
         world.folder = tmp_path
-        (tmp_path / WIREGUARD_FILE).unlink()
-        (tmp_path / WIREGUARD_FILE).mkdir()
+        (tmp_path / "wireguard.key").unlink()
+        (tmp_path / "wireguard.key").mkdir()
 
         async def work():
-            with pytest.raises(UserError, match=WIREGUARD_FILE):
+            with pytest.raises(UserError, match=r"wireguard\.key"):
                 await world.rotation.rotate()
             assert world.identity.wireguard_key == former and world.steps == []
 
@@ -112,7 +112,7 @@ def test_old_key_is_replaced_automatically_but_waits_for_a_stopped_agent(tmp_pat
 
     async def scenario():
         world, stopped, problems = Surroundings(tmp_path), ["b" * 16], []
-        os.utime(tmp_path / WIREGUARD_FILE, (1, 1))
+        os.utime(tmp_path / "wireguard.key", (1, 1))
 
         async def without_gossip():
             if reported := list(await service.problems()):

@@ -10,7 +10,7 @@ import pytest
 from tests.toolkit.waiting import until
 from tests.unit.weavemesh.directory_host import FAR, LIAR, OTHER, Host
 from tests.unit.weavemesh.sample_policy import PolicyParts
-from weavemesh.base import supervision
+from weavemesh.base import state_files, supervision
 from weavemesh.base.errors import UserError
 from weavemesh.containers.pods.addresses import PodAddresses
 from weavemesh.linux.codes import NFTABLES_FAILED, PACKET_LOG_FAILED
@@ -24,7 +24,7 @@ from weavemesh.policy.enforce.enforcer import NotEnforced
 from weavemesh.policy.enforce.members import Progress
 from weavemesh.policy.enforce.rules import PolicyRules
 from weavemesh.policy.model import Policies
-from weavemesh.policy.sources import FILE, LOCAL
+from weavemesh.policy.sources import LOCAL
 
 POD = "net/a/eth0"
 
@@ -415,7 +415,7 @@ def test_policies_of_a_named_host_count_here(host):
         assert agent.sources.hosts == {"admin": OTHER}
         (problem,) = await agent.parts.problems()
         assert (problem.code, problem.peers) == ("policy-host-ambiguous", (LIAR,))
-        await until(lambda: (host.folder / FILE).exists())
+        await until(lambda: state_files.POLICIES.path(host.folder).exists())
 
     async def restarted(agent):
         assert [applied.name for applied in agent.sources.policies.policies] == ["admin/db"]
@@ -521,8 +521,10 @@ def test_many_labels_survive_a_restart_in_files_that_the_first_release_can_use(t
     async def second(agent):
         assert await agent.selected() == 1 and agent.directory.pods()[POD].ports == ports
         assert agent.sources.policies.namespaces == {"shop": labels}
-        pod = msgspec.msgpack.decode(host.state.read("names") or b"")[POD]
-        namespace = json.loads(host.state.read(FILE) or b"")["sources"]["kubernetes"]["namespaces"]["shop"]
+        pod = msgspec.msgpack.decode(host.state.read(state_files.NAMES) or b"")[POD]
+        namespace = json.loads(host.state.read(state_files.POLICIES) or b"")["sources"]["kubernetes"]["namespaces"][
+            "shop"
+        ]
         assert len(pod["labels"]) == len(pod["ports"]) == len(namespace) == 64
 
     play(host, first)

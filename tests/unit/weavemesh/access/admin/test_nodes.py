@@ -9,9 +9,9 @@ from dns.rcode import SERVFAIL
 from msgspec.structs import replace
 
 from tests.unit.weavemesh.sample_agent import running_agent
-from weavemesh.access.admin import saved
 from weavemesh.access.admin.requests import SUBMIT, TRUST
 from weavemesh.access.admin.revision import Content, Revision
+from weavemesh.base import state_files
 from weavemesh.base.errors import UserError
 from weavemesh.base.state_directory import StateDirectory
 from weavemesh.containers.dns.requests import REPLICAS
@@ -69,9 +69,9 @@ async def test_a_lost_revision_leaks_neither_packets_nor_queries(tmp_path, is_re
     async with running_node(tmp_path) as agent:
         await submit(agent)
     with StateDirectory.open(agent.host.folder.path) as folder:
-        folder.write(saved.FILE, b"damaged")
+        folder.write(state_files.REVISION, b"damaged")
         if is_removed:
-            folder.remove(saved.FILE)
+            folder.remove(state_files.REVISION)
     async with running_node(tmp_path) as agent:
         await assert_pods_work(agent, "revision-missing")
         agent.assert_verdicts(ROUTED)

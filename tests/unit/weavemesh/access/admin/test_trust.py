@@ -10,7 +10,8 @@ from tests.toolkit.damage import DAMAGES
 from tests.toolkit.saved_text import WAYS
 from weavemesh.access.admin.replica import FORGERIES_BURST, Replica
 from weavemesh.access.admin.revision import ANCESTORS_MAX, Content, Revision
-from weavemesh.access.admin.trust import FILE, Trust, TrustFiles
+from weavemesh.access.admin.trust import Trust, TrustFiles
+from weavemesh.base import state_files
 from weavemesh.base.errors import UserError
 from weavemesh.credentials.admin_key import AdminKey, TrustAnchor
 
@@ -79,7 +80,7 @@ def test_the_restore_of_an_old_state_directory_brings_no_old_key_back(files, tmp
 @pytest.mark.parametrize("damage", DAMAGES)
 def test_the_key_outlasts_damage_to_the_file_and_its_copy(files, damage):
     files.write(Trust(anchor=TrustAnchor(OLD.public, 4)))
-    for path in [*files.state_dir.glob(f"{FILE}*")]:
+    for path in [*files.state_dir.glob(f"{state_files.ADMIN_TRUST.name}*")]:
         DAMAGES[damage](path)
     assert files.read().anchor == (OLD.public, 4)
     files.write(Trust(anchor=TrustAnchor(OLD.public, 5)))

@@ -94,7 +94,7 @@ def test_a_cluster_without_a_name_changes_no_label_and_stores_nothing(tmp_path):
 
     host = Host(tmp_path, is_node=True)
     play(host, scenario)
-    assert not (tmp_path / clusters.FILE).exists()
+    assert not (tmp_path / "cluster-nodes").exists()
 
 
 def test_a_plain_host_labels_pods_with_their_cluster_and_leaves_containers_alone(tmp_path):

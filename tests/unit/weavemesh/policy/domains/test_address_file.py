@@ -3,7 +3,7 @@
 import asyncio
 
 from weavemesh.base.state_directory import seal
-from weavemesh.policy.domains.address_file import NAME, AddressFile
+from weavemesh.policy.domains.address_file import AddressFile
 from weavemesh.policy.domains.learned import Record
 
 POD, ONE, TWO, SIX = b"pod.", b"one.", b"two.", 16 * b"6"
@@ -20,12 +20,12 @@ def read(folder):
 def test_it_is_private_and_has_the_rest_of_the_ttl(tmp_path):
     AddressFile(tmp_path).add(records(SIX), now=10)
     assert AddressFile(tmp_path).read(now=500) == [(POD, SIX, Record(("api.example.com",), 500, 530, 500))]
-    assert (tmp_path / NAME).stat().st_mode & 0o777 == 0o600
+    assert (tmp_path / "domains").stat().st_mode & 0o777 == 0o600
 
 
 def test_a_damaged_line_costs_only_its_address(tmp_path):
     AddressFile(tmp_path).add(records(ONE, TWO), now=10)
-    (tmp_path / NAME).write_bytes((tmp_path / NAME).read_bytes()[:-3] + b'\n\xff\n["", "", ["a"], 1]\n[[')
+    (tmp_path / "domains").write_bytes((tmp_path / "domains").read_bytes()[:-3] + b'\n\xff\n["", "", ["a"], 1]\n[[')
     later = AddressFile(tmp_path)
     later.read(now=0)
     later.add(records(SIX), now=10)
@@ -34,8 +34,8 @@ def test_a_damaged_line_costs_only_its_address(tmp_path):
 
 def test_the_file_of_an_earlier_boot_is_replaced(tmp_path):
     AddressFile(tmp_path).add(records(ONE), now=10)
-    line = (tmp_path / NAME).read_bytes().rpartition(b"\n")[2]
-    (tmp_path / NAME).write_bytes(seal(b"another boot\n") + b"\n" + line)
+    line = (tmp_path / "domains").read_bytes().rpartition(b"\n")[2]
+    (tmp_path / "domains").write_bytes(seal(b"another boot\n") + b"\n" + line)
     later = AddressFile(tmp_path)
     assert later.read(now=0) == []
     later.add(records(TWO), now=10)
@@ -51,7 +51,7 @@ async def test_what_is_added_while_it_is_rewritten_is_always_in_the_file(tmp_pat
         file.add(records(SIX), now=10)
         assert read(tmp_path) == [ONE, TWO, SIX]
     assert read(tmp_path) == [TWO, SIX]
-    assert [path.name for path in tmp_path.iterdir()] == [NAME]
+    assert [path.name for path in tmp_path.iterdir()] == ["domains"]
 
 
 async def test_a_failure_is_known_until_the_file_is_rewritten(tmp_path):

@@ -3,7 +3,7 @@
 import asyncio
 from ipaddress import ip_address
 
-from weavemesh.policy.domains.former_resolvers import FILE, FormerResolvers
+from weavemesh.policy.domains.former_resolvers import FormerResolvers
 
 HOME, OFFICE, HOTEL = (frozenset({ip_address(f"192.0.2.{number}")}) for number in (1, 2, 3))
 
@@ -52,8 +52,8 @@ def test_a_host_without_pods_writes_nothing_and_a_damaged_file_is_ignored(tmp_pa
     former.update(HOME, set())
     former = restarted(former, tmp_path, set())
     assert list(tmp_path.iterdir()) == []
-    (tmp_path / FILE).write_text("damaged")
-    (tmp_path / FILE).chmod(0o600)
+    (tmp_path / "resolvers").write_text("damaged")
+    (tmp_path / "resolvers").chmod(0o600)
     former = restarted(former, tmp_path, {"pod"})
     former.update(OFFICE, {"pod"})
     assert former.of("pod") == set()

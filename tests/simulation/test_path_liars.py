@@ -11,7 +11,7 @@ from tests.simulation.path_liars import LiarSimulator, Lies
 from tests.simulation.path_simulator import PathsAndProbes
 from tests.toolkit.nat import NatKind
 from tests.toolkit.simulator import each_seed
-from weavemesh.mesh.connectivity import observed_endpoints, relay_selection, tunnel_prober
+from weavemesh.mesh.connectivity import observed_endpoints, relay_selection, tunnel_state
 from weavemesh.mesh.connectivity.events import AddressesChanged
 from weavemesh.mesh.connectivity.relay import Relay
 from weavemesh.mesh.limits.timeouts import SharedTimeouts
@@ -112,7 +112,7 @@ BUGS: dict[str, tuple[str, Bug]] = {
     "one vote for each host": ("false endpoints", replaced(observed_endpoints, "shares", equal_shares)),
     "one rate of observations": ("false endpoints", one_user("paths.observed._changes")),
     "only the fastest relays are announced": ("false relays", replaced(relay_selection, "shares", equal_shares)),
-    "a relay need never forward": ("false relays", replaced(tunnel_prober, "BLOCKED_AFTER_S", 1000.0)),
+    "a relay need never forward": ("false relays", replaced(tunnel_state, "BLOCKED_AFTER_S", 1000.0)),
     "one rate of allocations": ("signals", one_user("paths._relays._new_allocations")),
     "ports are kept": ("all ports of a relay", replaced(relay_selection, "displaced_peer", lambda *_, **__: None)),
     "places are kept": ("a full relay", lambda patch, cores: patch.setattr(cores.relay, "_lineage_of", lambda _: ())),

@@ -3,7 +3,6 @@
 from collections.abc import Awaitable, Callable
 from functools import cache
 from ipaddress import IPv4Address, IPv4Network, IPv6Network
-from math import inf
 from pathlib import Path
 from random import Random
 from types import SimpleNamespace
@@ -44,7 +43,7 @@ class Probes(TunnelProbes):
 
     def __init__(self) -> None:
         super().__init__(Prober(PathMtus(device_mtu=1420, unproven=1420, adopted={}, rng=Random(1)), rng=Random(1)))
-        self.agent_silent_since = inf
+        self.agent_silent_since = None
         self.last_answer: float | None = None
         self._silent: set[str] = set()
         self.news.watch(self._hear)

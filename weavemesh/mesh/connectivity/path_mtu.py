@@ -16,8 +16,8 @@ every `RAISE_INTERVAL_S`.
 """
 
 from collections.abc import Iterable, Mapping
+from enum import Enum, auto
 from ipaddress import IPv4Address, IPv4Network
-from math import inf
 from random import Random
 
 from msgspec import Struct, field
@@ -48,12 +48,18 @@ PADDING_BYTES = 16
 """WireGuard pads packets to a multiple of this size (WireGuard paper, §5.4.6)."""
 RAISE_INTERVAL_S = 600.0
 """Interval between attempts to raise the MTU (PMTU_RAISE_TIMER in RFC 8899 §5.1.1)."""
+RAISE_JITTER = (0.9, 1.1)
+"""Range of the random factor on that interval, which keeps the attempts for different paths apart."""
 COPIES = 2
 """Number of probes of each size that one MTU measurement sends, to tolerate random packet loss."""
+EXTRA_CURRENT_PROBES = 2
+"""How many more times a check includes the current size, so that heavy loss does not lower the MTU."""
 RAISES_MAX = 2
 """Number of consecutive failed attempts to raise the MTU after which attempts pause for `RAISE_INTERVAL_S`."""
 ROUND_S = 2.0
-"""Maximum duration of a round of MTU probes, and minimum interval between the checks of one path."""
+"""Maximum duration of a round of MTU probes."""
+CHECK_INTERVAL_MIN_S = 2.0
+"""Minimum interval between the checks of one path. On a lossy path, each lost probe would otherwise start one."""
 LAST_ANSWERS_S = 0.03
 """How long an MTU measurement waits for further responses once its smallest probe, which is sent last, is answered."""
 SHORT_PROBES_BETWEEN = 3
@@ -67,8 +73,11 @@ PACKETS_MAX = 64
 PACKETS_PER_SECOND = 1.0
 """Average rate of MTU probes across all idle tunnels, regardless of the size of the mesh."""
 USED_PACKETS_MAX = 4096
+"""Burst of MTU probes for the tunnels that carry traffic."""
 USED_PACKETS_PER_SECOND = 200.0
 """Limit on the average rate of MTU probes, summed over all tunnels that carry traffic."""
+NONCE_BITS = 64
+"""Size of the random number that ties a response to its probe."""
 
 
 class SendProbe(Struct, frozen=True):
@@ -91,14 +100,49 @@ class MtuChanged(Struct, frozen=True):
 MtuOutput = SendProbe | MtuChanged
 
 
+class _RoundResult(Enum):
+    """What a round of probes has shown about a path."""
+
+    INCONCLUSIVE = auto()
+    """The current size did not pass, but no smaller one passed reliably either. The path is congested or down."""
+    CHANGED = auto()
+    """The largest size that passed is the new MTU."""
+    CONFIRMED = auto()
+    """The current size passed, and no larger one was tried."""
+    RAISE_FAILED = auto()
+    """The current size passed, and the larger ones did not."""
+
+
 class _Round(Struct):
     """Probes of several sizes that were sent together."""
 
     sizes: dict[int, int]
-    """The size of each probe, by nonce."""
+    """The size of each probe, by nonce, in the order of sending."""
     ends_at: float
     passed: list[int] = field(default_factory=list)
     """The size of each answered probe."""
+
+    @property
+    def largest_sent(self) -> int:
+        return max(self.sizes.values())
+
+    @property
+    def largest_passed(self) -> int:
+        """The size of the largest answered probe, or 0 if none was answered."""
+        return max(self.passed, default=0)
+
+    def result(self, mtu: int) -> _RoundResult:
+        """Decide what this round says about a path whose MTU has been `mtu` so far.
+
+        Taking the largest answered size would lower the MTU whenever congestion drops the large probes. One response
+        proves that a size fits, but a smaller size is accepted only if the path has lost none of its copies.
+        """
+        largest = self.largest_passed
+        if largest < mtu and self.passed.count(largest) < COPIES:
+            return _RoundResult.INCONCLUSIVE
+        if largest != mtu:
+            return _RoundResult.CHANGED
+        return _RoundResult.RAISE_FAILED if self.largest_sent > mtu else _RoundResult.CONFIRMED
 
 
 class _Path(Struct):
@@ -108,10 +152,18 @@ class _Path(Struct):
     """True if a packet of size `mtu` has made it across the current path."""
     failed_raises: int = 0
     """Number of consecutive attempts to raise this path's MTU in which none of the larger probes was answered."""
-    no_raise_before: float = -inf
-    no_check_before: float = -inf
+    no_raise_before: float | None = None
+    """When the pause after failed attempts to raise the MTU ends, or None if there has been no pause at this MTU."""
+    no_check_before: float | None = None
+    """When the next check may start, or None if this path has not been checked."""
     short_probes: int = 0
     """Number of unpadded probes sent since the last probe that was padded to the path's MTU."""
+
+    def may_raise(self, now: float) -> bool:
+        return self.no_raise_before is None or now >= self.no_raise_before
+
+    def may_check(self, now: float) -> bool:
+        return self.no_check_before is None or now >= self.no_check_before
 
 
 def common_sizes(device_mtu: int) -> tuple[int, ...]:
@@ -144,13 +196,15 @@ class PathMtus:
         self.device_mtu = device_mtu
         """MTU of the tunnel device in bytes, which is the upper bound for every path. Read-only."""
         self._sizes = common_sizes(device_mtu)
-        self._unproven, self._rng = unproven, rng
+        self._unproven = unproven
+        self._rng = rng
         self._adopted = {network: min(packet_bytes, device_mtu) for network, packet_bytes in adopted.items()}
         self._adopted_lengths = sorted({network.prefixlen for network in adopted}, reverse=True)
         self._paths: dict[PeerName, _Path] = {}
         self._rounds: dict[PeerName, _Round] = {}
         """Maps each peer whose path MTU is being measured to the probes that were sent for that measurement."""
         self.used: frozenset[PeerName] = frozenset()
+        """The peers whose tunnels carry traffic. The prober keeps this up to date."""
         self._lineage_of = lineage_of
         self._idle_packets = FairBucket(burst=PACKETS_MAX, per_second=PACKETS_PER_SECOND)
         self._used_packets = FairBucket(burst=USED_PACKETS_MAX, per_second=USED_PACKETS_PER_SECOND)
@@ -178,9 +232,11 @@ class PathMtus:
     def next_probe_bytes(self, name: PeerName) -> int:
         """Return the size to which the next regular probe is padded, or 0 for no padding."""
         path = self._paths[name]
-        is_short = path.is_proven and name not in self.used and path.short_probes < SHORT_PROBES_BETWEEN
-        path.short_probes = path.short_probes + 1 if is_short else 0
-        return 0 if is_short else path.mtu
+        if path.is_proven and name not in self.used and path.short_probes < SHORT_PROBES_BETWEEN:
+            path.short_probes += 1
+            return 0
+        path.short_probes = 0
+        return path.mtu
 
     def tick(self, now: float) -> None:
         for name, ongoing in list(self._rounds.items()):
@@ -191,23 +247,33 @@ class PathMtus:
         return min((ongoing.ends_at for ongoing in self._rounds.values()), default=None)
 
     def outputs(self) -> list[MtuOutput]:
-        outputs, self._outputs = self._outputs, []
+        outputs = self._outputs
+        self._outputs = []
         return outputs
 
     def add(self, name: PeerName, address: IPv4Address) -> None:
-        around = (IPv4Network((int(address), length), strict=False) for length in self._adopted_lengths)
-        adopted = (self._adopted[network] for network in around if network in self._adopted)
-        self._paths[name] = _Path(address, next(adopted, self._unproven))
+        self._paths[name] = _Path(address, self._initial_mtu(address))
+
+    def _initial_mtu(self, address: IPv4Address) -> int:
+        """Return the adopted MTU of the smallest block that contains `address`, or else the default."""
+        for length in self._adopted_lengths:
+            block = IPv4Network((int(address), length), strict=False)
+            if block in self._adopted:
+                return self._adopted[block]
+        return self._unproven
 
     def remove(self, name: PeerName) -> None:
         del self._paths[name]
         self._rounds.pop(name, None)
 
     def path_changed(self, name: PeerName) -> None:
-        self._paths[name] = _Path(self._paths[name].address, self._paths[name].mtu)
+        """Forget what was measured on the old path. Its MTU is assumed until the new path is measured."""
+        old = self._paths[name]
+        self._paths[name] = _Path(old.address, old.mtu)
         self._rounds.pop(name, None)
 
     def probe_passed(self, name: PeerName, packet_bytes: int, now: float) -> None:
+        """Handle the response to one of the prober's own probes. A full-size probe confirms the MTU."""
         path = self._paths[name]
         if packet_bytes == path.mtu:
             path.is_proven = True
@@ -215,21 +281,28 @@ class PathMtus:
                 self._raise(name, path, now)
 
     def probe_lost(self, name: PeerName, packet_bytes: int, now: float) -> None:
+        """Handle the loss of one of the prober's own probes. The loss of a full-size probe starts a check."""
         path = self._paths[name]
-        if packet_bytes == path.mtu and name not in self._rounds and path.no_check_before <= now:
-            path.is_proven, path.no_check_before = False, now + ROUND_S
-            # Extra probes of the current size keep heavy loss from lowering the MTU.
-            self._start_round(name, path, [path.mtu] * COPIES + [size for size in self._sizes if size < path.mtu], now)
+        if packet_bytes != path.mtu or name in self._rounds or not path.may_check(now):
+            return
+        path.is_proven = False
+        path.no_check_before = now + CHECK_INTERVAL_MIN_S
+        current = [path.mtu] * EXTRA_CURRENT_PROBES
+        smaller = [size for size in self._sizes if size < path.mtu]
+        self._start_round(name, path, current + smaller, now)
 
     def answered(self, name: PeerName, nonce: int, now: float) -> None:
         """Handle a response that may belong to a round."""
         ongoing = self._rounds.get(name)
         if ongoing is None or nonce not in ongoing.sizes:
             return
-        ongoing.passed.append(ongoing.sizes[nonce])
-        if ongoing.sizes[nonce] == max(ongoing.sizes.values()):
+        packet_bytes = ongoing.sizes[nonce]
+        ongoing.passed.append(packet_bytes)
+        last_nonce = next(reversed(ongoing.sizes))
+        if packet_bytes == ongoing.largest_sent:
+            # No further response could change the result.
             self._end_round(name, now)
-        elif nonce == next(reversed(ongoing.sizes)):
+        elif nonce == last_nonce:
             ongoing.ends_at = min(ongoing.ends_at, now + LAST_ANSWERS_S)
 
     # -- rounds ---------------------------------------------------------------------------------------
@@ -244,7 +317,7 @@ class PathMtus:
         packets = self._used_packets if name in self.used else self._idle_packets
         if not packets.take(self._lineage_of(name), now, count=len(sizes)):
             return
-        probes = {self._rng.getrandbits(64): packet_bytes for packet_bytes in sizes}
+        probes = {self._rng.getrandbits(NONCE_BITS): packet_bytes for packet_bytes in sizes}
         self._rounds[name] = _Round(probes, now + ROUND_S)
         self._outputs += [SendProbe(path.address, nonce, packet_bytes) for nonce, packet_bytes in probes.items()]
 
@@ -254,20 +327,25 @@ class PathMtus:
         Nothing is sent if the path already has the tunnel device's MTU, or during the pause that follows repeated
         failures.
         """
-        if path.mtu < self.device_mtu and path.no_raise_before <= now:
+        if path.mtu < self.device_mtu and path.may_raise(now):
             self._start_round(name, path, [size for size in self._sizes if size > path.mtu], now)
 
     def _end_round(self, name: PeerName, now: float) -> None:
-        path, ended = self._paths[name], self._rounds.pop(name)
-        largest = max(ended.passed, default=0)
-        if largest < path.mtu and ended.passed.count(largest) < COPIES:
+        path = self._paths[name]
+        ended = self._rounds.pop(name)
+        result = ended.result(path.mtu)
+        if result is _RoundResult.INCONCLUSIVE:
             return
         path.is_proven = True
-        if largest != path.mtu:
-            path.mtu, path.failed_raises, path.no_raise_before = largest, 0, -inf
+        if result is _RoundResult.CHANGED:
+            path.mtu = ended.largest_passed
+            path.failed_raises = 0
+            path.no_raise_before = None
             self._outputs.append(MtuChanged(name, path.mtu))
-        elif max(ended.sizes.values()) > path.mtu:
+        elif result is _RoundResult.RAISE_FAILED:
             path.failed_raises += 1
             if path.failed_raises >= RAISES_MAX:
-                path.failed_raises, path.no_raise_before = 0, now + RAISE_INTERVAL_S * self._rng.uniform(0.9, 1.1)
+                path.failed_raises = 0
+                path.no_raise_before = now + RAISE_INTERVAL_S * self._rng.uniform(*RAISE_JITTER)
+        # Random loss may have hidden a larger size, so the larger sizes are tried again.
         self._raise(name, path, now)

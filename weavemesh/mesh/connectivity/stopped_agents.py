@@ -5,72 +5,118 @@ and the host's pods keep working.
 """
 
 import asyncio
-from math import inf
+from enum import Enum, auto
 from typing import Final
 
 from gossip import Mesh, PeerName
 from weavemesh.base.notifier import Notifier
 from weavemesh.mesh.connectivity.events import ProbeTunnel, TunnelAlive, TunnelDead
 from weavemesh.mesh.connectivity.probe_service import TunnelEvent, TunnelProbes
-from weavemesh.mesh.connectivity.tunnel_prober import LATER_PROBES_PER_SECOND_MAX, USED_INTERVAL_S
+from weavemesh.mesh.connectivity.tunnel_prober import LATER_PROBES_PER_SECOND_MAX, TunnelHealth
 from weavemesh.mesh.peers.table import PeerTable
 
 DOWN_AFTER_S: Final = 5.0
-"""How long a host must be silent to count as down, or an agent with control links to count as stopped.
+"""How long a host must be silent to count as down. A shorter silence may only mean that its path is changing."""
+SLOW_AFTER_S: Final = 5.0
+"""How long only a host's kernel must respond before its agent counts as slow, while control links still reach it."""
+SURVEY_S: Final = 1.88
+"""Time in which the probes of a tunnel show whether its agent answers: two intervals of a tunnel in use."""
 
-A shorter silence may only mean that the path to the host is changing.
-"""
+
+class AgentState(Enum):
+    """What the probes and the control links say about another host's agent."""
+
+    UNSUSPECTED = auto()
+    """The agent answers, or its silence proves nothing: it is brief, or the tunnel is lossy or silent too."""
+    SLOW = auto()
+    """Control links still reach the agent, but only its kernel has responded for `SLOW_AFTER_S`."""
+    STOPPED = auto()
+    """Only the kernel responds, and no control link reaches the agent."""
+
+
+def agent_state(health: TunnelHealth, *, is_reachable: bool, reachable_since: float | None) -> AgentState:
+    """Judge a host's agent. `reachable_since` is None if it is unreachable, or if its return has not been noted yet.
+
+    A response from the kernel alone does not show that the agent is slow, because a lossy path may drop the probes
+    and deliver the echoes. Unless the control links confirm the silence, it must last, and the path must be sound.
+    """
+    if health.agent_silent_since is None:
+        return AgentState.UNSUSPECTED
+    if not is_reachable:
+        return AgentState.STOPPED
+    if health.is_lossy or health.last_answer is None or reachable_since is None:
+        return AgentState.UNSUSPECTED
+    # An agent that has returned is not slow just because it missed probes while it was away.
+    silent_since = max(health.agent_silent_since, reachable_since)
+    return AgentState.SLOW if health.last_answer >= silent_since + SLOW_AFTER_S else AgentState.UNSUSPECTED
 
 
 class StoppedAgents:
     """Draws conclusions about hosts and their agents from the health of their tunnels."""
 
     def __init__(self, mesh: Mesh, peers: PeerTable, probes: TunnelProbes) -> None:
-        self._mesh, self._peers, self._probes = mesh, peers, probes
+        self._mesh = mesh
+        self._peers = peers
+        self._probes = probes
         self._loop = asyncio.get_running_loop()
         self._dead_since: dict[PeerName, float] = {}
+        """When each tunnel that once worked was first reported as silent."""
         self._reachable_since: dict[PeerName, float] = {}
+        """Since when control links have reached each agent."""
         self._stopped: set[PeerName] = set()
+        """The slow and stopped agents of which `changed` has already told."""
         self.changed = Notifier[()]("a stopped agent")
         """Notified when another host's agent may have stopped or resumed, or a host may have gone down or come back."""
         probes.news.watch(self._on_tunnel_event)
         peers.watch(self._on_peers_changed)
 
     def __contains__(self, peer: object) -> bool:
-        """Return whether a host's agent has stopped answering probes although its tunnel still works."""
+        """Return whether a host's agent is slow or stopped although its tunnel still works."""
         name = PeerName(str(peer))
         health = self._probes.health(name)
-        if health is None or health.agent_silent_since == inf:
+        # This is asked for every response, so the usual case skips the look-up in the mesh.
+        if health is None or health.agent_silent_since is None:
             return False
-        # An agent that has returned is not slow just because it missed probes while it was away.
-        silent_since = max(health.agent_silent_since, self._reachable_since.get(name, inf))
-        is_lasting = (health.last_answer or 0.0) >= silent_since + DOWN_AFTER_S and not health.is_lossy
-        return is_lasting or (view := self._mesh.peer(name)) is None or not view.reachable
+        view = self._mesh.peer(name)
+        is_reachable = view is not None and view.reachable
+        state = agent_state(health, is_reachable=is_reachable, reachable_since=self._reachable_since.get(name))
+        return state is not AgentState.UNSUSPECTED
 
     def stopped_s(self, peer: PeerName) -> float:
         """Return how many seconds ago a host's agent stopped, or 0 if it is running or the whole host is down."""
         health = self._probes.health(peer)
-        return self._loop.time() - health.agent_silent_since if health and peer in self else 0.0
+        if health is None or health.agent_silent_since is None or peer not in self:
+            return 0.0
+        return self._loop.time() - health.agent_silent_since
 
     def is_down(self, peer: PeerName) -> bool:
         """Return whether a host's tunnel, which once worked, has been silent for a while."""
-        is_late = self._loop.time() >= self._dead_since.get(peer, inf) + DOWN_AFTER_S
-        return is_late and (health := self._probes.health(peer)) is not None and health.silent
+        dead_since = self._dead_since.get(peer)
+        if dead_since is None or self._loop.time() < dead_since + DOWN_AFTER_S:
+            return False
+        health = self._probes.health(peer)
+        return health is not None and health.silent
 
     async def without_gossip(self) -> list[PeerName]:
         """Return the hosts that have a working tunnel to this host but whose agents cannot be reached.
 
-        These hosts would miss an update to this host's record, such as a new WireGuard key.
+        These hosts would miss an update to this host's record, such as a new WireGuard key. Asking the mesh is not
+        enough, because a paused agent stays reachable for a while. So all tunnels are probed first.
         """
-        # A paused agent stays reachable for a while, so all tunnels are probed.
         for peer in self._peers.ranges:
             self._probes.feed(ProbeTunnel(peer))
-        await asyncio.sleep(2 * USED_INTERVAL_S + len(self._peers.ranges) / LATER_PROBES_PER_SECOND_MAX)
+        sending_s = len(self._peers.ranges) / LATER_PROBES_PER_SECOND_MAX
+        await asyncio.sleep(SURVEY_S + sending_s)
+
         reachable = frozenset(self._mesh.reachable())
-        alive = {
-            peer: health for peer in self._peers.ranges if (health := self._probes.health(peer)) and health.is_alive
-        }
-        return sorted(peer for peer in alive if peer not in reachable or alive[peer].agent_silent_since < inf)
+        cut_off = []
+        for peer in self._peers.ranges:
+            health = self._probes.health(peer)
+            if health is None or not health.is_alive:
+                continue
+            if peer not in reachable or health.agent_silent_since is not None:
+                cut_off.append(peer)
+        return sorted(cut_off)
 
     def _on_peers_changed(self) -> None:
         now = self._loop.time()
@@ -78,11 +124,25 @@ class StoppedAgents:
 
     def _on_tunnel_event(self, event: TunnelEvent) -> None:
         match event:
-            case TunnelDead(peer=peer) if (health := self._probes.health(peer)) and health.last_answer is not None:
-                self._dead_since.setdefault(peer, self._loop.time())
-                self.changed.notify()
-                self._loop.call_later(DOWN_AFTER_S, self.changed.notify)
-            case TunnelAlive(peer=peer) if event.is_first or (peer in self) != (peer in self._stopped):
-                self._dead_since.pop(peer, None)
-                self._stopped = {name for name in (*self._stopped, peer) if name in self}
-                self.changed.notify()
+            case TunnelDead(peer=peer):
+                self._tunnel_went_silent(peer)
+            case TunnelAlive(peer=peer, is_first=is_first):
+                self._tunnel_answered(peer, is_first=is_first)
+
+    def _tunnel_went_silent(self, peer: PeerName) -> None:
+        health = self._probes.health(peer)
+        if health is None or health.last_answer is None:
+            # A tunnel that has never worked says nothing about its host.
+            return
+        self._dead_since.setdefault(peer, self._loop.time())
+        self.changed.notify()
+        # No event marks the moment at which `is_down` becomes true.
+        self._loop.call_later(DOWN_AFTER_S, self.changed.notify)
+
+    def _tunnel_answered(self, peer: PeerName, *, is_first: bool) -> None:
+        was_stopped = peer in self._stopped
+        is_stopped = peer in self
+        if is_first or is_stopped != was_stopped:
+            self._dead_since.pop(peer, None)
+            self._stopped = {name for name in (*self._stopped, peer) if name in self}
+            self.changed.notify()

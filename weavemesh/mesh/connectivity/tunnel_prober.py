@@ -1,62 +1,56 @@
 """Probes the tunnel to each peer, and judges whether it carries packets. This module does no I/O.
 
-The peer's agent answers probes. Once one is unanswered, each further probe comes with an ICMP echo request, which the
-peer's kernel answers. Either response shows that the tunnel works. Without both, it is *silent* after a few retries.
+The peer's agent answers probes. But a busy or stopped agent has working tunnels, so its silence proves nothing. Once a
+probe is unanswered, each further one therefore comes with an ICMP echo request, which the peer's kernel answers. Either
+response shows that the tunnel works. Without both, it is *silent* after a few retries.
 
-A tunnel in use is probed about once a second, and any tunnel faster after a loss. Idle tunnels share one rate, so that
-their cost does not grow with the mesh. First probes are rate-limited, because each needs a handshake. In a large mesh,
-an unproven peer without a path is hardly probed, since it may be a Sybil host.
+`Prober` receives the inputs, keeps the timers and rate limits, and acts on what these modules decide:
+
+    tunnel_state      the states of a tunnel, and when it is silent or blocked. Read this first.
+    probe_schedule    when a tunnel is probed next
+    probe_history     which probes were lost, and whether the loss is heavy
+    trial_probes      whether the path of a trial passes its test
+    path_mtu          to which size a probe is padded, and which MTU follows from the responses
+
+`probe_service` sends the probes, and `path_finder` replaces the path of a tunnel that is silent or lossy.
 """
 
 from collections.abc import Mapping
 from ipaddress import IPv4Address
-from math import ceil, inf
 from random import Random
 from typing import assert_never
 
-from msgspec import Struct, field
+from msgspec import Struct
 
 from gossip import PeerName
 from weavemesh.base.types import Endpoint
-from weavemesh.mesh.connectivity import events, timing
+from weavemesh.mesh.connectivity import events, probe_schedule, trial_probes, tunnel_state
 from weavemesh.mesh.connectivity.path_mtu import MtuOutput, PathMtus, SendProbe
-from weavemesh.mesh.connectivity.probe_history import HEAVY_LOSS, WINDOW_S, Probe, ProbeHistory
+from weavemesh.mesh.connectivity.probe_history import Probe
+from weavemesh.mesh.connectivity.probe_schedule import ProbeSchedule
 from weavemesh.mesh.connectivity.timers import Timers, earliest
+from weavemesh.mesh.connectivity.trial_probes import TrialAction, TrialProbes
+from weavemesh.mesh.connectivity.tunnel_state import Tunnel, TunnelState, Verdict
 from weavemesh.mesh.limits.fair_queue import FairQueue
-from weavemesh.mesh.limits.lineages import LineageOf, is_unproven, unrelated
+from weavemesh.mesh.limits.lineages import LineageOf, unrelated
 from weavemesh.mesh.limits.timeouts import SharedTimeouts
 
-SETTLE_S = 1.0
-"""Delay before the first probe to a new peer. An earlier handshake would collide with the one on the first path."""
-FIRST_INTERVAL_S = 0.5
-"""Shortest interval between probes while a tunnel is silent or new."""
-BURST, PROBES_PER_SECOND_MAX = 16, 20.0
-"""Burst and rate of the probes to peers that have never answered."""
-SPECULATIVE_PROBES_PER_SECOND = 0.05
-"""Rate of probes to unproven peers without a path. Each makes WireGuard retry its handshake for 90 s."""
+FIRST_PROBES_BURST = 16
+"""Number of probes to peers that have never answered that may be sent at once."""
+FIRST_PROBES_PER_SECOND_MAX = 20.0
+"""Rate limit on the probes to peers that have never answered. It is low because each needs a handshake."""
+LATER_PROBES_BURST = 300.0
+"""Number of probes to all other peers that may be sent at once."""
 LATER_PROBES_PER_SECOND_MAX = 300.0
-"""Burst and rate of all other probes. If the tunnels in use need more, each is probed less often."""
-USED_INTERVAL_S = 0.94
-"""Interval between probes on a tunnel in use. It finds a reduced MTU before TCP's third retransmission after 1.4 s,
-and so avoids a stall of 3 s (RFC 6298 §5, with Linux's minimum timeout).
-"""
-IDLE_PROBES_PER_SECOND = 0.5
-"""Rate of probes on all idle tunnels together. They only keep `weavemesh status` up to date."""
-WATCHED_PROBES_PER_SECOND, SPARING_PROBES_PER_SECOND = 50.0, 1.5
-"""That rate while a command is waiting for the tunnels, and while a long-running client such as the map shows them."""
-WATCHED_FOR_S = 15.0
-OVERDUE_AFTER_S = 0.3
-"""Minimum time after which a response is overdue."""
-RETRY_INTERVAL_S = 0.15
-"""Interval between probes after an overdue response or a loss."""
-SILENT_AFTER_PROBES = 4
-"""Number of unanswered probes in a row that make a tunnel silent. Each recent loss adds one."""
-BLOCKED_AFTER_S = 7.0
-"""How long a tunnel may take to answer on a path that answers checks. WireGuard retries a handshake after 5 s."""
-RTT_SMOOTHING = 0.25
-"""Weight of a new sample in the smoothed round-trip time. RFC 6298 uses 1/8, but probes are rarer than TCP segments."""
-TEST_BYTES = 944
-"""Size of the probes in a trial. They fit nearly any path, and still meet limits on bandwidth."""
+"""Rate limit on the probes to all other peers. If the tunnels in use need more, each is probed less often."""
+WATCHED_PROBES_PER_SECOND = 50.0
+"""Rate of probes on all idle tunnels together while a command is waiting for the tunnels."""
+SPARING_PROBES_PER_SECOND = 1.5
+"""That rate while a long-running client such as the map shows them. Each probe costs up to 2 ms of CPU time."""
+EARLY_PATH_KEPT_S = 600.0
+"""How long a path is remembered if it is found before its peer is among the `ProbeTargets`."""
+NONCE_BITS = 64
+"""Size of the random number that ties a response to its probe."""
 
 
 class ProbeTargets(Struct, frozen=True):
@@ -71,6 +65,7 @@ class ProbeAnswered(Struct, frozen=True):
     peer: PeerName
     nonce: int
     is_echo: bool = False
+    """True for an ICMP echo reply from the peer's kernel, and False for a response from its agent."""
 
 
 class PathSet(Struct, frozen=True):
@@ -81,13 +76,13 @@ class PathSet(Struct, frozen=True):
 
 
 class Watched(Struct, frozen=True):
-    """Input: a client is watching, so the idle tunnels share this rate for `WATCHED_FOR_S`."""
+    """Input: a client is watching, so the idle tunnels share this rate for `probe_schedule.WATCHED_FOR_S`."""
 
     probes_per_s: float = WATCHED_PROBES_PER_SECOND
 
 
-_Request = PathSet | events.ProbeTunnel | events.TestTunnel
-ProbeInput = ProbeTargets | events.TunnelsInUse | ProbeAnswered | Watched | _Request
+_PeerInput = ProbeAnswered | PathSet | events.ProbeTunnel | events.TestTunnel
+ProbeInput = ProbeTargets | events.TunnelsInUse | Watched | _PeerInput
 ProbeOutput = MtuOutput | events.TunnelVerdict
 
 
@@ -95,306 +90,323 @@ class TunnelHealth(Struct, frozen=True):
     """The results of probing one tunnel."""
 
     rtt_s: float | None
+    """The smoothed round-trip time, or None if it is unknown."""
     last_answer: float | None
+    """When the peer's agent or kernel last responded, or None if neither ever has."""
     loss: float
     """Fraction of the recent probes that were lost in either direction. It is 1 while the tunnel is silent."""
     silent: bool = False
     """True if the latest probes and echoes all went unanswered."""
     is_lossy: bool = False
     """True if the loss is heavy and lasting."""
-    agent_silent_since: float = inf
-    """The time since which only the peer's kernel has answered."""
-
-    @property
-    def is_alive(self) -> bool:
-        return self.last_answer is not None and not self.silent
-
-
-class _Test(Struct):
-    request: events.TestTunnel
-    counts_from: float
-    history: ProbeHistory = field(default_factory=ProbeHistory)
-
-
-class _Target(Struct):
-    name: PeerName
-    address: IPv4Address
-    history: ProbeHistory = field(default_factory=ProbeHistory)
-    test: _Test | None = None
-    endpoint: Endpoint | None = None
-    rtt_s: float | None = None
-    last_answer: float | None = None
-    unanswered: int = 0
-    """Number of probes since the last response or the last path."""
-    waiting_since: float = inf
-    """When the first probe was sent that the agent has yet to answer."""
-    silent: bool = False
-    report_from: float = -inf
-    """Earliest time at which to report silence. It is `inf` once that has been done."""
-    blocked_at: float = inf
-    """When a silent tunnel counts as blocked. It is `inf` unless a path was set after the last response."""
+    agent_silent_since: float | None = None
+    """The time since which only the peer's kernel has answered. None if the agent answers, or the tunnel is silent."""
 
     @property
     def is_alive(self) -> bool:
         return self.last_answer is not None and not self.silent
 
     @property
-    def overdue_s(self) -> float:
-        return max(OVERDUE_AFTER_S, 3 * (self.test.request.rtt_s if self.test else self.rtt_s or 0.0) + 0.1)
+    def agent_last_seen(self) -> float | None:
+        """When the probes last showed a sign of the peer's agent, or None if the tunnel has never answered."""
+        return self.last_answer if self.agent_silent_since is None else self.agent_silent_since
+
+
+class _EarlyPath(Struct, frozen=True):
+    endpoint: Endpoint
+    set_at: float
 
 
 class Prober:
-    """The sans-I/O state machine that schedules tunnel probes and tracks the health of every tunnel."""
+    """The sans-I/O state machine that schedules tunnel probes and tracks the health of every tunnel.
+
+    Each tunnel waits in one place for its next probe: first in the timers, and then in a queue if the rate limit
+    holds the probe back.
+    """
 
     def __init__(self, mtus: PathMtus, *, rng: Random, lineage_of: LineageOf = unrelated) -> None:
-        self.mtus, self._rng, self._lineage_of = mtus, rng, lineage_of
+        self.mtus = mtus
         self.timeouts = SharedTimeouts()
-        self._targets: dict[PeerName, _Target] = {}
-        self._used: frozenset[PeerName] = frozenset()
-        self._watched_until: dict[float, float] = {}
-        """The time until which each rate of `Watched` applies."""
-        self._answering: set[PeerName] = set()
-        """The peers that have answered at least once."""
-        self._early_paths: dict[PeerName, tuple[Endpoint, float]] = {}
-        """The paths that were set before their peers became targets, and when."""
+        self._rng = rng
+        self._lineage_of = lineage_of
+        self._tunnels: dict[PeerName, Tunnel] = {}
+        self._early_paths: dict[PeerName, _EarlyPath] = {}
+        """The paths that were set before their peers became targets."""
+        self._schedule = ProbeSchedule(self._tunnels, rng=rng, timeouts=self.timeouts, lineage_of=lineage_of)
         self._timers = Timers[PeerName]()
-        self._first_probes = FairQueue[PeerName](burst=BURST, per_second=PROBES_PER_SECOND_MAX)
-        rate = LATER_PROBES_PER_SECOND_MAX
-        self._later_probes = FairQueue[PeerName](burst=rate, per_second=rate)
+        self._first_probes = FairQueue[PeerName](burst=FIRST_PROBES_BURST, per_second=FIRST_PROBES_PER_SECOND_MAX)
+        self._later_probes = FairQueue[PeerName](burst=LATER_PROBES_BURST, per_second=LATER_PROBES_PER_SECOND_MAX)
         self._outputs: list[ProbeOutput] = []
 
     def receive(self, event: ProbeInput, now: float) -> None:
         match event:
-            case ProbeAnswered():
-                if event.peer in self._targets:
-                    self._answered(self._targets[event.peer], event, now)
-            case ProbeTargets():
-                self._set_targets(event.addresses, now)
+            case ProbeTargets(addresses=addresses):
+                self._set_targets(addresses, now)
             case events.TunnelsInUse(peers=peers):
-                for name in sorted(self._targets.keys() & peers - self._used):
-                    self._probe_within(self._targets[name], RETRY_INTERVAL_S, now)
-                self._used = self.mtus.used = peers
+                self._set_used(peers, now)
             case Watched(probes_per_s=probes_per_s):
-                before_s = self._watched_interval_s(now)
-                self._watched_until[probes_per_s] = now + WATCHED_FOR_S
-                interval_s = self._watched_interval_s(now)
-                for name in sorted(self._answering) if interval_s < before_s else ():
-                    self._probe_within(self._targets[name], interval_s, now)
-            case _ if event.peer in self._targets:
-                self._requested(self._targets[event.peer], event, now)
-            case PathSet():
-                self._early_paths[event.peer] = event.endpoint, now
+                self._watch(probes_per_s, now)
+            case _:
+                if (tunnel := self._tunnels.get(event.peer)) is not None:
+                    self._receive_for_tunnel(event, tunnel, now)
+                elif isinstance(event, PathSet):
+                    self._early_paths[event.peer] = _EarlyPath(event.endpoint, now)
 
     def tick(self, now: float) -> None:
         self.timeouts.timer_fired(earliest(self._timers.next_at(), now), now)
         self.mtus.tick(now)
         for name in self._timers.take_due(now):
-            target, queue = self._targets[name], self._later_probes if name in self._answering else self._first_probes
-            if target.test is not None:
-                self._continue_test(target, target.test, now)
+            tunnel = self._tunnels[name]
+            queue = self._later_probes if tunnel.has_answered else self._first_probes
+            if tunnel.test is not None:
+                self._continue_test(tunnel, tunnel.test, now)
             elif queue.admit(name, self._lineage_of(name), now):
-                self._probe(target, now)
+                self._probe(tunnel, now)
         for name in (*self._later_probes.serve(now), *self._first_probes.serve(now)):
-            self._probe(self._targets[name], now)
+            self._probe(self._tunnels[name], now)
 
     def deadline(self) -> float | None:
-        queued_at = earliest(self._first_probes.next_at(), self._later_probes.next_at())
-        return earliest(self._timers.next_at(), queued_at, self.mtus.deadline())
+        return earliest(
+            self._timers.next_at(), self._first_probes.next_at(), self._later_probes.next_at(), self.mtus.deadline()
+        )
 
     def outputs(self) -> list[ProbeOutput]:
-        outputs, self._outputs = self._outputs, []
-        return [*outputs, *self.mtus.outputs()]
+        outputs = [*self._outputs, *self.mtus.outputs()]
+        self._outputs.clear()
+        return outputs
 
     def health(self, name: PeerName) -> TunnelHealth | None:
         """Return the health of the tunnel to a peer, or None if the peer is not being probed."""
-        if (target := self._targets.get(name)) is None:
+        tunnel = self._tunnels.get(name)
+        if tunnel is None:
             return None
-        if target.silent:
-            return TunnelHealth(target.rtt_s, target.last_answer, 1.0, silent=True)
-        history, only_echoes = target.history, (target.last_answer or -inf) > target.waiting_since + FIRST_INTERVAL_S
-        since = target.waiting_since if only_echoes else inf
-        return TunnelHealth(target.rtt_s, target.last_answer, history.loss, False, history.heavy_since < inf, since)
+        if tunnel.is_silent:
+            return TunnelHealth(tunnel.rtt_s, tunnel.last_answer, loss=1.0, silent=True)
+        return TunnelHealth(
+            tunnel.rtt_s,
+            tunnel.last_answer,
+            loss=tunnel.history.loss,
+            is_lossy=tunnel.history.is_loss_heavy,
+            agent_silent_since=tunnel.agent_silent_since,
+        )
+
+    # -- inputs ---------------------------------------------------------------------------------------
 
     def _set_targets(self, addresses: Mapping[PeerName, IPv4Address], now: float) -> None:
-        for name in [name for name, target in self._targets.items() if addresses.get(name) != target.address]:
-            del self._targets[name]
-            self.mtus.remove(name)
-            self._answering.discard(name)
-            self._first_probes.remove(name)
-            self._later_probes.remove(name)
-            self._timers.cancel(name)
-        new = [_Target(name, addresses[name]) for name in sorted(addresses.keys() - self._targets.keys())]
-        self._targets |= {target.name: target for target in new}
-        for target in new:
-            self.mtus.add(target.name, target.address)
-            if early := self._early_paths.pop(target.name, None):
-                self._path_set(target, early[0], now)
-            wait_s = self._rng.uniform(0, self._interval_s(target, now)) if self._is_speculative(target) else 0.0
-            self._timers.set(target.name, now + SETTLE_S + wait_s)
-        early_paths = self._early_paths.items()
-        self._early_paths = {name: early for name, early in early_paths if now < early[1] + timing.FAILURE_KEPT_S}
+        # A peer whose address has changed is removed here, and added again below.
+        for tunnel in list(self._tunnels.values()):
+            if addresses.get(tunnel.name) != tunnel.address:
+                self._remove(tunnel.name)
+        # The schedule depends on the size of the mesh, so all new tunnels are added before any is scheduled.
+        added = sorted(addresses.keys() - self._tunnels.keys())
+        for name in added:
+            self._tunnels[name] = Tunnel(name, addresses[name])
+            self.mtus.add(name, addresses[name])
+        for name in added:
+            tunnel = self._tunnels[name]
+            if (early := self._early_paths.pop(name, None)) is not None:
+                self._set_path(tunnel, early.endpoint, now)
+            self._probe_at(name, self._schedule.first_probe_at(tunnel, now))
+        self._early_paths = {
+            name: early for name, early in self._early_paths.items() if now < early.set_at + EARLY_PATH_KEPT_S
+        }
 
-    def _requested(self, target: _Target, request: _Request, now: float) -> None:
-        match request:
+    def _remove(self, name: PeerName) -> None:
+        del self._tunnels[name]
+        self.mtus.remove(name)
+        self._schedule.answered.discard(name)
+        self._timers.cancel(name)
+        self._leave_queues(name)
+
+    def _set_used(self, peers: frozenset[PeerName], now: float) -> None:
+        newly_used = peers - self._schedule.used
+        for name in sorted(self._tunnels.keys() & newly_used):
+            self._probe_within(self._tunnels[name], probe_schedule.NEWLY_USED_WITHIN_S, now)
+        self._schedule.used = peers
+        self.mtus.used = peers
+
+    def _watch(self, probes_per_s: float, now: float) -> None:
+        shorter_interval_s = self._schedule.watch(probes_per_s, now)
+        if shorter_interval_s is not None:
+            for name in sorted(self._schedule.answered):
+                self._probe_within(self._tunnels[name], shorter_interval_s, now)
+
+    def _receive_for_tunnel(self, event: _PeerInput, tunnel: Tunnel, now: float) -> None:
+        match event:
+            case ProbeAnswered():
+                self._response_arrived(tunnel, event, now)
             case PathSet(endpoint=endpoint):
-                self._path_set(target, endpoint, now)
+                self._set_path(tunnel, endpoint, now)
             case events.ProbeTunnel():
                 # A new tunnel without a path is left alone, since its handshake would go astray.
-                if target.last_answer is not None or target.endpoint is not None:
-                    self._probe_within(target, 0.0, now)
+                if tunnel.has_answered or tunnel.endpoint is not None:
+                    self._probe_within(tunnel, 0.0, now)
             case events.TestTunnel():
-                target.test, target.unanswered = _Test(request, now + self.timeouts.extend(request.settle_s)), 0
-                self._probe_at(target.name, now + timing.TRIAL_INTERVAL_S)
+                self._start_test(tunnel, event, now)
             case _:
-                assert_never(request)
+                assert_never(event)
 
-    def _path_set(self, target: _Target, endpoint: Endpoint, now: float) -> None:
-        is_new, blocked_at = endpoint != target.endpoint, now + self.timeouts.extend(BLOCKED_AFTER_S)
-        # A tunnel that failed on a path that answers checks may only be waiting for a handshake.
-        is_patient = target.last_answer is None or (target.silent and (not is_new or now >= target.blocked_at))
-        target.report_from, target.blocked_at = blocked_at if is_patient else now, min(target.blocked_at, blocked_at)
-        if is_new:
-            target.history, target.rtt_s = ProbeHistory(), None if target.silent else target.rtt_s
-        target.endpoint, target.test, target.unanswered, target.waiting_since = endpoint, None, 0, inf
-        self.mtus.path_changed(target.name)
-        self._probe_at(target.name, now)
+    def _set_path(self, tunnel: Tunnel, endpoint: Endpoint, now: float) -> None:
+        tunnel.set_path(endpoint, now, handshake_due=now + self.timeouts.extend(tunnel_state.BLOCKED_AFTER_S))
+        self.mtus.path_changed(tunnel.name)
+        self._probe_at(tunnel.name, now)
+
+    # -- timers ---------------------------------------------------------------------------------------
 
     def _probe_at(self, name: PeerName, when: float) -> None:
-        self._first_probes.remove(name)
-        self._later_probes.remove(name)
+        self._leave_queues(name)
         self._timers.set(name, when)
 
-    def _probe_within(self, target: _Target, within_s: float, now: float) -> None:
-        """Bring the next probe forward, unless that would hasten a verdict."""
-        is_retrying = target.test or (target.unanswered and target.report_from <= now)
-        due = self._timers.get(target.name)
-        if not is_retrying and due is not None and now + within_s < due:
-            self._timers.set(target.name, now + self._rng.uniform(0, within_s))
+    def _leave_queues(self, name: PeerName) -> None:
+        self._first_probes.remove(name)
+        self._later_probes.remove(name)
 
-    def _send(self, target: _Target, history: ProbeHistory, probe: Probe) -> None:
-        history.probes.append(probe)
-        self._outputs.append(SendProbe(target.address, probe.nonce, probe.packet_bytes, probe.has_echo))
+    def _probe_within(self, tunnel: Tunnel, within_s: float, now: float) -> None:
+        """Bring the next probe forward to a random time within `within_s`, unless that would hasten a verdict.
 
-    def _probe(self, target: _Target, now: float) -> None:
-        """Report silence if the last retry is overdue. Then send a probe, and schedule its retry."""
-        needed, is_used = SILENT_AFTER_PROBES + target.history.recent_losses, target.name in self._used
-        if target.unanswered >= needed:
-            target.silent = True
-            if now >= target.report_from:
-                target.report_from = inf
-                self._outputs.append(events.TunnelDead(target.name, is_blocked=now >= target.blocked_at))
-        is_retry = target.waiting_since < inf or not target.is_alive
-        is_short = is_retry or (target.history.recent_losses and not is_used)
-        packet_bytes = 0 if is_short else self.mtus.next_probe_bytes(target.name)
-        # The MTU of an idle tunnel may be out of date for long, so its padded probes say nothing about loss.
-        probe = Probe(self._rng.getrandbits(64), now, packet_bytes, is_retry, is_sample=is_used or not packet_bytes)
-        self._send(target, target.history, probe)
-        target.unanswered, target.waiting_since = target.unanswered + 1, min(target.waiting_since, now)
-        if target.is_alive or (target.last_answer is not None and target.report_from <= now):
-            pause_s = RETRY_INTERVAL_S if 1 < target.unanswered < needed else self.timeouts.extend(target.overdue_s)
-        else:
-            pause_s = self.timeouts.extend(self._interval_s(target, now)) * self._rng.uniform(0.9, 1.1)
-            pause_s = min(pause_s, target.report_from - now if target.report_from > now else inf)
-        self._probe_at(target.name, now + pause_s)
-
-    def _continue_test(self, target: _Target, test: _Test, now: float) -> None:
-        overdue_before, probes = now - self.timeouts.extend(target.overdue_s), test.history.probes
-        samples = [probe for probe in probes if probe.is_sample]
-        # The small echoes count only where no probe passes at all.
-        by_echo = not any(probe.is_answered for probe in probes)
-        missing = [probe for probe in samples if not (probe.is_echoed if by_echo else probe.is_answered)]
-        lost = sum(probe.sent_at < overdue_before for probe in missing)
-        has_failed = lost > test.request.loss_max * timing.TRIAL_PACKETS
-        if has_failed or (len(samples) == timing.TRIAL_PACKETS and lost == len(missing)):
-            target.test = None
-            self._outputs.append(events.TunnelTested(target.name, has_passed=not has_failed))
-        elif len(samples) < timing.TRIAL_PACKETS:
-            # A full-size probe and some short ones come first, in case this path has a smaller MTU.
-            mtu, is_sample = self.mtus.mtu(target.name), len(probes) > 1 and now >= test.counts_from
-            packet_bytes = is_sample * min(mtu, TEST_BYTES) if probes else mtu
-            self._send(target, test.history, Probe(self._rng.getrandbits(64), now, packet_bytes, True, is_sample))
-        self._probe_at(target.name, now + (timing.TRIAL_INTERVAL_S if target.test else USED_INTERVAL_S))
-
-    def _answered(self, target: _Target, event: ProbeAnswered, now: float) -> None:
-        history = (target.test or target).history
-        if (probe := history.find(event.nonce)) is None:
-            if not event.is_echo:
-                self.mtus.answered(target.name, event.nonce, now)
+        Verdicts count probes. If every request sent one, a burst of requests would make a working tunnel silent before
+        the first response could arrive.
+        """
+        if tunnel.test is not None or tunnel.is_verdict_pending(now):
             return
-        # A slow agent's response to an old probe says nothing about the tunnel now.
-        is_news = not (probe.is_answered or probe.is_echoed) and probe.sent_at >= (target.last_answer or -inf)
-        if event.is_echo:
+        due = self._timers.get(tunnel.name)
+        if due is None:
+            # The probe is due already, and waits in a queue.
+            return
+        # A probe that is due soon enough stays. Otherwise a client that keeps asking would raise the rate of probes.
+        if due > now + within_s:
+            self._timers.set(tunnel.name, now + self._rng.uniform(0, within_s))
+
+    def _timeout_s(self, tunnel: Tunnel) -> float:
+        """Return the time after which a response is overdue. It is longer while this host or its peers are busy."""
+        return self.timeouts.extend(tunnel.overdue_s)
+
+    # -- regular probes -------------------------------------------------------------------------------
+
+    def _probe(self, tunnel: Tunnel, now: float) -> None:
+        """Judge the probes so far, send another one, and schedule the next in case this one gets no response."""
+        verdict = tunnel.verdict(now)
+        if verdict is not Verdict.TOO_EARLY:
+            tunnel.mark_silent()
+        if verdict is Verdict.REPORT_SILENCE:
+            tunnel.mark_silence_reported()
+            is_blocked = tunnel.state(now) is TunnelState.BLOCKED
+            self._outputs.append(events.TunnelDead(tunnel.name, is_blocked=is_blocked))
+        probe = self._regular_probe(tunnel, now)
+        tunnel.note_probe(probe)
+        self._send(tunnel, probe)
+        self._probe_at(tunnel.name, self._schedule.after_probe(tunnel, now))
+
+    def _regular_probe(self, tunnel: Tunnel, now: float) -> Probe:
+        """Build the next probe of a tunnel that is not on test.
+
+        A padded probe also confirms the MTU. But it is lost if the MTU has shrunk, which must look like neither silence
+        nor loss. So retries are short, and fit any path. The MTU of an idle tunnel may be out of date for long, so its
+        padded probes are no samples, and only short ones are sent while its loss is being measured.
+        """
+        is_used = tunnel.name in self._schedule.used
+        is_retry = tunnel.agent_awaited_since is not None or not tunnel.is_alive
+        is_idle_with_loss = not is_used and tunnel.history.recent_losses > 0
+        packet_bytes = 0 if is_retry or is_idle_with_loss else self.mtus.next_probe_bytes(tunnel.name)
+        return Probe(
+            nonce=self._rng.getrandbits(NONCE_BITS),
+            sent_at=now,
+            packet_bytes=packet_bytes,
+            has_echo=is_retry,
+            is_sample=is_used or packet_bytes == 0,
+        )
+
+    def _send(self, tunnel: Tunnel, probe: Probe) -> None:
+        self._outputs.append(SendProbe(tunnel.address, probe.nonce, probe.packet_bytes, probe.has_echo))
+
+    # -- the test of a trial --------------------------------------------------------------------------
+
+    def _start_test(self, tunnel: Tunnel, request: events.TestTunnel, now: float) -> None:
+        samples_from = now + self.timeouts.extend(request.settle_s)
+        tunnel.start_test(TrialProbes(loss_max=request.loss_max, rtt_s=request.rtt_s, samples_from=samples_from))
+        self._probe_at(tunnel.name, now + trial_probes.INTERVAL_S)
+
+    def _continue_test(self, tunnel: Tunnel, test: TrialProbes, now: float) -> None:
+        action = test.next_action(now, overdue_before=now - self._timeout_s(tunnel))
+        if action in (TrialAction.PASS, TrialAction.FAIL):
+            tunnel.end_test()
+            self._outputs.append(events.TunnelTested(tunnel.name, has_passed=action is TrialAction.PASS))
+            self._probe_at(tunnel.name, now + probe_schedule.AFTER_TEST_S)
+            return
+        if action is not TrialAction.WAIT:
+            probe = Probe(
+                nonce=self._rng.getrandbits(NONCE_BITS),
+                sent_at=now,
+                packet_bytes=trial_probes.probe_bytes(action, mtu=self.mtus.mtu(tunnel.name)),
+                has_echo=True,
+                is_sample=action is TrialAction.SEND_SAMPLE,
+            )
+            test.history.probes.append(probe)
+            self._send(tunnel, probe)
+        self._probe_at(tunnel.name, now + trial_probes.INTERVAL_S)
+
+    # -- responses ------------------------------------------------------------------------------------
+
+    def _response_arrived(self, tunnel: Tunnel, response: ProbeAnswered, now: float) -> None:
+        probe = tunnel.active_history.find(response.nonce)
+        if probe is None:
+            # The response belongs to a measurement of the MTU, or it is outdated or forged.
+            if not response.is_echo:
+                self.mtus.answered(tunnel.name, response.nonce, now)
+            return
+        is_fresh = tunnel.is_fresh_evidence(probe)
+        if response.is_echo:
             probe.is_echoed = True
         elif not probe.is_answered:
-            self._agent_answered(target, history, probe, now)
-        if target.test is None:
-            self._tunnel_answered(target, probe, now, is_news=is_news)
+            tunnel.note_agent_response(probe)
+            self.mtus.probe_passed(tunnel.name, probe.packet_bytes, now)
+            self._note_skipped_probes(tunnel, probe, now)
+        # A response during a test came over the path on trial, so it says nothing about the tunnel's own path.
+        if tunnel.test is None:
+            self._update_health(tunnel, probe, now, is_fresh=is_fresh)
 
-    def _agent_answered(self, target: _Target, history: ProbeHistory, probe: Probe, now: float) -> None:
-        probe.is_answered = True
-        self.mtus.probe_passed(target.name, probe.packet_bytes, now)
-        if probe.has_echo and now - probe.sent_at < self.timeouts.extend(target.overdue_s):
-            for skipped in history.skipped_by(probe):
-                skipped.is_overtaken = now - probe.sent_at < target.overdue_s
-                if probe.sent_at - skipped.sent_at < self.timeouts.extend(target.overdue_s + USED_INTERVAL_S):
-                    self.mtus.probe_lost(target.name, skipped.packet_bytes, now)
-        if probe.sent_at >= target.waiting_since:
-            later = () if probe is history.probes[-1] else history.probes
-            target.waiting_since = next((other.sent_at for other in later if other.sent_at > probe.sent_at), inf)
+    def _note_skipped_probes(self, tunnel: Tunnel, answered: Probe, now: float) -> None:
+        """Draw conclusions about the unanswered probes before the one that the agent has just answered.
 
-    def _tunnel_answered(self, target: _Target, probe: Probe, now: float, *, is_news: bool) -> None:
-        history, sample_s, is_first = target.history, now - probe.sent_at, not target.is_alive
-        if is_news and is_first:
-            # An outage is not a loss rate.
-            for earlier in history.probes:
-                earlier.is_sample &= not (target.last_answer or -inf) <= earlier.sent_at < probe.sent_at
-        if probe.has_echo or history.loss:
-            history.update(now, overdue_before=min(probe.sent_at, now - self.timeouts.extend(target.overdue_s)))
-        if is_news:
-            # A probe that has waited for a handshake says nothing about the load or the round-trip time.
-            if not is_first:
-                self.timeouts.answered_by(self._lineage_of(target.name), sample_s)
-            is_outdated = target.rtt_s is None or sample_s < target.rtt_s / 2
-            target.rtt_s = sample_s + (0.0 if is_outdated else (1 - RTT_SMOOTHING) * ((target.rtt_s or 0.0) - sample_s))
-            target.last_answer, target.silent, target.unanswered = now, False, 0
-            target.report_from, target.blocked_at = now, inf
-            self._answering.add(target.name)
-            loss = history.loss if history.heavy_since < inf else 0.0
-            self._outputs.append(events.TunnelAlive(target.name, target.rtt_s, is_first, loss, history.lost_at))
-        if target.is_alive and not target.unanswered:
-            # When a mesh forms, all peers respond for the first time together, so their next probes are spread out.
-            share = self._rng.uniform(0.0 if is_first else 0.9, 1.0 if target.name in self._used else 1.1)
-            due = max(now, history.probes[-1].sent_at + share * self._interval_s(target, now))
-            # Probes that fall into the same slot share a wake-up.
-            self._probe_at(target.name, ceil(due / timing.RETRY_S) * timing.RETRY_S)
+        They may be lost, or a slow agent may have missed them. Only a prompt response shows that the agent keeps up.
+        """
+        response_s = now - answered.sent_at
+        # A probe without an echo was sent while no other probe was outstanding.
+        if not answered.has_echo or response_s >= self._timeout_s(tunnel):
+            return
+        # This limit is not extended while hosts are busy, because what a busy agent misses must not count as loss.
+        is_prompt = response_s < tunnel.overdue_s
+        # A padded probe points to a smaller MTU only if a short one passed soon after it, and not after an outage.
+        soon_s = self.timeouts.extend(tunnel.overdue_s + probe_schedule.USED_INTERVAL_S)
+        for skipped in tunnel.active_history.skipped_by(answered):
+            skipped.is_overtaken = is_prompt
+            if answered.sent_at - skipped.sent_at < soon_s:
+                self.mtus.probe_lost(tunnel.name, skipped.packet_bytes, now)
 
-    def _is_speculative(self, target: _Target) -> bool:
-        is_unknown = target.last_answer is None and target.endpoint is None and target.name not in self._used
-        return is_unknown and len(self._targets) > BURST and is_unproven(self._lineage_of(target.name))
+    def _update_health(self, tunnel: Tunnel, probe: Probe, now: float, *, is_fresh: bool) -> None:
+        """Update the loss after a response to `probe`. If the response is fresh evidence, the tunnel is alive."""
+        history = tunnel.history
+        is_first = not tunnel.is_alive
+        if is_fresh and is_first:
+            history.discount_outage(since=tunnel.last_answer, until=probe.sent_at)
+        # If there is no loss and the probe was no retry, the loss is still 0.
+        if probe.has_echo or history.loss > 0:
+            # Later probes are not judged yet, because they may be the beginning of an outage.
+            history.update(now, overdue_before=min(probe.sent_at, now - self._timeout_s(tunnel)))
+        if is_fresh:
+            self._report_alive(tunnel, now, response_s=now - probe.sent_at, is_first=is_first)
+        if tunnel.state(now) is TunnelState.ANSWERING:
+            self._probe_at(tunnel.name, self._schedule.after_response(tunnel, now, is_first=is_first))
 
-    def _watched_interval_s(self, now: float) -> float:
-        rates = [probes_per_s for probes_per_s, until in self._watched_until.items() if now < until]
-        return max(USED_INTERVAL_S, len(self._answering) / max(rates)) if rates else inf
-
-    def _interval_s(self, target: _Target, now: float) -> float:
-        waited_s = now - target.waiting_since
-        if self._is_speculative(target):
-            return len(self._targets) / SPECULATIVE_PROBES_PER_SECOND
-        if target.last_answer is None:
-            longest_s = len(self._targets) / IDLE_PROBES_PER_SECOND
-            if len(self._targets) <= BURST or target.name in self._used:
-                return FIRST_INTERVAL_S
-            return timing.retry_s(
-                waited_s / 2 if target.endpoint else inf, shortest_s=FIRST_INTERVAL_S, longest_s=longest_s
-            )
-        if target.history.recent_losses and not target.silent:
-            # Fast probes would only burden a slow agent, or a path that has long been known to be congested.
-            if waited_s >= USED_INTERVAL_S or now >= target.history.heavy_since + WINDOW_S:
-                return USED_INTERVAL_S
-            # TCP adapts to a throttle and hides most of its loss, so a borderline path gets twice the probes.
-            return RETRY_INTERVAL_S / (2 if HEAVY_LOSS / 2 < target.history.loss < 2 * HEAVY_LOSS else 1)
-        if target.name in self._used:
-            return USED_INTERVAL_S
-        idle_s = max(1, len(self._answering) - len(self._used)) / IDLE_PROBES_PER_SECOND
-        retry_s = timing.retry_s(waited_s, shortest_s=USED_INTERVAL_S) if waited_s >= 0 else inf
-        return min(idle_s, retry_s, self._watched_interval_s(now))
+    def _report_alive(self, tunnel: Tunnel, now: float, *, response_s: float, is_first: bool) -> None:
+        # The first response may have waited for a handshake, so it says nothing about how busy the hosts are.
+        if not is_first:
+            self.timeouts.answered_by(self._lineage_of(tunnel.name), response_s)
+        rtt_s = tunnel_state.smoothed_rtt_s(tunnel.rtt_s, response_s)
+        tunnel.mark_alive(now, rtt_s=rtt_s)
+        self._schedule.answered.add(tunnel.name)
+        history = tunnel.history
+        heavy_loss = history.loss if history.is_loss_heavy else 0.0
+        self._outputs.append(
+            events.TunnelAlive(tunnel.name, rtt_s, is_first=is_first, loss=heavy_loss, lost_at=history.lost_at)
+        )

@@ -1,8 +1,9 @@
 """A queue that shares a rate limit among peers, serving their lineages round-robin. This module does no I/O."""
 
 from collections.abc import Iterator
-from math import inf
 from typing import Any, Generic, TypeVar
+
+from msgspec import Struct
 
 from gossip import FairBucket, Lineage
 
@@ -14,6 +15,14 @@ whenever it has doubled.
 """
 
 
+class _Request(Struct, frozen=True):
+    """What a peer in the queue is waiting for."""
+
+    lineage: Lineage
+    tokens: float
+    queued_at: float
+
+
 class FairQueue(Generic[Name]):
     """A queue of peers that are waiting for tokens from a shared rate limiter (`FairBucket`).
 
@@ -23,17 +32,19 @@ class FairQueue(Generic[Name]):
 
     def __init__(self, *, burst: float, per_second: float) -> None:
         self._bucket = FairBucket(burst=burst, per_second=per_second)
-        self._waiting: dict[Name, tuple[Lineage, float, float]] = {}
-        """For each waiting peer: its lineage, the number of tokens that it needs, and the time at which it was queued.
-        """
+        self._waiting: dict[Name, _Request] = {}
         self._tree: dict[str, Any] = {}
         """The peers that are waiting for rate limit tokens, as a tree of nested dictionaries. Each element of a peer's
         lineage is one level of the tree, and the peer is the leaf.
         """
-        self._turns: dict[str, float] = {}
         self._turn = 0
-        self._turn_at = -inf
+        """Number of the latest turn. A peer has a turn whenever it gets tokens."""
+        self._turn_at: float | None = None
+        """Time of the latest turn, or None before the first one."""
+        self._turns: dict[str, int] = {}
+        """Maps each key of the tree to the number of the latest turn that a peer below it has had."""
         self._first: Name | None = None
+        """The peer that is served next, or None if the queue has changed since that was determined."""
 
     def __contains__(self, peer: object) -> bool:
         return peer in self._waiting
@@ -47,7 +58,8 @@ class FairQueue(Generic[Name]):
         if not self._waiting and self._bucket.take(lineage, now, count=count):
             self._note_turn(peer, lineage, now)
             return True
-        self._waiting[peer], self._first = (lineage, count, now), None
+        self._waiting[peer] = _Request(lineage, count, now)
+        self._first = None
         node = self._tree
         for group in lineage:
             node = node.setdefault(group, {})
@@ -58,9 +70,12 @@ class FairQueue(Generic[Name]):
         """Remove `peer` from the queue if it is waiting."""
         if peer not in self._waiting:
             return
-        path, nodes = (*self._waiting.pop(peer)[0], _leaf(peer)), [self._tree]
+        request = self._waiting.pop(peer)
+        path = (*request.lineage, _leaf(peer))
+        nodes = [self._tree]
         for group in path[:-1]:
             nodes.append(nodes[-1][group])
+        # Delete the leaf, and then each branch that has become empty.
         for node, member in zip(reversed(nodes), reversed(path), strict=True):
             del node[member]
             if node:
@@ -73,18 +88,19 @@ class FairQueue(Generic[Name]):
         """
         while (ready_at := self.next_at()) is not None and ready_at <= now:
             peer = self._next()
-            lineage, count, _ = self._waiting[peer]
-            self._bucket.spend(lineage, now, count=count)
+            request = self._waiting[peer]
+            self._bucket.spend(request.lineage, now, count=request.tokens)
             self.remove(peer)
-            self._note_turn(peer, lineage, now)
+            self._note_turn(peer, request.lineage, now)
             yield peer
 
     def next_at(self) -> float | None:
         """Return when the rate limit lets the next peer leave the queue, or None if the queue is empty."""
         if not self._waiting:
             return None
-        lineage, count, since = self._waiting[self._next()]
-        return self._bucket.ready_at(lineage, max(since, self._turn_at), count=count)
+        request = self._waiting[self._next()]
+        not_before = request.queued_at if self._turn_at is None else max(request.queued_at, self._turn_at)
+        return self._bucket.ready_at(request.lineage, not_before, count=request.tokens)
 
     def _next(self) -> Name:
         if self._first is None:
@@ -98,10 +114,12 @@ class FairQueue(Generic[Name]):
         return self._first
 
     def _note_turn(self, peer: Name, lineage: Lineage, now: float) -> None:
-        self._turn, self._turn_at = self._turn + 1, now
+        self._turn += 1
+        self._turn_at = now
         self._turns |= dict.fromkeys((*lineage, _leaf(peer)), self._turn)
         if len(self._turns) > 2 * TURNS_KEPT:
-            self._turns = dict(sorted(self._turns.items(), key=lambda item: item[1])[-TURNS_KEPT:])
+            oldest_first = sorted(self._turns, key=self._turns.__getitem__)
+            self._turns = {key: self._turns[key] for key in oldest_first[-TURNS_KEPT:]}
 
 
 def _leaf(peer: str) -> str:

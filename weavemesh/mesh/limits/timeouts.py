@@ -1,13 +1,15 @@
 """Timeouts that grow when peers respond slowly, but not when only one peer does. This module does no I/O."""
 
-from math import inf
-
 from gossip import Lineage
 from gossip.adaptive_timeout import AdaptiveTimeout
 from weavemesh.mesh.limits.lineages import is_unproven
 
 LOAD_FACTOR_MAX = 8.0
 """An attempt costs up to this many tokens, so its bucket needs at least this burst."""
+BRANCH_LENGTH = 2
+"""Number of peers at the start of a lineage that tell whether two peers are related. One is not enough, because every
+lineage may start with the host that created the mesh.
+"""
 
 
 class SharedTimeouts(AdaptiveTimeout):
@@ -18,8 +20,11 @@ class SharedTimeouts(AdaptiveTimeout):
 
     def __init__(self) -> None:
         super().__init__()
-        self._last: tuple[Lineage, float] = ((), inf)
-        self._unrelated_s = inf
+        self._last_branch: Lineage = ()
+        self._last_s: float | None = None
+        """How long the latest response took, which came from `_last_branch`. None before the first response."""
+        self._unrelated_s: float | None = None
+        """How long the latest response from any other branch took, or None if there has been none."""
 
     def load_factor(self) -> float:
         """Return by how much to slow down the search for paths. It is 1 unless hosts are busy.
@@ -29,10 +34,16 @@ class SharedTimeouts(AdaptiveTimeout):
         return min(self.extend(1.0), LOAD_FACTOR_MAX)
 
     def answered_by(self, lineage: Lineage, after_s: float) -> None:
-        """Record that the peer with `lineage` took `after_s` seconds to respond."""
-        # Every lineage may start with the host that created the mesh, so compare the first two peers of the lineages.
-        branch = lineage[is_unproven(lineage) :][:2]
-        if branch != self._last[0]:
-            self._unrelated_s = self._last[1]
-        self._last = branch, after_s
-        self.answered(min(after_s, self._unrelated_s))
+        """Record that the peer with `lineage` took `after_s` seconds to respond.
+
+        If every response counted in full, one peer and its Sybil hosts could extend the timeouts for all others by
+        responding slowly. A response therefore counts as no slower than the latest one from an unrelated peer.
+        """
+        # The lineage of an unproven peer starts with a marker.
+        peers = lineage[1:] if is_unproven(lineage) else lineage
+        branch = peers[:BRANCH_LENGTH]
+        if branch != self._last_branch:
+            self._unrelated_s = self._last_s
+        self._last_branch = branch
+        self._last_s = after_s
+        self.answered(after_s if self._unrelated_s is None else min(after_s, self._unrelated_s))

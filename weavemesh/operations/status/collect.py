@@ -122,10 +122,7 @@ def _peer_status(
     # The path finder keeps its last path until it finds a new one, so the reported path may no longer work.
     is_lost = state == "silent" or (state != "live" and not view.reachable)
     used = None if is_lost else path
-    answers = [
-        view.last_heard,
-        min(health.last_answer, health.agent_silent_since) if health and health.last_answer else None,
-    ]
+    answers = [view.last_heard, None if health is None else health.agent_last_seen]
     # Take this host's ring ID from the ring itself, because the record that this host publishes lags slightly behind.
     ring_id = inputs.ring.ring_id if ourselves else summary.ring.ring_id if summary and summary.ring else None
     last_seen = max((time for time in answers if time is not None), default=None)

@@ -4,7 +4,7 @@ import asyncio
 from types import SimpleNamespace
 
 from weavemesh.base.notifier import Notifier
-from weavemesh.mesh.connectivity.stopped_agents import DOWN_AFTER_S, StoppedAgents
+from weavemesh.mesh.connectivity.stopped_agents import SLOW_AFTER_S, AgentState, StoppedAgents, agent_state
 from weavemesh.mesh.connectivity.tunnel_prober import TunnelHealth
 
 
@@ -23,6 +23,14 @@ async def test_an_agent_that_returns_is_not_slow_because_of_its_absence():
     peers.notify()
     assert "two" not in stopped
 
-    echoed_at = clock() + DOWN_AFTER_S
+    echoed_at = clock() + SLOW_AFTER_S
     peers.notify()
     assert "two" in stopped
+
+
+def test_a_lossy_path_does_not_make_an_agent_slow_but_lost_control_links_make_it_stopped():
+    sound = TunnelHealth(0.001, SLOW_AFTER_S, 0.0, agent_silent_since=0.0)
+    lossy = TunnelHealth(0.001, SLOW_AFTER_S, 0.5, is_lossy=True, agent_silent_since=0.0)
+    assert agent_state(sound, is_reachable=True, reachable_since=0.0) is AgentState.SLOW
+    assert agent_state(lossy, is_reachable=True, reachable_since=0.0) is AgentState.UNSUSPECTED
+    assert agent_state(lossy, is_reachable=False, reachable_since=None) is AgentState.STOPPED

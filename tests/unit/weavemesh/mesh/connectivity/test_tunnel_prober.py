@@ -2,7 +2,6 @@
 
 from ipaddress import IPv4Address
 from itertools import pairwise
-from math import inf
 from random import Random
 
 import pytest
@@ -10,7 +9,7 @@ import pytest
 from gossip import UNPROVEN
 from gossip.fair_share import RESERVE
 from weavemesh.base.types import Endpoint
-from weavemesh.mesh.connectivity import events
+from weavemesh.mesh.connectivity import events, probe_schedule, tunnel_state
 from weavemesh.mesh.connectivity import tunnel_prober as probing
 from weavemesh.mesh.connectivity.path_mtu import PathMtus, SendProbe
 
@@ -67,10 +66,10 @@ def busy():
 
 def test_only_the_right_answer_through_the_right_tunnel_counts_and_only_once():
     tunnels = Tunnels(2)
-    (sent_at, probe), _ = tunnels.run(probing.SETTLE_S + 0.02, agent=0)
+    (sent_at, probe), _ = tunnels.run(probe_schedule.SETTLE_S + 0.02, agent=0)
     tunnels.feed(probing.ProbeAnswered(B, probe.nonce))
     tunnels.feed(probing.ProbeAnswered(A, probe.nonce ^ 1))
-    assert sent_at == probing.SETTLE_S and tunnels.prober.outputs() == []
+    assert sent_at == probe_schedule.SETTLE_S and tunnels.prober.outputs() == []
     for _ in range(2):
         tunnels.feed(probing.ProbeAnswered(A, probe.nonce))
     assert tunnels.prober.outputs() == [events.TunnelAlive(A, pytest.approx(0.02), is_first=True)]
@@ -97,7 +96,7 @@ def test_a_tunnel_is_blocked_if_it_stays_silent_on_a_path_that_answers_checks(bu
     tunnels.run(5, agent=0)
     tunnels.deaths.clear()
     tunnels.feed(probing.PathSet(A, ENDPOINT))
-    due = tunnels.now + probing.BLOCKED_AFTER_S
+    due = tunnels.now + tunnel_state.BLOCKED_AFTER_S
     tunnels.run(30, agent=0)
     assert tunnels.deaths == [(pytest.approx(due), events.TunnelDead(A, is_blocked=True))]
 
@@ -107,7 +106,7 @@ def test_a_stopped_agent_is_neither_silence_nor_loss_and_gets_no_more_probes(bus
     assert len(sent) < 70 and sum(probe.packet_bytes > 0 for _, probe in sent) == 1
     assert busy.health.is_alive and busy.health.loss == 0 and 10 <= busy.health.agent_silent_since < 11.1
     assert len(busy.run(10)) < 13
-    assert not busy.deaths and busy.health.loss == 0 and busy.health.agent_silent_since == inf
+    assert not busy.deaths and busy.health.loss == 0 and busy.health.agent_silent_since is None
 
 
 def test_a_host_whose_timers_are_always_late_still_finds_the_dead_tunnels_and_only_those():
@@ -163,11 +162,14 @@ def test_removed_and_moved_peers_are_forgotten(busy):
 
 def test_the_cost_of_probing_silent_peers_does_not_grow_with_the_mesh():
     tunnels = Tunnels(1000)
-    first = tunnels.run(1000 / probing.PROBES_PER_SECOND_MAX + 1, agent=0)
+    first = tunnels.run(1000 / probing.FIRST_PROBES_PER_SECOND_MAX + 1, agent=0)
     assert len({probe.address for _, probe in first}) == 1000
-    gaps = [later - earlier for (earlier, _), (later, _) in pairwise(first[int(probing.BURST * (1 + RESERVE)) :])]
-    assert min(gaps) > 0.99 / probing.PROBES_PER_SECOND_MAX
-    assert len(tunnels.run(5000, agent=0)) <= 5000 * probing.IDLE_PROBES_PER_SECOND
+    gaps = [
+        later - earlier
+        for (earlier, _), (later, _) in pairwise(first[int(probing.FIRST_PROBES_BURST * (1 + RESERVE)) :])
+    ]
+    assert min(gaps) > 0.99 / probing.FIRST_PROBES_PER_SECOND_MAX
+    assert len(tunnels.run(5000, agent=0)) <= 5000 * probe_schedule.PATHLESS_PROBES_PER_SECOND
 
 
 def test_tunnels_in_use_are_probed_every_second_and_all_others_together_rarely():
@@ -181,7 +183,7 @@ def test_probes_of_idle_tunnels_are_spread_over_time(peers):
     tunnels = Tunnels(peers)
     tunnels.run(200)
     counts = [len(tunnels.run(20)) for _ in range(20)]
-    assert max(counts) <= 2 * 20 * probing.IDLE_PROBES_PER_SECOND and min(counts) >= 3
+    assert max(counts) <= 2 * 20 * probe_schedule.IDLE_PROBES_PER_SECOND and min(counts) >= 3
 
 
 def test_silence_of_an_idle_tunnel_is_found_within_two_seconds_while_somebody_watches():
@@ -226,4 +228,4 @@ def test_a_path_that_is_found_before_its_peer_is_a_target_leads_to_a_prompt_prob
     tunnels.feed(probing.PathSet(A, ENDPOINT))
     tunnels.feed(probing.ProbeTargets({f"p{number}": FIRST + number for number in range(30)}))
     (at, probe), *_ = tunnels.run(2)
-    assert (at, probe.address) == (probing.SETTLE_S, FIRST)
+    assert (at, probe.address) == (probe_schedule.SETTLE_S, FIRST)

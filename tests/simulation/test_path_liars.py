@@ -106,7 +106,7 @@ def believe_each_answer(timeouts, _, after_s):
 
 
 BUGS: dict[str, tuple[str, Bug]] = {
-    "checks in the order of arrival": ("silent hosts", first_come("paths._rounds")),
+    "checks in the order of arrival": ("silent hosts", first_come("paths._searches._rounds")),
     "first probes in the order of arrival": ("hosts that answer only checks", first_come("prober._first_probes")),
     "each slow answer extends timeouts": ("slow answers", replaced(SharedTimeouts, "answered_by", believe_each_answer)),
     "one vote for each host": ("false endpoints", replaced(observed_endpoints, "shares", equal_shares)),

@@ -64,7 +64,7 @@ def test_hosts_dial_no_streams_to_an_overloaded_peer():
 @pytest.mark.parametrize("index", [0, -1], ids=["controlling end", "other end"])
 @pytest.mark.parametrize("is_blocked", [False, True], ids=["symmetric NAT", "no UDP"])
 def test_a_newcomer_to_a_large_mesh_gets_its_relays_and_streams_soon(index, is_blocked, monkeypatch):
-    monkeypatch.setattr(timing, "IDLE_RETRY_S_PER_PEER", timing.IDLE_RETRY_S_MAX)
+    monkeypatch.setattr(timing, "IDLE_DELAY_S_PER_PEER", timing.IDLE_DELAY_S_MAX)
     sim = PathSimulator(kinds=["symmetric", "none", "none", "port-restricted", "symmetric"], streams=True)
     sim.is_busy = lambda *_: False
     newcomer = sim.hosts[index]

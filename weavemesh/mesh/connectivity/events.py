@@ -18,7 +18,7 @@ from weavemesh.mesh.peers.peer import PathPeer
 
 
 class TrialStep(IntEnum):
-    """How far one end has come in a trial (see `trials`). Signals carry these values."""
+    """How far one end has come in a trial (see `trial_protocol`). Signals carry these values."""
 
     SCREENING = 1
     SCREENED = 2
@@ -51,8 +51,21 @@ class SignalMessage(Struct, frozen=True):
     loss: float | None = None
     """The heavy loss that the sender sees in the tunnel, or 0. None from releases before 0.5, which run no trials."""
     carrier: str | None = None
-    """The `Path.label` of the sender's path, or "" if it has none. None if the sender switches without trials."""
+    """The `Path.label` of the sender's path or of the candidate that it is testing, or "" if it has no path. None if
+    the sender switches without trials.
+    """
     step: TrialStep | None = None
+    """The sender's step in a trial, or None if it is in none."""
+
+    @property
+    def runs_trials(self) -> bool:
+        """Whether the sender's release knows trials."""
+        return self.loss is not None
+
+    @property
+    def needs_trials(self) -> bool:
+        """Whether the sender leaves a working path only after a trial."""
+        return self.carrier is not None
 
 
 # -- inputs -------------------------------------------------------------------------------------------

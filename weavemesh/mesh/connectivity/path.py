@@ -46,7 +46,13 @@ class Path(Struct, frozen=True):
         return self.relay or "direct"
 
     def label(self, seen_as: Mapping[Endpoint, Endpoint] | None = None) -> str:
-        """Return the path's name in signals. `seen_as` turns a direct endpoint into the one that the peer sends to."""
-        if self.kind is PathKind.DIRECT:
-            return (seen_as or {}).get(self.endpoint, self.endpoint).text()
-        return self.relay or "tcp"
+        """Return the path's name in signals: its endpoint, its relay, or "tcp".
+
+        The two ends know a direct path by opposite endpoints. So the sender passes `seen_as`, which maps each endpoint
+        of the peer to the source that the peer sees there, and names the path by that source.
+        """
+        if self.kind is not PathKind.DIRECT:
+            return self.relay or "tcp"
+        if seen_as is not None and self.endpoint in seen_as:
+            return seen_as[self.endpoint].text()
+        return self.endpoint.text()

@@ -1,37 +1,37 @@
 """Finds a path to each peer, preferably a direct one, and replaces it when its tunnel fails or loses packets.
 
-This is a sans-I/O state machine, and `events` defines its inputs and outputs. Only `tunnel_prober` can fail a path that
-WireGuard is using: a peer's signal triggers a probe, and a silent agent triggers nothing.
+This is a sans-I/O state machine, and `events` defines its inputs and outputs. `path_state` explains the states of a
+path and the terms, so read it first. This module passes each input and timer on to the parts:
 
-*Search.* Until a path is direct and sound, rounds of connectivity checks go to all of the peer's endpoints, ever more
-rarely. From the second round on, a *signal* over the control links asks the peer to do the same, because hole punching
-needs both ends. A check from an unknown endpoint triggers a check to that endpoint.
+    they find candidates      `search` (direct paths), and through `fallback`: `relay_client` and `stream_demand`
+    they decide               `choice` (which path to use), `roaming` (when WireGuard has moved by itself)
+    it proves a candidate     `trials`
+    it changes the state      `path_table`; the state itself is in `peer_path`
 
-*Fallback.* While both ends say that they have no path, `relay_client` and then `stream_demand` add candidates.
-
-*Choice.* The first candidate that answers replaces a path that is down. `PathKind` ranks the working ones. Once a path
-to a peer has failed, an answer is no longer enough to replace a working path, and `trials` decides.
+Every candidate passes through `PathFinder._offer`, which is the only place that makes one the current path.
 """
 
 from collections.abc import Mapping
-from math import inf
 from random import Random
 from typing import assert_never
 
 from gossip import PeerName
 from weavemesh.base.types import Endpoint, IPAddress
-from weavemesh.mesh.connectivity import events, peer_path, relay_selection, timing
+from weavemesh.mesh.connectivity import choice, events, relay_selection
+from weavemesh.mesh.connectivity.choice import Decision
+from weavemesh.mesh.connectivity.fallback import Fallback
 from weavemesh.mesh.connectivity.observed_endpoints import ObservedEndpoints
-from weavemesh.mesh.connectivity.outbox import Outbox
+from weavemesh.mesh.connectivity.outbox import AnsweredCheck, Outbox
 from weavemesh.mesh.connectivity.path import Path, PathKind
 from weavemesh.mesh.connectivity.path_table import PathTable
-from weavemesh.mesh.connectivity.peer_path import PeerPath, Search
+from weavemesh.mesh.connectivity.peer_path import TOTAL_LOSS, PeerPath, TunnelReport
 from weavemesh.mesh.connectivity.relay_client import RelayClient
+from weavemesh.mesh.connectivity.roaming import Reaction, react_to_roaming
+from weavemesh.mesh.connectivity.search import Searches
 from weavemesh.mesh.connectivity.stream_demand import StreamDemand
 from weavemesh.mesh.connectivity.timers import Timers, earliest
 from weavemesh.mesh.connectivity.trials import Trials
-from weavemesh.mesh.limits.fair_queue import FairQueue
-from weavemesh.mesh.limits.lineages import LineageOf, is_unproven, unrelated
+from weavemesh.mesh.limits.lineages import LineageOf, unrelated
 from weavemesh.mesh.limits.timeouts import SharedTimeouts
 from weavemesh.mesh.peers.peer import PathPeer, is_stream_address
 
@@ -53,9 +53,8 @@ class PathFinder:
         Requests to relays carry increasing nonces, computed as `nonce` plus the current time in nanoseconds. The caller
         must choose `nonce` so that they exceed all nonces used before the last restart.
         """
-        self._lineage_of, self._timeouts = lineage_of, timeouts or SharedTimeouts()
-        self._jitter = rng or Random(name)
-        self._rounds = FairQueue[PeerName](burst=timing.CHECKS_MAX, per_second=timing.CHECKS_PER_SECOND)
+        self._lineage_of = lineage_of
+        self._timeouts = timeouts or SharedTimeouts()
         self._own_addresses: frozenset[IPAddress] = frozenset()
         self._timers = Timers[PeerName]()
         self.observed = ObservedEndpoints(lineage_of)
@@ -63,8 +62,12 @@ class PathFinder:
         self._outbox = Outbox(self.observed.endpoints, self._timeouts, nonce=nonce, lineage_of=lineage_of, rng=rng)
         self._table = PathTable(name, outbox=self._outbox, timeouts=self._timeouts, lineage_of=lineage_of)
         self._paths = self._table.paths
-        self._relays, self._streams = RelayClient(self._table), StreamDemand(self._table)
-        self._trials = Trials(self._table, relays=self._relays, streams=self._streams)
+        self._relays = RelayClient(self._table)
+        self._streams = StreamDemand(self._table)
+        self._fallback = Fallback(self._table, relays=self._relays, streams=self._streams)
+        jitter = rng or Random(name)
+        self._searches = Searches(self._table, fallback=self._fallback, streams=self._streams, jitter=jitter)
+        self._trials = Trials(self._table, relays=self._relays, streams=self._streams, offer=self._offer)
 
     def receive(self, event: events.PathInput, now: float) -> None:
         match event:
@@ -73,49 +76,35 @@ class PathFinder:
             case events.TunnelsInUse(peers=used):
                 self._table.used = used
             case events.AddressesChanged(addresses=addresses):
-                self._own_addresses = frozenset(addresses)
-                self.observed.clear()
-                for path in self._paths.values():
-                    self._table.suspect(path, now)
-                    self._outbox.emit(events.ProbeTunnel(path.name))
+                self._addresses_changed(addresses, now)
             case events.DeviceEndpoints(endpoints=endpoints):
-                for peer in [peer for peer in endpoints if peer in self._paths]:
-                    self._device_was_read(self._paths[peer], endpoints[peer], now)
+                for peer, endpoint in endpoints.items():
+                    if peer in self._paths:
+                        self._device_was_read(self._paths[peer], endpoint, now)
             case _:
                 if event.peer in self._paths:
-                    self._table.touched.append(event.peer)
-                    self._receive_from_peer(event, self._paths[event.peer], now)
+                    self._table.touch(event.peer)
+                    self._receive_about_peer(self._paths[event.peer], event, now)
         self._outbox.send_signals(self._paths, now)
 
     def tick(self, now: float) -> None:
         self._set_timers()
-        self._timeouts.timer_fired(earliest(self._timers.next_at(), now), now)
+        # A timer that fires late shows that this host is busy.
+        self._timeouts.timer_fired(self._timers.next_at(), now)
         for peer in self._timers.take_due(now):
-            self._table.touched.append(peer)
+            self._table.touch(peer)
             self._tick_path(self._paths[peer], now)
-        for peer in self._rounds.serve(now):
-            self._table.touched.append(peer)
-            if (search := self._paths[peer].search) is not None:
-                self._send_round(self._paths[peer], search, now)
+        self._searches.serve_queue(now)
         self._outbox.send_signals(self._paths, now)
 
     def deadline(self) -> float | None:
         self._set_timers()
-        return earliest(self._timers.next_at(), self._rounds.next_at())
-
-    def _set_timers(self) -> None:
-        while self._table.touched:
-            peer = self._table.touched.pop()
-            path = self._paths.get(peer)
-            if path is None or (deadline := path.deadline()) == inf:
-                self._timers.cancel(peer)
-            else:
-                self._timers.set(peer, deadline)
-            if path is None or path.search is None or path.search.next_at < inf:
-                self._rounds.remove(peer)
+        return earliest(self._timers.next_at(), self._searches.queue_deadline())
 
     def outputs(self) -> list[events.PathOutput]:
         return self._outbox.outputs()
+
+    # -- queries --------------------------------------------------------------------------------------
 
     def view(self, peer: PeerName) -> events.PathView | None:
         """Return a snapshot of the path to a peer, or None if the peer is unknown."""
@@ -132,18 +121,25 @@ class PathFinder:
 
     def suspect_relays(self) -> set[PeerName]:
         """Return the relays that lossy paths use or have tried. The way to them may be what loses the packets."""
-        lossy = (path for path in self._paths.values() if path.loss and path.is_alive)
-        return {relay for path in lossy for relay in (path.relay, *path.relays.failed_at) if relay}
+        relays: set[PeerName] = set()
+        for path in self._paths.values():
+            if path.tunnel.loss and path.tunnel.is_alive:
+                relays.update(path.relays.failed_at)
+                if path.relay is not None:
+                    relays.add(path.relay)
+        return relays
 
     def is_on_trial(self, peer: PeerName) -> bool:
         return peer in self._paths and self._paths[peer].trial is not None
 
     def indirect(self) -> list[PeerName]:
         """Return the peers that are reached indirectly, or not at all although their agents answer."""
-        others = (path for path in self._paths.values() if not path.is_direct)
-        return [
-            path.name for path in others if path.works or (path.peer.reachable and path.signal_at >= path.down_since)
-        ]
+        peers = []
+        for path in self._paths.values():
+            is_cut_off = path.peer.reachable and path.has_signalled_since_failure
+            if is_cut_off or (path.works and not path.works_directly):
+                peers.append(path.name)
+        return peers
 
     def needs_stream(self, peer: PeerName, now: float) -> bool:
         """Return whether UDP has failed and traffic therefore depends on the stream to this peer."""
@@ -153,58 +149,131 @@ class PathFinder:
         """Return the endpoints at which a peer has most recently answered checks, newest first."""
         return tuple(self._paths[peer].checked) if peer in self._paths else ()
 
-    # -- inputs ---------------------------------------------------------------------------------------
+    # -- choosing a path ------------------------------------------------------------------------------
+
+    def _offer(self, path: PeerPath, offer: choice.Offer, now: float) -> None:
+        """Let `choice` decide about a candidate, and carry out its decision."""
+        decision = choice.choose(self._table, path, offer, now)
+        match decision:
+            case Decision.IGNORE:
+                pass
+            case Decision.CONFIRM:
+                self._table.confirm(path)
+            case Decision.SWITCH:
+                self._table.use(path, offer.candidate, now)
+            case Decision.ADOPT:
+                is_new = offer.candidate != path.current
+                self._table.use(path, offer.candidate, now, is_on_device=True)
+                if is_new:
+                    # Only the response to a check tells at which endpoint the peer sees this host.
+                    path.refresh_at = now
+            case Decision.START_TRIAL:
+                self._trials.start(path, now)
+            case _:
+                assert_never(decision)
+
+    def _offer_device_endpoint(self, path: PeerPath, now: float) -> None:
+        """Offer the way that WireGuard is using, because the tunnel answers although no path is known to work."""
+        if path.device_endpoint is None:
+            return
+        if path.current is not None and path.current.endpoint == path.device_endpoint:
+            candidate = path.current
+        else:
+            candidate = Path(PathKind.DIRECT, path.device_endpoint)
+        self._offer(path, choice.TunnelAnswers(candidate), now)
+
+    # -- the mesh and this host -----------------------------------------------------------------------
 
     def _set_peers(self, peers: Mapping[PeerName, PathPeer], now: float) -> None:
-        for peer in [peer for peer in self._paths if peer not in peers]:
-            self._table.touched.append(peer)
-            self.observed.forget(peer)
-            removed = self._paths.pop(peer)
-            if removed.current is not None:
-                self._table.suspect_paths_over(peer, now)
-            if removed.stream is not None:
-                self._streams.changed(removed, None, now)
-                self._outbox.emit(events.CloseStream(peer))
-            self._outbox.emit(events.PathsChanged())
-        for name, known in peers.items():
-            if (path := self._paths.get(name)) is None:
-                self._paths[name] = PeerPath(name, known, down_since=now)
-                self._table.search(self._paths[name], now)
-            elif path.peer is not known:
-                self._peer_changed(path, known, now)
+        for name in [name for name in self._paths if name not in peers]:
+            self._remove_peer(name, now)
+        for name, peer in peers.items():
+            path = self._paths.get(name)
+            if path is None:
+                self._paths[name] = PeerPath(name, peer, down_since=now)
+                self._table.restart_search(self._paths[name], now)
+            elif path.peer is not peer:
+                self._peer_changed(path, peer, now)
 
-    def _peer_changed(self, path: PeerPath, known: PathPeer, now: float) -> None:
-        before, path.peer = path.peer, known
-        if known.reachable != before.reachable:
+    def _remove_peer(self, name: PeerName, now: float) -> None:
+        self._table.touch(name)
+        self.observed.forget(name)
+        path = self._paths.pop(name)
+        if path.current is not None:
+            self._table.mark_down_paths_through(name, now)
+        if path.stream is not None:
+            self._streams.closed(path, now)
+            self._outbox.emit(events.CloseStream(name))
+        self._outbox.emit(events.PathsChanged())
+
+    def _peer_changed(self, path: PeerPath, peer: PathPeer, now: float) -> None:
+        before = path.peer
+        path.peer = peer
+        if peer.reachable != before.reachable:
+            # The control links say nothing certain about the tunnel, which also works without the peer's agent.
             self._outbox.emit(events.ProbeTunnel(path.name))
             self._outbox.emit(events.PathsChanged())
         if path.is_settled:
             return
-        has_returned = known.reachable and not before.reachable
-        if has_returned:
-            path.down_since, path.dialling_since, path.dial_at = max(path.down_since, now), inf, now
-        if has_returned or not set(known.endpoints[: peer_path.CANDIDATES_MAX]) <= set(before.endpoints):
-            self._table.search(path, now)
-        elif self._is_hopeless(path):
-            self._table.touched.append(path.name)
-            path.search = None
+        if peer.reachable and not before.reachable:
+            self._table.peer_returned(path, now)
+            self._streams.peer_returned(path)
+        self._searches.peer_changed(path, before, now)
 
-    def _receive_from_peer(self, event: events.PeerEvent, path: PeerPath, now: float) -> None:
+    def _addresses_changed(self, addresses: tuple[IPAddress, ...], now: float) -> None:
+        """Doubt every path. Those that still work return with the first response to a check or a probe."""
+        self._own_addresses = frozenset(addresses)
+        self.observed.clear()
+        for path in self._paths.values():
+            self._table.mark_down(path, now)
+            self._outbox.emit(events.ProbeTunnel(path.name))
+
+    def _device_was_read(self, path: PeerPath, endpoint: Endpoint, now: float) -> None:
+        """Handle an endpoint to which WireGuard has roamed, or which it has kept over a restart of the agent."""
+        is_from_last_run = path.device_endpoint is None and path.signal_at is None
+        path.device_endpoint = endpoint
+        if endpoint == path.endpoint or path.trial is not None:
+            return
+        self._table.touch(path.name)
+        if is_from_last_run and relay_selection.is_indirect(self._paths, endpoint):
+            # The previous agent may have left the direct path for a reason that checks do not show.
+            path.history.needs_trials = True
+        reaction = react_to_roaming(self._paths, path, endpoint)
+        match reaction:
+            case Reaction.IGNORE:
+                pass
+            case Reaction.OFFER:
+                self._offer_device_endpoint(path, now)
+            case Reaction.VERIFY_CURRENT:
+                self._table.verify(path, now)
+            case Reaction.RESTORE_CURRENT:
+                self._table.set_endpoint(path)
+            case Reaction.CHECK_NEW:
+                is_new = path.learn(endpoint)
+                # While the path is down, the search already checks all known endpoints.
+                if is_new or path.works:
+                    self._outbox.send_check(path.name, endpoint, now)
+            case _:
+                assert_never(reaction)
+
+    # -- events about one peer ------------------------------------------------------------------------
+
+    def _receive_about_peer(self, path: PeerPath, event: events.PeerEvent, now: float) -> None:
         match event:
             case events.TunnelAlive():
                 self._tunnel_answered(path, event, now)
-            case events.TunnelDead(is_blocked=is_blocked):
-                self._tunnel_failed(path, now, is_blocked=is_blocked)
+            case events.TunnelDead():
+                self._tunnel_fell_silent(path, event, now)
             case events.TunnelTested():
-                self._trials.tested(path, event, now)
+                self._trials.tunnel_tested(path, event, now)
             case events.CheckReceived(source=source):
-                self._check_received(path, source, now)
+                self._searches.check_received(path, source, now)
             case events.CheckAnswered():
-                self._check_answered(event, path, now)
+                self._check_answered(path, event, now)
             case events.SignalReceived(signal=signal):
                 self._signal_received(path, signal, now)
-            case events.StreamChanged(endpoint=endpoint):
-                self._streams.changed(path, endpoint, now)
+            case events.StreamChanged():
+                self._streams.changed(path, event.endpoint, now)
             case events.StreamUsed():
                 if path.stream is not None:
                     path.stream.note_use(now)
@@ -212,233 +281,124 @@ class PathFinder:
                 assert_never(event)
 
     def _tunnel_answered(self, path: PeerPath, event: events.TunnelAlive, now: float) -> None:
-        if event.loss and not path.loss:
-            self._table.search(path, now)
-        path.is_alive, path.loss = True, event.loss
-        path.lost_at = -inf if event.lost_at is None else event.lost_at
+        if event.loss and not path.tunnel.loss:
+            # The search finds candidates, and its signals tell the peer about the loss. A signal then starts a trial.
+            self._table.restart_search(path, now)
+        path.tunnel = TunnelReport(is_alive=True, loss=event.loss, lost_at=event.lost_at)
         if not path.works:
-            self._adopt_device_path(path, now)
+            self._offer_device_endpoint(path, now)
         path.rtt_s = event.rtt_s
         path.postpone_refresh(path.endpoint, now)
 
-    def _adopt_device_path(self, path: PeerPath, now: float) -> None:
-        """Accept the endpoint over which the tunnel answers, unless the answers may come through a fallback."""
-        endpoint = path.device_endpoint
-        if endpoint is None or path.stream or any(other.both_allocated for other in path.relays.allocations.values()):
-            return
-        if path.current is not None and endpoint == path.endpoint:
-            if path.kind is not PathKind.STREAM and relay_selection.is_relay_direct(self._paths, path):
-                self._table.use(path, path.current, now, is_carrying=True)
-        elif not relay_selection.is_indirect(self._paths, endpoint):
-            self._table.use(path, Path(PathKind.DIRECT, endpoint), now, is_carrying=True)
-            # The response tells at which endpoint the peer sees this host.
-            path.refresh_at = now
+    def _tunnel_fell_silent(self, path: PeerPath, event: events.TunnelDead, now: float) -> None:
+        """Fail the path, unless it is direct and *blocked*: it passes checks, but none of the tunnel's packets.
 
-    def _tunnel_failed(self, path: PeerPath, now: float, *, is_blocked: bool) -> None:
-        path.is_alive = False
+        If a blocked direct path went down, the next check would bring it back, and no relay would ever be tried. So it
+        counts as a working path with total loss, which a trial replaces.
+        """
+        path.tunnel.is_alive = False
         if not path.works:
             return
-        if is_blocked and path.loss < 1:
-            path.loss, path.lost_at = 1.0, inf
-            path.avoided.clear()
-            self._table.search(path, now)
-        # Another check would only confirm a blocked direct path again, so trials have to replace it.
-        if not (is_blocked and path.is_direct):
-            self._table.suspect(path, now)
-
-    def _check_received(self, path: PeerPath, source: Endpoint, now: float) -> None:
-        is_new = path.learn(source)
-        # `ConnectivityService` has already answered this check, so packets have flowed in both directions.
-        path.postpone_refresh(source, now)
-        if is_stream_address(source.address):
-            is_useful = path.kind is PathKind.RELAYED_STREAM and not path.needs_trials
-        else:
-            is_useful = source not in path.checked if path.needs_trials else not path.is_direct
-        if (is_new and source != path.endpoint) or ((is_useful or not path.works) and path.triggered_check_at <= now):
-            # Without the interval, two overloaded hosts could trigger each other's checks forever.
-            path.triggered_check_at = now + self._timeouts.extend(timing.RETRY_S)
-            self._outbox.send_check(path.name, source, now)
+        if event.is_blocked and not path.tunnel.is_blocked:
+            path.tunnel = TunnelReport(loss=TOTAL_LOSS)
+            # Even a path that has lost packets is better than this one.
+            path.history.avoided.clear()
+            self._table.restart_search(path, now)
+        if event.is_blocked and path.works_directly:
+            return
+        self._table.mark_down(path, now)
 
     def _signal_received(self, path: PeerPath, signal: events.SignalMessage, now: float) -> None:
-        are_new = [path.learn(endpoint) for endpoint in reversed(signal.endpoints)]
-        for relay, rtt_s in signal.relays:
-            if path.relays.announced.get(relay, 0.0) < timing.STREAM_COST_S <= rtt_s:
-                # The peer has a new stream to this relay.
-                path.relays.failed_at.pop(relay, None)
-        if not path.works and path.signal_at < path.down_since:
+        """Handle the peer's view of the path. Its claim that there is none never fails a path that works here."""
+        if not path.works and not path.has_signalled_since_failure:
+            # The peer now counts as `indirect`.
             self._outbox.emit(events.PathsChanged())
-        path.signal, path.signal_at, path.relays.announced = signal, now, dict(signal.relays)
+        path.signal = signal
+        path.signal_at = now
         if signal.wants_reply:
             self._outbox.signal(path.name)
-        if path.search is not None and (signal.wants_reply or any(are_new)):
-            path.search.next_at, path.search.is_quiet = now, True
+        self._relays.signal_received(path)
+        self._searches.signal_received(path, now)
         self._trials.signal_received(path, now)
-        if not path.is_direct:
-            self._relays.follow(path, now)
+
+        if not path.works_directly:
+            self._relays.follow_peer(path, now)
         if not path.works:
-            self._fall_back(path, now)
-        elif signal.has_no_path:
+            self._fallback.consider(path, now)
+            return
+        if signal.has_no_path:
             self._outbox.emit(events.ProbeTunnel(path.name))
             # A restarted peer follows only to a relay that has just heard from this host.
-            for allocation in path.relays.allocations.values():
-                allocation.next_at = now
-        if path.works and not path.is_direct and path.trial is None and self._table.is_controlling(path):
-            self._relays.look_for_better(path, now)
+            self._relays.refresh_now(path, now)
+        if self._table.is_controlling(path) and not path.works_directly and path.trial is None:
+            self._relays.try_better(path, now)
 
-    def _check_answered(self, event: events.CheckAnswered, path: PeerPath, now: float) -> None:
-        sent = self._outbox.match_answer(event.peer, event.nonce, now)
-        if sent is None:
+    def _check_answered(self, path: PeerPath, event: events.CheckAnswered, now: float) -> None:
+        """Handle a response. `path` leads to the peer that has answered, which may have been asked as a relay."""
+        check = self._outbox.match_answer(event.peer, event.nonce, now)
+        if check is None:
             # The response is late, duplicated or forged.
             return
-        endpoint, far_peer, rtt_s = sent
-        is_udp = not is_stream_address(endpoint.address)
+        is_udp = not is_stream_address(check.endpoint.address)
+        is_from_relay = check.allocate_for is not None
         if is_udp:
-            self._timeouts.answered_by(self._lineage_of(event.peer), rtt_s)
-            if self.observed.observe(event.peer, event.observed_endpoint, at_relay=far_peer is not None, now=now):
+            self._timeouts.answered_by(self._lineage_of(event.peer), check.rtt_s)
+            if self.observed.observe(event.peer, event.observed_endpoint, at_relay=is_from_relay, now=now):
                 self._outbox.emit(events.ObservedEndpointsChanged())
-        subject = self._paths.get(far_peer or path.name)
-        if subject is not None and subject.trial is not None:
-            subject.trial.rtts[event.nonce] = rtt_s
-        if far_peer is not None:
-            path.is_relay_silent &= not is_udp
-            if subject is not None and (new := self._relays.answered(subject, event, endpoint, now)):
-                self._relay_is_ready(subject, new, now, is_peer_there=event.other_uses_relay)
-        elif is_udp:
-            path.note_answer(endpoint, observed=event.observed_endpoint)
-            path.has_nat = endpoint not in path.peer.own or event.observed_endpoint.address not in self._own_addresses
-            self._consider(path, Path(PathKind.DIRECT, endpoint), rtt_s, now)
-            path.rtt_s = rtt_s if endpoint == path.endpoint else path.rtt_s
-        elif path.stream is not None and path.stream.endpoint == endpoint:
-            self._consider(path, Path(PathKind.STREAM, endpoint), rtt_s, now)
-
-    def _device_was_read(self, path: PeerPath, endpoint: Endpoint, now: float) -> None:
-        """Handle an endpoint to which WireGuard has roamed, or which it has kept over a restart of the agent."""
-        is_first, path.device_endpoint = path.device_endpoint is None, endpoint
-        if endpoint == path.endpoint or path.trial is not None:
+        if is_from_relay:
+            if is_udp:
+                path.is_relay_silent = False
+            self._relay_answered(check, event, now)
             return
-        self._table.touched.append(path.name)
-        is_indirect = relay_selection.is_indirect(self._paths, endpoint)
-        # The previous agent may have left the direct path for a reason that checks do not show.
-        path.needs_trials |= is_first and is_indirect and path.signal_at == -inf
-        if path.is_alive and not path.works:
-            self._adopt_device_path(path, now)
-        elif path.is_direct and (is_indirect or (path.needs_trials and endpoint == path.former)):
-            self._verify(path, now)
-        elif path.works and path.needs_trials and not path.is_direct:
-            self._table.set_endpoint(path)
-        elif not is_indirect and (path.learn(endpoint) or path.works):
-            self._outbox.send_check(path.name, endpoint, now)
+        self._trials.check_answered(path, event.nonce, check.rtt_s)
+        if is_udp:
+            self._peer_answered_directly(path, check, event.observed_endpoint, now)
+        elif path.stream is not None and path.stream.endpoint == check.endpoint:
+            self._offer(path, choice.CheckPassed(Path(PathKind.STREAM, check.endpoint), check.rtt_s), now)
 
-    # -- choosing -------------------------------------------------------------------------------------
+    def _peer_answered_directly(self, path: PeerPath, check: AnsweredCheck, observed: Endpoint, now: float) -> None:
+        path.note_answer(check.endpoint, observed=observed)
+        is_peer_translated = check.endpoint not in path.peer.own
+        is_this_host_translated = observed.address not in self._own_addresses
+        path.has_nat = is_peer_translated or is_this_host_translated
+        self._offer(path, choice.CheckPassed(Path(PathKind.DIRECT, check.endpoint), check.rtt_s), now)
+        if check.endpoint == path.endpoint:
+            path.rtt_s = check.rtt_s
 
-    def _consider(self, path: PeerPath, new: Path, rtt_s: float, now: float) -> None:
-        """Decide what to do with a candidate that has just answered a check."""
-        if not path.works:
-            if self._table.may_take_over(path, new, now):
-                self._table.use(path, new, now)
-        elif new == path.current:
-            if path.verify_by < inf and path.device_endpoint != new.endpoint:
-                self._table.set_endpoint(path)
-            path.verify_by = inf
-        elif path.trial is not None:
+    def _relay_answered(self, check: AnsweredCheck, event: events.CheckAnswered, now: float) -> None:
+        if check.allocate_for not in self._paths:
+            # The peer has been removed, or the request has only tested the relay's ports.
             return
-        elif path.kind is new.kind is PathKind.DIRECT and new.endpoint == path.device_endpoint != path.former:
-            # The peer has moved, and WireGuard has followed it.
-            self._table.use(path, new, now)
-        elif self._table.is_better(path, new, rtt_s, now):
-            # A peer that has lost its relay cannot join a trial.
-            if not path.needs_trials or (new.relay and path.signal.has_no_path and path.is_asked(now)):
-                self._table.use(path, new, now)
-            elif (
-                self._table.is_controlling(path)
-                and not path.is_avoided(new.kind, now)
-                and now - rtt_s > path.trial_ended_at
-            ):
-                self._trials.start(path, now)
-
-    def _relay_is_ready(self, path: PeerPath, new: Path, now: float, *, is_peer_there: bool) -> None:
-        self._table.touched.append(path.name)
-        if path.trial is not None or path.is_direct or (path.is_stream and new.uses_tcp):
-            return
-        if path.is_relayed and new.relay == path.relay:
-            # One end may have moved between UDP and a stream.
-            if new != path.current:
-                self._table.use(path, new, now)
-        elif self._table.is_controlling(path):
-            self._consider(path, new, 0.0, now)
-        elif is_peer_there or new.endpoint == path.device_endpoint != path.endpoint:
-            self._table.use(path, new, now)
-
-    def _verify(self, path: PeerPath, now: float) -> None:
-        """Check a direct path on which the tunnel gives no evidence, and fail it unless it answers."""
-        assert path.endpoint is not None
-        self._outbox.send_check(path.name, path.endpoint, now)
-        timeout_s = self._timeouts.extend(timing.RELAY_AFTER_S) + (path.rtt_s or 0.0)
-        path.verify_by = min(path.verify_by, now + timeout_s)
-
-    def _fall_back(self, path: PeerPath, now: float, *, is_unasked: bool = False) -> None:
-        """Try relays, and later streams, for a path that is down. A silent peer gets one attempt at most."""
-        if path.works or not path.peer.reachable:
-            return
-        if path.is_asked(now):
-            steps = (timing.RELAY_AFTER_S, timing.STREAM_AFTER_S, timing.LAST_RESORT_AFTER_S)
-            times = (path.down_since + self._timeouts.extend(after_s) for after_s in steps)
-            path.fallback_at = next((at for at in times if at > now), inf)
-        if is_unasked or (path.is_asked(now) and self._table.is_down_for(path, timing.RELAY_AFTER_S, now)):
-            self._relays.follow(path, now)
-            self._relays.choose(path, now)
-        self._streams.consider(path, now)
+        path = self._paths[check.allocate_for]
+        self._trials.check_answered(path, event.nonce, check.rtt_s)
+        candidate = self._relays.answered(path, event, check.endpoint, now)
+        if candidate is not None:
+            self._table.touch(path.name)
+            self._offer(path, choice.RelayReady(candidate, is_used_by_peer=event.other_uses_relay), now)
 
     # -- timers ---------------------------------------------------------------------------------------
 
+    def _set_timers(self) -> None:
+        """Give each path that may have changed one timer, for the earliest of its deadlines."""
+        while self._table.touched:
+            peer = self._table.touched.pop()
+            deadline = self._paths[peer].deadline() if peer in self._paths else None
+            if deadline is None:
+                self._timers.cancel(peer)
+            else:
+                self._timers.set(peer, deadline)
+            self._searches.update_queue(peer)
+
     def _tick_path(self, path: PeerPath, now: float) -> None:
-        if path.verify_by <= now:
-            self._table.suspect(path, now)
-        if path.search is not None and path.search.next_at <= now:
-            self._next_round(path, path.search, now)
-        if path.fallback_at <= now:
-            path.fallback_at = inf
-            # The failure may have broken the control link too, so the first attempt does not wait for a signal.
-            self._fall_back(path, now, is_unasked=path.current is not None and path.signal_at < path.down_since)
-        if path.refresh_at <= now:
-            path.schedule_refresh(now)
-            if path.is_direct and path.endpoint is not None:
-                self._outbox.send_check(path.name, path.endpoint, now)
+        """Do all that is due for one path."""
+        if path.verify_by is not None and path.verify_by <= now:
+            self._table.mark_down(path, now)
+        self._searches.tick(path, now)
+        self._fallback.tick(path, now)
+        if path.refresh_at is not None and path.refresh_at <= now:
+            self._searches.refresh(path, now)
         if path.reapply_at and path.reapply_at[0] <= now:
-            path.reapply_at = path.reapply_at[1:]
-            if path.works:
-                self._table.set_endpoint(path)
-        if path.trial is not None and path.trial.next_at <= now:
-            self._trials.tick(path, path.trial, now)
+            self._table.reapply_endpoint(path)
+        self._trials.tick(path, now)
         self._streams.tick(path, now)
         self._relays.tick(path, now)
-
-    def _next_round(self, path: PeerPath, search: Search, now: float) -> None:
-        if path.is_settled or self._is_hopeless(path):
-            path.search = None
-            return
-        lineage, count = self._lineage_of(path.name), len(path.candidates()) or 1
-        is_urgent = path.peer.is_dialled or (path.current is not None and now - path.down_since < timing.URGENT_S)
-        is_urgent = is_urgent and self._table.urgent_checks.take(lineage, now, count=count)
-        search.next_at = inf
-        if is_urgent or self._rounds.admit(path.name, lineage, now, count=count):
-            self._send_round(path, search, now)
-
-    def _is_hopeless(self, path: PeerPath) -> bool:
-        """Return whether a peer is unproven and unreachable, and has never shown a sign of life."""
-        return not (path.peer.reachable or path.current or path.learned) and is_unproven(self._lineage_of(path.name))
-
-    def _send_round(self, path: PeerPath, search: Search, now: float) -> None:
-        for endpoint in path.candidates():
-            self._outbox.send_check(path.name, endpoint, now)
-        if path.is_direct and path.loss == 1 and path.trial is None:
-            self._verify(path, now)
-        self._streams.check(path, now)
-        self._fall_back(path, now)
-        search.since, shortest_s = min(search.since, now), self._table.first_retry_s(path)
-        # If this host has become busy since the last round, the responses are probably just waiting to be read.
-        if not search.is_quiet and now >= search.since + shortest_s:
-            self._outbox.signal(path.name, wants_reply=True)
-        longest_s = timing.RETRY_ASKED_MAX_S if path.is_asked(now) and not path.works else timing.RETRY_MAX_S
-        interval_s = timing.retry_s(now - search.since, shortest_s=shortest_s, longest_s=longest_s)
-        search.next_at, search.is_quiet = now + interval_s * self._jitter.uniform(1.0, 1.1), False

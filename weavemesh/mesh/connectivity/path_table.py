@@ -1,148 +1,221 @@
-"""The paths to all peers, and the few ways in which one changes. The parts of `path_finder` share this table."""
+"""The paths to all peers, and the transitions between their states (see `path_state`). This module does no I/O.
+
+The parts of `path_finder` share this table. It carries out what they have decided, and decides nothing itself.
+"""
 
 from collections.abc import Container
-from math import inf
 
 from gossip import FairBucket, PeerName
-from weavemesh.mesh.connectivity import events, relay_selection, timing
+from weavemesh.mesh.connectivity import events, timing
 from weavemesh.mesh.connectivity.outbox import Outbox
 from weavemesh.mesh.connectivity.path import Path, PathKind
-from weavemesh.mesh.connectivity.peer_path import PeerPath, RelayAllocation, Search
+from weavemesh.mesh.connectivity.peer_path import TOTAL_LOSS, PeerPath, Search, Trial
+from weavemesh.mesh.connectivity.timers import earliest
 from weavemesh.mesh.limits.lineages import LineageOf
 from weavemesh.mesh.limits.timeouts import SharedTimeouts
 
 
 class PathTable:
-    """Ranks, switches and fails the paths of this host. It does no I/O."""
+    """The paths of the host `name`, and what the parts of `path_finder` need to act on them."""
 
     def __init__(self, name: PeerName, *, outbox: Outbox, timeouts: SharedTimeouts, lineage_of: LineageOf) -> None:
-        self.name, self.outbox, self.timeouts, self.lineage_of = name, outbox, timeouts, lineage_of
+        self.name = name
+        self.outbox = outbox
+        self.timeouts = timeouts
+        self.lineage_of = lineage_of
         self.paths: dict[PeerName, PeerPath] = {}
         self.used: Container[str] = ()
         """The peers whose tunnels carry traffic."""
         self.touched: list[PeerName] = []
-        """The peers whose timers must be recomputed."""
+        """The peers whose timers may have changed. A large mesh cannot afford a pass over all peers for each event."""
         self.urgent_checks = FairBucket(burst=timing.URGENT_CHECKS_MAX, per_second=timing.URGENT_CHECKS_PER_SECOND)
+
+    def touch(self, peer: PeerName) -> None:
+        """Note that the deadline of the path to a peer must be computed again."""
+        self.touched.append(peer)
+
+    # -- queries --------------------------------------------------------------------------------------
 
     def is_controlling(self, path: PeerPath) -> bool:
         """Return whether this end of the path chooses its relay and leads its trials."""
         return self.name < path.name
 
-    def first_retry_s(self, path: PeerPath) -> float:
-        """Return the shortest interval of a search. It grows with the load, and for idle tunnels with the mesh."""
-        idle_s = min(len(self.paths) * timing.IDLE_RETRY_S_PER_PEER, timing.IDLE_RETRY_S_MAX)
-        return self.timeouts.extend(timing.RETRY_S + (0.0 if path.name in self.used else idle_s))
-
     def is_down_for(self, path: PeerPath, seconds: float, now: float) -> bool:
-        return now >= path.down_since + self.timeouts.extend(seconds)
+        """Return whether there has been no path for this long, plus the extra time that busy hosts need."""
+        return path.down_since is not None and now >= path.down_since + self.timeouts.extend(seconds)
 
-    def may_take_over(self, path: PeerPath, new: Path, now: float) -> bool:
-        """Return whether a candidate that has just answered replaces a path that is down."""
-        if new.relay is not None or (path.endpoint or path.device_endpoint) in (None, new.endpoint):
-            return True
-        if new.kind is PathKind.DIRECT and path.kind is not PathKind.DIRECT and path.needs_trials:
-            return self.is_down_for(path, timing.LAST_RESORT_AFTER_S, now)
-        # The last endpoint gets a head start over a stream, and after a restart over all others.
-        return (path.current is not None and not new.uses_tcp) or self.is_down_for(path, timing.RELAY_AFTER_S, now)
+    def first_round_interval_s(self, path: PeerPath) -> float:
+        """Return the shortest interval of a search. It grows with the load, and for idle tunnels with the mesh."""
+        interval_s = timing.ROUND_INTERVAL_S_MIN
+        if path.name not in self.used:
+            interval_s += min(len(self.paths) * timing.IDLE_DELAY_S_PER_PEER, timing.IDLE_DELAY_S_MAX)
+        return self.timeouts.extend(interval_s)
 
-    def is_better(self, path: PeerPath, new: Path, rtt_s: float, now: float) -> bool:
-        """Return whether a candidate is preferable to the current path if neither loses packets."""
-        assert path.kind is not None
-        if new.kind is not path.kind:
-            return new.kind < path.kind
-        if new.relay is not None:
-            return relay_selection.is_better_relay(self.paths, path.name, new.relay, now, self.lineage_of)
-        return new.endpoint == path.former and rtt_s <= (path.rtt_s or inf) + timing.RETURN_RTT_MARGIN_S
+    # -- a path comes into use ------------------------------------------------------------------------
 
-    def search(self, path: PeerPath, now: float) -> None:
-        """Start the retry schedule from its beginning."""
-        self.touched.append(path.name)
-        path.search = Search(now)
+    def use(self, path: PeerPath, new: Path, now: float, *, is_on_device: bool = False) -> None:
+        """Make `new` the working path. With `is_on_device`, WireGuard is already using it.
 
-    def suspect(self, path: PeerPath, now: float) -> None:
-        """Treat the current path as failed until it is shown to work, and search for another."""
-        self.end_trial(path, now)
-        if path.works:
-            path.down_since, path.verify_by, path.is_alive = now, inf, False
-            path.fallback_at = now + max(self.timeouts.extend(timing.RELAY_AFTER_S), self.first_retry_s(path))
-            self.outbox.emit(events.PathsChanged())
-            if path.relay is not None:
-                path.relays.note_failure(path.relay, now)
-        self.search(path, now)
-
-    def suspect_paths_over(self, relay: PeerName, now: float) -> None:
-        """Fail every path that reaches `relay` over UDP, because there is no direct path to that relay."""
-        for path in self.paths.values():
-            if path.relay == relay and path.works and not path.enters_stream:
-                self.suspect(path, now)
-
-    def use(self, path: PeerPath, new: Path, now: float, *, is_carrying: bool = False) -> None:
-        """Make `new` the working path. With `is_carrying`, the tunnel has just answered over it."""
-        self.touched.append(path.name)
-        is_back = new.kind is PathKind.DIRECT and path.current is not None and not path.is_direct
-        if path.current != new:
-            self._leave(path, new, now)
-        path.down_since = path.fallback_at = path.verify_by = inf
+        The peer may itself be the relay of other paths, so this can also fail those, or restart their searches.
+        """
+        self.touch(path.name)
+        is_direct_again = new.kind is PathKind.DIRECT and path.current is not None and not path.works_directly
+        if new != path.current:
+            _replace_current(path, new, now)
+        path.down_since = None
+        path.fallback_at = None
+        path.verify_by = None
         path.trial = None
         path.relays.keep_only(new.relay)
         self.outbox.emit(events.PathsChanged())
-        if not is_carrying:
+        if not is_on_device:
             self.set_endpoint(path, send_keepalive=True)
+
         if new.relay is not None:
-            path.relays.failed_at.pop(new.relay, None)
-            # Frequent requests tell the peer that this host now sends through the relay.
-            path.relays.allocations[new.relay] = RelayAllocation(new.endpoint, now, now, answered_at=now)
+            path.relays.note_use(new.relay, new.endpoint, now)
         if new.kind is PathKind.DIRECT:
-            path.direct_loss = 0.0
+            path.history.direct_loss = 0.0
             path.schedule_refresh(now)
         else:
-            self.suspect_paths_over(path.name, now)
-        if is_back or path.is_stream:
-            self._retry_paths_over(path, now)
+            self.mark_down_paths_through(path.name, now)
+        if is_direct_again or new.kind is PathKind.STREAM:
+            self._search_again_through(path, now)
+        if path.stream is not None and new.kind is PathKind.STREAM:
+            path.stream.note_use(now)
+        elif path.stream is not None and is_direct_again:
+            path.stream.forget_use()
+
         if path.is_settled:
             path.search = None
-        elif path.search is None or path.is_stream:
-            # The peer may have ignored earlier checks because it did not know this host yet.
-            self.search(path, now)
-        if path.is_stream and path.stream is not None:
-            path.stream.note_use(now)
+        elif path.search is None:
+            self.restart_search(path, now)
+        elif new.kind is PathKind.STREAM:
+            # UDP may work after all: the peer has ignored the earlier checks if it did not know this host yet.
+            self.restart_search(path, now)
 
-    def _leave(self, path: PeerPath, new: Path, now: float) -> None:
-        if path.current is not None:
-            path.reapply_at = tuple(now + after for after in timing.REAPPLY_AFTER_S)
-            path.needs_trials |= not path.works and path.signal.loss is not None
-        if path.kind is PathKind.DIRECT and (path.trial or not path.works) and path.former not in path.peer.endpoints:
-            path.former = path.endpoint
-        if new.kind is PathKind.DIRECT and path.former is not None and path.former.address == new.endpoint.address:
-            path.former = None
-        path.current, path.since, path.rtt_s = new, now, None
-
-    def _retry_paths_over(self, relay: PeerPath, now: float) -> None:
-        """Search again for the paths that the new path to `relay` may improve."""
-        if relay.stream is not None and relay.is_direct:
-            relay.stream.used_since = inf
+    def _search_again_through(self, to_relay: PeerPath, now: float) -> None:
+        """Give a peer that has just become usable as a relay another chance with the paths that it may improve."""
+        relay = to_relay.name
         for path in self.paths.values():
-            was_cut = path.relay == relay.name and (not path.works or path.kind is PathKind.RELAYED_STREAM)
-            if was_cut or (path.loss and relay.name in path.relays.failed_at):
-                path.relays.failed_at.pop(relay.name, None)
-                self.search(path, now)
+            has_lost_relay = path.relay == relay and (not path.works or path.kind is PathKind.RELAYED_STREAM)
+            has_failed_to_escape = path.tunnel.loss > 0 and relay in path.relays.failed_at
+            if has_lost_relay or has_failed_to_escape:
+                path.relays.forget_failure(relay)
+                self.restart_search(path, now)
+
+    # -- a path fails ---------------------------------------------------------------------------------
+
+    def mark_down(self, path: PeerPath, now: float) -> None:
+        """Treat the current path as failed until it is shown to work, and search for another."""
+        self.end_trial(path, now)
+        if path.works:
+            path.down_since = now
+            path.verify_by = None
+            path.tunnel.is_alive = False
+            # The first round of checks gets its time to find a direct path.
+            path.fallback_at = now + max(self.timeouts.extend(timing.RELAY_AFTER_S), self.first_round_interval_s(path))
+            self.outbox.emit(events.PathsChanged())
+            if path.relay is not None:
+                path.relays.note_failure(path.relay, now)
+        self.restart_search(path, now)
+
+    def mark_down_paths_through(self, relay: PeerName, now: float) -> None:
+        """Fail every path that reaches `relay` over UDP, because there is no direct path to that relay."""
+        for path in self.paths.values():
+            if path.relay == relay and path.works and not path.enters_stream:
+                self.mark_down(path, now)
+
+    def forget(self, path: PeerPath) -> None:
+        """Forget a path that is down, so that it no longer reserves its port at its relay."""
+        path.current = None
+
+    def peer_returned(self, path: PeerPath, now: float) -> None:
+        """Count the time without a path from now, so that a peer that was away gets the chance to answer checks."""
+        if not path.works:
+            path.down_since = now
+
+    def restart_search(self, path: PeerPath, now: float) -> None:
+        """Send a round of checks at once, and start the intervals from their shortest."""
+        self.touch(path.name)
+        path.search = Search(next_at=now)
+
+    # -- verification ---------------------------------------------------------------------------------
+
+    def verify(self, path: PeerPath, now: float) -> None:
+        """Send a check over a direct path that probes cannot judge, and set a deadline for its response."""
+        assert path.endpoint is not None
+        self.outbox.send_check(path.name, path.endpoint, now)
+        timeout_s = self.timeouts.extend(timing.VERIFY_TIMEOUT_S) + (path.rtt_s or 0.0)
+        path.verify_by = earliest(path.verify_by, now + timeout_s)
+
+    def confirm(self, path: PeerPath) -> None:
+        """End any verification, and bring WireGuard back to the path if it has left it."""
+        if path.verify_by is not None and path.device_endpoint != path.endpoint:
+            self.set_endpoint(path)
+        path.verify_by = None
+
+    # -- trials ---------------------------------------------------------------------------------------
+
+    def begin_trial(self, path: PeerPath, now: float) -> None:
+        path.trial = Trial(next_at=now)
+        path.history.needs_trials = True
+
+    def begin_test(self, path: PeerPath, candidate: Path, now: float) -> None:
+        """Move the tunnel to the candidate of a trial. The current path stays what it is, in case the test fails."""
+        assert path.trial is not None
+        path.trial.tested = candidate
+        path.verify_by = None
+        _schedule_reapplying(path, now)
+        self.set_endpoint(path, renew_session=path.trial.renews_session)
+
+    def end_trial(self, path: PeerPath, now: float) -> None:
+        """End any trial without a new path, move the tunnel back to the current path, and tell the peer."""
+        trial = path.trial
+        if trial is None:
+            return
+        path.trial = None
+        path.history.trial_failed_at = now
+        path.relays.keep_only(path.relay)
+        if trial.tested is not None:
+            _schedule_reapplying(path, now)
+            # A lossy path might lose the handshake, so it takes over the session of the test.
+            is_lossy = 0 < trial.loss_before < TOTAL_LOSS
+            self.set_endpoint(path, send_keepalive=True, renew_session=trial.renews_session and not is_lossy)
+        if trial.tested is not None or self.is_controlling(path):
+            self.outbox.signal(path.name)
+
+    # -- the device -----------------------------------------------------------------------------------
 
     def set_endpoint(self, path: PeerPath, *, send_keepalive: bool = False, renew_session: bool = False) -> None:
+        """Point WireGuard at the path under test, or else at the current path."""
         assert path.carrier is not None
         path.device_endpoint = path.carrier.endpoint
         self.outbox.emit(events.SetEndpoint(path.name, path.device_endpoint, send_keepalive, renew_session))
 
-    def end_trial(self, path: PeerPath, now: float) -> None:
-        """End any trial, return to the current path, and tell the peer."""
-        trial, path.trial = path.trial, None
-        if trial is None:
-            return
-        path.trial_ended_at = now
-        path.relays.keep_only(path.relay)
-        if trial.tested is not None:
-            path.reapply_at = tuple(now + after for after in timing.REAPPLY_AFTER_S)
-            # A lossy path might lose the handshake, so it takes over the session of the test.
-            renews_session = trial.renews_session and not 0 < trial.loss_before < 1
-            self.set_endpoint(path, send_keepalive=True, renew_session=renews_session)
-        if trial.tested is not None or self.is_controlling(path):
-            self.outbox.signal(path.name)
+    def reapply_endpoint(self, path: PeerPath) -> None:
+        """Set the endpoint once more, in case a late packet over the old path has made WireGuard roam back."""
+        path.reapply_at = path.reapply_at[1:]
+        if path.works:
+            self.set_endpoint(path)
+
+
+def _replace_current(path: PeerPath, new: Path, now: float) -> None:
+    """Replace the current path, and remember what its end says about the paths to this peer."""
+    history = path.history
+    if path.current is not None:
+        _schedule_reapplying(path, now)
+        if not path.works and path.signal.runs_trials:
+            history.needs_trials = True
+    has_failed = not path.works or path.trial is not None
+    if path.kind is PathKind.DIRECT and has_failed and not path.has_former_endpoint:
+        history.former = path.endpoint
+    # The port does not matter, because a NAT may have changed it.
+    if new.kind is PathKind.DIRECT and history.former is not None and history.former.address == new.endpoint.address:
+        history.former = None
+    path.current = new
+    path.since = now
+    path.rtt_s = None
+
+
+def _schedule_reapplying(path: PeerPath, now: float) -> None:
+    path.reapply_at = tuple(now + after_s for after_s in timing.REAPPLY_AFTER_S)

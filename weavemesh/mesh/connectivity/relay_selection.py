@@ -1,7 +1,6 @@
 """Finds and ranks the relays that two peers have in common. These are pure functions on the state of `path_finder`."""
 
 from collections.abc import Mapping
-from math import inf
 
 from gossip import FairShare, PeerName
 from weavemesh.base.host_port import RELAY_PORTS
@@ -18,48 +17,97 @@ BETTER_RELAY_BY_S = 0.01
 """Minimum reduction in round-trip time that justifies switching to another relay."""
 
 
+def includes_stream(rtt_s: float) -> bool:
+    """Return whether the round-trip time to or through a relay has the penalty for a stream."""
+    return rtt_s >= timing.STREAM_COST_S
+
+
+def without_stream_cost(rtt_s: float) -> float:
+    """Return the measured part of the round-trip time that a peer has announced for a relay."""
+    return rtt_s % timing.STREAM_COST_S
+
+
+# -- ranking ------------------------------------------------------------------------------------------
+
+
 def common_relays(
     paths: Mapping[PeerName, PeerPath], peer: PeerName, now: float, lineage_of: LineageOf = unrelated
 ) -> dict[PeerName, float]:
-    """Return the relays that both ends appear to reach directly, with their total round-trip times, fastest first.
-
-    After a relay has failed, the result includes only the relay in use and the relays that are least related by lineage
-    to the failed ones. Without this filter, a malicious peer could offer an endless series of Sybil hosts as relays,
-    and this host would keep trying them instead of an honest relay.
-    """
+    """Return the relays that are worth trying for a peer, with their total round-trip times, fastest first."""
     path = paths[peer]
-    announced = path.relays.announced
-    reached = _reached({relay: paths[relay] for relay in announced if relay in paths} if announced else paths)
-    if not reached and len(announced) >= timing.RELAYS_ANNOUNCED_MAX:
-        # This host reaches none of the relays that the peer announced. The announcement is full and may have omitted
-        # others, so try every relay that this host reaches.
-        reached = _reached(paths)
-    rtts = {relay: rtt + announced.get(relay, rtt) for relay, rtt in reached.items() if relay != peer}
-    # Relays that have just failed are left out. If that leaves none, the one that failed first gets another chance.
-    avoided = [relay for relay, at in path.relays.failed_at.items() if relay in rtts and now < at + timing.AVOID_S]
-    for relay in avoided[len(avoided) == len(rtts) and not path.works :]:
+    rtts = _reached_by_both(paths, path)
+    for relay in _avoided(path, rtts, now):
         del rtts[relay]
-    failed = [
-        lineage_of(relay)
-        for relay, failed_at in path.relays.failed_at.items()
-        if now < failed_at + timing.FAILURE_KEPT_S
-    ]
-    related = {relay: sum(common_prefix_length(lineage_of(relay), lineage) for lineage in failed) for relay in rtts}
-    # A working path is searched for a relay over UDP, and a lossy one for any other relay.
-    rivals = [relay for relay in rtts if not path.works or rtts[relay] < timing.STREAM_COST_S] or list(rtts)
-    lossy = path.relay if path.loss or path.signal.loss else None
-    least = min((related[relay] for relay in rivals if relay != lossy), default=inf)
-    kept = (relay for relay in rtts if related[relay] <= least or (relay == path.relay and path.is_relayed))
-    return {relay: rtts[relay] for relay in sorted(kept, key=lambda relay: (rtts[relay], relay))}
+    relays = _least_related_to_failed(path, rtts, now, lineage_of)
+    relays.sort(key=lambda relay: (rtts[relay], relay))
+    return {relay: rtts[relay] for relay in relays}
+
+
+def _reached_by_both(paths: Mapping[PeerName, PeerPath], path: PeerPath) -> dict[PeerName, float]:
+    """Return the relays that both ends appear to reach, with the sum of their round-trip times to each."""
+    announced = path.relays.announced
+    reached = _reached({relay: paths[relay] for relay in announced if relay in paths})
+    # A full announcement may have omitted the relays that the ends have in common.
+    may_be_omitted = not reached and len(announced) >= timing.RELAYS_ANNOUNCED_MAX
+    if not announced or may_be_omitted:
+        reached = _reached(paths)
+    reached.pop(path.name, None)
+    # Where the peer's round-trip time is unknown, it is taken to be the same as this host's.
+    return {relay: rtt_s + announced.get(relay, rtt_s) for relay, rtt_s in reached.items()}
+
+
+def _avoided(path: PeerPath, rtts: Mapping[PeerName, float], now: float) -> list[PeerName]:
+    """Return those of the relays that have just failed for this path."""
+    failed_at = path.relays.failed_at
+    avoided = [relay for relay in failed_at if relay in rtts and now < failed_at[relay] + timing.RELAY_AVOIDED_S]
+    if len(avoided) == len(rtts) and not path.works:
+        # Nothing else is left, so the relay that failed first gets another chance.
+        return avoided[1:]
+    return avoided
+
+
+def _least_related_to_failed(
+    path: PeerPath, rtts: Mapping[PeerName, float], now: float, lineage_of: LineageOf
+) -> list[PeerName]:
+    """Return the relay in use, and the relays whose lineages have the least in common with those that have failed.
+
+    Leaving out only the failed relays is not enough. A malicious peer could offer an endless series of Sybil hosts as
+    fast relays, and this host would keep trying them instead of an honest relay. They all share that peer's lineage.
+    """
+    failed_at = path.relays.failed_at
+    failed = [lineage_of(relay) for relay in failed_at if now < failed_at[relay] + timing.RELAY_FAILURE_KEPT_S]
+    kinship = {relay: sum(common_prefix_length(lineage_of(relay), lineage) for lineage in failed) for relay in rtts}
+
+    # Only a relay that would improve the path sets the bar. Otherwise a useless one could exclude all useful ones.
+    useful = list(rtts)
+    over_udp = [relay for relay in useful if not includes_stream(rtts[relay])]
+    if path.works and over_udp:
+        useful = over_udp
+    if path.tunnel.loss or path.signal.loss:
+        useful = [relay for relay in useful if relay != path.relay]
+    if not useful:
+        return list(rtts)
+
+    least = min(kinship[relay] for relay in useful)
+    in_use = path.relay if path.works else None
+    return [relay for relay in rtts if kinship[relay] <= least or relay == in_use]
 
 
 def is_better_relay(
     paths: Mapping[PeerName, PeerPath], peer: PeerName, relay: PeerName, now: float, lineage_of: LineageOf = unrelated
 ) -> bool:
     """Return whether `relay` is sufficiently faster than the current relay to justify switching."""
-    known = common_relays(paths, peer, now, lineage_of)
-    current = next((rtt for name, rtt in known.items() if name == paths[peer].relay), inf)
-    return relay in known and known[relay] < min(current * BETTER_RELAY_FACTOR, current - BETTER_RELAY_BY_S)
+    rtts = common_relays(paths, peer, now, lineage_of)
+    if relay not in rtts:
+        return False
+    current = paths[peer].relay
+    if current not in rtts:
+        # One end no longer reaches the current relay, or it has just failed.
+        return True
+    return rtts[relay] < min(rtts[current] * BETTER_RELAY_FACTOR, rtts[current] - BETTER_RELAY_BY_S)
+
+
+# -- announcing ---------------------------------------------------------------------------------------
 
 
 def direct_relays(
@@ -75,12 +123,18 @@ def direct_relays(
     reached.pop(exclude, None)
     relays = sorted(reached, key=lambda relay: (reached[relay], relay))
     if len(relays) > timing.RELAYS_ANNOUNCED_MAX:
-        half, weights = timing.RELAYS_ANNOUNCED_MAX // 2, shares(relays, lineage_of)
-        kept = {*relays[:half], *sorted(relays[half:], key=lambda relay: -weights[relay])[:half]}
+        half = timing.RELAYS_ANNOUNCED_MAX // 2
+        fastest = relays[:half]
+        weights = shares(relays, lineage_of)
+        least_related = sorted(relays[half:], key=lambda relay: -weights[relay])[:half]
         theirs = paths[exclude].relays.announced if exclude in paths else {}
-        streamed = [relay for relay in relays if max(reached[relay], theirs.get(relay, 0.0)) >= timing.STREAM_COST_S]
-        relays = [relay for relay in relays if relay in kept or relay in streamed[: timing.STREAM_RELAYS_ANNOUNCED_MAX]]
+        streamed = [relay for relay in relays if includes_stream(max(reached[relay], theirs.get(relay, 0.0)))]
+        kept = {*fastest, *least_related, *streamed[: timing.STREAM_RELAYS_ANNOUNCED_MAX]}
+        relays = [relay for relay in relays if relay in kept]
     return tuple((relay, reached[relay]) for relay in relays)
+
+
+# -- the way to a relay -------------------------------------------------------------------------------
 
 
 def _reached(paths: Mapping[PeerName, PeerPath]) -> dict[PeerName, float]:
@@ -91,7 +145,7 @@ def _reached(paths: Mapping[PeerName, PeerPath]) -> dict[PeerName, float]:
             continue
         if path.stream is not None and path.relay_address == path.stream.endpoint.address:
             reached[relay] = timing.STREAM_COST_S + (path.rtt_s or 0.0)
-        elif path.is_direct and path.rtt_s is not None:
+        elif path.rtt_s is not None and path.works_directly:
             reached[relay] = path.rtt_s
     return reached
 
@@ -100,15 +154,21 @@ def is_reached(paths: Mapping[PeerName, PeerPath], relay: PeerName, endpoint: En
     """Return whether this host can currently reach `relay` at `endpoint`, either directly or over a stream."""
     if relay not in paths:
         return False
-    return paths[relay].stream is not None if is_stream_address(endpoint.address) else paths[relay].is_direct
+    if is_stream_address(endpoint.address):
+        return paths[relay].stream is not None
+    return paths[relay].works_directly
 
 
 def is_relay_direct(paths: Mapping[PeerName, PeerPath], path: PeerPath) -> bool:
     """Return whether the path's relay is reached without going through another relay. True if the path has no relay."""
     if path.relay is None:
         return True
-    relay = paths.get(path.relay)
-    return relay is not None and (relay.stream is not None if path.enters_stream else relay.kind is PathKind.DIRECT)
+    to_relay = paths.get(path.relay)
+    if to_relay is None:
+        return False
+    if path.enters_stream:
+        return to_relay.stream is not None
+    return to_relay.kind is PathKind.DIRECT
 
 
 def is_indirect(paths: Mapping[PeerName, PeerPath], endpoint: Endpoint) -> bool:
@@ -121,6 +181,9 @@ def is_indirect(paths: Mapping[PeerName, PeerPath], endpoint: Endpoint) -> bool:
         if endpoint.port in relay.peer.relay_ports
         for known in (*relay.checked, *relay.peer.endpoints)
     )
+
+
+# -- a relay's ports ----------------------------------------------------------------------------------
 
 
 def free_relay_port(paths: Mapping[PeerName, PeerPath], relay: PeerName, *, peer: PeerName) -> Endpoint | None:
@@ -136,8 +199,9 @@ def free_relay_port(paths: Mapping[PeerName, PeerPath], relay: PeerName, *, peer
         for endpoint, holder in holders.items()
         if holder is None or (holder == peer and relay not in paths[peer].relays.allocations)
     ]
-    own, used = (paths[peer].endpoint, paths[peer].device_endpoint), {path.device_endpoint for path in paths.values()}
-    return min(free, key=lambda endpoint: (endpoint not in own, endpoint in used), default=None)
+    previous = (paths[peer].endpoint, paths[peer].device_endpoint)
+    on_device = {path.device_endpoint for path in paths.values()}
+    return min(free, key=lambda endpoint: (endpoint not in previous, endpoint in on_device), default=None)
 
 
 def displaced_peer(
@@ -150,7 +214,10 @@ def displaced_peer(
     """
     holders = [holder for holder in _port_holders(paths, relay).values() if holder is not None]
     ports = FairShare[PeerName](limit=len(holders))
-    evicted = [candidate for holder in (*holders, peer) for candidate in ports.put(holder, lineage_of(holder)[:-1])]
+    evicted: list[PeerName] = []
+    for holder in (*holders, peer):
+        # A lineage ends with the peer itself, and the share belongs to the peers before it.
+        evicted += ports.put(holder, lineage_of(holder)[:-1])
     return next((candidate for candidate in evicted if candidate != peer), None)
 
 

@@ -13,9 +13,10 @@ from weavemesh.base.types import Endpoint
 from weavemesh.mesh.connectivity.events import SignalMessage, TrialStep
 
 SIGNAL_BYTES_MAX: Final = 4096
+_RTT_S_MAX: Final = 60.0
 
 _Text = Annotated[str, msgspec.Meta(min_length=1, max_length=64)]
-_Seconds = Annotated[float, msgspec.Meta(ge=0, le=60)]
+_Seconds = Annotated[float, msgspec.Meta(ge=0, le=_RTT_S_MAX)]
 
 
 class _Signal(msgspec.Struct, frozen=True, omit_defaults=True):
@@ -32,11 +33,18 @@ class _Signal(msgspec.Struct, frozen=True, omit_defaults=True):
 def encode_signal(signal: SignalMessage) -> bytes:
     """Serialize a signal into at most SIGNAL_BYTES_MAX bytes."""
     endpoints = tuple(endpoint.text() for endpoint in signal.endpoints)
-    relays = tuple((str(relay), min(60.0, rtt_s)) for relay, rtt_s in signal.relays)
-    trial = signal.loss, signal.carrier, signal.step
-    return msgspec.msgpack.encode(
-        _Signal(endpoints, relays, tuple(signal.allocations), signal.has_no_path, signal.wants_reply, *trial)
+    relays = tuple((str(relay), min(_RTT_S_MAX, rtt_s)) for relay, rtt_s in signal.relays)
+    wire = _Signal(
+        endpoints,
+        relays,
+        use=signal.allocations,
+        lost=signal.has_no_path,
+        reply=signal.wants_reply,
+        loss=signal.loss,
+        carrier=signal.carrier,
+        step=signal.step,
     )
+    return msgspec.msgpack.encode(wire)
 
 
 def decode_signal(content: bytes) -> SignalMessage | None:
@@ -52,6 +60,13 @@ def decode_signal(content: bytes) -> SignalMessage | None:
     # Both msgspec's decoding errors and invalid addresses are ValueErrors.
     except (ValueError, RecursionError):
         return None
-    relays = tuple((PeerName(relay), rtt_s) for relay, rtt_s in signal.relays)
-    trial = signal.loss, signal.carrier, signal.step
-    return SignalMessage(endpoints, relays, tuple(map(PeerName, signal.use)), signal.lost, signal.reply, *trial)
+    return SignalMessage(
+        endpoints,
+        relays=tuple((PeerName(relay), rtt_s) for relay, rtt_s in signal.relays),
+        allocations=tuple(PeerName(relay) for relay in signal.use),
+        has_no_path=signal.lost,
+        wants_reply=signal.reply,
+        loss=signal.loss,
+        carrier=signal.carrier,
+        step=signal.step,
+    )

@@ -8,62 +8,90 @@ Peers to which this host has an outbound control link are dialled first. A secon
 succeed, and that peer can often relay packets to all the others.
 """
 
-from math import inf
-
 from gossip import FairBucket, PeerName
 from weavemesh.base.types import Endpoint
 from weavemesh.mesh.connectivity import events, timing
 from weavemesh.mesh.connectivity.path import PathKind
 from weavemesh.mesh.connectivity.path_table import PathTable
-from weavemesh.mesh.connectivity.peer_path import OpenedStream, PeerPath
+from weavemesh.mesh.connectivity.peer_path import Dials, OpenedStream, PeerPath
 
 
 class StreamDemand:
     """Decides when to open a stream because a peer is unreachable over UDP, and when to close an unused stream."""
 
     def __init__(self, table: PathTable) -> None:
-        self._table, self._paths, self._outbox = table, table.paths, table.outbox
+        self._table = table
+        self._paths = table.paths
+        self._outbox = table.outbox
         self._dials = FairBucket(burst=timing.STREAM_DIALS_MAX, per_second=timing.STREAM_DIALS_PER_SECOND)
+
+    # -- opening --------------------------------------------------------------------------------------
 
     def consider(self, path: PeerPath, now: float) -> None:
         """Open any streams that could replace a path that is down, without delay if it last used a stream."""
+        if path.tunnel.is_alive:
+            # Some path works, and the search has only to find out which.
+            return
         # A silent peer is overloaded or does not know this host yet, and TLS handshakes would only add to its load.
-        is_due = path.is_asked(now) and self._table.is_down_for(path, timing.STREAM_AFTER_S, now)
-        if path.is_alive or not (is_due or path.enters_stream):
+        is_due = path.peer_wants_fallback(now) and self._table.is_down_for(path, timing.STREAM_AFTER_S, now)
+        if not is_due and not path.enters_stream:
             return
-        is_late = self._table.is_down_for(path, timing.LAST_RESORT_AFTER_S, now)
-        self.dial(path, for_peer=path.name, is_late=is_late, now=now)
-        relays = [self._paths[name] for name in path.relays.announced if name in self._paths]
-        if any(relay.stream or (relay.is_direct and not relay.is_relay_silent) for relay in relays):
+        is_last_resort = self._table.is_down_for(path, timing.ANY_STREAM_AFTER_S, now)
+        self.dial(path, for_peer=path.name, is_last_resort=is_last_resort, now=now)
+
+        to_relays = [self._paths[relay] for relay in path.relays.announced if relay in self._paths]
+        if any(_can_relay_now(to_relay) for to_relay in to_relays):
             return
-        for relay in sorted(relays, key=lambda relay: not relay.peer.is_dialled):
-            if self.dial(relay, for_peer=path.name, is_late=is_late, now=now):
+        dialled_first = sorted(to_relays, key=lambda to_relay: not to_relay.peer.is_dialled)
+        for to_relay in dialled_first:
+            if self.dial(to_relay, for_peer=path.name, is_last_resort=is_last_resort, now=now):
                 break
 
-    def dial(self, path: PeerPath, *, for_peer: PeerName, is_late: bool, now: float) -> bool:
-        """Dial a stream if the limits allow it, and return whether they did. The lineage of `for_peer` is charged."""
-        if path.stream is not None or now < path.dial_at or not (path.peer.accepts_streams and path.peer.reachable):
+    def dial(self, path: PeerPath, *, for_peer: PeerName, is_last_resort: bool, now: float) -> bool:
+        """Dial a stream if the limits allow it, and return whether they did. The lineage of `for_peer` is charged.
+
+        A peer without an outbound control link may well be behind a firewall. It is dialled only as a last resort, or
+        to restore a stream that carried its tunnel.
+        """
+        if path.stream is not None or not path.peer.accepts_streams or not path.peer.reachable:
             return False
-        is_due = is_late or (path.enters_stream and path.relay is None)
-        lineage, cost = self._table.lineage_of(for_peer), self._table.timeouts.load_factor()
-        if not path.peer.is_dialled and not (is_due and self._dials.take(lineage, now, count=cost)):
+        dials = path.dials
+        if dials.not_before is not None and now < dials.not_before:
             return False
-        path.dialling_since = min(path.dialling_since, now)
-        path.dial_at = now + timing.retry_s(now - path.dialling_since)
+        if not path.peer.is_dialled:
+            had_own_stream = path.enters_stream and path.relay is None
+            if not is_last_resort and not had_own_stream:
+                return False
+            if not self._dials.take(self._table.lineage_of(for_peer), now, count=self._table.timeouts.load_factor()):
+                return False
+        if dials.since is None:
+            dials.since = now
+        dials.not_before = now + timing.retry_s(
+            now - dials.since, shortest_s=timing.DIAL_INTERVAL_S_MIN, longest_s=timing.DIAL_INTERVAL_S_MAX
+        )
         self._outbox.emit(events.OpenStream(path.name))
         return True
 
+    def peer_returned(self, path: PeerPath) -> None:
+        """Forget the dials that have failed while the peer was away."""
+        path.dials = Dials()
+
     def changed(self, path: PeerPath, endpoint: Endpoint | None, now: float) -> None:
         """Handle a stream that has been opened at `endpoint`, or closed."""
-        before = path.stream
-        path.stream = None if endpoint is None else OpenedStream(endpoint, review_at=now, used_at=now)
+        if endpoint is None:
+            self.closed(path, now)
+        else:
+            self._opened(path, endpoint, now)
+
+    def _opened(self, path: PeerPath, endpoint: Endpoint, now: float) -> None:
+        """Handle a stream that either end has opened. It may lead to the peer itself, and to the peer's relay."""
+        path.stream = OpenedStream(endpoint, review_at=now, used_at=now)
         self.check(path, now)
+        if not path.peer.relay_ports:
+            return
         for other in self._paths.values():
-            if endpoint is None:
-                if before and other.works and other.endpoint and other.endpoint.address == before.endpoint.address:
-                    self._table.suspect(other, now)
-            elif path.peer.relay_ports and other is not path and not other.works:
-                other.relays.failed_at.pop(path.name, None)
+            if other is not path and not other.works:
+                other.relays.forget_failure(path.name)
                 self._outbox.signal(other.name, wants_reply=True)
 
     def check(self, path: PeerPath, now: float) -> None:
@@ -71,21 +99,41 @@ class StreamDemand:
         if path.stream is not None and (not path.works or path.kind is PathKind.RELAYED_STREAM):
             self._outbox.send_check(path.name, path.stream.endpoint, now)
 
+    # -- closing --------------------------------------------------------------------------------------
+
+    def closed(self, path: PeerPath, now: float) -> None:
+        """Fail all paths that have used the stream to a peer, which has closed."""
+        if path.stream is None:
+            return
+        address = path.stream.endpoint.address
+        path.stream = None
+        for other in self._paths.values():
+            if other.works and other.endpoint is not None and other.endpoint.address == address:
+                self._table.mark_down(other, now)
+
     def tick(self, path: PeerPath, now: float) -> None:
         """Close the stream to a peer if it has long been idle."""
-        if path.stream is None or now < path.stream.review_at:
+        stream = path.stream
+        if stream is None or now < stream.review_at:
             return
-        if path.is_stream:
-            path.stream.note_use(now)
-        path.stream.review_at = now + timing.STREAM_USE_GAP_S / 2
+        stream.review_at = now + timing.STREAM_REVIEW_INTERVAL_S
+        if path.works_over_stream:
+            stream.note_use(now)
         if self.is_needed(path, now):
-            path.dialling_since = inf
-        elif now - path.stream.used_at > timing.STREAM_IDLE_S and path.trial is None:
+            # If this stream breaks, it must be replaced quickly.
+            path.dials.since = None
+        elif now - stream.used_at > timing.STREAM_IDLE_S and path.trial is None:
             self._outbox.emit(events.CloseStream(path.name))
 
     def is_needed(self, path: PeerPath, now: float) -> bool:
         """Return whether the stream to a peer has been in use for so long that UDP evidently does not work."""
-        if path.stream is None or now - path.stream.used_at > timing.STREAM_USE_GAP_S:
+        stream = path.stream
+        if stream is None or stream.used_since is None or stream.is_idle(now):
             return False
-        used_s = (now if path.is_stream else path.stream.used_at) - path.stream.used_since
-        return used_s >= self._table.timeouts.extend(timing.LAST_RESORT_AFTER_S)
+        used_until = now if path.works_over_stream else stream.used_at
+        return used_until - stream.used_since >= self._table.timeouts.extend(timing.STREAM_NEEDED_AFTER_S)
+
+
+def _can_relay_now(to_relay: PeerPath) -> bool:
+    """Return whether this host can send requests to a relay without dialling it."""
+    return to_relay.stream is not None or (to_relay.works_directly and not to_relay.is_relay_silent)

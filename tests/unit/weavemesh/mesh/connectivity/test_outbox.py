@@ -1,7 +1,6 @@
 """The path finder's outbox: every check has its own nonce, and only one timely response from the right peer matches."""
 
 from ipaddress import IPv4Address
-from math import inf
 
 import pytest
 
@@ -11,7 +10,7 @@ from weavemesh.mesh.connectivity.events import ConnectivityCheck, SendSignal, Si
 from weavemesh.mesh.connectivity.outbox import Outbox
 from weavemesh.mesh.connectivity.path import Path, PathKind
 from weavemesh.mesh.connectivity.peer_path import PeerPath, RelayAllocation
-from weavemesh.mesh.connectivity.timing import ANSWER_TIMEOUT_S
+from weavemesh.mesh.connectivity.timing import CHECK_TIMEOUT_S
 from weavemesh.mesh.limits.timeouts import SharedTimeouts
 from weavemesh.mesh.peers.peer import PathPeer
 
@@ -32,7 +31,7 @@ def test_a_check_has_one_answer_and_from_its_receiver():
 def test_a_late_answer_is_ignored():
     outbox = Outbox(lambda: (), SharedTimeouts(), nonce=0)
     outbox.send_check(A, AT, 0.0, allocate_for=B)
-    assert outbox.match_answer(A, 1, ANSWER_TIMEOUT_S + 0.1) is None
+    assert outbox.match_answer(A, 1, CHECK_TIMEOUT_S + 0.1) is None
     assert outbox.match_answer(A, 1, 0.0) is None
 
 
@@ -73,7 +72,7 @@ def test_a_busy_host_sends_fewer_signals_in_a_minute(late_s, signals):
 def test_each_signal_names_our_relay_allocations():
     outbox = Outbox(lambda: (), SharedTimeouts(), nonce=0)
     path = PeerPath("a", PathPeer((), range(0), reachable=True))
-    path.current, path.down_since = Path(PathKind.RELAYED, AT, B), inf
+    path.current, path.down_since = Path(PathKind.RELAYED, AT, B), None
     path.relays.allocations = {relay: RelayAllocation(AT, started_at=0.0, next_at=0.0) for relay in (C, B)}
     outbox.signal(A, wants_reply=True)
     outbox.send_signals({A: path}, 0.0)

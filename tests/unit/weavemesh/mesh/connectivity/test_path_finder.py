@@ -44,19 +44,19 @@ def with_direct_path():
 
 def test_all_endpoints_are_checked_together_and_a_silent_peer_is_signalled():
     paths = path_finder(FIRST, SECOND)
-    assert run(paths, until=timing.RETRY_S / 2) == [
+    assert run(paths, until=timing.ROUND_INTERVAL_S_MIN / 2) == [
         events.ConnectivityCheck(PEER, FIRST, 101),
         events.ConnectivityCheck(PEER, SECOND, 102),
     ]
     assert events.SendSignal(
         PEER, events.SignalMessage((), (), (), has_no_path=True, wants_reply=True, loss=0.0)
-    ) in run(paths, until=timing.RETRY_S * 1.5)
+    ) in run(paths, until=timing.ROUND_INTERVAL_S_MIN * 1.5)
 
 
 def test_a_peer_that_answers_at_once_is_not_signalled():
     paths = path_finder(FIRST)
     run(paths, until=0.0)
-    paths.receive(events.CheckAnswered(PEER, 101, OURS), timing.RETRY_S / 2)
+    paths.receive(events.CheckAnswered(PEER, 101, OURS), timing.ROUND_INTERVAL_S_MIN / 2)
     assert not [output for output in run(paths, until=10.0) if isinstance(output, events.SendSignal)]
 
 
@@ -66,7 +66,7 @@ def test_signals_are_delayed_when_processor_time_is_short():
     paths.tick(1.0)
     paths.outputs()
     paths.receive(events.PathPeers({LATER: PathPeer((SECOND,), range(0), reachable=True)}), 1.0)
-    soon = run(paths, until=1.0 + 5 * timing.RETRY_S)
+    soon = run(paths, until=1.0 + 5 * timing.ROUND_INTERVAL_S_MIN)
     assert events.ConnectivityCheck(LATER, SECOND, 102) in soon
     assert not [output for output in soon if isinstance(output, events.SendSignal)]
     assert [output for output in run(paths, until=10.0) if isinstance(output, events.SendSignal)]

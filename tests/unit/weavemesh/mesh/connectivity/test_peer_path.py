@@ -1,7 +1,6 @@
 """The state of one path: candidate order, limits, and the reasons shown for an indirect path."""
 
 from ipaddress import IPv4Address, IPv6Address
-from math import inf
 
 from gossip import PeerName
 from weavemesh.base.types import Endpoint
@@ -24,9 +23,9 @@ def test_candidates_begin_with_the_endpoint_in_use_and_the_newest():
     path = new_path(1, 2)
     assert path.learn(at(3)) and path.learn(at(4))
     assert not path.learn(at(3)) and not path.learn(at(1))
-    assert path.candidates() == [at(1), at(3), at(4), at(2)]
-    path.current, path.down_since = Path(PathKind.DIRECT, at(4)), inf
-    assert path.candidates() == [at(4), at(1), at(3), at(2)]
+    assert path.endpoints_to_check() == [at(1), at(3), at(4), at(2)]
+    path.current, path.down_since = Path(PathKind.DIRECT, at(4)), None
+    assert path.endpoints_to_check() == [at(4), at(1), at(3), at(2)]
 
 
 def test_learned_endpoints_are_limited():
@@ -34,8 +33,8 @@ def test_learned_endpoints_are_limited():
     for number in range(1, 50):
         path.learn(at(number))
     assert len(path.learned) == LEARNED_MAX
-    assert len(path.candidates()) == CANDIDATES_MAX
-    assert path.candidates()[0] == at(49)
+    assert len(path.endpoints_to_check()) == CANDIDATES_MAX
+    assert path.endpoints_to_check()[0] == at(49)
 
 
 def test_the_relay_in_use_comes_first_then_the_newest():
@@ -53,7 +52,7 @@ def test_each_path_that_is_not_direct_has_a_reason():
     assert "announces no endpoint" in path.view(OWN).reason
     path = new_path(1, 2, 3, 4, 5)
     assert "no answer from 198.51.100.1:6783, " in path.view(OWN).reason and "others" in path.view(OWN).reason
-    path.current, path.down_since = Path(PathKind.DIRECT, at(1)), inf
+    path.current, path.down_since = Path(PathKind.DIRECT, at(1)), None
     assert path.view(OWN).reason == ""
     path.down_since = 6.0
     assert "no longer answers" in path.view(OWN).reason

@@ -1,7 +1,6 @@
 """Relay selection: which relays both ends can use, which is fastest, and when switching is worthwhile."""
 
 from ipaddress import IPv4Address
-from math import inf
 
 from gossip import PeerName
 from weavemesh.base.types import Endpoint
@@ -20,7 +19,7 @@ def at(number, port=6783):
 
 def direct(number, rtt_s, *, ports=PORTS):
     path = PeerPath("a", PathPeer((at(number),), ports, reachable=True))
-    path.current, path.down_since = Path(PathKind.DIRECT, at(number)), inf
+    path.current, path.down_since = Path(PathKind.DIRECT, at(number)), None
     path.rtt_s = rtt_s
     return path
 
@@ -99,7 +98,7 @@ def test_a_relay_behind_a_relay_is_not_direct():
 
 def test_the_port_of_a_silent_path_stays_reserved():
     known = paths()
-    known[A].current, known[A].down_since = Path(PathKind.RELAYED, at(1, PORTS[0]), R), inf
+    known[A].current, known[A].down_since = Path(PathKind.RELAYED, at(1, PORTS[0]), R), None
     known[A].down_since = 5.0
     assert relay_selection.free_relay_port(known, R, peer=S) == at(1, PORTS[1])
     assert relay_selection.free_relay_port(known, R, peer=A) == at(1, PORTS[0])

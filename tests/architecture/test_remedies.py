@@ -10,8 +10,9 @@ import pytest
 from tests.toolkit import source_texts
 from tests.toolkit.printed_commands import COMPUTED, commands_in, faults_in
 from weavemesh.base import node_remedies
+from weavemesh.base.problem import all_codes
 from weavemesh.cli.commands import COMMANDS, HOST_COMMANDS
-from weavemesh.cli.help import all_codes, on_node
+from weavemesh.cli.help import on_node
 from weavemesh.config.options import FLAGS
 
 PROJECT = Path(__file__).resolve().parents[2]

@@ -1,23 +1,38 @@
 """Represents user-facing problems as data, so that one component can detect a problem and another can print it.
 
-Each package declares its problem codes in its `codes` module, where `weavemesh help CODE` finds them.
+Each package declares its problem codes in its `codes` module, where `weavemesh help CODE` finds them. A detector only
+says what is wrong. The code's declaration decides whether and where the problem is listed: `base/grace.py` applies its
+grace period, `without_consequences` its causes, and `by_severity` its severity.
 """
 
-from collections.abc import Iterable
-from typing import Final, Literal
+from collections.abc import Callable, Iterable, Mapping
+from functools import cache
+from operator import attrgetter
+from typing import Final, Literal, TypeVar
 
 from msgspec import Struct
 
+from weavemesh.base.declarations import declared
 from weavemesh.base.own_pod import is_in_pod, with_node_note
 
 UNKNOWN: Final = "unknown"
 """Placeholder code for problems reported by earlier releases, which send no code."""
 
-Severity = Literal["fatal", "overload", "fault", "warning"]
-"""A fatal problem excludes this host from the mesh. An overload may cause any fault, so the status lists it before
-them. With a warning, packets still arrive, so it comes last.
-"""
-_SEVERITIES: Final[dict[str, Severity]] = {}
+Severity = Literal["open", "fatal", "overload", "fault", "warning"]
+
+SEVERITIES: Final[Mapping[Severity, str]] = {
+    "open": "Access is or may be wider than you intend: policies do not apply or are outdated, packets leave "
+    "unencrypted, a replaced secret still works, or a port or a key is exposed.",
+    "fatal": "This host is excluded from the mesh.",
+    "overload": "A host or container exceeds a limit, which may cause any fault.",
+    "fault": "Something does not work or does not take effect, or a command is refused.",
+    "warning": "The mesh works, but is slow, incomplete or at risk.",
+}
+"""The meaning of each severity, in the order in which problems are listed."""
+_ORDER_WHILE_STARTING: Final = ("open", "fatal", "fault", "overload", "warning")
+"""A fault that keeps the agent from starting matters more than an overload."""
+
+T = TypeVar("T")
 
 
 class Problem(Struct, frozen=True, kw_only=True):
@@ -38,7 +53,7 @@ class Problem(Struct, frozen=True, kw_only=True):
 
     @property
     def severity(self) -> Severity:
-        return _SEVERITIES.get(self.code, "fault")
+        return severity_of(self.code)
 
     def __str__(self) -> str:
         return f"{self.sentence}; {self.remedy}" if self.remedy else self.sentence
@@ -49,22 +64,20 @@ class Code(Struct, frozen=True, kw_only=True):
 
     name: str
     """The code as hyphenated lower-case words. It must never change, because users' alerts depend on it."""
+    severity: Severity
+    """The severity of the worst case that this code reports."""
     meaning: str
     cause: str
     """Instructions for finding the cause of the problem."""
     remedy: str
     follows: tuple["Code", ...] = ()
     """The problems that can cause this one, and that hide it."""
-    severity: Severity = "fault"
     grace_s: float = 0.0
     """How long the condition is normal, for example during a start. Its detector reports it only after that."""
     node_remedy: str = ""
     """Replaces the remedy on a Kubernetes node."""
     node_note: str = ""
     """Is appended to the remedy on a node. The remedy stays, because the host to be fixed may be a plain host."""
-
-    def __post_init__(self) -> None:
-        _SEVERITIES[self.name] = self.severity
 
     def __call__(self, sentence: str, *, remedy: str, subject: str = "", peers: Iterable[str] = ()) -> Problem:
         if is_in_pod():
@@ -73,6 +86,36 @@ class Code(Struct, frozen=True, kw_only=True):
         return Problem(
             code=self.name, subject=subject, sentence=sentence, remedy=remedy, peers=tuple(peers), follows=follows
         )
+
+
+@cache
+def all_codes() -> tuple[Code, ...]:
+    """Return the problem codes of all packages, sorted by name. The first call imports their `codes` modules."""
+    return tuple(sorted(declared(Code, module="codes"), key=lambda code: code.name))
+
+
+def severity_of(name: str) -> Severity:
+    """Return the severity of the code with this name.
+
+    An unknown code counts as a fault. Release 0.1.0 sends no codes, and a later release may have new ones.
+    """
+    return next((code.severity for code in all_codes() if code.name == name), "fault")
+
+
+def by_severity(
+    problems: Iterable[T], *, code_of: Callable[[T], str] = attrgetter("code"), is_starting: bool = False
+) -> tuple[T, ...]:
+    """Return the problems in the order in which users see them. Those of equal severity keep their order.
+
+    Call this after all problems have been collected, and before the list is cut. `code_of` is needed for items that
+    have no attribute `code`. `is_starting` says that the problems are those of an agent that is not ready.
+    """
+    unsorted = tuple(problems)
+    # A command that has nothing to sort does not wait for the import of all codes.
+    if len(unsorted) < 2:
+        return unsorted
+    order = _ORDER_WHILE_STARTING if is_starting else tuple(SEVERITIES)
+    return tuple(sorted(unsorted, key=lambda problem: order.index(severity_of(code_of(problem)))))
 
 
 def without_consequences(problems: Iterable[Problem], *, of: Iterable[Problem] = ()) -> tuple[Problem, ...]:

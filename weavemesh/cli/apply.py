@@ -15,6 +15,7 @@ from weavemesh.access.admin.revision import Content, Revision
 from weavemesh.api.client import ApiClient
 from weavemesh.base.errors import UserError
 from weavemesh.base.formatting import display_name, printable
+from weavemesh.base.problem import by_severity
 from weavemesh.cli.shared import completion
 from weavemesh.cli.shared.admin import REVISION_CAP, applied_revision, ask_state, key_option, key_path
 from weavemesh.cli.shared.command import Command
@@ -132,7 +133,7 @@ def apply(
         parent = _submit(agent, key, after, state=state, report=report, parent=parent)
     assert parent is not None
     report = _await_propagation(agent, parent)
-    for problem in (problem for problem in report.problems if problem.subject in after.routes):
+    for problem in by_severity(problem for problem in report.problems if problem.subject in after.routes):
         print_note(f"warning: {printable(str(problem))}")
     replicas = replace(REPLICAS, timeout_s=STATUS_AFTER_CHANGE.timeout_s)
     for name in (name for name in after.names if agent.ask(replicas, ReplicasQuery(name=name)).addresses == ()):

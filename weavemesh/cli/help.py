@@ -8,10 +8,9 @@ from collections.abc import Sequence
 import click
 from msgspec.structs import replace
 
-from weavemesh.base.declarations import declared
 from weavemesh.base.errors import UserError
 from weavemesh.base.own_pod import is_in_pod
-from weavemesh.base.problem import Code
+from weavemesh.base.problem import Code, all_codes
 from weavemesh.cli.commands import HOST_COMMANDS
 from weavemesh.cli.shared.command import Command
 from weavemesh.cli.shared.invocation import Invocation
@@ -73,11 +72,6 @@ def _root(context: click.Context) -> click.Group:
     root = context.find_root().command
     assert isinstance(root, click.Group)
     return root
-
-
-def all_codes() -> list[Code]:
-    """Return the problem codes of all packages, sorted by name."""
-    return sorted(declared(Code, module="codes"), key=lambda code: code.name)
 
 
 def on_node(code: Code) -> Code:

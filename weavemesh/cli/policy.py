@@ -5,9 +5,11 @@ from collections.abc import Iterator, Sequence
 from typing import Final
 
 import click
+from msgspec.structs import replace
 
 from weavemesh.api.client import ApiClient
 from weavemesh.base.formatting import printable, protocol_and_port
+from weavemesh.base.problem import by_severity
 from weavemesh.base.table import Cell, Column, Cut, Table, host_column
 from weavemesh.base.terminal import paragraphs
 from weavemesh.cli.shared import completion
@@ -94,6 +96,7 @@ def apply(cli: Invocation, *, files: Sequence[str], recursive: bool, filename: S
             # An older host that names this one in --policy-from would skip the policy.
             require_pod_selectors(agent.ask(STATUS, BRIEF))
         applied = agent.ask(requests.APPLY, request)
+        applied = replace(applied, problems=by_severity(applied.problems))
         lines = [f"policy/{name} {outcome}" for name, outcome in applied.policies.items()]
         warnings = [] if cli.as_json else [f"warning: {problem}" for problem in applied.problems]
         return Result(applied, [paragraphs(lines)], notes=warnings)

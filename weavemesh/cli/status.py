@@ -4,9 +4,11 @@ from collections.abc import Callable, Mapping
 from typing import Final
 
 import click
+from msgspec.structs import replace
 
 from weavemesh.api.client import ApiClient
 from weavemesh.base.errors import UserError
+from weavemesh.base.problem import by_severity
 from weavemesh.base.table import Table
 from weavemesh.cli.shared.command import Command
 from weavemesh.cli.shared.invocation import Invocation
@@ -18,6 +20,7 @@ from weavemesh.operations.remote.codes import NO_ACCESS
 from weavemesh.operations.remote.hosts import Hosts
 from weavemesh.operations.status import text
 from weavemesh.operations.status.mesh_text import HostRow, mesh_status
+from weavemesh.operations.status.order import sorted_fields
 from weavemesh.operations.status.peer_view import peer_view
 from weavemesh.operations.status.report import StatusReport
 from weavemesh.operations.status.requests import ALL_FIELDS
@@ -51,7 +54,7 @@ def status(cli: Invocation, part: str | None, *, details: bool) -> Output:
     def ask(agent: ApiClient) -> Result:
         report = settled_status(agent, brief=part in (None, "targets", "pods", "multicast"))
         if part is None and cli.as_json:
-            fields = agent.ask(ALL_FIELDS)
+            fields = sorted_fields(agent.ask(ALL_FIELDS))
             return Result(fields, status=0 if fields["ok"] else 1)
         if part is None:
             result = Result(text=[text.overview(report) if details else peer_view(report)])
@@ -85,6 +88,7 @@ def _row_for_each(hosts: Hosts, *, program: str) -> Result:
 
 def _multicast_groups(agent: ApiClient) -> Result:
     answer = agent.ask(multicast_requests.GROUPS)
+    answer = replace(answer, problems=by_severity(answer.problems))
     table = Table(multicast_text.COLUMNS, list(multicast_text.rows(answer)))
     empty_note = "" if table.rows else "no pod or container has joined a multicast group\n"
     return Result(answer, [table, empty_note, multicast_text.dropped(answer), text.problem_lines(answer.problems)])

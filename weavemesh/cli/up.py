@@ -31,10 +31,9 @@ from weavemesh.api.client import ApiClient
 from weavemesh.api.requests import READY
 from weavemesh.api.start_progress import REPORT_ENV, StartProgress
 from weavemesh.base import state_files
-from weavemesh.base.autosave import warnings
 from weavemesh.base.errors import UserError
 from weavemesh.base.private_file import full_disk
-from weavemesh.base.problem import Problem
+from weavemesh.base.problem import Problem, by_severity
 from weavemesh.base.state_directory import DEFAULT_STATE_DIR
 from weavemesh.cli.shared import completion, new_host, planning, risky_changes, unusable_options
 from weavemesh.cli.shared.agent_log import print_to_log
@@ -57,6 +56,7 @@ from weavemesh.credentials.cluster_secret import ENVIRONMENT, ClusterSecret
 from weavemesh.linux.wireguard.datapath import data_path_change
 from weavemesh.mesh.control.codes import OTHER_RANGE, RANGE_OVERLAP
 from weavemesh.mesh.control.requests import CONNECT, ConnectRequest
+from weavemesh.operations.status.order import sorted_report
 from weavemesh.operations.status.requests import BRIEF, STATUS
 
 _CAP_NET_ADMIN = 12
@@ -590,12 +590,14 @@ def _await_running(start: _Start, client: ApiClient, pid: int, done: Sequence[st
 
 
 def _ready(start: _Start, done: Sequence[str]) -> Result:
-    problem = full_disk(start.state_dir)
-    notes = [str(problem)] if problem else []
+    disk_problem = full_disk(start.state_dir)
+    problems = [disk_problem] if disk_problem else []
+    overlaps: list[str] = []
     with suppress(UserError):
-        notes += warnings(dict.fromkeys(start.cli.agent(timeout_s=0, notes_version=False).ask(READY).failures))
-        notes += _overlap_warnings(start) if start.is_first else ()
-    return sentences(done, notes=notes)
+        problems += dict.fromkeys(start.cli.agent(timeout_s=0, notes_version=False).ask(READY).failures)
+        overlaps = _overlap_warnings(start) if start.is_first else []
+    notes = [str(problem) if problem is disk_problem else f"warning: {problem}" for problem in by_severity(problems)]
+    return sentences(done, notes=[*notes, *overlaps])
 
 
 def _overlap_warnings(start: _Start) -> list[str]:
@@ -620,7 +622,7 @@ def _not_ready(start: _Start, pid: int, waiting_for: str) -> Result:
 def _first_problem(start: _Start) -> Problem | None:
     """Return the agent's most important problem, if any. It is often more informative than the pending startup step."""
     try:
-        report = start.cli.agent().ask(STATUS, BRIEF)
+        report = sorted_report(start.cli.agent().ask(STATUS, BRIEF))
     except UserError:
         return None
     return report.problems[0] if report.problems and report.problems[0] != report.agent.problem else None

@@ -4,12 +4,14 @@ from weavemesh.base.problem import Code
 
 OPTIONS_INVALID = Code(
     name="options-invalid",
+    severity="fault",
     meaning="The options file has a line that has no effect, or the options would stop the agent's next start.",
     cause="The message names the line, or the option and its source. `weavemesh set` lists all that is wrong.",
     remedy="Correct it before the agent is restarted or the host reboots.",
 )
 OPTIONS_EMPTIED = Code(
     name="options-emptied",
+    severity="open",
     meaning="The options file has been emptied or deleted. Without its options, such as `--policy-from`, the host can "
     "admit more than before.",
     cause="An editor, a full disk or a deployment tool has removed the text. The message names the lost options.",
@@ -18,6 +20,7 @@ OPTIONS_EMPTIED = Code(
 )
 OPTIONS_CHANGED = Code(
     name="options-changed",
+    severity="fault",
     meaning="The options file has changed since the agent started.",
     cause="`weavemesh status --details` shows the options that are in effect.",
     remedy="Run `weavemesh stop` and `weavemesh up`. UDP tunnels stay up unless the port, interface or data path "
@@ -26,6 +29,7 @@ OPTIONS_CHANGED = Code(
 )
 VARIABLE_UNKNOWN = Code(
     name="variable-unknown",
+    severity="fault",
     meaning="The agent has an environment variable that begins with `WEAVEMESH_`, but is unknown to this release.",
     cause="It is misspelt, or belongs to a later release. On Kubernetes, the agents create no mesh while such a "
     "variable resembles an address range or an option for joining.",

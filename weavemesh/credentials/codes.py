@@ -5,6 +5,8 @@ from weavemesh.base.problem import Code
 
 SECRET_UNUSABLE = Code(
     name="secret-unusable",
+    # A secret that was meant to be replaced still admits hosts.
+    severity="open",
     meaning="The cluster secret is missing, damaged or weak. The agent does not start; a running agent keeps its "
     "previous secret.",
     cause="`weavemesh secret fingerprint` runs the same checks.",
@@ -14,6 +16,7 @@ SECRET_UNUSABLE = Code(
 )
 KEY_DAMAGED = Code(
     name="key-damaged",
+    severity="fault",
     meaning="A host key and its copy are damaged, so the agent cannot start with the same identity.",
     cause="Check `dmesg` for disk errors.",
     remedy="Restore the file from a backup. Or run `weavemesh reset` and then `weavemesh up HOST`, and remove the old "
@@ -22,6 +25,7 @@ KEY_DAMAGED = Code(
 )
 ROTATION_POSTPONED = Code(
     name="rotation-postponed",
+    severity="fault",
     meaning="The WireGuard key was not rotated, because a stopped or unreachable agent would miss the new key and lose "
     "its working tunnel. `--rotate-key-every` waits at most one day.",
     cause="Run `weavemesh status` on that host.",

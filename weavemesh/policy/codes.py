@@ -5,6 +5,7 @@ from weavemesh.base.problem import Code
 
 POLICY_INVALID = Code(
     name="policy-invalid",
+    severity="open",
     meaning="This host cannot read a network policy from Kubernetes or from another host. The policy has no effect "
     "here; all others apply.",
     cause="`weavemesh policy list` shows the policies that apply.",
@@ -12,6 +13,7 @@ POLICY_INVALID = Code(
 )
 POLICY_UNSUPPORTED = Code(
     name="policy-unsupported",
+    severity="fault",
     meaning="A network policy has a field that this release does not know. The policy applies, but a rule with such a "
     "field accepts nothing, or denies everything.",
     cause="The message and `weavemesh policy list` name each such field and its effect.",
@@ -19,6 +21,7 @@ POLICY_UNSUPPORTED = Code(
 )
 POLICY_VERSION_UNSUPPORTED = Code(
     name="policy-version-unsupported",
+    severity="open",
     meaning="The cluster has ClusterNetworkPolicies in an API version that this release cannot read. None of them is "
     "enforced. NetworkPolicies still are.",
     cause="`kubectl get crd clusternetworkpolicies.policy.networking.k8s.io -o yaml` shows the served versions.",
@@ -26,6 +29,7 @@ POLICY_VERSION_UNSUPPORTED = Code(
 )
 RULE_INEFFECTIVE = Code(
     name="rule-ineffective",
+    severity="warning",
     meaning="A rule of a network policy is valid, but probably does not match what you mean. The policy is applied.",
     cause="The rule has an empty value, a placeholder, a negated label among alternatives, or a multicast address. Or "
     "a word such as `all`, or a domain without `domain:`, is read as a label.",
@@ -33,6 +37,7 @@ RULE_INEFFECTIVE = Code(
 )
 POLICY_HOST_UNKNOWN = Code(
     name="policy-host-unknown",
+    severity="open",
     meaning="A `--policy-from` host has not joined yet, so its network policies do not apply here.",
     cause="`weavemesh status peers` lists the hosts' names.",
     remedy="Start that host, or correct the name with `weavemesh set --policy-from NAME` and restart the agent.",
@@ -40,6 +45,7 @@ POLICY_HOST_UNKNOWN = Code(
 )
 POLICY_HOST_AMBIGUOUS = Code(
     name="policy-host-ambiguous",
+    severity="open",
     meaning="Several hosts share a `--policy-from` name. Only the first holder's policies apply, or none if this host "
     "cannot tell which was first.",
     cause="`weavemesh status peers` shows their IDs and addresses.",
@@ -48,6 +54,7 @@ POLICY_HOST_AMBIGUOUS = Code(
 )
 LABELS_UNKNOWN = Code(
     name="labels-unknown",
+    severity="fault",
     meaning="A network policy could select local containers whose labels are unknown. Their connections are denied "
     "until the labels arrive.",
     cause="Labels come from the Kubernetes API server, or from the runtime when it attaches a container.",
@@ -55,6 +62,7 @@ LABELS_UNKNOWN = Code(
 )
 POLICIES_OUTDATED = Code(
     name="policies-outdated",
+    severity="open",
     meaning="Policy and label updates from the Kubernetes API server have stopped. The last known policies are still "
     "enforced.",
     cause="The message gives the API server's response or the connection error.",
@@ -62,6 +70,7 @@ POLICIES_OUTDATED = Code(
 )
 CLUSTER_DNS_UNKNOWN = Code(
     name="cluster-dns-unknown",
+    severity="fault",
     meaning="A network policy names domains, but the cluster's DNS Service is unknown, so its responses allow no "
     "connections.",
     cause="The agent looks for Services with port 53 in the namespaces `kube-system` and `openshift-dns`.",
@@ -70,6 +79,7 @@ CLUSTER_DNS_UNKNOWN = Code(
 )
 DNS_DENIED = Code(
     name="dns-denied",
+    severity="fault",
     meaning="Network policies allow domains for some containers but deny their DNS queries, so the domain rules allow "
     "nothing.",
     cause="A ClusterNetworkPolicy that denies the rest also denies DNS.",
@@ -77,12 +87,14 @@ DNS_DENIED = Code(
 )
 RESOLVER_IGNORED = Code(
     name="resolver-ignored",
+    severity="fault",
     meaning="A Kubernetes pod uses only resolvers whose responses are ignored, so its domain rules allow nothing.",
     cause="The pod has `dnsPolicy: None`, and its `dnsConfig` names neither the cluster's DNS nor the node's.",
     remedy="Remove `dnsPolicy` from the pod, or name the cluster's DNS in its `dnsConfig`.",
 )
 RESOLVER_OUTDATED = Code(
     name="resolver-outdated",
+    severity="fault",
     meaning="A container with domain rules cannot resolve names, because it queries the host's former resolver, which "
     "does not respond.",
     cause="The host's resolvers changed, for example through DHCP. Runtimes copy /etc/resolv.conf only when a "
@@ -91,6 +103,7 @@ RESOLVER_OUTDATED = Code(
 )
 DOMAINS_BYPASSED = Code(
     name="domains-bypassed",
+    severity="open",
     meaning="A container has domain rules, but its default route bypasses the mesh, so no policy applies to its "
     "external connections.",
     cause="It is not a Docker container, and was attached without `--default-route`.",
@@ -98,18 +111,21 @@ DOMAINS_BYPASSED = Code(
 )
 EGRESS_BYPASSED = Code(
     name="egress-bypassed",
+    severity="open",
     meaning="A Docker container has egress rules, and an interface on which they cannot be enforced.",
     cause="It is also on a network such as macvlan, ipvlan or overlay, whose packets the host never sees.",
     remedy="Disconnect it from that network, and publish its ports instead.",
 )
 KUBE_PROXY_IPVS = Code(
     name="kube-proxy-ipvs",
+    severity="open",
     meaning="kube-proxy runs in IPVS mode, in which connections to Services bypass network policies.",
     cause="This node has network policies, and the interface `kube-ipvs0`.",
     remedy="Switch kube-proxy to nftables or iptables mode. Then remove `kube-ipvs0`, or reboot the node.",
 )
 POLICIES_LOST = Code(
     name="policies-lost",
+    severity="fault",
     meaning="This host has lost its stored network policies, so it denies all connections that no policy allows.",
     cause="The state file `policies` and its copy were damaged or removed.",
     remedy="Apply the policies again, then run `weavemesh policy delete policies-were-lost`.",

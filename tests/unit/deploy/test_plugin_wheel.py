@@ -19,8 +19,8 @@ from scripts.json_reference import HostAnswer, HostError
 from tests.unit.weavemesh.local_api import while_serving
 from tests.unit.weavemesh.program import PROJECT
 from tests.unit.weavemesh.sample import SampleAgent
+from weavemesh.base.problem import all_codes
 from weavemesh.cli.commands import PLUGIN_COMMANDS
-from weavemesh.cli.help import all_codes
 
 AS_ON_MACOS = """
 import os, select, signal, socket, sys, types

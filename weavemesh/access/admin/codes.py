@@ -5,6 +5,8 @@ from weavemesh.base.problem import Code
 
 REVISION_MISSING = Code(
     name="revision-missing",
+    # Running containers lack the policies of a revision that this host never had.
+    severity="open",
     meaning="This host trusts an admin key but has no valid revision of the mesh file, so it starts no containers. If "
     "it lost a revision, it also denies running containers' connections. A Kubernetes node does neither, but may lack "
     "routes and names.",
@@ -17,6 +19,7 @@ REVISION_MISSING = Code(
 )
 REVISION_BEHIND = Code(
     name="revision-behind",
+    severity="open",
     meaning="Two hosts trust the same admin key but report different revisions of the mesh file.",
     cause="Revisions usually spread within seconds. `weavemesh status` on the lagging host shows why it cannot apply "
     "one. The reported numbers are unverified.",
@@ -25,6 +28,8 @@ REVISION_BEHIND = Code(
 )
 REVISION_OVERRIDDEN = Code(
     name="revision-overridden",
+    # The lost changes may have taken access away.
+    severity="open",
     meaning="A revision of the mesh file replaced a concurrent one, whose changes are lost.",
     cause="`weavemesh apply` ran on both sides of a partition, or a previous key signed changes that the new key did "
     "not adopt. `weavemesh apply --show` prints the winner. A host that missed more than 16 revisions cannot tell, and "
@@ -34,6 +39,7 @@ REVISION_OVERRIDDEN = Code(
 )
 REVISION_UNSUPPORTED = Code(
     name="revision-unsupported",
+    severity="fault",
     meaning="The mesh file has parts that need a newer release. If they are policies, a plain host denies all "
     "connections that no other policy allows.",
     cause="`weavemesh status peers` shows each host's version.",
@@ -41,6 +47,7 @@ REVISION_UNSUPPORTED = Code(
 )
 ADMIN_KEY_MISSING = Code(
     name="admin-key-missing",
+    severity="open",
     meaning="A host trusts no admin key, so the mesh file's policies and routes do not apply there.",
     cause="It joined with a copied secret and without `--admin`, or was down when the mesh adopted its key. A "
     "Kubernetes node needs release 0.5, and the key in its manifest or chart.",
@@ -49,6 +56,7 @@ ADMIN_KEY_MISSING = Code(
 )
 ADMIN_KEY_DIFFERS = Code(
     name="admin-key-differs",
+    severity="open",
     meaning="Two hosts trust different admin keys, so new revisions of the mesh file reach only one.",
     cause="A host was restored from an old backup, or missed a key replacement, which the mesh does not propagate. "
     "`weavemesh admin show --on all` lists the keys.",

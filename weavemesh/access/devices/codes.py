@@ -4,6 +4,7 @@ from weavemesh.base.problem import Code
 
 DEVICE_BLOCKED = Code(
     name="device-blocked",
+    severity="fault",
     meaning="A laptop or phone cannot connect, or cannot reach the internet, through this host.",
     cause="After a restore, the device's address may be taken.",
     remedy="Fix the cause, or remove and re-add the device.",

@@ -5,6 +5,7 @@ from weavemesh.base.problem import Code
 
 INVITATION_REFUSED = Code(
     name="invitation-refused",
+    severity="fault",
     meaning="This host cannot join with this invitation. Nothing was changed.",
     cause="It is mistyped, used, expired, revoked, or for another mesh. `weavemesh status` on the inviting host lists "
     "open invitations and where they were used.",

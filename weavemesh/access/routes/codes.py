@@ -5,6 +5,7 @@ from weavemesh.base.problem import Code
 
 NO_GATEWAY = Code(
     name="no-gateway",
+    severity="fault",
     meaning="A route has no usable gateway, so its packets are dropped.",
     cause="`weavemesh route list` gives the reason for each gateway. Gateways need the route too.",
     remedy="Start a gateway, repair its link to the network, or give it the route with `weavemesh apply`.",
@@ -12,6 +13,7 @@ NO_GATEWAY = Code(
 )
 GATEWAY_WITHDRAWN = Code(
     name="gateway-withdrawn",
+    severity="fault",
     meaning="This gateway has lost its link or route to the network. Clients, including its own containers, use "
     "another gateway.",
     cause="Check `ip route` and `ip link`. A gateway that had a specific route to the network never falls back to its "
@@ -20,6 +22,7 @@ GATEWAY_WITHDRAWN = Code(
 )
 ROUTE_UNSAFE = Code(
     name="route-unsafe",
+    severity="open",
     meaning="A route excludes addresses that this host depends on. Their packets follow the host's own routes, "
     "unencrypted. `weavemesh route add` refuses such routes.",
     cause="When the route was added, its network contained a resolver, the API server, another host, or your ssh "
@@ -29,6 +32,7 @@ ROUTE_UNSAFE = Code(
 )
 ROUTE_OVERLAP = Code(
     name="route-overlap",
+    severity="fault",
     meaning="A local network overlaps a route, so part of one of them is unreachable.",
     cause="Docker allocates a network per Compose project, from 172.17.0.0/16 upwards. A bridge's name contains its "
     "ID from `docker network ls`.",
@@ -36,6 +40,7 @@ ROUTE_OVERLAP = Code(
 )
 ROUTE_SHADOWED = Code(
     name="route-shadowed",
+    severity="fault",
     meaning="A local route overlaps a different route in the mesh file, which overrides it.",
     cause="The local route comes from `weavemesh route add`, `--route` or the host's invitation.",
     remedy="Remove the local route, or change the mesh file.",

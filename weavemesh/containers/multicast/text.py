@@ -8,6 +8,7 @@ from typing import Final
 from weavemesh.api.client import ApiClient
 from weavemesh.base.errors import UserError
 from weavemesh.base.formatting import and_more, printable
+from weavemesh.base.problem import by_severity
 from weavemesh.base.table import Column, Cut
 from weavemesh.base.terminal import wrap
 from weavemesh.base.types import IPAddress
@@ -113,7 +114,7 @@ def explain(client: ApiClient, sender: str, group: IPAddress, port: tuple[str, i
         sentences.append(f"{len(more)} more have joined it; ask about one by its name, as the same policies apply")
     if members and port is None:
         sentences.append("add the port, such as udp/5000, to see what network policies allow")
-    return list(map(printable, (*sentences, *map(str, answer.problems))))
+    return list(map(printable, (*sentences, *map(str, by_severity(answer.problems)))))
 
 
 def _outcome(*decisions: Decision) -> str:

@@ -4,6 +4,7 @@ from weavemesh.base.problem import Code
 
 POD_ADDRESS_LOST = Code(
     name="pod-address-lost",
+    severity="fault",
     meaning="This host no longer owns a running container's address, so other hosts cannot reach it.",
     cause="Usually this host lost its state directory. `weavemesh status ipam` shows the owners.",
     remedy="Recreate the container. If the owner is this host's former identity, `weavemesh rmpeer ID` frees the "
@@ -11,12 +12,14 @@ POD_ADDRESS_LOST = Code(
 )
 EXPOSE_FAILED = Code(
     name="expose-failed",
+    severity="fault",
     meaning="The kernel rejects the local route for the `weavemesh expose` address, so its packets are lost.",
     cause="See `ip route show table local`.",
     remedy="Check that `lo` is up. The agent retries every 30 s until you run `weavemesh hide`.",
 )
 CNI_PLUGIN_MISSING = Code(
     name="cni-plugin-missing",
+    severity="fault",
     meaning="A pod's `hostPort` or bandwidth annotation has no effect, because its node lacks the standard CNI plugin "
     "`portmap` or `bandwidth`.",
     cause="The agent searches the CNI binary directory at startup.",
@@ -25,6 +28,7 @@ CNI_PLUGIN_MISSING = Code(
 )
 LOAD_BALANCER_UNREACHABLE = Code(
     name="load-balancer-unreachable",
+    severity="fault",
     meaning="This node's pods cannot reach the external address of a Service with `externalTrafficPolicy: Local`, such "
     "as an ingress controller. Clients outside the cluster are unaffected.",
     cause="The Service has no endpoint on this node. kube-proxy would forward the connections of pods to another node, "

@@ -5,10 +5,10 @@ from weavemesh.base.problem import Code
 
 HAS_LEFT = Code(
     name="has-left",
+    severity="fatal",
     meaning="This host has left the mesh and handed over its addresses, so it has no tunnels.",
     cause="`weavemesh down --leave` did not finish here.",
     remedy="Run `weavemesh reset`, then `weavemesh up HOST` to join as a new host.",
-    severity="fatal",
     node_remedy=node.NEW_HOST,
 )
 LEFT = HAS_LEFT(
@@ -17,6 +17,7 @@ LEFT = HAS_LEFT(
 )
 NO_RING = Code(
     name="no-ring",
+    severity="fault",
     meaning="This host has no address ring yet, so neither it nor its containers get addresses. It is waiting for the "
     "other initial hosts, or for the mesh it is joining.",
     cause="`weavemesh status targets` shows why they do not respond.",
@@ -27,6 +28,7 @@ NO_RING = Code(
 )
 INITIAL_PEERS_DIFFER = Code(
     name="initial-peers-differ",
+    severity="fault",
     meaning="The initial hosts disagree about who takes part, so they create no mesh.",
     cause="Compare the `Options` line of `weavemesh status --details` on these hosts.",
     remedy="Give each initial host the addresses of all the others, or run the same `weavemesh set --initial-peers "
@@ -35,6 +37,7 @@ INITIAL_PEERS_DIFFER = Code(
 )
 NO_FREE_ADDRESS = Code(
     name="no-free-address",
+    severity="fault",
     meaning="A container is waiting for an address. This host has none free, and no other host has donated a block.",
     cause="`weavemesh status ipam` shows the owners and which are unreachable.",
     remedy="Wait if an owner is only slow. Otherwise start the owners, remove some containers, or run `weavemesh "
@@ -43,6 +46,7 @@ NO_FREE_ADDRESS = Code(
 )
 OWNER_UNREACHABLE = Code(
     name="owner-unreachable",
+    severity="fault",
     meaning="A host that owns addresses does not respond. Only it can hand them over.",
     cause="`weavemesh status ipam` shows the owners and their blocks.",
     remedy="Start that host, or run `weavemesh rmpeer NAME` if it is gone for good.",
@@ -50,6 +54,7 @@ OWNER_UNREACHABLE = Code(
 )
 INVALID_MESSAGE = Code(
     name="invalid-message",
+    severity="fault",
     meaning="Another host sent an invalid IPAM message, which was ignored.",
     cause="Compare `weavemesh version` on both hosts. If they match, it is probably a bug.",
     remedy="Run the same release on both, or file a bug with the output of `weavemesh report`. The next valid message "
@@ -57,6 +62,7 @@ INVALID_MESSAGE = Code(
 )
 OTHER_RANGE = Code(
     name="other-range",
+    severity="fault",
     meaning="Hosts have different address ranges, or a host's range has changed since its last start.",
     cause="Compare `Range` and `IPv6Range` in `weavemesh status --details` with `--ipalloc-range` and "
     "`--ipalloc-range6`.",
@@ -67,6 +73,7 @@ OTHER_RANGE = Code(
 )
 OTHER_MESH = Code(
     name="other-mesh",
+    severity="fault",
     meaning="A connected host belongs to a separately created mesh. Both meshes use the same addresses, so no tunnel "
     "connects them.",
     cause="`weavemesh status --json` shows each host's `ring_id`. Each `weavemesh up` without hosts creates a mesh.",
@@ -79,6 +86,7 @@ OTHER_MESH = Code(
 )
 ADDRESS_RECLAIMED = Code(
     name="address-reclaimed",
+    severity="fault",
     meaning="Local containers use addresses that now belong to another host, which receives their packets.",
     cause="This host was removed and stayed silent beyond its lease, or someone ran `weavemesh ipam yield`. `weavemesh "
     "status pods` lists the addresses.",
@@ -87,6 +95,7 @@ ADDRESS_RECLAIMED = Code(
 )
 BLOCK_DISPUTED = Code(
     name="block-disputed",
+    severity="fault",
     meaning="Two hosts claim the same address block. This host ignores the new claim. The owner reports it "
     "immediately, other hosts after two minutes.",
     cause="A host was removed during a partition, or restored from a backup. On an overloaded mesh, a transfer may "
@@ -98,6 +107,7 @@ BLOCK_DISPUTED = Code(
 )
 RING_LOST = Code(
     name="ring-lost",
+    severity="fault",
     meaning="This host has lost both copies of the address ring, and is waiting for another host to send it.",
     cause="`weavemesh status targets` and `weavemesh status peers` show why no other host answers.",
     remedy="Start another host, or add one with `weavemesh connect HOST`. Only if no host has the ring, remove "
@@ -106,12 +116,14 @@ RING_LOST = Code(
 )
 IPV6_RANGE_LOST = Code(
     name="ipv6-range-lost",
+    severity="fault",
     meaning="The address ring was lost and recreated with a different IPv6 range. Older containers have only IPv4.",
     cause="`weavemesh status pods` lists the containers with their addresses.",
     remedy="Recreate the older containers.",
 )
 RING_UNUSABLE = Code(
     name="ring-unusable",
+    severity="fault",
     meaning="The stored address ring is damaged or belongs to another host. The agent does not start, because it could "
     "assign an address twice.",
     cause="Usually the state directory was only partly restored or copied.",
@@ -121,6 +133,7 @@ RING_UNUSABLE = Code(
 )
 RANGE_OVERLAP = Code(
     name="range-overlap",
+    severity="fault",
     meaning="The mesh's address range contains an address that this host needs outside the mesh, such as that of a "
     "time server or of a bridge for virtual machines. On Kubernetes, it must not overlap Services or nodes either.",
     cause="The `Overlap` lines of `weavemesh status` show the host's own networks in the range.",
@@ -128,6 +141,7 @@ RANGE_OVERLAP = Code(
 )
 TCP_PORT_TAKEN = Code(
     name="tcp-port-taken",
+    severity="fault",
     meaning="Another process uses the TCP control port, so the agent does not start.",
     cause="`ss -tlnp` shows the process. Weave Net uses the same port.",
     remedy="Stop that process, or run `weavemesh set --port PORT`.",

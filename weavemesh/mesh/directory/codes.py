@@ -4,6 +4,7 @@ from weavemesh.base.problem import Code
 
 TOO_MANY_NAMES = Code(
     name="too-many-names",
+    severity="fault",
     meaning="This host has more names and labels than it can publish. Other hosts cannot resolve some of its "
     "containers, and may deny their connections.",
     cause="`weavemesh ps --all` on another host shows which names have arrived.",
@@ -11,6 +12,7 @@ TOO_MANY_NAMES = Code(
 )
 CLUSTER_UNCONFIRMED = Code(
     name="cluster-unconfirmed",
+    severity="fault",
     meaning="A host claims to belong to this named cluster, but no Node object confirms it. No policy selector allows "
     "its pods, and any deny rule that could match them applies.",
     cause="Another cluster has the same name, the host's node was deleted, or an agent does not reach the API server. "
@@ -20,6 +22,7 @@ CLUSTER_UNCONFIRMED = Code(
 )
 EXPORTS_OUTDATED = Code(
     name="exports-outdated",
+    severity="fault",
     meaning="This node gets no readiness updates for exported Services. Their names resolve to the last known pods "
     "that are still running.",
     cause="The agent cannot watch EndpointSlices. It lacks that permission if only the image was upgraded.",

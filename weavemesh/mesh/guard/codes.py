@@ -4,6 +4,7 @@ from weavemesh.base.problem import Code
 
 BOOT_GUARD_FAILED = Code(
     name="boot-guard-failed",
+    severity="open",
     meaning="Between the last boot and the agent's start, packets for the mesh and routed networks could leave this "
     "host unencrypted. They are protected now.",
     cause="`weavemesh-guard.service` failed, is masked or missing, or did not run. Or a firewall script has flushed "

@@ -13,6 +13,7 @@ cannot tell which secret is current, and its own may have been replaced after a 
 
 NO_ROUTE_TO_HOST = Code(
     name="no-route-to-host",
+    severity="fault",
     meaning="A control link cannot be opened, because this host or a router has no route to the other host.",
     cause="Check `ip route get ADDRESS`. A powered-off host on the local network also causes this.",
     remedy="Start the other host, or repair the route. If the address is wrong, run `weavemesh forget ADDRESS`.",
@@ -20,6 +21,7 @@ NO_ROUTE_TO_HOST = Code(
 )
 UNKNOWN_HOST_NAME = Code(
     name="unknown-host-name",
+    severity="fault",
     meaning="A target's hostname does not exist, or the DNS server does not respond.",
     cause="`getent hosts NAME` performs the same lookup as the agent.",
     remedy="Fix DNS, or run `weavemesh forget NAME` and `weavemesh connect` with the right name.",
@@ -27,6 +29,7 @@ UNKNOWN_HOST_NAME = Code(
 )
 NOT_WEAVEMESH = Code(
     name="not-weavemesh",
+    severity="fault",
     meaning="Something other than weavemesh listens on a target's address and port.",
     cause="`ss -tlnp` on that host shows the process.",
     remedy="Run `weavemesh forget ADDRESS`, and `weavemesh connect` with the right address and port.",
@@ -34,6 +37,7 @@ NOT_WEAVEMESH = Code(
 )
 PROXY_FAILED = Code(
     name="proxy-failed",
+    severity="fault",
     meaning="The HTTP proxy is unreachable, rejects the credentials, or refuses to connect to another host.",
     cause="Most proxies allow CONNECT only to port 443.",
     remedy="Correct the password or run `weavemesh set --proxy URL`, then restart the agent. If only port 443 is "
@@ -42,6 +46,7 @@ PROXY_FAILED = Code(
 )
 PROXY_INTERCEPTS = Code(
     name="proxy-intercepts",
+    severity="fault",
     meaning="The HTTP proxy intercepts TLS, or another process listens on the other host's port.",
     cause="`openssl s_client -proxy PROXY:PORT -connect HOST:PORT` shows the certificate's issuer, which should be "
     "weavemesh.",
@@ -51,12 +56,14 @@ PROXY_INTERCEPTS = Code(
 )
 WRONG_VERSION = Code(
     name="wrong-version",
+    severity="fault",
     meaning="This agent and another have no protocol version in common.",
     cause="Compare `weavemesh version` on both hosts.",
     remedy="Upgrade the host with the older release.",
 )
 WRONG_CLOCK = Code(
     name="wrong-clock",
+    severity="fault",
     meaning="Two hosts' clocks differ, which affects address leases. With a large skew, one rejects the other's "
     "certificate.",
     cause="Compare `date -u` on both hosts.",
@@ -64,6 +71,7 @@ WRONG_CLOCK = Code(
 )
 WRONG_SECRET = Code(
     name="wrong-secret",
+    severity="fault",
     meaning="Another host has a different cluster secret, so the two do not connect.",
     cause="One was expelled, missed a rotation, or belongs to another mesh. Compare `weavemesh secret fingerprint` "
     "with a trusted host.",
@@ -75,6 +83,7 @@ WRONG_SECRET = Code(
 )
 DUPLICATE_IDENTITY = Code(
     name="duplicate-identity",
+    severity="fault",
     meaning="Two machines have the same identity, because a disk or a state directory was copied.",
     cause="`weavemesh status` on each machine shows which is the copy.",
     remedy="Run `weavemesh reset` on the copy. The problem clears two minutes after the copy stops. If it persists "
@@ -84,9 +93,9 @@ DUPLICATE_IDENTITY = Code(
 )
 COPIED_HOST = Code(
     name="copied-host",
+    severity="fatal",
     meaning="This host has left the mesh, because another machine had its identity first.",
     cause="Its disk or state directory is a copy.",
     remedy="Run `weavemesh reset` here, then `weavemesh up HOST` to join as a new host.",
-    severity="fatal",
     node_remedy=node.NEW_HOST,
 )

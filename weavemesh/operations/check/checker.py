@@ -13,6 +13,7 @@ from gossip import PeerName
 from weavemesh.access.routes.requests import RouteStatus
 from weavemesh.base.errors import UserError
 from weavemesh.base.own_pod import WORKLOAD
+from weavemesh.base.problem import by_severity
 from weavemesh.base.types import IPAddress
 from weavemesh.mesh.directory.search import entries_called
 from weavemesh.mesh.host import Host
@@ -200,7 +201,7 @@ def _with_routes(result: CheckReport, report: StatusReport, peers: Sequence[Peer
     lines = [_route_line(route, peers) for route in report.routes]
     failed = {line.destination for line in lines if line.ok is False}
     problems = dict.fromkeys((*result.problems, *(problem for problem in report.problems if problem.subject in failed)))
-    return replace(result, ok=result.ok and not failed, lines=(*result.lines, *lines), problems=tuple(problems))
+    return replace(result, ok=result.ok and not failed, lines=(*result.lines, *lines), problems=by_severity(problems))
 
 
 def _route_line(route: RouteStatus, peers: Sequence[PeerResult]) -> CheckLine:

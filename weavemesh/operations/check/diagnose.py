@@ -14,7 +14,7 @@ from msgspec.structs import replace
 
 from weavemesh.base.formatting import display_name
 from weavemesh.base.own_pod import WORKLOAD
-from weavemesh.base.problem import Problem
+from weavemesh.base.problem import Problem, by_severity
 from weavemesh.containers.pods.model import GATEWAY_IPV4
 from weavemesh.operations.check.codes import PACKETS_DROPPED
 from weavemesh.operations.check.requests import CheckLine, CheckReport
@@ -95,7 +95,7 @@ def diagnose(
         ok=all(line.ok is not False for line, _ in (*results, *dns_results)),
         names=tuple(line for line, _ in dns_results),
         lines=tuple(line for line, _ in results),
-        problems=tuple(problems),
+        problems=by_severity(problems),
         workload=WORKLOAD,
     )
 

@@ -6,12 +6,14 @@ from weavemesh.linux import codes as linux
 
 NOT_READY = Code(
     name="not-ready",
+    severity="fault",
     meaning="The agent is still starting, or is joining another mesh. New containers get no network until it is ready.",
     cause="The message names the current step, and the agent's log the earlier ones.",
     remedy="Wait a few seconds. If it is stuck, check the log for warnings.",
 )
 TUNNEL_DEVICE_DOWN = Code(
     name="tunnel-device-down",
+    severity="fault",
     meaning="The tunnel device is missing or down, so packets to other hosts are dropped.",
     cause="`ip link show wm0` shows its state. `ip monitor link` shows when another process changes it.",
     remedy="The agent restores it within seconds. If it does not, its log says why.",
@@ -19,6 +21,7 @@ TUNNEL_DEVICE_DOWN = Code(
 )
 CONNTRACK_FULL = Code(
     name="conntrack-full",
+    severity="fault",
     meaning="The conntrack table is nearly full. At the limit, the kernel drops new connections, including those of "
     "containers.",
     cause="`conntrack -L` lists them, and `weavemesh flows` those of containers.",
@@ -26,6 +29,7 @@ CONNTRACK_FULL = Code(
 )
 FORWARDING_OFF = Code(
     name="forwarding-off",
+    severity="fault",
     meaning="The kernel does not forward packets, so containers reach only this host.",
     cause="Another process changed the reported setting, often through a file in /etc/sysctl.d.",
     remedy="Run the suggested `sysctl` command, and correct that file.",
@@ -33,6 +37,7 @@ FORWARDING_OFF = Code(
 )
 NEIGHBOURS_FULL = Code(
     name="neighbours-full",
+    severity="fault",
     meaning="The kernel's neighbour table is full, so this host cannot reach further hosts or containers.",
     cause="`ip neigh | wc -l` counts the entries. All network namespaces of a machine share the limit.",
     remedy="Run the suggested `sysctl` command on the host, and persist the setting in /etc/sysctl.d.",
@@ -40,6 +45,7 @@ NEIGHBOURS_FULL = Code(
 )
 ROUTE_MISSING = Code(
     name="route-missing",
+    severity="fault",
     meaning="A route to a container or a host's block is missing, so its packets are dropped.",
     cause="The agent has not added it yet, which can take a while on an overloaded host. If another process keeps "
     "removing it, the status also reports `keeps-changing`. `ip monitor route` shows each change.",
@@ -48,18 +54,21 @@ ROUTE_MISSING = Code(
 )
 ROUTE_OVERRIDDEN = Code(
     name="route-overridden",
+    severity="fault",
     meaning="Another program's route or routing rule, often a VPN's, diverts mesh traffic.",
     cause="`ip route get ADDRESS` shows where packets for a container go. `ip rule` lists the rules.",
     remedy="Remove that route, or add the suggested rule, which takes precedence.",
 )
 PEER_UNREACHABLE = Code(
     name="peer-unreachable",
+    severity="fault",
     meaning="Another host's agent is unreachable, both directly and through other hosts.",
     cause="Run `weavemesh status` on that host, and test its TCP port 6783 from here.",
     remedy="Start its agent, or open the port. If the host is gone for good, run `weavemesh rmpeer NAME`.",
 )
 NO_TUNNEL = Code(
     name="no-tunnel",
+    severity="fault",
     meaning="Another host's agent responds, but its tunnel does not. Container traffic between the hosts is lost.",
     cause="`weavemesh why NAME` says which paths were tried. `weavemesh netcheck` shows whether UDP passes at all.",
     remedy="Wait if either host has just started or is overloaded. Otherwise open port 6783 between them, for UDP or "
@@ -68,23 +77,24 @@ NO_TUNNEL = Code(
 )
 AGENT_SLOW = Code(
     name="agent-slow",
+    severity="warning",
     meaning="The tunnel to another host works, but its agent answers late or not at all. Running containers are "
     "unaffected, but that host is slow to start containers and to learn of changes.",
     cause="The agent is paused or short of CPU time, or a firewall drops its probes to UDP port 6784 in the tunnel.",
     remedy="Run `weavemesh status` on that host. Reduce its load, or raise the agent's CPU request or limit.",
-    severity="warning",
 )
 PACKET_LOSS = Code(
     name="packet-loss",
+    severity="warning",
     meaning="The path to another host keeps losing at least 15 % of its packets, and no better path was found.",
     cause="A link is saturated or faulty, or UDP is rate-limited. If all paths are affected, it is this host's uplink. "
     "`weavemesh why NAME` shows the path.",
     remedy="Fix that link, or add a host that both reach as a relay. Upgrade hosts older than 0.5.0, which never leave "
     "a lossy path.",
-    severity="warning",
 )
 UDP_BLOCKED = Code(
     name="udp-blocked",
+    severity="warning",
     meaning="UDP to another host is blocked or unreliable, so the agents fall back to TCP. Traffic stays encrypted, "
     "but is slower and stops while either agent restarts.",
     cause="Usually a firewall. `weavemesh netcheck` shows whether UDP passes to any host, and `weavemesh why NAME` "
@@ -93,10 +103,10 @@ UDP_BLOCKED = Code(
     "or throttles WireGuard, and allow ten minutes. To accept TCP, run `weavemesh set --expect-tcp` on either host, "
     "and restart its agent.",
     node_note=node.option("expect-tcp"),
-    severity="warning",
 )
 TARGET_UNREACHABLE = Code(
     name="target-unreachable",
+    severity="fault",
     meaning="No agent answers at an address that was given to `weavemesh up` or `weavemesh connect`.",
     cause="`weavemesh status targets` shows the last error for each address.",
     remedy="Start the agent there, or open its TCP port. If the address is no longer needed, run `weavemesh forget "
@@ -106,6 +116,7 @@ TARGET_UNREACHABLE = Code(
 )
 NODE_WITHOUT_AGENT = Code(
     name="node-without-agent",
+    severity="fault",
     meaning="The DaemonSet has a pod for a Kubernetes node, but no agent has joined the mesh from there. Pods on that "
     "node get no network.",
     cause="`kubectl describe pod` shows why the pod does not start, or under `Last State` what its agent waits for.",
@@ -114,6 +125,7 @@ NODE_WITHOUT_AGENT = Code(
 )
 API_SERVER_UNREACHABLE = Code(
     name="api-server-unreachable",
+    severity="fault",
     meaning="The Kubernetes API server runs, but this node's pods cannot reach it. CoreDNS and controllers fail here.",
     cause="Usually the Service `kubernetes` leads to a private address in another cloud. `kubectl get endpointslice "
     "kubernetes` shows the address.",
@@ -124,26 +136,29 @@ API_SERVER_UNREACHABLE = Code(
 )
 VERSIONS_APART = Code(
     name="versions-apart",
+    severity="warning",
     meaning="Hosts run non-adjacent releases, such as 0.2 and 0.4. That may work, but is untested and unsupported.",
     cause="`weavemesh status peers` shows each host's version.",
     remedy="Upgrade the oldest hosts, and restart their agents.",
-    severity="warning",
 )
 HOST_TOO_OLD = Code(
     name="host-too-old",
+    # The feature may be the mesh file, with its policies.
+    severity="open",
     meaning="Another host's release lacks a feature that this host uses.",
     cause="`weavemesh status peers` shows each host's version.",
     remedy="Upgrade that host, and restart its agent.",
-    severity="warning",
 )
 MORE_PROBLEMS = Code(
     name="more-problems",
+    severity="fault",
     meaning="The status omits some problems with hosts or the address ring.",
     cause="`weavemesh status peers` and `weavemesh status ipam` show them all.",
     remedy="Solve the listed problems first. The others often have the same cause.",
 )
 PODS_UNREADABLE = Code(
     name="pods-unreadable",
+    severity="fault",
     meaning="The agent cannot list the local containers' interfaces, so the status omits them.",
     cause="`ip link` makes the same request.",
     remedy="Try again. If the problem persists, check `dmesg`.",

@@ -7,21 +7,22 @@ only the agent's services can detect are passed in as `findings`.
 import shlex
 from collections import Counter
 from collections.abc import Collection, Iterator, Mapping, Sequence
-from typing import get_args
 
 from msgspec import Struct
 from msgspec.structs import replace
 
 from weavemesh.base import node_remedies as node
+from weavemesh.base.codes import NEXT_START_FAILS
 from weavemesh.base.formatting import display_name, duration
 from weavemesh.base.host_port import RELAY_PORTS
 from weavemesh.base.own_pod import WORKLOAD, with_node_note
-from weavemesh.base.problem import Problem, Severity, without_consequences
+from weavemesh.base.problem import Problem, without_consequences
 from weavemesh.base.types import HOST_IDENT
 from weavemesh.containers.pods.requests import PodStatus
 from weavemesh.mesh.control.codes import LEFT, NO_RING, OTHER_MESH, OWNER_UNREACHABLE
 from weavemesh.mesh.peers.codes import INVITE_AGAIN, NO_ROUTE_TO_HOST, WRONG_SECRET
 from weavemesh.operations.status import absent_nodes, codes
+from weavemesh.operations.status.order import sorted_report
 from weavemesh.operations.status.report import (
     AgentStatus,
     EncryptionStatus,
@@ -48,6 +49,8 @@ NO_ANSWER = (codes.TARGET_UNREACHABLE.name, NO_ROUTE_TO_HOST.name)
 """Problem codes that mean that a host did not respond to a connection attempt at all. If the tunnel to that host has
 also stopped answering while another tunnel works, the host is reported as down or cut off.
 """
+_OPEN_BUT_WORKING = (codes.HOST_TOO_OLD.name, NEXT_START_FAILS.name)
+"""Codes that can mean open access, although everything on this host works. They explain no failure, like warnings."""
 
 
 class Snapshot(Struct, frozen=True, kw_only=True):
@@ -69,12 +72,12 @@ def diagnose(state: Snapshot, findings: Sequence[Problem] = ()) -> StatusReport:
     peers = sorted(mark_namesakes(state.peers), key=lambda peer: (not peer.ourselves, peer.nickname, peer.name))
     removed = removed_peers(peers, state.ipam)
     members = [peer for peer in peers if peer.name not in removed]
-    faults = [finding for finding in findings if finding.severity == "fault"]
+    faults = [finding for finding in findings if _is_fault(finding)]
     # A host that is excluded has no mesh to diagnose.
     fatal = next((finding for finding in findings if finding.severity == "fatal"), state.ipam.has_left and LEFT)
     absent = [] if fatal or not state.agent.ready else _absent_nodes(state, members)
     problems = without_consequences((fatal, *faults) if fatal else _problems(state, members, findings, absent))
-    return StatusReport(
+    report = StatusReport(
         generated_at=state.generated_at,
         ok=not problems,
         verdict=_verdict(len(problems)),
@@ -88,6 +91,16 @@ def diagnose(state: Snapshot, findings: Sequence[Problem] = ()) -> StatusReport:
         own_problems=without_consequences((*faults, *_agent_problems(state.agent))),
         lines=tuple(("Note", note) for note in absent_nodes.notes(absent)),
     )
+    return sorted_report(report)
+
+
+def _is_fault(problem: Problem) -> bool:
+    """Return whether the problem says that something does not work, whether or not that leaves access open."""
+    return problem.severity in ("open", "fault") and not _is_warning(problem)
+
+
+def _is_warning(problem: Problem) -> bool:
+    return problem.severity == "warning" or problem.code in _OPEN_BUT_WORKING
 
 
 def _absent_nodes(state: Snapshot, members: Sequence[PeerStatus]) -> list[AbsentNode]:
@@ -102,7 +115,7 @@ def _absent_nodes(state: Snapshot, members: Sequence[PeerStatus]) -> list[Absent
 def _problems(
     state: Snapshot, members: Sequence[PeerStatus], findings: Sequence[Problem], absent: Sequence[AbsentNode]
 ) -> list[Problem]:
-    """Return the findings and the problems that the state shows, the most severe first."""
+    """Return the findings and the problems that the state shows."""
     agent, ipam = state.agent, state.ipam
     own = [*findings, *_agent_problems(agent)]
     # An agent that is not ready may report that under a more specific code.
@@ -116,12 +129,10 @@ def _problems(
         *_ipam_problems(ipam, attached={pod.ident for pod in state.pods}, is_reported=not agent.ready),
     ]
     # These symptoms have no known cause. They keep the status from saying that all is well.
-    if all(problem.severity == "warning" for problem in problems):
+    if all(map(_is_warning, problems)):
         problems += [*_other_rings(members, ring_id=ipam.ring_id)] or _unknown_owners(state)
     problems += absent_nodes.problems(absent, namespace=state.absent.namespace)
-    # What keeps the agent from starting matters more than an overload.
-    order = get_args(Severity) if agent.ready else ("fatal", "fault", "overload", "warning")
-    return sorted(problems, key=lambda problem: order.index(problem.severity))
+    return problems
 
 
 def mark_namesakes(peers: Sequence[PeerStatus]) -> list[PeerStatus]:
@@ -134,7 +145,8 @@ def with_findings(report: StatusReport, problems: Sequence[Problem], notes: Sequ
     """Return a copy of the report with additional problems and notes, and with its verdict updated."""
     all_problems = without_consequences((*report.problems, *problems))
     lines = (*report.lines, *(("Note", note) for note in notes))
-    return replace(report, ok=not all_problems, verdict=_verdict(len(all_problems)), problems=all_problems, lines=lines)
+    verdict = _verdict(len(all_problems))
+    return sorted_report(replace(report, ok=not all_problems, verdict=verdict, problems=all_problems, lines=lines))
 
 
 def removed_peers(peers: Sequence[PeerStatus], ipam: IpamStatus) -> set[str]:

@@ -6,7 +6,7 @@ from typing import Final, NamedTuple
 from weavemesh.base.codes import REFUSED
 from weavemesh.base.errors import UserError
 from weavemesh.base.formatting import abridged, duration, printable
-from weavemesh.base.problem import UNKNOWN, Problem
+from weavemesh.base.problem import UNKNOWN, Problem, by_severity
 from weavemesh.base.table import Cell, Column, Cut, Drop, Table, host_column
 from weavemesh.base.terminal import Styled, wrap
 from weavemesh.operations.status.codes import PEER_UNREACHABLE
@@ -16,7 +16,7 @@ from weavemesh.operations.status.report import StatusReport
 NAMED_MAX: Final = 3
 """Maximum number of hosts that are listed by name when several hosts have the same problem."""
 PROBLEMS_MAX: Final = 20
-"""Maximum number of problems to show. Every host's first problem is shown before any host's second problem."""
+"""Maximum number of problems to show."""
 
 
 def _columns(*, are_nodes: bool) -> tuple[Column, ...]:
@@ -169,8 +169,8 @@ def _count_healthy(rows: _Rows, down: set[str]) -> int:
 def _group_problems(rows: _Rows, down: Mapping[str, str]) -> list[dict[str, Problem]]:
     """Group equivalent problems, and return each group as a mapping from host name to that host's problem.
 
-    Problems of hosts that did not answer come first. An ssh or kubectl failure is omitted if the host is known to be
-    `down`.
+    The groups are sorted by severity. Within a severity, hosts that did not answer come first, and every host's first
+    problem comes before any host's second. An ssh or kubectl failure is omitted if the host is known to be `down`.
     """
     entries = [
         (row.has_answered, position, host, problem)
@@ -178,8 +178,9 @@ def _group_problems(rows: _Rows, down: Mapping[str, str]) -> list[dict[str, Prob
         for position, problem in enumerate(row.problems)
         if host not in down or row.has_access
     ]
+    entries.sort(key=lambda entry: entry[:3])
     groups: dict[object, dict[str, Problem]] = {}
-    for has_answered, _, host, problem in sorted(entries, key=lambda entry: entry[:3]):
+    for has_answered, _, host, problem in by_severity(entries, code_of=lambda entry: entry[3].code):
         # Do not group problems by their text. Two hosts can describe the same fault of a peer in different words, and
         # ssh errors differ by host.
         about_peers = (problem.code, problem.peers) if problem.peers else problem

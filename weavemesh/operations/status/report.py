@@ -403,6 +403,7 @@ class StatusReport(msgspec.Struct, frozen=True, kw_only=True):
     verdict: str
     """A short summary: "all is well", or the number of problems."""
     problems: tuple[Problem, ...]
+    """All problems, sorted by severity. Those that leave access open come first."""
     agent: AgentStatus
     encryption: EncryptionStatus
     router: RouterStatus

@@ -14,7 +14,7 @@ from weavemesh.base import supervision
 from weavemesh.base.codes import DISK_FULL
 from weavemesh.base.errors import UserError
 from weavemesh.base.own_pod import WORKLOAD
-from weavemesh.base.problem import Problem
+from weavemesh.base.problem import Problem, all_codes
 from weavemesh.base.request import Changed, Nothing
 from weavemesh.base.service import Answers, Service
 from weavemesh.base.types import EXPOSED_IDENT, HOST_IDENT, IPNetwork
@@ -79,6 +79,8 @@ class StatusService(Service):
         self._services = services
         self._connecting, self._log = Connecting(), ProblemLog()
         self._absent = AbsentNodesRequest()
+        # The codes are imported now, because an upgrade may replace their files while the agent runs.
+        all_codes()
 
     async def run(self) -> None:
         while True:

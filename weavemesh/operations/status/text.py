@@ -494,7 +494,10 @@ def ipam(report: StatusReport) -> list[str | Table]:
         f"{duration(gone.free_in_s)} at the earliest"
         for gone in report.ipam.gone
     ]
-    problems = report.problems[:1] if report.ipam.has_left else report.ipam.findings
+    problems = report.ipam.findings
+    if report.ipam.has_left:
+        # Only open access stands before the problem that says that this host has left.
+        problems = tuple(problem for problem in report.problems if problem.severity != "open")[:1]
     return [paragraphs([head]), Table(columns, rows), paragraphs(lines), problem_lines(problems)]
 
 

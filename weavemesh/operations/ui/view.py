@@ -11,7 +11,7 @@ from typing import Final, Literal
 from msgspec import Struct
 
 from weavemesh.base.formatting import printable
-from weavemesh.base.problem import Problem
+from weavemesh.base.problem import Problem, by_severity
 from weavemesh.operations.status.diagnose import removed_peers
 from weavemesh.operations.status.explain import distinct_names, own_cluster
 from weavemesh.operations.status.report import PeerStatus, StatusReport
@@ -168,7 +168,7 @@ def _state(peer: PeerStatus, answer: HostAnswer | None, ailing: set[str]) -> Sta
 
 
 def _problems(asked: Mapping[str, HostAnswer], display_names: Mapping[str, str], silent: set[str]) -> list[MeshProblem]:
-    """Merge the problems of all hosts into a list without duplicates.
+    """Merge the problems of all hosts into a list without duplicates, sorted by severity.
 
     Two problems about other peers are duplicates if they have the same code and concern the same peers. Their text is
     not compared, because its wording and the durations in it differ between hosts.
@@ -182,7 +182,8 @@ def _problems(asked: Mapping[str, HostAnswer], display_names: Mapping[str, str],
         joined.about += [peer for peer in about if peer not in joined.about]
         if (name := display_names.get(peer) or printable(asked[peer].name)) not in joined.seen_by:
             joined.seen_by.append(name)
-    return sorted(merged.values(), key=lambda problem: silent.isdisjoint(problem.about))
+    silent_first = sorted(merged.values(), key=lambda problem: silent.isdisjoint(problem.about))
+    return list(by_severity(silent_first))
 
 
 def _reported(asked: Mapping[str, HostAnswer], silent: set[str]) -> Iterator[tuple[str, Problem]]:
@@ -192,7 +193,7 @@ def _reported(asked: Mapping[str, HostAnswer], silent: set[str]) -> Iterator[tup
     """
     for peer, host in sorted(asked.items(), key=lambda pair: (pair[0] in silent, pair[1].name)):
         failure = [host.error] if host.error is not None and peer not in silent else []
-        for problem in (*failure, *host.problems[:PROBLEMS_MAX]):
+        for problem in (*failure, *by_severity(host.problems)[:PROBLEMS_MAX]):
             yield peer, problem
 
 

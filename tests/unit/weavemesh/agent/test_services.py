@@ -10,6 +10,7 @@ from unittest.mock import AsyncMock, Mock
 import pytest
 from msgspec.structs import replace
 
+from tests.unit.weavemesh import sample
 from tests.unit.weavemesh.local_api import serving
 from tests.unit.weavemesh.recording_tunnel import RecordingTunnel
 from tests.unit.weavemesh.sample_host import lone_host
@@ -40,8 +41,9 @@ from weavemesh.mesh.connectivity.tunnel_prober import Prober
 from weavemesh.mesh.control.keys import KeyService
 from weavemesh.mesh.control.requests import CONNECT, FORGET, ROTATE_KEY, ConnectRequest, ForgetRequest
 from weavemesh.mesh.control.targets import Targets
-from weavemesh.operations.status import host_requirements, problem_log, text
-from weavemesh.operations.status.codes import ROUTE_MISSING
+from weavemesh.mesh.peers.config_summary import ConfigSummary
+from weavemesh.operations.status import collect, host_requirements, problem_log, text
+from weavemesh.operations.status.codes import ROUTE_MISSING, UDP_BLOCKED
 from weavemesh.operations.status.requests import ALL_FIELDS, BRIEF, REPORT, STATUS
 from weavemesh.operations.status.service import StatusService
 
@@ -215,6 +217,23 @@ def test_host_that_sends_too_much_is_the_first_problem(play, troubled):
         assert report.problems[1:] == report.own_problems == (FULL,)
 
     play(scenario)
+
+
+def test_open_access_comes_first_although_it_is_found_last(play, troubled, monkeypatch, caplog):
+    own, other, _ = sample.peers()
+    with_key = ConfigSummary(admin_key="key", revision=1, is_empty=False)
+    peers = [replace(own, config=ConfigSummary()), replace(other, config=with_key, transport="tcp")]
+    monkeypatch.setattr(collect, "peer_statuses", lambda _: peers)
+    troubled.wrong = [UDP_BLOCKED("UDP is blocked", remedy="open it"), FULL]
+    expected = ["admin-key-missing", "full", "udp-blocked"]
+
+    async def scenario(_, ask):
+        for fields in (await ask(ALL_FIELDS), (await ask(REPORT))["status"]):
+            assert [problem["code"] for problem in fields["problems"]] == expected
+
+    with caplog.at_level("INFO", "weavemesh"):
+        play(scenario)
+    assert [record.fields["code"] for record in caplog.records if record.msg == "problem"] == expected
 
 
 def test_host_without_its_tunnel_device_is_not_ready(play, waits_for):

@@ -9,8 +9,8 @@ import pytest
 from tests.unit.weavemesh.cli.commands import CONTEXTS
 from tests.unit.weavemesh.program import PROJECT
 from weavemesh.base.declarations import modules_named
-from weavemesh.base.problem import UNKNOWN, Code
-from weavemesh.cli.help import ALL_CODES, all_codes
+from weavemesh.base.problem import UNKNOWN, Code, all_codes
+from weavemesh.cli.help import ALL_CODES
 from weavemesh.cli.main import main
 
 CODES = all_codes()

@@ -7,6 +7,7 @@ from msgspec.structs import replace
 from tests.unit.weavemesh import sample
 from tests.unit.weavemesh.operations.status.parts import as_text
 from tests.unit.weavemesh.operations.status.reports import report_of
+from weavemesh.base.codes import NEXT_START_FAILS
 from weavemesh.base.problem import Problem
 from weavemesh.base.types import HOST_IDENT
 from weavemesh.containers.dns.requests import DnsStatus
@@ -80,11 +81,33 @@ def test_hidden_problems_are_not_counted_as_more_problems():
 
 
 def test_severity_orders_the_problems_and_a_fatal_one_leaves_only_local_faults():
-    findings = [code("it fails", remedy="") for code in (codes.HOST_TOO_OLD, linux.NO_IPV6, SENDS_TOO_MUCH)]
+    findings = [code("it fails", remedy="") for code in (codes.VERSIONS_APART, linux.NO_IPV6, SENDS_TOO_MUCH)]
     peers = [OURS, SECOND, sample.silent_peer()]
-    assert codes_of(peers=peers, findings=findings) == ["sends-too-much", "no-ipv6", "no-tunnel", "host-too-old"]
+    assert codes_of(peers=peers, findings=findings) == ["sends-too-much", "no-ipv6", "no-tunnel", "versions-apart"]
     findings.append(COPIED_HOST("it is a copy", remedy=""))
     assert codes_of(peers=peers, findings=findings) == ["copied-host", "no-ipv6"]
+
+
+def test_open_access_comes_before_a_fatal_problem():
+    fault, exposed = linux.NO_IPV6("it is off", remedy=""), linux.LEFTOVERS_STAY("a table stays", remedy="")
+    report = report_of(findings=[fault, exposed], ipam=replace(sample.ipam(), has_left=True))
+    assert report.problems == (exposed, LEFT, fault)
+    assert report.own_problems == (exposed, fault)
+    shown = as_text(text.ipam(report))
+    assert LEFT.sentence in shown and exposed.sentence not in shown
+
+
+def test_overload_comes_after_the_faults_of_a_starting_agent():
+    findings = [code("it fails", remedy="") for code in (SENDS_TOO_MUCH, linux.LEFTOVERS_STAY)]
+    assert codes_of(findings=findings, agent=STARTING) == ["leftovers-stay", "not-ready", "sends-too-much"]
+
+
+@pytest.mark.parametrize("code", [codes.HOST_TOO_OLD, NEXT_START_FAILS])
+def test_open_access_on_a_working_host_is_no_fault_of_its_own_and_explains_nothing(code):
+    peers = (OURS, replace(SECOND, ring_id="another", tunnel="none"))
+    report = report_of(findings=[code("it is open", remedy="")], peers=peers)
+    assert [problem.code for problem in report.problems] == [code.name, "other-mesh"]
+    assert not report.own_problems
 
 
 @pytest.mark.parametrize("nickname", ["n3", "n2", "N2", sample.B, "\u043f2"])

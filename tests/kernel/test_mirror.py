@@ -4,10 +4,12 @@ import asyncio
 from ipaddress import IPv4Address
 
 import pytest
+from msgspec.structs import replace
 
 from tests.toolkit.lab import UNSAVED
 from tests.toolkit.waiting import until
 from tests.unit.weavemesh.directory_host import FAR, LIAR, OTHER, Host
+from weavemesh.base.grace import problems_after_grace
 from weavemesh.base.types import HOST_IDENT
 from weavemesh.containers.pods.model import host_ifname
 from weavemesh.linux.nftables import ruleset as nftables
@@ -87,7 +89,7 @@ def test_rules_and_interfaces_follow_the_mirrors(machine, tmp_path, monkeypatch)
 
 
 def test_a_mirror_ends_when_its_collector_was_gone_for_long(machine, tmp_path, monkeypatch):
-    monkeypatch.setattr(service, "START_S", 0.1)
+    monkeypatch.setattr(service.codes, "MIRROR_INTERRUPTED", replace(service.codes.MIRROR_INTERRUPTED, grace_s=0.1))
     monkeypatch.setattr(service, "CHECK_INTERVAL_S", 0.1)
     host = Host(tmp_path)
 
@@ -95,14 +97,14 @@ def test_a_mirror_ends_when_its_collector_was_gone_for_long(machine, tmp_path, m
         await mirrors.add(MIRROR)
         host.say(LIAR, Entry(IPv4Address("10.32.0.130"), "suricata", "container"))
         host.say(OTHER)
-        await until(lambda: any(mirrors.problems()))
-        (problem,) = mirrors.problems()
+        await until(lambda: any(problems_after_grace(mirrors.problems())))
+        (problem,) = problems_after_grace(mirrors.problems())
         assert (problem.code, problem.subject) == ("mirror-interrupted", "web") and "suricata is" in problem.sentence
         assert mirrors.collector(MIRROR) is None, "another host must not get the copies"
         # Not earlier, because the problem ends with the mirror.
         monkeypatch.setattr(service, "GONE_S", 0.5)
         await until(lambda: tuple(mirrors) == ())
-        assert not any(mirrors.problems())
+        assert not any(problems_after_grace(mirrors.problems()))
         await until(lambda: "wmm" not in machine.ip("link"))
 
     with_mirrors(machine, host, play)

@@ -79,8 +79,9 @@ class NextStartCheck(service.Service):
         fatal = await self._fatal_problems(launch)
         emptied = await asyncio.to_thread(emptied_file.problem, self._config.state_dir)
         of_file = await asyncio.to_thread(self._file_problems, running)
-        if fatal or emptied or self._mesh.secrets.problem:
-            # The remedy of a change is a restart, which would now do harm.
+        if fatal:
+            # The remedy of a change is a restart, which would now fail. The code cannot declare this cause, because
+            # `options-invalid` also reports harmless lines.
             of_file = [problem for problem in of_file if problem.code != codes.OPTIONS_CHANGED.name]
         return [*fatal, *filter(None, [emptied]), *of_file, *self._unknown_variables]
 

@@ -73,7 +73,7 @@ class Code(Struct, frozen=True, kw_only=True):
     follows: tuple["Code", ...] = ()
     """The problems that can cause this one, and that hide it."""
     grace_s: float = 0.0
-    """How long the condition is normal, for example during a start. Its detector reports it only after that."""
+    """How long the condition is normal, for example during a start. Its detector returns a `Condition`."""
     node_remedy: str = ""
     """Replaces the remedy on a Kubernetes node."""
     node_note: str = ""

@@ -3,7 +3,7 @@
 from collections.abc import Awaitable, Callable, Iterable, Mapping
 from typing import Any
 
-from weavemesh.base.problem import Problem
+from weavemesh.base.grace import Finding
 from weavemesh.base.request import Request
 
 Answers = Mapping[Request[Any, Any], Callable[[Any], Awaitable[object]]]
@@ -61,6 +61,6 @@ class Service:
         """Return the lines that the service contributes to `weavemesh status`, as (label, text) pairs."""
         return ()
 
-    async def problems(self) -> Iterable[Problem]:
-        """Return the service's current problems."""
+    async def problems(self) -> Iterable[Finding]:
+        """Return the service's current problems, and the conditions that become problems after a grace period."""
         return ()

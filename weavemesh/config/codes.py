@@ -1,6 +1,7 @@
 """Problem codes for the options file and for environment variables."""
 
 from weavemesh.base.problem import Code
+from weavemesh.credentials.codes import SECRET_UNUSABLE
 
 OPTIONS_INVALID = Code(
     name="options-invalid",
@@ -26,6 +27,8 @@ OPTIONS_CHANGED = Code(
     remedy="Run `weavemesh stop` and `weavemesh up`. UDP tunnels stay up unless the port, interface or data path "
     "changes. Before changing the port, run `weavemesh connect HOST:PORT` with the new one on hosts behind NATs that "
     "reach only this host.",
+    # The remedy is a restart, which would do harm while one of these lasts.
+    follows=(OPTIONS_EMPTIED, SECRET_UNUSABLE),
 )
 VARIABLE_UNKNOWN = Code(
     name="variable-unknown",

@@ -11,6 +11,7 @@ from typing import Final
 import msgspec
 from msgspec import Struct
 
+from weavemesh.base import grace
 from weavemesh.kube.cluster_api import Cluster, ClusterError, Resource
 from weavemesh.kube.node import PEER, Node
 from weavemesh.kube.objects import Meta
@@ -93,11 +94,8 @@ class AbsentNodes:
 
     def look_up_pods(self, cluster: Cluster, nodes: Collection[Node], now: float) -> None:
         """Find the pods of the nodes whose agents are overdue. Raises ClusterError if a request fails."""
-        overdue = {
-            node.name
-            for node in nodes
-            if node.is_linux and now - self._since.get(node.name, inf) >= NODE_WITHOUT_AGENT.grace_s
-        }
+        absent = (node.name for node in nodes if node.is_linux and node.name in self._since)
+        overdue = set(grace.overdue(NODE_WITHOUT_AGENT, {name: now - self._since[name] for name in absent}))
         is_stale = now - self._refreshed_at >= max(REFRESH_S, REFRESH_S_PER_NODE * len(nodes))
         if wanted := overdue if is_stale else overdue - self._pods.keys():
             pods = {pod.node: pod.metadata.name for pod in self._list_pods(cluster, wanted)}

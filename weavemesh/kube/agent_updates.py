@@ -34,9 +34,9 @@ from weavemesh.kube.pod import read_pod
 from weavemesh.kube.policy import read_cluster_network_policy, read_namespace, read_network_policy, selects_nodes
 from weavemesh.kube.policy_versions import PolicyVersions
 from weavemesh.kube.resolvers import Resolvers
-from weavemesh.mesh.directory.codes import EXPORTS_OUTDATED
 from weavemesh.mesh.directory.model import Labels, PodDetails, usable_labels
 from weavemesh.mesh.directory.requests import SET_NODES, SET_PODS, NodeAddresses, NodesRequest, PodsRequest
+from weavemesh.operations.status.codes import EXPORTS_OUTDATED
 from weavemesh.policy import requests
 from weavemesh.policy.codes import POLICIES_OUTDATED
 from weavemesh.policy.stable_labels import CONTROLLER_LABELS
@@ -175,7 +175,8 @@ class AgentUpdates:
             self._sent_policies, self._must_resend_policies = request, False
         self._send_nodes()
         problems = (
-            self._policies_outdated() or self._exports_outdated(),
+            self._policies_outdated(),
+            self._exports_outdated(),
             self._policy_versions.problem,
             self._resolvers.problem() if self._resolvers.needed.is_set() else None,
             self._collision,

@@ -14,6 +14,7 @@ from typing import Final
 from msgspec import Struct
 
 from weavemesh.access.nodes.advice import suggested_networks
+from weavemesh.base.grace import lasting, problem_after_grace
 from weavemesh.base.problem import Problem
 from weavemesh.base.types import Endpoint, IPAddress, IPNetwork, overlap
 from weavemesh.kube import state_origin
@@ -66,12 +67,14 @@ class ApiServerCheck:
         if facts is not None and (source := _source(facts)) is not None:
             problem = _find_problem(facts, source)
             is_known = problem is None or self._is_up()
+        condition = None
         if problem is None or not is_known:
             self._failing_since = None
-        elif self._failing_since is None:
-            self._failing_since = now
-        is_overdue = self._failing_since is not None and now - self._failing_since >= API_SERVER_UNREACHABLE.grace_s
-        if (reported := problem if is_overdue else None) != self.problem:
+        else:
+            if self._failing_since is None:
+                self._failing_since = now
+            condition = lasting(problem, code=API_SERVER_UNREACHABLE, duration_s=now - self._failing_since)
+        if (reported := problem_after_grace(condition)) != self.problem:
             self.problem = reported
             self._changed()
         return is_known and problem is None

@@ -59,6 +59,8 @@ LABELS_UNKNOWN = Code(
     "until the labels arrive.",
     cause="Labels come from the Kubernetes API server, or from the runtime when it attaches a container.",
     remedy="In Kubernetes, check that this node reaches the API server. Elsewhere, restart these containers.",
+    # Labels usually arrive within a second.
+    grace_s=10.0,
 )
 POLICIES_OUTDATED = Code(
     name="policies-outdated",

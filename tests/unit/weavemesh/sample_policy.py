@@ -3,6 +3,7 @@
 from msgspec.structs import replace
 
 from tests.unit.weavemesh.local_api import sample_config
+from weavemesh.base.grace import problems_after_grace
 from weavemesh.mesh.directory.nodes import NodeTable
 from weavemesh.policy.domains.service import DomainService
 from weavemesh.policy.endpoints import Endpoints
@@ -80,4 +81,5 @@ class PolicyParts:
         )
 
     async def problems(self):
-        return [problem for part in (self.sources, self.enforcer, self.service) for problem in await part.problems()]
+        parts = (self.sources, self.enforcer, self.service)
+        return problems_after_grace([finding for part in parts for finding in await part.problems()])

@@ -9,6 +9,7 @@ from gossip import PeerName
 from weavemesh.access.nodes import codes
 from weavemesh.access.nodes.plan import Plan
 from weavemesh.base.formatting import abridged
+from weavemesh.base.grace import Condition, Finding
 from weavemesh.base.problem import Problem
 from weavemesh.base.types import IPAddress
 from weavemesh.mesh.host import Host
@@ -38,7 +39,7 @@ class Report:
         now = time.monotonic()
         self._routed_since = {route: self._routed_since.get(route, now) for route in routed}
 
-    def problems(self) -> Iterator[Problem]:
+    def problems(self) -> Iterator[Finding]:
         yield from islice(self._skipped(), LISTED_MAX)
         yield from islice(self._contested(), LISTED_MAX)
         if addresses := self._plan.unrouted:
@@ -46,11 +47,7 @@ class Report:
                 f"this node has no route that covers the other nodes at {abridged(addresses, at_most=LISTED_MAX)}",
                 remedy="give it a default route of that address family",
             )
-        if names := sorted(set(self._refusing_nodes())):
-            yield codes.NODE_ADDRESS_REFUSED(
-                f"the agent on {abridged(names, at_most=LISTED_MAX)} drops packets to its node's InternalIP",
-                remedy="finish the DaemonSet's rolling update, so that all agents have this release and --node-network",
-            )
+        yield Condition(code=codes.NODE_ADDRESS_REFUSED, durations_s=self._refused_for_s(), describe=self._refused)
 
     def _skipped(self) -> Iterator[Problem]:
         for address, (node, reason) in self._plan.skipped.items():
@@ -69,12 +66,22 @@ class Report:
                     subject=str(address),
                 )
 
-    def _refusing_nodes(self) -> Iterator[str]:
+    def _refused_for_s(self) -> dict[IPAddress, float]:
+        """Return the addresses that their nodes do not accept, and for how long each has been routed to its node."""
         reachable = self._host.mesh.core.reachable()
-        overdue = time.monotonic() - codes.NODE_ADDRESS_REFUSED.grace_s
-        for (address, peer), since in self._routed_since.items():
-            if peer in reachable and since < overdue and str(address).encode() not in self._accepted_by(peer):
-                yield str(self._plan.tunnelled[address])
+        now = time.monotonic()
+        return {
+            address: now - since
+            for (address, peer), since in self._routed_since.items()
+            if peer in reachable and str(address).encode() not in self._accepted_by(peer)
+        }
+
+    def _refused(self, addresses: list[IPAddress]) -> Problem:
+        names = sorted({str(self._plan.tunnelled[address]) for address in addresses})
+        return codes.NODE_ADDRESS_REFUSED(
+            f"the agent on {abridged(names, at_most=LISTED_MAX)} drops packets to its node's InternalIP",
+            remedy="finish the DaemonSet's rolling update, so that all agents have this release and --node-network",
+        )
 
     def _accepted_by(self, peer: PeerName) -> list[bytes]:
         if peer not in self._accepted:

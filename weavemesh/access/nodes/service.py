@@ -20,6 +20,7 @@ from weavemesh.access.routes.decision import HostNetworks
 from weavemesh.base import api_server, state_files, supervision
 from weavemesh.base.autosave import Autosave
 from weavemesh.base.errors import UserError
+from weavemesh.base.grace import Finding
 from weavemesh.base.problem import Problem
 from weavemesh.base.reconciler import Reconciler
 from weavemesh.base.service import Service
@@ -104,7 +105,7 @@ class NodeService(Service):
         peers = {peer for peer in self._host.peers.routes.nodes.values() if peer is not None}
         return [("Nodes", f"{len(peers)} through the mesh, at all ports")] if peers else []
 
-    async def problems(self) -> Iterable[Problem]:
+    async def problems(self) -> Iterable[Finding]:
         return (
             *self._reconciler.problems,
             *self._table.problems,

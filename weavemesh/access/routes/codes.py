@@ -3,14 +3,6 @@
 from weavemesh.base import node_remedies as node
 from weavemesh.base.problem import Code
 
-NO_GATEWAY = Code(
-    name="no-gateway",
-    severity="fault",
-    meaning="A route has no usable gateway, so its packets are dropped.",
-    cause="`weavemesh route list` gives the reason for each gateway. Gateways need the route too.",
-    remedy="Start a gateway, repair its link to the network, or give it the route with `weavemesh apply`.",
-    node_note=node.MESH_FILE,
-)
 GATEWAY_WITHDRAWN = Code(
     name="gateway-withdrawn",
     severity="fault",
@@ -19,6 +11,15 @@ GATEWAY_WITHDRAWN = Code(
     cause="Check `ip route` and `ip link`. A gateway that had a specific route to the network never falls back to its "
     "default route.",
     remedy="Restore the link or route. To use the default route instead, remove and re-add the mesh route.",
+)
+NO_GATEWAY = Code(
+    name="no-gateway",
+    severity="fault",
+    meaning="A route has no usable gateway, so its packets are dropped.",
+    cause="`weavemesh route list` gives the reason for each gateway. Gateways need the route too.",
+    remedy="Start a gateway, repair its link to the network, or give it the route with `weavemesh apply`.",
+    node_note=node.MESH_FILE,
+    follows=(GATEWAY_WITHDRAWN,),
 )
 ROUTE_UNSAFE = Code(
     name="route-unsafe",

@@ -45,7 +45,7 @@ def problems_of(
         if decision.collision and decision.collision.is_container_bridge:
             remedy = "a route cannot lead to a container bridge; attach those containers to the mesh, or renumber it"
         yield codes.GATEWAY_WITHDRAWN(sentence, remedy=remedy, subject=subject)
-    elif status.state == "no-gateway":
+    if status.state == "no-gateway":
         yield codes.NO_GATEWAY(str(status), remedy=_no_gateway_remedy(status, is_any_up=is_any_up), subject=subject)
     if decision.collision:
         yield _overlap(decision)

@@ -18,7 +18,7 @@ from weavemesh.base import node_remedies, supervision
 from weavemesh.base.autosave import warnings
 from weavemesh.base.errors import UserError
 from weavemesh.base.own_pod import with_node_note
-from weavemesh.base.problem import Problem, by_severity
+from weavemesh.base.problem import Problem, by_severity, without_consequences
 from weavemesh.base.request import Changed, Nothing
 from weavemesh.base.service import Answers, Service
 from weavemesh.base.types import HOST_IDENT, IPNetwork, overlap
@@ -129,7 +129,8 @@ class RouteService(Service):
             check_addition(network, routes=self._router.local.keys() - {network}, mesh=self._pool.networks())
             await self._router.add(network, route, ssh_connection=request.ssh_connection)
             await self._wait_applied()
-            problems = by_severity(problem for problem in self._router.problems if problem.subject == str(network))
+            of_route = (problem for problem in self._router.problems if problem.subject == str(network))
+            problems = by_severity(without_consequences(of_route))
             # This problem includes the route's status.
             summary = next((problem for problem in problems if problem.code == NO_GATEWAY.name), None)
             others = (str(problem) for problem in problems if problem != summary)

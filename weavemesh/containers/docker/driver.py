@@ -9,6 +9,7 @@ from pathlib import Path
 
 from weavemesh.api.http_server import HttpServer
 from weavemesh.base.errors import UserError
+from weavemesh.base.grace import Finding, lasting, problem_after_grace
 from weavemesh.base.logs import Event, log
 from weavemesh.base.problem import Code, Problem
 from weavemesh.base.reconciler import Reconciler
@@ -132,7 +133,8 @@ class DockerNetwork:
             self._unresponsive_since = None
         elif has_address or time.monotonic() > self._policy_checked_at + POLL_INTERVAL_S:
             await self.set_forward_policy()
-        problem = await self._check(dockerd) if dockerd is not None and has_address else None
+        finding = await self._check(dockerd) if dockerd is not None and has_address else None
+        problem = problem_after_grace(finding)
         self._report("network", problem)
         if has_address:
             self.was_checked.set()
@@ -148,7 +150,7 @@ class DockerNetwork:
             problem = problem_of(FIREWALL_UNREADABLE, "this Docker host may route for its neighbours", error)
         self._report("forwarding", problem)
 
-    async def _check(self, dockerd: str) -> Problem | None:
+    async def _check(self, dockerd: str) -> Finding | None:
         """Create the Docker network `weavemesh` if it is missing, and return any problem that keeps containers from
         using it.
         """
@@ -172,12 +174,11 @@ class DockerNetwork:
             return problem_of(codes.DOCKER_NETWORK_FAILED, effect, error, remedy="see the log of dockerd")
         except OSError as error:
             self._unresponsive_since = unresponsive_since
-            if loop.time() - unresponsive_since < codes.DOCKER_UNREACHABLE.grace_s:
-                return None
             is_missing = isinstance(error, FileNotFoundError)
             remedy = f"start it with `-H unix://{daemon.SOCKET}`, too" if is_missing else "see its log"
             sentence = f"containers cannot join the mesh: dockerd runs, but does not answer at {daemon.SOCKET}"
-            return codes.DOCKER_UNREACHABLE(sentence, remedy=remedy)
+            problem = codes.DOCKER_UNREACHABLE(sentence, remedy=remedy)
+            return lasting(problem, code=codes.DOCKER_UNREACHABLE, duration_s=loop.time() - unresponsive_since)
 
     async def _collect(self) -> None:
         """Periodically release the addresses of exited containers."""

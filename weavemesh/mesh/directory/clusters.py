@@ -17,6 +17,7 @@ from gossip import Mesh, PeerName
 from weavemesh.base import state_files
 from weavemesh.base.autosave import Autosave
 from weavemesh.base.formatting import abridged, display_name, printable
+from weavemesh.base.grace import Condition, Finding
 from weavemesh.base.notifier import Notifier
 from weavemesh.base.problem import Problem
 from weavemesh.base.service import Service
@@ -195,23 +196,21 @@ class Clusters(Service):
             effect = "so the selectors of its network policies also admit the pods of the other clusters"
             yield "Selectors", f"this cluster has no name, {effect}; --cluster-name keeps them to this one"
 
-    async def problems(self) -> Iterable[Problem]:
+    async def problems(self) -> Iterable[Finding]:
         now, since = time.monotonic(), self._unconfirmed_since
         reachable = self._peers.lineages.answered.intersection(self._mesh.reachable()) if since else set()
-        overdue = sorted(
-            peer for peer in reachable & since.keys() if now - since[peer] >= codes.CLUSTER_UNCONFIRMED.grace_s
-        )
-        unstored = self._file.unstored("the list of nodes")
-        if not overdue:
-            return unstored
-        problem = codes.CLUSTER_UNCONFIRMED(
+        durations_s = {peer: now - since[peer] for peer in sorted(reachable & since.keys())}
+        unconfirmed = Condition(code=codes.CLUSTER_UNCONFIRMED, durations_s=durations_s, describe=self._unconfirmed)
+        return unconfirmed, *self._file.unstored("the list of nodes")
+
+    def _unconfirmed(self, peers: list[PeerName]) -> Problem:
+        return codes.CLUSTER_UNCONFIRMED(
             f"no Node object confirms that these hosts belong to the cluster {self.own_name}, so no selector allows "
-            f"their pods: {abridged([self._display_name(peer) for peer in overdue], at_most=LISTED_MAX)}",
+            f"their pods: {abridged([self._display_name(peer) for peer in peers], at_most=LISTED_MAX)}",
             remedy="if they belong to another cluster, give that one another name; otherwise check that `kubectl get "
             "nodes` lists them, and that their agents and this one reach the API server",
-            peers=overdue[:LISTED_MAX],
+            peers=peers[:LISTED_MAX],
         )
-        return (problem, *unstored)
 
     def _display_name(self, peer: PeerName) -> str:
         view = self._mesh.peer(peer)

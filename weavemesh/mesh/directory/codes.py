@@ -20,11 +20,3 @@ CLUSTER_UNCONFIRMED = Code(
     remedy="Give each cluster a unique name. Shut down deleted nodes, and check that the others reach the API server.",
     grace_s=30.0,
 )
-EXPORTS_OUTDATED = Code(
-    name="exports-outdated",
-    severity="fault",
-    meaning="This node gets no readiness updates for exported Services. Their names resolve to the last known pods "
-    "that are still running.",
-    cause="The agent cannot watch EndpointSlices. It lacks that permission if only the image was upgraded.",
-    remedy="Apply the full manifest of this release, and check that the node reaches the API server.",
-)

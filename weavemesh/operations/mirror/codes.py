@@ -15,6 +15,8 @@ MIRROR_INTERRUPTED = Code(
     meaning="A mirror's source or collector is gone, so nothing is copied. The mirror expires after ten minutes.",
     cause="`weavemesh ps --all` lists what is running.",
     remedy="Restart it, or run `weavemesh mirror NAME --stop`.",
+    # A newly started agent has yet to learn where the collector runs.
+    grace_s=5.0,
 )
 MIRROR_DENIED = Code(
     name="mirror-denied",

@@ -18,6 +18,7 @@ from weavemesh.base.autosave import Autosave
 from weavemesh.base.debounce import Debounce
 from weavemesh.base.errors import UserError
 from weavemesh.base.formatting import duration
+from weavemesh.base.grace import Finding, lasting
 from weavemesh.base.logs import log
 from weavemesh.base.own_pod import WORKLOAD
 from weavemesh.base.problem import Problem
@@ -87,19 +88,20 @@ class Mirrors:
     def __iter__(self) -> Iterator[Mirror]:
         return iter(tuple(self._mirrors.values()))
 
-    def problems(self) -> Iterator[Problem]:
+    def problems(self) -> Iterator[Finding]:
         """Yield the problems with mirroring packets, and any failure to save the mirroring configuration to disk."""
         yield from self._kernel_problems()
         yield from self._unstored()
         now = asyncio.get_running_loop().time()
         for mirror in self:
             gone_s = now - self._gone_since.get(mirror.pod, now)
-            if gone_s >= START_S and (missing := self._missing(mirror)):
-                yield codes.MIRROR_INTERRUPTED(
+            if missing := self._missing(mirror):
+                problem = codes.MIRROR_INTERRUPTED(
                     f"no packets of {mirror.pod} are copied to {mirror.collector}, because {missing} is gone",
                     remedy=f"start it, or the mirror ends in {duration(GONE_S - gone_s)}",
                     subject=mirror.pod,
                 )
+                yield lasting(problem, code=codes.MIRROR_INTERRUPTED, duration_s=gone_s)
 
     def _unstored(self) -> tuple[Problem, ...]:
         return self._file.unstored("the mirrors")

@@ -7,6 +7,7 @@ from ipaddress import IPv4Address
 from weavemesh.base.autosave import warnings
 from weavemesh.base.errors import UserError
 from weavemesh.base.formatting import printable
+from weavemesh.base.grace import Finding
 from weavemesh.base.own_pod import WORKLOAD
 from weavemesh.base.problem import Problem
 from weavemesh.base.request import Changed
@@ -45,7 +46,7 @@ class MirrorService(Service):
     def status_lines(self) -> Iterable[tuple[str, str]]:
         return [("Mirror", f"{mirror.pod} is copied to {mirror.collector}") for mirror in self._mirrors]
 
-    async def problems(self) -> Iterable[Problem]:
+    async def problems(self) -> Iterable[Finding]:
         collectors = {address: mirror for mirror in self._mirrors if (address := self._mirrors.collector(mirror))}
         denials = [await self._denial(mirror, address) for address, mirror in collectors.items()]
         return (*filter(None, denials), *self._mirrors.problems())

@@ -3,6 +3,7 @@
 from weavemesh.base import node_remedies as node
 from weavemesh.base.problem import Code
 from weavemesh.linux import codes as linux
+from weavemesh.policy.codes import POLICIES_OUTDATED
 
 NOT_READY = Code(
     name="not-ready",
@@ -17,7 +18,7 @@ TUNNEL_DEVICE_DOWN = Code(
     meaning="The tunnel device is missing or down, so packets to other hosts are dropped.",
     cause="`ip link show wm0` shows its state. `ip monitor link` shows when another process changes it.",
     remedy="The agent restores it within seconds. If it does not, its log says why.",
-    follows=(linux.TUNNEL_DEVICE_FAILED, linux.KEEPS_CHANGING),
+    follows=(linux.TUNNEL_DEVICE_FAILED, linux.KEEPS_CHANGING, NOT_READY),
 )
 CONNTRACK_FULL = Code(
     name="conntrack-full",
@@ -133,6 +134,15 @@ API_SERVER_UNREACHABLE = Code(
     "Within one network, check the firewalls and kube-proxy.",
     follows=(NOT_READY, TUNNEL_DEVICE_DOWN),
     grace_s=40.0,
+)
+EXPORTS_OUTDATED = Code(
+    name="exports-outdated",
+    severity="fault",
+    meaning="This node gets no readiness updates for exported Services. Their names resolve to the last known pods "
+    "that are still running.",
+    cause="The agent cannot watch EndpointSlices. It lacks that permission if only the image was upgraded.",
+    remedy="Apply the full manifest of this release, and check that the node reaches the API server.",
+    follows=(POLICIES_OUTDATED,),
 )
 VERSIONS_APART = Code(
     name="versions-apart",

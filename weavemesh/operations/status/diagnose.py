@@ -14,6 +14,7 @@ from msgspec.structs import replace
 from weavemesh.base import node_remedies as node
 from weavemesh.base.codes import NEXT_START_FAILS
 from weavemesh.base.formatting import display_name, duration
+from weavemesh.base.grace import Finding, lasting, problems_after_grace
 from weavemesh.base.host_port import RELAY_PORTS
 from weavemesh.base.own_pod import WORKLOAD, with_node_note
 from weavemesh.base.problem import Problem, without_consequences
@@ -118,19 +119,18 @@ def _problems(
     """Return the findings and the problems that the state shows."""
     agent, ipam = state.agent, state.ipam
     own = [*findings, *_agent_problems(agent)]
-    # An agent that is not ready may report that under a more specific code.
-    causes = own if agent.ready else [*own, codes.NOT_READY("", remedy="")]
+    causes = [*own, *_implied_causes(agent)]
     problems = [
         *_path_problems(state.router, members),
         *own,
         *_ring_problems(ipam.findings, state.peers),
         *_peer_problems(members, port=agent.port, ring_id=ipam.ring_id, causes=causes),
-        *_target_problems(state, skipped={target for node in absent for target in node.targets}),
+        *problems_after_grace(_target_problems(state, skipped={target for node in absent for target in node.targets})),
         *_ipam_problems(ipam, attached={pod.ident for pod in state.pods}, is_reported=not agent.ready),
     ]
     # These symptoms have no known cause. They keep the status from saying that all is well.
     if all(map(_is_warning, problems)):
-        problems += [*_other_rings(members, ring_id=ipam.ring_id)] or _unknown_owners(state)
+        problems += [*_other_rings(members, ring_id=ipam.ring_id)] or problems_after_grace(_unknown_owners(state))
     problems += absent_nodes.problems(absent, namespace=state.absent.namespace)
     return problems
 
@@ -191,19 +191,18 @@ def _other_rings(peers: Sequence[PeerStatus], *, ring_id: str | None) -> Iterato
         )
 
 
-def _unknown_owners(state: Snapshot) -> Iterator[Problem]:
+def _unknown_owners(state: Snapshot) -> Iterator[Finding]:
     """Yield a problem for each block owner that became unreachable before this host received its record."""
-    if state.agent.uptime_s <= OWNER_UNREACHABLE.grace_s:
-        return
     ipam = state.ipam
     known = {gone.peer for gone in ipam.gone} | {peer.name for peer in state.peers}
     for entry in [entry for entry in ipam.entries if not entry.reachable and entry.peer not in known][:NAMED_MAX]:
-        yield OWNER_UNREACHABLE(
+        problem = OWNER_UNREACHABLE(
             f"{display_name(nickname=entry.nickname, name=entry.peer)} owns addresses, but is unreachable",
             remedy=f"start that host, or run `weavemesh rmpeer {entry.peer}` if it is gone for good",
             subject=entry.peer,
             peers=[entry.peer],
         )
+        yield lasting(problem, code=OWNER_UNREACHABLE, duration_s=state.agent.uptime_s)
 
 
 def _verdict(problems: int) -> str:
@@ -231,15 +230,21 @@ def _coverage(live: int, others: int) -> str:
     return f"{live} of {others} other {'host' if others == 1 else 'hosts'} {verb} a live tunnel"
 
 
+def _implied_causes(agent: AgentStatus) -> list[Problem]:
+    """Return `not-ready` if it applies. It hides its consequences even if the agent reports a more specific code."""
+    return [] if agent.ready else [codes.NOT_READY("", remedy="")]
+
+
 def _agent_problems(agent: AgentStatus) -> Iterator[Problem]:
     if agent.problem is not None:
         yield agent.problem
-    elif not agent.device_is_up:
-        yield codes.TUNNEL_DEVICE_DOWN(
+    if not agent.device_is_up:
+        device_down = codes.TUNNEL_DEVICE_DOWN(
             f"the tunnel device {agent.interface} is missing or down, so packets to other hosts are dropped",
             remedy="wait a few seconds, then see the agent's log",
             subject=agent.interface,
         )
+        yield from without_consequences([device_down], of=_implied_causes(agent))
     count, limit = agent.conntrack_count, agent.conntrack_max
     if count is not None and limit and count > CONNTRACK_SHARE_MAX * limit:
         yield codes.CONNTRACK_FULL(
@@ -456,7 +461,7 @@ def _tunnel_failure(peer: PeerStatus) -> str:
     return f"no answer from {peer.endpoint}, last handshake {duration(peer.last_handshake_s)} ago"
 
 
-def _target_problems(state: Snapshot, *, skipped: Collection[str]) -> Iterator[Problem]:
+def _target_problems(state: Snapshot, *, skipped: Collection[str]) -> Iterator[Finding]:
     """Yield a problem for each target to which this host cannot connect.
 
     A target is skipped if it is the address of a known peer, because a failure is then reported for that peer. So are
@@ -466,11 +471,10 @@ def _target_problems(state: Snapshot, *, skipped: Collection[str]) -> Iterator[P
     if not (state.agent.ready or state.ipam.ready):
         return
     known = {peer.name for peer in state.peers}
-    is_overdue = state.agent.uptime_s > codes.TARGET_UNREACHABLE.grace_s
     for target in state.router.targets:
         if target.peer in known or target.address in skipped:
             continue
-        if target.state == "retrying" or (target.state == "connecting" and is_overdue):
+        if target.state in ("retrying", "connecting"):
             cause = target.problem or codes.TARGET_UNREACHABLE("no answer yet", remedy="")
             argument = shlex.quote(target.address)
             remedy = cause.remedy or with_node_note(
@@ -478,7 +482,11 @@ def _target_problems(state: Snapshot, *, skipped: Collection[str]) -> Iterator[P
                 codes.TARGET_UNREACHABLE.node_note,
             )
             sentence = f"no connection to {target.address}: {cause.sentence}"
-            yield replace(cause, subject=target.address, sentence=sentence, remedy=remedy)
+            problem = replace(cause, subject=target.address, sentence=sentence, remedy=remedy)
+            if target.state == "retrying":
+                yield problem
+            else:
+                yield lasting(problem, code=codes.TARGET_UNREACHABLE, duration_s=state.agent.uptime_s)
 
 
 def _ipam_problems(ipam: IpamStatus, *, attached: Collection[str], is_reported: bool) -> Iterator[Problem]:

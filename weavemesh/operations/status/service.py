@@ -13,6 +13,7 @@ from gossip import PeerName
 from weavemesh.base import supervision
 from weavemesh.base.codes import DISK_FULL
 from weavemesh.base.errors import UserError
+from weavemesh.base.grace import problems_after_grace
 from weavemesh.base.own_pod import WORKLOAD
 from weavemesh.base.problem import Problem, all_codes
 from weavemesh.base.request import Changed, Nothing
@@ -242,7 +243,7 @@ class StatusService(Service):
             now = asyncio.get_running_loop().time()
             problems.insert(0, problem_of_original(clone, now, has_moved=bool(self._mesh.own.moved_at)))
         for service in self._services:
-            problems += await service.problems()
+            problems += problems_after_grace(await service.problems())
         return problems
 
     def _version_problems(self, peers: Sequence[PeerStatus], policy: PolicyStatus | None) -> list[Problem]:

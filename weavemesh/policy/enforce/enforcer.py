@@ -16,6 +16,7 @@ from gossip import Mesh, PeerName
 from weavemesh.base import supervision
 from weavemesh.base.errors import UserError
 from weavemesh.base.formatting import abridged
+from weavemesh.base.grace import Condition, Finding
 from weavemesh.base.notifier import Notifier
 from weavemesh.base.problem import Problem
 from weavemesh.base.reconciler import Reconciler
@@ -45,11 +46,6 @@ MESH_FILE_S: Final = 5.0
 """How long a new pod waits if this host has not yet received the mesh file, or its cluster's policies.
 
 After this time, the pod fails to start.
-"""
-ISOLATED_S: Final = 10.0
-"""How long a pod's labels may stay unknown, which blocks its connections, before this is reported as a problem.
-
-Labels usually arrive within a second.
 """
 NAMED_MAX: Final = 3
 """Maximum number of pods to name in the problem that reports pods whose labels are unknown."""
@@ -192,15 +188,16 @@ class Enforcer(Service):
             if not has_failed and not self._awaits_cluster():
                 await self._guard.wait_attempted()
 
-    async def problems(self) -> Iterable[Problem]:
+    async def problems(self) -> Iterable[Finding]:
         return tuple(self._problems())
 
-    def _problems(self) -> Iterator[Problem]:
+    def _problems(self) -> Iterator[Finding]:
         if self._missing_feature and (self._sources.policies.policies or self._guard.problems):
             yield self._missing_feature
         else:
             yield from self._guard.problems
-        yield from self._isolated_pods()
+        if self.is_enforced:
+            yield self._isolated_pods()
         if not self._sources.policies.policies:
             return
         if self.denials.problem and self._has_log:
@@ -211,19 +208,24 @@ class Enforcer(Service):
                 remedy="set its mode to nftables or iptables",
             )
 
-    def _isolated_pods(self) -> Iterator[Problem]:
+    def _isolated_pods(self) -> Condition[str]:
         now = time.monotonic()
-        overdue = {address for address, since in self._isolated_since.items() if now - since >= ISOLATED_S}
-        display_names = sorted(pod.display_name for pod in self._directory.pods().values() if pod.address in overdue)
-        if not display_names or not self.is_enforced:
-            return
+        durations_s = {
+            ident: now - self._isolated_since[pod.address]
+            for ident, pod in self._directory.pods().items()
+            if pod.address in self._isolated_since
+        }
+        return Condition(code=codes.LABELS_UNKNOWN, durations_s=durations_s, describe=self._labels_unknown)
+
+    def _labels_unknown(self, idents: list[str]) -> Problem:
+        display_names = sorted(self._directory.pods()[ident].display_name for ident in idents)
         pods = abridged(display_names, at_most=NAMED_MAX)
         remedy = (
             "check that this node reaches the API server, and that `kubectl get pods -A` lists these pods"
             if self._sources.is_node
             else "restart these containers, or attach them again with their labels"
         )
-        yield codes.LABELS_UNKNOWN(
+        return codes.LABELS_UNKNOWN(
             f"the labels of {pods} are unknown, so network policies deny their connections", remedy=remedy
         )
 

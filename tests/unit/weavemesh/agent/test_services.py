@@ -24,6 +24,7 @@ from weavemesh.api.client import ApiClient
 from weavemesh.api.requests import READY, STOP
 from weavemesh.base.autosave import Autosave
 from weavemesh.base.errors import UserError
+from weavemesh.base.grace import lasting
 from weavemesh.base.problem import Problem
 from weavemesh.base.request import Changed, Nothing
 from weavemesh.base.service import Service
@@ -46,6 +47,7 @@ from weavemesh.operations.status import collect, host_requirements, problem_log,
 from weavemesh.operations.status.codes import ROUTE_MISSING, UDP_BLOCKED
 from weavemesh.operations.status.requests import ALL_FIELDS, BRIEF, REPORT, STATUS
 from weavemesh.operations.status.service import StatusService
+from weavemesh.policy.codes import LABELS_UNKNOWN
 
 
 class Troubled(Service):
@@ -234,6 +236,16 @@ def test_open_access_comes_first_although_it_is_found_last(play, troubled, monke
     with caplog.at_level("INFO", "weavemesh"):
         play(scenario)
     assert [record.fields["code"] for record in caplog.records if record.msg == "problem"] == expected
+
+
+def test_first_status_shows_a_condition_that_has_outlasted_its_grace_period(play, troubled):
+    new, old = (LABELS_UNKNOWN(sentence, remedy="") for sentence in ("it is new", "it is old"))
+    troubled.wrong = [lasting(new, code=LABELS_UNKNOWN, duration_s=9), lasting(old, code=LABELS_UNKNOWN, duration_s=11)]
+
+    async def scenario(_, ask):
+        assert (await ask(STATUS)).problems == (old,)
+
+    play(scenario)
 
 
 def test_host_without_its_tunnel_device_is_not_ready(play, waits_for):

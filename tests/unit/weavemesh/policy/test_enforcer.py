@@ -2,7 +2,9 @@
 
 import asyncio
 import json
+import time
 from contextlib import nullcontext
+from types import SimpleNamespace
 
 import msgspec
 import pytest
@@ -560,14 +562,18 @@ def test_pod_with_the_name_of_its_namespace_is_selected(tmp_path, *, is_from_fir
 
 
 def test_container_whose_labels_are_lost_is_closed_and_named(host, monkeypatch):
-    monkeypatch.setattr(enforcer, "ISOLATED_S", 0.0)
-
     async def scenario(agent):
         address = await agent.pool.allocate(POD, deadline_s=5)
         PodAddresses(agent.pool, agent.directory, agent.enforcer).expect(POD, "db", address)
         await agent.apply(policy("db", app="db"))
         assert agent.rules.own == {address: None}
+        # The clock stands still, and then jumps over the grace period.
+        now = agent.enforcer._isolated_since[address]
+        monkeypatch.setattr(enforcer, "time", SimpleNamespace(monotonic=lambda: now))
+        assert not await agent.problems()
+        now += 11
         assert await agent.problems() == [("labels-unknown", "")]
+        monkeypatch.setattr(enforcer, "time", time)
         named = Entry(address, "db", "container", is_described=False)
         await until(lambda: any(named in document.decode(content) for content in host.documents.published))
         await agent.add_pod(POD, "db", {"app": "db"})

@@ -1,7 +1,7 @@
 """When the Docker network counts as ready."""
 
 import asyncio
-from unittest.mock import Mock
+from unittest.mock import AsyncMock, Mock
 
 from weavemesh.containers.docker import daemon, driver
 from weavemesh.containers.docker.service import DockerService
@@ -30,3 +30,15 @@ async def test_the_start_waits_until_dockerd_has_answered_about_the_network(tmp_
         answer.set()
         await serving
         running.cancel()
+
+
+async def test_silent_dockerd_is_a_problem_only_after_its_grace_period(tmp_path, monkeypatch):
+    monkeypatch.setattr(daemon, "process_id", lambda: "1")
+    monkeypatch.setattr(driver.forward_policy, "update", Mock())
+    monkeypatch.setattr(driver.network, "rejoin", AsyncMock(side_effect=ConnectionRefusedError))
+    network = driver.DockerNetwork(Mock(), Mock(), run_dir=tmp_path)
+    await network._reconcile()
+    assert not network.problems
+    network._unresponsive_since -= 31
+    await network._reconcile()
+    assert [problem.code for problem in network.problems] == ["docker-unreachable"]

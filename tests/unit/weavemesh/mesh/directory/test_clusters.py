@@ -7,6 +7,7 @@ import pytest
 from msgspec.structs import replace
 
 from tests.unit.weavemesh.directory_host import CLUSTER, FAR, LIAR, LIARS_BLOCK, OTHER, Host
+from weavemesh.base.grace import problems_after_grace
 from weavemesh.mesh.directory import clusters, document, presence
 from weavemesh.mesh.directory.clusters import Cluster
 from weavemesh.mesh.directory.model import CLUSTER_LABEL, Entry, PodDetails
@@ -75,11 +76,11 @@ def test_the_cluster_of_a_pod_follows_from_its_host(east, monkeypatch, cluster, 
         claim(east, cluster)
         await list_nodes(east, n2=OTHER if is_listed else "")
         assert seen(directory) == wanted
-        assert not await directory.clusters.problems(), "a new node takes a moment"
+        assert not problems_after_grace(await directory.clusters.problems()), "a new node takes a moment"
         monkeypatch.setattr(
             clusters.codes, "CLUSTER_UNCONFIRMED", replace(clusters.codes.CLUSTER_UNCONFIRMED, grace_s=0)
         )
-        codes = [problem.code for problem in await directory.clusters.problems()]
+        codes = [problem.code for problem in problems_after_grace(await directory.clusters.problems())]
         assert codes == ["cluster-unconfirmed"] * (wanted == UNKNOWN)
 
     play(east, scenario)

@@ -7,10 +7,13 @@ from msgspec.structs import replace
 from tests.unit.weavemesh import sample
 from tests.unit.weavemesh.operations.status.parts import as_text
 from tests.unit.weavemesh.operations.status.reports import report_of
+from weavemesh.access.routes.codes import GATEWAY_WITHDRAWN, NO_GATEWAY
 from weavemesh.base.codes import NEXT_START_FAILS
 from weavemesh.base.problem import Problem
 from weavemesh.base.types import HOST_IDENT
+from weavemesh.config.codes import OPTIONS_CHANGED, OPTIONS_EMPTIED
 from weavemesh.containers.dns.requests import DnsStatus
+from weavemesh.credentials.codes import SECRET_UNUSABLE
 from weavemesh.linux import codes as linux
 from weavemesh.mesh.control.codes import LEFT, NO_RING, OTHER_MESH
 from weavemesh.mesh.limits.codes import SENDS_TOO_MUCH
@@ -18,6 +21,7 @@ from weavemesh.mesh.peers.codes import COPIED_HOST, DUPLICATE_IDENTITY, WRONG_CL
 from weavemesh.operations.status import codes, explain, text
 from weavemesh.operations.status.diagnose import PROBLEMS_MAX
 from weavemesh.operations.status.report import IpamGone, IpamPending, StatusReport
+from weavemesh.policy.codes import POLICIES_OUTDATED
 
 OURS, SECOND, THIRD = sample.peers()
 STARTING = replace(sample.agent_status(ready=False), problem=codes.NOT_READY("it is starting", remedy="wait"))
@@ -71,6 +75,25 @@ def test_cause_on_this_host_hides_what_follows_from_it():
     failed = linux.TUNNEL_DEVICE_FAILED("it cannot be created", remedy="")
     assert codes_of(peers=peers, agent=without_device, findings=[failed]) == ["tunnel-device-failed"]
     assert codes_of(peers=peers, findings=[codes.ROUTE_OVERRIDDEN("by tun0", remedy="")]) == ["route-overridden"]
+
+
+@pytest.mark.parametrize("cause", [codes.NOT_READY, NO_RING])
+def test_agent_that_is_not_ready_needs_no_tunnel_device(cause):
+    report = report_of(agent=replace(STARTING, device_is_up=False, problem=cause("it waits", remedy="")))
+    assert [problem.code for problem in (*report.problems, *report.own_problems)] == [cause.name, cause.name]
+
+
+@pytest.mark.parametrize(
+    ("cause", "consequence"),
+    [
+        (POLICIES_OUTDATED, codes.EXPORTS_OUTDATED),
+        (OPTIONS_EMPTIED, OPTIONS_CHANGED),
+        (SECRET_UNUSABLE, OPTIONS_CHANGED),
+        (GATEWAY_WITHDRAWN, NO_GATEWAY),
+    ],
+)
+def test_declared_cause_hides_its_consequence(cause, consequence):
+    assert codes_of(findings=[consequence("it fails", remedy=""), cause("it fails", remedy="")]) == [cause.name]
 
 
 def test_hidden_problems_are_not_counted_as_more_problems():
@@ -159,6 +182,7 @@ def test_connecting_target_is_a_problem_only_after_some_time():
     router = with_target(state="connecting", problem=None)
     assert codes_of(router=router, agent=replace(sample.agent_status(), uptime_s=1.0)) == []
     assert codes_of(router=router) == ["target-unreachable"]
+    assert codes_of(router=with_target(), agent=replace(sample.agent_status(), uptime_s=1.0)) == ["target-unreachable"]
 
 
 def test_host_that_waits_for_a_ring_has_only_that_problem():
@@ -203,6 +227,7 @@ def test_unreachable_owner_is_a_problem_even_if_it_is_not_among_the_peers():
     assert [(problem.code, problem.peers) for problem in report_of(ipam=ipam).problems] == [
         ("owner-unreachable", ("stranger",))
     ]
+    assert codes_of(ipam=ipam, agent=replace(sample.agent_status(), uptime_s=9.0)) == []
 
 
 def test_host_that_has_left_reports_only_that_and_findings():

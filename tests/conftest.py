@@ -8,6 +8,7 @@ import signal
 import pytest
 from hypothesis import HealthCheck, settings
 
+from tests.toolkit import simloop
 from tests.toolkit.agent import log_lines, logged_internal_errors, share_secret, start_mesh
 from tests.toolkit.lab import BIN, CNI_PLUGIN, Lab
 from tests.toolkit.printed_commands import faults_in
@@ -44,6 +45,7 @@ for _variable in ("COLUMNS", "FORCE_COLOR", "NO_COLOR"):
 @pytest.hookimpl(tryfirst=True)
 def pytest_configure(config):
     config.option.hypothesis_seed = config.option.hypothesis_seed or str(first_seed())
+    config.addinivalue_line("markers", "simulated_time: an `async def` test without sockets, whose waits take no time")
 
 
 def pytest_itemcollected(item):
@@ -62,12 +64,16 @@ def pytest_addoption(parser):
 
 @pytest.hookimpl(tryfirst=True)
 def pytest_pyfunc_call(pyfuncitem):
-    """Run each `async def` test in an event loop of its own."""
+    """Run each `async def` test in an event loop of its own. The marker `simulated_time` selects a `SimLoop`."""
     test = pyfuncitem.obj
     if not inspect.iscoroutinefunction(test):
         return None
     parameters = inspect.signature(test).parameters
-    asyncio.run(test(**{name: value for name, value in pyfuncitem.funcargs.items() if name in parameters}))
+    coroutine = test(**{name: value for name, value in pyfuncitem.funcargs.items() if name in parameters})
+    if pyfuncitem.get_closest_marker("simulated_time"):
+        simloop.run(None, coroutine)
+    else:
+        asyncio.run(coroutine)
     return True
 
 

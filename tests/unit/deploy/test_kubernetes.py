@@ -11,6 +11,7 @@ import yaml
 
 from tests.kubernetes.programs import VERSION
 from tests.toolkit.conda import conda_program
+from tests.toolkit.waiting import DEADLINE_S
 from weavemesh.operations.remote.kubectl import AGENTS, NAMESPACE, ROLE
 
 KUBERNETES = Path(__file__).resolve().parents[3] / "deploy" / "kubernetes"
@@ -93,7 +94,7 @@ def kustomized(name):
         "kustomize",
         str(KUBERNETES / name),
     ]
-    done = subprocess.run(words, capture_output=True, text=True, check=True, timeout=20)
+    done = subprocess.run(words, capture_output=True, text=True, check=True, timeout=DEADLINE_S)
     return in_order(yaml.safe_load_all(done.stdout))
 
 

@@ -8,6 +8,7 @@ from contextlib import asynccontextmanager
 import gossip
 from gossip import Mesh, MeshOptions, PeerName, Target
 from tests.toolkit.memory_links import MemoryNetwork
+from tests.toolkit.waiting import DEADLINE_S
 from weavemesh.base.core_runner import CoreRunner
 from weavemesh.credentials.accepted_secrets import AcceptedSecrets
 from weavemesh.credentials.cluster_secret import ClusterSecret
@@ -60,7 +61,7 @@ class LinkedPeer:
 
     async def until(self, condition: Callable[[], bool]) -> None:
         """Return when the condition holds. It is checked after each output of the core."""
-        async with asyncio.timeout(10):
+        async with asyncio.timeout(DEADLINE_S):
             while not condition():
                 self.changed.clear()
                 try:

@@ -7,6 +7,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
 
+from tests.toolkit.waiting import DEADLINE_S
 from weavemesh.agent.background import Ready, StartingAgent
 from weavemesh.api.agent_process import RunningAgent
 
@@ -40,7 +41,7 @@ def starting(behaviour: str, folder: Path) -> Iterator[StartingAgent]:
 def running(folder: Path, behaviour: str = "ready") -> Iterator[RunningAgent]:
     """A program that is ready, as `RunningAgent.find` returns it."""
     with starting(behaviour, folder) as agent:
-        assert isinstance(agent.wait(timeout_s=15.0, on_progress=None), Ready)
+        assert isinstance(agent.wait(timeout_s=DEADLINE_S, on_progress=None), Ready)
         found = RunningAgent.find(folder / "run")
         assert found is not None
         yield found

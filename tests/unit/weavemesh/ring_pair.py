@@ -13,6 +13,7 @@ import gossip
 from gossip import Lineage, PeerName
 from ipam_crdt import Allocator, Electorate, Owner
 from tests.toolkit.memory_links import MemoryNetwork
+from tests.toolkit.waiting import DEADLINE_S
 from tests.unit.weavemesh.local_api import sample_config
 from tests.unit.weavemesh.mesh_pair import PORT, LinkedPeer
 from tests.unit.weavemesh.mesh_pair import running as linked
@@ -105,7 +106,7 @@ class RingPeer(LinkedPeer):
         self.driver.feed(gossip.PublishSummary(summary.encode()))
 
     async def address(self, ident: str = "pod") -> IPv4Address:
-        return await self.pool.allocate(ident, deadline_s=10)
+        return await self.pool.allocate(ident, deadline_s=DEADLINE_S)
 
     def _perform(self, output: gossip.Output) -> None:
         match output:

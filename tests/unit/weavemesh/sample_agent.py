@@ -12,6 +12,7 @@ import pytest
 from msgspec.structs import replace
 
 from tests.toolkit.nft_evaluator import assert_verdicts
+from tests.toolkit.waiting import let_tasks_run
 from tests.unit.weavemesh import sample_host
 from tests.unit.weavemesh.sample_pool import UNIVERSE, Disk, open_pool, running
 from weavemesh.access.routes.decision import HostNetworks, HostRoute
@@ -73,7 +74,7 @@ class Agent:
     def _stand_ins(self):
         async def apply_table(guard, table):
             # The delay exposes callers that do not wait for the kernel.
-            await asyncio.sleep(0.002)
+            await let_tasks_run()
             if (name := guard._name.removeprefix("weavemesh-")) in self.rejected:
                 raise OSError(errno.EINVAL, "refused")
             self.tables[name] = table

@@ -2,7 +2,6 @@
 
 import asyncio
 import threading
-import time
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
 from ipaddress import IPv4Network, IPv6Network
@@ -20,17 +19,15 @@ ALONE = Electorate.addressed(0)
 
 
 class Disk:
-    """Stores snapshots. It can be full, slow, or not answer at all."""
+    """Stores snapshots. It can be full, or not answer at all."""
 
     def __init__(self) -> None:
         self.snapshots: list[bytes] = []
         self.is_full = False
-        self.takes_s = 0.0
         self.answers = threading.Event()
         self.answers.set()
 
     def save(self, snapshot: bytes) -> None:
-        time.sleep(self.takes_s)
         self.answers.wait()
         if self.is_full:
             raise UserError("the disk is full", remedy="make room")

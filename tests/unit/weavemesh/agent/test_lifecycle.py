@@ -7,6 +7,7 @@ from unittest.mock import Mock
 import pytest
 
 from ipam_crdt import Allocate, Electorate
+from tests.toolkit.waiting import DEADLINE_S
 from tests.unit.ipam_crdt import peers
 from tests.unit.weavemesh.sample_host import lone_host
 from tests.unit.weavemesh.sample_pool import Disk, open_pool, running
@@ -18,8 +19,8 @@ from weavemesh.mesh.control.address_pool import NotDurable, problem_of
 async def test_host_gets_its_stored_address_while_the_pool_waits_for_a_full_disk(tmp_path):
     disk = Disk()
     async with running(open_pool(disk)) as pool:
-        address = await pool.allocate(HOST_IDENT, deadline_s=5)
-        await pool.allocate("net/pod/eth0", deadline_s=5)
+        address = await pool.allocate(HOST_IDENT, deadline_s=DEADLINE_S)
+        await pool.allocate("net/pod/eth0", deadline_s=DEADLINE_S)
     disk.is_full = True
     async with running(open_pool(disk)) as pool:
         with lone_host(tmp_path, pool=pool) as host:
@@ -35,7 +36,7 @@ async def test_host_gets_its_stored_address_while_the_pool_waits_for_a_full_disk
             )
         with pytest.raises(NotDurable):
             await pool.release("net/pod/eth0")
-        assert await asyncio.wait_for(lifecycle._get_address(), 30) == address
+        assert await asyncio.wait_for(lifecycle._get_address(), DEADLINE_S) == address
 
 
 @pytest.mark.parametrize(

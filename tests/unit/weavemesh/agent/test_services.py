@@ -133,6 +133,7 @@ NEW_KEY = PublicKey(bytes([9] * 32))
 FULL = Problem(code="full", subject="table", sentence="the table is full", remedy="make room")
 
 
+@pytest.mark.simulated_time
 async def test_services_start_when_the_one_before_is_ready_and_stop_in_reverse():
     events, stopped = [], asyncio.Event()
 

@@ -7,6 +7,7 @@ import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
+from tests.toolkit.waiting import DEADLINE_S
 from tests.unit.weavemesh.local_api import serving
 from tests.unit.weavemesh.sample import SampleAgent
 from weavemesh.api import http_server, server
@@ -117,7 +118,7 @@ async def test_stop_request_is_answered_before_the_agent_stops(tmp_path):
         status, body = await ask(tmp_path / SOCKET_NAME, request("POST", "/v1/stop", b'{"reason": "update"}'))
         assert status == 200
         assert body == {"sentences": []}
-        await asyncio.wait_for(agent.stopped.wait(), 5.0)
+        await asyncio.wait_for(agent.stopped.wait(), DEADLINE_S)
 
 
 async def test_bug_in_one_answer_does_not_stop_the_agent(tmp_path, internal_errors):

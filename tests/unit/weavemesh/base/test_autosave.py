@@ -4,6 +4,7 @@ import asyncio
 
 import pytest
 
+from tests.toolkit.waiting import DEADLINE_S
 from weavemesh.base import autosave as autosave_module
 from weavemesh.base.autosave import Autosave
 from weavemesh.base.codes import DISK_FULL
@@ -25,7 +26,7 @@ async def test_burst_of_changes_writes_only_the_newest_state(monkeypatch):
         for state in (b"one", b"two", b"three"):
             states.append(state)
             autosave.changed()
-        async with asyncio.timeout(5):
+        async with asyncio.timeout(DEADLINE_S):
             await done.wait()
         task.cancel()
     assert written == [b"three"]

@@ -1,5 +1,6 @@
 import asyncio
 
+from tests.toolkit.waiting import DEADLINE_S
 from weavemesh.base.keyed_lock import KeyedLock
 
 
@@ -35,5 +36,5 @@ async def test_cancelled_waiter_does_not_block_the_name():
         waiting = group.create_task(late())
         await asyncio.sleep(0)
         waiting.cancel()
-    async with asyncio.timeout(1), locks.take("a"):
+    async with asyncio.timeout(DEADLINE_S), locks.take("a"):
         pass

@@ -5,6 +5,7 @@ from contextlib import asynccontextmanager
 
 import pytest
 
+from tests.toolkit.waiting import let_tasks_run
 from weavemesh.base import reconciler as reconciler_module
 from weavemesh.base.problem import Problem
 from weavemesh.base.reconciler import Reconciler
@@ -38,11 +39,6 @@ async def running(passes, **options):
         task = group.create_task(reconciler.run())
         yield reconciler
         task.cancel()
-
-
-async def let_tasks_run():
-    for _ in range(20):
-        await asyncio.sleep(0)
 
 
 async def test_a_burst_of_changes_gets_one_pass_and_no_change_gets_none():

@@ -4,6 +4,7 @@ import asyncio
 
 import pytest
 
+from tests.toolkit.waiting import until
 from weavemesh.base import supervision
 from weavemesh.base.errors import UserError
 from weavemesh.base.logs import LineFormatter
@@ -37,9 +38,7 @@ async def test_user_error_is_a_problem_until_the_loop_runs_again(monkeypatch):
         seen.append(supervision.errors.problems())
         if len(seen) < 3:
             raise error
-        async with asyncio.timeout(60):
-            while supervision.errors.problems():  # noqa: ASYNC110
-                await asyncio.sleep(0.01)
+        await until(lambda: not supervision.errors.problems())
 
     await supervise(listen)
     assert seen == [(), (error.problem,), (error.problem,)]

@@ -15,7 +15,7 @@ def interrupt():
     if threading.current_thread() is threading.main_thread():
         thread = threading.Thread(target=decode)
         thread.start()
-        thread.join(10)
+        thread.join(60)
     return int
 
 class Inner(msgspec.Struct):

@@ -5,6 +5,7 @@ import signal
 
 import pytest
 
+from tests.toolkit.waiting import DEADLINE_S
 from tests.unit.weavemesh import program
 from weavemesh.api.agent_process import RunningAgent
 from weavemesh.base import state_files
@@ -59,7 +60,7 @@ def test_a_peer_that_cannot_leave_keeps_everything(tmp_path, capsys):
     where = ["--run-dir", str(tmp_path / "run"), "--state-dir", str(tmp_path / "state")]
     assert main(["down", "--leave", *where]) == 3
     with program.starting("removed", tmp_path) as agent:
-        agent.wait(timeout_s=15.0, on_progress=None)
+        agent.wait(timeout_s=DEADLINE_S, on_progress=None)
         before = sorted(entry.name for entry in (tmp_path / "state").iterdir())
         capsys.readouterr()
         assert main(["down", "--leave", *where]) == 1

@@ -1,10 +1,10 @@
 """Tests the exit status of the `weavemesh kubernetes` probes, and the order of the steps of uninstalling."""
 
 import fcntl
-import time
 
 import pytest
 
+from tests.toolkit.waiting import block_until
 from tests.unit.weavemesh.program import starting
 from weavemesh.api.agent_process import LOCK_NAME
 from weavemesh.cli.kubernetes import uninstall
@@ -18,8 +18,7 @@ FOLDERS = ("--run-dir", "--state-dir", "--bin-dir", "--conf-dir")
 def test_probes_answer_with_their_exit_status(tmp_path, behaviour, alive, ready):
     with starting(behaviour, tmp_path):
         run = ["--run-dir", str(tmp_path / "run")]
-        while main(["kubernetes", "alive", *run]) == 3:
-            time.sleep(0.02)
+        block_until(lambda: main(["kubernetes", "alive", *run]) != 3)
         assert main(["kubernetes", "alive", *run]) == alive
         assert main(["kubernetes", "ready", *run]) == ready
 

@@ -4,6 +4,7 @@ import os
 
 import pytest
 
+from tests.toolkit.waiting import DEADLINE_S
 from tests.unit.weavemesh import program
 from weavemesh.cli.main import main
 from weavemesh.config.options import Options, save_options
@@ -141,7 +142,7 @@ def test_up_says_what_a_running_agent_waits_for(where, tmp_path, capsys):
 
 def test_up_says_at_once_that_the_peer_was_removed(where, tmp_path, capsys):
     with program.starting("removed", tmp_path) as agent:
-        agent.wait(timeout_s=15.0, on_progress=None)
+        agent.wait(timeout_s=DEADLINE_S, on_progress=None)
         assert main(["up", "--nickname=n1", *where]) == 1
         assert capsys.readouterr().err == "weavemesh: this host was removed; begin as a new host\n"
 

@@ -41,6 +41,7 @@ class FakeCluster(Cluster):
         self._has_ended = False
         self.available: set[str] = set()
         self.lists = 0
+        self.failed_connections = 0
         self.list_versions: list[str] = []
         self._version = self._oldest = 1
         self._lock = threading.RLock()
@@ -74,6 +75,11 @@ class FakeCluster(Cluster):
         """Delete an object other than a node."""
         with self._lock:
             self._send_event("DELETED", resource, self.others[resource].pop(name))
+
+    def is_watched(self, resource: Resource) -> bool:
+        """Return whether an agent has listed the objects of this kind, and now watches them."""
+        with self._lock:
+            return any(watched == resource for watched, _ in self._watches)
 
     def break_watches(self) -> None:
         """End all watches, as a real API server does periodically."""
@@ -185,6 +191,7 @@ class FakeCluster(Cluster):
         if self._has_ended:
             threading.Event().wait()
         if self.is_down:
+            self.failed_connections += 1
             raise ClusterError("no connection (Connection refused)")
 
     def _refuse_if_missing(self, resource: Resource) -> None:

@@ -1,7 +1,6 @@
 """Tests that a node's agent receives its pods and all policies and namespaces, and only when they change."""
 
 import threading
-import time
 from ipaddress import ip_network
 
 import msgspec
@@ -240,8 +239,11 @@ def test_policies_are_sent_only_when_all_kinds_are_known(cluster):
     cluster.refused.add(NAMESPACES)
     put_pod(cluster, labels={"app": "web"})
     agent = begin(cluster)
-    block_until(lambda: agent.pod_lists)
-    time.sleep(0.05)
+    block_until(lambda: agent.pod_lists and cluster.is_watched(NETWORK_POLICIES))
+    # The second change of the pod arrives after a whole round in which the policies were known.
+    for app in ("db", "cache"):
+        put_pod(cluster, labels={"app": app})
+        block_until(lambda app=app: agent.pod_lists[-1][0].labels == {"app": app})
     assert not agent.cluster_policies
     cluster.refused.clear()
     block_until(lambda: agent.cluster_policies)

@@ -1,13 +1,12 @@
 """Tests that an informer mirrors the API server's objects, and keeps them while the server is unreachable."""
 
 import threading
-import time
 from types import SimpleNamespace
 from unittest.mock import Mock
 
 import pytest
 
-from tests.toolkit.waiting import block_until
+from tests.toolkit.waiting import block_for_rounds, block_until
 from tests.unit.weavemesh.kube.fake_cluster import FakeCluster
 from weavemesh.kube import informer
 from weavemesh.kube.cluster_api import CLUSTER_NETWORK_POLICIES, NAMESPACES, ClusterError, Gone
@@ -63,7 +62,7 @@ def test_an_unreachable_server_changes_nothing(cluster):
     cluster.is_down = True
     cluster.break_watches()
     cluster.put_other(NAMESPACES, metadata={"name": "b"})
-    time.sleep(0.05)
+    block_for_rounds(lambda: cluster.failed_connections)
     assert names.objects == ("a",)
     cluster.is_down = False
     block_until(lambda: names.objects == ("a", "b"))

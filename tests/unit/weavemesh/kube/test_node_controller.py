@@ -1,7 +1,7 @@
 """Tests for the node controller against a fake agent and a fake API server, including failures of both."""
 
 import tempfile
-import time
+from collections import Counter
 from dataclasses import dataclass, field
 from pathlib import Path
 from unittest.mock import Mock
@@ -9,12 +9,12 @@ from unittest.mock import Mock
 import pytest
 from msgspec.structs import replace
 
-from tests.toolkit.waiting import block_until
+from tests.toolkit.waiting import block_for_rounds, block_until
 from tests.unit.weavemesh.kube.fake_cluster import FakeCluster, node
 from tests.unit.weavemesh.local_api import DirectClient
 from tests.unit.weavemesh.sample import A, B, sound_report
 from weavemesh.api.client import AgentNotRunning
-from weavemesh.api.requests import Readiness
+from weavemesh.api.requests import READY, STOP, Readiness
 from weavemesh.base import supervision
 from weavemesh.base.errors import UserError
 from weavemesh.base.problem import Problem
@@ -29,6 +29,8 @@ from weavemesh.kube.node import ADDRESS, KERNEL_WIREGUARD, PEER, RING, Node
 from weavemesh.kube.node_controller import NodeController, OwnNode
 from weavemesh.kube.state_origin import OriginCheck, StoredState
 from weavemesh.mesh.control.codes import NO_RING
+from weavemesh.mesh.control.requests import CONNECT
+from weavemesh.operations.status.requests import STATUS
 from weavemesh.policy.requests import ClusterPoliciesRequest
 
 OWN = OwnNode(node="n1", cluster="cluster1", founder="n1", targets=("outside:7000",))
@@ -53,6 +55,15 @@ class FakeAgent(DirectClient):
     datapath: str = "kernel"
     refuses_stop: bool = False
     refuses_removal: bool = False
+    requests: Counter = field(default_factory=Counter)
+
+    def ask(self, request, content=None):
+        self.requests[request.path] += 1
+        return super().ask(request, content)
+
+    def wait_for_round_with(self, request):
+        """Return when the controller has completed a step in which it makes this request."""
+        block_for_rounds(lambda: self.requests[request.path])
 
     def ready(self, _):
         if not self.is_running:
@@ -228,7 +239,7 @@ def test_a_new_node_has_no_pods_before_its_agent_knows_the_policies(begin, monke
     setup = begin(node("n1", "10.0.0.1"), own=replace(OWN, is_new=True))
     setup.node_controller.start()
     block_until(lambda: setup.agent.targets)
-    time.sleep(0.1)
+    setup.agent.wait_for_round_with(READY)
     assert not setup.ready
     setup.cluster.others |= {NAMESPACES: {}, NETWORK_POLICIES: {}}
     block_until(lambda: setup.ready)
@@ -259,14 +270,15 @@ def test_the_peer_of_a_deleted_node_is_removed_after_some_time(begin):
     block_until(lambda: setup.agent.removed == [B])
 
 
-def test_a_reachable_peer_of_a_deleted_node_stays(begin, caplog):
+def test_a_reachable_peer_of_a_deleted_node_stays(begin, caplog, monkeypatch):
+    monkeypatch.setattr(node_controller, "DELETED_S", 0.0)
     setup = begin(node("n1", "10.0.0.1"), node("n2", "10.0.0.2"))
     setup.agent.members, setup.agent.reachable = {B: "cluster1/n2"}, {B}
     setup.node_controller.start()
     block_until(lambda: setup.cluster.available)
     setup.cluster.delete("n2")
     block_until(lambda: [record for record in caplog.records if "its agent still runs" in str(vars(record))])
-    time.sleep(0.2)
+    setup.agent.wait_for_round_with(STATUS)
     assert not setup.agent.removed
     setup.agent.reachable = set()
     block_until(lambda: setup.agent.removed == [B])
@@ -297,7 +309,7 @@ def test_an_agent_that_has_left_the_mesh_restarts(begin, *, ready):
     )
     setup.agent.refuses_stop = True
     setup.node_controller.start()
-    time.sleep(0.1)
+    setup.agent.wait_for_round_with(STOP)
     assert not setup.agent.stopped
     # The controller retries the stop request.
     setup.agent.refuses_stop = False
@@ -322,7 +334,7 @@ def test_the_controller_waits_for_the_agent(begin):
     setup = begin(node("n1", "10.0.0.1"), node("n2", "10.0.0.2"))
     setup.agent.is_running = False
     setup.node_controller.start()
-    time.sleep(0.1)
+    setup.agent.wait_for_round_with(CONNECT)
     assert not setup.ready
     setup.agent.is_running = True
     block_until(lambda: setup.agent.targets == ("outside:7000", "10.0.0.2"))

@@ -4,8 +4,9 @@ import os
 import signal
 import subprocess
 import sys
-import time
 from pathlib import Path
+
+from tests.toolkit.waiting import block_until
 
 # The real `hold` needs root, and would delete the tunnel device of this machine.
 _PROGRAM = """from unittest.mock import AsyncMock; from weavemesh.kube import wireguard_pod
@@ -45,8 +46,7 @@ def test_the_idle_process_waits_for_a_signal():
     process = start("wireguard_pod.become_idle()", {"WEAVEMESH_SECRET": "x"})
     # `wchan` names the kernel function in which the process is sleeping.
     wait_channel = Path(f"/proc/{process.pid}/wchan")
-    while "sigtimedwait" not in wait_channel.read_text():
-        time.sleep(0.02)
+    block_until(lambda: "sigtimedwait" in wait_channel.read_text())
     assert process.poll() is None
     assert b"WEAVEMESH_SECRET" not in Path(f"/proc/{process.pid}/environ").read_bytes()
     process.send_signal(signal.SIGTERM)

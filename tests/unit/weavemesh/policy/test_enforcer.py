@@ -9,7 +9,8 @@ from types import SimpleNamespace
 import msgspec
 import pytest
 
-from tests.toolkit.waiting import until
+from tests.toolkit import simloop
+from tests.toolkit.waiting import DEADLINE_S, until
 from tests.unit.weavemesh.directory_host import FAR, LIAR, OTHER, Host
 from tests.unit.weavemesh.sample_policy import PolicyParts
 from weavemesh.base import state_files, supervision
@@ -140,7 +141,7 @@ class Running:
 
     async def add_pod(self, ident, display_name, labels):
         """Add a pod the way the CNI plugin does, and return its address."""
-        address = await self.pool.allocate(ident, deadline_s=5)
+        address = await self.pool.allocate(ident, deadline_s=DEADLINE_S)
         self.directory.put(ident, container_entry(address, display_name, labels))
         await asyncio.gather(self.directory.durable(), self.enforcer.wait_for_pod(ident))
         return address
@@ -159,7 +160,7 @@ def play(host, scenario, *, policy_from=(), has_old_rules=False, log=Log):
                 await scenario(agent)
             task.cancel()
 
-    asyncio.run(host.run(run))
+    simloop.run(None, host.run(run))
 
 
 def policy(name, *, namespace=None, **selected):
@@ -550,7 +551,7 @@ def test_long_labels_are_told_apart(host):
 def test_pod_with_the_name_of_its_namespace_is_selected(tmp_path, *, is_from_first_release):
     async def scenario(agent):
         await agent.set_cluster(raw(policy("all", namespace="redis")), {"redis": {}})
-        address = await agent.pool.allocate(POD, deadline_s=5)
+        address = await agent.pool.allocate(POD, deadline_s=DEADLINE_S)
         if is_from_first_release:
             agent.directory.put(POD, Entry(address, "redis", "container", uid="u1"))
         else:
@@ -563,7 +564,7 @@ def test_pod_with_the_name_of_its_namespace_is_selected(tmp_path, *, is_from_fir
 
 def test_container_whose_labels_are_lost_is_closed_and_named(host, monkeypatch):
     async def scenario(agent):
-        address = await agent.pool.allocate(POD, deadline_s=5)
+        address = await agent.pool.allocate(POD, deadline_s=DEADLINE_S)
         PodAddresses(agent.pool, agent.directory, agent.enforcer).expect(POD, "db", address)
         await agent.apply(policy("db", app="db"))
         assert agent.rules.own == {address: None}

@@ -7,6 +7,7 @@ from contextlib import asynccontextmanager, suppress
 
 import pytest
 
+from tests.toolkit.waiting import DEADLINE_S
 from tests.unit.weavemesh.containers.cni.fakes import FakeAddresses, FakeHost, config, encode_call, environment, netns
 from weavemesh.base.errors import UserError
 from weavemesh.containers.cni.deferred_deletes import SUFFIX
@@ -60,7 +61,7 @@ async def receive_answer(connection):
 
 
 async def until(condition):
-    async with asyncio.timeout(5):
+    async with asyncio.timeout(DEADLINE_S):
         await condition.wait()
 
 
@@ -97,7 +98,7 @@ async def test_invalid_request_ends_only_its_own_connection(tmp_path, garbage):
         with await connect(path) as connection:
             await asyncio.get_running_loop().sock_sendall(connection, garbage)
             connection.shutdown(socket.SHUT_WR)
-            async with asyncio.timeout(5):
+            async with asyncio.timeout(DEADLINE_S):
                 assert await asyncio.get_running_loop().sock_recv(connection, 10) == b""
         assert (await ask(path, "ADD"))[0] == 0
 
@@ -109,7 +110,7 @@ async def test_too_many_descriptors_are_refused_and_closed(tmp_path):
         with await connect(path) as connection, netns() as fd:
             frame = encode_call(environment("ADD"), config(), flags=3)
             socket.send_fds(connection, [frame], [fd] * 50)
-            async with asyncio.timeout(5):
+            async with asyncio.timeout(DEADLINE_S):
                 with suppress(ConnectionResetError):
                     assert await asyncio.get_running_loop().sock_recv(connection, 10) == b""
         assert open_descriptors() == before

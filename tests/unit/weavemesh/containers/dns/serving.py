@@ -15,6 +15,7 @@ import dns.rcode
 import dns.rrset
 from dns.message import make_query, make_response
 
+from tests.toolkit.waiting import DEADLINE_S
 from tests.unit.weavemesh.containers.dns.directory import FakeNames, sample_zone
 from weavemesh.base.errors import UserError
 from weavemesh.containers.dns.forwarder import Forwarder
@@ -27,6 +28,9 @@ from weavemesh.mesh.limits.lineages import Lineages
 
 SERVER = "127.0.0.1"
 UPSTREAM = "127.0.0.2"
+
+RETRY_S = 1.0
+"""A client repeats its query after this time."""
 
 
 class Upstream(asyncio.DatagramProtocol):
@@ -63,9 +67,9 @@ class Client:
     async def ask(self, name, kind="A"):
         """Send a query and return the response, retrying on timeout like a real client."""
         query = make_query(name, kind)
-        for _ in range(30):
+        for _ in range(int(DEADLINE_S / RETRY_S)):
             with suppress(dns.exception.Timeout):
-                response, _ = await dns.asyncquery.udp_with_fallback(query, SERVER, timeout=1, port=self.port)
+                response, _ = await dns.asyncquery.udp_with_fallback(query, SERVER, timeout=RETRY_S, port=self.port)
                 return response
         raise TimeoutError
 

@@ -11,7 +11,8 @@ import dns.rrset
 import pytest
 from dns.message import from_wire, make_query, make_response
 
-from weavemesh.containers.dns import domain_servers
+from tests.toolkit.waiting import DEADLINE_S
+from weavemesh.containers.dns import domain_servers, upstream
 from weavemesh.containers.dns.forwarder import Forwarder
 from weavemesh.containers.dns.resolvers import Resolvers
 from weavemesh.containers.dns.signed import SignedDns
@@ -100,7 +101,9 @@ def test_error_is_passed_on_unless_another_resolver_answers(tmp_path, rcode):
     run_scenario(tmp_path, scenario, lambda query: reply(query, rcode=rcode))
 
 
-def test_response_counts_that_comes_after_the_query_was_repeated(tmp_path):
+def test_response_counts_that_comes_after_the_query_was_repeated(tmp_path, monkeypatch):
+    monkeypatch.setattr(upstream, "RETRY_S", 0.05)
+
     def late(_):
         if len(resolvers[0].asked) == 2:
             query, client = resolvers[0].asked[0]
@@ -115,11 +118,13 @@ def test_response_counts_that_comes_after_the_query_was_repeated(tmp_path):
 
 
 def test_silent_resolver_delays_only_the_first_query(tmp_path, monkeypatch):
+    monkeypatch.setattr(upstream, "RETRY_S", 0.05)
+
     async def scenario(harness):
         assert (await harness.ask("one.example.com")).answer
         monkeypatch.setattr("weavemesh.containers.dns.forwarder.DEADLINE_S", 600)
         harness.forwarder._upstream._head_start_s = 600
-        async with asyncio.timeout(25):
+        async with asyncio.timeout(DEADLINE_S):
             assert (await harness.ask("two.example.com")).answer
 
     run_scenario(tmp_path, scenario, lambda _: None, servers=(FIRST, SECOND))

@@ -16,6 +16,7 @@ import dns.rrset
 import pytest
 from dns.message import make_query
 
+from tests.toolkit.waiting import DEADLINE_S
 from tests.unit.weavemesh.containers.dns.serving import SERVER, addresses, run_scenario
 from weavemesh.containers.dns import client_queues, other_hosts
 from weavemesh.containers.dns import server as limits
@@ -97,10 +98,12 @@ def test_a_public_alias_leads_into_the_mesh(tmp_path):
 def test_strangers_get_no_answer(tmp_path):
     async def scenario(client):
         with pytest.raises(EOFError):
-            await dns.asyncquery.tcp(make_query("db.mesh.internal", "A"), SERVER, timeout=30, port=client.port)
+            await dns.asyncquery.tcp(make_query("db.mesh.internal", "A"), SERVER, timeout=DEADLINE_S, port=client.port)
         await client.send(make_query("db.mesh.internal", "A").to_wire())
-        await asyncio.sleep(0.05)
-        assert client.server.answered == 0
+        # The server reads its socket in order, so it has seen the stranger's query when it answers a member's.
+        query = make_query("db.mesh.internal", "A")
+        await dns.asyncquery.udp(query, SERVER, timeout=DEADLINE_S, port=client.port, source="127.0.2.1")
+        assert client.server.answered == 1
 
     run_scenario(tmp_path, scenario, client="192.0.2.1")
 
@@ -163,7 +166,9 @@ def test_flood_is_dropped_and_counted(tmp_path, monkeypatch):
 def test_silent_connections_do_not_keep_others_out(tmp_path):
     async def scenario(client):
         silent = [await asyncio.open_connection(SERVER, client.port) for _ in range(limits.CONNECTIONS_MAX + 5)]
-        response = await dns.asyncquery.tcp(make_query("db.mesh.internal", "A"), SERVER, timeout=30, port=client.port)
+        response = await dns.asyncquery.tcp(
+            make_query("db.mesh.internal", "A"), SERVER, timeout=DEADLINE_S, port=client.port
+        )
         assert addresses(response) == ["10.32.0.10"]
         for _, writer in silent:
             writer.close()
@@ -228,11 +233,11 @@ def test_queries_of_sybil_hosts_leave_cpu_time_for_others(tmp_path, monkeypatch)
             with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as ghost:
                 ghost.bind((f"127.0.1.{number % 250 + 1}", 0))
                 ghost.sendto(query.to_wire(), (SERVER, client.port))
-            await asyncio.sleep(0.001)
+            await asyncio.sleep(0)
             if client.server.dropped > 500:
                 break
         for source in (SERVER, "127.0.2.1"):
-            response = await dns.asyncquery.tcp(query, SERVER, timeout=30, port=client.port, source=source)
+            response = await dns.asyncquery.tcp(query, SERVER, timeout=DEADLINE_S, port=client.port, source=source)
             assert addresses(response) == ["10.32.0.10"]
 
     run_scenario(tmp_path, scenario)
@@ -253,7 +258,9 @@ def test_truncated_response_has_as_many_addresses_as_fit(tmp_path):
     async def scenario(client):
         for number in range(40):
             client.names.add("many", f"10.33.0.{number}")
-        response = await dns.asyncquery.udp(make_query("many.mesh.internal", "A"), SERVER, timeout=30, port=client.port)
+        response = await dns.asyncquery.udp(
+            make_query("many.mesh.internal", "A"), SERVER, timeout=DEADLINE_S, port=client.port
+        )
         assert response.flags & dns.flags.TC
         assert len(addresses(response)) == 29
 
@@ -286,7 +293,7 @@ def test_displaced_query_closes_its_connection_and_is_counted(tmp_path, monkeypa
     async def scenario(client):
         with pytest.raises(EOFError):
             query = make_query("db.mesh.internal", "A")
-            await dns.asyncquery.tcp(query, SERVER, timeout=30, port=client.port, source=source)
+            await dns.asyncquery.tcp(query, SERVER, timeout=DEADLINE_S, port=client.port, source=source)
         assert client.server.dropped == 1
 
     run_scenario(tmp_path, scenario)
@@ -308,7 +315,9 @@ def test_slow_query_does_not_delay_later_ones_of_its_connection(tmp_path):
 def test_query_with_an_invalid_edns_option_is_answered(tmp_path):
     async def scenario(client):
         query = make_query("example.com", "A", options=[dns.edns.GenericOption(dns.edns.OptionType.COOKIE, b"short")])
-        assert addresses(await dns.asyncquery.tcp(query, SERVER, timeout=30, port=client.port)) == ["192.0.2.80"]
+        assert addresses(await dns.asyncquery.tcp(query, SERVER, timeout=DEADLINE_S, port=client.port)) == [
+            "192.0.2.80"
+        ]
 
     run_scenario(tmp_path, scenario)
 
@@ -316,7 +325,9 @@ def test_query_with_an_invalid_edns_option_is_answered(tmp_path):
 def test_a_later_edns_version_is_refused(tmp_path):
     async def scenario(client):
         for name in ("db.mesh.internal", "example.com"):
-            response = await dns.asyncquery.udp(make_query(name, "A", use_edns=1), SERVER, timeout=30, port=client.port)
+            response = await dns.asyncquery.udp(
+                make_query(name, "A", use_edns=1), SERVER, timeout=DEADLINE_S, port=client.port
+            )
             assert (response.rcode(), response.edns, response.answer) == (dns.rcode.BADVERS, 0, [])
 
     run_scenario(tmp_path, scenario)

@@ -14,6 +14,7 @@ from dns.message import from_wire, make_query, make_response
 
 from tests.toolkit.dns_bytes import check_parsers
 from tests.toolkit.simulator import each_seed
+from tests.toolkit.waiting import DEADLINE_S
 from tests.unit.weavemesh.containers.dns.serving import SERVER, UPSTREAM, addresses, run_scenario
 from weavemesh.containers.dns import client_queues, packet, short_path, upstream
 from weavemesh.containers.dns.signed import SignedDns
@@ -99,7 +100,7 @@ def test_both_paths_give_the_same_response(tmp_path, monkeypatch, seed):
             if isinstance(result, asyncio.Future):
                 outcome, result = "forwarded", short.pass_on(plain, await result)
             if result is not None:
-                full = await dns.asyncquery.tcp(query, SERVER, timeout=30, port=client.port)
+                full = await dns.asyncquery.tcp(query, SERVER, timeout=DEADLINE_S, port=client.port)
                 assert content(from_wire(result)) == content(full) and len(result) <= max(512, query.payload)
             outcomes[outcome if result else "declined"] += 1
 
@@ -134,7 +135,9 @@ def test_replicas_share_the_load(tmp_path):
         client.names.add("db", "10.32.0.11")
         for kind, count in (("A", 2), ("AAAA", 1)):
             query = make_query("db.mesh.internal", kind, use_edns=0)
-            responses = [await dns.asyncquery.udp(query, SERVER, timeout=30, port=client.port) for _ in range(40)]
+            responses = [
+                await dns.asyncquery.udp(query, SERVER, timeout=DEADLINE_S, port=client.port) for _ in range(40)
+            ]
             assert len({str(response.answer[0][0]) for response in responses}) == 2
             assert {len(addresses(response)) for response in responses} == {count}
 

@@ -26,6 +26,8 @@ from weavemesh.containers.ipam.requests import (
 from weavemesh.mesh.control import address_pool as pool_module
 from weavemesh.mesh.directory.model import Entry
 
+pytestmark = pytest.mark.simulated_time
+
 ALONE = Electorate.addressed(0)
 
 

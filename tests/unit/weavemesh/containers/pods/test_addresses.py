@@ -3,6 +3,7 @@ from ipaddress import IPv4Address, IPv6Address, IPv6Network
 
 import pytest
 
+from tests.toolkit.waiting import DEADLINE_S
 from tests.unit.weavemesh.sample_directory import SampleDirectory
 from tests.unit.weavemesh.sample_policy import SampleEnforcer
 from tests.unit.weavemesh.sample_pool import UNIVERSE, Disk, open_pool, running
@@ -22,7 +23,7 @@ def run(scenario):
 
 def test_pod_gets_an_ipv6_address_if_the_mesh_has_a_prefix():
     async def scenario(addresses):
-        address = await addresses.allocate("net/pod/eth0", (), deadline_s=5)
+        address = await addresses.allocate("net/pod/eth0", (), deadline_s=DEADLINE_S)
         await addresses.durable()
         assert address.ipv6 == IPv6Address(int(IPv6Address("fd00::")) | int(address.ipv4))
         assert addresses.address_of("net/pod/eth0") == address
@@ -49,7 +50,7 @@ def test_requested_address_may_be_ipv4_or_ipv6_or_both():
         seven = IPv4Address("10.32.0.7")
         twin = IPv6Address("fd00::a20:7")
         for wanted in ((seven,), (twin,), (twin, seven)):
-            address = await addresses.allocate("a", wanted, deadline_s=5)
+            address = await addresses.allocate("a", wanted, deadline_s=DEADLINE_S)
             assert (address.ipv4, address.ipv6) == (seven, twin)
 
     run(scenario)
@@ -66,7 +67,7 @@ def test_requested_address_may_be_ipv4_or_ipv6_or_both():
 def test_impossible_address_is_refused(wanted, sentence):
     async def scenario(addresses):
         with pytest.raises(InvalidAddress, match=sentence):
-            await addresses.allocate("a", wanted, deadline_s=5)
+            await addresses.allocate("a", wanted, deadline_s=DEADLINE_S)
         assert addresses.idents() == ()
 
     run(scenario)
@@ -86,7 +87,7 @@ def test_addresses_are_unavailable_until_the_host_has_one():
     async def scenario(addresses):
         assert addresses.host() is None
         assert "no address in the mesh yet" in (addresses.unavailable_reason() or "")
-        host = await addresses.allocate(HOST_IDENT, (), deadline_s=5)
+        host = await addresses.allocate(HOST_IDENT, (), deadline_s=DEADLINE_S)
         await addresses.durable()
         assert addresses.host() == host
         assert addresses.unavailable_reason() is None
@@ -97,9 +98,9 @@ def test_addresses_are_unavailable_until_the_host_has_one():
 async def test_addresses_are_unavailable_when_the_pool_is_empty():
     async with running(open_pool(Disk(), ipv6_range=ULA)) as pool:
         addresses = PodAddresses(pool, SampleDirectory(), SampleEnforcer())
-        await addresses.allocate(HOST_IDENT, (), deadline_s=5)
+        await addresses.allocate(HOST_IDENT, (), deadline_s=DEADLINE_S)
         for number in range(UNIVERSE.num_addresses - 3):
-            await addresses.allocate(f"a{number}", (), deadline_s=5)
+            await addresses.allocate(f"a{number}", (), deadline_s=DEADLINE_S)
         await addresses.durable()
         assert "free address" in (addresses.unavailable_reason() or "")
         await addresses.release("a1")

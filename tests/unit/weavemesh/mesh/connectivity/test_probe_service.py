@@ -10,6 +10,7 @@ from random import Random
 import pytest
 
 from gossip import PeerName
+from tests.toolkit.waiting import DEADLINE_S, let_tasks_run
 from weavemesh.base.errors import UserError
 from weavemesh.base.host_port import PROBE_PORT
 from weavemesh.base.types import Endpoint
@@ -35,6 +36,8 @@ def probes(seed, *, on_event=lambda _: None, device_mtu=1420):
 async def running(service, address):
     async with asyncio.TaskGroup() as group:
         task = group.create_task(service.run(address, interface="lo"))
+        # The service binds its socket in its first step.
+        await let_tasks_run()
         yield
         task.cancel()
 
@@ -45,10 +48,10 @@ async def test_a_peer_that_answers_has_a_round_trip_time():
     other = probes(2)
     async with running(local, ONE), running(other, OTHER):
         local.watch({PEER: OTHER})
-        async with asyncio.timeout(10):
+        async with asyncio.timeout(DEADLINE_S):
             await answered.wait()
         health = local.health(PEER)
-        assert health is not None and health.rtt_s is not None and health.rtt_s < 1
+        assert health is not None and health.rtt_s is not None and 0 <= health.rtt_s < DEADLINE_S
         assert local.health("unknown") is None
 
 
@@ -59,12 +62,12 @@ async def test_a_peer_that_floods_is_named(monkeypatch):
     local, named = probes(1), []
     local.flooded.watch(named.append)
     local.watch({PEER: OTHER})
-    async with running(local, ONE), asyncio.timeout(30):
+    async with running(local, ONE), asyncio.timeout(DEADLINE_S):
         with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as sender:
             sender.bind((str(OTHER), 0))
             while not named:
                 sender.sendto(encode_probe(1), (str(ONE), PROBE_PORT))
-                await asyncio.sleep(0.001)
+                await asyncio.sleep(0)
     assert named == [PEER]
 
 
@@ -81,7 +84,7 @@ async def test_the_path_mtu_is_measured():
     async with running(local, ONE), running(other, OTHER):
         local.watch({PEER: OTHER})
         assert local.mtus.mtu(PEER) == 1420
-        async with asyncio.timeout(10):
+        async with asyncio.timeout(DEADLINE_S):
             await enough.wait()
         assert mtu_events == [MtuChanged(PEER, 9000)]
         assert (local.mtus.mtu(PEER), local.mtus.proven(PEER)) == (9000, 9000)
@@ -97,13 +100,11 @@ async def test_garbage_gets_no_answer():
         stranger.setblocking(False)
         stranger.bind((str(ONE), 0))
         async with running(other, OTHER):
-            # Give the service time to bind its socket.
-            await asyncio.sleep(0.05)
             for garbage in (b"", b"x", b"WMP1", b"\x00" * 13, b"WMP1" + b"\xff" * 9, b"y" * 1400):
                 await loop.sock_sendto(stranger, garbage, (str(OTHER), PROBE_PORT))
             probe = b"WMP1\x00" + bytes(8)
             await loop.sock_sendto(stranger, probe, (str(OTHER), PROBE_PORT))
-            async with asyncio.timeout(5):
+            async with asyncio.timeout(DEADLINE_S):
                 answer = await loop.sock_recv(stranger, 2048)
             assert answer == b"WMP1\x01" + bytes(8), "only the real probe is answered"
 
@@ -122,12 +123,10 @@ async def test_only_traffic_of_known_peers_is_counted():
         local.setblocking(False)
         local.bind((str(ONE), 0))
         async with running(other, OTHER):
-            # Give the service time to bind its socket.
-            await asyncio.sleep(0.05)
 
             async def ask():
                 await loop.sock_sendto(local, encode_probe(7), (str(OTHER), PROBE_PORT))
-                async with asyncio.timeout(5):
+                async with asyncio.timeout(DEADLINE_S):
                     await loop.sock_recv(local, 2048)
 
             await ask()

@@ -7,6 +7,7 @@ from ipaddress import ip_address
 
 import pytest
 
+from tests.toolkit.waiting import DEADLINE_S
 from weavemesh.base.types import Endpoint
 from weavemesh.mesh.connectivity.raw_socket import QUEUED_S_MAX, RawPort
 from weavemesh.mesh.limits import flood_guard
@@ -18,7 +19,7 @@ LOOPBACKS = ["127.0.0.1", "::1"]
 def udp(address):
     sock = socket.socket(socket.AF_INET6 if ":" in address else socket.AF_INET, socket.SOCK_DGRAM)
     sock.bind((address, 0))
-    sock.settimeout(2)
+    sock.settimeout(DEADLINE_S)
     return sock
 
 
@@ -57,7 +58,7 @@ async def test_only_datagrams_with_the_magic_number_are_received(address):
         ):
             speaker.sendto(content, (address, to))
         seen = []
-        async with asyncio.timeout(2):
+        async with asyncio.timeout(DEADLINE_S):
             async for content, source, local in raw:
                 seen.append((content, local.port))
                 assert source == Endpoint(ip_address(address), speaker.getsockname()[1])

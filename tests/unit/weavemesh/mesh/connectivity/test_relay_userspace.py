@@ -1,12 +1,11 @@
 """Forwarding between IPv4 and IPv6 by the agent, over real sockets."""
 
-import asyncio
 import socket
 from contextlib import ExitStack, contextmanager
 from ipaddress import ip_address
 
 from gossip import PeerName
-from tests.toolkit.waiting import until
+from tests.toolkit.waiting import let_tasks_run, until
 from weavemesh.base.types import Endpoint
 from weavemesh.mesh.connectivity import relay_userspace
 from weavemesh.mesh.connectivity.check_packet import MAGIC
@@ -121,7 +120,7 @@ async def test_a_moved_end_is_followed_and_a_removed_pair_ends():
         assert await arrived(six) == [b"from the new endpoint"]
         assert relay.forward([]) == frozenset()
         moved.send(b"late")
-        await asyncio.sleep(0.05)
+        await let_tasks_run()
         assert six.received() == []
         assert relay.traffic() == {}
 
@@ -157,7 +156,7 @@ async def test_packets_beyond_the_rate_are_dropped(monkeypatch):
         for number in range(10):
             four.send(b"%d" % number)
         await until(lambda: relay.traffic()[NAMES][0] == 3)
-        await asyncio.sleep(0.05)
+        await let_tasks_run()
         assert six.received() == [b"0", b"1", b"2"]
         relay.close()
 

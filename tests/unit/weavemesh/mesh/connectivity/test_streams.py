@@ -4,17 +4,18 @@ import asyncio
 import socket
 import struct
 from contextlib import AsyncExitStack, asynccontextmanager
+from math import inf
 from types import SimpleNamespace
 from unittest.mock import Mock
 
 import pytest
 
-from tests.toolkit.waiting import until
+from tests.toolkit.waiting import let_tasks_run, until
 from tests.unit.weavemesh.mesh.control.transport.members import THEIRS, issuer
 from weavemesh.base.host_port import RELAY_PORTS
 from weavemesh.mesh.connectivity import stream, streams
 from weavemesh.mesh.connectivity.check_packet import MAGIC
-from weavemesh.mesh.connectivity.stream import DEVICE_PORT, QUEUED_BYTES_MAX
+from weavemesh.mesh.connectivity.stream import DEVICE_PORT, QUEUED_BYTES_MAX, SILENT_INTERVALS_MAX
 from weavemesh.mesh.connectivity.streams import Streams
 from weavemesh.mesh.control.transport.dialer import TlsTransport
 from weavemesh.mesh.limits.lineages import unrelated
@@ -77,7 +78,7 @@ async def members(count=2):
     """Yield an exit stack for further sockets, followed by the running members."""
     async with asyncio.TaskGroup() as group, AsyncExitStack() as stack:
         yield stack, *[await Member().start(stack, group) for _ in range(count)]
-    await asyncio.sleep(0.05)
+    await let_tasks_run()
 
 
 def frame(source_port, port, content):
@@ -173,8 +174,10 @@ async def test_a_stream_ends_with_the_secret_and_when_it_is_silent(monkeypatch):
         await local.connect(other)
         other.issuer.replace(THEIRS)
         await until(lambda: not local.streams.by_peer and not other.streams.by_peer)
+        monkeypatch.setattr(stream, "HEARTBEAT_INTERVAL_S", 0.01)
+        monkeypatch.setattr(stream, "SILENT_INTERVALS_MAX", inf)
         near, far = await local.connect(third)
         far.connection.send_all = lambda _: None
-        monkeypatch.setattr(stream, "HEARTBEAT_INTERVAL_S", 0.01)
+        monkeypatch.setattr(stream, "SILENT_INTERVALS_MAX", SILENT_INTERVALS_MAX)
         await until(lambda: not local.streams.by_peer)
         assert "nothing arrives" in str(near.connection.ending)

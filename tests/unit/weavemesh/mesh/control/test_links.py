@@ -7,6 +7,8 @@ from tests.toolkit.memory_links import MemoryNetwork
 from tests.unit.weavemesh.mesh_pair import LinkedPeer, running
 from weavemesh.mesh.control.transport.failure import Failure
 
+pytestmark = pytest.mark.simulated_time
+
 
 async def test_two_peers_reach_each_other_over_a_link():
     network = MemoryNetwork()

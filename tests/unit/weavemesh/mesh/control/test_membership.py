@@ -4,6 +4,7 @@ import asyncio
 from types import SimpleNamespace
 from typing import cast
 
+import pytest
 from msgspec.structs import replace
 
 import gossip
@@ -17,6 +18,8 @@ from weavemesh.mesh.control.address_pool import AddressPool
 from weavemesh.mesh.control.membership import Membership
 from weavemesh.mesh.control.mesh_merge import membership_of
 from weavemesh.mesh.limits.lineages import Lineages
+
+pytestmark = pytest.mark.simulated_time
 
 PAIR = Electorate.addressed(1)
 ALONE = Electorate.addressed(0)

@@ -15,6 +15,8 @@ from weavemesh.mesh.control.address_pool import AllocationRefused
 from weavemesh.mesh.control.mesh_merge import MeshMerge, better_ring, membership_of
 from weavemesh.mesh.peers.summary import RingMembership
 
+pytestmark = pytest.mark.simulated_time
+
 RANGE = "10.32.0.0/12"
 OURS = Owner("ours")
 

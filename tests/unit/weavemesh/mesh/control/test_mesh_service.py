@@ -2,6 +2,7 @@ import asyncio
 
 import gossip
 from tests.toolkit.memory_links import MemoryNetwork
+from tests.toolkit.waiting import DEADLINE_S
 from tests.unit.weavemesh.mesh_pair import PORT, SECRETS, LinkedPeer, said
 from weavemesh.mesh.control.mesh_service import MeshService
 from weavemesh.mesh.peers.summary import Summary
@@ -20,7 +21,7 @@ async def test_published_document_reaches_those_who_watch():
     one, two = map(service_of, peers)
     changed = asyncio.Queue()
     two.watch_documents(changed.put_nowait)
-    async with asyncio.timeout(10), asyncio.TaskGroup() as group:
+    async with asyncio.timeout(DEADLINE_S), asyncio.TaskGroup() as group:
         tasks = []
         for service in (one, two):
             await service.open()

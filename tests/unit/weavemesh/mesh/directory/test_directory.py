@@ -8,7 +8,7 @@ from random import Random
 import pytest
 
 from gossip import PeerName
-from tests.toolkit.waiting import until
+from tests.toolkit.waiting import DEADLINE_S, until
 from tests.unit.weavemesh.directory_host import FAR, LIAR, OTHER, ULA, Host
 from weavemesh.base.errors import UserError
 from weavemesh.base.private_file import unwritable
@@ -37,7 +37,7 @@ async def test_entries_survive_a_restart_and_ended_containers_do_not(host):
             ("net/b/eth0", "db"),
             ("net/c/eth0", "end"),
         ):
-            address = await pool.allocate(ident, deadline_s=5)
+            address = await pool.allocate(ident, deadline_s=DEADLINE_S)
             if display_name:
                 directory.put(ident, container_entry(address, display_name, {"app": display_name}))
         await directory.durable()
@@ -114,7 +114,7 @@ async def test_names_of_a_host_end_some_time_after_its_tunnel(host, monkeypatch)
 
 async def test_names_can_be_added_and_removed(host):
     async def first(directory, pool):
-        address = await pool.allocate("net/a/eth0", deadline_s=5)
+        address = await pool.allocate("net/a/eth0", deadline_s=DEADLINE_S)
         directory.put("net/a/eth0", Entry(address, "web", "container"))
         for name, custom in (("www", address), ("lp", IPv4Address("192.0.2.7")), ("lp", IPv4Address("192.0.2.8"))):
             await directory.add(Entry(custom, name, "custom"))
@@ -140,10 +140,10 @@ async def test_labels_and_ports_come_from_kubernetes(host):
     async def scenario(directory, pool):
         port = NamedPort("http", "TCP", 80)
         details = [PodDetails("shop", name, {"app": name}, (port,)) for name in ("early", "late")]
-        early = await pool.allocate("net/a/eth0", deadline_s=5)
+        early = await pool.allocate("net/a/eth0", deadline_s=DEADLINE_S)
         directory.put("net/a/eth0", container_entry(early, "shop/early", {}))
         await directory.set_pods(details)
-        late = await pool.allocate("net/b/eth0", deadline_s=5)
+        late = await pool.allocate("net/b/eth0", deadline_s=DEADLINE_S)
         directory.put("net/b/eth0", container_entry(late, "shop/late", {}))
         for address, name in ((early, "early"), (late, "late")):
             found = directory.at(address)
@@ -159,7 +159,7 @@ async def test_a_full_disk_refuses_a_custom_name_but_not_the_details_of_pods(hos
         raise unwritable(Path(name), OSError(errno.ENOSPC, "full"))
 
     async def scenario(directory, pool):
-        address = await pool.allocate("net/a/eth0", deadline_s=5)
+        address = await pool.allocate("net/a/eth0", deadline_s=DEADLINE_S)
         monkeypatch.setattr(StateDirectory, "write", write)
         directory.put("net/a/eth0", container_entry(address, "shop/web", {}))
         await directory.set_pods([PodDetails("shop", "web", {"app": "web"}, ())])
@@ -173,7 +173,7 @@ async def test_a_full_disk_refuses_a_custom_name_but_not_the_details_of_pods(hos
 
 async def test_a_pod_that_has_finished_is_withdrawn_although_kubernetes_keeps_its_object(host):
     async def scenario(directory, pool):
-        address = await pool.allocate("net/a/eth0", deadline_s=5)
+        address = await pool.allocate("net/a/eth0", deadline_s=DEADLINE_S)
         directory.put("net/a/eth0", container_entry(address, "shop/job", {}))
         for is_finished in (False, True, True):
             await directory.set_pods([PodDetails("shop", "job", {}, (), is_finished=is_finished)])
@@ -185,7 +185,7 @@ async def test_a_pod_that_has_finished_is_withdrawn_although_kubernetes_keeps_it
 async def test_changes_at_once_are_one_document(host):
     async def scenario(directory, pool):
         for n in range(20):
-            address = await pool.allocate(f"net/{n}/eth0", deadline_s=5)
+            address = await pool.allocate(f"net/{n}/eth0", deadline_s=DEADLINE_S)
             directory.put(f"net/{n}/eth0", Entry(address, f"web{n}", "container"))
         await until(lambda: any(len(document.decode(content)) == 20 for content in host.documents.published))
         assert len(host.documents.published) < 20

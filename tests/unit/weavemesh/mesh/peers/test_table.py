@@ -6,6 +6,7 @@ from ipaddress import IPv4Address, IPv4Network
 import gossip
 from gossip import PeerName, PublishAddresses
 from tests.toolkit.memory_links import MemoryNetwork
+from tests.toolkit.waiting import DEADLINE_S
 from tests.unit.weavemesh.mesh_pair import SECRETS, LinkedPeer, running, said
 from weavemesh.base.types import Endpoint
 from weavemesh.credentials.cluster_secret import ClusterSecret
@@ -103,7 +104,7 @@ async def test_watchers_are_called_once_for_a_burst_and_at_once_for_each_peer():
     for name in ("a", "b", "b"):
         table.changed(PeerName(name))
     assert peers == ["a", "b", "b"] and bursts.empty()
-    async with asyncio.timeout(5):
+    async with asyncio.timeout(DEADLINE_S):
         await bursts.get()
     assert bursts.empty()
 

@@ -6,6 +6,8 @@ from pathlib import Path
 from random import Random
 from unittest.mock import Mock
 
+import pytest
+
 from ipam_crdt import Allocator, Electorate, Owner
 from tests.toolkit.memory_links import MemoryNetwork
 from tests.unit.weavemesh.mesh_pair import SECRETS, LinkedPeer, running, said
@@ -69,6 +71,7 @@ async def test_host_has_tunnels_only_while_it_has_an_address():
         assert removed is not None and (removed.peers, removed.addresses) == ((), ())
 
 
+@pytest.mark.simulated_time
 async def test_changes_of_a_heavy_user_wait_and_those_of_others_do_not(monkeypatch):
     monkeypatch.setattr(pace, "ITEMS_PER_SECOND", 0.0001)
     monkeypatch.setattr(pace, "PROMPT_S", 0.0)

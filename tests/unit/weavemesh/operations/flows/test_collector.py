@@ -7,6 +7,8 @@ from collections import deque
 from contextlib import asynccontextmanager
 from ipaddress import IPv4Address, ip_address
 
+import pytest
+
 from tests.unit.weavemesh.sample_directory import SampleDirectory
 from tests.unit.weavemesh.sample_policy import SamplePolicies
 from weavemesh.base.request import Poll
@@ -108,6 +110,7 @@ async def test_port_scans_of_one_member_do_not_displace_other_flows(monkeypatch)
     assert answer.missed == len(scans) + 1 - len(answer.flows)
 
 
+@pytest.mark.simulated_time
 async def test_counters_are_forgotten_when_nobody_asks(monkeypatch):
     monkeypatch.setattr(collector, "connections", lambda _: [event("10.33.0.7", "10.32.0.2", 80)])
     monkeypatch.setattr(Connection, "counters", lambda _: Counters(1, 1, 60, False, 100))

@@ -113,14 +113,19 @@ async def test_flood_of_requests_asks_the_agent_once(monkeypatch):
 
 
 async def test_silent_clients_do_not_keep_others_out(monkeypatch):
-    monkeypatch.setattr(http_server, "RECEIVE_S", 2.0)
+    monkeypatch.setattr(http_server, "RECEIVE_S", 3600.0)
     async with serving() as (port, _):
         silent = [await asyncio.open_connection("127.0.0.1", port) for _ in range(CONNECTIONS_MAX * 2)]
         assert (await ask(port, GET)).startswith(b"HTTP/1.1 200 ")
-        for reader, writer in silent:
-            # The server disconnects idle clients after a timeout.
-            assert (await reader.read())[:13] in (b"", b"HTTP/1.1 504 ")
+        for _, writer in silent:
             writer.close()
+
+
+async def test_silent_client_is_disconnected_after_a_timeout(monkeypatch):
+    async with serving() as (port, _):
+        with monkeypatch.context() as patch:
+            patch.setattr(http_server, "RECEIVE_S", 0.01)
+            assert (await ask(port, b"")).startswith(b"HTTP/1.1 504 ")
         assert (await ask(port, GET)).startswith(b"HTTP/1.1 200 ")
 
 

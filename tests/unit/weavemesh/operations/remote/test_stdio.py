@@ -18,6 +18,7 @@ from weavemesh.operations.remote import messages, server
 
 signal.alarm = lambda seconds: print(seconds, file=sys.stderr, flush=True)
 messages.IDLE_S = int(sys.argv[1])
+server.END_S = 0.05
 server.THIS_PROGRAM = ("sh", "-c")
 sys.exit(main(["stdio"]))
 """

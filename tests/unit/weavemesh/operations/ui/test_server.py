@@ -11,6 +11,7 @@ from urllib.parse import urlsplit
 
 import pytest
 
+from tests.toolkit.waiting import DEADLINE_S
 from tests.unit.weavemesh.local_api import asked
 from weavemesh.operations.remote.hosts import Hosts, TargetHost
 from weavemesh.operations.ui import server
@@ -35,7 +36,7 @@ def get(tmp_path, path, *, token=None, **headers):
         def request(address):
             url = urlsplit(address)
             assert url.hostname is not None and url.port is not None
-            connection = HTTPConnection(url.hostname, url.port, timeout=30)
+            connection = HTTPConnection(url.hostname, url.port, timeout=DEADLINE_S)
             connection.request("GET", (url.path if token is None else f"/{token}/") + path, headers=headers)
             response = connection.getresponse()
             return response, response.read()

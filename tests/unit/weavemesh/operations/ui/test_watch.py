@@ -18,7 +18,7 @@ from weavemesh.operations.ui.watch import Watcher
 def clock(monkeypatch):
     """Replace the watcher's clock with a frozen one that records each sleep and returns almost immediately."""
     clock = SimpleNamespace(now=1000.0, pauses=[], monotonic=lambda: clock.now)
-    clock.sleep = lambda seconds: (clock.pauses.append(seconds), time.sleep(0.002))
+    clock.sleep = lambda seconds: (clock.pauses.append(seconds), time.sleep(0))
     monkeypatch.setattr(watch, "time", clock)
     return clock
 

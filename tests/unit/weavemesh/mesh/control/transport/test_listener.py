@@ -7,7 +7,7 @@ from contextlib import suppress
 
 import pytest
 
-from tests.toolkit.waiting import until
+from tests.toolkit.waiting import DEADLINE_S, until
 from tests.unit.weavemesh.mesh.control.transport.members import THEIRS, issuer, link_to, listening, raw
 from weavemesh.base.errors import UserError
 from weavemesh.base.logs import Event
@@ -30,7 +30,7 @@ async def test_garbage_is_refused_at_once_and_logged_once(garbage, caplog):
     caplog.set_level(logging.INFO)
     async with listening() as listener:
         for _ in range(5):
-            async with raw(listener.port) as (reader, writer), asyncio.timeout(1):
+            async with raw(listener.port) as (reader, writer), asyncio.timeout(DEADLINE_S):
                 writer.write(garbage)
                 with suppress(ConnectionError):
                     await reader.read()
@@ -56,7 +56,7 @@ async def test_error_before_the_handshake_is_reported(internal_errors):
 
 async def test_silent_connection_is_closed_in_time(monkeypatch):
     monkeypatch.setattr(connection_module, "HANDSHAKE_S", 0.2)
-    async with listening() as listener, raw(listener.port) as (reader, _), asyncio.timeout(5):
+    async with listening() as listener, raw(listener.port) as (reader, _), asyncio.timeout(DEADLINE_S):
         with pytest.raises(ConnectionError):
             if await reader.read() == b"":
                 raise ConnectionError
@@ -117,7 +117,7 @@ async def test_silent_connections_are_closed_before_a_started_handshake():
         await until(lambda: len(listener.refusals()) > limits.HALF_OPEN_MAX)
         assert "127.0.0.1" not in {refusal.host for refusal in listener.refusals()}
         writer.write(b"no handshake")
-        async with asyncio.timeout(10):
+        async with asyncio.timeout(DEADLINE_S):
             with suppress(ConnectionError):
                 await reader.read()
         assert listener.refusals()[-1].code is Failure.NOT_WEAVEMESH, "the connection was open until then"

@@ -12,6 +12,7 @@ from types import SimpleNamespace
 import pytest
 
 from tests.toolkit.fake_names import fake_names
+from tests.toolkit.waiting import let_tasks_run
 from weavemesh.cli.stop import stop_agent
 from weavemesh.config.proxy import Proxy
 from weavemesh.mesh.control.transport.failure import Failure, LinkFailed
@@ -37,7 +38,7 @@ def connect(*parts, host="hub.example.org"):
         requests.append(await reader.readuntil(b"\r\n\r\n"))
         for part in parts:
             writer.write(part)
-            await asyncio.sleep(0.01)
+            await let_tasks_run()
         writer.close()
 
     async def main(run_dir):

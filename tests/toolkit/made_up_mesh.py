@@ -58,6 +58,7 @@ class MadeUpMesh:
         self.silent: set[int] = set()
         self.relayed: list[tuple[int, int]] = []
         """Pairs of hosts for which the first host is the relay."""
+        self.requests = 0
 
     def add_pod(self, display_name: str, host: int, labels: dict[str, str] | None = None) -> NameStatus:
         """By default, its label `app` is its name without the number."""
@@ -109,6 +110,7 @@ class MadeUpAgent(DirectClient):
         self._mesh, self._number, self._peer = mesh, number, mesh.peers[number]
 
     def ask(self, request, content=None):
+        self._mesh.requests += 1
         if self._number in self._mesh.silent:
             raise UserError.of(_TIMED_OUT)
         return super().ask(request, content)

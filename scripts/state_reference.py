@@ -10,7 +10,7 @@ from weavemesh.base.state_file import StateFile
 def with_current_tables(page: str) -> str:
     """The page, whose prose is written by hand, with new tables below its two markers."""
     page = _replace_table(page, "losses", [("file", "content", "without it"), *map(_loss, state_files.ALL)])
-    heads = ("file", "format", "header", "copy", "written on a full disk", "if the agent may not read it")
+    heads = ("file", "format", "header", "copy", "urgent writes", "if the agent cannot read it")
     return _replace_table(page, "storage", [heads, *map(_storage, state_files.ALL)])
 
 

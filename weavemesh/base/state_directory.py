@@ -25,7 +25,7 @@ from weavemesh.base.errors import NewerState, UserError
 from weavemesh.base.logs import Event, log
 from weavemesh.base.own_pod import other_agent_remedy, with_node_note
 from weavemesh.base.private_file import PRIVATE_DIR_MODE, PRIVATE_MODE, Unusable, unwritable, write_private
-from weavemesh.base.state_file import Copy, Header, StateFile
+from weavemesh.base.state_file import Copy, Header, StateFile, Urgency
 
 T = TypeVar("T")
 
@@ -130,8 +130,9 @@ def write_file(directory: Path, file: StateFile, content: bytes, *, is_urgent: b
     """Replace a file and its backup copy, with a seal if the file has one. Raises UserError if that fails.
 
     On a full disk, an urgent write reuses the file's blocks, or else uses the reserve. The declaration says which
-    writes are urgent even without `is_urgent`.
+    writes are urgent. `is_urgent` is for the files that leave this to the writer.
     """
+    assert file.urgency is Urgency.ON_REQUEST or not is_urgent
     path = file.path(directory)
     stored = seal(content) if file.header is Header.SEAL else content
     while True:
@@ -139,7 +140,8 @@ def write_file(directory: Path, file: StateFile, content: bytes, *, is_urgent: b
             write_private(path, stored, overwrite=True)
             break
         except UserError as error:
-            must_succeed = is_urgent or file.is_urgent(old_bytes=private_file.size_bytes(path), new_bytes=len(stored))
+            old_bytes = private_file.size_bytes(path)
+            must_succeed = file.is_urgent(is_requested=is_urgent, old_bytes=old_bytes, new_bytes=len(stored))
             if not (error.is_disk_full and must_succeed):
                 raise
             if _overwrite(directory, file, stored):

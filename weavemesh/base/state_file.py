@@ -49,14 +49,15 @@ class Copy(Enum):
 
 
 class Urgency(Enum):
-    """Which writes must succeed on a full disk. They reuse the file's blocks, or else use the reserve."""
+    """Which writes are urgent. On a full disk, these reuse the file's blocks, or else use the reserve."""
 
-    ON_REQUEST = "on request"
-    """Only those that the writer marks as urgent."""
-    UNLESS_IT_GROWS = "unless it grows"
+    NEVER = "none"
+    ON_REQUEST = "those that take access away"
+    """For files whose size does not show that. The writer marks each such write as urgent."""
+    UNLESS_IT_GROWS = "those that do not enlarge it"
     """For files that list what has access. They do not grow when access is taken away."""
-    ALWAYS = "always"
-    """For files in which any change can take access away, or without whose change a start cannot succeed."""
+    ALWAYS = "all"
+    """For files in which any change can take access away, and for those on which the next start or boot relies."""
 
 
 class LossReport(Struct, frozen=True):
@@ -78,7 +79,7 @@ class StateFile(Struct, frozen=True, kw_only=True):
     """What happens if both the file and its copy are lost, as Markdown for the reference."""
     header: Header = Header.SEAL
     copy: Copy = Copy.SYNCED
-    urgency: Urgency = Urgency.ON_REQUEST
+    urgency: Urgency = Urgency.NEVER
     loss_report: LossReport | None = None
     """None if the content is rebuilt from elsewhere, or if the file's owner deals with the loss."""
     remedy_if_newer: str = ""
@@ -99,8 +100,10 @@ class StateFile(Struct, frozen=True, kw_only=True):
     def path(self, directory: Path) -> Path:
         return directory / self.name
 
-    def is_urgent(self, *, old_bytes: int, new_bytes: int) -> bool:
-        """Return whether a write that changes the file's size in this way must succeed on a full disk."""
+    def is_urgent(self, *, is_requested: bool, old_bytes: int, new_bytes: int) -> bool:
+        """Return whether a write must succeed on a full disk. `is_requested` is True if the writer asks for that."""
+        if self.urgency is Urgency.ON_REQUEST:
+            return is_requested
         if self.urgency is Urgency.UNLESS_IT_GROWS:
             return new_bytes <= old_bytes
         return self.urgency is Urgency.ALWAYS

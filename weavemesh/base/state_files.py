@@ -50,7 +50,7 @@ MACHINE: Final = StateFile(
     name="machine",
     format=Format.JSON,
     content="the host's IP addresses, which show that the directory has moved to another machine",
-    without_it="If two machines share the identity, this one cannot tell whether it is the copy.",
+    without_it="If two machines share the identity, the one that has started later counts as the copy.",
     is_dispensable=True,
 )
 """Owned by `weavemesh.mesh.peers.machine`."""
@@ -137,6 +137,7 @@ RING: Final = StateFile(
     name="ring",
     format=Format.BINARY,
     copy=Copy.UNSYNCED,
+    urgency=Urgency.ON_REQUEST,
     content="the address ring, and the addresses of containers",
     without_it="Other hosts supply the ring, and running containers keep their addresses. Reclaim those from "
     "`ipam allocate` with `ipam claim`.",
@@ -355,6 +356,7 @@ SIGNED_ROUTES: Final = StateFile(
 DEVICES: Final = StateFile(
     name="devices",
     format=Format.MESSAGEPACK,
+    urgency=Urgency.ON_REQUEST,
     content="laptops and phones, with their keys",
     without_it="They are lost.",
     loss_report=LossReport("the laptops and phones of this host", "repeat `weavemesh device add`"),
@@ -365,6 +367,7 @@ DEVICES: Final = StateFile(
 INVITATIONS: Final = StateFile(
     name="invitations",
     format=Format.MESSAGEPACK,
+    urgency=Urgency.ON_REQUEST,
     content="the invitations, with their keys",
     without_it="They are lost.",
     remedy_if_newer="remove it, and invite again",

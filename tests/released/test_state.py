@@ -13,6 +13,9 @@ from tests.toolkit.device import bring_up_device
 from tests.toolkit.lab import PROJECT, wait_until
 from tests.toolkit.multicast import Member, every_datagram_once
 from tests.toolkit.office import wait_for_answer
+from weavemesh.base import state_files
+from weavemesh.base.state_directory import unseal
+from weavemesh.base.state_file import Copy, Format, Header
 
 
 @pytest.mark.parametrize("release", releases())
@@ -20,6 +23,22 @@ def test_each_stored_file_is_read(release):
     for stored in (FOLDER / release / "state/stored.json", *FOLDER.glob(f"{release}/signed-mesh/stored.json")):
         for name, content in json.loads(stored.read_text()).items():
             assert not differences(content, state.read(stored.parent / name), name)
+
+
+@pytest.mark.parametrize("release", releases())
+def test_each_stored_file_matches_its_declaration(release):
+    directories = [key.parent for key in (FOLDER / release).rglob("identity.key")]
+    assert directories
+    for path in (path for directory in directories for path in directory.iterdir() if path.is_file()):
+        file = state_files.named(path.name.removesuffix(".copy"))
+        assert file in state_files.ALL, path
+        content = path.read_bytes()
+        if path.suffix == ".copy":
+            assert file.copy is not Copy.NONE, path
+        if path.suffix == ".copy" or file.header is Header.SEAL:
+            content = unseal(content)
+        if file.format in (Format.JSON, Format.MESSAGEPACK):
+            file.decode(content, object)
 
 
 @pytest.mark.parametrize(

@@ -1,15 +1,13 @@
 """`weavemesh expel` excludes a host from the mesh by giving all other hosts a new cluster secret."""
 
-from collections import Counter
-from collections.abc import Collection, Iterator, Mapping, Sequence
+from collections.abc import Sequence
 from contextlib import closing
 
 import click
 
 from weavemesh.base.autosave import warnings
 from weavemesh.base.errors import UserError
-from weavemesh.base.formatting import display_name, printable
-from weavemesh.base.host_port import split_address
+from weavemesh.base.formatting import printable
 from weavemesh.cli.shared import completion
 from weavemesh.cli.shared.command import Command
 from weavemesh.cli.shared.confirmation import confirm
@@ -17,11 +15,10 @@ from weavemesh.cli.shared.invocation import Invocation
 from weavemesh.cli.shared.render import answers_of, print_note
 from weavemesh.cli.shared.result import Result, sentences
 from weavemesh.containers.pods.requests import RING_SUBJECT
-from weavemesh.operations.remote import expulsion, ssh
+from weavemesh.operations.remote import expulsion, expulsion_plan, ssh
 from weavemesh.operations.remote.expulsion import Member
 from weavemesh.operations.remote.hosts import Hosts, TargetHost
-from weavemesh.operations.status.diagnose import removed_peers
-from weavemesh.operations.status.explain import distinct_names, find_peer
+from weavemesh.operations.status.explain import find_peer
 from weavemesh.operations.status.report import PeerStatus, StatusReport
 from weavemesh.operations.status.requests import STATUS_AFTER_CHANGE
 
@@ -54,16 +51,16 @@ def expel(cli: Invocation, host: str, *, keep: Sequence[str], yes: bool) -> Resu
     if not keep:
         proposed = _proposed(report, expelled, typed=host)
         names = list(proposed.values())
-        confirmed = [*_plan(expelled, {report.agent.name: local.name} | proposed, [report])]
+        confirmed = [*expulsion_plan.lines(expelled, {report.agent.name: local.name} | proposed, [report])]
         _confirm(confirmed)
     with closing(ssh.hosts_exactly(names)) as hosts:
         members = {local: own} | _examine(hosts, report, expelled, typed=host, is_kept=bool(keep))
         staying = {member.report.agent.name: asked.name for asked, member in members.items()}
-        plan = [*_plan(expelled, staying, [member.report for member in members.values()])]
+        plan = [*expulsion_plan.lines(expelled, staying, [member.report for member in members.values()])]
         if plan != confirmed:
             _confirm(plan, is_confirmed=yes)
         expulsion.expel(expelled, members=members, local=local, run_dir=cli.run_dir)
-    done = [f"{_display_name(expelled)} is expelled; all who stay have a new cluster secret"]
+    done = [f"{expulsion_plan.name_of(expelled)} is expelled; all who stay have a new cluster secret"]
     done.append("other hosts can use its addresses when its lease ends; `weavemesh status ipam` says when")
     problems = cli.agent().ask(STATUS_AFTER_CHANGE).own_problems
     done += warnings(problem for problem in problems if problem.subject == RING_SUBJECT)
@@ -78,22 +75,11 @@ def expel(cli: Invocation, host: str, *, keep: Sequence[str], yes: bool) -> Resu
 
 
 def _proposed(report: StatusReport, expelled: PeerStatus, *, typed: str) -> dict[str, str]:
-    """Return the running hosts that should stay in the mesh by default, as a map from peer name to nickname.
-
-    The nicknames are used as ssh host names, so those that resolve to the expelled host's address are omitted.
-    Otherwise the expelled host could obtain the new secret by creating a Sybil host with such a nickname.
-    """
-    suspect = {address for name in {typed, expelled.nickname} for address, _ in ssh.servers_of(name)}
-    if expelled.endpoint and expelled.via == "direct":
-        suspect.add(split_address(expelled.endpoint)[0])
-    others = [peer for peer in report.peers if peer.reachable and peer.proven and not peer.ourselves]
-    uses = Counter(peer.nickname for peer in others)
-    return {
-        peer.name: peer.nickname
-        for peer in others
-        if peer is not expelled and uses[peer.nickname] == 1 and ssh.is_host_name(peer.nickname)
-        if suspect.isdisjoint(address for address, _ in ssh.servers_of(peer.nickname))
-    }
+    """Return the running hosts that should stay in the mesh by default, as a map from peer name to nickname."""
+    peers = [peer for peer in expulsion_plan.candidates(report, expelled) if ssh.is_host_name(peer.nickname)]
+    names = {typed, expelled.nickname, *(peer.nickname for peer in peers)}
+    addresses = {name: [address for address, _ in ssh.servers_of(name)] for name in names}
+    return expulsion_plan.proposed(peers, expelled=expelled, typed=typed, addresses=addresses)
 
 
 def _examine(
@@ -129,43 +115,8 @@ def _examine(
     return dict(members.values())
 
 
-def _plan(expelled: PeerStatus, staying: Mapping[str, str], reports: Sequence[StatusReport]) -> Iterator[str]:
-    """Yield the lines of the plan that the operator must confirm.
-
-    `staying` maps peer IDs to ssh host names. The first of `reports` must be the local host's.
-    """
-    peers = reports[0].peers
-    settled = {*staying, expelled.name, *removed_peers(peers, reports[0].ipam)}
-    left_out = [peer for peer in peers if peer.name not in settled]
-    yield f"these hosts stay, and get a new secret: {', '.join(sorted(staying.values()))}"
-    yield f"this host is expelled: {_display_name(expelled)}"
-    if left_out:
-        yield f"these lose the mesh too, until you invite them again: {', '.join(map(_display_name, left_out))}"
-    leaving = {peer.name for peer in (expelled, *left_out)}
-    losses = sorted({loss for report in reports for loss in _losses(report, leaving)})
-    yield from losses or ["no route, relay or policy depends on them"]
-
-
-def _losses(report: StatusReport, leaving: Collection[str]) -> Iterator[str]:
-    names = distinct_names(report.peers)
-    for route in report.routes:
-        if lost := [peer for peer in route.peers if peer in leaving]:
-            yield f"the route to {route.network} loses {len(lost)} of its {len(route.peers)} gateways"
-    paths = [(path.origin, path.peer, path.relay) for path in report.router.indirect]
-    for *ends, relay in (*paths, *((report.agent.name, peer.name, peer.via) for peer in report.peers)):
-        if relay in leaving and not any(end in leaving for end in ends):
-            yield f"the path between {' and '.join(sorted(names.get(end, end) for end in ends))} loses its relay"
-    for name, peer in report.policy.hosts.items() if report.policy else ():
-        if peer in leaving:
-            yield f"{report.agent.nickname} keeps the policies of {name} until you change its --policy-from"
-
-
 def _confirm(plan: Sequence[str], *, is_confirmed: bool = False) -> None:
     for line in plan:
         print_note(printable(line))
     if not is_confirmed:
         confirm((), remedy="answer yes, or use --keep with --yes")
-
-
-def _display_name(peer: PeerStatus) -> str:
-    return display_name(nickname=peer.nickname, name=peer.name)

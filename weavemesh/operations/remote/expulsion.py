@@ -2,7 +2,7 @@
 
 import time
 from collections.abc import Callable, Mapping, Sequence
-from contextlib import suppress
+from functools import partial
 from pathlib import Path
 from typing import Final, NamedTuple
 
@@ -17,6 +17,7 @@ from weavemesh.containers.ipam.requests import REMOVE, RemoveRequest
 from weavemesh.credentials.accepted_secrets import beside
 from weavemesh.credentials.cluster_secret import ENVIRONMENT, ClusterSecret
 from weavemesh.mesh.control.requests import SECRET_SOURCE
+from weavemesh.operations.remote.expulsion_plan import NewSecret, choose_secret, is_accepted, is_excluded
 from weavemesh.operations.remote.hosts import Hosts, TargetHost
 from weavemesh.operations.remote.messages import Output
 from weavemesh.operations.status.report import PeerStatus, StatusReport
@@ -40,9 +41,10 @@ class Member(NamedTuple):
 
 
 class _Journal(Struct, frozen=True):
+    """The stored form of a `NewSecret`."""
+
     secret: str
     recipients: frozenset[str]
-    """The peers that may already know `secret`, because the command that expels a host has begun sending it to them."""
 
 
 def examine(agent: ApiClient) -> Member:
@@ -68,9 +70,13 @@ def expel(expelled: PeerStatus, *, members: Mapping[TargetHost, Member], local: 
 
     Raises UserError if a step fails on any host.
     """
-    hosts, peers = Hosts(list(members)), frozenset(member.report.agent.name for member in members.values())
+    hosts = Hosts(list(members))
     journal = beside(Path(members[local].secret_file), JOURNAL)
-    secret = _new_secret(journal, recipients=peers, expelled=expelled)
+    recipients = frozenset(member.report.agent.name for member in members.values())
+    # A secret in an existing `secret.next` file is never reused, because the expelled host may know it.
+    fresh = NewSecret(ClusterSecret.generate(), recipients)
+    new = choose_secret(fresh, unfinished=_read_journal(journal), expelled=expelled)
+    _write_journal(journal, new)
 
     def rotate(host: TargetHost, option: str, given: str = "") -> None:
         outputs: list[Output] = []
@@ -83,25 +89,16 @@ def expel(expelled: PeerStatus, *, members: Mapping[TargetHost, Member], local: 
             raise UserError(printable(stderr), remedy="")
 
     def await_acceptance(host: TargetHost) -> None:
-        def is_accepted(known: Sequence[PeerStatus]) -> bool:
-            return peers <= {peer.name for peer in known if secret.fingerprint() in peer.secrets}
-
-        _wait(host, is_accepted, failure="it has not heard that all others accept the new secret")
+        _wait(host, partial(is_accepted, new), failure="it has not heard that all others accept the new secret")
 
     def await_exclusion(host: TargetHost) -> None:
         """Wait until the host uses only the new secret and has dropped the expelled host.
 
         Only a running agent can confirm this, because a stopped agent leaves its tunnels in the kernel.
         """
+        _wait(host, partial(is_excluded, new, expelled=expelled), failure="it still admits the expelled host")
 
-        def is_excluded(known: Sequence[PeerStatus]) -> bool:
-            has_changed = all(peer.secrets == (secret.fingerprint(),) for peer in known if peer.ourselves)
-            others = (peer for peer in known if peer.name == expelled.name or not (peer.ourselves or peer.secrets))
-            return has_changed and not any(peer.reachable or peer.tunnel != "none" for peer in others)
-
-        _wait(host, is_excluded, failure="it still admits the expelled host")
-
-    _on_all(hosts, lambda host: rotate(host, "--stdin", secret.text()))
+    _on_all(hosts, lambda host: rotate(host, "--stdin", new.secret.text()))
     _on_all(hosts, await_acceptance)
     _on_all(hosts, lambda host: rotate(host, "--forget"))
     _on_all(hosts, await_exclusion)
@@ -109,28 +106,25 @@ def expel(expelled: PeerStatus, *, members: Mapping[TargetHost, Member], local: 
     local.agent.ask(REMOVE, RemoveRequest(peer=expelled.name))
 
 
-def _new_secret(path: Path, *, recipients: frozenset[str], expelled: PeerStatus) -> ClusterSecret:
-    """Return the new cluster secret, and record it in the journal.
-
-    The secret of an interrupted run is reused if the journal shows that it was sent only to hosts that remain in the
-    mesh. A secret in an existing `secret.next` file is never reused, because the expelled host may know it.
-    """
-    secret = ClusterSecret.generate()
-    with suppress(msgspec.DecodeError):
-        content = read_private(path, what="the new cluster secret", bytes_max=_JOURNAL_BYTES_MAX)
-        earlier = msgspec.json.decode(content or b"", type=_Journal)
-        unfinished = ClusterSecret.parse(earlier.secret)
-        if earlier.recipients <= recipients and unfinished.fingerprint() not in expelled.secrets:
-            secret = unfinished
+def _read_journal(path: Path) -> NewSecret | None:
+    """Return the secret of an interrupted run, or None if there is no usable journal."""
+    content = read_private(path, what="the new cluster secret", bytes_max=_JOURNAL_BYTES_MAX)
     try:
-        write_private(path, msgspec.json.encode(_Journal(secret.text(), recipients)), overwrite=True)
+        journal = msgspec.json.decode(content or b"", type=_Journal)
+        return NewSecret(ClusterSecret.parse(journal.secret), journal.recipients)
+    except msgspec.DecodeError:
+        return None
+
+
+def _write_journal(path: Path, new: NewSecret) -> None:
+    try:
+        write_private(path, msgspec.json.encode(_Journal(new.secret.text(), new.recipients)), overwrite=True)
     except UserError as error:
         if not error.is_disk_full:
             raise
         # The disk is full, so the journal cannot be updated. Remove it, because it might not list all hosts that
         # receive the secret. If this run is interrupted, the next one generates a new secret.
         path.unlink(missing_ok=True)
-    return secret
 
 
 def _on_all(hosts: Hosts, act: Callable[[TargetHost], None]) -> None:

@@ -21,7 +21,7 @@ from weavemesh.base.errors import UserError
 from weavemesh.base.problem import Problem
 from weavemesh.base.reconciler import Reconciler
 from weavemesh.base.types import IPInterface
-from weavemesh.containers.docker import bridge_addresses, codes, cutoff
+from weavemesh.containers.docker import bridge_addresses, codes, cutoff, cutoff_plan
 from weavemesh.containers.docker.driver import problem_of
 from weavemesh.containers.pods.model import AttachmentSpec, WiredPod, host_ifname
 from weavemesh.linux.netlink.veths import bridge_ports_beside, veths
@@ -154,7 +154,7 @@ class BridgePorts:
             bridges = [name for index, name in socket.if_nameindex() if index in indexes]
             details = [pod.docker for ident, pod in described.items() if pod.docker and ports[ident]]
             self._inbound.declare(bridge_addresses.table(details, bridges=bridges))
-            cut_off = [port for port in all_ports.values() if cutoff.is_cut_off(port)]
+            cut_off = [port for port in all_ports.values() if cutoff_plan.is_cut_off(port)]
             if restricted or cut_off:
                 # Unblock a container's bridge port only after the policy rules include the container's addresses.
                 await self._enforcer.wait_applied()

@@ -11,6 +11,7 @@ from contextlib import contextmanager
 from weavemesh.base.logs import Event, log
 from weavemesh.base.types import IPNetwork
 from weavemesh.containers.docker import cutoff, engine_api
+from weavemesh.containers.docker.decisions import NetworkAction, Reconnection, network_action, reconnection
 from weavemesh.containers.docker.engine_api import NETWORK, EngineError, ask
 
 _USER_SETTINGS = ("IPAMConfig", "Links", "Aliases", "DriverOpts", "GwPriority")
@@ -23,18 +24,15 @@ async def ensure(subnets: Sequence[IPNetwork]) -> str:
     An existing network with different subnets is replaced if it has no running containers.
     """
     existing = await engine_api.network(NETWORK)
+    action = network_action(existing, subnets=subnets)
+    if action is NetworkAction.REFUSE_OTHER_DRIVER:
+        raise EngineError("a network of another driver has this name", remedy=f"run `docker network rm {NETWORK}`")
+    if action is NetworkAction.REFUSE_OTHER_MESH:
+        remedy = "remove them from it with `docker network disconnect`"
+        raise EngineError("it has containers of another mesh", remedy=remedy)
     if existing is not None:
-        if existing.driver != NETWORK:
-            raise EngineError("a network of another driver has this name", remedy=f"run `docker network rm {NETWORK}`")
-        wanted, actual = set(subnets), set(existing.subnets)
-        # Keep a network that is in use if the only difference is a missing or extra IPv6 subnet. That happens when IPv6
-        # is enabled or disabled on this host after the network was created.
-        if wanted == actual or (existing.containers and (wanted < actual or actual < wanted)):
+        if action is NetworkAction.KEEP:
             return existing.id
-        if existing.containers:
-            raise EngineError(
-                "it has containers of another mesh", remedy="remove them from it with `docker network disconnect`"
-            )
         await ask("DELETE", f"/networks/{existing.id}")
     ipam = {"Driver": NETWORK, "Config": [{"Subnet": str(subnet)} for subnet in subnets]}
     has_ipv6 = any(subnet.version == 6 for subnet in subnets)
@@ -52,12 +50,12 @@ async def _reconnect(network_id: str) -> None:
     waiting = await asyncio.to_thread(cutoff.waiting_containers)
     mesh_networks = {network.name for network in await engine_api.networks() if network.driver == NETWORK}
     for listed in await engine_api.containers(with_stopped=True):
-        was_connected = listed.name in waiting and mesh_networks.isdisjoint(listed.endpoints)
-        endpoint = listed.endpoints.get(NETWORK)
+        was_cut_off = listed.name in waiting
+        need = reconnection(listed, network_id=network_id, mesh_networks=mesh_networks, was_cut_off=was_cut_off)
         with _logging_failure(listed.name):
-            if endpoint is None and (listed.host_config.network == NETWORK or was_connected):
+            if need is Reconnection.CONNECT:
                 await ask("POST", f"/networks/{NETWORK}/connect", {"Container": listed.id})
-            elif endpoint is not None and endpoint.get("NetworkID") not in (None, "", network_id):
+            elif need is Reconnection.RENEW:
                 await _reconnect_stopped(listed.id)
 
 

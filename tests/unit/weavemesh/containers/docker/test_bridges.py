@@ -1,0 +1,111 @@
+"""The rules for a container learn its labels and bridge addresses, and its bridge ports open only after that."""
+
+from ipaddress import IPv4Address
+from types import SimpleNamespace
+from unittest.mock import AsyncMock
+
+import pytest
+from msgspec.structs import replace
+
+from tests.toolkit.nft_evaluator import assert_verdicts
+from tests.unit.weavemesh.containers.docker.fake_dockerd import container_id, container_veths
+from tests.unit.weavemesh.sample_agent import ADDRESSES, running_agent
+from weavemesh.containers.docker import bridge_ports, cutoff, engine_api
+from weavemesh.containers.docker.engine_api import GATEWAY_BRIDGE, NETWORK
+from weavemesh.containers.docker.publisher import describe
+from weavemesh.containers.pods.model import PodLink, host_ifname
+from weavemesh.mesh.directory.model import DockerDetails
+from weavemesh.policy.requests import APPLY
+
+IDENT = "_docker/020000000001/eth"
+MAC = "02:00:00:00:00:01"
+
+
+async def test_the_details_tell_on_which_networks_a_container_can_bypass_the_mesh(dockerd):
+    closed = {"com.docker.network.bridge.enable_icc": "false"}
+    routed = {"com.docker.network.bridge.gateway_mode_ipv4": "routed"}
+    dockerd.add_network(NETWORK, members={"db": "10.32.0.2"})
+    dockerd.add_network(GATEWAY_BRIDGE, driver="bridge", members={"db": "172.18.0.2"}, options=closed)
+    dockerd.add_network("own", driver="bridge", members={"db": "172.19.0.2", "web": "172.19.0.3"}, options=routed)
+    dockerd.add_network("lan", driver="macvlan", members={"db": "192.168.1.7"})
+    dockerd.add_container("db", networks={NETWORK: {}, "own": {}, "lan": {}})
+    networks = {listed.name: await engine_api.network(listed.id) for listed in await engine_api.networks()}
+    assert describe(await engine_api.inspect(container_id("db")), networks) == DockerDetails(
+        container_id("db"),
+        bridged=("172.18.0.2/24", "172.19.0.2/24"),
+        isolated=("172.18.0.2/24",),
+        routed=("172.19.0.2/24",),
+        unfiltered=("lan",),
+    )
+
+
+async def test_a_container_gets_only_its_own_labels_and_loses_its_bridge_addresses_when_it_ends(tmp_path, dockerd):
+    dockerd.add_network(NETWORK)
+    dockerd.add_network(GATEWAY_BRIDGE, driver="bridge", members={"db": "172.18.0.2"})
+    for name, mac in (("db", MAC), ("lookalike", "02:00:00:00:00:02")):
+        dockerd.add_container(
+            name, networks={NETWORK: {"IPAddress": "10.32.0.2", "MacAddress": mac}}, labels={"app": name}
+        )
+    async with running_agent(tmp_path) as agent:
+        docker = agent.services["DockerService"]
+        pods = agent.services["PodService"]
+        link = PodLink(host_ifname(IDENT), IDENT, "", ipv4=IPv4Address("10.32.0.2"), mac=MAC)
+        agent.patch.setattr(pods, "links", AsyncMock(return_value={IDENT: link}))
+        agent.patch.setattr(pods.wiring, "set_label", AsyncMock())
+        await pods.addresses.allocate(IDENT, ADDRESSES["pod"], deadline_s=60)
+        pods.addresses.publish(IDENT, "", None)
+        await docker._containers._inspect_all()
+        await docker._publisher._reconcile()
+        entry = agent.host.directory.own(IDENT)
+        assert (entry.name, entry.labels, entry.docker.bridged) == ("db", {"app": "db"}, ("172.18.0.2/24",))
+        # `down` needs the name to reconnect the container.
+        pods.wiring.set_label.assert_awaited_once_with(IDENT, "db")
+
+        docker._containers.running.clear()
+        docker._containers.is_current = False
+        await docker._publisher._reconcile()
+        assert agent.host.directory.own(IDENT).bridged, "an outdated table does not show that it has ended"
+        docker._containers.is_current = True
+        await docker._publisher._reconcile()
+        assert not agent.host.directory.own(IDENT).bridged
+
+
+@pytest.mark.parametrize("is_policy_refused", [False, True])
+async def test_a_port_that_was_cut_off_opens_only_when_all_its_rules_apply(tmp_path, is_policy_refused):
+    ends = {**container_veths(1, ident=IDENT, label="db"), **container_veths(2)}
+    for name in ("veth1", "veth2"):
+        ends[name] = replace(ends[name], alias="cut off by weavemesh:db")
+    opened = []
+
+    def set_state(end, *, is_up, alias):
+        assert (is_up, alias) == (True, "")
+        opened.append((end, dict(agent.tables)))
+
+    async with running_agent(tmp_path) as agent:
+        ports = agent.services["DockerService"].ports
+        addresses = agent.services["PodService"].addresses
+        agent.patch.setattr(bridge_ports, "veths", lambda: ends)
+        agent.patch.setattr(bridge_ports, "socket", SimpleNamespace(if_nameindex=lambda: [(99, "br0"), (2, "eth0")]))
+        agent.patch.setattr(cutoff, "set_state", set_state)
+        await agent.ask(APPLY, documents=[{"policies": {"db": {"for": "app=db", "out": "none"}}}])
+        if is_policy_refused:
+            agent.patch.setattr("weavemesh.policy.enforce.enforcer.APPLY_S", 0)
+            agent.rejected.add("policy")
+        await addresses.allocate(IDENT, ADDRESSES["pod"], deadline_s=60)
+        addresses.publish(IDENT, "db", {"app": "db"})
+        agent.host.directory.set_docker(IDENT, DockerDetails("id", bridged=("192.168.1.7/24", "fd01::7/64")))
+        agent.start(ports)
+        await ports._reconciler.wait_attempted()
+        if is_policy_refused:
+            assert not opened
+            assert ports.problems
+            return
+        assert {end for end, _ in opened} == {ends["veth1"]}
+        _, tables_at_opening = opened[0]
+        expected = {
+            "bridge-addresses": "drop eth0 internet > br0 lan \n accept br0 internet > br0 lan",
+            "bridge-ports": "drop veth1 public-lan > - internet \n accept veth1 lan > - internet",
+            "policy": "drop br0 lan > eth0 internet",
+        }
+        for name, rows in expected.items():
+            assert_verdicts(rows, tables_at_opening[name], addresses=ADDRESSES)

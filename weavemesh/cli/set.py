@@ -1,8 +1,6 @@
 """`weavemesh set` checks options of the agent and stores them for every later start, or lists them."""
 
 import asyncio
-import re
-from collections.abc import Collection, Mapping
 from contextlib import suppress
 from pathlib import Path
 from typing import Any, Final
@@ -22,17 +20,15 @@ from weavemesh.cli.shared.plain_hosts import refuse_in_pod
 from weavemesh.cli.shared.remote_program import command_words, run_on_each
 from weavemesh.cli.shared.result import Output, Result, sentences
 from weavemesh.config import environment_file, kept, options_file
-from weavemesh.config.agent_config import changed_options, ineffective_option_warnings, redacted
+from weavemesh.config.agent_config import changed_options, ineffective_option_warnings
+from weavemesh.config.option_change import OptionChange, shown
 from weavemesh.config.options import DEFAULT_RUN_DIR, Options, OptionValue, flag_of, merge, variable
-from weavemesh.config.resolution import Source, Sources, resolve, well_formed
+from weavemesh.config.resolution import Source, Sources
 from weavemesh.config.start_checks import MeshRanges, PlannedStart, raise_first
+from weavemesh.config.stored_sources import stored_sources
 from weavemesh.linux.wireguard.datapath import kernel_has_wireguard
 
 _COLUMNS: Final = (Column("OPTION"), Column("VALUE"), Column("SOURCE"))
-_STORED_ELSEWHERE: Final = {
-    "admin": "a key that is already trusted stays until `weavemesh admin forget`",
-    "route": "routes from an invitation or `route add` stay until `weavemesh route remove`",
-}
 
 
 def _removable(text: str) -> str:
@@ -40,11 +36,6 @@ def _removable(text: str) -> str:
     if name not in Options.__struct_fields__:
         raise click.BadParameter("name an option of the agent, such as mtu")
     return name
-
-
-def _shown(name: str, text: str) -> str:
-    """Hide a secret or a proxy password that was written in the wrong place. The agent would refuse it."""
-    return redacted(re.sub(r":(?!//).*@", ":…@", text) if name == "proxy" else text)
 
 
 @click.command(cls=Command, example="set --mtu 1380", on="several", params=agent_options())
@@ -70,8 +61,8 @@ def set(cli: Invocation, /, *, unset: tuple[str, ...], state_dir: str | None, **
             remedy = f"give it a value, or only `--unset {flag_of(name)[2:]}`"
             raise UserError(f"{flag_of(name)} is empty or also removed", remedy=remedy, exit_status=2)
     agent = _Agent(cli, state_dir)
-    wanted = given_options(given).with_absolute_paths()
-    return agent.store(wanted, unset) if wanted.given() or unset else agent.show()
+    change = OptionChange(given_options(given).with_absolute_paths(), unset)
+    return agent.store(change) if change.names else agent.show()
 
 
 class _Agent:
@@ -84,24 +75,29 @@ class _Agent:
         self._state_dir = (service and service.folder("state")) or cli.state_dir(state_dir)
         self._reads_file = options_file.agent() == cli.run_dir or bool(service and service.reads_options_file)
 
-    def _next_start(self, file: Mapping[str, str] | None = None) -> PlannedStart:
-        return planning.next_start(self._service, state_dir=self._state_dir, run_dir=self._run_dir, file=file)
+    def _stored(self) -> Sources:
+        return stored_sources(state_dir=self._state_dir, run_dir=self._run_dir)
+
+    def _next_start(self, stored: Sources) -> PlannedStart:
+        return planning.next_start(stored, self._service, state_dir=self._state_dir, run_dir=self._run_dir)
 
     def show(self) -> Result:
         if self._reads_file:
             options_file.read(options_file.PATH)
-        resolved, rows = self._next_start().resolved, []
+        stored = self._stored()
+        resolved = self._next_start(stored).resolved
+        rows = []
         last = kept.last_options(self._state_dir)
         differing = last.only(changed_options(last, wanted=resolved.options) if self._running else ()).variables()
         for name in Options.__struct_fields__:
             if setting := resolved.settings.get(name):
-                rows.append(OptionValue(flag_of(name)[2:], _shown(name, setting.text), setting.source.value))
+                rows.append(OptionValue(flag_of(name)[2:], shown(name, setting.text), setting.source.value))
             if text := differing.get(variable(name)):
-                rows.append(OptionValue(flag_of(name)[2:], _shown(name, text), "running agent"))
+                rows.append(OptionValue(flag_of(name)[2:], shown(name, text), "running agent"))
         notes = self._warnings()
         if not self._reads_file and options_file.agent() is None and options_file.variables():
             notes.append(f"{options_file.PATH} is not used until `weavemesh set` stores an option in it")
-            unused = self._next_start(options_file.variables())
+            unused = self._next_start(stored.with_file(options_file.variables()))
             notes += (
                 f"warning: {obstacle.error}"
                 for obstacle in unused.invalid_values()
@@ -111,36 +107,27 @@ class _Agent:
         status = 2 if any(setting.fault for setting in resolved.settings.values()) else 0
         return Result(rows, [table], status, notes=notes, if_empty="no option is set")
 
-    def store(self, wanted: Options, unset: Collection[str]) -> Result:
+    def store(self, change: OptionChange) -> Result:
         self._refuse_file_of_other_agent()
-        names = [*wanted.given(), *unset]
-        before = self._next_start(options_file.read(options_file.PATH))
-        text = options_file.updated_text(wanted, path=options_file.PATH, unset=unset)
-        after = self._next_start(environment_file.parse(text))
-        after = after.with_sources(replace(after.sources, unset=unset))
+        file_before = options_file.read(options_file.PATH)
+        stored = self._stored()
+        text = options_file.updated_text(change.wanted, path=options_file.PATH, unset=change.unset)
+        before = self._next_start(stored.with_file(file_before))
+        after = self._next_start(change.stored_after(stored, file=environment_file.parse(text)))
         last = kept.last_options(self._state_dir)
-        notes = self._check(wanted, names, before=before, after=after)
-        notes += risky_changes.warnings(last, merge(wanted, after.resolved.options), state_dir=self._state_dir)
-        kept.forget(self._state_dir, unset)
-        options_file.update(wanted, unset=unset, run_dir=self._run_dir)
-        notes += (_STORED_ELSEWHERE[name] for name in unset if name in _STORED_ELSEWHERE)
-        others = well_formed(before.sources.file).without(names)
-        if others.given() and not self._reads_file:
-            words = " ".join(_shown("proxy", word) if "--proxy=" in word else word for word in others.arguments())
-            notes.append(f"the file's other options now apply too: {redacted(words)}")
-        for name in names:
-            if (source := after.resolved.source(name)) in (Source.VARIABLE, Source.SERVICE):
-                notes.append(f"the {source} still sets {flag_of(name)}; remove it there")
-        done = []
-        stored = resolve(Sources(file=before.sources.file, uses_file=True)).settings
-        for name, value in wanted.given().items():
-            is_other = name in stored and stored[name].value != value
-            instead = f", instead of {_shown(name, stored[name].text)}" if is_other else ""
-            done.append(f"stored {flag_of(name)} in {options_file.PATH}{instead}")
-        done += [f"removed {flag_of(name)}" for name in unset]
+        upcoming = after.resolved.options
+        notes = self._check(change, before=before, after=after)
+        notes += risky_changes.warnings(last, merge(change.wanted, upcoming), state_dir=self._state_dir)
+
+        kept.forget(self._state_dir, change.unset)
+        # Without a service, the file applies only once it is marked with the agent's run directory.
+        options_file.update(change.wanted, unset=change.unset, run_dir=self._run_dir)
+
+        notes += change.notes(after.resolved, newly_used={} if self._reads_file else file_before)
+        done = change.summary(file_before=file_before, file_name=str(options_file.PATH))
         if self._running is None:
-            done.append(self._when_applied(after.resolved.options))
-        elif any(name in names for name in changed_options(last, wanted=after.resolved.options)):
+            done.append(self._when_applied(upcoming))
+        elif change.needs_restart(running=last, upcoming=upcoming):
             done.append("to apply this, run `weavemesh stop` and `weavemesh up`")
         return sentences(done, notes=[*notes, *self._warnings()])
 
@@ -153,26 +140,22 @@ class _Agent:
             "even if you have tried that before"
         )
 
-    def _check(self, wanted: Options, names: list[str], *, before: PlannedStart, after: PlannedStart) -> list[str]:
-        """Raise UserError if the change of the options in `names` would stop the next start, or else return warnings.
-
-        A file with several wrong values must be repairable one by one, so a change that repairs one is accepted.
-        """
+    def _check(self, change: OptionChange, *, before: PlannedStart, after: PlannedStart) -> list[str]:
+        """Raise UserError if the change would stop the next start, or else return warnings."""
+        wanted = change.wanted
         # Check the new values even where a variable or the service overrides them.
         start = after.with_sources(replace(after.sources, command_line=wanted))
         ranges = MeshRanges.stored(self._state_dir)
-        known = {(obstacle.option, obstacle.reason) for obstacle in before.obstacles(ranges)}
-        if any(conflict.option in names for conflict in start.range_conflicts(ranges)):
+        conflicts = start.range_conflicts(ranges)
+        if any(conflict.option in change.names for conflict in conflicts):
             remedy = "to join or create a mesh with another range, run `weavemesh reset` first"
             raise UserError("the range of an existing mesh cannot change", remedy=remedy, exit_status=2)
-        obstacles = start.obstacles(ranges)
-        raise_first([found for found in obstacles if found.option in names])
-        are_repairs = [any(option == name for option, _ in known) for name in names]
-        # A repair can uncover a wrong value that the first one has hidden.
-        if not all(are_repairs):
-            raise_first([found for found in obstacles if (found.option, found.reason) not in known])
-        if not any(are_repairs):
-            raise_first(start.range_conflicts(ranges) or start.invalid_values(ranges))
+        blocking = change.blocking_obstacles(
+            before=before.obstacles(ranges),
+            after=start.obstacles(ranges),
+            wrong_values=conflicts or start.invalid_values(ranges),
+        )
+        raise_first(blocking)
         as_arguments = before.with_sources(replace(before.sources, command_line=wanted))
         unusable_options.refuse_new(as_arguments, knows_ranges=True)
         if wanted.datapath == "kernel" and not asyncio.run(kernel_has_wireguard()):

@@ -11,7 +11,7 @@ import os
 import shlex
 import sys
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
@@ -44,12 +44,11 @@ from weavemesh.cli.shared.plain_hosts import refuse_in_pod
 from weavemesh.cli.shared.render import print_note, render
 from weavemesh.cli.shared.result import Result, sentences
 from weavemesh.cli.shared.targets import reachable
-from weavemesh.config import emptied_file, options, options_file
-from weavemesh.config.agent_config import AgentConfig, Launch, changed_options, ineffective_option_warnings
+from weavemesh.config import carry_over, emptied_file, options, options_file, start_decisions
+from weavemesh.config.agent_config import AgentConfig, ineffective_option_warnings
 from weavemesh.config.kept import last_options, unchanged_options
 from weavemesh.config.options import KEPT, LastStart, Options, merge
-from weavemesh.config.proxy import PASSWORD_VARIABLE
-from weavemesh.config.resolution import Source, Sources, well_formed
+from weavemesh.config.resolution import ServiceUnit, Source, Sources, sources_of_start, well_formed
 from weavemesh.config.start_checks import MeshRanges, PlannedStart, raise_first
 from weavemesh.config.stored_sources import stored_sources
 from weavemesh.credentials.cluster_secret import ENVIRONMENT, ClusterSecret
@@ -97,13 +96,11 @@ class _Start:
     def stored(self) -> Sources:
         return stored_sources(state_dir=self.state_dir, run_dir=self.cli.run_dir, resume=not self.no_resume)
 
-    def plan(self, sources: Sources, service: Service | None = None) -> PlannedStart:
-        """Return the start that takes its options from `sources`, and from the unit of `service`."""
-        return PlannedStart(
-            planning.with_service(sources, service),
-            state_dir=self.state_dir,
-            run_dir=self.cli.run_dir,
-            sandbox=service.sandbox if service else None,
+    def plan(
+        self, stored: Sources, service: Service | None, *, given: Options, environment: Mapping[str, str]
+    ) -> PlannedStart:
+        return planning.planned_start(
+            stored, service, given=given, environment=environment, state_dir=self.state_dir, run_dir=self.cli.run_dir
         )
 
 
@@ -221,7 +218,9 @@ def _set_up(start: _Start, steps: new_host.Steps, arguments: Options, *, in_fore
         if running is None or has_steps:
             raise
         stored = Sources()
-    planned = start.plan(replace(stored, command_line=arguments, environment=dict(os.environ)), service)
+    planned = start.plan(stored, service, given=Options(), environment={})
+    # This command's options are checked, and used for the steps, even if a service would not inherit them.
+    planned = planned.with_sources(replace(planned.sources, command_line=arguments, environment=dict(os.environ)))
     given = (Source.COMMAND_LINE, Source.VARIABLE)
     raise_first([found for found in planned.invalid_values() if planned.resolved.source(found.option) in given])
     start.is_first = MeshRanges.stored(start.state_dir) is None
@@ -234,7 +233,7 @@ def _set_up(start: _Start, steps: new_host.Steps, arguments: Options, *, in_fore
 
 def _manual(start: _Start, written: Options) -> PlannedStart:
     """Return the start of an agent that no service runs."""
-    return start.plan(replace(start.stored(), command_line=written, environment=dict(os.environ)))
+    return start.plan(start.stored(), None, given=written, environment=os.environ)
 
 
 def _start(start: _Start, written: Options, *, restarts: bool) -> Result:
@@ -284,17 +283,12 @@ def _configure(start: _Start, planned: PlannedStart, *, is_service: bool = False
     )
     if is_state_dir_kept:
         print_note(f"using the state directory of the last start, {state}")
-    if (kept := resolved.options_from(Source.KEPT)).given():
-        print_note(f"kept from the last start: {shlex.join(kept.arguments())}")
-    if (invited := resolved.options_from(Source.INVITATION)).given():
-        print_note(f"kept from the invitation, until `set --unset` removes it: {shlex.join(invited.arguments())}")
-    last, lasting = last_options(state), (*resolved.settings, *KEPT, "admin")
-    if dropped := unchanged_options(state, run_dir=planned.run_dir).without(lasting).arguments():
-        print_note(f"not given again, so no longer in effect: {shlex.join(dropped)}")
+    for sentence in carry_over.notes(resolved, earlier=unchanged_options(state, run_dir=planned.run_dir)):
+        print_note(sentence)
     config = planned.config()
     for sentence in (
         *ineffective_option_warnings(config),
-        *risky_changes.warnings(last, resolved.options, state_dir=state),
+        *risky_changes.warnings(last_options(state), resolved.options, state_dir=state),
     ):
         print_note(sentence)
     unusable = unusable_options.unusable(config, knows_ranges=unusable_options.is_range_certain(planned))
@@ -302,18 +296,11 @@ def _configure(start: _Start, planned: PlannedStart, *, is_service: bool = False
         print_note(f"warning: {warning}")
     if config.admin and TrustFiles.of(config).read().has_retired(config.admin):
         print_note("warning: --admin has no effect, because `weavemesh admin` has retired that key on this host")
-    environment = sources.agent_environment
-    launch = Launch(
-        is_service=is_service,
-        arguments=merge(sources.command_line, sources.service_command),
-        variables=well_formed(environment),
-        secret_variables=tuple(name for name in (ENVIRONMENT, PASSWORD_VARIABLE) if environment.get(name)),
-    )
     return replace(
         config,
         is_state_dir_kept=is_state_dir_kept,
         options_file=well_formed(sources.file) if sources.uses_file or is_service else None,
-        launch=launch,
+        launch=start_decisions.launch_of(sources, is_service=is_service),
     )
 
 
@@ -399,7 +386,7 @@ def _start_service(start: _Start, written: Options, service: Service) -> Result:
         sentence = f"the service cannot use the state directory {state}, because its sandbox hides {hidden}"
         raise UserError(sentence, remedy=f"move it to {DEFAULT_STATE_DIR}, and name that with --state-dir")
     start.given_state_dir = str(state)
-    planned = start.plan(replace(start.stored(), request=written.only(KEPT)), service)
+    planned = start.plan(start.stored(), service, given=written, environment={})
     _refuse_lost_options(written, planned, service)
     config = _prepare(start, planned)
     if start.no_resume and planned.resolved.options.targets != written.targets:
@@ -407,7 +394,7 @@ def _start_service(start: _Start, written: Options, service: Service) -> Result:
             f"the hosts in {service.options_place} apply in spite of --no-resume; run `weavemesh set --unset targets`"
         )
     print_note(f"starting {service.unit.name}, with the options in {service.options_place}")
-    service.start(StartRequest(options=written.only(KEPT), no_resume=start.no_resume, state_dir=str(state)))
+    service.start(StartRequest(options=planned.sources.request, no_resume=start.no_resume, state_dir=str(state)))
     try:
         _await_service(start, service)
     except KeyboardInterrupt:
@@ -423,8 +410,7 @@ def _start_service(start: _Start, written: Options, service: Service) -> Result:
 def _refuse_lost_options(written: Options, planned: PlannedStart, service: Service) -> None:
     """Raise UserError if an option or secret that was given to this command would be lost at the next boot."""
     raise_first(planned.invalid_values())
-    effective = planned.resolved.options
-    if names := set(changed_options(effective, wanted=merge(written, effective))) - {"targets"}:
+    if names := start_decisions.ignored_by_service(written, effective=planned.resolved.options):
         words = shlex.join(written.only(names).arguments()) or f"--unset {options.flag_of(min(names))[2:]}"
         remedy = f"run `weavemesh set {words}`, then `weavemesh stop` and `weavemesh up`"
         raise UserError(
@@ -476,13 +462,11 @@ def _run_as_service(start: _Start, arguments: Options) -> None:
     start.given_state_dir = start.given_state_dir or request.state_dir
     # The agent will leave the unit's working directory.
     paths = well_formed(os.environ).only(("secret_file", "proxy_password_file"))
-    environment = {**os.environ, **paths.with_absolute_paths().variables()}
+    unit = ServiceUnit(command=arguments, environment={**os.environ, **paths.with_absolute_paths().variables()})
     is_configured = False
     try:
-        sources = replace(
-            start.stored(), service_command=arguments, service_environment=environment, request=request.options
-        )
-        config = _configure(start, start.plan(sources), is_service=True)
+        sources = sources_of_start(start.stored(), given=request.options, environment={}, unit=unit)
+        config = _configure(start, PlannedStart(sources, state_dir=start.state_dir, run_dir=run), is_service=True)
         if ENVIRONMENT not in os.environ and not os.path.exists(config.secret_file):
             raise UserError(
                 f"the service finds no cluster secret in {config.secret_file}",
@@ -527,10 +511,9 @@ def _compare_with_running(start: _Start, written: Options, pid: int, service: Se
     running = last_options(start.state_dir)
     stored = stored_sources(state_dir=start.state_dir, run_dir=start.cli.run_dir, resume=False)
     stored = replace(stored, last=LastStart(options=running))
-    if service is None:
-        planned, wanted = start.plan(replace(stored, command_line=written)), written
-    else:
-        planned = start.plan(replace(stored, request=written.only(KEPT)), service)
+    planned = start.plan(stored, service, given=written, environment={})
+    wanted = written
+    if service is not None:
         _refuse_lost_options(written, planned, service)
         wanted = planned.resolved.written
     if start.given_state_dir and not state_files.LOCK.path(start.state_dir).exists():
@@ -540,10 +523,8 @@ def _compare_with_running(start: _Start, written: Options, pid: int, service: Se
         )
     if start.no_resume:
         print_note("--no-resume has no effect on a running agent; stop it first with `weavemesh stop`")
-    # A trusted key outlasts its option.
-    upcoming = merge(planned.resolved.options, running.only(["admin"]))
-    names = [name for name in changed_options(running, wanted=upcoming) if name != "targets"]
-    if changed := [options.flag_of(name) for name in names if name in wanted.given()]:
+    differences = start_decisions.compare_with_running(running, wanted=wanted, upcoming=planned.resolved.options)
+    if changed := [options.flag_of(name) for name in differences.conflicting]:
         after = merge(wanted, replace(running, targets=None))
         for sentence in risky_changes.warnings(running, after, state_dir=start.state_dir):
             print_note(sentence)
@@ -553,7 +534,7 @@ def _compare_with_running(start: _Start, written: Options, pid: int, service: Se
             if changed == ["--admin"]
             else "stop it first with `weavemesh stop`, which keeps the tunnels over UDP",
         )
-    if names:
+    if names := differences.omitted:
         words = shlex.join(running.only(names).arguments()) or f"the default {options.flag_of(names[0])}"
         print_note(
             f"the agent still runs with {words}; to change that, restart it with `weavemesh stop` and `weavemesh up`"

@@ -8,13 +8,11 @@ from collections.abc import Collection
 from contextlib import suppress
 from pathlib import Path
 
-from msgspec.structs import replace
-
 from weavemesh.base import state_directory, state_files
 from weavemesh.base.errors import UserError
 from weavemesh.base.private_file import PRIVATE_DIR_MODE, make_directory
-from weavemesh.config import emptied_file, options_file
-from weavemesh.config.options import KEPT, Options, last_start, merge, save_start
+from weavemesh.config import carry_over, emptied_file, options_file
+from weavemesh.config.options import Options, last_start, save_start
 
 
 def invited_options(state_dir: Path) -> Options:
@@ -28,11 +26,8 @@ def invited_options(state_dir: Path) -> Options:
         with state_files.INVITED_OPTIONS.refusing_newer_format(state_dir):
             invited = state_files.INVITED_OPTIONS.decode(content, Options)
     with suppress(UserError):
-        if (last := last_start(state_dir)) is not None and last.succeeded is not None:
-            if not invited.given() and state_directory.lost_versions(state_dir, state_files.INVITED_OPTIONS):
-                # Without --policy-from, the containers would be open until the operator has dealt with the loss.
-                return last.succeeded.only({"policy_from", "dns_domain"})
-            return merge(last.succeeded.only(invited.given()), invited)
+        is_lost = bool(state_directory.lost_versions(state_dir, state_files.INVITED_OPTIONS))
+        return carry_over.invited_in_effect(invited, last=last_start(state_dir), is_lost=is_lost)
     return invited
 
 
@@ -62,21 +57,22 @@ def forget(state_dir: Path, names: Collection[str]) -> None:
     if (invited := invited_options(state_dir)).only(names).given():
         save_invited(state_dir, invited.without(names))
     if names and (last := last_start(state_dir)) is not None:
-        save_start(state_dir, replace(last, unset=tuple(sorted({*names, *(last.unset or ())}))))
+        save_start(state_dir, carry_over.with_unset(last, names))
 
 
 def unchanged_options(state_dir: Path, *, run_dir: Path) -> Options:
     """Return the options of the last start that `weavemesh set` has neither stored nor removed."""
     with suppress(UserError):
         if (last := last_start(state_dir)) is not None:
-            return last.options.without((*(last.unset or ()), *options_file.stored(run_dir).given()))
+            return carry_over.unchanged(last, stored=options_file.stored(run_dir))
     return Options()
 
 
 def lapse_notes(state_dir: Path, *, run_dir: Path) -> list[str]:
     """Return a note if a plain `weavemesh up` would drop options of the last start."""
-    lasting = *KEPT, "admin", *invited_options(state_dir).given()
-    words = shlex.join(unchanged_options(state_dir, run_dir=run_dir).without(lasting).arguments())
-    return (
-        [f"some options of the last start are not stored; to keep them, run `weavemesh set {words}`"] if words else []
-    )
+    invited = invited_options(state_dir)
+    lapsing = carry_over.lapsing(unchanged_options(state_dir, run_dir=run_dir), set_again=invited.given())
+    words = shlex.join(lapsing.arguments())
+    if not words:
+        return []
+    return [f"some options of the last start are not stored; to keep them, run `weavemesh set {words}`"]

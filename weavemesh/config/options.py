@@ -299,7 +299,7 @@ class _Format(msgspec.Struct, frozen=True):
 class LastStart(msgspec.Struct, frozen=True, kw_only=True):
     """The options with which the agent was last started, as saved in the state directory.
 
-    `weavemesh.config.kept` decides which of them the next start reuses.
+    `weavemesh.config.resolution` decides which of them the next start reuses.
     """
 
     options: Options

@@ -1,6 +1,7 @@
 """Decides which value each option has at a start of the agent, and where it comes from. This module does no I/O.
 
-`up`, `set`, `stop` and the agent all describe a start as `Sources`, so they agree on what it will use.
+`up`, `set`, `stop` and the agent all describe a start as `Sources`, so they agree on what it will use. A command reads
+the stored sources, adds its own and those of the service with `sources_of_start`, and merges them with `resolve`.
 `weavemesh.config.start_checks` validates the result.
 """
 
@@ -64,6 +65,20 @@ class Sources(Struct, frozen=True, kw_only=True):
         """The variables in which the agent may find the cluster secret and the proxy password."""
         return {**self.service_environment, **self.environment}
 
+    def with_file(self, variables: Mapping[str, str]) -> "Sources":
+        """Return these sources as they would be if the options file applied, and held `variables`."""
+        return replace(self, file=variables, uses_file=True)
+
+
+class ServiceUnit(Struct, frozen=True, kw_only=True):
+    """The arguments and the variables with which a service runs the agent."""
+
+    command: Options
+    environment: Mapping[str, str]
+
+    def __repr__(self) -> str:
+        return "ServiceUnit(redacted)"
+
 
 class Setting(Struct, frozen=True):
     """The value of an option that is set, as the user wrote it."""
@@ -111,6 +126,19 @@ class Resolved(Struct, frozen=True):
     def written(self) -> Options:
         """The options that are not carried over."""
         return self.options.without(self.carried_over.given())
+
+
+def sources_of_start(
+    stored: Sources, *, given: Options, environment: Mapping[str, str], unit: ServiceUnit | None
+) -> Sources:
+    """Return the sources of the start that a command with the `given` options and this `environment` brings about.
+
+    Without a service, the agent inherits both from the command. A service inherits neither. It is handed only options
+    that the agent keeps, because it would lose any others at the next boot.
+    """
+    if unit is None:
+        return replace(stored, command_line=given, environment=environment)
+    return replace(stored, service_command=unit.command, service_environment=unit.environment, request=given.only(KEPT))
 
 
 def resolve(sources: Sources) -> Resolved:

@@ -4,48 +4,47 @@ import os
 from collections.abc import Mapping
 from pathlib import Path
 
-from msgspec.structs import replace
-
 from weavemesh.agent.systemd_service import Service
 from weavemesh.base.errors import UserError
 from weavemesh.cli.shared.parameters import service_arguments
 from weavemesh.config import emptied_file
-from weavemesh.config.resolution import Sources
+from weavemesh.config.options import Options
+from weavemesh.config.resolution import ServiceUnit, Sources, sources_of_start
 from weavemesh.config.start_checks import MeshRanges, PlannedStart
 from weavemesh.config.stored_sources import stored_sources
 
 
-def with_service(sources: Sources, service: Service | None) -> Sources:
-    """Add the command line and the variables of the service's unit."""
-    if service is None:
-        return sources
-    return replace(
-        sources,
-        service_command=service_arguments(service.unit.command),
-        service_environment=service.environment_with(sources.file),
-    )
-
-
-def next_start(
-    service: Service | None, *, state_dir: Path, run_dir: Path, file: Mapping[str, str] | None = None
+def planned_start(
+    stored: Sources,
+    service: Service | None,
+    *,
+    given: Options,
+    environment: Mapping[str, str],
+    state_dir: Path,
+    run_dir: Path,
 ) -> PlannedStart:
-    """Return the start that a boot or a plain `weavemesh up` would make. Raises UserError if a file is damaged.
+    """Return the start that a command with the `given` options brings about, through `service` if there is one."""
+    unit = None
+    sandbox = None
+    if service is not None:
+        command = service_arguments(service.unit.command)
+        unit = ServiceUnit(command=command, environment=service.environment_with(stored.file))
+        sandbox = service.sandbox
+    sources = sources_of_start(stored, given=given, environment=dict(environment), unit=unit)
+    return PlannedStart(sources, state_dir=state_dir, run_dir=run_dir, sandbox=sandbox)
 
-    If `file` is given, the options file is assumed to apply, and to hold these variables.
-    """
-    sources = stored_sources(state_dir=state_dir, run_dir=run_dir)
-    if file is not None:
-        sources = replace(sources, file=file, uses_file=True)
-    if service is None:
-        return PlannedStart(replace(sources, environment=dict(os.environ)), state_dir=state_dir, run_dir=run_dir)
-    return PlannedStart(with_service(sources, service), state_dir=state_dir, run_dir=run_dir, sandbox=service.sandbox)
+
+def next_start(stored: Sources, service: Service | None, *, state_dir: Path, run_dir: Path) -> PlannedStart:
+    """Return the start that a boot or a plain `weavemesh up` would make."""
+    return planned_start(stored, service, given=Options(), environment=os.environ, state_dir=state_dir, run_dir=run_dir)
 
 
 def next_start_warnings(service: Service | None, *, state_dir: Path, run_dir: Path) -> list[str]:
     """Return a warning for all that would stop the next start, and for an emptied options file."""
     try:
         errors = service.obstacles() if service else []
-        start = next_start(service, state_dir=state_dir, run_dir=run_dir)
+        stored = stored_sources(state_dir=state_dir, run_dir=run_dir)
+        start = next_start(stored, service, state_dir=state_dir, run_dir=run_dir)
         errors += (obstacle.error for obstacle in start.obstacles(MeshRanges.stored(state_dir)))
     except UserError as error:
         errors = [error]

@@ -112,7 +112,7 @@ def _read_journal(path: Path) -> NewSecret | None:
     try:
         journal = msgspec.json.decode(content or b"", type=_Journal)
         return NewSecret(ClusterSecret.parse(journal.secret), journal.recipients)
-    except msgspec.DecodeError:
+    except (msgspec.DecodeError, UnicodeDecodeError, UserError):
         return None
 
 

@@ -181,6 +181,14 @@ def test_a_secret_that_the_expelled_host_shows_is_not_reused(hosts):
     assert leaked not in hosts.agents["a"].secrets
 
 
+@pytest.mark.parametrize("damage", [b"", b"wm1-a", b"wm1-\xff", b'"'])
+def test_a_damaged_journal_does_not_stop_an_expulsion(hosts, damage):
+    hosts.interrupt("d --keep b --yes", at="a")
+    hosts.journal.write_bytes(hosts.journal.read_bytes().replace(b"wm1-", damage))
+    hosts.expel("d --keep b --yes")
+    assert hosts.members() == "ab"
+
+
 def refuse_writes(monkeypatch, error):
     def fail(*_, **__):
         raise error

@@ -28,7 +28,7 @@ def invited_in_effect(saved: Options, *, last: LastStart | None, is_lost: bool) 
     if last is None or last.succeeded is None:
         return saved
     if is_lost and not saved.given():
-        return last.succeeded.only(_RECOVERED)
+        return last.succeeded.only(_RECOVERED).without(last.unset or ())
     return merge(last.succeeded.only(saved.given()), saved)
 
 

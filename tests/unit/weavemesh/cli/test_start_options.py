@@ -5,7 +5,7 @@ import pytest
 from tests.unit.weavemesh.cli.plain_host import MANUAL_PID, SERVICE_PID
 from weavemesh.base.errors import UserError
 from weavemesh.base.request import Changed
-from weavemesh.base.state_files import LAST_OPTIONS
+from weavemesh.base.state_files import INVITED_OPTIONS, LAST_OPTIONS
 from weavemesh.config.kept import save_invited
 from weavemesh.config.options import Options
 from weavemesh.credentials.cluster_secret import ClusterSecret
@@ -35,6 +35,17 @@ def test_kept_and_invited_options_apply_until_they_are_removed(any_host):
     any_host.run("set", "--unset=interface", "--unset=no-relay")
     any_host.run("set", "--unset=port")
     assert any_host.restart() == Options(targets=("host1:7000",), policy_from=("boss",))
+
+
+def test_an_option_of_a_lost_invitation_applies_until_it_is_removed(any_host):
+    save_invited(any_host.state, Options(policy_from=("boss",)))
+    any_host.run("up")
+    for path in any_host.state.glob(f"{INVITED_OPTIONS.name}*"):
+        path.write_text("damaged")
+    assert any_host.restart() == Options(policy_from=("boss",))
+    any_host.run("set", "--unset=policy-from")
+    assert any_host.restart() == Options()
+    assert any_host.restart() == Options()
 
 
 def test_no_resume_drops_the_kept_options(any_host):

@@ -113,6 +113,7 @@ class Agent:
             "linux.nftables.live_sets.LiveSets.apply_table": lambda _, table, __, apply: apply(table),
             "linux.nftables.ruleset.watch": lambda *_: nullcontext(),
             "linux.nftables.table_guard.NftTableGuard._apply": apply_table,
+            "mesh.guard.boot_check.has_table": lambda: "guard" in self.tables,
             "policy.domains.service.DomainService.wait_applied": returning(),
             "policy.enforce.denials.Denials.run": forever,
             "policy.enforce.enforcer.APPLY_S": 60,

@@ -140,7 +140,7 @@ WORK_IN_THE_POD = {"manifest", "kubernetes", "completion", "stdio", "attach", "d
 NEVER_ON_NODES = re.compile(
     r"weavemesh/(cli/|containers/(docker|compose)/|config/(weavenet|options|folders|codes)|linux/systemd|kube/manifest"
     r"|agent/(boot|guard_units|background|systemd_service|cleanup)|access/invitations/|mesh/guard/"
-    r"|config/(emptied_file|resolution)|credentials/admin_key|base/node_remedies)"
+    r"|config/(emptied_file|option_change|resolution)|credentials/admin_key|base/node_remedies)"
 )
 OPTIONS = "|".join(name.replace("_", "-") for name in FLAGS)
 HOST_ADVICE = re.compile(

@@ -24,8 +24,13 @@ CHECK_BYTES: Final = 96
 _BODY = struct.Struct(">4sBB16s16s16sQ16sH")
 """Packet layout: magic, type, flags, sender, receiver, `allocate_for`, nonce, observed address, observed port."""
 _MAC_BYTES = 16
-_CHECK, _ANSWER = 0, 1
-_USES_RELAY, _BOTH_ALLOCATED, _OTHER_USES_RELAY, _REFUSED, _OTHER_USES_STREAM = 1, 2, 4, 8, 16
+_CHECK = 0
+_ANSWER = 1
+_USES_RELAY = 1
+_BOTH_ALLOCATED = 2
+_OTHER_USES_RELAY = 4
+_REFUSED = 8
+_OTHER_USES_STREAM = 16
 _NO_PEER = bytes(NAME_BYTES)
 _NO_ADDRESS = bytes(16)
 
@@ -61,13 +66,14 @@ class CheckMessage(Struct, frozen=True, kw_only=True):
 
     def encode(self, key: CheckKey) -> bytes:
         """Serialize the message and append its MAC. The result is always CHECK_BYTES long."""
-        flags = (
-            self.uses_relay * _USES_RELAY
-            + self.both_allocated * _BOTH_ALLOCATED
-            + self.other_uses_relay * _OTHER_USES_RELAY
-            + self.refused * _REFUSED
-            + self.other_uses_stream * _OTHER_USES_STREAM
-        )
+        is_set = {
+            _USES_RELAY: self.uses_relay,
+            _BOTH_ALLOCATED: self.both_allocated,
+            _OTHER_USES_RELAY: self.other_uses_relay,
+            _REFUSED: self.refused,
+            _OTHER_USES_STREAM: self.other_uses_stream,
+        }
+        flags = sum(flag for flag in is_set if is_set[flag])
         body = _BODY.pack(
             MAGIC,
             _CHECK if self.observed_endpoint is None else _ANSWER,
@@ -93,16 +99,20 @@ def decode(content: bytes, key: CheckKey) -> CheckMessage | None:
     """Verify and parse a packet. Return None if it is malformed or was not authenticated with `key`."""
     if len(content) != CHECK_BYTES:
         return None
-    body, mac = content[: _BODY.size], content[_BODY.size :]
+    body = content[: _BODY.size]
+    mac = content[_BODY.size :]
     if not hmac.compare_digest(_mac(key, body), mac):
         return None
     magic, kind, flags, sender, receiver, allocate_for, nonce, address, port = _BODY.unpack(body)
-    names = _name(sender), _name(receiver)
-    if magic != MAGIC or names[0] is None or names[1] is None or (kind == _ANSWER and not port):
+    sender_name = _name(sender)
+    receiver_name = _name(receiver)
+    if magic != MAGIC or sender_name is None or receiver_name is None:
+        return None
+    if kind == _ANSWER and port == 0:
         return None
     return CheckMessage(
-        sender=names[0],
-        receiver=names[1],
+        sender=sender_name,
+        receiver=receiver_name,
         nonce=nonce,
         allocate_for=None if allocate_for == _NO_PEER else _name(allocate_for),
         uses_relay=bool(flags & _USES_RELAY),

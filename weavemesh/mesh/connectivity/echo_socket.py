@@ -19,9 +19,11 @@ _REQUEST: Final = b"\x08\x00"
 _BODY: Final = struct.Struct(">HHQ")
 """Identifier, sequence number and nonce. A fixed identifier needs only one conntrack entry for each peer."""
 _ONLY_REPLIES: Final = [
+    # The ICMP type and code follow the IP header, and are both 0 in an echo reply.
     (bpf.LOAD, 0, 0, 20),
     (bpf.AND, 0, 0, 0xFFFF0000),
     (bpf.JUMP_IF_EQUAL, 0, 2, 0),
+    # The identifier and the sequence number must be those that `EchoSocket.send` uses.
     (bpf.LOAD, 0, 0, 24),
     (bpf.JUMP_IF_EQUAL, 1, 0, PROBE_PORT << 16),
     bpf.DROP,
@@ -33,7 +35,8 @@ class EchoSocket:
     """A raw ICMP socket on the tunnel device. `replied` is called with the source and the nonce of each reply."""
 
     def __init__(self, address: str, *, interface: str, replied: Callable[[str, int], None]) -> None:
-        self._interface, self._replied = interface.encode(), replied
+        self._interface = interface.encode()
+        self._replied = replied
         self._raw = socket.socket(socket.AF_INET, socket.SOCK_RAW | socket.SOCK_NONBLOCK, socket.IPPROTO_ICMP)
         self._guard = FloodGuard(self._raw, first=_ONLY_REPLIES)
         self._raw.bind((address, 0))
@@ -55,4 +58,5 @@ class EchoSocket:
             for _ in range(_RECEIVE_BATCH_MAX):
                 packet, (source, _) = self._raw.recvfrom(ECHO_BYTES)
                 if self._guard.admits(socket.inet_aton(source)) and len(packet) == ECHO_BYTES:
-                    self._replied(source, _BODY.unpack(packet[-_BODY.size :])[-1])
+                    _, _, nonce = _BODY.unpack(packet[-_BODY.size :])
+                    self._replied(source, nonce)

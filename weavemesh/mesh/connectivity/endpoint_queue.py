@@ -4,6 +4,8 @@ import asyncio
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
 
+from msgspec import Struct
+
 from gossip import PeerName
 from gossip.adaptive_timeout import AdaptiveTimeout
 from weavemesh.base.notifier import Notifier
@@ -16,19 +18,29 @@ from weavemesh.mesh.limits.pace import Pace
 from weavemesh.mesh.peers.peer import PlannedPeer
 
 
+class _Change(Struct, frozen=True):
+    endpoint: Endpoint
+    send_keepalive: bool
+
+
 class EndpointQueue:
     """A queue of pending endpoint changes, which `run` applies to the WireGuard device."""
 
     def __init__(
         self, tunnel: DeviceEndpointUpdater, *, own_name: PeerName, lineage_of: LineageOf, timeouts: AdaptiveTimeout
     ) -> None:
-        self._tunnel, self._name, self._lineage_of, self._timeouts = tunnel, own_name, lineage_of, timeouts
+        self._tunnel = tunnel
+        self._name = own_name
+        self._lineage_of = lineage_of
+        self._timeouts = timeouts
         self.peers: Mapping[PeerName, PlannedPeer] = {}
         """The peers configured on the device. Queued endpoints for any other peer are ignored."""
         self.keepalive_sent: Notifier[PeerName, Endpoint] = Notifier("a new path")
-        self._waiting: dict[PeerName, tuple[Endpoint, bool]] = {}
+        self._waiting: dict[PeerName, _Change] = {}
         self._renew_at: dict[PeerName, float] = {}
+        """When to force a handshake with each peer, unless its tunnel has a session by then."""
         self._discarded: set[PeerName] = set()
+        """The peers whose sessions are discarded with the next batch, even if they are recent."""
         self._added = asyncio.Event()
         self._pace = Pace()
 
@@ -39,7 +51,9 @@ class EndpointQueue:
         """
         if renew:
             self._discarded.add(peer)
-        self._waiting[peer] = endpoint, send_keepalive or self._waiting.get(peer, (endpoint, False))[1]
+        if peer in self._waiting and self._waiting[peer].send_keepalive:
+            send_keepalive = True
+        self._waiting[peer] = _Change(endpoint, send_keepalive)
         self._pace.note(self._lineage_of(peer))
         self._added.set()
 
@@ -59,20 +73,20 @@ class EndpointQueue:
             await self._renew_sessions()
 
     async def _set_endpoints(self) -> None:
-        waiting, self._waiting = self._waiting, {}
-        discarded, self._discarded = self._discarded & self.peers.keys(), set()
         updates = {
-            peer: EndpointUpdate(self.peers[peer].public_key, *waiting[peer]) for peer in waiting if peer in self.peers
+            peer: EndpointUpdate(self.peers[peer].public_key, change.endpoint, change.send_keepalive)
+            for peer, change in self._waiting.items()
+            if peer in self.peers
         }
-        if updates and not await self._apply(list(updates.values())) and len(updates) > 1:
-            # A single bad update can fail the whole batch, so retry each update separately.
-            for update in updates.values():
-                await self._apply([update])
+        discarded = self._discarded & self.peers.keys()
+        self._waiting = {}
+        self._discarded = set()
+        if updates:
+            await self._apply_batch(list(updates.values()))
         if discarded:
+            moved = {updates[peer].public_key: updates[peer].endpoint for peer in discarded}
             with suppress(DeviceError):
-                await self._tunnel.renew_sessions(
-                    (), {updates[peer].public_key: updates[peer].endpoint for peer in discarded}
-                )
+                await self._tunnel.renew_sessions((), moved)
         renew_at = asyncio.get_running_loop().time() + self._timeouts.extend(RENEW_AFTER_S)
         self._renew_at |= dict.fromkeys(discarded, renew_at)
         for peer, update in updates.items():
@@ -81,6 +95,13 @@ class EndpointQueue:
                 # Only the end whose name sorts first forces a handshake, so that the two ends do not both start one.
                 if self._name < peer:
                     self._renew_at[peer] = renew_at
+
+    async def _apply_batch(self, updates: Sequence[EndpointUpdate]) -> None:
+        is_applied = await self._apply(updates)
+        if not is_applied and len(updates) > 1:
+            # A single bad update can fail the whole batch, so retry each update separately.
+            for update in updates:
+                await self._apply([update])
 
     async def _apply(self, updates: Sequence[EndpointUpdate]) -> bool:
         try:

@@ -36,7 +36,8 @@ class DeviceEndpointUpdater:
         """Create an updater for `device`. Other code holds the lock `applying` while it reconfigures the device's
         peers.
         """
-        self._device, self._applying = device, applying
+        self._device = device
+        self._applying = applying
         self.host_addresses = host_addresses
         """Returns the addresses at which other hosts may be able to reach this host, most likely first."""
 
@@ -65,5 +66,7 @@ class DeviceEndpointUpdater:
             for peer in await self.peers():
                 is_old = (peer.last_handshake or 0.0) < time.time() - SESSION_S
                 if peer.public_key in moved or (peer.public_key in public_keys and is_old):
-                    settings = peer.preshared_key, moved.get(peer.public_key, peer.endpoint), peer.allowed_ips
-                    await self._device.renew_peer(SetPeer(peer.public_key, False, *settings, handshake=True))
+                    endpoint = moved.get(peer.public_key, peer.endpoint)
+                    await self._device.renew_peer(
+                        SetPeer(peer.public_key, False, peer.preshared_key, endpoint, peer.allowed_ips, handshake=True)
+                    )

@@ -12,6 +12,7 @@ ANNOUNCED_MAX = 4
 all of them would help nobody.
 """
 CHANGES_MAX = 128
+"""Number of changed observations that are accepted at once before the rate limit applies."""
 CHANGES_PER_SECOND = 0.2
 """Rate limit on peers' reports of the endpoint at which they see this host, if a report could change the endpoints that
 this host publishes. A report over the limit is dropped, but can be accepted when the peer repeats it.
@@ -35,13 +36,15 @@ class ObservedEndpoints:
         """
         if at_relay or self._by_peer.get(peer) == endpoint:
             return False
+        # A new peer that only confirms the leading endpoint costs no token.
         if peer not in self._by_peer and self._announced[:1] == (endpoint,):
             self._by_peer[peer] = endpoint
             return False
         if not self._changes.take(self._lineage_of(peer), now) and self._announced:
             return False
         self._by_peer[peer] = endpoint
-        before, self._announced = self._announced, self._most_frequent()
+        before = self._announced
+        self._announced = self._most_frequent()
         return set(before) != set(self._announced)
 
     def forget(self, peer: PeerName) -> None:

@@ -38,7 +38,8 @@ TunnelEvent = TunnelVerdict | MtuChanged
 
 _DATAGRAM = struct.Struct(">4sBQ")
 _MAGIC = b"WMP1"
-_PROBE, _ANSWER = 0, 1
+_PROBE = 0
+_ANSWER = 1
 
 
 def encode_probe(nonce: int, *, packet_bytes: int = 0) -> bytes:
@@ -68,7 +69,9 @@ class TunnelProbes:
     """Runs the tunnel prober. Probes that fall due before `run` is called wait for it."""
 
     def __init__(self, prober: Prober) -> None:
-        self._prober, self.mtus, self.timeouts = prober, prober.mtus, prober.timeouts
+        self._prober = prober
+        self.mtus = prober.mtus
+        self.timeouts = prober.timeouts
         self.flooded: Notifier[PeerName] = Notifier("a flood of probes")
         """Notified with the name of a peer whose probes the kernel is temporarily dropping because of a flood."""
         self.news: Notifier[TunnelEvent] = Notifier("a change of a tunnel")
@@ -155,7 +158,8 @@ class TunnelProbes:
     async def _send(self, endpoint: DatagramSocket, echoes: EchoSocket | None) -> None:
         while True:
             probe = await self._unsent.get()
-            content, address = encode_probe(probe.nonce, packet_bytes=probe.packet_bytes), str(probe.address)
+            content = encode_probe(probe.nonce, packet_bytes=probe.packet_bytes)
+            address = str(probe.address)
             self._count(address, HEADERS_BYTES + len(content))
             await endpoint.send(content, (address, PROBE_PORT))
             if probe.has_echo and echoes is not None:

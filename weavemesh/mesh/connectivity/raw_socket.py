@@ -32,12 +32,24 @@ _RECEIVE_BYTES: Final = 2048
 _RECEIVE_BATCH_MAX: Final = 512
 """Maximum number of datagrams to read before yielding to other tasks, enough to drain a default-sized socket buffer."""
 _UDP = struct.Struct(">HHHH")
+_DESTINATION_PORT_OFFSET: Final = 2
+_CHECKSUM_OFFSET: Final = 6
+"""Position of the checksum, which is the last field of the UDP header."""
 _SENDER: Final = slice(14, 18)
 """Position of the first four bytes of the sender's name in a check, relative to the start of the UDP header."""
 _IPV6_CHECKSUM: Final = 7
 _IP_PKTINFO: Final = 8
-_IPV6_RECVPKTINFO, _IPV6_PKTINFO = 49, 50
+_IP_MTU_DISCOVER: Final = 10
+_IPV6_RECVPKTINFO: Final = 49
+_IPV6_PKTINFO: Final = 50
 _DONT_FRAGMENT: Final = 3  # IP_PMTUDISC_PROBE: set DF and ignore the known path MTU
+
+# These are the BPF opcodes (linux/filter.h) that only this module's filter needs.
+_SET_X: Final = 0x01
+_SET_X_TO_IPV4_HEADER_LENGTH: Final = 0xB1
+_LOAD_HALF_AFTER_X: Final = 0x48
+_JUMP_IF_GREATER: Final = 0x25
+_JUMP_IF_AT_LEAST: Final = 0x35
 
 
 class RawPort:
@@ -92,9 +104,7 @@ class RawPort:
             # NAT64 gateways drop datagrams without a checksum, and the kernel computes it only for IPv6.
             if to.address.version == 4:
                 local = local or Endpoint(_source_address(to), source)
-                pseudo_header = local.address.packed + to.address.packed + struct.pack(">HH", raw.proto, len(datagram))
-                value = checksum(pseudo_header + datagram + bytes(len(datagram) % 2))
-                datagram = datagram[:6] + (value if any(value) else b"\xff\xff") + content
+                datagram = datagram[:_CHECKSUM_OFFSET] + _ipv4_checksum(datagram, local, to) + content
             raw.sendmsg([datagram], _from(local), 0, (str(to.address), 0))
         except OSError:
             self.lost += 1
@@ -136,10 +146,13 @@ class RawPort:
         if version == 4:
             if (ip := IpPacket.parse(content)) is None:
                 return
-            local, source, content = IPv4Address(ip.destination), IPv4Address(ip.source), ip.payload
+            local = IPv4Address(ip.destination)
+            source = IPv4Address(ip.source)
+            content = ip.payload
         else:
             packed = next((data for _, kind, data in ancillary if kind == _IPV6_PKTINFO), bytes(20))
-            local, source = IPv6Address(packed[:16]), IPv6Address(address[0].partition("%")[0])
+            local = IPv6Address(packed[:16])
+            source = IPv6Address(address[0].partition("%")[0])
         source_port, local_port, length, _ = _UDP.unpack_from(content)
         if source_port == 0 or not self._guards[version].admits(source.packed, content[_SENDER].ljust(4)):
             return
@@ -164,9 +177,9 @@ def _open(version: int, family: int) -> socket.socket:
         raise
     raw.setblocking(False)
     if version == 4:
-        raw.setsockopt(socket.IPPROTO_IP, 10, _DONT_FRAGMENT)  # IP_MTU_DISCOVER
+        raw.setsockopt(socket.IPPROTO_IP, _IP_MTU_DISCOVER, _DONT_FRAGMENT)
     else:
-        raw.setsockopt(socket.IPPROTO_IPV6, _IPV6_CHECKSUM, 6)
+        raw.setsockopt(socket.IPPROTO_IPV6, _IPV6_CHECKSUM, _CHECKSUM_OFFSET)
         raw.setsockopt(socket.IPPROTO_IPV6, _IPV6_RECVPKTINFO, 1)
     return raw
 
@@ -177,19 +190,28 @@ def _filter(version: int, port: int, others: range, magic: bytes) -> list[bpf.In
     It leaves the offset of the UDP header in register X. An IPv4 raw socket sees the packet from the IP header onwards,
     an IPv6 raw socket from the UDP header.
     """
-    # 0x40 and 0x48 are the BPF opcodes that load a word and a half-word at an offset from register X.
-    word, half = 0x40, 0x48
-    low, high = (others.start, others.stop - 1) if others else (port, port)
+    other_ports = others or range(port, port + 1)
     return [
-        (0xB1, 0, 0, 0) if version == 4 else (0x01, 0, 0, 0),
-        (word, 0, 0, 8),
-        (0x15, 0, 4, int.from_bytes(magic, "big")),
-        (half, 0, 0, 2),
-        (0x15, 3, 0, port),
-        (0x35, 0, 1, low),
-        (0x25, 0, 1, high),
+        (_SET_X_TO_IPV4_HEADER_LENGTH, 0, 0, 0) if version == 4 else (_SET_X, 0, 0, 0),
+        # Drop the packet unless its payload starts with the magic number.
+        (bpf.LOAD_AFTER_X, 0, 0, _UDP.size),
+        (bpf.JUMP_IF_EQUAL, 0, 4, int.from_bytes(magic, "big")),
+        # Jump over the last instruction if the destination port is one of this host's.
+        (_LOAD_HALF_AFTER_X, 0, 0, _DESTINATION_PORT_OFFSET),
+        (bpf.JUMP_IF_EQUAL, 3, 0, port),
+        (_JUMP_IF_AT_LEAST, 0, 1, other_ports[0]),
+        (_JUMP_IF_GREATER, 0, 1, other_ports[-1]),
         bpf.DROP,
     ]
+
+
+def _ipv4_checksum(datagram: bytes, source: Endpoint, to: Endpoint) -> bytes:
+    """Return the checksum for a UDP datagram whose checksum field is still zero (RFC 768)."""
+    pseudo_header = source.address.packed + to.address.packed + struct.pack(">HH", socket.IPPROTO_UDP, len(datagram))
+    padding = bytes(len(datagram) % 2)
+    value = checksum(pseudo_header + datagram + padding)
+    # Zero means that there is no checksum, so that result is sent as all ones.
+    return value if any(value) else b"\xff\xff"
 
 
 def _source_address(to: Endpoint) -> IPv4Address:

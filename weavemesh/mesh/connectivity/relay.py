@@ -17,6 +17,7 @@ first.
 """
 
 from collections.abc import Mapping
+from enum import IntEnum
 
 from msgspec import Struct
 from msgspec.structs import replace
@@ -82,8 +83,19 @@ class Forwarding(Struct, frozen=True):
 
         The kernel cannot do so if one peer uses IPv4 and the other IPv6, or if either is connected over a stream.
         """
-        first, second = self.first.source.address, self.second.source.address
+        first = self.first.source.address
+        second = self.second.source.address
         return first.version == second.version and not is_stream_address(first) and not is_stream_address(second)
+
+
+class Proof(IntEnum):
+    """Strength of the evidence that a peer owns the source endpoint of its request."""
+
+    NONE = 0
+    ADDRESS = 1
+    """The peer has answered a check at the same address, but on another port."""
+    ENDPOINT = 2
+    """The peer has answered a check at that very endpoint."""
 
 
 class AllocationRequested(Struct, frozen=True):
@@ -98,17 +110,13 @@ class AllocationRequested(Struct, frozen=True):
     """Endpoints at which the requesting peer has answered this host's connectivity checks."""
 
     @property
-    def proof(self) -> int:
-        """Strength of the evidence that the peer owns the request's source endpoint.
-
-        The value is 2 if the peer has answered a check at that endpoint, 1 if it has answered at the same address on
-        another port, and 0 otherwise.
-        """
+    def proof(self) -> Proof:
         source = self.end.source
-        return max(
-            (1 + (endpoint.port == source.port) for endpoint in self.checked if endpoint.address == source.address),
-            default=0,
-        )
+        if source in self.checked:
+            return Proof.ENDPOINT
+        if any(endpoint.address == source.address for endpoint in self.checked):
+            return Proof.ADDRESS
+        return Proof.NONE
 
 
 class AllocationAnswer(Struct, frozen=True):
@@ -145,7 +153,7 @@ class _Allocation(Struct):
     nonce: int
     uses_relay: bool
     expires_at: float
-    proof: int
+    proof: Proof
 
 
 class Relay:
@@ -176,24 +184,40 @@ class Relay:
 
     def receive(self, event: AllocationRequested, now: float) -> None:
         before = self._allocations.get((event.peer, event.far_peer))
-        if event.nonce <= (before.nonce if before is not None else self._old_nonces.get(event.peer, 0)):
+        last_nonce = self._old_nonces.get(event.peer, 0) if before is None else before.nonce
+        if event.nonce <= last_nonce:
             # The request is a duplicate, was reordered, or was replayed by an attacker.
             return
-        refused = not self.enabled or event.peer == event.far_peer or not self._allocate(event, now)
-        if refused:
+        is_granted = False
+        if self.enabled and event.peer != event.far_peer:
+            is_granted = self._allocate(event, now)
+        if not is_granted:
             self._remember(event.peer, event.nonce)
-        opposite = self._allocations.get((event.far_peer, event.peer))
-        both = uses_relay = uses_stream = False
-        if opposite is not None and not refused:
-            is_fresh = opposite.expires_at > now + ALLOCATION_LIFETIME_S - USE_VALID_S
+        self._outputs.append(self._answer(event, now, is_granted=is_granted))
+
+    def _answer(self, request: AllocationRequested, now: float, *, is_granted: bool) -> AllocationAnswer:
+        """Return the response to a request, which tells the requester about the far peer's allocation."""
+        answer = AllocationAnswer(
+            request.peer,
+            request.far_peer,
+            request.end,
+            request.nonce,
+            both_allocated=False,
+            other_uses_relay=False,
+            refused=not is_granted,
+        )
+        opposite = self._allocations.get((request.far_peer, request.peer))
+        if opposite is None or not is_granted:
+            return answer
+        is_fresh = opposite.expires_at > now + ALLOCATION_LIFETIME_S - USE_VALID_S
+        return replace(
+            answer,
             # Do not tell the requester about the far peer's allocation if it has not been refreshed recently and
             # neither peer sends through this relay. The far peer may have abandoned that allocation and assigned its
             # relay port to a third peer.
-            both = is_fresh or opposite.uses_relay or event.uses_relay
-            uses_relay = is_fresh and opposite.uses_relay
-            uses_stream = is_stream_address(opposite.end.source.address)
-        self._outputs.append(
-            AllocationAnswer(event.peer, event.far_peer, event.end, event.nonce, both, uses_relay, refused, uses_stream)
+            both_allocated=is_fresh or opposite.uses_relay or request.uses_relay,
+            other_uses_relay=is_fresh and opposite.uses_relay,
+            other_uses_stream=is_stream_address(opposite.end.source.address),
         )
 
     def tick(self, now: float) -> None:
@@ -204,7 +228,8 @@ class Relay:
         return next((allocation.expires_at for allocation in self._allocations.values()), None)
 
     def outputs(self) -> list[RelayOutput]:
-        outputs, self._outputs = self._outputs, []
+        outputs = self._outputs
+        self._outputs = []
         return outputs
 
     def forwardings(self) -> tuple[Forwarding, ...]:
@@ -230,11 +255,13 @@ class Relay:
 
         It fails if the relay is full, or if the request's source address and port are reserved for another peer.
         """
-        key, binding = (event.peer, event.far_peer), (event.end.source, event.end.local.port)
+        key = (event.peer, event.far_peer)
+        binding = (event.end.source, event.end.local.port)
         if (holder := self._holders.get(binding, key)) != key:
             # Packets from one source endpoint to one relay port can be forwarded to only one peer. A request therefore
             # replaces the requester's own earlier allocation for that endpoint and port.
-            if holder[0] != event.peer and self._is_held(self._allocations[holder], event, now):
+            holding_peer, _ = holder
+            if holding_peer != event.peer and self._is_held(self._allocations[holder], event, now):
                 return False
             self._forget(holder)
         end = event.end
@@ -254,8 +281,11 @@ class Relay:
 
     @staticmethod
     def _is_held(held: _Allocation, against: AllocationRequested, now: float) -> bool:
-        is_fresh = now < held.expires_at - ALLOCATION_LIFETIME_S + END_HELD_S
-        return held.proof > against.proof or (held.proof == against.proof and is_fresh)
+        """Return whether an allocation keeps its source endpoint although another peer claims it too."""
+        if held.proof != against.proof:
+            return held.proof > against.proof
+        requested_at = held.expires_at - ALLOCATION_LIFETIME_S
+        return now < requested_at + END_HELD_S
 
     def _forget(self, key: _Key) -> None:
         allocation = self._allocations.pop(key)
@@ -265,16 +295,21 @@ class Relay:
         self._update_forwarding(key)
 
     def _remember(self, peer: PeerName, nonce: int) -> None:
-        self._old_nonces[peer] = max(self._old_nonces.pop(peer, 0), nonce)
+        # The entry is removed and added again, so that the oldest one always stands first.
+        before = self._old_nonces.pop(peer, 0)
+        self._old_nonces[peer] = max(before, nonce)
         if len(self._old_nonces) > NONCES_MAX:
-            gone = (name for name in self._old_nonces if NO_ADDRESSES in self._lineage_of(name))
-            del self._old_nonces[next(gone, next(iter(self._old_nonces)))]
+            oldest = next(iter(self._old_nonces))
+            without_addresses = (name for name in self._old_nonces if NO_ADDRESSES in self._lineage_of(name))
+            del self._old_nonces[next(without_addresses, oldest)]
 
     def _update_forwarding(self, key: _Key) -> None:
-        pair = min(key), max(key)
-        forward, backward = self._allocations.get(pair), self._allocations.get((pair[1], pair[0]))
+        first, second = sorted(key)
+        pair = (first, second)
+        forward = self._allocations.get((first, second))
+        backward = self._allocations.get((second, first))
         before = self._forwardings.pop(pair, None)
         if forward is not None and backward is not None:
-            self._forwardings[pair] = Forwarding(*pair, forward.end, backward.end)
+            self._forwardings[pair] = Forwarding(first, second, forward.end, backward.end)
         if self._forwardings.get(pair) != before:
             self._outputs.append(ForwardingsChanged())

@@ -23,6 +23,7 @@ from weavemesh.mesh.limits.pace import Pace
 from weavemesh.mesh.peers.table import PeerTable
 
 RETRY_S: Final = 2.0
+"""Delay before the kernel's forwarding rules are written again after a failure."""
 ITEMS_PER_PAIR: Final = 4
 """Estimated cost of updating the rules for one pair of relayed peers, in the work units of `Pace.wait`."""
 
@@ -34,7 +35,8 @@ class RelayForwarder:
     """
 
     def __init__(self, relay: Relay, peers: PeerTable) -> None:
-        self._relay, self._lineage_of = relay, peers.lineages.of
+        self._relay = relay
+        self._lineage_of = peers.lineages.of
         self.kernel = KernelRelay()
         self.userspace = UserspaceRelay(peers.lineages.of, peers.excess.note)
         self.problem: Problem | None = None

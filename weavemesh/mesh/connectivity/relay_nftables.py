@@ -37,6 +37,7 @@ ALLOCATIONS_REFRESHED_S: Final = 6.0
 Peers refresh their allocations every 5 s.
 """
 ADOPTION_ROUNDS_MAX: Final = 3
+"""Number of times that a restarted relay waits that long before it drops the pairs that are still missing."""
 
 _MARKS: Final = range(0x67000001, 0x67004000)
 """Packet marks for relayed traffic. The range avoids the bits 0x4000 and 0x8000, which kube-proxy uses."""
@@ -99,7 +100,10 @@ class KernelRelay:
             ends = {(pair.first_name, pair.second_name): (pair.first, pair.second) for pair in pairs}
             ends |= {(pair.second_name, pair.first_name): (pair.second, pair.first) for pair in pairs}
             if self._is_damaged:
-                self._is_damaged, self._has_old_table, self._ends, self._table = False, True, {}, None
+                self._is_damaged = False
+                self._has_old_table = True
+                self._ends = {}
+                self._table = None
             if ends == self._ends and not self._has_old_table:
                 return
             if not ends and self._table is None:
@@ -113,7 +117,10 @@ class KernelRelay:
             marks |= {direction: next(free) for direction in ends if direction not in marks}
             table = _table({marks[direction]: both for direction, both in ends.items()})
             await self._apply(table)
-            self._ends, self._marks, self._table, self._has_old_table = ends, marks, table, False
+            self._ends = ends
+            self._marks = marks
+            self._table = table
+            self._has_old_table = False
 
     async def _apply(self, table: nft.Table) -> None:
         if self._table is not None:
@@ -128,14 +135,16 @@ class KernelRelay:
         """Map each pair of relayed peers, as two names in sorted order, to the traffic forwarded between them."""
         # Copy the references to `_table` and `_ends`, because a concurrent call to `forward` may replace both while the
         # counters are being read.
-        table, ends = self._table, self._ends
+        table = self._table
+        ends = self._ends
         if table is None:
             return {}
         counted = await ruleset.counters(table, "from4") | await ruleset.counters(table, "from6")
         totals: dict[Direction, Traffic] = {}
         for (sender, receiver), (end, _) in ends.items():
             pair = (min(sender, receiver), max(sender, receiver))
-            before, (packets, byte_count) = totals.get(pair, Traffic(0, 0)), counted[_source(end)]
+            before = totals.get(pair, Traffic(0, 0))
+            packets, byte_count = counted[_source(end)]
             totals[pair] = Traffic(before.packets + packets, before.byte_count + byte_count)
         return totals
 

@@ -27,6 +27,7 @@ PACKETS_PER_SECOND = 8000.0
 It allows about 90 Mbit/s of full-size packets, which costs a quarter of a CPU core.
 """
 PACKETS_BURST = 1000.0
+"""Number of packets that may be relayed at once before that limit applies."""
 PAIRS_MAX = 256
 """Maximum number of pairs of peers that this host relays packets between in userspace.
 
@@ -63,7 +64,8 @@ class UserspaceRelay:
         Whenever it is asked to relay between too many pairs of peers, it calls `excess` with the lineage that accounts
         for the most pairs.
         """
-        self._lineage_of, self._excess = lineage_of, excess
+        self._lineage_of = lineage_of
+        self._excess = excess
         self._loop = asyncio.get_running_loop()
         self._bucket = FairBucket(burst=PACKETS_BURST, per_second=PACKETS_PER_SECOND)
         self._forwarded_pairs: dict[Pair, _ForwardedPair] = {}
@@ -76,24 +78,26 @@ class UserspaceRelay:
         from the lineage that has the most.
         """
         wanted = {(pair.first_name, pair.second_name): pair for pair in pairs}
-        lineages, slots = self._lineages(wanted), FairShare[Pair](limit=PAIRS_MAX)
+        lineages = self._lineages(wanted)
+        slots = FairShare[Pair](limit=PAIRS_MAX)
+        # The pairs that are already forwarded get their slots first.
         for names in sorted(wanted, key=lambda names: names not in self._forwarded_pairs):
             for evicted in slots.put(names, lineages[names]):
                 del wanted[evicted]
         if len(wanted) < len(lineages):
             self._excess(slots.largest(), "paths that the agent relays itself")
-        for names in [names for names, entry in self._forwarded_pairs.items() if wanted.get(names) != entry.forwarding]:
+        outdated = [names for names, entry in self._forwarded_pairs.items() if wanted.get(names) != entry.forwarding]
+        for names in outdated:
             self._close_pair(self._forwarded_pairs.pop(names))
         for names, pair in wanted.items():
             if names not in self._forwarded_pairs:
                 with suppress(OSError):
                     self._forwarded_pairs[names] = self._open(pair)
+        self._ends = set()
         for names, entry in self._forwarded_pairs.items():
             entry.lineage = lineages[names]
-        ends = (
-            end for entry in self._forwarded_pairs.values() for end in (entry.forwarding.first, entry.forwarding.second)
-        )
-        self._ends = {(end.source.address, end.local.port) for end in ends}
+            for end in (entry.forwarding.first, entry.forwarding.second):
+                self._ends.add((end.source.address, end.local.port))
         return frozenset(self._forwarded_pairs)
 
     def forwards_from(self, address: IPAddress, port: int) -> bool:
@@ -107,7 +111,8 @@ class UserspaceRelay:
         """
         counts = Counter(name for names in pairs for name in names)
         weights = shares(counts, self._lineage_of)
-        return {names: self._lineage_of(max(names, key=lambda name: counts[name] / weights[name])) for names in pairs}
+        usage = {name: count / weights[name] for name, count in counts.items()}
+        return {names: self._lineage_of(max(names, key=lambda name: usage[name])) for names in pairs}
 
     def traffic(self) -> Mapping[Pair, tuple[int, int]]:
         """Map each pair of relayed peers to the packets and bytes forwarded between them, in both directions."""

@@ -58,6 +58,8 @@ from weavemesh.mesh.peers.table import PeerTable
 PATH_CHANNEL = "path"
 POLL_INTERVAL_S = 1.0
 """Interval between reads of the WireGuard device while any tunnel is in use."""
+TRAFFIC_INTERVAL_S = 1.0
+"""Interval between reads of the device's total byte counters while no tunnel is in use."""
 POLL_INTERVAL_IDLE_S = 15.0
 """Interval between reads of the WireGuard device while no tunnel is in use and the device carries no traffic."""
 UNUSED_BYTES = 8192
@@ -81,11 +83,13 @@ Any peer can provoke an announcement. Without the delay, a peer could make this 
 The delay grows while hosts are busy, because all of them must verify each announcement.
 """
 CHECKS_BURST = 3000
+"""Number of incoming checks and responses that are handled at once before the rate limit applies."""
 CHECKS_PER_SECOND = 400.0
 """Rate limit on incoming checks and responses from all peers. On a full relay, allocation refreshes alone use half of
 this rate.
 """
 SIGNALS_BURST = 512
+"""Number of incoming signals that are handled at once before the rate limit applies."""
 SIGNALS_PER_SECOND = 20.0
 """Rate limit on the signals of all peers. Excess signals are dropped, and their senders repeat them."""
 ADDRESSES_SETTLE_S = 0.2
@@ -117,17 +121,22 @@ class ConnectivityService(Service):
 
         `epoch` increases with every start of the agent. `relay_autosave` writes the state of `relay` to disk.
         """
-        self._mesh, self._peers, self.probes = mesh, peers, probes
-        self._name, self._port = peers.own_name, config.port
+        self._mesh = mesh
+        self._peers = peers
+        self.probes = probes
+        self._name = peers.own_name
+        self._port = config.port
         self._lineage_of = peers.lineages.of
-        self._tunnel, self._interface = tunnel, config.interface
+        self._tunnel = tunnel
+        self._interface = config.interface
         self._counter_files = [
             Path("/sys/class/net", config.interface, "statistics", name) for name in ("rx_bytes", "tx_bytes")
         ]
         self._relay_autosave = relay_autosave
         self._planned: dict[PeerName, PlannedPeer] = {}
         """The tunnel of each peer that has a preshared key, from which the key of its checks is derived."""
-        self._has_peers, self._device_was_read = asyncio.Event(), asyncio.Event()
+        self._has_peers = asyncio.Event()
+        self._device_was_read = asyncio.Event()
         # Relays remember this host's highest nonce, so nonces must keep increasing across restarts. Derive them from
         # the epoch rather than from the wall clock, which may have been set back.
         nonce = epoch * 10**9 - int(asyncio.get_running_loop().time() * 1e9)
@@ -173,12 +182,13 @@ class ConnectivityService(Service):
         """Replace the set of peers that need a path."""
         before = self._planned
         self._planned = {peer.name: peer for peer in planned if peer.preshared_key and peer.name != self._name}
-        for name, now in self._planned.items():
-            if (earlier := before.get(name, now)) is not now and earlier.preshared_key != now.preshared_key:
+        for name, current in self._planned.items():
+            if name in before and before[name].preshared_key != current.preshared_key:
                 self.relay.reset_nonces(name)
                 self._relay_autosave.changed()
         self._endpoints.peers = self._planned
-        self.streams.allowed = wanted = {name: peer for name, peer in peers.items() if name in self._planned}
+        wanted = {name: peer for name, peer in peers.items() if name in self._planned}
+        self.streams.allowed = wanted
         self._runner.feed(events.PathPeers(wanted))
         if self._planned:
             self._has_peers.set()
@@ -247,6 +257,7 @@ class ConnectivityService(Service):
                 )
                 self._send(message, endpoint)
             case events.SetEndpoint(peer=peer, endpoint=endpoint, send_keepalive=send_keepalive):
+                # If both ends started a handshake at once, neither would get a session. So one of them waits.
                 if send_keepalive and peer < self._name:
                     asyncio.get_running_loop().call_later(KEEPALIVE_DELAY_S, self._send_late_keepalive, peer, endpoint)
                     send_keepalive = False
@@ -318,8 +329,11 @@ class ConnectivityService(Service):
             stream.send_check(message.encode(key), source_port=local.port if local else self._port, port=to.port)
 
     def _check_key(self, name: PeerName | None) -> CheckKey | None:
+        """Return the key that authenticates the checks to and from a peer, or None if the peer has no tunnel."""
         peer = None if name is None else self._planned.get(name)
-        return None if peer is None or peer.preshared_key is None else CheckKey.of(peer.preshared_key)
+        if peer is None or peer.preshared_key is None:
+            return None
+        return CheckKey.of(peer.preshared_key)
 
     async def _receive(self, raw: RawPort) -> None:
         # Handle no checks until each peer's endpoint has been read from the WireGuard device. A response to a check can
@@ -338,12 +352,16 @@ class ConnectivityService(Service):
         message = None if key is None else decode(content, key)
         if message is None or message.receiver != self._name:
             return
-        if (stream := self.streams.at(source.address)) is not None and stream.connection.peer != message.sender:
+        stream = self.streams.at(source.address)
+        # A stream carries only the checks of the peer at its other end.
+        if stream is not None and stream.connection.peer != message.sender:
             return
         if not self._checks.take(self._lineage_of(message.sender), asyncio.get_running_loop().time()):
             self._peers.excess.note(self._checks.largest(), "connectivity checks")
             return
+        is_at_relay_port = local.port != self._port
         if message.observed_endpoint is not None:
+            # The message is the response to one of this host's checks.
             self._runner.feed(
                 events.CheckAnswered(
                     message.sender,
@@ -355,16 +373,19 @@ class ConnectivityService(Service):
                     message.other_uses_stream,
                 )
             )
-        elif local.port != self._port:
-            if message.allocate_for is not None:
-                end, checked = relaying.End(source, local), self.paths.checked(message.sender)
-                request = relaying.AllocationRequested(
-                    message.sender, message.allocate_for, end, message.nonce, message.uses_relay, checked
-                )
-                self._relay_runner.feed(request)
-                if stream is not None:
-                    self._runner.feed(events.StreamUsed(message.sender))
-        elif message.allocate_for is None:
+        elif is_at_relay_port and message.allocate_for is not None:
+            request = relaying.AllocationRequested(
+                peer=message.sender,
+                far_peer=message.allocate_for,
+                end=relaying.End(source, local),
+                nonce=message.nonce,
+                uses_relay=message.uses_relay,
+                checked=self.paths.checked(message.sender),
+            )
+            self._relay_runner.feed(request)
+            if stream is not None:
+                self._runner.feed(events.StreamUsed(message.sender))
+        elif not is_at_relay_port and message.allocate_for is None:
             answer = CheckMessage(
                 sender=self._name, receiver=message.sender, nonce=message.nonce, observed_endpoint=source
             )
@@ -422,12 +443,13 @@ class ConnectivityService(Service):
 
         This polls the device's total byte counters, which are cheaper to read than the per-peer counters.
         """
-        total = self._traffic_bytes()
-        for _ in range(int(POLL_INTERVAL_IDLE_S / POLL_INTERVAL_S)):
-            await asyncio.sleep(POLL_INTERVAL_S)
-            total, before = self._traffic_bytes(), total
+        before = self._traffic_bytes()
+        for _ in range(int(POLL_INTERVAL_IDLE_S / TRAFFIC_INTERVAL_S)):
+            await asyncio.sleep(TRAFFIC_INTERVAL_S)
+            total = self._traffic_bytes()
             if total - before > UNUSED_BYTES:
                 return
+            before = total
 
     def _traffic_bytes(self) -> int:
         """Return the total bytes received and sent by the tunnel device, or 0 if the device does not exist."""
@@ -469,6 +491,7 @@ class ConnectivityService(Service):
             if len(lasting) < len(since):
                 # Some paths have not been indirect for long enough to tell the mesh about them, so check again later.
                 self._paths_changed.set()
+            # Not all may fit into the report. Peers with a large fair share go first, then those without any path.
             weights = shares(lasting, self._lineage_of)
             lasting.sort(key=lambda name: (-weights[name], self.paths.working(name) is not None, name))
             self._publish_paths(lasting)
@@ -479,13 +502,15 @@ class ConnectivityService(Service):
         If there are too many peers to report, those at the end of `indirect` are omitted.
         """
         over_tcp = {name: path.kind for name in indirect if (path := self.paths.working(name)) and path.uses_tcp}
-        tcp_paths = tuple(sorted(sorted(over_tcp, key=over_tcp.__getitem__)[:TCP_PATHS_MAX]))
+        by_kind = sorted(over_tcp, key=lambda name: over_tcp[name])
+        tcp_paths = tuple(sorted(by_kind[:TCP_PATHS_MAX]))
         if tcp_paths != self._mesh.own.tcp_paths:
             self._mesh.publish(tcp_paths=tcp_paths)
         reports = []
         # Do not report peers that are reached over a stream without a relay. A path report without a relay would tell
         # other hosts that this host cannot reach the peer at all.
-        for name in sorted([name for name in indirect if over_tcp.get(name) is not PathKind.STREAM][:REPORTS_MAX]):
+        reportable = [name for name in indirect if over_tcp.get(name) is not PathKind.STREAM]
+        for name in sorted(reportable[:REPORTS_MAX]):
             view = self.paths.view(name)
             assert view is not None
             relay = None if view.path is None else view.path.relay

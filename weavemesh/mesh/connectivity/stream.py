@@ -42,10 +42,9 @@ OWN_ADDRESS: Final = STREAM_NETWORK[1]
 services bound to that address.
 """
 QUEUED_BYTES_MAX: Final = 64 * 1024
-"""Size of a stream's send queue at which outgoing tunnel packets are dropped.
-
-Connectivity checks and heartbeats are dropped only at twice this size.
-"""
+"""Size of a stream's send queue at which outgoing tunnel packets are dropped."""
+URGENT_QUEUED_BYTES_MAX: Final = 2 * QUEUED_BYTES_MAX
+"""Size of a stream's send queue at which connectivity checks and heartbeats are dropped too."""
 PACKETS_PER_READ: Final = 32
 """Maximum number of datagrams to read from one socket before yielding to other tasks."""
 BYTES_PER_TOKEN: Final = 16 * 1024
@@ -54,6 +53,7 @@ BYTES_PER_TOKEN: Final = 16 * 1024
 Encrypting 16 KiB takes about as much CPU time as handling one datagram.
 """
 HEARTBEAT_INTERVAL_S: Final = 2.0
+"""Interval between the empty frames that show the peer that the stream still works."""
 SILENT_INTERVALS_MAX: Final = 4
 """Number of heartbeat intervals without a frame after which a stream is closed. Heartbeats are needed because TCP
 cannot detect a failure on the far side of a proxy.
@@ -83,13 +83,17 @@ class Stream:
     """The local end of a stream, which copies datagrams between loopback UDP sockets and a TLS connection."""
 
     def __init__(self, connection: TlsConnection, address: IPv4Address, context: StreamContext) -> None:
-        self.connection, self.address, self._context = connection, address, context
+        self.connection = connection
+        self.address = address
+        self._context = context
         self._loop = asyncio.get_running_loop()
         self.opened_at = self._loop.time()
-        self._device, self._own_address = (str(OWN_ADDRESS), context.port), str(OWN_ADDRESS)
+        self._device = (str(OWN_ADDRESS), context.port)
+        self._own_address = str(OWN_ADDRESS)
         self._sockets: dict[int, socket.socket] = {}
         """Maps a UDP port of the peer to the loopback socket that stands in for that port on this host."""
-        self._silent_intervals = self._retransmissions = 0
+        self._silent_intervals = 0
+        self._retransmissions = 0
         connection.stream_receiver = self
 
     async def run(self) -> None:
@@ -135,14 +139,15 @@ class Stream:
 
     def has_retransmitted(self) -> bool:
         """Return whether TCP has repaired a loss since the last call."""
-        before, self._retransmissions = self._retransmissions, self.connection.tcp_retransmissions()
+        before = self._retransmissions
+        self._retransmissions = self.connection.tcp_retransmissions()
         return self._retransmissions > before
 
     def send_check(self, content: bytes, *, source_port: int, port: int) -> None:
         """Send a connectivity check, or its answer, from a UDP port of this host to a port of the peer."""
-        self._send_urgent(
-            _PORTS.pack(DEVICE_PORT if source_port == self._context.port else source_port, port) + content
-        )
+        if source_port == self._context.port:
+            source_port = DEVICE_PORT
+        self._send_urgent(_PORTS.pack(source_port, port) + content)
 
     def receive(self, frame: bytes) -> None:
         """Deliver a frame from the peer. Datagrams may only go to the WireGuard device or to this host's relay."""
@@ -170,28 +175,38 @@ class Stream:
 
     def charge(self, *, size: int, frames: int) -> float:
         """Count datagrams against the rate limit of all streams. Return how many seconds this stream must pause."""
-        lineage, now = self._context.lineage_of(self.connection.peer), self._loop.time()
+        lineage = self._context.lineage_of(self.connection.peer)
+        now = self._loop.time()
         self._context.packets.spend(lineage, now, count=frames + size / BYTES_PER_TOKEN)
         return self._context.packets.ready_at(lineage, now) - now
 
     def _send_urgent(self, frame: bytes) -> None:
-        if self.connection.queued_bytes < 2 * QUEUED_BYTES_MAX:
+        if self.connection.queued_bytes < URGENT_QUEUED_BYTES_MAX:
             self.connection.send_all([frame])
 
     def _read(self, opened: socket.socket, port: int) -> None:
         """Forward datagrams from a loopback socket to the peer over TLS. Drop them if the send queue is full."""
-        frames, size, count = [], 0, 0
+        frames = []
+        size = 0
+        count = 0
         free_bytes = QUEUED_BYTES_MAX - self.connection.queued_bytes
-        device_port, from_device = self._context.port, _PORTS.pack(DEVICE_PORT, port)
+        device_port = self._context.port
+        device_header = _PORTS.pack(DEVICE_PORT, port)
         with suppress(BlockingIOError):
             while count < PACKETS_PER_READ:
                 datagram, (_, source_port) = opened.recvfrom(DATAGRAM_BYTES_MAX)
                 count += 1
-                if size < free_bytes and (source_port == device_port or source_port in RELAY_PORTS):
-                    frames.append(
-                        (from_device if source_port == device_port else _PORTS.pack(source_port, port)) + datagram
-                    )
-                    size += len(datagram)
+                if size >= free_bytes:
+                    continue
+                if source_port == device_port:
+                    header = device_header
+                elif source_port in RELAY_PORTS:
+                    header = _PORTS.pack(source_port, port)
+                else:
+                    # Only the WireGuard device and the relay may send through a stream.
+                    continue
+                frames.append(header + datagram)
+                size += len(datagram)
         if frames:
             self.connection.send_all(frames)
         if (pause_s := self.charge(size=size, frames=count)) > 0:

@@ -38,6 +38,7 @@ Each peer that this host reaches through a stream to a relay needs one such sock
 PACKETS_PER_SECOND: Final = 30_000.0
 """Packet rate limit shared by all streams in both directions. It allows about 300 Mbit/s of full-size packets."""
 PACKETS_BURST: Final = 3000.0
+"""Number of packets that the streams may carry at once before that limit applies."""
 CROSSING_S: Final = 5.0
 """Window in which dials from both ends count as simultaneous. The stream dialled by the peer whose name sorts first is
 kept.
@@ -54,7 +55,10 @@ class Streams:
     def __init__(
         self, config: AgentConfig, transport: TlsTransport, mesh: MeshService, peers: PeerTable, relay: UserspaceRelay
     ) -> None:
-        self._config, self._transport, self._mesh, self._peers = config, transport, mesh, peers
+        self._config = config
+        self._transport = transport
+        self._mesh = mesh
+        self._peers = peers
         self.allowed: Container[PeerName] = ()
         """The peers that may have a stream, which are those that have a tunnel."""
         self.changed: Notifier[PeerName, Endpoint | None] = Notifier("a change of a stream")
@@ -115,9 +119,8 @@ class Streams:
         # If the port cannot be opened, the tunnel stays silent, and another relay is tried.
         with suppress(OSError):
             stream.open_port(port)
-            for evicted, evicted_port in self._relay_sockets.put(
-                (stream, port), self._peers.lineages.of(stream.connection.peer)
-            ):
+            lineage = self._peers.lineages.of(stream.connection.peer)
+            for evicted, evicted_port in self._relay_sockets.put((stream, port), lineage):
                 evicted.close_port(evicted_port)
 
     async def _dial(self, peer: PeerName) -> None:
@@ -179,8 +182,10 @@ class Streams:
         if (old := self._by_peer.get(peer)) is not None:
             self._remove(old, "a new stream replaces it")
             self._slots.put(peer, self._peers.lineages.of(peer))
-        stream = Stream(connection, self._free_address(peer) if old is None else old.address, self._context)
-        self._by_peer[peer] = self._by_address[stream.address] = stream
+        address = self._free_address(peer) if old is None else old.address
+        stream = Stream(connection, address, self._context)
+        self._by_peer[peer] = stream
+        self._by_address[address] = stream
         try:
             stream.open_port(DEVICE_PORT)
         except OSError as error:
@@ -199,7 +204,8 @@ class Streams:
         if old is None or old.connection.ending is not None or old.connection.outbound == new.outbound:
             return False
         is_recent = asyncio.get_running_loop().time() - old.opened_at < CROSSING_S
-        return is_recent and old.connection.outbound == (self._peers.own_name < new.peer)
+        is_outbound_preferred = self._peers.own_name < new.peer
+        return is_recent and old.connection.outbound == is_outbound_preferred
 
     def _free_address(self, peer: PeerName) -> IPv4Address:
         """Return an unused loopback address, derived from the peer's name so that endpoints survive a restart."""
@@ -209,7 +215,8 @@ class Streams:
 
     def _remove(self, stream: Stream, reason: str) -> None:
         peer = stream.connection.peer
-        del self._by_peer[peer], self._by_address[stream.address]
+        del self._by_peer[peer]
+        del self._by_address[stream.address]
         self._slots.remove(peer)
         for port in stream.close(reason):
             self._relay_sockets.remove((stream, port))

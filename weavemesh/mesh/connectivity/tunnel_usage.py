@@ -1,6 +1,7 @@
 """Detects which tunnels carry traffic other than probes and WireGuard's own messages. This module does no I/O."""
 
 from collections.abc import Callable, Mapping
+from math import ceil
 
 from msgspec import Struct
 
@@ -21,6 +22,7 @@ WireGuard starts at most one handshake per window (WireGuard paper, §6.1). If t
 more than one window apart, the byte threshold for an idle tunnel is scaled up in proportion.
 """
 USED_FOR_S = 15.0
+"""How long a tunnel counts as in use after it last carried traffic."""
 
 
 def counted_bytes(packet_bytes: int) -> int:
@@ -29,7 +31,7 @@ def counted_bytes(packet_bytes: int) -> int:
     >>> counted_bytes(41), counted_bytes(1420)
     (80, 1456)
     """
-    return -(-packet_bytes // PADDING_BYTES) * PADDING_BYTES + MESSAGE_BYTES
+    return ceil(packet_bytes / PADDING_BYTES) * PADDING_BYTES + MESSAGE_BYTES
 
 
 class _Counters(Struct):
@@ -65,7 +67,9 @@ class TunnelUsage:
             others = max(0, total - last.packet_bytes) - (probe_total - last.probe_bytes)
             if others > IDLE_BYTES_MAX * max(1.0, (now - last.read_at) / IDLE_S):
                 last.used_until = now + USED_FOR_S
-            last.packet_bytes, last.probe_bytes, last.read_at = total, probe_total, now
+            last.packet_bytes = total
+            last.probe_bytes = probe_total
+            last.read_at = now
             if last.used_until > now:
                 used.add(name)
         self.is_any_used = bool(used)

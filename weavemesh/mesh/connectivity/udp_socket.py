@@ -22,7 +22,8 @@ DATAGRAM_BYTES_MAX: Final = 65507
 
 _RECEIVE_BATCH_MAX: Final = 64
 _PMTUDISC_PROBE = 3
-_IP_MTU_DISCOVER, _IPV6_MTU_DISCOVER = 10, 23  # linux/in.h, linux/in6.h
+_IP_MTU_DISCOVER = 10  # linux/in.h
+_IPV6_MTU_DISCOVER = 23  # linux/in6.h
 
 
 def set_dont_fragment(plain: socket.socket) -> None:
@@ -46,7 +47,8 @@ class DatagramSocket:
         interface: str | None,
     ) -> None:
         """Wrap the bound UDP socket `plain`. `stream` must be the asyncio-dgram wrapper for the same socket."""
-        self._plain, self._guard = plain, guard
+        self._plain = plain
+        self._guard = guard
         self._stream = stream
         self._port = port
         self._interface = interface

@@ -51,7 +51,8 @@ class CoreSet(ABC):
             core.tick(now)
 
     def deadline(self) -> float | None:
-        return min((when for core in self.cores() if (when := core.deadline()) is not None), default=None)
+        deadlines = [when for core in self.cores() if (when := core.deadline()) is not None]
+        return min(deadlines) if deadlines else None
 
     def outputs(self) -> Iterator[Any]:
         for core in self.cores():
@@ -103,10 +104,10 @@ class Clock:
     def __init__(self) -> None:
         self.now = 0.0
         self.steps = 0
-        self._events: list[tuple[float, int, Callable[[], None]]] = []
+        self._events: list[tuple[float, int, Callable[[], object]]] = []
         self._event_count = 0
 
-    def at(self, when: float, action: Callable[[], None]) -> None:
+    def at(self, when: float, action: Callable[[], object]) -> None:
         self._event_count += 1
         heapq.heappush(self._events, (max(when, self.now), self._event_count, action))
 
@@ -173,18 +174,18 @@ class Simulator(ABC, Generic[HostT]):
         """Call `action` at this time. With a host, wait while it is frozen, and skip the call if it has
         crashed since.
         """
-        life = None if host is None else host.life
+        if host is None:
+            self.clock.at(when, action)
+        else:
+            self.clock.at(when, partial(self._act, host, host.life, action))
 
-        def act() -> None:
-            if host is None:
-                action()
-            elif host.is_up and host.life == life:
-                if host.frozen_until > self.now:
-                    self.clock.at(host.frozen_until, act)
-                else:
-                    action()
-
-        self.clock.at(when, act)
+    def _act(self, host: HostT, life: int, action: Callable[[], object]) -> None:
+        if not host.is_up or host.life != life:
+            return
+        if host.frozen_until > self.clock.now:
+            self.at(host.frozen_until, action, host=host)
+        else:
+            action()
 
     def repeat(self, host: HostT, interval_s: float, action: Callable[[HostT], None]) -> None:
         """Call `action` at random intervals around `interval_s`, until the host crashes."""
@@ -344,8 +345,9 @@ class Simulator(ABC, Generic[HostT]):
     def note(self, host: HostT, event: object) -> None:
         """Add an event to the trace."""
         kind = event if isinstance(event, str) else event.__class__.__name__
-        self.trace = crc32(f"{self.now} {host.index} {kind}".encode(), self.trace)
-        self._recent.append((self.now, host.name, event))
+        now = self.clock.now
+        self.trace = crc32(f"{now} {host.index} {kind}".encode(), self.trace)
+        self._recent.append((now, host.name, event))
 
     @contextmanager
     def reporting(self) -> Iterator[None]:

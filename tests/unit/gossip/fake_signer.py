@@ -7,10 +7,12 @@ from __future__ import annotations
 
 import base64
 import hashlib
+from functools import lru_cache
 
 from gossip import PeerName
 
 
+@lru_cache(maxsize=4096)
 def name_of(public_key: bytes) -> PeerName:
     """Return the name that belongs to a public key."""
     return PeerName(base64.b32encode(hashlib.sha256(public_key).digest()[:10]).decode().lower())

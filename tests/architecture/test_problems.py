@@ -59,7 +59,8 @@ def reads_words(node):
 
 
 def breaches(source):
-    return {ast.unparse(node) for node in ast.walk(ast.parse(source)) if reads_words(node)} - NOT_OUR_SENTENCES
+    nodes = (node for node in ast.walk(ast.parse(source)) if isinstance(node, (ast.Call, ast.Compare, ast.DictComp)))
+    return {ast.unparse(node) for node in nodes if reads_words(node)} - NOT_OUR_SENTENCES
 
 
 def test_no_code_reads_the_words_of_a_sentence():
@@ -96,6 +97,7 @@ def test_each_problem_is_made_by_a_code():
     makers = [
         str(path.relative_to(PROJECT))
         for path in MODULES
+        if "Problem(" in path.read_text()
         for node in ast.walk(ast.parse(path.read_text()))
         if isinstance(node, ast.Call)
         and ast.unparse(node.func) == "Problem"

@@ -31,7 +31,7 @@ DRASTIC = re.compile(r"weavemesh (reset|secret|expel)|--init\b|--initial-peers|-
 
 def texts_of(source):
     """Yield each string and f-string that is not a docstring."""
-    nodes = [*ast.walk(ast.parse(source))]
+    nodes = [node for node in ast.walk(ast.parse(source)) if isinstance(node, (ast.Expr, ast.JoinedStr, ast.Constant))]
     skipped = {node.value for node in nodes if isinstance(node, ast.Expr)}
     skipped |= {part for node in nodes if isinstance(node, ast.JoinedStr) for part in node.values}
     for node in nodes:
@@ -42,13 +42,15 @@ def texts_of(source):
                 yield text
 
 
-TEXTS = [(path.relative_to(PROJECT), text) for path in MODULES for text in texts_of(path.read_text())]
+@cache
+def all_texts():
+    return [(path.relative_to(PROJECT), text) for path in MODULES for text in texts_of(path.read_text())]
 
 
 @cache
 def assembled_texts():
     """The same texts, with the constants and variables in them replaced by their values."""
-    paths = {path for path, text in TEXTS if "`" in text}
+    paths = {path for path, text in all_texts() if "`" in text}
     return sorted({(path, text) for path in paths for text in source_texts.texts_of_module(path)})
 
 
@@ -124,11 +126,13 @@ def test_a_host_that_is_reset_is_told_to_join():
 
 def test_no_text_advises_up_without_a_host_after_a_reset():
     """That would create a second mesh."""
-    assert not [f"{path}: {text}" for path, text in TEXTS if re.search(r"`weavemesh reset`.*`weavemesh up`", text)]
+    assert not [
+        f"{path}: {text}" for path, text in all_texts() if re.search(r"`weavemesh reset`.*`weavemesh up`", text)
+    ]
 
 
 def test_no_text_calls_a_host_compromised():
-    assert not [f"{path}: {text}" for path, text in TEXTS if re.search(r"is compromised[:,;.]", text)]
+    assert not [f"{path}: {text}" for path, text in all_texts() if re.search(r"is compromised[:,;.]", text)]
 
 
 def test_help_for_a_passing_problem_advises_nothing_drastic():
@@ -178,7 +182,7 @@ def definitions(path):
 def test_advice_for_plain_hosts_gets_its_counterpart_on_a_node():
     adapted = [code.name.upper().replace("-", "_") for code in all_codes() if code.node_note or code.node_remedy]
     counterpart = re.compile("|".join([*adapted, "node_note|node_remedy|on_a_host|Kubernetes|DaemonSet|Helm"]))
-    paths = {path for path, text in TEXTS if HOST_ADVICE.search(text) and not NEVER_ON_NODES.match(str(path))}
+    paths = {path for path, text in all_texts() if HOST_ADVICE.search(text) and not NEVER_ON_NODES.match(str(path))}
     advice = [
         (path, text, source)
         for path in paths
@@ -196,7 +200,7 @@ def test_advice_for_plain_hosts_gets_its_counterpart_on_a_node():
 
 def test_no_remedy_teaches_another_way_to_change_an_option_than_set():
     other_way = re.compile(rf"\b(re)?start(ing)? [^,;.]*with(out)? `?--({OPTIONS})\b|up --unset", re.IGNORECASE)
-    assert not [f"{path}: {text}" for path, text in TEXTS if other_way.search(text) and "cli" not in path.parts]
+    assert not [f"{path}: {text}" for path, text in all_texts() if other_way.search(text) and "cli" not in path.parts]
 
 
 def test_no_help_on_a_node_advises_what_a_note_cannot_repair():

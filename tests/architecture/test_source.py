@@ -1,7 +1,7 @@
 """Rules for the whole source."""
 
-import ast
 import re
+from itertools import chain
 from pathlib import Path
 
 import pytest
@@ -13,35 +13,41 @@ PACKAGES = ("gossip", "ipam_crdt", "weavemesh")
 
 MODULES = sorted(path for package in PACKAGES for path in (PROJECT / package).rglob("*.py"))
 NAMES = [str(path.relative_to(PROJECT)) for path in MODULES]
+FROM_IMPORT = re.compile(r"^ *(from \S+ import (?:\([^)]*\)|[^#\n]*))", re.MULTILINE)
+"""Matches the statement as ruff formats it. Parsing all files would take several seconds."""
 
 
 @pytest.fixture(scope="module")
 def imports():
     """Each `from … import …` of the source and the tests, with the name of its file."""
     paths = (*MODULES, *(PROJECT / "tests").rglob("*.py"))
-    nodes = ((path, node) for path in paths for node in ast.walk(ast.parse(path.read_text())))
-    return [(str(path.relative_to(PROJECT)), node) for path, node in nodes if isinstance(node, ast.ImportFrom)]
+    return [
+        (str(path.relative_to(PROJECT)), statement)
+        for path in paths
+        for statement in FROM_IMPORT.findall(path.read_text())
+    ]
 
 
 def test_private_names_are_not_imported(imports):
-    assert not [name for name, node in imports if name in NAMES and re.search(r"(?<!as )\b_[^_]", ast.unparse(node))]
+    assert not [name for name, statement in imports if re.search(r"(?<!as )\b_[^_]", statement) and name in NAMES]
 
 
 def test_no_test_imports_another(imports):
     """Shared code is in tests/toolkit, or in a module of its own beside the tests."""
-    assert not [name for name, node in imports if re.search(r"\b(test_|conftest\b)", ast.unparse(node))]
+    assert not [name for name, statement in imports if re.search(r"\b(test_|conftest\b)", statement)]
 
 
 def test_no_registry_address_and_no_home_directory_in_the_project():
     ends = (".py", ".md", ".toml", ".txt", ".sh", ".c", ".yaml", ".conflist", "Makefile", "Dockerfile")
     forbidden = ("://pypi", "files.pythonhosted" + ".org", "://registry" + ".", "deb.debian" + ".org", "/home" + "/")
     skipped = (".git", ".venv", "build")
-    for path in PROJECT.rglob("*"):
-        inside = path.relative_to(PROJECT)
-        if inside.parts[0] in skipped or not path.is_file() or not path.name.endswith(ends) or path == Path(__file__):
+    entries = [entry for entry in PROJECT.iterdir() if entry.name not in skipped]
+    for path in chain(entries, *(entry.rglob("*") for entry in entries)):
+        if not path.name.endswith(ends) or not path.is_file() or path == Path(__file__):
             continue
-        found = [text for text in forbidden if text in path.read_text(errors="replace")]
-        assert not found, f"{inside}: {found}"
+        content = path.read_text(errors="replace")
+        found = [text for text in forbidden if text in content]
+        assert not found, f"{path.relative_to(PROJECT)}: {found}"
 
 
 def test_no_function_is_used_that_builds_of_python_lack():
@@ -52,7 +58,7 @@ def test_no_function_is_used_that_builds_of_python_lack():
 
 def test_families_of_types_are_imported_as_a_module(imports):
     """The `__init__` of a pure package lists what the package offers."""
-    long_imports = [name for name, node in imports if node.end_lineno > node.lineno and len(node.names) > 8]
+    long_imports = [name for name, statement in imports if "\n" in statement and statement.count(",") > 8]
     assert not [name for name in long_imports if not name.endswith("__init__.py")]
 
 

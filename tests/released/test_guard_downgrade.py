@@ -9,7 +9,7 @@ from tests.toolkit.lab import BIN, PROJECT, wait_until
 from tests.toolkit.leaks import COUNTING, leaves, no_leak
 from tests.toolkit.office import NETWORK, PRINTER
 
-pytestmark = [pytest.mark.root, pytest.mark.timeout(600)]
+pytestmark = [pytest.mark.root, pytest.mark.slow, pytest.mark.timeout(600)]
 
 
 @pytest.mark.parametrize("old_source", ["0.4.0"], indirect=True)

@@ -1,6 +1,7 @@
 """Settings for all tests, and the machines of those that need a kernel."""
 
 import asyncio
+import gc
 import inspect
 import os
 import signal
@@ -11,6 +12,7 @@ from hypothesis import HealthCheck, settings
 from tests.toolkit import simloop
 from tests.toolkit.agent import log_lines, logged_internal_errors, share_secret, start_mesh
 from tests.toolkit.lab import BIN, CNI_PLUGIN, Lab
+from tests.toolkit.preloaded import preloaded_command
 from tests.toolkit.printed_commands import faults_in
 from tests.toolkit.simulator import first_seed, seed_count
 from tests.toolkit.skips import fail_unexpected_skip
@@ -22,6 +24,9 @@ LOG_LINES_SHOWN = 15
 QUICK = tuple(
     f"tests/{name}" for name in ("architecture", "property", "released", "simulation", "unit", "guides/test_coverage")
 )
+
+# By default, the garbage collector runs after every 700 new objects. That takes a third of the time of the collection.
+gc.set_threshold(100_000)
 
 # How fast the machine is must not decide whether a property test passes.
 settings.register_profile(
@@ -52,6 +57,11 @@ def pytest_itemcollected(item):
     """Tests in the quick directories run in `make check`, unless a marker moves them to another target."""
     if item.nodeid.startswith(QUICK) and not any(map(item.get_closest_marker, ("smoke", "slow", "long"))):
         item.add_marker("quick")
+
+
+def pytest_collection_finish():
+    """Modules and test items live until the end, so the garbage collector need not visit them again."""
+    gc.freeze()
 
 
 def pytest_addoption(parser):
@@ -109,6 +119,13 @@ def pytest_make_collect_report():
     report = yield
     fail_unexpected_skip(report)
     return report
+
+
+@pytest.fixture(scope="session")
+def preloaded_weavemesh(tmp_path_factory):
+    """The words of a command that does what `weavemesh` does, and starts several times faster."""
+    with preloaded_command(tmp_path_factory.mktemp("wm")) as command:
+        yield command
 
 
 def _lab(request):

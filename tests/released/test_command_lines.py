@@ -2,6 +2,7 @@
 
 import json
 import os
+import shlex
 import signal
 import socket
 import subprocess
@@ -27,9 +28,10 @@ EXTENDED = {
 
 
 @pytest.fixture
-def observed(tmp_path_factory, monkeypatch, capfd):
+def observed(tmp_path_factory, monkeypatch, capfd, preloaded_weavemesh):
     def observed(line, program=main.main):
         def run(words):
+            (folder / "bin/weavemesh").write_text(f'#!/bin/sh\nexec {shlex.join(preloaded_weavemesh)} "$@"\n')
             return program(words), capfd.readouterr().out
 
         folder = tmp_path_factory.mktemp("line")

@@ -34,7 +34,7 @@ def lone_host(path, *, pool=None):
     """`path` is its state and run directory. Needs a running event loop."""
     peer = LinkedPeer(MemoryNetwork(), "one")
     peer.driver.feed(gossip.PublishSummary(b"invalid"))
-    secrets = AcceptedSecrets(ClusterSecret("a secret of the test"))
+    secrets = AcceptedSecrets(ClusterSecret.generate())
     peers = PeerTable(peer.mesh, peer.identity, secrets)
     summary = Summary.decode(said(peer, address=None).summary)
     mesh = MeshService(peer.mesh, peer.transport, peers, own=summary, secrets=secrets, save=lambda _: None)

@@ -3,7 +3,7 @@
 import json
 import os
 import re
-import sys
+import shlex
 
 import pytest
 
@@ -23,7 +23,7 @@ case "$*" in
 esac
 while [ "$1" != -- ]; do shift; done
 shift
-cd '{PROJECT}' && WEAVEMESH_RUN_DIR=$folder exec '{sys.executable}' -m "$@"
+cd '{PROJECT}' && WEAVEMESH_RUN_DIR=$folder exec "$@"
 """
 
 
@@ -62,9 +62,11 @@ class Cluster:
 
 
 @pytest.fixture
-def cluster(tmp_path, monkeypatch):
-    (tmp_path / "kubectl").write_text(KUBECTL)
-    (tmp_path / "kubectl").chmod(0o755)
+def cluster(tmp_path, monkeypatch, preloaded_weavemesh):
+    weavemesh = f'#!/bin/sh\nexec {shlex.join(preloaded_weavemesh)} "$@"\n'
+    for name, script in (("kubectl", KUBECTL), ("weavemesh", weavemesh)):
+        (tmp_path / name).write_text(script)
+        (tmp_path / name).chmod(0o755)
     monkeypatch.setenv("PATH", f"{tmp_path}:{os.defpath}")
     return Cluster(tmp_path)
 

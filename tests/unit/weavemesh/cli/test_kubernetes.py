@@ -6,7 +6,7 @@ import pytest
 
 from tests.toolkit.waiting import block_until
 from tests.unit.weavemesh.program import starting
-from weavemesh.api.agent_process import LOCK_NAME
+from weavemesh.api.agent_process import LOCK_NAME, SOCKET_NAME
 from weavemesh.cli.kubernetes import uninstall
 from weavemesh.cli.main import main
 from weavemesh.containers.cni import installation
@@ -18,6 +18,7 @@ FOLDERS = ("--run-dir", "--state-dir", "--bin-dir", "--conf-dir")
 def test_probes_answer_with_their_exit_status(tmp_path, behaviour, alive, ready):
     with starting(behaviour, tmp_path):
         run = ["--run-dir", str(tmp_path / "run")]
+        block_until((tmp_path / "run" / SOCKET_NAME).exists)
         block_until(lambda: main(["kubernetes", "alive", *run]) != 3)
         assert main(["kubernetes", "alive", *run]) == alive
         assert main(["kubernetes", "ready", *run]) == ready

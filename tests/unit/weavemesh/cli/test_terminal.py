@@ -24,15 +24,16 @@ COMMANDS = (
     *("dns list", "mirror", f"why {A} {C} tcp/5432"),
 )
 MAIN = "import sys; from weavemesh.cli.main import main; sys.exit(main())"
+PROGRAM = (sys.executable, "-c", MAIN)
 
 
-def in_terminal(folder, command, *, columns=80, agent=None, **environment):
+def in_terminal(folder, command, *, program=PROGRAM, columns=80, agent=None, **environment):
     """Run a command as a subprocess on a pseudo-terminal, and return its combined stdout and stderr."""
 
     def act():
         ours, theirs = pty.openpty()
         termios.tcsetwinsize(theirs, (24, columns))
-        words = [sys.executable, "-c", MAIN, *command.split(), "--run-dir", str(folder)]
+        words = [*program, *command.split(), "--run-dir", str(folder)]
         variables = {**os.environ, "TERM": "xterm", "PYTHONUTF8": "1", **environment}
         printed = b""
         with subprocess.Popen(words, stdout=theirs, stderr=theirs, cwd=PROJECT, env=variables):
@@ -48,8 +49,8 @@ def in_terminal(folder, command, *, columns=80, agent=None, **environment):
 
 
 @pytest.mark.parametrize("command", COMMANDS)
-def test_no_line_is_wider_than_80_columns(tmp_path, command):
-    lines = in_terminal(tmp_path, command).splitlines()
+def test_no_line_is_wider_than_80_columns(tmp_path, command, preloaded_weavemesh):
+    lines = in_terminal(tmp_path, command, program=preloaded_weavemesh).splitlines()
     assert len(lines) > 1 and not lines[0].startswith(("weavemesh:", "Traceback", "Usage")), lines
     assert [line for line in lines if length(line) > 80] == []
 

@@ -3,7 +3,6 @@
 import asyncio
 import os
 import shlex
-import sys
 import threading
 from contextlib import AsyncExitStack
 
@@ -26,7 +25,6 @@ export WEAVEMESH_RUN_DIR="$FOLDER/${2#*@}"
 exec sh -c "$3"
 """,
     "sudo": 'shift; exec "$@"',
-    "weavemesh": f'cd {shlex.quote(str(PROJECT))} && exec {shlex.quote(sys.executable)} -m weavemesh "$@"',
 }
 
 
@@ -61,11 +59,12 @@ class Mesh:
 
 
 @pytest.fixture
-def mesh(tmp_path_factory, monkeypatch, capsys):
+def mesh(tmp_path_factory, monkeypatch, capsys, preloaded_weavemesh):
     # Use a short directory name, because the path of a Unix socket is limited in length.
     folder = tmp_path_factory.mktemp("mesh")
     (folder / "bin").mkdir()
-    for name, script in PROGRAMS.items():
+    weavemesh = f'cd {shlex.quote(str(PROJECT))} && exec {shlex.join(preloaded_weavemesh)} "$@"'
+    for name, script in {**PROGRAMS, "weavemesh": weavemesh}.items():
         (folder / "bin" / name).write_text(f"#!/bin/sh\n{script}\n")
         (folder / "bin" / name).chmod(0o755)
     monkeypatch.setenv("PATH", f"{folder}/bin:{os.environ['PATH']}")

@@ -56,28 +56,51 @@ demo-shell:
 demo-vm: setup
 	@$(BIN)/python deploy/vagrant/guests.py
 
-lint: setup
+.PHONY: lint-types lint-rest before-tests
+lint: lint-types lint-rest
+
+lint-types: setup
+	@$(BIN)/mypy
+
+lint-rest: setup
 	@$(BIN)/ruff format --check -q .
 	@$(BIN)/ruff check -q .
-	@$(BIN)/mypy
-	@$(BIN)/lint-imports
+	@$(BIN)/lint-imports --no-logo
 	@musl-gcc -std=gnu11 -Wall -Wextra -Werror -Os -c -o /dev/null weavemesh/containers/cni/shim.c
 	@musl-gcc -std=gnu11 -Wall -Wextra -Werror -Os -c -o /dev/null weavemesh/mesh/guard/loader.c
 
 # The percentage of their seeds that random tests run. `make test-all` runs all.
 SEEDED := WEAVEMESH_SEEDS=$${WEAVEMESH_SEEDS:-20} $(BIN)/pytest -q
-QUICK := tests/simulation tests/property tests/unit tests/architecture tests/released
+QUICK := tests/simulation tests/released tests/property tests/architecture tests/unit
 SYSTEM := tests/e2e tests/guides tests/histories tests/kernel
 
 # Tests wait part of the time, so there are more workers than CPUs.
 WORKERS := $$(($$(nproc) * 2))
 BY_FILE := $(SEEDED) -n $(WORKERS) --dist loadfile --no-loadscope-reorder
 
-check: lint
-	@$(SEEDED) -n $$(($$(nproc) + 1)) --dist worksteal -m quick $(QUICK) tests/guides/test_coverage.py
+# Each worker collects all tests before it begins, so there are only enough of them to keep the CPUs busy.
+BY_TEST := $(SEEDED) -n $$(($$(nproc) + 1)) --dist worksteal
+QUICK_FILES := $(QUICK) tests/guides/test_coverage.py
+SMOKE_FILES := $$(grep -l mark.smoke tests/e2e/*.py)
 
-test: check
-	@$(BY_FILE) -n auto -m smoke $$(grep -l mark.smoke tests/e2e/*.py tests/released/*.py)
+check: before-tests
+	@$(BY_TEST) -m quick $(QUICK_FILES)
+
+# The smoke tests mostly wait, so they begin first, and the quick tests run beside them.
+test: before-tests
+	@$(BY_TEST) -m 'quick or smoke' $(SMOKE_FILES) $(QUICK_FILES)
+
+# Each of these steps uses only one CPU.
+before-tests: setup
+	@$(MAKE) --no-print-directory --jobs=3 --output-sync -o setup lint build/collected
+
+# In a new clone, all workers would compile the same modules at the same time. One collection fills the caches for them.
+# They report any error themselves.
+build/collected: .venv/.made-from
+	@$(SEEDED) --collect-only $(SMOKE_FILES) $(QUICK_FILES) >/dev/null 2>&1 || true
+	@touch $@
+
+.venv/.made-from: | setup
 
 test-system: setup-system
 	@$(BY_FILE) -m 'not quick and not smoke and not long' $(call shard,$(SYSTEM) $(QUICK))
@@ -110,7 +133,7 @@ test-image: setup-long
 COVER := test
 coverage: setup
 	@rm -rf build/coverage
-	@WM_PROJECT='$(CURDIR)' COVERAGE_PROCESS_START='$(CURDIR)/pyproject.toml' $(MAKE) -s -o setup -o lint $(COVER); status=$$?; \
+	@WM_PROJECT='$(CURDIR)' COVERAGE_PROCESS_START='$(CURDIR)/pyproject.toml' $(MAKE) -s -o setup -o before-tests $(COVER); status=$$?; \
 		$(BIN)/coverage combine -q && $(BIN)/coverage report --skip-covered --skip-empty && \
 		$(BIN)/coverage html -d build/coverage/html && exit $$status
 
@@ -144,12 +167,12 @@ ANY_DATAPATH := admin_key benchmark_logs chaos compose_files dns_problems docker
 	names_of_invented_hosts nat_lab ordinary_hosts other_hosts policy_commands protocol_client removed_host restored_backup runtime shared_name \
 	status_with_invented_hosts ui ui_page wrong_clock
 
-# Each guest needs a CPU and 2 GiB. Guests cannot write to this directory, so each would compile the source again.
+# Each guest needs a CPU and 2 GiB. Guests cannot write to this directory, so each would compile all modules again.
 GUESTS := 2
 test-kernel: setup-long
 	@$(BIN)/python -m tests.vm kernel
 	@$(BIN)/python -m tests.vm.downloads
-	@$(BIN)/python -m compileall -q weavemesh gossip ipam_crdt tests/toolkit
+	@$(BIN)/python -m compileall -q -x '/(kubernetes|mypyc?)/' weavemesh gossip ipam_crdt tests/toolkit .venv/lib
 	@$(BIN)/python -m tests.vm.files --guests $(GUESTS) $(call shard,tests/e2e tests/kernel,$(ANY_DATAPATH))
 
 test-kernel-smoke: setup

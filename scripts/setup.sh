@@ -16,6 +16,19 @@ python3 -c 'import sys; sys.exit(sys.version_info < (3, 11))' || {
     exit 1
 }
 
+pip='.venv/bin/pip --quiet --disable-pip-version-check'
+
+# pip spends most of its time reading the index, on one CPU. So several processes each fetch a part of the packages, and
+# check their hashes. Compiling would take longer than all the rest, and most modules are never imported.
+install_pinned_packages() {
+    parts=.venv/parts
+    mkdir $parts
+    awk -v parts=$parts '/^[a-z]/ { package++ } package { print >(parts "/" package % 3 ".txt") }' constraints.txt
+    printf '%s\n' $parts/*.txt | xargs -P 0 -I PART $pip wheel --require-hashes --no-deps --wheel-dir $parts -r PART
+    $pip install --no-index --no-compile $parts/*.whl
+    rm -r $parts
+}
+
 stamp=.venv/.made-from
 want=$(cat constraints.txt pyproject.toml | sha256sum | cut -d' ' -f1)
 if [ "$(cat "$stamp" 2>/dev/null)" != "$want" ]; then
@@ -23,8 +36,8 @@ if [ "$(cat "$stamp" 2>/dev/null)" != "$want" ]; then
     rm -rf .venv
     hash -r  # the shell may remember a python3 in .venv
     python3 -m venv .venv
-    .venv/bin/pip install -q --disable-pip-version-check --require-hashes -r constraints.txt
-    .venv/bin/pip install -q --disable-pip-version-check --no-deps --no-build-isolation --config-settings editable_mode=compat -e .
+    install_pinned_packages
+    $pip install --no-deps --no-build-isolation --config-settings editable_mode=compat -e .
     printf '%s\n' "$want" >"$stamp"
 fi
 

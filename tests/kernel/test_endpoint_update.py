@@ -71,3 +71,20 @@ def test_a_renewal_does_not_undo_a_plan_that_is_applied_meanwhile(ends):
 
     (peer,) = one.with_kernel(work)
     assert set(peer.allowed_ips) == set(moved.peers[0].allowed_ips)
+
+
+def test_a_discarded_session_is_replaced_at_the_new_endpoint(ends):
+    one, other = ends
+    one.join(other)
+    other.join(one)
+    there, elsewhere = Endpoint(IPv4Address("192.0.2.2"), 6783), Endpoint(IPv4Address("192.0.2.77"), 9)
+    update_endpoints(one, there, other.public_key, renew=False)
+    assert one.answers(str(other.address), seconds=30)
+
+    async def discard(kernel):
+        updater = DeviceEndpointUpdater(kernel.device, kernel.host_addresses, applying=kernel.applying)
+        await updater.discard_sessions({other.public_key: elsewhere})
+        return await updater.peers()
+
+    (peer,) = one.with_kernel(discard)
+    assert peer.endpoint == elsewhere and not peer.last_handshake and peer.allowed_ips

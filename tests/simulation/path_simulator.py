@@ -450,7 +450,7 @@ class PathSimulator(Simulator[PathHost]):
                 self._send_inside(host, peer, "probe", nonce, size=output.packet_bytes + 60)
                 if output.has_echo:
                     self._send_inside(host, peer, "echo", nonce)
-            case events.TunnelAlive() | events.TunnelDead() | events.TunnelTested():
+            case events.TunnelAlive() | events.TunnelSilent() | events.TunnelTested():
                 self.at(self.now, partial(self.feed, host, output))
             case MtuChanged():
                 self.counts["MTU changes"] += 1

@@ -15,7 +15,7 @@ from tests.toolkit.memory_links import MemoryNetwork
 from tests.unit.weavemesh.mesh_pair import SECRETS, LinkedPeer, said
 from tests.unit.weavemesh.sample_pool import Disk, open_pool, running
 from weavemesh.base.state_directory import StateDirectory
-from weavemesh.mesh.connectivity.events import TunnelDead
+from weavemesh.mesh.connectivity.events import TunnelSilent
 from weavemesh.mesh.connectivity.path_mtu import PathMtus
 from weavemesh.mesh.connectivity.probe_service import TunnelProbes
 from weavemesh.mesh.connectivity.stopped_agents import StoppedAgents
@@ -49,7 +49,7 @@ class Probes(TunnelProbes):
         self.news.watch(self._hear)
 
     def _hear(self, news) -> None:
-        (self._silent.add if isinstance(news, TunnelDead) else self._silent.discard)(news.peer)
+        (self._silent.add if isinstance(news, TunnelSilent) else self._silent.discard)(news.peer)
 
     def health(self, name: str) -> TunnelHealth | None:
         return TunnelHealth(

@@ -3,7 +3,8 @@
 The obvious rule is to take the best path that answers a check. It fails in three ways:
 
 - A path can answer checks and still lose the tunnel's packets, so the rule would return to a bad path again and again.
-  After a first failure, only a trial replaces a working path.
+  After a first failure, a better path must pass a trial. Only following the peer needs none: to its new endpoint, to
+  its relay, or to the path that it names.
 - WireGuard *roams*: it sends to wherever the peer's last packet came from. Two ends that chose different relays would
   keep undoing each other's choice. So the controlling end chooses the relay, and the other end follows.
 - Which path answers first is partly luck. A restart or a lost check must not move a tunnel that works.
@@ -150,6 +151,7 @@ def _may_take_over(table: PathTable, path: PeerPath, candidate: Path, now: float
         return True
     if candidate.kind is PathKind.DIRECT and path.kind is not PathKind.DIRECT and path.history.needs_trials:
         # The direct path was left for a reason that checks may not show, so another relay or a stream goes first.
+        # The wait is limited even if no relay could be asked yet, because a lossy path is better than none.
         return table.is_down_for(path, timing.BAD_DIRECT_PATH_AFTER_S, now)
     if path.state is PathState.NO_PATH or candidate.uses_tcp:
         # The last endpoint probably still works if the agent has merely restarted. It is also better than a stream.
@@ -213,11 +215,11 @@ def _carries_tunnel(table: PathTable, path: PeerPath, candidate: Path) -> bool:
     is_relay_forwarding = any(allocation.both_allocated for allocation in path.relays.allocations.values())
     if path.stream is not None or is_relay_forwarding:
         return False
-    if candidate == path.current:
-        has_lost_stream = candidate.kind is PathKind.STREAM
-        return not has_lost_stream and relay_selection.is_relay_direct(table.paths, path)
-    # An unknown endpoint can only be adopted as a direct path, because this host holds no allocation for it.
-    return not relay_selection.is_indirect(table.paths, candidate.endpoint)
+    if candidate.kind is PathKind.DIRECT:
+        return True
+    # The candidate is the path that has failed, and it can only work if its stream or the way to its relay does.
+    has_lost_stream = candidate.kind is PathKind.STREAM
+    return not has_lost_stream and relay_selection.is_relay_direct(table.paths, path)
 
 
 def _has_missed_switch(path: PeerPath, named: Path, now: float) -> bool:

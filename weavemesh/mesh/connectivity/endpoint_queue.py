@@ -86,7 +86,7 @@ class EndpointQueue:
         if discarded:
             moved = {updates[peer].public_key: updates[peer].endpoint for peer in discarded}
             with suppress(DeviceError):
-                await self._tunnel.renew_sessions((), moved)
+                await self._tunnel.discard_sessions(moved)
         renew_at = asyncio.get_running_loop().time() + self._timeouts.extend(RENEW_AFTER_S)
         self._renew_at |= dict.fromkeys(discarded, renew_at)
         for peer, update in updates.items():

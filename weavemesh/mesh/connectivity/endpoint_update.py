@@ -54,19 +54,27 @@ class DeviceEndpointUpdater:
             ]
         )
 
-    async def renew_sessions(self, public_keys: Container[PublicKey], moved: Mapping[PublicKey, Endpoint] = {}) -> None:
-        """Force a handshake with each given peer that has no recent session, bypassing WireGuard's retry timer.
-
-        This removes and re-adds the peer, which also aborts any handshake in progress (see `timing.RENEW_AFTER_S`).
-        The peers in `moved` lose even a recent session, and get these endpoints.
-        """
-        # Without the lock, the tunnel service could change a peer's allowed IPs between the read and the re-add, and
-        # the re-add would restore the old values.
+    async def renew_sessions(self, public_keys: Container[PublicKey]) -> None:
+        """Force a handshake with each given peer that has no recent session, bypassing WireGuard's retry timer."""
         async with self._applying:
             for peer in await self.peers():
                 is_old = (peer.last_handshake or 0.0) < time.time() - SESSION_S
-                if peer.public_key in moved or (peer.public_key in public_keys and is_old):
-                    endpoint = moved.get(peer.public_key, peer.endpoint)
-                    await self._device.renew_peer(
-                        SetPeer(peer.public_key, False, peer.preshared_key, endpoint, peer.allowed_ips, handshake=True)
-                    )
+                if peer.public_key in public_keys and is_old:
+                    await self._add_again(peer, peer.endpoint)
+
+    async def discard_sessions(self, endpoints: Mapping[PublicKey, Endpoint]) -> None:
+        """Discard even a recent session of each given peer, and start a handshake at the given endpoint."""
+        async with self._applying:
+            for peer in await self.peers():
+                if peer.public_key in endpoints:
+                    await self._add_again(peer, endpoints[peer.public_key])
+
+    async def _add_again(self, peer: ObservedPeer, endpoint: Endpoint | None) -> None:
+        """Remove and re-add a peer, which also aborts any handshake in progress (see `timing.RENEW_AFTER_S`).
+
+        The caller must hold the lock since it has read `peer`. Otherwise the tunnel service could change the peer's
+        allowed IPs in between, and this would restore the old values.
+        """
+        await self._device.renew_peer(
+            SetPeer(peer.public_key, False, peer.preshared_key, endpoint, peer.allowed_ips, handshake=True)
+        )

@@ -1,9 +1,9 @@
 """Input events, output events and status views of `path_finder`, and what it exchanges with `tunnel_prober`.
 
-A *connectivity check* is a datagram sent outside the tunnel, between the UDP ports of two WireGuard devices, so NATs
-and firewalls treat it exactly like tunnel traffic. The response reports the endpoint that the check came from. A check
-sent to a relay port also requests an *allocation*, which asks the relay to forward packets between the sender and the
-peer named in the check.
+A *connectivity check* is a datagram sent outside the tunnel, between the UDP ports of two WireGuard devices, so it
+meets the same NAT mappings and port filters as the tunnel. The response reports the endpoint that the check came from.
+A check sent to a relay port also requests an *allocation*, which asks the relay to forward packets between the sender
+and the peer named in the check.
 """
 
 from collections.abc import Mapping
@@ -121,7 +121,7 @@ class TunnelAlive(Struct, frozen=True):
     """When the last lost probe was sent, or None if no probe was lost."""
 
 
-class TunnelDead(Struct, frozen=True):
+class TunnelSilent(Struct, frozen=True):
     """A tunnel has gone silent. This is reported once, and again whenever it stays silent after a path was found."""
 
     peer: PeerName
@@ -174,7 +174,7 @@ class AddressesChanged(Struct, frozen=True):
     """The complete list of this host's addresses after the change."""
 
 
-TunnelVerdict = TunnelAlive | TunnelDead | TunnelTested
+TunnelVerdict = TunnelAlive | TunnelSilent | TunnelTested
 PeerEvent = CheckReceived | CheckAnswered | SignalReceived | TunnelVerdict | StreamChanged | StreamUsed
 
 PathInput = PathPeers | PeerEvent | DeviceEndpoints | TunnelsInUse | AddressesChanged
@@ -200,10 +200,11 @@ class SetEndpoint(Struct, frozen=True):
     peer: PeerName
     endpoint: Endpoint
     send_keepalive: bool
-    """True to send a packet immediately, so that WireGuard on the peer learns this host's endpoint.
+    """True if the tunnel starts on this path, and False if the endpoint is only set again or tested.
 
-    If the tunnel has no WireGuard session shortly afterwards, a new handshake is forced without waiting for WireGuard
-    to retry.
+    A keepalive is then sent at once, so that WireGuard on the peer learns this host's endpoint. If the tunnel has no
+    session shortly afterwards, a handshake is forced without waiting for WireGuard to retry. The prober gets `PathSet`,
+    so it ends any test and judges the tunnel afresh.
     """
     renew_session: bool = False
     """True to discard the session, and start a handshake at once."""
@@ -216,12 +217,12 @@ class ProbeTunnel(Struct, frozen=True):
 
 
 class TestTunnel(Struct, frozen=True):
-    """Measure the loss of the path that is on trial, starting after `settle_s`. `TunnelTested` has the result."""
+    """Measure the loss of the path that is on trial, from `warm_up_s` on. `TunnelTested` has the result."""
 
     peer: PeerName
     loss_max: float
     rtt_s: float
-    settle_s: float
+    warm_up_s: float
 
 
 class SendSignal(Struct, frozen=True):

@@ -111,7 +111,7 @@ class PathFinder:
         return self._paths[peer].view(self._own_addresses) if peer in self._paths else None
 
     def working(self, peer: PeerName) -> Path | None:
-        """Return the path to this peer, or None while no path is known to work."""
+        """Return the path to this peer, or None unless it works. A blocked path counts as working."""
         path = self._paths.get(peer)
         return path.current if path is not None and path.works else None
 
@@ -174,13 +174,12 @@ class PathFinder:
 
     def _offer_device_endpoint(self, path: PeerPath, now: float) -> None:
         """Offer the way that WireGuard is using, because the tunnel answers although no path is known to work."""
-        if path.device_endpoint is None:
-            return
-        if path.current is not None and path.current.endpoint == path.device_endpoint:
-            candidate = path.current
-        else:
-            candidate = Path(PathKind.DIRECT, path.device_endpoint)
-        self._offer(path, choice.TunnelAnswers(candidate), now)
+        endpoint = path.device_endpoint
+        if path.current is not None and path.current.endpoint == endpoint:
+            self._offer(path, choice.TunnelAnswers(path.current), now)
+        elif endpoint is not None and not relay_selection.is_indirect(self._paths, endpoint):
+            # Another relay's port would be no candidate, because this host holds no allocation there.
+            self._offer(path, choice.TunnelAnswers(Path(PathKind.DIRECT, endpoint)), now)
 
     # -- the mesh and this host -----------------------------------------------------------------------
 
@@ -237,7 +236,7 @@ class PathFinder:
         self._table.touch(path.name)
         if is_from_last_run and relay_selection.is_indirect(self._paths, endpoint):
             # The previous agent may have left the direct path for a reason that checks do not show.
-            path.history.needs_trials = True
+            path.history.require_trials()
         reaction = react_to_roaming(self._paths, path, endpoint)
         match reaction:
             case Reaction.IGNORE:
@@ -262,7 +261,7 @@ class PathFinder:
         match event:
             case events.TunnelAlive():
                 self._tunnel_answered(path, event, now)
-            case events.TunnelDead():
+            case events.TunnelSilent():
                 self._tunnel_fell_silent(path, event, now)
             case events.TunnelTested():
                 self._trials.tunnel_tested(path, event, now)
@@ -290,13 +289,13 @@ class PathFinder:
         path.rtt_s = event.rtt_s
         path.postpone_refresh(path.endpoint, now)
 
-    def _tunnel_fell_silent(self, path: PeerPath, event: events.TunnelDead, now: float) -> None:
+    def _tunnel_fell_silent(self, path: PeerPath, event: events.TunnelSilent, now: float) -> None:
         """Fail the path, unless it is direct and *blocked*: it passes checks, but none of the tunnel's packets.
 
         If a blocked direct path went down, the next check would bring it back, and no relay would ever be tried. So it
         counts as a working path with total loss, which a trial replaces.
         """
-        path.tunnel.is_alive = False
+        path.tunnel.note_silence()
         if not path.works:
             return
         if event.is_blocked and not path.tunnel.is_blocked:

@@ -20,26 +20,45 @@ So checks find paths, and probes judge them. Unanswered checks alone never fail 
     │         │ ◀────────── │         │ ◀─────────────── │           │
     └─────────┘  mark_down  └─────────┘   use, confirm   └───────────┘
 
-Each transition is a method of `PathTable`. What applies to WORKING also applies to VERIFYING.
+Each transition is a method of `PathTable`. What leaves WORKING can also leave VERIFYING.
 
     method       from → to                when
     use          NO_PATH, DOWN → WORKING  a candidate answers a check, or the tunnel answers by itself
-                 WORKING → WORKING        a better candidate answers, or the peer has switched
-                 ON_TRIAL → WORKING       the candidate has passed the test at both ends
-    begin_trial  WORKING → ON_TRIAL       the tunnel loses packets, or a better candidate answers after a failure
+    use          WORKING → WORKING        a better candidate answers, or the peer has switched
+    use          ON_TRIAL → WORKING       the candidate has passed the test at both ends
+    begin_trial  WORKING → ON_TRIAL       the loss is heavy, or a better candidate answers after a failure
     end_trial    ON_TRIAL → WORKING       the trial has failed, and the old path stays
     verify       WORKING → VERIFYING      probes cannot judge a direct path: WireGuard has left it, or it is blocked
     confirm      VERIFYING → WORKING      that path has answered a check
-    mark_down    WORKING → DOWN           the tunnel is silent, its relay or stream is gone, or this host's addresses
-                 ON_TRIAL → DOWN          have changed
-                 VERIFYING → DOWN         the check has not been answered in time
+    mark_down    VERIFYING → DOWN         that path has not answered in time
+    mark_down    WORKING, ON_TRIAL → DOWN the tunnel is silent, its relay or stream is gone, or this host has moved
     forget       DOWN → NO_PATH           the path's port at its relay has gone to another peer
 
 Only `choice` decides that a candidate is used. The search for candidates runs in every state, until the path is
 *settled*: direct, without heavy loss, and with no earlier direct path to return to.
 
-Of the two ends, the one whose name sorts first is the *controlling* end, as in ICE. It chooses the relay and leads
-trials, and the other end follows. The ends tell each other their state in *signals* over the control links.
+Terms:
+
+    controlling end  the end whose name sorts first, as in ICE. It commits to a relay and leads trials.
+    signal           an end's view of the path, sent over the control links (the agents' TLS connections for gossip)
+    reachable        connected over control links, perhaps through other hosts. It says nothing about the tunnel.
+    allocation       a relay's agreement to forward for one end. It forwards once both ends have one.
+    stream           a TLS connection that carries WireGuard's packets where UDP fails
+    heavy loss       15 % of the probes or more (`probe_history`)
+    blocked          a path that answers checks while its tunnel carries nothing. It counts as WORKING with total loss.
+    lineage          the peers through which a peer got its addresses. Shared limits count them together.
+
+Three examples, in a small mesh:
+
+- *A cut.* After a second the tunnel is silent, and the path is DOWN. After 0.3 s more both ends ask a relay, and the
+  path is WORKING through it. The search goes on, so within about 20 s of the repair the direct path answers a check.
+  It has failed before, so the controlling end starts a trial, which takes the tunnel back within about 4 s.
+- *A firewall that drops only WireGuard.* The first check is answered, and the path is WORKING. After 7 s of silence it
+  is blocked. Its total loss starts a trial, which moves the tunnel to a relay. Later trials of the direct path pass
+  the screening and fail the test, so it is avoided ever longer.
+- *A restart on a relay.* The kernels keep forwarding, while the new agent is in NO_PATH. It finds a relay's port on the
+  device, and concludes that the direct path was left for a reason. So it refuses that path for 3 s, in which it asks
+  for its old port again. From then on, the direct path needs a trial.
 """
 
 from enum import Enum, auto
@@ -53,7 +72,7 @@ class PathState(Enum):
     DOWN = auto()
     """The current path has failed. WireGuard keeps sending over it, because it may recover before another is found."""
     WORKING = auto()
-    """The current path is believed to work. It may be indirect, or lose packets."""
+    """The current path has answered, and has not failed since. It may be indirect, lose packets, or even be blocked."""
     VERIFYING = auto()
     """The current path counts as working, but goes down unless it answers a check before a deadline."""
     ON_TRIAL = auto()

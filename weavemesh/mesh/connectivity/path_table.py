@@ -1,6 +1,7 @@
 """The paths to all peers, and the transitions between their states (see `path_state`). This module does no I/O.
 
-The parts of `path_finder` share this table. It carries out what they have decided, and decides nothing itself.
+The parts of `path_finder` share this table. They decide when a transition happens. The table does all that follows
+from it: it sets the device and the timers, notes failures, and updates the paths that depend on this one.
 """
 
 from collections.abc import Container
@@ -111,7 +112,7 @@ class PathTable:
         if path.works:
             path.down_since = now
             path.verify_by = None
-            path.tunnel.is_alive = False
+            path.tunnel.note_silence()
             # The first round of checks gets its time to find a direct path.
             path.fallback_at = now + max(self.timeouts.extend(timing.RELAY_AFTER_S), self.first_round_interval_s(path))
             self.outbox.emit(events.PathsChanged())
@@ -142,7 +143,10 @@ class PathTable:
     # -- verification ---------------------------------------------------------------------------------
 
     def verify(self, path: PeerPath, now: float) -> None:
-        """Send a check over a direct path that probes cannot judge, and set a deadline for its response."""
+        """Send a check over a direct path that probes cannot judge, and set a deadline for its response.
+
+        One lost check thus takes the path down. That costs little, because the next response brings it back.
+        """
         assert path.endpoint is not None
         self.outbox.send_check(path.name, path.endpoint, now)
         timeout_s = self.timeouts.extend(timing.VERIFY_TIMEOUT_S) + (path.rtt_s or 0.0)
@@ -157,8 +161,9 @@ class PathTable:
     # -- trials ---------------------------------------------------------------------------------------
 
     def begin_trial(self, path: PeerPath, now: float) -> None:
+        """Begin the screening. A pending verification goes on until the test, and can still fail the path."""
         path.trial = Trial(next_at=now)
-        path.history.needs_trials = True
+        path.history.require_trials()
 
     def begin_test(self, path: PeerPath, candidate: Path, now: float) -> None:
         """Move the tunnel to the candidate of a trial. The current path stays what it is, in case the test fails."""
@@ -205,7 +210,7 @@ def _replace_current(path: PeerPath, new: Path, now: float) -> None:
     if path.current is not None:
         _schedule_reapplying(path, now)
         if not path.works and path.signal.runs_trials:
-            history.needs_trials = True
+            history.require_trials()
     has_failed = not path.works or path.trial is not None
     if path.kind is PathKind.DIRECT and has_failed and not path.has_former_endpoint:
         history.former = path.endpoint

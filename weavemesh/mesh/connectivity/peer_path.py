@@ -1,7 +1,7 @@
 """What `path_finder` remembers about the path to one peer. `path_state` has the overview.
 
-`PeerPath` holds the current path, and one part for each activity. The module that runs an activity keeps its part.
-Other modules read that part, and change it only through its methods.
+`PeerPath` holds the current path, and one part for each activity. Each part names the module that keeps it. In
+this package, a variable called `path` is a `PeerPath`, and one way to reach a peer (a `Path`) is a `candidate`.
 """
 
 from collections.abc import Collection
@@ -32,10 +32,11 @@ TOTAL_LOSS: Final = 1.0
 """The loss of a *blocked* tunnel, which carries nothing although its path answers checks."""
 
 _NO_SIGNAL: Final = SignalMessage((), (), (), has_no_path=False, wants_reply=False, loss=0.0)
+"""What a peer is assumed to say until its first signal: all is well, and its release runs trials."""
 
 
 class TunnelReport(Struct):
-    """What `tunnel_prober` has last reported."""
+    """What is known about the tunnel on the current path. `PathFinder` takes it from the prober's reports."""
 
     is_alive: bool = False
     """True if the tunnel answers, which it may do over another path than the current one."""
@@ -47,6 +48,14 @@ class TunnelReport(Struct):
     @property
     def is_blocked(self) -> bool:
         return self.loss == TOTAL_LOSS
+
+    def note_silence(self) -> None:
+        """Count the tunnel as silent until its next response."""
+        self.is_alive = False
+
+    def forget_loss(self) -> None:
+        """Forget the loss of a path that the tunnel has left."""
+        self.loss = 0.0
 
 
 class Search(Struct):
@@ -186,7 +195,10 @@ class PathHistory(Struct):
     """True if a response to a check is no longer enough to replace a working path.
 
     A path that answers checks may still lose the tunnel's packets. Returning to it on each response would break the
-    tunnel again and again. So once either end has seen a path fail, only a trial replaces a working path.
+    tunnel again and again. So once either end has seen a path fail, a better path must pass a trial.
+
+    This never expires, because a firewall or a bad link does not either, and a trial of a sound path loses no packet.
+    Signals carry it, so it survives the restart of one agent.
     """
     avoided: dict[PathKind, Avoidance] = field(default_factory=dict)
     """The latest avoidance of each kind, also after it has ended. Only the controlling end avoids paths."""
@@ -197,11 +209,21 @@ class PathHistory(Struct):
     former: Endpoint | None = None
     """The direct endpoint that failed first, or None. It was once the fastest, so it may be worth returning to."""
 
+    def require_trials(self) -> None:
+        self.needs_trials = True
+
+    def waive_trials(self) -> None:
+        """Switch without trials again, because the peer's release knows none."""
+        self.needs_trials = False
+
     def is_avoided(self, kind: PathKind, now: float) -> bool:
         return kind in self.avoided and now < self.avoided[kind].until
 
     def avoid(self, kind: PathKind, now: float) -> None:
-        """Avoid a kind of path, for longer than last time unless that was long ago."""
+        """Avoid a kind of path for 30 s, or after repeated failures for 2, 8 and then 10 minutes.
+
+        The whole kind is avoided, because each failed test loses packets, and there may be many such paths.
+        """
         last = self.avoided.get(kind)
         if last is not None and now - timing.AVOID_RESET_AFTER_S < last.until:
             duration_s = min(timing.AVOID_FACTOR * last.duration_s, timing.AVOID_S_MAX)
@@ -274,7 +296,7 @@ class PeerPath(Struct):
 
     @property
     def works(self) -> bool:
-        """Whether the state is WORKING, VERIFYING or ON_TRIAL."""
+        """Whether the state is WORKING, VERIFYING or ON_TRIAL. This includes a blocked path."""
         return self.down_since is None
 
     @property
@@ -364,7 +386,7 @@ class PeerPath(Struct):
         leave a path that has recovered. So once a whole screening has passed without a lost probe, the loss is over.
         """
         is_screened = self.trial is not None and self.trial.step is TrialStep.SCREENED
-        has_ceased = self.tunnel.lost_at is not None and now > self.tunnel.lost_at + timing.SCREENING_S
+        has_ceased = self.tunnel.lost_at is not None and now > self.tunnel.lost_at + timing.LOSS_CEASED_AFTER_S
         return 0.0 if is_screened and has_ceased else self.tunnel.loss
 
     def worst_loss(self, now: float) -> float:

@@ -2,7 +2,7 @@
 
 Probing every tunnel once a second would find each failure quickly, but its cost would grow with the mesh, and most
 tunnels of a large mesh are idle. So the interval depends on what a failure would cost, and on what is known about the
-tunnel. `Cadence` names the cases. While a tunnel is `RETRYING`, timeouts take the place of that interval.
+tunnel. `Cadence` names the cases. While a tunnel is `AWAITING`, timeouts take the place of that interval.
 """
 
 from collections.abc import Sized
@@ -20,7 +20,7 @@ from weavemesh.mesh.limits.lineages import LineageOf, is_unproven
 
 # -- tunnels that have never answered -------------------------------------------------------------------
 
-SETTLE_S = 1.0
+FIRST_PROBE_AFTER_S = 1.0
 """Delay before the first probe to a new peer, by which time a path has usually been found. An earlier probe would start
 a WireGuard handshake that collides with the one on the first path, and leave both ends without a session.
 """
@@ -159,12 +159,12 @@ class ProbeSchedule:
         """Return when to probe a new peer, unless a path to it is found earlier."""
         if self._cadence(tunnel, now) is Cadence.SPECULATIVE:
             # Sybil hosts may appear by the thousand, so even their first probes are spread over the whole interval.
-            return now + SETTLE_S + self._rng.uniform(0, self._interval_s(tunnel, now))
-        return now + SETTLE_S
+            return now + FIRST_PROBE_AFTER_S + self._rng.uniform(0, self._interval_s(tunnel, now))
+        return now + FIRST_PROBE_AFTER_S
 
     def after_probe(self, tunnel: Tunnel, now: float) -> float:
         """Return when to probe again if the probe that has just been sent gets no response."""
-        if tunnel.state(now) is TunnelState.RETRYING:
+        if tunnel.state(now) is TunnelState.AWAITING:
             return now + self._retry_pause_s(tunnel)
         pause_s = self._timeouts.extend(self._interval_s(tunnel, now)) * self._rng.uniform(JITTER_MIN, JITTER_MAX)
         # Silence is only reported when a probe is due, so a long interval must not delay the report.
@@ -176,7 +176,7 @@ class ProbeSchedule:
         """Return when to probe a tunnel that is `ANSWERING`. `is_first` is True if it was new or silent until now."""
         # When a mesh forms, all peers respond for the first time together, so their next probes are spread out.
         factor_min = 0.0 if is_first else JITTER_MIN
-        # `USED_INTERVAL_S` is as long as TCP allows, so it is never stretched.
+        # With the wait for a slot, `USED_INTERVAL_S` is as long as TCP allows, so the factor must not stretch it.
         factor_max = 1.0 if tunnel.name in self.used else JITTER_MAX
         pause_s = self._rng.uniform(factor_min, factor_max) * self._interval_s(tunnel, now)
         # After a slow response, the next probe may be due already.
@@ -184,7 +184,7 @@ class ProbeSchedule:
         return ceil(due / WAKE_UP_SLOT_S) * WAKE_UP_SLOT_S
 
     def _retry_pause_s(self, tunnel: Tunnel) -> float:
-        """Return how long to wait for the response to a probe while the tunnel is `RETRYING`.
+        """Return how long to wait for the response to a probe while the tunnel is `AWAITING`.
 
         Waiting out the timeout of every retry would delay the verdict. Only the first probe gets the full timeout, so
         that a working tunnel needs no retries, and the last one, so that all responses can arrive before the verdict.

@@ -25,7 +25,7 @@ from weavemesh.base.logs import Event, log
 from weavemesh.base.notifier import Notifier
 from weavemesh.mesh.connectivity import tunnel_prober
 from weavemesh.mesh.connectivity.echo_socket import ECHO_BYTES, EchoSocket
-from weavemesh.mesh.connectivity.events import TunnelAlive, TunnelDead, TunnelsInUse, TunnelTested, TunnelVerdict
+from weavemesh.mesh.connectivity.events import TunnelAlive, TunnelSilent, TunnelsInUse, TunnelTested, TunnelVerdict
 from weavemesh.mesh.connectivity.path_mtu import MtuChanged, SendProbe
 from weavemesh.mesh.connectivity.tunnel_prober import Prober, TunnelHealth
 from weavemesh.mesh.connectivity.tunnel_usage import counted_bytes
@@ -151,7 +151,7 @@ class TunnelProbes:
                 log(INFO, Event.PATH_CHANGED, peer=peer, trial="passed" if output.has_passed else "failed")
             case TunnelAlive(peer=peer, is_first=True):
                 log(INFO, Event.PATH_CHANGED, peer=peer, answers=True)
-            case TunnelDead(peer=peer) if (health := self.health(peer)) and health.last_answer is not None:
+            case TunnelSilent(peer=peer) if (health := self.health(peer)) and health.last_answer is not None:
                 log(INFO, Event.PATH_CHANGED, peer=peer, answers=False)
         self.news.notify(output)
 

@@ -1,9 +1,9 @@
 """Requests and refreshes this host's allocations at relays. This module does no I/O.
 
-A relay forwards only while both ends hold an allocation there, so they must agree on one. The controlling end picks the
-fastest relays that both ends reach directly, and names them in its signals. Both ends request an allocation there. The
-controlling end starts sending through the first relay at which both hold one, and the other end follows. Relays are
-never reached through other relays, so there can be no loops.
+A relay forwards only while both ends hold an allocation there, so they must agree on one. Each end requests allocations
+at the fastest relays that both reach directly, names them in its signals, and prefers those that the peer names. Only
+the controlling end commits: it starts sending through the first relay at which both hold one, and the other end
+follows. Relays are never reached through other relays, so there can be no loops.
 """
 
 from gossip import FairBucket, PeerName

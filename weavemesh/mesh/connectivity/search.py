@@ -132,8 +132,8 @@ class Searches:
             search.since = now
         shortest_s = self._table.first_round_interval_s(path)
         # If this host has become busy since the first round, the responses are probably just waiting to be read.
-        is_overdue = now >= search.since + shortest_s
-        if is_overdue and not search.is_quiet:
+        has_first_round_failed = now >= search.since + shortest_s
+        if has_first_round_failed and not search.is_quiet:
             self._outbox.signal(path.name, wants_reply=True)
         search.is_quiet = False
 
@@ -168,6 +168,6 @@ def _is_worth_checking(path: PeerPath, source: Endpoint) -> bool:
         # A stream to the peer is only better than a stream to a relay, and a trial sends its own checks.
         return path.kind is PathKind.RELAYED_STREAM and not path.history.needs_trials
     if path.history.needs_trials:
-        # A trial screens the endpoints that have answered, so one response from each is enough.
+        # A trial screens all endpoints that have ever answered. The next round notices when such an endpoint recovers.
         return source not in path.checked
     return not path.works_directly

@@ -82,15 +82,15 @@ REPORTED_PEERS_PER_SECOND = 100
 Any peer can provoke an announcement. Without the delay, a peer could make this host exceed its own gossip rate limit.
 The delay grows while hosts are busy, because all of them must verify each announcement.
 """
-CHECKS_BURST = 3000
+RECEIVED_CHECKS_BURST = 3000
 """Number of incoming checks and responses that are handled at once before the rate limit applies."""
-CHECKS_PER_SECOND = 400.0
+RECEIVED_CHECKS_PER_SECOND = 400.0
 """Rate limit on incoming checks and responses from all peers. On a full relay, allocation refreshes alone use half of
 this rate.
 """
-SIGNALS_BURST = 512
+RECEIVED_SIGNALS_BURST = 512
 """Number of incoming signals that are handled at once before the rate limit applies."""
-SIGNALS_PER_SECOND = 20.0
+RECEIVED_SIGNALS_PER_SECOND = 20.0
 """Rate limit on the signals of all peers. Excess signals are dropped, and their senders repeat them."""
 ADDRESSES_SETTLE_S = 0.2
 """Delay before changed addresses are read, since an old address is removed before its replacement is added."""
@@ -152,8 +152,8 @@ class ConnectivityService(Service):
         self._relay_runner: CoreRunner[relaying.AllocationRequested, relaying.RelayOutput] = CoreRunner(
             self.relay, self._perform_relay
         )
-        self._checks = FairBucket(burst=CHECKS_BURST, per_second=CHECKS_PER_SECOND)
-        self._signals = FairBucket(burst=SIGNALS_BURST, per_second=SIGNALS_PER_SECOND)
+        self._checks = FairBucket(burst=RECEIVED_CHECKS_BURST, per_second=RECEIVED_CHECKS_PER_SECOND)
+        self._signals = FairBucket(burst=RECEIVED_SIGNALS_BURST, per_second=RECEIVED_SIGNALS_PER_SECOND)
         self._usage = TunnelUsage()
         self._raw: RawPort | None = None
         self._endpoints = EndpointQueue(

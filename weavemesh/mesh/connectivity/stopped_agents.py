@@ -1,7 +1,7 @@
 """Distinguishes hosts whose agent is slow or stopped from hosts that are down.
 
 Neither kind answers probes. If only the agent is silent, however, the kernel still answers the prober's ICMP echoes,
-and the host's pods keep working.
+and the host's pods keep working. A host whose firewall drops those echoes looks down while its agent is silent.
 """
 
 import asyncio
@@ -10,7 +10,7 @@ from typing import Final
 
 from gossip import Mesh, PeerName
 from weavemesh.base.notifier import Notifier
-from weavemesh.mesh.connectivity.events import ProbeTunnel, TunnelAlive, TunnelDead
+from weavemesh.mesh.connectivity.events import ProbeTunnel, TunnelAlive, TunnelSilent
 from weavemesh.mesh.connectivity.probe_service import TunnelEvent, TunnelProbes
 from weavemesh.mesh.connectivity.tunnel_prober import LATER_PROBES_PER_SECOND_MAX, TunnelHealth
 from weavemesh.mesh.peers.table import PeerTable
@@ -59,7 +59,7 @@ class StoppedAgents:
         self._peers = peers
         self._probes = probes
         self._loop = asyncio.get_running_loop()
-        self._dead_since: dict[PeerName, float] = {}
+        self._silent_since: dict[PeerName, float] = {}
         """When each tunnel that once worked was first reported as silent."""
         self._reachable_since: dict[PeerName, float] = {}
         """Since when control links have reached each agent."""
@@ -91,8 +91,8 @@ class StoppedAgents:
 
     def is_down(self, peer: PeerName) -> bool:
         """Return whether a host's tunnel, which once worked, has been silent for a while."""
-        dead_since = self._dead_since.get(peer)
-        if dead_since is None or self._loop.time() < dead_since + DOWN_AFTER_S:
+        silent_since = self._silent_since.get(peer)
+        if silent_since is None or self._loop.time() < silent_since + DOWN_AFTER_S:
             return False
         health = self._probes.health(peer)
         return health is not None and health.silent
@@ -124,7 +124,7 @@ class StoppedAgents:
 
     def _on_tunnel_event(self, event: TunnelEvent) -> None:
         match event:
-            case TunnelDead(peer=peer):
+            case TunnelSilent(peer=peer):
                 self._tunnel_went_silent(peer)
             case TunnelAlive(peer=peer, is_first=is_first):
                 self._tunnel_answered(peer, is_first=is_first)
@@ -134,7 +134,7 @@ class StoppedAgents:
         if health is None or health.last_answer is None:
             # A tunnel that has never worked says nothing about its host.
             return
-        self._dead_since.setdefault(peer, self._loop.time())
+        self._silent_since.setdefault(peer, self._loop.time())
         self.changed.notify()
         # No event marks the moment at which `is_down` becomes true.
         self._loop.call_later(DOWN_AFTER_S, self.changed.notify)
@@ -143,6 +143,6 @@ class StoppedAgents:
         was_stopped = peer in self._stopped
         is_stopped = peer in self
         if is_first or is_stopped != was_stopped:
-            self._dead_since.pop(peer, None)
+            self._silent_since.pop(peer, None)
             self._stopped = {name for name in (*self._stopped, peer) if name in self}
             self.changed.notify()

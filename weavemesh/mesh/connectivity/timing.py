@@ -1,6 +1,7 @@
 """Intervals, timeouts and limits for finding and maintaining a path to each peer. Times are in seconds.
 
 Each constant has one purpose, even where two have the same value. Busy hosts extend most timeouts (`SharedTimeouts`).
+The times after which a tunnel counts as silent or blocked are in `tunnel_state` and `probe_schedule`.
 """
 
 # -- the search ---------------------------------------------------------------------------------------
@@ -99,13 +100,16 @@ ALLOCATIONS_MAX = 256.0
 """Burst of new allocations. It can move every path off a full relay."""
 ALLOCATIONS_PER_SECOND = 2.0
 CONCURRENT_RELAYS_MAX = 2
-"""Number of relays that are tried at once for one path."""
+"""Number of relays that are tried at once for one path. A signal names that many, and the other end follows to them."""
 RELAYS_ANNOUNCED_MAX = 8
 """Number of relays that a signal lists."""
 STREAM_RELAYS_ANNOUNCED_MAX = 4
 """Number of further relays to announce that either end reaches over a stream. They may be the only common ones."""
 STREAM_COST_S = 10.0
-"""Penalty on the round-trip time of a relay that is reached over a stream. It is announced, so all releases obey it."""
+"""Penalty on the round-trip time of a relay that is reached over a stream. It is announced, so all releases obey it.
+
+It exceeds any real round-trip time. So `relay_selection` can also tell from a time whether it includes a stream.
+"""
 RELAY_AVOIDED_S = 30.0
 """How long a relay that has failed for a path is not tried for it, while there are others."""
 RELAY_FAILURE_KEPT_S = 600.0
@@ -137,15 +141,15 @@ STREAM_IDLE_S = 12.0
 SCREENING_ROUNDS = 40
 """Number of checks that screen each candidate."""
 SCREENING_INTERVAL_S = 0.05
-SCREENING_S = SCREENING_ROUNDS * SCREENING_INTERVAL_S
-"""The duration of a screening."""
+LOSS_CEASED_AFTER_S = SCREENING_ROUNDS * SCREENING_INTERVAL_S
+"""Time without a lost probe after which a trial takes the current path's loss to be over. It spans the screening."""
 SCREENING_ROUNDS_PER_PROBE = 4
 """A lossy tunnel is probed once in this many rounds, to learn whether its loss lasts."""
 REFRESH_AFTER_SCREENING_S = 0.1
 """How long each check of a screening holds back the regular request to the same relay."""
 TRIAL_STEP_TIMEOUT_S = 5.0
 """Time after which a step of a trial has failed, unless the next one has begun."""
-SETTLE_MARGIN_S = 0.1
+WARM_UP_MARGIN_S = 0.1
 """What a test waits beyond the handshake on its new path, before it counts lost probes."""
 NEW_PATH_S = 5.0
 """A direct path that a trial leaves within this time after it was taken makes the candidate suspect."""

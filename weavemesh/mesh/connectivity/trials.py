@@ -2,7 +2,7 @@
 
 A *trial* starts if the path loses packets, or if a preferred path answers after an earlier failure. It *screens* all
 candidates with checks, and then *tests* the best one with probes through the tunnel. A failed test loses packets, so
-that kind of path is avoided ever longer.
+that kind of path is avoided ever longer. A failed screening loses none, so the next round of the search may repeat it.
 
 This module acts. `trial_protocol` decides what each end does next, `screening` evaluates the checks, and `choice` picks
 the candidate.
@@ -60,11 +60,11 @@ class Trials:
         signal = path.signal
         if not signal.runs_trials:
             # Releases before 0.5 take any better path that answers a check, so this host must do the same.
-            path.history.needs_trials = False
+            path.history.waive_trials()
             self._table.end_trial(path, now)
             return
         if signal.needs_trials:
-            path.history.needs_trials = True
+            path.history.require_trials()
         if self._table.is_controlling(path):
             self._act(path, trial_protocol.at_controlling_end(path, now), now)
         elif path.works:
@@ -208,10 +208,10 @@ class Trials:
         self._table.begin_test(path, candidate, now)
 
         rtt_s = _expected_rtt_s(path, trial, candidate)
-        settle_s = _settle_s(loss, rtt_s)
-        self._outbox.emit(events.TestTunnel(path.name, screening.loss_max(loss), rtt_s, settle_s))
+        warm_up_s = _warm_up_s(loss, rtt_s)
+        self._outbox.emit(events.TestTunnel(path.name, screening.loss_max(loss), rtt_s, warm_up_s))
         trial.step = TrialStep.TESTING
-        trial.next_at = now + self._table.timeouts.extend(timing.TRIAL_STEP_TIMEOUT_S) + settle_s
+        trial.next_at = now + self._table.timeouts.extend(timing.TRIAL_STEP_TIMEOUT_S) + warm_up_s
         self._outbox.signal(path.name)
 
     # -- the result -----------------------------------------------------------------------------------
@@ -222,8 +222,7 @@ class Trials:
             self._avoid(path, path.current, now)
             if path.works_directly:
                 path.history.direct_loss = trial.loss_before
-        # The prober's last report was about the old path.
-        path.tunnel.loss = 0.0
+        path.tunnel.forget_loss()
         self._offer(path, choice.TrialPassed(trial.tested), now)
         if self._table.is_controlling(path):
             self._outbox.signal(path.name)
@@ -267,8 +266,8 @@ def _expected_rtt_s(path: PeerPath, trial: Trial, candidate: Path) -> float:
     return rtt_s
 
 
-def _settle_s(loss: float, rtt_s: float) -> float:
+def _warm_up_s(loss: float, rtt_s: float) -> float:
     """Return how long the tunnel gets to come up on the candidate, before lost probes count."""
     # A tunnel that carries nothing can afford to wait for a second handshake.
     handshake_s = 2 * timing.RENEW_AFTER_S if loss == TOTAL_LOSS else 2 * rtt_s
-    return handshake_s + timing.SETTLE_MARGIN_S
+    return handshake_s + timing.WARM_UP_MARGIN_S

@@ -291,7 +291,7 @@ class Prober:
         if verdict is Verdict.REPORT_SILENCE:
             tunnel.mark_silence_reported()
             is_blocked = tunnel.state(now) is TunnelState.BLOCKED
-            self._outputs.append(events.TunnelDead(tunnel.name, is_blocked=is_blocked))
+            self._outputs.append(events.TunnelSilent(tunnel.name, is_blocked=is_blocked))
         probe = self._regular_probe(tunnel, now)
         tunnel.note_probe(probe)
         self._send(tunnel, probe)
@@ -322,7 +322,7 @@ class Prober:
     # -- the test of a trial --------------------------------------------------------------------------
 
     def _start_test(self, tunnel: Tunnel, request: events.TestTunnel, now: float) -> None:
-        samples_from = now + self.timeouts.extend(request.settle_s)
+        samples_from = now + self.timeouts.extend(request.warm_up_s)
         tunnel.start_test(TrialProbes(loss_max=request.loss_max, rtt_s=request.rtt_s, samples_from=samples_from))
         self._probe_at(tunnel.name, now + trial_probes.INTERVAL_S)
 

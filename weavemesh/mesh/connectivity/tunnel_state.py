@@ -3,10 +3,10 @@
     from                to          when
     NEW                 ANSWERING   the first response arrives
     NEW                 SILENT      `SILENT_AFTER_PROBES` probes in a row are unanswered
-    ANSWERING           RETRYING    a probe is sent
-    RETRYING            ANSWERING   a response arrives
-    RETRYING            SILENT      `SILENT_AFTER_PROBES` probes in a row are unanswered
-    SILENT              RETRYING    a tunnel that once worked is probed on another path
+    ANSWERING           AWAITING    a probe is sent
+    AWAITING            ANSWERING   a response arrives
+    AWAITING            SILENT      `SILENT_AFTER_PROBES` probes in a row are unanswered
+    SILENT              AWAITING    a tunnel that once worked is probed on another path
     SILENT              BLOCKED     `BLOCKED_AFTER_S` have passed since the tunnel got a path
     SILENT, BLOCKED     ANSWERING   a response arrives
     any                 ON_TEST     `trials` asks for a test
@@ -53,7 +53,7 @@ class TunnelState(Enum):
     """The tunnel has never answered, and has not had enough probes to count as silent."""
     ANSWERING = auto()
     """The tunnel works, and no probe has been sent since the last response."""
-    RETRYING = auto()
+    AWAITING = auto()
     """The tunnel has worked before, and a probe is outstanding. It is repeated quickly once its response is overdue."""
     SILENT = auto()
     """Neither the peer's agent nor its kernel responds. Probes continue at a slower rate."""
@@ -108,7 +108,7 @@ class Tunnel(Struct):
         if self.test is not None:
             return TunnelState.ON_TEST
         if self.has_answered and self.is_verdict_pending(now):
-            return TunnelState.RETRYING
+            return TunnelState.AWAITING
         if self.is_silent:
             return TunnelState.BLOCKED if self._is_handshake_overdue(now) else TunnelState.SILENT
         return TunnelState.ANSWERING if self.has_answered else TunnelState.NEW

@@ -134,7 +134,6 @@ def test_the_other_end_takes_a_relay_only_after_the_controlling_end():
 def test_the_tunnel_proves_an_endpoint_only_if_no_relay_can_have_carried_it():
     table, path = path_over()
     assert choice.choose(table, path, TunnelAnswers(LAN), 0.0) is Decision.ADOPT
-    assert choice.choose(table, path, TunnelAnswers(Path(PathKind.DIRECT, RELAYED.endpoint)), 0.0) is Decision.IGNORE
     path.relays.allocations["relay"] = RelayAllocation(RELAYED.endpoint, 0.0, 0.0, both_allocated=True)
     assert choice.choose(table, path, TunnelAnswers(LAN), 0.0) is Decision.IGNORE
 

@@ -92,7 +92,7 @@ def test_the_first_endpoint_that_answers_is_set_on_the_device():
 def test_the_endpoint_of_a_new_path_is_set_again_several_times():
     paths = with_direct_path()
     run(paths, until=3.0)
-    paths.receive(events.TunnelDead(PEER), 4.0)
+    paths.receive(events.TunnelSilent(PEER), 4.0)
     paths.receive(events.CheckReceived(PEER, ELSEWHERE), 4.0)
     nonce = next(output.nonce for output in run(paths, until=4.0) if checks_at(output, ELSEWHERE))
     paths.receive(events.CheckAnswered(PEER, nonce, OURS), 4.1)
@@ -199,7 +199,7 @@ def test_a_signal_triggers_a_probe_and_nothing_else():
 
 def test_an_answer_over_the_unchanged_endpoint_restores_a_failed_path():
     paths = with_direct_path()
-    paths.receive(events.TunnelDead(PEER), 5.0)
+    paths.receive(events.TunnelSilent(PEER), 5.0)
     assert paths.working(PEER) is None and "no longer answers" in paths.view(PEER).reason
     paths.receive(events.TunnelAlive(PEER, 0.01), 5.1)
     assert paths.working(PEER) == Path(PathKind.DIRECT, FIRST)
@@ -221,7 +221,7 @@ def test_after_wireguard_has_left_a_direct_path_only_a_check_keeps_it():
 
 def test_a_missing_path_is_reported_only_while_the_peer_answers():
     paths = with_direct_path()
-    paths.receive(events.TunnelDead(PEER), 5.0)
+    paths.receive(events.TunnelSilent(PEER), 5.0)
     assert paths.indirect() == []
     paths.receive(events.SignalReceived(PEER, events.SignalMessage((), (), (), True, False)), 6.0)
     assert paths.indirect() == [PEER]

@@ -43,7 +43,7 @@ class Tunnels:
             self.now = max(self.now, due + late_s)
             self.prober.tick(self.now)
             while outputs := self.prober.outputs():
-                self.deaths += [(self.now, output) for output in outputs if isinstance(output, events.TunnelDead)]
+                self.deaths += [(self.now, output) for output in outputs if isinstance(output, events.TunnelSilent)]
                 for probe in (output for output in outputs if isinstance(output, SendProbe)):
                     sent.append((self.now, probe))
                     name = f"p{int(probe.address) - int(FIRST)}"
@@ -66,10 +66,10 @@ def busy():
 
 def test_only_the_right_answer_through_the_right_tunnel_counts_and_only_once():
     tunnels = Tunnels(2)
-    (sent_at, probe), _ = tunnels.run(probe_schedule.SETTLE_S + 0.02, agent=0)
+    (sent_at, probe), _ = tunnels.run(probe_schedule.FIRST_PROBE_AFTER_S + 0.02, agent=0)
     tunnels.feed(probing.ProbeAnswered(B, probe.nonce))
     tunnels.feed(probing.ProbeAnswered(A, probe.nonce ^ 1))
-    assert sent_at == probe_schedule.SETTLE_S and tunnels.prober.outputs() == []
+    assert sent_at == probe_schedule.FIRST_PROBE_AFTER_S and tunnels.prober.outputs() == []
     for _ in range(2):
         tunnels.feed(probing.ProbeAnswered(A, probe.nonce))
     assert tunnels.prober.outputs() == [events.TunnelAlive(A, pytest.approx(0.02), is_first=True)]
@@ -98,7 +98,7 @@ def test_a_tunnel_is_blocked_if_it_stays_silent_on_a_path_that_answers_checks(bu
     tunnels.feed(probing.PathSet(A, ENDPOINT))
     due = tunnels.now + tunnel_state.BLOCKED_AFTER_S
     tunnels.run(30, agent=0)
-    assert tunnels.deaths == [(pytest.approx(due), events.TunnelDead(A, is_blocked=True))]
+    assert tunnels.deaths == [(pytest.approx(due), events.TunnelSilent(A, is_blocked=True))]
 
 
 def test_a_stopped_agent_is_neither_silence_nor_loss_and_gets_no_more_probes(busy):
@@ -228,4 +228,4 @@ def test_a_path_that_is_found_before_its_peer_is_a_target_leads_to_a_prompt_prob
     tunnels.feed(probing.PathSet(A, ENDPOINT))
     tunnels.feed(probing.ProbeTargets({f"p{number}": FIRST + number for number in range(30)}))
     (at, probe), *_ = tunnels.run(2)
-    assert (at, probe.address) == (probe_schedule.SETTLE_S, FIRST)
+    assert (at, probe.address) == (probe_schedule.FIRST_PROBE_AFTER_S, FIRST)

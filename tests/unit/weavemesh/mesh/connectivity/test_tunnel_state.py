@@ -48,7 +48,7 @@ def test_a_new_tunnel_gets_time_for_a_handshake_before_it_is_blocked():
 def test_a_working_tunnel_is_retried_until_its_silence_is_reported():
     tunnel = answering()
     send(tunnel, 1.0, count=SILENT_AFTER_PROBES - 1)
-    assert (tunnel.state(2.0), tunnel.verdict(2.0)) == (TunnelState.RETRYING, Verdict.TOO_EARLY)
+    assert (tunnel.state(2.0), tunnel.verdict(2.0)) == (TunnelState.AWAITING, Verdict.TOO_EARLY)
     send(tunnel, 2.0)
     assert tunnel.verdict(3.0) is Verdict.REPORT_SILENCE
 
@@ -59,7 +59,7 @@ def test_silence_without_a_further_path_is_neither_reported_again_nor_a_block():
 
 
 def test_a_silent_tunnel_is_retried_at_once_on_another_path_but_awaits_a_handshake_on_the_same():
-    for endpoint, state in ((OTHER_ENDPOINT, TunnelState.RETRYING), (ENDPOINT, TunnelState.SILENT)):
+    for endpoint, state in ((OTHER_ENDPOINT, TunnelState.AWAITING), (ENDPOINT, TunnelState.SILENT)):
         tunnel = silent()
         tunnel.set_path(endpoint, 2.0, handshake_due=9.0)
         send(tunnel, 2.0)

@@ -15,7 +15,7 @@ from weavemesh.base.private_file import unwritable
 from weavemesh.base.state_directory import StateDirectory
 from weavemesh.base.types import HOST_IDENT
 from weavemesh.mesh.connectivity import stopped_agents
-from weavemesh.mesh.connectivity.events import TunnelAlive, TunnelDead
+from weavemesh.mesh.connectivity.events import TunnelAlive, TunnelSilent
 from weavemesh.mesh.directory import document, presence
 from weavemesh.mesh.directory.model import Entry, NamedPort, PodDetails, container_entry
 
@@ -99,12 +99,12 @@ async def test_names_of_a_host_end_some_time_after_its_tunnel(host, monkeypatch)
         host.table.notify()
         await until(lambda: OTHER not in directory._presence._reachable)
         monkeypatch.setattr(stopped_agents, "DOWN_AFTER_S", 600)
-        host.probes.news.notify(TunnelDead(PeerName(OTHER)))
+        host.probes.news.notify(TunnelSilent(PeerName(OTHER)))
         assert names(directory) == ["web"], "its agent may be restarting"
         monkeypatch.setattr(stopped_agents, "DOWN_AFTER_S", 0)
         seen = []
         directory.changed.watch(lambda: seen.append(names(directory)))
-        host.probes.news.notify(TunnelDead(PeerName(OTHER)))
+        host.probes.news.notify(TunnelSilent(PeerName(OTHER)))
         await until(lambda: [] in seen)
         host.probes.news.notify(alive)
         assert names(directory) == ["web"]

@@ -11,7 +11,7 @@ import pytest
 from gossip import PeerName
 from tests.unit.weavemesh.directory_host import FAR, LIAR, LIARS_BLOCK, OTHER, Host
 from weavemesh.mesh.connectivity import stopped_agents
-from weavemesh.mesh.connectivity.events import TunnelDead
+from weavemesh.mesh.connectivity.events import TunnelSilent
 from weavemesh.mesh.directory import document, lookup, name_list, presence, service
 from weavemesh.mesh.directory.index import HostIndex, NameIndex, key_of
 from weavemesh.mesh.directory.model import Entry
@@ -122,7 +122,7 @@ def test_outside_address_never_answers_for_a_name_of_the_mesh(play, name, state)
         )
         if state == "silent":
             mesh.host.probes.last_answer = 1.0
-            mesh.host.probes.news.notify(TunnelDead(PeerName(OTHER)))
+            mesh.host.probes.news.notify(TunnelSilent(PeerName(OTHER)))
             mesh.host.documents.reachable = (LIAR,)
             mesh.call({})
         mesh.say(LIAR, Entry(OUTSIDE, name, "custom"), Entry(OUTSIDE, "printer", "custom"))

@@ -155,7 +155,7 @@ class LostRing:
         """Remove the marker file that makes this host wait for another host to send the ring. Call this once the host
         has a ring again.
         """
-        with suppress(OSError):
+        with suppress(UserError):
             self._folder.remove(state_files.WAIT_FOR_RING)
 
     def problems(self, pool: AddressPool) -> tuple[Problem, ...]:

@@ -129,3 +129,13 @@ async def test_the_marker_and_its_copy_go_when_the_ring_is_back(folder):
     folder.write(state_files.IPV6_RANGE, b"")
     (await find(folder)).end()
     assert not list(folder.path.glob("wait-for-ring*"))
+
+
+async def test_a_marker_that_cannot_be_removed_does_not_stop_the_start(folder):
+    folder.next_epoch(1)
+    lost = await find(folder)
+    marker = state_files.WAIT_FOR_RING.path(folder.path)
+    marker.unlink(missing_ok=True)
+    marker.mkdir()
+    lost.end()
+    assert marker.exists()

@@ -11,7 +11,7 @@ The nftables table exists only while there are egress rules. It has two chains:
 
 import asyncio
 import socket
-from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping
+from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping, Sequence
 from contextlib import suppress
 from ipaddress import IPv6Network
 from typing import Final
@@ -75,6 +75,17 @@ def table(restricted: Mapping[str, Collection[IPInterface]], *, known: Collectio
     return nft.Table(NAME, chains, tuple(sets), family="bridge")
 
 
+def table_problems(*, ip_table: Sequence[Problem], bridge_table: Sequence[Problem]) -> tuple[Problem, ...]:
+    """Return what to report, given the problems of the two tables.
+
+    Only if the IP table works does a rejected bridge table point to a kernel without that family.
+    """
+    if ip_table:
+        return tuple(ip_table)
+    remedy = "use a kernel with CONFIG_NF_TABLES_BRIDGE"
+    return tuple(codes.BRIDGE_UNGUARDED(f"{_UNGUARDED}: {cause.sentence}", remedy=remedy) for cause in bridge_table)
+
+
 class BridgePorts:
     """Keeps the nftables tables for Docker's bridges in sync with the containers and the policies."""
 
@@ -98,10 +109,8 @@ class BridgePorts:
     @property
     def problems(self) -> tuple[Problem, ...]:
         """The problems that prevent the nftables rules for Docker's bridge ports from being applied."""
-        remedy = "use a kernel with CONFIG_NF_TABLES_BRIDGE"
-        return (*self._reconciler.problems, *self._inbound.problems) or tuple(
-            codes.BRIDGE_UNGUARDED(f"{_UNGUARDED}: {cause.sentence}", remedy=remedy) for cause in self._guard.problems
-        )
+        rejected = table_problems(ip_table=self._inbound.problems, bridge_table=self._guard.problems)
+        return (*self._reconciler.problems, *rejected)
 
     async def run(self) -> None:
         """Keep the nftables rules that guard Docker's bridge ports up to date until cancelled. They stay in place

@@ -10,10 +10,11 @@ from msgspec.structs import replace
 from tests.toolkit.nft_evaluator import assert_verdicts
 from tests.unit.weavemesh.containers.docker.fake_dockerd import container_id, container_veths
 from tests.unit.weavemesh.sample_agent import ADDRESSES, running_agent
-from weavemesh.containers.docker import bridge_ports, cutoff, engine_api
+from weavemesh.containers.docker import bridge_ports, codes, cutoff, engine_api
 from weavemesh.containers.docker.engine_api import GATEWAY_BRIDGE, NETWORK
 from weavemesh.containers.docker.publisher import describe
 from weavemesh.containers.pods.model import PodLink, host_ifname
+from weavemesh.linux.codes import NFTABLES_FAILED
 from weavemesh.mesh.directory.model import DockerDetails
 from weavemesh.policy.requests import APPLY
 
@@ -109,3 +110,15 @@ async def test_a_port_that_was_cut_off_opens_only_when_all_its_rules_apply(tmp_p
         }
         for name, rows in expected.items():
             assert_verdicts(rows, tables_at_opening[name], addresses=ADDRESSES)
+
+
+async def test_a_failure_of_the_plugin_does_not_hide_that_the_bridges_are_unguarded(tmp_path):
+    rejected = (NFTABLES_FAILED("the kernel rejects the table", remedy=""),)
+    failed = (codes.DOCKER_PLUGIN_FAILED("new containers cannot get their rules", remedy=""),)
+    async with running_agent(tmp_path) as agent:
+        ports = agent.services["DockerService"].ports
+        agent.patch.setattr(ports, "_guard", SimpleNamespace(problems=rejected))
+        agent.patch.setattr(ports, "_reconciler", SimpleNamespace(problems=failed))
+        assert {problem.code for problem in ports.problems} == {"bridge-unguarded", "docker-plugin-failed"}
+        agent.patch.setattr(ports, "_inbound", SimpleNamespace(problems=rejected))
+        assert {problem.code for problem in ports.problems} == {"nftables-failed", "docker-plugin-failed"}

@@ -20,12 +20,13 @@ from weavemesh.base.errors import UserError
 from weavemesh.base.private_file import make_directory
 from weavemesh.base.state_directory import StateDirectory
 from weavemesh.base.types import overlap
+from weavemesh.cli.shared import join_decisions
 from weavemesh.cli.shared.admin import change_trust
 from weavemesh.cli.shared.render import print_note
 from weavemesh.config import options_file
 from weavemesh.config.agent_config import AgentConfig
 from weavemesh.config.kept import invited_options, save_invited
-from weavemesh.config.options import KEPT, Options, merge, variable
+from weavemesh.config.options import Options, merge, variable
 from weavemesh.credentials.accepted_secrets import drop_next
 from weavemesh.credentials.admin_key import TrustAnchor
 from weavemesh.credentials.cluster_secret import ENVIRONMENT, ClusterSecret
@@ -63,7 +64,7 @@ class Join(NamedTuple):
         if existing is not None and config.targets and state_files.RING.path(config.state_dir).exists():
             print_note("this host is already a member, so the invitation is not used")
             trust = TrustFiles.of(config).read()
-            self._persist(None if config.admin is None or trust.anchor or trust.retired else config.admin)
+            self._persist(join_decisions.anchor_for_member(trust, named=config.admin))
             return written
         proxy = ProxyClient.of(config.proxy, dict(os.environ), run_dir=config.run_dir)
         target, grant = redeem(invitation, run_dir=config.run_dir, proxy=proxy)
@@ -88,22 +89,11 @@ class Join(NamedTuple):
         return merge(Options(targets=(*(written.targets or ()), target)), written, ranges)
 
     def _anchor(self, grant: Grant) -> TrustAnchor | None:
-        """Return the trust anchor from `--admin` or from the inviting host, whichever is newer.
-
-        Returns None if neither provides an anchor. Raises UserError if the two anchors name different keys.
-        """
         named = self.config.admin
-        if named and not self.given.admin and TrustFiles.of(self.config).read().has_retired(named):
-            # Ignore the admin key in the options file, because that key has since been replaced.
-            named = None
-        anchors = [anchor for anchor in (named, grant.admin and TrustAnchor.parse(grant.admin)) if anchor]
-        if len({anchor.key for anchor in anchors}) > 1:
-            raise UserError(
-                "the inviting host trusts another admin key than the one in --admin",
-                remedy="if the key was replaced meanwhile, get a new line with `weavemesh invite`",
-                code=INVITATION_REFUSED,
-            )
-        return max(anchors, default=None)
+        is_retired = False
+        if named is not None and not self.given.admin:
+            is_retired = TrustFiles.of(self.config).read().has_retired(named)
+        return join_decisions.anchor_for_new_host(grant, named=named, is_retired=is_retired)
 
     def _persist(self, anchor: TrustAnchor | None) -> None:
         """Save the trust anchor, and the routes and options that were passed to `weavemesh up --invitation`."""
@@ -114,7 +104,7 @@ class Join(NamedTuple):
             print_note(f"this host trusts the admin key {anchor}")
         if self.given.route:
             _add_routes(config, agent)
-        persistent = self.given.only(self.given.given().keys() - KEPT - {"route", "admin"})
+        persistent = join_decisions.options_to_save(self.given)
         if persistent.given() and self.uses_options_file:
             options_file.update(persistent)
         elif persistent.given():

@@ -32,7 +32,16 @@ def test_the_agent_is_asked_for_exactly_this(host, line, asked):
 
 
 @pytest.mark.parametrize(
-    "line", ["--expires 31d", "--expires 0s", "--expires 1", "--uses 0", "--unsigned", "--uses 2 --revoke"]
+    "line",
+    [
+        "--expires 31d",
+        "--expires 0s",
+        "--expires 1",
+        "--uses 0",
+        "--unsigned",
+        "--uses 2 --revoke",
+        "--expires 1h --revoke",
+    ],
 )
 def test_a_wrong_line_invites_nobody(host, line):
     host.run("invite", *line.split(), status=2)

@@ -8,7 +8,9 @@ from msgspec.structs import replace
 from weavemesh.access.admin.trust import Trust, TrustFiles
 from weavemesh.access.invitations.token import Grant, Invitation
 from weavemesh.access.routes import saved as saved_routes
+from weavemesh.access.routes.requests import ADD_ROUTE, LIST_ROUTES, RouteStatus
 from weavemesh.base.errors import UserError
+from weavemesh.base.request import Changed
 from weavemesh.base.state_directory import StateDirectory
 from weavemesh.config.options import Options
 from weavemesh.credentials.accepted_secrets import beside
@@ -167,6 +169,28 @@ def test_a_join_that_was_interrupted_uses_the_invitation_again(host, inviter):
     inviter.secret.write(host.secret_file)
     host.run("up", "other", "--invitation", inviter.token)
     assert host.config.options.ipalloc_range == "10.64.0.0/12"
+
+
+def test_a_member_that_has_lost_its_secret_gets_it_from_the_invitation(host, inviter):
+    host.become_member()
+    host.run("up", "other", "--invitation", inviter.token)
+    assert secret_of(host) == inviter.secret
+
+
+def test_a_mesh_without_an_admin_key_can_be_joined(host, inviter):
+    inviter.grant = replace(inviter.grant, admin=None)
+    host.run("up", "--invitation", inviter.token)
+    assert trust_files(host).read().anchor is None
+
+
+def test_a_running_member_gets_only_the_routes_that_it_lacks(host, inviter):
+    inviter.secret.write(host.secret_file)
+    host.run("up", "inviter")
+    host.become_member()
+    host.answers[LIST_ROUTES] = [RouteStatus(network="192.168.0.0/16", gateways=("own",), peers=(), state="active")]
+    host.answers[ADD_ROUTE] = Changed()
+    host.run("up", "--invitation", inviter.token, "--route=192.168.7.0/24=office", "--route=172.20.0.0/16=office")
+    assert [content.network for request, content in host.asked if request is ADD_ROUTE] == ["172.20.0.0/16"]
 
 
 def test_init_creates_a_secret_and_an_admin_key_only_once(host):

@@ -83,3 +83,12 @@ def test_a_host_that_cannot_leave_stays_a_member(plain_host, steps, monkeypatch,
     assert not steps
     assert plain_host.pid is not None
     assert plain_host.unit.is_enabled
+
+
+@pytest.mark.usefixtures("steps")
+def test_a_host_without_a_service_can_leave(plain_host):
+    plain_host.run("stop")
+    plain_host.unit = None
+    plain_host.run("up")
+    assert "disabled" not in plain_host.run("down", "--leave")
+    assert not plain_host.state.exists()

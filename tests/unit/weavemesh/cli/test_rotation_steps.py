@@ -1,9 +1,12 @@
 """`secret rotate`, `secret --write` and `rotate-key` change the right file, and tell the running agent."""
 
 import io
+import os
+from types import SimpleNamespace
 
 import pytest
 
+from weavemesh.base import reserve
 from weavemesh.base.request import Changed
 from weavemesh.credentials.accepted_secrets import beside
 from weavemesh.credentials.cluster_secret import NEXT, ClusterSecret
@@ -71,3 +74,24 @@ def test_a_key_is_replaced_by_force_only_on_request(plain_host, words):
     plain_host.answers[ROTATE_KEY] = Changed()
     plain_host.run("rotate-key", *words)
     assert plain_host.asked == [(ROTATE_KEY, RotateKeyRequest(force=bool(words)))]
+
+
+def test_the_variable_names_the_file_to_rotate(plain_host, tmp_path):
+    plain_host.secret.write(tmp_path / "own")
+    plain_host.run("secret", "rotate", WEAVEMESH_SECRET_FILE=str(tmp_path / "own"))
+    assert beside(tmp_path / "own", NEXT).exists()
+
+
+@pytest.mark.parametrize("line", ["secret rotate", "secret --write --force"])
+def test_root_can_use_the_reserve_of_a_full_disk_to_replace_the_secret(plain_host, monkeypatch, line):
+    reserves = []
+
+    def write_with_reserve(write, *, state_dir, **_):
+        reserves.append(state_dir)
+        return write()
+
+    monkeypatch.setattr(reserve, "write_with_reserve", write_with_reserve)
+    monkeypatch.setattr("weavemesh.cli.secret.os", SimpleNamespace(**vars(os) | {"geteuid": lambda: 0}))
+    plain_host.run("secret", "--write", status=1)
+    plain_host.run(*line.split())
+    assert reserves == [plain_host.state]

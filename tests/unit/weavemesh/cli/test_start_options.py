@@ -1,5 +1,7 @@
 """The agent gets the options that `up` and `set` were given, with and without a service."""
 
+from unittest.mock import AsyncMock
+
 import pytest
 
 from tests.unit.weavemesh.cli.plain_host import MANUAL_PID, SERVICE_PID
@@ -35,6 +37,8 @@ def test_kept_and_invited_options_apply_until_they_are_removed(any_host):
     any_host.run("set", "--unset=interface", "--unset=no-relay")
     any_host.run("set", "--unset=port")
     assert any_host.restart() == Options(targets=("host1:7000",), policy_from=("boss",))
+    assert "not stored" not in any_host.run("set", "--unset=policy-from")
+    assert any_host.restart() == Options(targets=("host1:7000",))
 
 
 def test_an_option_of_a_lost_invitation_applies_until_it_is_removed(any_host):
@@ -62,6 +66,7 @@ def test_another_state_directory_reaches_the_agent(any_host, tmp_path):
 def test_a_relative_secret_file_keeps_its_meaning(any_host):
     any_host.run("up", "--secret-file=etc/secret")
     assert any_host.config.options.secret_file == str(any_host.secret_file)
+    assert any_host.restart().secret_file == str(any_host.secret_file)
 
 
 def test_no_agent_starts_with_a_secret_that_others_can_read(any_host):
@@ -224,20 +229,24 @@ def test_set_does_not_take_the_file_from_the_service(plain_host):
 
 
 @pytest.mark.parametrize(
-    ("words", "sentence"),
+    ("words", "status", "sentence"),
     [
-        (["--ipalloc-range=10.64.0.0/12"], "`weavemesh reset` first"),
-        (["--secret-file=absent"], "no cluster secret"),
-        (["--port=6785"], "needs UDP port 6785"),
-        (["--policy-from="], "is empty or also removed"),
-        (["--mtu=1300", "--unset=mtu"], "is empty or also removed"),
-        (["--mtu=1", "--unset=port"], "is not a number"),
+        (["--ipalloc-range=10.64.0.0/12"], 2, "`weavemesh reset` first"),
+        (["--secret-file=absent"], 1, "no cluster secret"),
+        (["--port=6785"], 2, "needs UDP port 6785"),
+        (["--targets=10.32.0.1"], 1, "in the mesh's own range"),
+        (["--datapath=kernel"], 1, "has no WireGuard"),
+        (["--unset=policy-form"], 2, "name an option"),
+        (["--policy-from="], 2, "is empty or also removed"),
+        (["--mtu=1300", "--unset=mtu"], 2, "is empty or also removed"),
+        (["--mtu=1", "--unset=port"], 2, "is not a number"),
     ],
 )
-def test_a_change_that_would_stop_a_member_is_refused_as_a_whole(plain_host, words, sentence):
+def test_a_change_that_would_stop_a_member_is_refused_as_a_whole(plain_host, monkeypatch, words, status, sentence):
+    monkeypatch.setattr("weavemesh.cli.set.kernel_has_wireguard", AsyncMock(return_value=False))
     plain_host.run("up", "--port=7000")
     plain_host.become_member()
-    assert sentence in plain_host.run("set", *words, status=1 if "secret" in sentence else 2)
+    assert sentence in plain_host.run("set", *words, status=status)
     assert not plain_host.file.exists()
     assert plain_host.restart() == Options(port="7000")
 
@@ -261,3 +270,24 @@ def test_the_list_names_each_source_and_hides_passwords(plain_host):
     for row in ("port 7000 kept", "lease 2h running agent", "mtu 1300 options file", "proxy me:…@proxy:1 variable"):
         assert row in listed
     assert "hidden" not in listed
+
+
+def test_no_agent_starts_without_the_options_of_a_file_that_is_no_longer_text(plain_host):
+    plain_host.run("set", "--policy-from=boss")
+    plain_host.file.write_bytes(bytes(30))
+    plain_host.run("up", status=1)
+    assert plain_host.config is None
+
+
+def test_nothing_is_stored_while_the_file_has_another_range_than_the_mesh(plain_host):
+    plain_host.run("set", "--ipalloc-range=10.64.0.0/12")
+    plain_host.become_member()
+    assert "cannot change" in plain_host.run("set", "--mtu=1300", status=2)
+    assert "from the next `weavemesh up`" in plain_host.run("set", "--unset=ipalloc-range")
+
+
+def test_a_service_uses_a_file_that_was_written_by_hand(plain_host):
+    plain_host.install_service()
+    plain_host.file.write_text("WEAVEMESH_POLICY_FROM=boss\n")
+    assert plain_host.run("set").endswith("policy-from boss options file")
+    assert plain_host.restart() == Options(policy_from=("boss",))

@@ -57,6 +57,7 @@ def test_the_sources_count_in_this_order_and_no_other_counts(option, has_service
 
 
 JOINING = Options(targets=("new",), port="7001")
+BEHIND_PROXY = Options(proxy="proxy:3128", secret_file="/secret")
 WORKED = Options(targets=("old",), port="7000")
 
 
@@ -70,6 +71,11 @@ WORKED = Options(targets=("old",), port="7000")
         ),
         pytest.param(LastStart(options=Options(port="7001"), was_ready=False), Options(), Options(), id="never ran"),
         pytest.param(LastStart(options=WORKED, unset=("targets",)), Options(), Options(port="7000"), id="removed"),
+        pytest.param(LastStart(options=BEHIND_PROXY), Options(), BEHIND_PROXY, id="proxy"),
+        pytest.param(
+            LastStart(options=WORKED), Options(port="7001"), Options(targets=("old:7000",), port="7001"), id="new port"
+        ),
+        pytest.param(LastStart(options=WORKED), Options(port="7000"), WORKED, id="same port"),
         pytest.param(LastStart(options=Options(proxy="none")), Options(), Options(), id="proxy switched off"),
     ],
 )
@@ -159,6 +165,7 @@ def obstacles(names):
         pytest.param("port", "port lease", "lease", "", id="one of two repairs"),
         pytest.param("port", "port", "route", "", id="a repair uncovers another"),
         pytest.param("port mtu", "port lease", "lease", "", id="a repair and a right value"),
+        pytest.param("mtu", "", "secret_file", "secret_file", id="makes a file necessary"),
         pytest.param("port mtu", "port", "route", "route", id="a repair and a new obstacle"),
     ],
 )

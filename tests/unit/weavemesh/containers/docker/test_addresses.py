@@ -150,6 +150,15 @@ async def test_a_container_that_stopped_before_the_agent_started_keeps_its_fixed
         assert await host.request(FIXED) == FIXED
 
 
+@pytest.mark.usefixtures("dockerd")
+async def test_a_fixed_address_that_is_released_after_its_container_was_removed_is_not_reserved():
+    async with docker_host() as host:
+        await host.request(FIXED)
+        await host.release(FIXED)
+        await host.collect()
+        assert not host.allocated()
+
+
 async def test_no_reservation_ends_while_dockerd_does_not_answer(dockerd, monkeypatch):
     monkeypatch.setattr("weavemesh.containers.docker.containers.RETRY_S", 1e9)
     async with docker_host() as host:

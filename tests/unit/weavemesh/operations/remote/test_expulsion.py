@@ -2,6 +2,7 @@
 
 import io
 from contextlib import nullcontext
+from types import SimpleNamespace
 
 import pytest
 from msgspec.structs import replace
@@ -51,6 +52,8 @@ class Agent:
         self.fails_at = None
         self.ignores = None
         """The step that changes the files, but does not reach the agent."""
+        self.late_reports = 0
+        """The number of status reports that do not show a new secret yet."""
 
     def ask(self, request, content=None):
         if request is SECRET_SOURCE:
@@ -58,7 +61,10 @@ class Agent:
         if request is REMOVE:
             self.mesh.removed.append(content.peer)
             return Changed()
-        return report(self.name, map(self._view_of, self.mesh.agents.values()))
+        if self.received and self.late_reports:
+            self.late_reports -= 1
+            return report(self.name, [peer(self.name, ourselves=True)])
+        return report(self.name, map(self._view_of, self.mesh.agents.values()), routes=self.mesh.routes)
 
     def _view_of(self, other):
         shared = tuple(secret.fingerprint() for secret in other.secrets if secret in self.secrets)
@@ -69,6 +75,7 @@ class Agent:
             reachable=bool(shared),
             tunnel="live" if shared else "none",
             node=other.node,
+            config=self.mesh.config,
         )
 
     def run(self, words, on_output, *, stdin=""):
@@ -96,6 +103,8 @@ class Mesh:
         self.logins = dict(self.agents)
         self.addresses = {name: f"at-{name}" for name in NAMES}
         self.removed = []
+        self.routes = ()
+        self.config = None
         self._monkeypatch = monkeypatch
         self._capsys = capsys
         monkeypatch.setattr(Invocation, "agent", lambda _: self.agents["a"])
@@ -147,6 +156,31 @@ def test_only_the_hosts_that_stay_have_the_new_secret(hosts, line, answers, memb
     assert all(hosts.agents[name].secrets == hosts.agents["a"].received for name in members)
     assert hosts.removed == ["d" * 16]
     assert not hosts.journal.exists()
+
+
+def test_a_host_that_hears_of_the_secret_late_is_awaited(hosts, monkeypatch):
+    monkeypatch.setattr(expulsion, "PROPAGATION_TIMEOUT_S", float("inf"))
+    monkeypatch.setattr(expulsion, "POLL_S", 0)
+    hosts.agents["b"].late_reports = 2
+    hosts.expel("d --keep b --yes")
+    assert hosts.members() == "ab"
+
+
+def test_another_name_for_this_host_does_not_rotate_it_twice(hosts):
+    hosts.logins["alias"] = hosts.agents["a"]
+    hosts.expel("d --keep alias,b --yes")
+    assert len(hosts.agents["a"].received) == 1
+
+
+@pytest.mark.parametrize("has_access", [False, True])
+def test_the_operator_learns_which_access_the_expelled_host_may_keep(hosts, has_access):
+    gateway = "d" if has_access else "b"
+    route = RouteStatus(network="192.168.7.0/24", gateways=(gateway,), peers=(gateway * 16,), state="active")
+    hosts.routes = (replace(route, sources=("mesh file",)),)
+    hosts.config = SimpleNamespace(admin_key="key" if has_access else None)
+    printed = hosts.expel("d --keep b --yes")
+    assert ("still names it as a gateway" in printed) == has_access
+    assert ("admin create --replace" in printed) == has_access
 
 
 def test_an_interrupted_run_resumes_with_its_secret(hosts):

@@ -1,7 +1,7 @@
 """Passes a packet through our nftables tables without a kernel, by interpreting their expressions.
 
-The test says what routing and conntrack make of the packet. Packets are never fragments, no socket listens, every
-destination is a neighbour on Ethernet, and dynamic sets start empty. The numeric constants come from
+The test says what routing and conntrack make of the packet. Packets are never fragments, no socket listens, a
+destination is by default a neighbour on Ethernet, and dynamic sets start empty. The numeric constants come from
 linux/netfilter/nf_tables.h.
 """
 
@@ -15,6 +15,8 @@ from weavemesh.linux.nftables.expressions import number
 _PROTOCOLS = {"icmp": 1, "tcp": 6, "udp": 17, "icmpv6": 58, "sctp": 132}
 _STATES = {"invalid": 1, "related": 4, "untracked": 64, "established": 2, "reply": 2}
 _COMPARISONS = operator.eq, operator.ne, operator.lt, operator.le, operator.gt, operator.ge
+_ETHERNET = 1
+_NO_LINK_LAYER = 0xFFFE
 _VERDICTS = {0: "drop", 1: "accept", -3: "jump", -4: "goto", -5: "return"}
 
 
@@ -30,7 +32,11 @@ class Packet:
     port: int = 80
     sport: int = 40000
     flags: tuple[str, ...] = ()
-    """A conntrack state other than `new`; `forged` fails the reverse path check, and `flood` exceeds rate limits."""
+    """A conntrack state other than `new`; `forged` fails the reverse path check, and `flood` exceeds rate limits.
+    `ack` is TCP's flag, and `point-to-point` says that the outgoing interface is not Ethernet.
+    """
+    via: str | None = None
+    """The router to which the packet is sent."""
     target: str | None = None
     """The destination before destination NAT."""
     client: str | None = None
@@ -93,11 +99,14 @@ class _Machine:
         ttl, sport, port = bytes([packet.ttl]), packet.sport.to_bytes(2), packet.port.to_bytes(2)
         network = (bytes(7) + ttl if is_ipv6 else bytes(8) + ttl + bytes(3)) + source + destination
         transport = (port[1:] if packet.protocol == "icmpv6" else sport + port).ljust(8, b"\0") + packet.payload
+        if "ack" in packet.flags:
+            transport = transport.ljust(13, b"\0") + b"\x10"
         self.headers = [bytearray(header) for header in (packet.ethernet, network, transport)]
         meta = {0: bytes(4), 1: b"\x86\xdd" if is_ipv6 else b"\x08\0", 15: b"\x0a" if is_ipv6 else b"\2"}
         meta |= {key: name.encode().ljust(16, b"\0") for key, name in ((6, packet.iif), (7, packet.oif))}
         meta |= {16: bytes([_PROTOCOLS[packet.protocol]]), 19: bytes([2 * ip_address(destination).is_multicast])}
-        meta |= {9: number(1)[:2]}
+        meta[4] = number(0 if packet.iif == "-" else 1)
+        meta[9] = number(_NO_LINK_LAYER if "point-to-point" in packet.flags else _ETHERNET)[:2]
         meta |= {10: bytes(4)} if packet.iif == "-" else {}
         ct = {0: number(next((bit for name, bit in _STATES.items() if name in packet.flags), 8))}
         if not {"invalid", "untracked"} & {*packet.flags}:
@@ -107,7 +116,8 @@ class _Machine:
             ct |= {(saddr, 0): ip_address(packet.client or client).packed, (saddr, 1): server}
             ct[saddr + 1, 0] = ip_address(packet.target or server).packed
         self.keys = {"meta": meta, "ct": ct}
-        self.next_hop, self.noted = destination, set()
+        self.next_hop = ip_address(packet.via or packet.destination).packed
+        self.noted = set()
 
     def run(self, table, name):
         self.table = table

@@ -1,0 +1,119 @@
+"""A table is replaced without a moment in which the kernel has no rules, and no connection outlasts the old ones."""
+
+import asyncio
+import errno
+from contextlib import asynccontextmanager, contextmanager
+
+import pytest
+from msgspec.structs import replace
+
+from tests.unit.weavemesh.sample_kernel import SampleKernel
+from weavemesh.linux.netlink import conntrack
+from weavemesh.linux.nftables import ruleset, table_guard
+from weavemesh.linux.nftables.rules import Chain, Table
+from weavemesh.linux.nftables.table_guard import NftTableGuard
+
+NAME = "weavemesh-policy"
+FIRST = Table(NAME, (Chain("first", ()),))
+SECOND = Table(NAME, (Chain("second", ()),))
+
+
+class Kernel(SampleKernel):
+    def __init__(self, patch):
+        super().__init__(patch)
+        self.steps = []
+        self.is_rejecting = False
+        patch.setattr(ruleset, "apply", self._apply)
+        patch.setattr(ruleset, "take_over", self._take_over)
+        patch.setattr(ruleset, "watch", self._watch)
+        patch.setattr(conntrack, "clear_marks", lambda *_: self.steps.append("clear marks"))
+        patch.setattr(table_guard, "PAUSE_S", 0)
+
+    async def _apply(self, table, before=None):
+        if self.is_rejecting:
+            raise OSError(errno.EINVAL, "rejected")
+        self.add_tables(table.name)
+        self.steps.append(f"{'update' if before else 'write'} {table.name}")
+
+    async def _take_over(self, table):
+        self.steps.append(f"take over {table.name}")
+
+    async def _remove_tables(self, *names, family="inet"):
+        await super()._remove_tables(*names, family=family)
+        self.steps += [f"remove {name}" for name in names]
+
+    @contextmanager
+    def _watch(self, _name, on_change):
+        self.report_change = on_change
+        yield
+
+    async def steps_for(self, guard, table):
+        self.steps.clear()
+        guard.declare(table)
+        assert await guard.wait_attempted()
+        return self.steps
+
+
+@pytest.fixture
+def kernel(monkeypatch):
+    return Kernel(monkeypatch)
+
+
+@asynccontextmanager
+async def running(**settings):
+    guard = NftTableGuard(NAME, **settings)
+    async with asyncio.timeout(60), asyncio.TaskGroup() as group:
+        task = group.create_task(guard.run())
+        yield guard
+        task.cancel()
+
+
+async def test_new_rules_are_complete_before_the_old_ones_go_and_then_judge_open_connections(kernel):
+    kernel.add_tables(f"{NAME}-a")
+    async with running(mark_mask=0xF0) as guard:
+        assert await kernel.steps_for(guard, FIRST) == [f"write {NAME}-b", f"remove {NAME}-a", "clear marks"]
+        assert await kernel.steps_for(guard, SECOND) == [f"update {NAME}-b"]
+        for marks_epoch in (1, 2):
+            stricter = replace(SECOND, marks_epoch=marks_epoch)
+            assert await kernel.steps_for(guard, stricter) == [f"update {NAME}-b", "clear marks"]
+        renumbered = replace(SECOND, epoch=1)
+        assert await kernel.steps_for(guard, renumbered) == [f"write {NAME}-a", f"remove {NAME}-b", "clear marks"]
+        assert await kernel.steps_for(guard, None) == [f"remove {NAME}-a", "clear marks"]
+
+
+async def test_the_table_of_an_earlier_agent_is_changed_in_place(kernel):
+    kernel.add_tables(NAME)
+    async with running(takes_over=True) as guard:
+        assert await kernel.steps_for(guard, FIRST) == [f"take over {NAME}"]
+
+
+async def test_a_flushed_table_is_written_again_as_a_whole(kernel):
+    async with running() as guard:
+        await kernel.steps_for(guard, FIRST)
+        kernel.steps.clear()
+        kernel.tables.clear()
+        kernel.report_change()
+        await guard._reconciler.wait_attempted()
+        assert kernel.steps == [f"write {NAME}"]
+
+
+async def test_a_table_that_could_not_be_restored_no_longer_counts_as_applied(kernel):
+    async with running() as guard:
+        await kernel.steps_for(guard, FIRST)
+        kernel.is_rejecting = True
+        kernel.report_change()
+        assert await guard._reconciler.wait_attempted()
+        assert not await guard.wait_attempted()
+
+
+async def test_a_table_does_not_count_as_applied_because_its_predecessor_was(kernel, monkeypatch):
+    counts_as_applied = []
+
+    async def apply(_table, _before=None):
+        counts_as_applied.append(guard.applied_sets() is not None)
+        guard.declare(SECOND)
+
+    monkeypatch.setattr(ruleset, "apply", apply)
+    async with running() as guard:
+        await kernel.steps_for(guard, FIRST)
+        assert counts_as_applied == [False, False]

@@ -1,0 +1,135 @@
+"""The host forwards packets only once the rules keep it from routing between its own networks."""
+
+import asyncio
+import errno
+from contextlib import asynccontextmanager, nullcontext
+from ipaddress import ip_network
+from types import SimpleNamespace
+
+import pytest
+
+from tests.toolkit.nft_evaluator import assert_verdicts
+from tests.unit.weavemesh.sample_agent import ADDRESSES, forever
+from tests.unit.weavemesh.sample_kernel import SampleKernel
+from weavemesh.linux import original_settings, sysctl
+from weavemesh.linux.firewalls.transit import TransitFilter
+from weavemesh.linux.netlink.rtnetlink import RouteSocket
+from weavemesh.linux.nftables.table_guard import NftTableGuard
+from weavemesh.linux.sysctl import FORWARDING
+
+OFF = dict.fromkeys(FORWARDING.values(), "0")
+
+
+class Host(SampleKernel):
+    """It has two networks, and forwards nothing yet. `path` has its sysctls and its run directory."""
+
+    def __init__(self, path, patch):
+        super().__init__(patch)
+        self.path = path
+        self.table = None
+        self.is_rejecting = False
+        self.forwarding_file = None
+        self.routed = set()
+        """The names of the interfaces that have a route."""
+        for name, kind in {"eth0": "", "eth1": "", "docker0": "bridge"}.items():
+            self.add_link(name, kind)
+        idle = SimpleNamespace(changed=forever, close=list)
+        patch.setattr("weavemesh.linux.netlink.host_monitor.HostWatch.open", lambda *_: idle)
+        patch.setattr("weavemesh.linux.nftables.ruleset.watch", lambda *_: nullcontext())
+        patch.setattr("weavemesh.linux.host.bridges", lambda *_: ())
+        patch.setattr(NftTableGuard, "_apply", self._apply)
+        patch.setattr(RouteSocket, "others_routes", self._routes)
+        patch.setattr(original_settings, "_forwarding_file", lambda _: self.forwarding_file)
+        patch.setattr(original_settings, "Settings", lambda: sysctl.Settings(path))
+
+    async def _apply(self, table):
+        if self.is_rejecting:
+            raise OSError(errno.EINVAL, "rejected")
+        self.table = table
+        return table
+
+    def _routes(self):
+        destination = ip_network("172.30.0.0/24")
+        return [SimpleNamespace(index=self.links[name].index, destination=destination) for name in self.routed]
+
+    @asynccontextmanager
+    async def running(self):
+        transit = TransitFilter(self.path, interface="wm0", mesh=(), is_node=False)
+        async with asyncio.timeout(60), asyncio.TaskGroup() as group:
+            task = group.create_task(transit.run())
+            yield transit
+            task.cancel()
+
+    def check(self, rows):
+        assert_verdicts(rows, self.table, addresses=ADDRESSES)
+
+
+@pytest.fixture
+def host(tmp_path, monkeypatch):
+    return Host(tmp_path, monkeypatch)
+
+
+async def test_forwarding_is_enabled_only_after_the_kernel_has_the_rules(host):
+    async with host.running() as transit:
+        assert await transit.before_sysctl_change(OFF)
+        host.check("""
+            drop   eth0    lan > eth1 internet
+            accept docker0 lan > eth0 internet
+            accept wmv1    pod > eth0 internet
+        """)
+
+
+async def test_forwarding_stays_off_if_the_kernel_refuses_the_rules(host):
+    host.is_rejecting = True
+    async with host.running() as transit:
+        assert not await transit.before_sysctl_change(OFF)
+
+
+async def test_a_later_network_card_is_closed_too_but_a_later_vpn_server_is_not(host):
+    async with host.running() as transit:
+        await transit.before_sysctl_change(OFF)
+        host.add_link("br0", "bridge")
+        host.add_link("usb0", "", master=host.links["br0"].index)
+        host.add_link("tun0", "tun")
+        await transit.ready()
+        host.check("""
+            drop   usb0 lan > eth0 internet
+            drop   br0  lan > eth0 internet
+            accept tun0 lan > eth0 internet
+        """)
+
+
+async def test_an_interface_that_forwarded_before_keeps_doing_so(host):
+    async with host.running() as transit:
+        await transit.before_sysctl_change(OFF | {"net/ipv4/conf/eth1/forwarding": "1"})
+        host.check("accept eth1 192.168.1.7 > eth0 198.51.100.7 \n drop eth0 198.51.100.7 > eth1 192.168.1.7")
+
+
+@pytest.mark.parametrize("router_by", ["file", "docker"])
+async def test_a_host_that_would_be_a_router_without_the_agent_is_one(host, router_by):
+    async with host.running() as transit:
+        await transit.before_sysctl_change(OFF)
+        if router_by == "file":
+            host.forwarding_file = host.path / "router.conf"
+        else:
+            original_settings.record_takeover(host.path, {4: original_settings.DOCKER, 6: original_settings.DOCKER})
+        await transit.ready()
+        assert host.table is None
+
+
+@pytest.mark.parametrize(
+    ("later_kind", "forwarding", "is_in_doubt"), [(None, "0", False), ("bridge", "1", False), ("tun", "1", True)]
+)
+def test_forwarding_is_turned_off_again_unless_a_later_interface_may_need_it(host, later_kind, forwarding, is_in_doubt):
+    switch = host.path / FORWARDING[4]
+    switch.parent.mkdir(parents=True)
+    original_settings.record(host.path, {FORWARDING[4]: "0"})
+    switch.write_text("1")
+    # A later agent finds the value that the first one has set.
+    original_settings.record(host.path, {FORWARDING[4]: "1", sysctl.DEFAULT_ACCEPT_RA: "1"})
+    if later_kind:
+        host.add_link("later0", later_kind)
+        host.routed.add("later0")
+    original_settings.restore(host.path, reserved_ports=range(0))
+    assert switch.read_text() == forwarding
+    assert original_settings.left_on_in_doubt(host.path) == is_in_doubt

@@ -42,6 +42,10 @@ async def forever(*_, **__):
     await asyncio.Event().wait()
 
 
+class Tunnels(Service):
+    """Stands for the services of the mesh itself in the order of the start."""
+
+
 class Agent:
     def __init__(self, patch):
         self.patch, self.guests = patch, Guests()
@@ -140,7 +144,8 @@ async def running_agent(path, *, tables=(), **config):
             host.peers.set_ranges({host.identity.name: (ip_network("10.32.0.0/25"),)})
             tunnels = SimpleNamespace(settle=returning(), kernel=SimpleNamespace(bridges=returning(())))
             services, *_ = build_services(
-                Mock(host=host, services=[], tunnels=tunnels, guests=agent.guests, transit=Service()), on_ready=id
+                Mock(host=host, services=[Tunnels()], tunnels=tunnels, guests=agent.guests, transit=Service()),
+                on_ready=id,
             )
             agent.services = {type(service).__name__: service for service in services}
             async with asyncio.timeout(60), running(pool), asyncio.TaskGroup() as group:

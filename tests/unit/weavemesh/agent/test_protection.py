@@ -2,6 +2,7 @@
 
 from ipaddress import ip_address, ip_network
 from types import SimpleNamespace
+from unittest.mock import AsyncMock
 
 import pytest
 
@@ -9,10 +10,12 @@ from gossip import Mesh
 from tests.toolkit.waiting import until
 from tests.unit.weavemesh.sample_agent import ADDRESSES, forever, returning, running_agent
 from weavemesh.base import state_files
+from weavemesh.base.errors import UserError
 from weavemesh.containers.pods.model import host_ifname
 from weavemesh.containers.pods.requests import EXPOSE, HIDE
 from weavemesh.linux.netlink.veths import Veth
 from weavemesh.linux.nftables import kernel_features
+from weavemesh.mesh.control.address_pool import NotDurable
 from weavemesh.mesh.directory import document
 from weavemesh.mesh.directory.model import DockerDetails
 from weavemesh.policy.enforce.enforcer import NotEnforced
@@ -120,3 +123,23 @@ async def test_a_docker_container_is_closed_on_all_networks_until_its_labels_are
         agent.rejected.clear()
         await until(lambda: agent.tables["bridge-ports"] != held)
         agent.assert_verdicts("drop veth1 lan > - internet \n drop veth1 public-lan > - internet")
+
+
+async def test_the_rules_and_the_addresses_of_running_pods_precede_the_tunnels_and_new_pods(tmp_path):
+    async with running_agent(tmp_path) as agent:
+        wanted = ["TableOwnership", "Guard", "Enforcer", "LostFiles", "PodService", "Tunnels", "CniService"]
+        assert [name for name in agent.services if name in wanted] == wanted
+        pods = agent.services["PodService"]
+        last_steps = pods.finish_pod, agent.services["DockerService"].ports.finish_pod
+        assert set(last_steps) <= set(pods.wiring.last_steps)
+
+
+async def test_a_host_that_could_not_store_its_exposed_address_stays_closed(tmp_path):
+    async with running_agent(tmp_path) as agent:
+        pods = agent.services["PodService"]
+        full = NotDurable(UserError("the disk is full", remedy="make room").problem)
+        agent.patch.setattr(pods.addresses, "durable", AsyncMock(side_effect=full))
+        with pytest.raises(UserError):
+            await agent.ask(EXPOSE)
+        await pods.update_filter()
+        agent.assert_verdicts("reject eth0 lan > wmv1 pod")

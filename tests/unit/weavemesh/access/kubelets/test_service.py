@@ -1,0 +1,65 @@
+"""Connections to a kubelet go only to the confirmed peer of its node, and only through a tunnel that works."""
+
+import time
+from ipaddress import ip_address
+from types import SimpleNamespace
+from unittest.mock import AsyncMock, Mock
+
+import pytest
+
+from tests.toolkit.nft_evaluator import assert_verdicts
+from tests.unit.weavemesh.directory_host import OTHER
+from weavemesh.access.kubelets.service import SESSION_LIFETIME_S, KubeletService
+from weavemesh.containers.pods.model import PodAddress
+from weavemesh.mesh.directory.nodes import NodePeer
+from weavemesh.mesh.directory.requests import NodeAddresses
+
+OWN = "172.21.0.11"
+FAR = "172.22.0.12"
+FORWARDED = f"nat:10.32.0.200 wmv1 10.32.0.2 > eth0 {FAR} tcp/10250"
+DIRECT = f"accept wmv1 10.32.0.2 > eth0 {FAR} tcp/10250"
+
+
+async def check(rows, *, is_confirmed=True, answers_probes=True, session_age_s=0, is_up=True, local=(OWN,)):
+    """Check the verdicts on the node n1, whose tunnel to the node n2 ends at a NAT."""
+    host = Mock()
+    host.config = SimpleNamespace(node="uid/n1", interface="wm0")
+    host.nodes.nodes = {
+        "n1": NodeAddresses(peer="", internal=(OWN,), addresses=(OWN,)),
+        "n2": NodeAddresses(peer=OTHER, internal=(FAR,), addresses=(FAR,)),
+    }
+    host.nodes.confirmed.return_value = {"n2": NodePeer(OTHER, "10.32.0.200", None)} if is_confirmed else {}
+    host.peers.routes.nodes = {}
+    host.peers.known.return_value = [SimpleNamespace(name=OTHER, public_key="key")]
+    endpoint = SimpleNamespace(address=ip_address("203.0.113.9"))
+    tunnel = SimpleNamespace(public_key="key", endpoint=endpoint, last_handshake=time.time() - session_age_s)
+    kernel = SimpleNamespace(
+        observe=AsyncMock(return_value=SimpleNamespace(up=is_up, peers=[tunnel])),
+        host_addresses=AsyncMock(return_value=tuple(map(ip_address, local))),
+    )
+    probes = Mock(health=lambda _: SimpleNamespace(is_alive=answers_probes))
+    addresses = SimpleNamespace(address_of=lambda _: PodAddress(ip_address("10.32.0.1"), None), mesh=tuple)
+    service = KubeletService(host, kernel=kernel, probes=probes, addresses=addresses)
+    await service._reconcile()
+    assert_verdicts(rows, service._table._declared, addresses={})
+
+
+@pytest.mark.parametrize(
+    ("facts", "wanted"),
+    [
+        ({}, FORWARDED),
+        ({"answers_probes": False}, FORWARDED),
+        ({"session_age_s": SESSION_LIFETIME_S + 1}, FORWARDED),
+        ({"answers_probes": False, "session_age_s": SESSION_LIFETIME_S + 1}, DIRECT),
+        ({"is_up": False}, DIRECT),
+        ({"is_confirmed": False}, DIRECT),
+        ({"local": (OWN, FAR)}, DIRECT),
+    ],
+)
+async def test_a_kubelet_is_reached_through_the_mesh_only_if_that_leads_to_its_node(facts, wanted):
+    await check(wanted, **facts)
+
+
+async def test_a_node_forwards_members_only_to_a_kubelet_at_one_of_its_own_addresses():
+    await check(f"nat:{OWN} wm0 10.32.0.200 > - 10.32.0.1 tcp/10250")
+    await check("accept wm0 10.32.0.200 > - 10.32.0.1 tcp/10250", local=())

@@ -1,0 +1,87 @@
+"""A node's address goes to the peer that is confirmed to run there, or nowhere, also without the API server."""
+
+from contextlib import asynccontextmanager
+from ipaddress import ip_address, ip_network
+
+import pytest
+
+from tests.unit.weavemesh.directory_host import LIAR, OTHER
+from tests.unit.weavemesh.sample_agent import returning, running_agent
+from weavemesh.access.nodes import saved
+from weavemesh.mesh.directory.nodes import NodePeer
+from weavemesh.mesh.directory.requests import SET_NODES, NodeAddresses, NodesRequest
+
+NETWORKS = ip_network("172.21.0.0/16"), ip_network("172.22.0.0/16")
+FAR = ip_address("172.22.0.12")
+ENCRYPTED = "drop wmv1 pod > eth0 172.22.0.12"
+
+
+def node(peer, address):
+    return NodeAddresses(peer=peer, internal=(str(address),), addresses=(str(address),))
+
+
+@pytest.fixture(autouse=True)
+def no_routing_rules(monkeypatch):
+    monkeypatch.setattr("weavemesh.linux.netlink.rtnetlink.in_thread", returning())
+    monkeypatch.setattr("weavemesh.linux.nftables.table_guard.NftTableGuard.delete_stale", returning())
+
+
+@asynccontextmanager
+async def running_node(path, *, networks=NETWORKS, rejected=()):
+    """Run the agent of the node n1, until its service for nodes is ready."""
+    async with running_agent(path, node="uid/n1", node_networks=networks) as agent:
+        blocks = {OTHER: (ip_network("10.32.0.128/26"),), LIAR: (ip_network("10.32.0.192/26"),)}
+        agent.host.peers.set_ranges({**agent.host.peers.ranges, **blocks})
+        agent.rejected.update(rejected)
+        agent.start(agent.services["NodeService"])
+        await agent.services["NodeService"].ready()
+        yield agent
+
+
+async def list_nodes(agent, **others):
+    nodes = {"n1": node(agent.host.identity.name, "172.21.0.11"), **others}
+    await agent.host.nodes.answers()[SET_NODES](NodesRequest(nodes=nodes, api_servers=(str(FAR),), api_port=6443))
+    await agent.services["NodeService"]._reconciler.wait_attempted()
+
+
+def confirm(agent):
+    agent.host.nodes.restore({"n2": NodePeer(OTHER, "10.32.0.129", None), "n3": NodePeer(LIAR, "10.32.0.193", None)})
+
+
+async def test_the_packets_for_a_node_whose_peer_is_not_confirmed_go_nowhere(tmp_path):
+    async with running_node(tmp_path) as agent:
+        assert not agent.services["NodeService"].has_rules()
+        await list_nodes(agent, n2=node(OTHER, FAR))
+        assert agent.host.peers.routes.nodes == {FAR: None}
+        assert agent.services["NodeService"].has_rules()
+        agent.assert_verdicts(ENCRYPTED)
+
+
+async def test_no_node_sends_from_its_address_before_the_kernel_has_the_rules_that_limit_it(tmp_path):
+    async with running_node(tmp_path, rejected=["nodes"]) as agent:
+        confirm(agent)
+        await list_nodes(agent, n2=node(OTHER, FAR))
+        assert not agent.host.peers.routes.nodes
+        assert not agent.services["NodeService"].has_rules()
+
+
+async def test_a_restart_changes_no_route_and_lets_no_other_node_take_an_address(tmp_path):
+    async with running_node(tmp_path) as agent:
+        confirm(agent)
+        await list_nodes(agent, n2=node(OTHER, FAR))
+        assert agent.host.peers.routes.nodes == {FAR: OTHER}
+    async with running_node(tmp_path) as agent:
+        assert agent.host.peers.routes.nodes == {FAR: OTHER}
+        agent.assert_verdicts(f"{ENCRYPTED} \n accept - 172.21.0.11 > eth0 {FAR} tcp/6443")
+        confirm(agent)
+        await list_nodes(agent, n2=node(OTHER, FAR), n3=node(LIAR, FAR))
+        assert agent.host.peers.routes.nodes == {FAR: OTHER}
+
+
+async def test_without_the_option_the_rules_and_the_stored_nodes_are_removed(tmp_path):
+    async with running_node(tmp_path) as agent:
+        await list_nodes(agent, n2=node(OTHER, FAR))
+    async with running_node(tmp_path, networks=()) as agent:
+        await agent.services["NodeService"]._table.wait_applied()
+        assert agent.tables["nodes"] is None
+        assert saved.FILE.read(agent.host.folder) is None

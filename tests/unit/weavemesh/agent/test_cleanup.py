@@ -10,6 +10,7 @@ import pytest
 from tests.unit.weavemesh.sample_kernel import SampleKernel
 from weavemesh.agent import cleanup, saved_tables
 from weavemesh.agent.leftovers import Leftovers
+from weavemesh.base import state_files
 from weavemesh.base.errors import UserError
 from weavemesh.base.notifier import Notifier
 from weavemesh.config.agent_config import check
@@ -18,7 +19,7 @@ from weavemesh.containers.pods.model import alias_of, host_ifname
 from weavemesh.linux import original_settings
 from weavemesh.linux.host import alias_of_device
 from weavemesh.linux.netlink.rtnetlink import MAIN_TABLE, PROTOCOL, KernelRoute
-from weavemesh.mesh.guard import boot_record, saved
+from weavemesh.mesh.guard import boot_record
 from weavemesh.mesh.guard.boot_record import Word
 
 POD_IDENT = "net/pod/eth0"
@@ -181,12 +182,12 @@ async def test_after_a_boot_the_tables_of_a_saved_ruleset_are_removed_except_tho
     assert kernel.removed == ["weavemesh-policy-a"]
 
 
-@pytest.mark.parametrize("sign", ["wm0", "wmdevices", POD, saved.FILE])
+@pytest.mark.parametrize("sign", ["wm0", "wmdevices", POD, state_files.GUARD.name])
 async def test_the_tables_of_an_agent_that_ran_in_this_boot_stay(kernel, tmp_path, sign):
     kernel.add_tables("weavemesh-policy-a")
     del kernel.links[host_ifname("other")]
-    if sign == saved.FILE:
-        (tmp_path / saved.FILE).touch()
+    if sign == state_files.GUARD.name:
+        (tmp_path / state_files.GUARD.name).touch()
     else:
         kernel.add_link(sign, "veth")
     await saved_tables.remove_after_boot(config_in(tmp_path))

@@ -6,14 +6,15 @@ import pytest
 
 from weavemesh.access.admin.trust import Trust, TrustFiles
 from weavemesh.access.invitations import guest
+from weavemesh.base import state_files
+from weavemesh.base.errors import UserError
 from weavemesh.base.state_directory import StateDirectory
 from weavemesh.cli.main import main
 from weavemesh.cli.shared import removal
 from weavemesh.config.folders import keep_state_dir
 from weavemesh.containers.cni import deferred_deletes
 from weavemesh.credentials.admin_key import AdminKey, TrustAnchor
-from weavemesh.credentials.identity import IDENTITY_FILE, Identity
-from weavemesh.mesh.guard import saved as guard
+from weavemesh.credentials.identity import Identity
 
 
 @pytest.fixture
@@ -26,7 +27,7 @@ def host(tmp_path, monkeypatch):
     monkeypatch.setattr(deferred_deletes, "FOLDER", tmp_path / "deferred")
     monkeypatch.setenv("WEAVEMESH_SECRET_FILE", str(files.secret_file))
     with StateDirectory.open(files.state_dir) as folder:
-        folder.write("ring", b"content")
+        folder.write(state_files.RING, b"content")
     Identity.load_or_create(files.state_dir)
     files.run_dir.mkdir(mode=0o700)
     files.secret_file.parent.mkdir()
@@ -40,7 +41,7 @@ def reset(host):
 
 def test_no_key_and_no_request_of_the_former_host_is_left(host):
     keep_state_dir(host.run_dir, state_dir=host.state_dir)
-    for name in (guest.KEY_FILE, guard.FILE):
+    for name in (guest.KEY_FILE, state_files.GUARD.name):
         (host.run_dir / name).touch()
     (host.state_dir / "former/1").mkdir(parents=True)
     deferred_deletes.FOLDER.mkdir()
@@ -75,16 +76,16 @@ def test_a_link_with_the_name_of_a_state_file_is_not_followed(host, tmp_path):
 def test_the_state_of_an_agent_with_another_run_directory_is_kept(host):
     with StateDirectory.open(host.state_dir):
         assert reset(host) == 1
-    assert (host.state_dir / IDENTITY_FILE).exists()
+    assert state_files.IDENTITY_KEY.path(host.state_dir).exists()
 
 
 def test_the_state_is_kept_if_the_network_cannot_be_removed(host, monkeypatch):
     def fail(_):
-        raise removal.UserError("the tunnel device is busy", remedy="run it again")
+        raise UserError("the tunnel device is busy", remedy="run it again")
 
     monkeypatch.setattr(removal, "down", fail)
     assert reset(host) == 1
-    assert (host.state_dir / IDENTITY_FILE).exists()
+    assert state_files.IDENTITY_KEY.path(host.state_dir).exists()
 
 
 def test_names_alone_do_not_make_a_directory_ours(host, tmp_path):

@@ -1,6 +1,7 @@
 """The verdicts of the nftables tables that stop spoofing, connections from outside, and packets in clear text."""
 
 from ipaddress import ip_address, ip_interface, ip_network
+from types import SimpleNamespace
 
 import pytest
 
@@ -159,3 +160,28 @@ def test_bridge_addresses_are_closed_except_within_their_bridge():
     assert_verdicts(rows, table, addresses=ADDRESSES)
     table = bridge_addresses.table([DockerDetails("id", bridged=bridged, routed=bridged)], bridges=["docker0"])
     assert_verdicts("accept eth0 internet > docker0 lan", table, addresses=ADDRESSES)
+
+
+@pytest.mark.parametrize(
+    ("client", "server", "facts", "is_deleted"),
+    [
+        ("pod", "internet", {}, True),
+        ("pod", "internet", {"is_answered": True}, True),
+        ("pod", "internet", {"has_source_nat": True}, False),
+        ("pod", "internet", {"is_answered": True, "is_diverted": True}, False),
+        ("pod", "far", {}, False),
+        ("pod", "office", {}, False),
+        # Without its entry, a late reply would let this forbidden flow pass as a reply.
+        ("lan", "pod", {}, False),
+    ],
+)
+def test_after_a_flush_only_the_flows_that_missed_masquerading_are_deleted(client, server, facts, is_deleted):
+    addresses = {name: ip_address(pair[0]) for name, pair in ADDRESSES.items()} | {"office": OFFICE[7]}
+
+    def ends_in(networks):
+        return [any(addresses[end] in network for network in networks) for end in (client, server)]
+
+    facts = {"is_answered": False, "is_diverted": False, "has_source_nat": False} | facts
+    flow = SimpleNamespace(client=addresses[client].packed, ends_in=ends_in, **facts)
+    routes = (RoutedNetwork(OFFICE, "client", prefixes=(OFFICE,)),)
+    assert PodFilter(mesh=MESH, interface="wm0", control_port=6783, routes=routes).missed_nat(flow) == is_deleted

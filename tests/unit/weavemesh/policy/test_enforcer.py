@@ -433,6 +433,19 @@ def test_policies_of_a_named_host_count_here(host):
     play(host, no_longer_named)
 
 
+@pytest.mark.parametrize("unreadable", [b"{", b"[" * 10_000], ids=["damaged", "nested"])
+def test_policies_of_a_named_host_stay_if_their_successors_cannot_be_read(host, unreadable):
+    async def scenario(agent):
+        host.table.notify()
+        host.say(OTHER, policies=json.dumps([policy("db")]).encode())
+        await until(lambda: agent.sources.policies.policies)
+        host.say(OTHER, policies=unreadable)
+        assert [applied.name for applied in agent.sources.policies.policies] == [f"{OTHER}/db"]
+        assert await agent.problems() == [("policy-invalid", OTHER)]
+
+    play(host, scenario, policy_from=[OTHER])
+
+
 def test_cached_document_replaces_saved_policies_only_when_it_is_confirmed(host):
     async def scenario(agent):
         host.documents.members = {OTHER: "admin"}

@@ -134,3 +134,18 @@ def test_errors_name_the_field_and_the_remedy(rule, message):
     with pytest.raises(PolicyInvalid) as raised:
         policy(is_local=True, ingress=[rule])
     assert str(raised.value) == f"NetworkPolicy shop/db: {message}"
+
+
+@pytest.mark.parametrize(
+    "peer",
+    [
+        {},
+        {"podSelector": {}, "ipBlock": {"cidr": "10.0.0.0/8"}},
+        {"podSelector": {"matchExpressions": [{"key": "app", "operator": "NotIn"}]}},
+        {"podSelector": {"matchExpressions": [{"key": "app", "operator": "Exists", "values": ["web"]}]}},
+    ],
+)
+def test_a_peer_that_could_be_read_as_more_than_was_meant_admits_nobody(peer):
+    parsed = policy(ingress=[{"from": [peer]}])
+    assert parsed.ingress == (Rule(peers=()),)
+    assert parsed.unsupported

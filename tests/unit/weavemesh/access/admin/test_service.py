@@ -142,3 +142,14 @@ async def test_options_that_disable_a_part_of_the_mesh_file_are_reported(tmp_pat
     async with running_agent(tmp_path, admin=TrustAnchor(KEY.public), dns_domain=domain) as agent:
         await submit(agent, 2)
         assert bool([*agent.services["DnsService"].status_lines()]) == is_reported
+
+
+@pytest.mark.parametrize("clear", [False, True])
+async def test_a_forgotten_key_takes_its_policies_and_routes_along_only_on_request(tmp_path, clear):
+    async with running_agent(tmp_path, admin=TrustAnchor(KEY.public)) as agent:
+        await submit(agent, 2)
+        await agent.add_pod()
+        await agent.ask(TRUST, anchor=None, clear=clear)
+        await agent.services["Enforcer"].wait_applied()
+        agent.assert_verdicts("accept wm0 far > wmv1 pod \n accept - lan > eth0 172.20.0.7" if clear else ENFORCED)
+        assert (saved.read(agent.host.folder).revision is None) == clear

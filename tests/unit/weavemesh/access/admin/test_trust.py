@@ -1,7 +1,10 @@
 """Tests which admin key a host trusts, and which revisions it accepts as a result."""
 
+import errno
 import shutil
 import zlib
+from random import Random
+from unittest.mock import Mock
 
 import pytest
 from msgspec.structs import replace
@@ -11,9 +14,12 @@ from tests.toolkit.saved_text import WAYS
 from weavemesh.access.admin.replica import FORGERIES_BURST, Replica
 from weavemesh.access.admin.revision import ANCESTORS_MAX, Content, Revision
 from weavemesh.access.admin.trust import Trust, TrustFiles
-from weavemesh.base import state_files
+from weavemesh.base import state_directory, state_files
 from weavemesh.base.errors import UserError
+from weavemesh.base.private_file import unwritable
+from weavemesh.containers.dns.signed import SignedDns
 from weavemesh.credentials.admin_key import AdminKey, TrustAnchor
+from weavemesh.mesh.peers.config_summary import ConfigSummary
 
 OLD, NEW = AdminKey.generate(), AdminKey.generate()
 
@@ -144,3 +150,34 @@ def test_only_a_revision_that_was_signed_without_another_overrides_it():
 def test_sections_of_a_later_release_are_named_and_the_rest_is_read():
     later = replace(revision(2), body=zlib.compress(b'{"policies": {"a": {}}, "later": {"b": "c"}, "unused": {}}'))
     assert (later.content(), later.unknown_sections()) == (Content(policies={"a": {}}), ["later"])
+
+
+def test_a_host_that_has_missed_a_revision_gets_it_again():
+    host = replica(current := revision(5), TrustAnchor(OLD.public))
+    claims = {
+        "current": ConfigSummary(admin_key=OLD.public, revision=5, tag=current.tag),
+        "ahead": ConfigSummary(admin_key=OLD.public, revision=6),
+        "other key": ConfigSummary(admin_key=NEW.public, revision=2),
+        "behind": ConfigSummary(admin_key=OLD.public, revision=4),
+    }
+    assert host.behind(claims) == ["behind"]
+    assert {host.pick_lagging_host(claims, rng=Random(seed)) for seed in range(10)} - {None} == {"behind"}
+
+
+def test_a_key_is_replaced_in_all_places_even_on_a_full_disk(files, monkeypatch):
+    full = unwritable(files.state_dir, OSError(errno.ENOSPC, "full"))
+    write_file = state_directory.write_file
+
+    def write_if_short(directory, file, content):
+        if b"wiki" in content:
+            raise full
+        write_file(directory, file, content)
+
+    files.write(Trust(anchor=TrustAnchor(OLD.public, 4)))
+    monkeypatch.setattr(state_directory, "write_file", write_if_short)
+    monkeypatch.setattr("weavemesh.access.admin.trust.write_private", Mock(side_effect=full))
+    files.write(Trust(anchor=TrustAnchor(NEW.public, 5), dns=SignedDns(names={"wiki": ("172.20.0.7",)})))
+    for directory in (files.state_dir, files.run_dir):
+        assert files.read().anchor == (NEW.public, 5)
+        shutil.rmtree(directory)
+    assert files.read().anchor == (NEW.public, 5)

@@ -11,7 +11,8 @@ from tests.unit.weavemesh.directory_host import OTHER
 from tests.unit.weavemesh.sample_agent import ADDRESSES, running_agent
 from weavemesh.access.devices.requests import ADD_DEVICE, LIST_DEVICES, REMOVE_DEVICE
 from weavemesh.base.errors import UserError
-from weavemesh.base.types import PublicKey
+from weavemesh.base.types import DEVICE_IDENT, PublicKey
+from weavemesh.containers.ipam.requests import RELEASE
 from weavemesh.credentials.admin_key import TrustAnchor
 from weavemesh.linux.netlink.conntrack import Connection
 from weavemesh.mesh.peers.routes import LocalPrefix, RoutedNetwork
@@ -138,3 +139,19 @@ async def test_a_restart_with_options_that_a_device_did_not_expect_is_reported(t
         agent.assert_verdicts("drop wmdevices laptop > eth0 internet")
         assert [problem.code for problem in await service.problems()] == ["device-blocked"]
         assert "laptop" in dict(service.status_lines())["Note"]
+
+
+async def test_a_device_keeps_its_address_and_gets_no_settings_that_cannot_work(tmp_path):
+    async with running_agent(tmp_path, masquerade=False) as agent:
+        for wrong in (
+            {"public_key": PublicKey(bytes(32)).text()},
+            {"endpoint": "10.32.0.1:6787"},
+            {"excluded": ("10.32.0.0/25",)},
+            {"has_internet": True},
+        ):
+            with pytest.raises(UserError):
+                await add(agent, "laptop", **wrong)
+        assert not agent.had_devices
+        await add(agent, "laptop")
+        with pytest.raises(UserError, match="device"):
+            await agent.ask(RELEASE, ident=f"{DEVICE_IDENT}laptop")

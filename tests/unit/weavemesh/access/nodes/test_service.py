@@ -7,7 +7,7 @@ import pytest
 
 from tests.unit.weavemesh.directory_host import LIAR, OTHER
 from tests.unit.weavemesh.sample_agent import returning, running_agent
-from weavemesh.access.nodes import saved
+from weavemesh.base import state_files
 from weavemesh.mesh.directory.nodes import NodePeer
 from weavemesh.mesh.directory.requests import SET_NODES, NodeAddresses, NodesRequest
 
@@ -84,4 +84,4 @@ async def test_without_the_option_the_rules_and_the_stored_nodes_are_removed(tmp
     async with running_node(tmp_path, networks=()) as agent:
         await agent.services["NodeService"]._table.wait_applied()
         assert agent.tables["nodes"] is None
-        assert saved.FILE.read(agent.host.folder) is None
+        assert agent.host.folder.read(state_files.NODES) is None

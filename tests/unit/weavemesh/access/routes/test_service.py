@@ -7,10 +7,13 @@ import pytest
 
 from tests.unit.weavemesh.directory_host import LIAR, OTHER
 from tests.unit.weavemesh.sample_agent import returning, running_agent
+from weavemesh.access.routes.decision import HostNetworks, HostRoute
 from weavemesh.access.routes.gateways import Gateways
 from weavemesh.access.routes.requests import ADD_ROUTE, REMOVE_ROUTE
+from weavemesh.access.routes.saved import Route
 from weavemesh.access.routes.service import _delete_stale, _is_stale
 from weavemesh.base.errors import UserError
+from weavemesh.mesh import dependencies
 from weavemesh.mesh.directory.host_names import HostNames
 from weavemesh.mesh.directory.nodes import NodePeer
 
@@ -127,3 +130,35 @@ async def test_an_id_in_an_option_is_never_taken_for_a_name(tmp_path, monkeypatc
     async with running_agent(tmp_path, routes={ip_network(OFFICE): (OTHER,)}) as agent:
         (status,) = agent.services["RouteService"].statuses()
         assert status.peers == (OTHER,) and "read as an ID" in str(status)
+
+
+async def test_a_host_that_has_moved_encrypts_again_what_it_needed_only_where_it_was(tmp_path):
+    def networks_in(subnet):
+        network = ip_network(subnet)
+        return HostNetworks((HostRoute(network, "eth0"), HostRoute(ip_network("0.0.0.0/0"), "eth0", network[1])))
+
+    async with running_agent(tmp_path) as agent:
+        routes = agent.services["RouteService"]
+        needed = {ip_address("172.20.0.53"): dependencies.RESOLVER, ip_address("172.20.0.9"): dependencies.PROXY}
+        agent.patch.setattr("weavemesh.mesh.dependencies.find", returning(needed))
+        agent.patch.setattr("weavemesh.access.routes.router.host_resolvers", frozenset)
+        for subnet, wanted in ((LAN, {"172.20.0.53", "172.20.0.9"}), ("192.168.9.0/24", {"172.20.0.9"})):
+            agent.patch.setattr("weavemesh.access.routes.host_routes.read", Mock(return_value=networks_in(subnet)))
+            await routes._router.set_signed({ip_network(OFFICE): Route(gateways={"office": OTHER})})
+            (route,) = agent.host.peers.routes
+            assert {str(exception.prefix[0]) for exception in route.exceptions} == wanted
+            agent.assert_verdicts("drop - lan > eth0 172.20.0.9 via=192.168.77.1")
+        # This start has no proxy.
+        await routes.open()
+        (route,) = agent.host.peers.routes
+        assert not route.exceptions
+
+
+async def test_a_route_is_refused_if_it_contains_the_address_from_which_the_operator_is_logged_in(tmp_path):
+    async with running_agent(tmp_path) as agent:
+        agent.patch.setattr(
+            "weavemesh.mesh.dependencies.find", returning({ip_address("172.20.0.9"): dependencies.LOGIN})
+        )
+        with pytest.raises(UserError, match="logged in"):
+            await agent.ask(ADD_ROUTE, network=OFFICE, gateways=(OTHER,))
+        assert not [*agent.host.peers.routes]

@@ -252,3 +252,11 @@ async def test_allocator_is_told_when_the_clock_is_set(monkeypatch):
         await pool.durable()
         (event,) = received
         assert isinstance(event, ClockChanged)
+
+
+async def test_no_container_gets_the_address_of_the_hosts_router_even_on_request():
+    async with running(open_pool(Disk())) as pool:
+        pool.set_colliding({UNIVERSE[1]: "a router of this host"}, avoided=())
+        with pytest.raises(AllocationRefused):
+            await pool.allocate("net/pod/eth0", UNIVERSE[1], deadline_s=60)
+        assert await pool.allocate("net/pod/eth0", deadline_s=60) != UNIVERSE[1]

@@ -11,7 +11,7 @@ import pytest
 from msgspec.structs import replace
 
 from tests.unit.weavemesh.sample_kernel import SampleKernel
-from weavemesh.base import state_directory
+from weavemesh.base import state_directory, state_files
 from weavemesh.base.errors import UserError
 from weavemesh.base.private_file import unwritable
 from weavemesh.base.state_directory import StateDirectory
@@ -82,7 +82,7 @@ async def test_the_destinations_outlast_a_boot_and_starts_that_fail(host):
 async def test_the_file_for_the_loader_has_the_current_destinations_and_epoch(host):
     await host.protect()
     guard = await host.protect(OFFICE)
-    stored = state_directory.read_file(host.state_dir / boot_file.FILE, state_directory.unseal)
+    stored = state_directory.read_file(host.state_dir, state_files.GUARD_BOOT)
     assert stored == boot_file.encode(guard.saved.destinations, epoch=guard.saved.epoch)
 
 
@@ -181,6 +181,6 @@ async def test_the_unit_of_an_earlier_release_replaces_any_table_but_that_of_an_
 async def test_the_unit_of_an_earlier_release_fails_if_a_member_boots_without_its_file(host):
     await host.protect()
     host.reboot()
-    state_directory.remove_file(host.state_dir / saved.FILE)
+    state_directory.remove_file(host.state_dir, state_files.GUARD)
     with pytest.raises(UserError):
         boot.install(state_dir=host.state_dir, run_dir=host.run_dir)

@@ -13,11 +13,12 @@ from tests.toolkit.login import install, ssh_server
 from tests.toolkit.mesh_file import DATABASE, KEY_FILE, anchor_of, apply, assert_protected, found_mesh, policies_of
 from tests.toolkit.systemd import OPTIONS_FILE, systemd_machine
 
-pytestmark = [pytest.mark.long, pytest.mark.root, pytest.mark.timeout(600)]
+pytestmark = [pytest.mark.root, pytest.mark.timeout(600)]
 
 SIGNED = [("database", "mesh file")]
 
 
+@pytest.mark.long
 def test_a_mesh_adopts_a_key_from_a_laptop_and_replaces_it_without_losing_a_packet(lab):
     *hosts, laptop = machines = lab.lan("one", "two", "three", "laptop")
     one, two, three = hosts
@@ -70,6 +71,7 @@ def test_a_mesh_adopts_a_key_from_a_laptop_and_replaces_it_without_losing_a_pack
     assert_protected(address, web=web, tool=tool)
 
 
+@pytest.mark.long
 def test_a_missing_key_is_a_note_until_the_file_has_content_and_hides_no_other_host(lab):
     one, copy, three = lab.lan("one", "copy", "three")
     found_mesh(one)
@@ -98,6 +100,7 @@ def test_a_missing_key_is_a_note_until_the_file_has_content_and_hides_no_other_h
     assert policies_of(copy) == SIGNED
 
 
+@pytest.mark.long
 def test_without_a_key_a_host_that_lacks_the_others_policies_and_routes_gets_a_note(pair):
     one, other = pair
     one.weavemesh("up")

@@ -35,7 +35,6 @@ def test_a_weak_secret_needs_force(pair):
     assert one.add_pod("pod1").answers(str(other.add_pod("pod1").ipv4))
 
 
-@pytest.mark.long
 def test_random_bytes_are_a_valid_secret(pair):
     one, other = pair
     one.run("sh", "-c", f"head -c 32 /dev/urandom | base64 >{SECRET_FILE}")
@@ -122,7 +121,6 @@ def test_a_distant_host_joins_while_strangers_open_many_connections(trio):
 SCRAPE = "import urllib.request, sys; print(urllib.request.urlopen(sys.argv[1], timeout=20).read().decode())"
 
 
-@pytest.mark.long
 def test_silent_connections_do_not_block_the_metrics(pair):
     one, other = pair
     one.weavemesh("up", "--metrics-addr", "0.0.0.0:6782")
@@ -185,7 +183,6 @@ def test_replayed_allocation_requests_are_ignored(lab, trio):
     assert not forwards()
 
 
-@pytest.mark.long
 def test_a_relay_forgets_a_forged_nonce_when_the_key_changes(trio):
     relay, two, three = trio
     two.ip("route", "add", "blackhole", "192.0.2.3")

@@ -8,7 +8,7 @@ from tests.toolkit.lab import wait_until
 from tests.toolkit.nat import NatLab
 from tests.toolkit.pings import Pings
 
-pytestmark = [pytest.mark.long, pytest.mark.root, pytest.mark.timeout(400)]
+pytestmark = [pytest.mark.root, pytest.mark.timeout(400)]
 
 
 @pytest.fixture
@@ -41,6 +41,7 @@ def blocked_pair(nats):
     return one, other
 
 
+@pytest.mark.long
 def test_a_relay_that_one_member_has_filled_forwards_for_others(nats, attacker):
     attacker.say("fill")
     join_over_the_hub(nats, nats.internet.behind("one", "symmetric"), nats.internet.behind("other", "symmetric"))
@@ -58,6 +59,7 @@ def test_a_forged_source_address_does_not_end_an_allocation(nats, attacker):
     assert flow.lost_since_mark() == 0
 
 
+@pytest.mark.long
 def test_a_forged_source_address_does_not_prevent_an_allocation(nats, attacker):
     one, other = blocked_pair(nats)
     attacker.say(f"forge {nats.internet.address(one)}")
@@ -68,6 +70,7 @@ def test_a_forged_source_address_does_not_prevent_an_allocation(nats, attacker):
     assert flow.lost_since_mark() == 0
 
 
+@pytest.mark.long
 def test_the_kernel_drops_a_flood_of_checks_and_others_get_paths(nats, attacker):
     attacker.begin("checks 400")
     join_over_the_hub(nats, nats.internet.behind("one", "symmetric"), nats.internet.behind("other", "symmetric"))

@@ -131,7 +131,6 @@ def test_access_is_taken_away_at_once_and_for_good(lab):
     assert not resolve(tool, "printer") and not resolve(tool, "scanner")
 
 
-@pytest.mark.long
 def test_secrets_and_keys_are_replaced_on_a_full_disk(lab):
     one, bad = lab.lan("one", "bad")
     mount_small_disks(one)

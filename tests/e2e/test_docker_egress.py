@@ -133,7 +133,6 @@ def test_published_ports_and_the_shared_bridge_stay_open(machines):
     assert "egress is allowed" in host.weavemesh("why", "client", near, "tcp/80").stdout
 
 
-@pytest.mark.long
 def test_a_reused_bridge_address_has_the_rules_and_flows_of_its_new_container(machines):
     host, _, docker = machines
     addresses = set()

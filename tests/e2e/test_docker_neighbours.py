@@ -91,7 +91,6 @@ def test_a_docker_that_starts_after_other_containers_leaves_them_connected(lab, 
         assert policies(host) == ["ACCEPT", "ACCEPT"]
 
 
-@pytest.mark.long
 def test_a_docker_that_starts_while_the_agent_is_stopped_is_closed(machines):
     host, neighbour = machines
     host.weavemesh("up")
@@ -208,7 +207,6 @@ def test_containers_are_cut_off_until_their_rules_are_back(machines, command, is
             assert "cut off" in wait_for_code(host, "container-cut-off")["sentence"]
 
 
-@pytest.mark.long
 def test_containers_that_outlive_dockerd_are_cut_off(machines):
     host, _ = machines
     with dockerd(host, "--live-restore") as docker:

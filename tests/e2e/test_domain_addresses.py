@@ -17,7 +17,7 @@ from tests.toolkit.changing_dns import address, first_packet_passes, look_up
 from tests.toolkit.lab import Lab, Machine, Pod, wait_until
 from tests.toolkit.small_kernel import without_table_ownership
 
-pytestmark = [pytest.mark.root, pytest.mark.long, pytest.mark.timeout(600)]
+pytestmark = [pytest.mark.root, pytest.mark.timeout(600)]
 
 PORT = 8443
 
@@ -76,6 +76,7 @@ def talk(pool):
             assert receiver.recv(1) == b"x"
 
 
+@pytest.mark.long
 def test_a_pool_outlives_its_ttl_and_changes_of_the_policy_without_a_denied_packet(site):
     site.allow("*.example.com")
     before, started = site.denied(), time.monotonic()

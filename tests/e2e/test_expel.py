@@ -75,8 +75,7 @@ def test_the_others_of_five_hosts_lose_no_packet(mesh):
     assert "removed" in one.weavemesh("status", "peers").stdout
 
 
-@pytest.mark.parametrize("step", ["--stdin", "--forget"])
-@pytest.mark.long
+@pytest.mark.parametrize("step", ["--stdin", pytest.param("--forget", marks=pytest.mark.long)])
 def test_it_can_be_run_again_after_an_interruption(mesh, step):
     one, two, three, bad = mesh("one", "two", "three", "bad")
     old = secrets(bad)
@@ -144,7 +143,6 @@ def test_a_host_that_was_off_during_a_rotation_does_not_let_the_expelled_one_bac
     assert secrets(copied) == secrets(one)
 
 
-@pytest.mark.long
 def test_it_fails_and_names_a_host_whose_agent_dies_at_the_last_step(mesh):
     one, two, bad = mesh("one", "two", "bad")
     old, pid = secrets(bad), two.status()["agent"]["pid"]

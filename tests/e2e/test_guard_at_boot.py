@@ -118,14 +118,13 @@ def test_without_python_the_guard_holds_through_each_flush_and_the_shutdown(boot
 @pytest.mark.parametrize(
     "change",
     [
-        pytest.param("ln -sf /dev/null $units/weavemesh-guard.service", id="masked", marks=pytest.mark.long),
+        pytest.param("ln -sf /dev/null $units/weavemesh-guard.service", id="masked"),
         pytest.param(
             "sed -i '/^\\[Unit]/a ConditionPathExists=/run/weavemesh' $units/weavemesh-guard.service", id="skipped"
         ),
         pytest.param(
             "sed -i '/^Type=/a ExecStart=nft delete table inet weavemesh-guard' $units/network.service",
             id="flushed",
-            marks=pytest.mark.long,
         ),
     ],
 )
@@ -165,7 +164,6 @@ sed -i 's|sleep 0.1|touch /run/wm-asked; &|' $units/weavemesh-guard.service
 """
 
 
-@pytest.mark.long
 def test_the_guard_waits_for_its_own_files_but_not_for_other_mounts(boot):
     with boot(LATE_MOUNTS) as host:
         wait_until(lambda: shown(host, "ActiveState", unit="local-fs.target") == "active", what="the last mount")

@@ -44,7 +44,6 @@ def live_tunnels(machine):
     return int(machine.status()["encryption"]["live_tunnels"])
 
 
-@pytest.mark.long
 def test_messages_for_unknown_channels_are_not_forwarded(trio, mesh):
     one, other = mesh
     with undisturbed(one.add_pod("pod"), other.add_pod("pod")), hostile(trio[2], "192.0.2.1") as member:
@@ -74,7 +73,6 @@ def test_a_copied_wireguard_key_does_not_break_a_tunnel(trio, mesh):
         assert [live_tunnels(machine) for machine in mesh] == [1, 1]
 
 
-@pytest.mark.long
 def test_an_endpoint_inside_the_mesh_causes_no_loop(trio, mesh):
     one, other = mesh
     liar = trio[2]
@@ -131,7 +129,6 @@ def test_an_agent_starts_with_a_damaged_mesh_file(mesh):
             wait_until_well(one, other)
 
 
-@pytest.mark.long
 def test_a_host_with_only_the_old_secret_is_excluded(trio, mesh):
     one, other = mesh
     stolen = trio[2]

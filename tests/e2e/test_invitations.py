@@ -63,7 +63,6 @@ def test_a_host_behind_a_nat_joins_with_the_ranges_and_the_options_of_the_mesh(l
     assert "already a member" in new.weavemesh(*arguments).stderr
 
 
-@pytest.mark.long
 def test_each_bad_invitation_has_its_own_error_and_changes_nothing(hosts):
     one, two, three = hosts
     used, expired, revoked, spare = invite(one), invite(one, "--expires=1s"), invite(one), invite(one)
@@ -109,7 +108,6 @@ def test_of_two_hosts_that_race_for_one_use_exactly_one_joins(hosts):
     assert len(one.status()["peers"]) == 2
 
 
-@pytest.mark.long
 def test_uses_are_counted_and_a_host_that_lost_the_answer_may_ask_again(hosts):
     one, two, three = hosts
     arguments = invite(one, "--uses=2")
@@ -202,7 +200,6 @@ def test_with_the_service_the_options_of_an_invitation_are_in_the_file_and_its_r
         assert host.status()["dns"]["domain"] == "mesh.internal"
 
 
-@pytest.mark.long
 def test_the_install_line_fits_the_signature_and_the_url_of_the_release(lab):
     host = lab.machine("host")
     host.weavemesh("up", "--init")

@@ -58,7 +58,6 @@ def test_a_member_starts_without_its_guard_but_attaches_no_container(pair):
     assert one.run("ss", "-Hltn", "sport = :6782").stdout
 
 
-@pytest.mark.long
 def test_a_container_that_a_policy_selects_stays_disconnected_while_the_kernel_refuses_the_rules(pair):
     one, _ = pair
     one.weavemesh("up")

@@ -213,7 +213,6 @@ def test_a_restored_host_catches_up_and_one_that_has_lost_its_revision_is_closed
     assert not policies_of(two) and office.route_of(two) is None
 
 
-@pytest.mark.long
 def test_a_new_host_starts_no_container_below_the_revision_of_its_invitation(lab):
     one, stale, new = lab.lan("one", "stale", "new")
     found_mesh(one, stale)

@@ -10,7 +10,7 @@ from tests.toolkit.inventor import Remote, inventor
 from tests.toolkit.lab import Machine, Pod, resident_mib, wait_until
 from weavemesh.mesh.directory.lookup import UNPROVEN_ADDRESSES_MAX
 
-pytestmark = [pytest.mark.long, pytest.mark.root, pytest.mark.timeout(600)]
+pytestmark = [pytest.mark.root, pytest.mark.timeout(600)]
 
 HOSTS = 40
 OUTSIDE = "198.51.100.9"
@@ -46,6 +46,7 @@ def name_arrives(mesh, name):
     wait_until(lambda: resolve(mesh.one, name) == [str(pod.ipv4)], what="the name of a new pod")
 
 
+@pytest.mark.long
 def test_long_names_are_not_kept_as_objects(mesh):
     pid = mesh.one.status()["agent"]["pid"]
     mesh.member.say("names 1 first")
@@ -57,6 +58,7 @@ def test_long_names_are_not_kept_as_objects(mesh):
     name_arrives(mesh, "new")
 
 
+@pytest.mark.long
 def test_one_name_for_all_entries(mesh):
     mesh.member.say("names 1000 db")
     wait_until(lambda: 1000 * HOSTS < entries(mesh.one) < 1001 * HOSTS, what="their names")
@@ -84,6 +86,7 @@ def test_outside_address_does_not_answer_for_a_container_or_host(mesh, name):
     assert OUTSIDE not in mesh.one.weavemesh("ps", "--all").stdout
 
 
+@pytest.mark.long
 def test_users_are_told_why_their_name_does_not_answer(mesh):
     mesh.member.say(f"names 1 printer {OUTSIDE}")
     wait_until(lambda: resolve(mesh.one, "printer") == [OUTSIDE], what="a name that nothing in the mesh has")

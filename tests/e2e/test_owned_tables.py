@@ -111,7 +111,6 @@ def test_an_older_kernel_keeps_the_tables_after_a_crash_and_the_agent_repairs_th
         assert loads_at_boot(host)
 
 
-@pytest.mark.long
 @needs_table_ownership
 def test_the_boot_guards_table_is_taken_over_without_a_gap(host):
     host.nft(COUNTING)

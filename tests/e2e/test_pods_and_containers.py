@@ -107,7 +107,6 @@ def test_a_cluster_admits_the_containers_and_devices_that_it_names(mesh):
     wait_until(lambda: mesh.laptop.answers(str(mesh.pod.ipv4), seconds=1), what="the device's packets")
 
 
-@pytest.mark.long
 def test_restarts_lose_no_packet_and_a_renamed_cluster_loses_its_access(mesh):
     apply(mesh.plain, MESH_FILE.replace("ports: tcp/5432", ""), "--yes")
     assert_admitted(mesh, mesh.db, "east")

@@ -11,7 +11,7 @@ from weavemesh.mesh.directory.model import PodDetails
 from weavemesh.mesh.directory.requests import SET_PODS, PodsRequest
 from weavemesh.policy.requests import DENIALS, SET_CLUSTER_POLICIES, ClusterPoliciesRequest
 
-pytestmark = [pytest.mark.root, pytest.mark.long, pytest.mark.timeout(600)]
+pytestmark = [pytest.mark.root, pytest.mark.timeout(600)]
 
 ANSWER_S = 10.0
 """For connections that are allowed."""

@@ -53,7 +53,6 @@ class KubernetesSecretVolume:
                 shown.unlink()
 
 
-@pytest.mark.long
 def test_a_secret_can_be_changed_by_commands(pair):
     one, other = pair
     start_mesh(one, other)

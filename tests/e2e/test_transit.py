@@ -49,7 +49,6 @@ def test_no_packet_of_a_neighbour_passes_from_up_to_down(lab):
     assert TABLE not in host.nft("list tables")
 
 
-@pytest.mark.long
 def test_a_sysctl_file_makes_the_host_a_router_for_its_address_family(lab):
     host, neighbour = two_lans(lab)
     host.weavemesh("up")
@@ -59,7 +58,6 @@ def test_a_sysctl_file_makes_the_host_a_router_for_its_address_family(lab):
     wait_until(lambda: routes(neighbour) == [False, False], what="the drop")
 
 
-@pytest.mark.long
 def test_the_host_stays_closed_when_its_rules_and_interfaces_change(lab):
     host, neighbour = two_lans(lab)
     without_table_ownership(host)
@@ -108,7 +106,6 @@ def test_guests_on_an_earlier_bridge_and_behind_a_later_one_keep_their_networks(
     wait_until(lambda: neighbour.answers("10.88.0.2", seconds=1), what="the route to the guest")
 
 
-@pytest.mark.long
 def test_only_the_interfaces_that_forwarded_before_still_do(lab):
     host, neighbour = two_lans(lab)
     third = lab.machine("third")
@@ -120,7 +117,6 @@ def test_only_the_interfaces_that_forwarded_before_still_do(lab):
     assert not third.answers(BEHIND[0], seconds=1)
 
 
-@pytest.mark.long
 def test_down_does_not_open_a_host_on_which_it_leaves_forwarding_on_for_a_tunnel(lab):
     host, neighbour = two_lans(lab)
     host.weavemesh("up")

@@ -222,7 +222,6 @@ def test_peer_that_missed_a_new_secret_learns_what_others_have_reclaimed():
     assert mesh.owners(network) == heirs and mesh[BERT].usable() == ()
 
 
-@pytest.mark.long
 @pytest.mark.slow
 def test_liar_takes_nothing_from_running_peers():
     mesh, network = mesh_of_three()

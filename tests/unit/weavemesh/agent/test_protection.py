@@ -143,3 +143,31 @@ async def test_a_host_that_could_not_store_its_exposed_address_stays_closed(tmp_
             await agent.ask(EXPOSE)
         await pods.update_filter()
         agent.assert_verdicts("reject eth0 lan > wmv1 pod")
+
+
+async def test_a_policy_is_not_reported_as_applied_while_multicast_ignores_it(tmp_path):
+    async with running_agent(tmp_path) as agent:
+        rejected = AsyncMock(side_effect=UserError("the kernel refuses", remedy="try again"))
+        agent.patch.setattr(agent.services["MulticastService"], "wait_applied", rejected)
+        with pytest.raises(UserError):
+            await agent.ask(APPLY, documents=[{"policies": {"db": {"for": "app=db", "in": "none"}}}])
+
+
+@pytest.mark.parametrize("part", ["pool", "directory"])
+async def test_no_pod_starts_before_its_address_and_its_labels_are_on_disk(tmp_path, part):
+    async with running_agent(tmp_path) as agent:
+        full = NotDurable(UserError("the disk is full", remedy="make room").problem)
+        agent.patch.setattr(getattr(agent.host, part), "durable", AsyncMock(side_effect=full))
+        with pytest.raises(NotDurable):
+            await agent.add_pod()
+
+
+async def test_a_stored_policy_that_has_become_invalid_is_not_skipped(tmp_path):
+    async with running_agent(tmp_path) as agent:
+        await agent.ask(APPLY, documents=[{"policies": {"db": {"for": "app=db", "in": "none"}}}])
+        host = agent.host
+        stored = host.folder.read(state_files.POLICIES)
+        host.folder.write(state_files.POLICIES, stored.replace(b'"in"', b'"inn"'))
+        parts = {"directory": host.directory, "peers": host.peers, "mesh": host.mesh.core, "nodes": host.nodes}
+        with pytest.raises(UserError):
+            PolicySources(host.config, folder=host.folder, **parts)

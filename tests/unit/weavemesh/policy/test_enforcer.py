@@ -193,6 +193,20 @@ def test_without_policies_only_the_rules_of_an_earlier_agent_are_removed(host):
     play(host, scenario, has_old_rules=True)
 
 
+def test_the_rules_of_an_earlier_agent_stay_until_the_labels_of_other_hosts_are_current(host, monkeypatch):
+    async def scenario(agent):
+        await asyncio.sleep(100 * enforcer.CURRENT_LABELS_CHECK_S)
+        assert not agent.guard.declared
+        host.documents.are_current = True
+        await until(lambda: agent.guard.declared)
+
+    monkeypatch.setattr(enforcer, "CURRENT_LABELS_S", DEADLINE_S)
+    host.documents.members = {OTHER: "other"}
+    host.documents.are_current = False
+    host.say(OTHER, Entry(FAR, "db", "container"))
+    play(host, scenario, has_old_rules=True)
+
+
 def test_log_that_cannot_be_read_is_a_problem_only_with_policies(host):
     tried = []
 

@@ -13,6 +13,7 @@ from weavemesh.access.admin import saved
 from weavemesh.access.admin.requests import SUBMIT, TRUST
 from weavemesh.access.admin.revision import Content, Revision
 from weavemesh.access.admin.service import AdminService
+from weavemesh.base import state_files
 from weavemesh.base.errors import UserError
 from weavemesh.base.state_directory import StateDirectory
 from weavemesh.containers.dns.requests import REPLICAS
@@ -153,3 +154,33 @@ async def test_a_forgotten_key_takes_its_policies_and_routes_along_only_on_reque
         await agent.services["Enforcer"].wait_applied()
         agent.assert_verdicts("accept wm0 far > wmv1 pod \n accept - lan > eth0 172.20.0.7" if clear else ENFORCED)
         assert (saved.read(agent.host.folder).revision is None) == clear
+
+
+async def test_the_record_of_the_key_is_back_in_the_run_directory_after_a_boot(tmp_path):
+    run_dir = tmp_path / "run"
+    run_dir.mkdir(mode=0o700)
+    for _boot in range(2):
+        async with running_agent(tmp_path, admin=TrustAnchor(KEY.public), run_dir=run_dir) as agent:
+            await agent.services["AdminService"]._reconciler.wait_attempted()
+        assert state_files.ADMIN_TRUST.path(run_dir).exists()
+        state_files.ADMIN_TRUST.path(run_dir).unlink()
+
+
+async def test_no_container_starts_under_a_revision_that_was_replaced_while_it_was_applied(tmp_path):
+    def receive(number):
+        signed = Revision.sign(KEY, CONTENT, number=number, ring_id="01", parent=None).encode()
+        mesh.listen.call_args.args[1](Mock(payload=signed, source="peer"))
+
+    async def receive_third(**_):
+        receive(3)
+
+    async with running_agent(tmp_path, admin=TrustAnchor(KEY.public)) as agent:
+        mesh = Mock(own=agent.host.mesh.own)
+        sources = MagicMock()
+        host = replace(agent.host, mesh=mesh, pool=Mock(allocator=Mock(ring_id=b"\1")))
+        policy = Mock(wait_applied=receive_third)
+        admin = AdminService(host, sources=sources, policy=policy, routes=MagicMock(set_signed=returning()), dns=Mock())
+        receive(2)
+        for is_incomplete in (True, False):
+            await admin._reconcile()
+            assert bool(sources.set_incomplete.call_args.args[0]) == is_incomplete

@@ -10,11 +10,15 @@ from tests.toolkit.waiting import until
 from tests.unit.weavemesh.directory_host import OTHER
 from tests.unit.weavemesh.sample_agent import ADDRESSES, running_agent
 from weavemesh.access.devices.requests import ADD_DEVICE, LIST_DEVICES, REMOVE_DEVICE
+from weavemesh.base import state_files
 from weavemesh.base.errors import UserError
+from weavemesh.base.state_directory import StateDirectory
 from weavemesh.base.types import DEVICE_IDENT, PublicKey
 from weavemesh.containers.ipam.requests import RELEASE
 from weavemesh.credentials.admin_key import TrustAnchor
 from weavemesh.linux.netlink.conntrack import Connection
+from weavemesh.mesh.control.address_pool import NotDurable
+from weavemesh.mesh.directory.model import INTERNET_LABEL
 from weavemesh.mesh.peers.routes import LocalPrefix, RoutedNetwork
 from weavemesh.policy.requests import APPLY
 
@@ -86,12 +90,15 @@ async def test_a_device_has_its_own_name_key_addresses_and_policies(tmp_path):
         await until(lambda: not agent.devices)
 
 
-@pytest.mark.parametrize("missing", ["firewall", "mesh file", "disk"])
+@pytest.mark.parametrize("missing", ["firewall", "mesh file", "disk", "address"])
 async def test_no_device_connects_without_its_rules_or_its_record(tmp_path, missing):
     async with running_agent(tmp_path, admin=TrustAnchor("key") if missing == "mesh file" else None) as agent:
         agent.rejected = {"devices"} if missing == "firewall" else set()
         if missing == "disk":
             agent.fill_disk()
+        elif missing == "address":
+            unstored = NotDurable(UserError("the ring cannot be written", remedy="make room").problem)
+            agent.patch.setattr(agent.host.pool, "durable", Mock(side_effect=unstored))
         with pytest.raises(UserError):
             await add(agent, "laptop")
         assert not agent.had_devices and not await agent.ask(LIST_DEVICES)
@@ -155,3 +162,35 @@ async def test_a_device_keeps_its_address_and_gets_no_settings_that_cannot_work(
         await add(agent, "laptop")
         with pytest.raises(UserError, match="device"):
             await agent.ask(RELEASE, ident=f"{DEVICE_IDENT}laptop")
+
+
+async def test_a_device_has_its_own_preshared_key_and_cannot_claim_the_internet_by_a_label(tmp_path):
+    async with running_agent(tmp_path) as agent:
+        await add(agent, "laptop", labels={INTERNET_LABEL: "true"})
+        await add(agent, "phone")
+        assert len({peer.preshared_key for peer in agent.devices}) == 2
+        assert INTERNET_LABEL not in agent.host.directory.own(f"{DEVICE_IDENT}laptop").labels
+
+
+async def test_only_a_removal_may_use_the_reserved_disk_space_and_it_frees_the_address(tmp_path):
+    is_urgent_by_write = []
+    write = StateDirectory.write
+
+    def note_write(folder, file, content, *, is_urgent=False):
+        if file is state_files.DEVICES:
+            is_urgent_by_write.append(is_urgent)
+        write(folder, file, content, is_urgent=is_urgent)
+
+    async with running_agent(tmp_path) as agent:
+        agent.patch.setattr(StateDirectory, "write", note_write)
+        await add(agent, "laptop")
+        await agent.ask(REMOVE_DEVICE, name="laptop")
+        assert is_urgent_by_write == [False, True]
+        assert agent.host.pool.address_of(f"{DEVICE_IDENT}laptop") is None
+
+
+@pytest.mark.parametrize(("node", "verdict"), [(None, "drop"), ("uid/n1", "accept")])
+async def test_a_device_reaches_translated_addresses_only_on_a_node_where_they_are_services(tmp_path, node, verdict):
+    async with running_agent(tmp_path, node=node) as agent:
+        await add(agent, "laptop")
+        agent.assert_verdicts(f"{verdict} wmdevices laptop > - lan target=public-lan")

@@ -18,6 +18,8 @@ from weavemesh.base.errors import UserError
 from weavemesh.credentials.accepted_secrets import begin_rotation
 from weavemesh.credentials.admin_key import AdminKey, TrustAnchor
 from weavemesh.mesh.control.transport.listener import ControlListener
+from weavemesh.mesh.peers.config_summary import ConfigSummary
+from weavemesh.policy.requests import APPLY
 
 
 async def invite(agent, *, uses=1, **request):
@@ -116,3 +118,34 @@ async def test_an_invitation_for_a_former_port_is_pointed_out(tmp_path):
         assert "Note" not in dict(agent.services["InvitationService"].status_lines())
     async with running_agent(tmp_path, port=443) as agent:
         assert "Note" in dict(agent.services["InvitationService"].status_lines())
+
+
+async def test_the_operator_is_warned_of_policies_that_the_new_host_will_not_get(tmp_path):
+    async def warnings():
+        notes = (await agent.ask(INVITE, uses=1, expires_s=3600)).notes
+        return [note for note in notes if note.startswith("warning:")]
+
+    async with running_agent(tmp_path) as agent:
+        assert not await warnings()
+        await agent.ask(APPLY, documents=[{"policies": {"db": {"for": "app=db", "in": "none"}}}])
+        assert len(await warnings()) == 1
+        other = Mock(node=None, config=ConfigSummary(is_empty=False))
+        agent.patch.setattr(service, "summary_of", lambda _: other)
+        assert len(await warnings()) == 2
+
+
+async def test_a_host_that_trusts_no_revision_yet_passes_on_no_key(tmp_path):
+    async with running_agent(tmp_path, admin=TrustAnchor(AdminKey.generate().public, 0)) as agent:
+        invitation = await invite(agent)
+        grant = await agent.services["InvitationService"]._redeem(invitation.name, "anne", "192.0.2.7")
+        assert grant.admin is None, "the guest would refuse the revision number 0"
+
+
+async def test_the_new_host_follows_the_policies_of_the_same_host_whoever_takes_its_name(tmp_path):
+    async with running_agent(tmp_path, policy_from=("admin",)) as agent:
+        agent.services["PolicySources"].hosts["admin"] = "b" * 16
+        assert "b" * 16 in " ".join((await agent.ask(INVITE, uses=1, expires_s=3600)).options)
+
+
+def test_a_guest_that_tries_again_is_the_same_guest(tmp_path):
+    assert guest._identity(tmp_path).name == guest._identity(tmp_path).name

@@ -12,10 +12,12 @@ from weavemesh.access.routes.gateways import Gateways
 from weavemesh.access.routes.requests import ADD_ROUTE, REMOVE_ROUTE
 from weavemesh.access.routes.saved import Route
 from weavemesh.access.routes.service import _delete_stale, _is_stale
+from weavemesh.base import state_files
 from weavemesh.base.errors import UserError
 from weavemesh.mesh import dependencies
 from weavemesh.mesh.directory.host_names import HostNames
 from weavemesh.mesh.directory.nodes import NodePeer
+from weavemesh.mesh.guard import saved as saved_guard
 
 LAN, OFFICE = "192.168.1.0/24", "172.20.0.0/16"
 CLOSED, OPEN = "drop wm0 far > eth0 192.168.1.7", "masquerade wm0 far > eth0 192.168.1.7"
@@ -162,3 +164,34 @@ async def test_a_route_is_refused_if_it_contains_the_address_from_which_the_oper
         with pytest.raises(UserError, match="logged in"):
             await agent.ask(ADD_ROUTE, network=OFFICE, gateways=(OTHER,))
         assert not [*agent.host.peers.routes]
+
+
+async def test_each_change_of_a_route_is_on_disk_when_its_command_ends(tmp_path):
+    def stored(file):
+        guarded = saved_guard.read(tmp_path, state_dir=tmp_path).destinations.routed
+        return agent.host.folder.read(file) or b"", [protected.network for protected in guarded]
+
+    async with running_agent(tmp_path) as agent:
+        await agent.ask(ADD_ROUTE, network=OFFICE, gateways=(OTHER,))
+        content, guarded = stored(state_files.ROUTES)
+        assert OFFICE.encode() in content and guarded == [OFFICE]
+        await agent.ask(REMOVE_ROUTE, network=OFFICE)
+        content, guarded = stored(state_files.ROUTES)
+        assert OFFICE.encode() not in content and guarded == []
+        await agent.services["RouteService"].set_signed({OFFICE: {"office": OTHER}})
+        content, guarded = stored(state_files.SIGNED_ROUTES)
+        assert OFFICE.encode() in content and guarded == [OFFICE]
+
+
+async def test_the_former_and_the_new_networks_are_protected_while_a_host_waits_for_a_gateway(tmp_path):
+    protected = []
+
+    async def wait_for_gateways(_routes):
+        protected.extend(str(route.network) for route in agent.host.peers.routes)
+
+    async with running_agent(tmp_path) as agent:
+        routes = agent.services["RouteService"]
+        await routes.set_signed({OFFICE: {"office": OTHER}})
+        agent.patch.setattr(routes._router, "_wait_for_gateways", wait_for_gateways)
+        await routes.set_signed({"172.21.0.0/16": {"office": OTHER}})
+        assert sorted(protected) == [OFFICE, "172.21.0.0/16"]

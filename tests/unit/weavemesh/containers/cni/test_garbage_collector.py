@@ -1,6 +1,9 @@
 import asyncio
+from unittest.mock import AsyncMock
 
-from tests.unit.weavemesh.containers.cni.fakes import FIRST, FakeAddresses, FakeHost, call, netns
+import pytest
+
+from tests.unit.weavemesh.containers.cni.fakes import FIRST, FakeAddresses, FakeDelegated, FakeHost, call, netns
 from weavemesh.containers.pods.model import WiringFailed, host_ifname
 
 IDENT = "net/c1/eth0"
@@ -64,3 +67,22 @@ async def test_running_add_is_not_disturbed():
             gate.set()
     assert adding.result().status == 0
     assert set(host.wiring.wired) == set(host.addresses.held) == {IDENT}
+
+
+def test_a_stopped_docker_container_keeps_its_address(monkeypatch):
+    host = FakeHost()
+    attached = f"attached/{'0' * 64}/ethwm"
+    host.addresses.held |= {attached: FIRST, IDENT: FIRST}
+    monkeypatch.setattr(host.addresses, "is_reserved", lambda ident: ident == IDENT)
+    collect(host)
+    assert set(host.addresses.held) == {attached, IDENT}
+
+
+@pytest.mark.parametrize("has_ended", [True, False])
+def test_the_pod_of_another_plugin_loses_its_address_only_if_it_has_ended(monkeypatch, has_ended):
+    host = FakeHost()
+    host.addresses.held[f"ipam:{IDENT}"] = FIRST
+    monkeypatch.setattr(FakeDelegated, "without_veth", lambda _: [f"ipam:{IDENT}"])
+    monkeypatch.setattr(FakeDelegated, "has_ended", AsyncMock(return_value=has_ended), raising=False)
+    collect(host)
+    assert host.is_empty() == has_ended

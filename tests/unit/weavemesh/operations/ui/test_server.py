@@ -104,3 +104,13 @@ def test_names_cannot_become_markup():
         r"innerHTML|outerHTML|insertAdjacent|document\.write|eval|Function\(|setAttribute\(.on", scripts
     )
     assert not re.search(r"https?://(?!www\.w3\.org/2000/svg)", "".join(path.read_text() for path in PAGE.iterdir()))
+
+
+def test_each_server_has_its_own_token_that_is_too_long_to_guess():
+    tokens = set()
+    for _server in range(2):
+        listening = MapServer(None, port=0)
+        tokens.add(urlsplit(listening.address).path.strip("/"))
+        listening._listener.close()
+    assert len(tokens) == 2
+    assert min(map(len, tokens)) >= 20

@@ -14,6 +14,7 @@ from tests.unit.weavemesh.sample_agent import running_agent
 from weavemesh.access.invitations import guest, service
 from weavemesh.access.invitations.requests import INVITE, REVOKE
 from weavemesh.access.invitations.token import SEALED_FEATURE, Grant, Invitation, decode_answer
+from weavemesh.base import state_files
 from weavemesh.base.errors import UserError
 from weavemesh.credentials.accepted_secrets import begin_rotation
 from weavemesh.credentials.admin_key import AdminKey, TrustAnchor
@@ -82,7 +83,7 @@ async def test_a_rotation_that_began_without_an_agent_ends_an_invitation_for_goo
         change()
         async with running_agent(tmp_path) as agent:
             assert await redeem(agent, invitation) == "secret-changed"
-            (record,) = service._STORED.read(agent.host.folder).values()
+            (record,) = agent.host.folder.load(state_files.INVITATIONS, dict[str, service.Record]).values()
     assert record.is_revoked, "release 0.3.0 reads only this field"
 
 

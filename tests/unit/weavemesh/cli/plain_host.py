@@ -157,7 +157,8 @@ class PlainHost:
         return SimpleNamespace(pid=self.pid, wait=lambda **_: background.Ready("ready"), leave=lambda: None)
 
     def _run_agent(self, config, options, _run_agent, *, environment, **_):
-        assert self.pid is None, "another agent runs already"
+        if self.pid is not None:
+            raise UserError("another agent runs already", remedy="stop it")
         if self.start_error:
             raise self.start_error
         with StateDirectory.open(config.state_dir):

@@ -7,6 +7,7 @@ from weavemesh.base.errors import UserError
 from weavemesh.base.request import Changed
 from weavemesh.base.state_files import LAST_OPTIONS
 from weavemesh.cli.shared import removal
+from weavemesh.config.folders import keep_state_dir, kept_state_dir
 from weavemesh.containers.ipam.requests import LEAVE
 
 
@@ -92,3 +93,12 @@ def test_a_host_without_a_service_can_leave(plain_host):
     plain_host.run("up")
     assert "disabled" not in plain_host.run("down", "--leave")
     assert not plain_host.state.exists()
+
+
+@pytest.mark.usefixtures("steps")
+def test_a_state_directory_that_was_reset_is_forgotten(plain_host, tmp_path):
+    keep_state_dir(plain_host.run_dir, state_dir=tmp_path / "other")
+    plain_host.run("reset", "--state-dir", tmp_path / "third")
+    assert kept_state_dir(plain_host.run_dir) == tmp_path / "other"
+    plain_host.run("reset")
+    assert kept_state_dir(plain_host.run_dir) == plain_host.state

@@ -8,6 +8,7 @@ from tests.unit.weavemesh.cli.plain_host import MANUAL_PID, SERVICE_PID
 from weavemesh.base.errors import UserError
 from weavemesh.base.request import Changed
 from weavemesh.base.state_files import INVITED_OPTIONS, LAST_OPTIONS
+from weavemesh.config.folders import keep_state_dir
 from weavemesh.config.kept import save_invited
 from weavemesh.config.options import Options
 from weavemesh.credentials.cluster_secret import ClusterSecret
@@ -75,7 +76,9 @@ def test_no_agent_starts_with_a_secret_that_others_can_read(any_host):
     assert any_host.config is None
 
 
-@pytest.mark.parametrize("words", [["--mtu=1"], ["--port=6785"], ["--init", "--invitation=x"]])
+@pytest.mark.parametrize(
+    "words", [["--mtu=1"], ["--port=6785"], ["--foreground", "--enable"], ["--unset=port"], ["--unset=admin"]]
+)
 def test_wrong_arguments_start_nothing(any_host, words):
     any_host.run("up", *words, status=2)
     assert not any_host.state.exists()
@@ -291,3 +294,22 @@ def test_a_service_uses_a_file_that_was_written_by_hand(plain_host):
     plain_host.file.write_text("WEAVEMESH_POLICY_FROM=boss\n")
     assert plain_host.run("set").endswith("policy-from boss options file")
     assert plain_host.restart() == Options(policy_from=("boss",))
+
+
+def test_the_state_directory_of_the_last_start_is_used_again(any_host, tmp_path):
+    keep_state_dir(any_host.run_dir, state_dir=tmp_path / "other")
+    any_host.run("up")
+    assert any_host.config.state_dir == tmp_path / "other"
+
+
+def test_the_service_reads_the_lines_that_systemd_skips(plain_host):
+    plain_host.install_service()
+    plain_host.file.write_text("export WEAVEMESH_POLICY_FROM=boss\n")
+    plain_host.run("up", "--foreground", INVOCATION_ID="1", WEAVEMESH_SERVICE="container")
+    assert plain_host.config.options == Options(policy_from=("boss",))
+
+
+def test_an_agent_in_a_container_does_not_end_another_one(plain_host):
+    plain_host.run("up")
+    plain_host.run("up", "--foreground", INVOCATION_ID="1", WEAVEMESH_SERVICE="container", status=1)
+    assert plain_host.pid == MANUAL_PID

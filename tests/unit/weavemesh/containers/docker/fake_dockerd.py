@@ -95,6 +95,8 @@ class FakeDockerd:
             return [{**listed, "Containers": None} for listed in self.networks.values()]
         if kind == "networks":
             return self.networks.get(rest) or self.networks.get(f"id-{rest}")
+        if kind == "info":
+            return {}
         if rest.startswith("json"):
             listed = map(_listed, self.containers.values())
             return [container for container in listed if container["State"] == "running" or rest.endswith("all=1")]

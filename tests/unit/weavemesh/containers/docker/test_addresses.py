@@ -3,7 +3,7 @@
 import asyncio
 import json
 from contextlib import asynccontextmanager
-from ipaddress import IPv4Address
+from ipaddress import IPv4Address, IPv6Network
 from types import SimpleNamespace
 
 import pytest
@@ -98,7 +98,7 @@ def unused_interfaces(monkeypatch):
 
 @asynccontextmanager
 async def docker_host():
-    async with running(open_pool(Disk())) as pool, asyncio.TaskGroup() as group:
+    async with running(open_pool(Disk(), ipv6_range=IPv6Network("fd57::/96"))) as pool, asyncio.TaskGroup() as group:
         host = Host(pool)
         tasks = [group.create_task(part.run()) for part in (host.containers, host.collector)]
         await host.containers.changed.wait_until(lambda: host.containers.is_current)
@@ -129,6 +129,7 @@ async def test_a_fixed_address_is_reserved_until_its_container_gives_it_up(docke
         await announce(host, dockerd, "die")
         assert host.allocated() == {FIXED}
         assert list(host.stopped.values()) == ["db"]
+        assert not host.containers.running
         assert await host.request() != FIXED
         if end == "destroy":
             del dockerd.containers[container_id("db")]
@@ -193,10 +194,10 @@ async def test_another_address_is_released_with_its_interface_and_offered_again_
         first = await host.request()
         second = await host.request()
         assert first != second, "both have the same MAC address"
-        await host.release(first)
-        assert host.allocated() == {second}
+        await host.release(second)
+        assert host.allocated() == {first}
         assert len(host.interfaces) == 1
-        assert await host.request() == first
+        assert await host.request() == second
 
 
 @pytest.mark.usefixtures("dockerd")
@@ -280,12 +281,37 @@ async def test_an_attached_container_keeps_its_address_until_it_is_removed(docke
     async with docker_host() as host:
         host.wiring = SimpleNamespace(check=check)
         await host.addresses.allocate(ident, [], deadline_s=60)
+        host.addresses.publish(ident, "db", None)
+        await host.addresses.allocate("podman/0123/eth0", [], deadline_s=60)
         reattachment = Reattachment(host, perform)
         await reattachment._follow(container_id("other"))
         assert not performed
         await reattachment._follow(None)
         assert [call.environment["CNI_COMMAND"] for call in performed] == calls
         assert list(host.stopped.values()) == stopped
-        assert host.addresses.idents() == (ident,)
+        assert ident in host.addresses.idents()
+        assert (host.directory.own(ident) is None) == (state == "stopped")
         if state == "restarted":
             assert json.loads(performed[0].stdin)["args"]["cni"]["labels"] == [{"key": "app", "value": "db"}]
+
+
+@pytest.mark.usefixtures("dockerd")
+async def test_a_container_gets_no_ipv6_address_but_that_of_its_ipv4_address():
+    async with docker_host() as host:
+        request = {"PoolID": "ipv6", "Options": {MAC_OPTION: MAC}}
+        assert "no IPv4 address" in (await host.ask("IpamDriver.RequestAddress", **request))["Err"]
+        await host.request(FIXED)
+        assert (await host.ask("IpamDriver.RequestAddress", **request))["Address"] == "fd57::a20:9/128"
+        assert "Err" in await host.ask("IpamDriver.RequestAddress", **request, Address="fd57::a20:8")
+
+
+@pytest.mark.usefixtures("dockerd")
+@pytest.mark.parametrize("ipv6", ["", "fd57::a20:9/128"])
+async def test_a_container_routes_the_mesh_through_its_own_interface(ipv6):
+    async with docker_host() as host:
+        await host.request(FIXED)
+        interface = {"Address": f"{FIXED}/32", "AddressIPv6": ipv6}
+        await host.ask("NetworkDriver.CreateEndpoint", EndpointID="e", Interface=interface)
+        routes = (await host.ask("NetworkDriver.Join", EndpointID="e"))["StaticRoutes"]
+        ranges = [str(network) for network in host.addresses.mesh()]
+        assert [route["Destination"] for route in routes if "NextHop" in route] == (ranges if ipv6 else ranges[:1])

@@ -77,9 +77,13 @@ async def test_a_port_that_was_cut_off_opens_only_when_all_its_rules_apply(tmp_p
     for name in ("veth1", "veth2"):
         ends[name] = replace(ends[name], alias="cut off by weavemesh:db")
     opened = []
+    wait_filtered = AsyncMock()
+    wait_for_domains = AsyncMock()
 
     def set_state(end, *, is_up, alias):
         assert (is_up, alias) == (True, "")
+        wait_filtered.assert_awaited()
+        wait_for_domains.assert_awaited()
         opened.append((end, dict(agent.tables)))
 
     async with running_agent(tmp_path) as agent:
@@ -88,6 +92,8 @@ async def test_a_port_that_was_cut_off_opens_only_when_all_its_rules_apply(tmp_p
         agent.patch.setattr(bridge_ports, "veths", lambda: ends)
         agent.patch.setattr(bridge_ports, "socket", SimpleNamespace(if_nameindex=lambda: [(99, "br0"), (2, "eth0")]))
         agent.patch.setattr(cutoff, "set_state", set_state)
+        agent.patch.setattr(ports, "_wait_filtered", wait_filtered)
+        agent.patch.setattr(agent.services["Enforcer"], "wait_for_domains", wait_for_domains)
         await agent.ask(APPLY, documents=[{"policies": {"db": {"for": "app=db", "out": "none"}}}])
         if is_policy_refused:
             agent.patch.setattr("weavemesh.policy.enforce.enforcer.APPLY_S", 0)
@@ -122,3 +128,26 @@ async def test_a_failure_of_the_plugin_does_not_hide_that_the_bridges_are_unguar
         assert {problem.code for problem in ports.problems} == {"bridge-unguarded", "docker-plugin-failed"}
         agent.patch.setattr(ports, "_inbound", SimpleNamespace(problems=rejected))
         assert {problem.code for problem in ports.problems} == {"nftables-failed", "docker-plugin-failed"}
+
+
+@pytest.mark.parametrize("steps", [("interface", "policy"), ("policy", "interface")])
+async def test_a_port_is_restricted_whatever_comes_last(tmp_path, steps):
+    ends = {}
+    async with running_agent(tmp_path) as agent:
+        ports = agent.services["DockerService"].ports
+        addresses = agent.services["PodService"].addresses
+        agent.patch.setattr(bridge_ports, "veths", lambda: ends)
+        agent.start(ports)
+        await addresses.allocate(IDENT, ADDRESSES["pod"], deadline_s=60)
+        addresses.publish(IDENT, "db", {"app": "db"})
+        agent.host.directory.set_docker(IDENT, DockerDetails("id", bridged=("192.168.1.7/24", "fd01::7/64")))
+        for step in steps:
+            if step == "policy":
+                await agent.ask(APPLY, documents=[{"policies": {"db": {"for": "app=db", "out": "none"}}}])
+                await agent.services["Enforcer"].wait_applied()
+            else:
+                ends.update(container_veths(1, ident=IDENT))
+                await ports.finish_pod(None, None)
+            await ports._reconciler.wait_attempted()
+        await ports._guard.wait_attempted()
+        assert_verdicts("drop veth1 public-lan > - internet", agent.tables["bridge-ports"], addresses=ADDRESSES)

@@ -1,12 +1,12 @@
 """The agent changes only its own Docker networks, and connects and starts only containers that belong in the mesh."""
 
 from ipaddress import ip_network
-from unittest.mock import AsyncMock
+from unittest.mock import AsyncMock, Mock
 
 import pytest
 
 from tests.unit.weavemesh.containers.docker.fake_dockerd import container_id
-from weavemesh.containers.docker import cutoff, daemon, gateway_bridge, network, restarts
+from weavemesh.containers.docker import cutoff, daemon, driver, gateway_bridge, network, restarts
 from weavemesh.containers.docker.engine_api import GATEWAY_BRIDGE, NETWORK, EngineError
 
 IPV4 = "10.32.0.0/12"
@@ -43,10 +43,10 @@ async def test_only_an_unused_network_with_other_subnets_is_replaced(dockerd, ac
 
 
 @pytest.mark.parametrize(
-    ("driver", "members", "sentence"), [("bridge", None, "another driver"), (NETWORK, IN_USE, "another mesh")]
+    ("kind", "members", "sentence"), [("bridge", None, "another driver"), (NETWORK, IN_USE, "another mesh")]
 )
-async def test_a_network_of_somebody_else_is_left_alone(dockerd, driver, members, sentence):
-    dockerd.add_network(NETWORK, OTHER, driver=driver, members=members)
+async def test_a_network_of_somebody_else_is_left_alone(dockerd, kind, members, sentence):
+    dockerd.add_network(NETWORK, OTHER, driver=kind, members=members)
     with pytest.raises(EngineError, match=sentence):
         await ensure(IPV4)
     assert not dockerd.changes
@@ -99,6 +99,31 @@ async def test_only_networks_of_the_mesh_are_removed(dockerd):
     assert await network.remove("absent") == []
     await network.remove_all()
     assert dockerd.changes == ["POST /networks/id-own/disconnect web", "DELETE /networks/id-own"]
+
+
+@pytest.mark.parametrize(("includes_own", "removed"), [(False, [NETWORK]), (True, [NETWORK, "own"])])
+async def test_the_networks_of_users_are_removed_only_on_request(dockerd, tmp_path, monkeypatch, includes_own, removed):
+    monkeypatch.setattr(daemon, "process_id", lambda: "1")
+    monkeypatch.setattr(driver, "SOCKET", tmp_path / "plugin.sock")
+    dockerd.add_network(NETWORK, IPV4)
+    dockerd.add_network("own", IPV4)
+    await driver.remove_networks(include_user_networks=includes_own)
+    assert dockerd.changes == [f"DELETE /networks/id-{name}" for name in removed]
+
+
+@pytest.mark.parametrize("has_address", [False, True])
+async def test_the_forward_policy_is_set_even_before_the_network_can_be_created(dockerd, monkeypatch, has_address):
+    monkeypatch.setattr(daemon, "process_id", lambda: "1")
+    monkeypatch.setattr(driver, "POLL_INTERVAL_S", -1.0)
+    monkeypatch.setattr(driver.forward_policy, "update", update := Mock())
+    dockerd.add_network("own", IPV4, members=IN_USE)
+    dockerd.add_container("web")
+    addresses = Mock(host=lambda: "10.32.0.1" if has_address else None, mesh=lambda: [ip_network(IPV4)])
+    plugin = Mock(wired_addresses=AsyncMock(return_value=set()))
+    await driver.DockerNetwork(plugin, addresses, run_dir=None)._reconcile()
+    update.assert_called_once()
+    rejoined = ["POST /networks/id-own/disconnect web", "POST /networks/own/connect web"]
+    assert dockerd.changes == ([*rejoined, CREATE] if has_address else [])
 
 
 async def test_only_containers_that_the_mesh_has_kept_from_restarting_are_started(dockerd):

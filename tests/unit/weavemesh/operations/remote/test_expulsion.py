@@ -306,6 +306,14 @@ def test_which_nicknames_are_safe_for_ssh(name, is_safe):
     assert not ssh.is_host_name("192.0.2.4")
 
 
+def test_a_name_leads_where_the_ssh_settings_and_the_resolver_say(monkeypatch):
+    settings = SimpleNamespace(stdout="user root\nhostname real.example\nport 2222\n")
+    monkeypatch.setattr(ssh.subprocess, "run", lambda *_, **__: settings)
+    monkeypatch.setattr(ssh.socket, "getaddrinfo", lambda *_: [(0, 0, 0, "", ("192.0.2.4", 0))])
+    assert ssh.servers_of("root@alias") == {("real.example", "2222"), ("192.0.2.4", "2222")}
+    assert ssh.servers_of("$(id)") == {("$(id)", "22"), ("192.0.2.4", "22")}, "ssh never sees such a name"
+
+
 def test_only_running_proven_hosts_with_a_nickname_of_their_own_are_candidates():
     expelled = peer("d")
     unfit = [peer("a", ourselves=True), peer("e", reachable=False), peer("f", proven=False), peer("g", nickname="d")]

@@ -11,6 +11,7 @@ import pytest
 from msgspec.structs import replace
 
 from gossip.views import CloneView
+from ipam_crdt import Leave, Release
 from tests.unit.weavemesh.local_api import sample_config
 from tests.unit.weavemesh.sample_host import lone_host
 from tests.unit.weavemesh.sample_pool import UNIVERSE, Disk, open_pool, running
@@ -111,3 +112,18 @@ async def test_a_failed_start_removes_the_guard_only_from_a_host_that_had_none(m
         await agent.run_agent(config, on_ready=id, gate=Mock())
     assert remove.called == restore.called == (keeps_guard_as is None)
     assert service.check_new_host.called != is_member
+
+
+async def test_a_host_that_has_left_the_mesh_keeps_no_tunnels(tmp_path):
+    async with lifecycle_in(tmp_path) as (lifecycle, host):
+        host.pool.feed(Leave())
+        lifecycle._on_change()
+        assert host.peers.has_left
+
+
+async def test_on_a_full_disk_the_host_uses_no_address_but_the_one_that_was_stored_at_its_start(tmp_path):
+    async with lifecycle_in(tmp_path) as (lifecycle, host):
+        assert lifecycle._has_stored_address()
+        host.pool.feed(Release(HOST_IDENT))
+        await host.pool.allocate(HOST_IDENT, UNIVERSE[77], deadline_s=60)
+        assert not lifecycle._has_stored_address()

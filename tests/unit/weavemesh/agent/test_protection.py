@@ -11,6 +11,7 @@ from tests.toolkit.waiting import until
 from tests.unit.weavemesh.sample_agent import ADDRESSES, forever, returning, running_agent
 from weavemesh.base import state_files
 from weavemesh.base.errors import UserError
+from weavemesh.containers.ipam.requests import RELEASE
 from weavemesh.containers.pods.model import host_ifname
 from weavemesh.containers.pods.requests import EXPOSE, HIDE
 from weavemesh.linux.netlink.veths import Veth
@@ -18,8 +19,9 @@ from weavemesh.linux.nftables import kernel_features
 from weavemesh.mesh.control.address_pool import NotDurable
 from weavemesh.mesh.directory import document
 from weavemesh.mesh.directory.model import DockerDetails
+from weavemesh.mesh.guard.bypass import Bypass
 from weavemesh.policy.enforce.enforcer import NotEnforced
-from weavemesh.policy.requests import APPLY
+from weavemesh.policy.requests import APPLY, SET_CLUSTER_POLICIES
 from weavemesh.policy.sources import PolicySources
 
 
@@ -171,3 +173,43 @@ async def test_a_stored_policy_that_has_become_invalid_is_not_skipped(tmp_path):
         parts = {"directory": host.directory, "peers": host.peers, "mesh": host.mesh.core, "nodes": host.nodes}
         with pytest.raises(UserError):
             PolicySources(host.config, folder=host.folder, **parts)
+
+
+async def test_a_container_with_unknown_labels_does_not_start_while_the_kernel_refuses_the_policies(tmp_path):
+    async with running_agent(tmp_path) as agent:
+        agent.rejected.add("policy")
+        agent.patch.setattr("weavemesh.policy.enforce.enforcer.APPLY_S", 0)
+        agent.services["PolicySources"].apply([{"policies": {"db": {"for": "app=db", "in": "none"}}}])
+        await agent.add_pod(app="web")
+        agent.services["PodService"].addresses.expect("net/pod/eth0", "pod", ADDRESSES["pod"][0])
+        with pytest.raises(NotEnforced):
+            await agent.services["Enforcer"].wait_for_pod("net/pod/eth0")
+
+
+async def test_the_policies_of_a_cluster_are_on_disk_when_they_are_acknowledged(tmp_path):
+    async with running_agent(tmp_path) as agent:
+        await agent.ask(SET_CLUSTER_POLICIES, objects=(), namespaces={"shop": {}})
+        assert b"shop" in agent.host.folder.read(state_files.POLICIES)
+
+
+@pytest.mark.parametrize(("masquerade", "verdict"), [(True, "masquerade"), (False, "accept")])
+async def test_pods_are_masqueraded_unless_the_operator_has_turned_that_off(tmp_path, masquerade, verdict):
+    async with running_agent(tmp_path, masquerade=masquerade) as agent:
+        agent.assert_verdicts(f"{verdict} wmv1 pod > eth0 internet")
+
+
+async def test_an_operator_whose_address_lies_in_the_range_reaches_ssh_and_nothing_else(tmp_path):
+    async with running_agent(tmp_path) as agent:
+        pods = agent.services["PodService"]
+        agent.host.guard.set_bypass(Bypass(addresses=("192.168.1.7",), ssh_ports=(22,)), resolvers={})
+        await pods._reconciler.wait_attempted()
+        await pods.wait_filtered()
+        agent.assert_verdicts("accept eth0 10.32.0.77 > - 192.168.1.7 tcp/22 \n drop eth0 10.32.0.77 > - 192.168.1.7")
+
+
+async def test_an_address_that_is_released_by_hand_does_not_pass_on_its_labels(tmp_path):
+    async with running_agent(tmp_path) as agent:
+        agent.patch.setattr(agent.services["PodService"], "links", returning({}))
+        await agent.add_pod(app="db")
+        await agent.ask(RELEASE, ident="net/pod/eth0")
+        assert agent.host.directory.user(ADDRESSES["pod"][0]) is None

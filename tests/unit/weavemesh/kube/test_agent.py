@@ -91,7 +91,7 @@ class Host:
             say=self.done.append,
         )
         assert restart_reason == restarts
-        assert fresh_start.is_requested(self.folders.state) == (restarts is not None)
+        assert fresh_start.is_requested(self.folders.state) == (restarts in ("left", "other-cluster"))
         return self.started
 
 
@@ -325,3 +325,9 @@ def test_state_that_prevents_the_start_is_given_up_only_in_another_cluster(membe
         member.run(cluster_of("first"))
     assert not fresh_start.is_requested(member.folders.state)
     member.run(cluster_of("second"), restarts="other-cluster")
+
+
+@pytest.mark.parametrize("reason", ["left", "other-cluster", "founder", "cluster-id"])
+def test_a_restart_discards_the_state_only_if_the_host_has_left_or_belongs_elsewhere(tmp_path, monkeypatch, reason):
+    monkeypatch.setattr(NodeController, "start", lambda controller: setattr(controller, "restart_reason", reason))
+    Host(tmp_path).run(FakeCluster(*NODES), restarts=reason)

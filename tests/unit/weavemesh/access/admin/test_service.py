@@ -13,6 +13,7 @@ from weavemesh.access.admin import saved
 from weavemesh.access.admin.requests import SUBMIT, TRUST
 from weavemesh.access.admin.revision import Content, Revision
 from weavemesh.access.admin.service import AdminService
+from weavemesh.access.admin.trust import TrustFiles
 from weavemesh.base import state_files
 from weavemesh.base.errors import UserError
 from weavemesh.base.state_directory import StateDirectory
@@ -184,3 +185,20 @@ async def test_no_container_starts_under_a_revision_that_was_replaced_while_it_w
         for is_incomplete in (True, False):
             await admin._reconcile()
             assert bool(sources.set_incomplete.call_args.args[0]) == is_incomplete
+
+
+async def test_a_new_key_is_on_disk_when_its_command_ends_or_the_operator_is_warned(tmp_path):
+    async with running_agent(tmp_path, admin=TrustAnchor(KEY.public)) as agent:
+        assert not (await agent.ask(TRUST, anchor=OTHER_KEY.public)).sentences
+        assert TrustFiles.of(agent.host.config).read().anchor.key == OTHER_KEY.public
+        agent.fill_disk()
+        assert (await agent.ask(TRUST, anchor=None)).sentences
+
+
+async def test_no_container_starts_under_the_revision_of_a_mesh_that_the_host_has_left(tmp_path):
+    async with running_agent(tmp_path, admin=TrustAnchor(KEY.public)) as agent:
+        await submit(agent, 2)
+        agent.patch.setattr(agent.services["AdminService"], "_ring_id", lambda: "other")
+        agent.host.pool.changed.notify()
+        with pytest.raises(NotEnforced):
+            await agent.add_pod()

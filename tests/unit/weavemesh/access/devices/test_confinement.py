@@ -6,6 +6,7 @@ from unittest.mock import Mock
 
 import pytest
 
+from tests.toolkit.nft_evaluator import assert_verdicts
 from tests.toolkit.waiting import until
 from tests.unit.weavemesh.directory_host import OTHER
 from tests.unit.weavemesh.sample_agent import ADDRESSES, running_agent
@@ -194,3 +195,15 @@ async def test_a_device_reaches_translated_addresses_only_on_a_node_where_they_a
     async with running_agent(tmp_path, node=node) as agent:
         await add(agent, "laptop")
         agent.assert_verdicts(f"{verdict} wmdevices laptop > - lan target=public-lan")
+
+
+async def test_a_device_loses_a_routed_network_together_with_its_route(tmp_path):
+    async with running_agent(tmp_path) as agent:
+        agent.host.peers.routes.set((RoutedNetwork(ip_network("172.21.0.0/16"), "client"),))
+        await add(agent, "laptop")
+        firewall = agent.services["DeviceService"]._tunnel._firewall
+        agent.assert_verdicts("accept wmdevices laptop > wm0 172.21.0.7")
+        agent.host.peers.routes.set(())
+        await firewall._reconciler.wait_attempted()
+        await firewall._guard.wait_attempted()
+        assert_verdicts("drop wmdevices laptop > wm0 172.21.0.7", agent.tables["devices"], addresses=ADDRESSES)

@@ -16,6 +16,7 @@ from weavemesh.access.invitations.requests import INVITE, REVOKE
 from weavemesh.access.invitations.token import SEALED_FEATURE, Grant, Invitation, decode_answer
 from weavemesh.base import state_files
 from weavemesh.base.errors import UserError
+from weavemesh.base.state_directory import StateDirectory
 from weavemesh.credentials.accepted_secrets import begin_rotation
 from weavemesh.credentials.admin_key import AdminKey, TrustAnchor
 from weavemesh.mesh.control.transport.listener import ControlListener
@@ -34,6 +35,7 @@ async def redeem(agent, invitation, peer="anne"):
     connection = Mock(peer=peer, remote_address="192.0.2.7:1", features={SEALED_FEATURE}, send=answers.put_nowait)
     agent.guests.add(connection, tls.context)
     sealed = await answers.get()
+    assert connection.close.called
     assert replace(invitation, key=bytes(32)).unseal(sealed) is None
     answer = decode_answer(invitation.unseal(sealed))
     return "granted" if isinstance(answer, Grant) else answer
@@ -150,3 +152,20 @@ async def test_the_new_host_follows_the_policies_of_the_same_host_whoever_takes_
 
 def test_a_guest_that_tries_again_is_the_same_guest(tmp_path):
     assert guest._identity(tmp_path).name == guest._identity(tmp_path).name
+
+
+async def test_the_key_of_an_invitation_is_random_throughout(tmp_path):
+    async with running_agent(tmp_path) as agent:
+        first, second = await invite(agent), await invite(agent)
+    for start in range(0, len(first.key), 8):
+        assert first.key[start : start + 8] != second.key[start : start + 8]
+
+
+async def test_only_a_revocation_may_use_the_reserved_disk_space(tmp_path):
+    async with running_agent(tmp_path) as agent:
+        agent.patch.setattr(StateDirectory, "write", write := Mock())
+        await invite(agent)
+        await agent.ask(REVOKE)
+        await invite(agent)
+        calls = [call for call in write.call_args_list if call.args[0] is state_files.INVITATIONS]
+        assert [call.kwargs["is_urgent"] for call in calls] == [False, True, False]

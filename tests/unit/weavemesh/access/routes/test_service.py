@@ -157,12 +157,13 @@ async def test_a_host_that_has_moved_encrypts_again_what_it_needed_only_where_it
 
 
 async def test_a_route_is_refused_if_it_contains_the_address_from_which_the_operator_is_logged_in(tmp_path):
+    async def logins_only(_host, *, ssh_connection, **_):
+        return dict.fromkeys(map(ip_address, ssh_connection.split()[:1]), dependencies.LOGIN)
+
     async with running_agent(tmp_path) as agent:
-        agent.patch.setattr(
-            "weavemesh.mesh.dependencies.find", returning({ip_address("172.20.0.9"): dependencies.LOGIN})
-        )
+        agent.patch.setattr(dependencies, "find", logins_only)
         with pytest.raises(UserError, match="logged in"):
-            await agent.ask(ADD_ROUTE, network=OFFICE, gateways=(OTHER,))
+            await agent.ask(ADD_ROUTE, network=OFFICE, gateways=(OTHER,), ssh_connection="172.20.0.9 40000 10.0.0.1 22")
         assert not [*agent.host.peers.routes]
 
 
@@ -195,3 +196,22 @@ async def test_the_former_and_the_new_networks_are_protected_while_a_host_waits_
         agent.patch.setattr(routes._router, "_wait_for_gateways", wait_for_gateways)
         await routes.set_signed({"172.21.0.0/16": {"office": OTHER}})
         assert sorted(protected) == [OFFICE, "172.21.0.0/16"]
+
+
+async def test_no_command_routes_the_mesh_itself_or_changes_the_route_of_an_option(tmp_path):
+    async with running_agent(tmp_path, routes={ip_network(OFFICE): (OTHER,)}) as agent:
+        for network in ("10.32.0.0/25", "172.20.1.0/24", OFFICE):
+            with pytest.raises(UserError):
+                await agent.ask(ADD_ROUTE, network=network, gateways=(LIAR,))
+        with pytest.raises(UserError):
+            await agent.ask(REMOVE_ROUTE, network=OFFICE)
+        (status,) = agent.services["RouteService"].statuses()
+        assert (status.network, status.peers) == (OFFICE, (OTHER,))
+
+
+async def test_a_route_that_gets_another_gateway_still_leaves_out_what_the_host_needs(tmp_path):
+    async with running_agent(tmp_path) as agent:
+        for gateway, needed in ((OTHER, {ip_address("192.168.2.53"): "a resolver"}), (LIAR, {})):
+            agent.patch.setattr(dependencies, "find", returning(needed))
+            await agent.ask(ADD_ROUTE, network="192.168.0.0/16", gateways=(gateway,))
+            agent.assert_verdicts("accept - lan > eth0 192.168.2.53 \n drop - lan > eth0 192.168.2.54")

@@ -1,6 +1,6 @@
 """The other hosts learn at once which secrets this host accepts."""
 
-from unittest.mock import Mock
+from unittest.mock import AsyncMock, Mock
 
 from gossip import PublishSummary
 from tests.unit.weavemesh.sample_agent import running_agent
@@ -28,3 +28,12 @@ async def test_each_step_of_a_rotation_is_published_with_the_proofs_of_the_accep
         end_rotation(tmp_path / "secret")
         await reload(Nothing())
         assert published_proofs() == (new.proof(name),)
+
+
+async def test_a_secret_that_the_kubelet_has_replaced_is_published_without_a_request():
+    async def follow(on_change):
+        on_change()
+
+    mesh = Mock(secrets=Mock(follow=follow))
+    await KeyService(mesh, Mock(), Mock(), AsyncMock(), Mock(), every_s=None, without_gossip=Mock()).run()
+    assert mesh.publish.called

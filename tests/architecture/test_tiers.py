@@ -43,7 +43,7 @@ def test_a_run_resumes_with_its_seed_and_counts_retries(tmp_path, capsys, monkey
         assert run(parts, tmp_path, limit_s=200) == has_passed
         (seed,) = set((tmp_path / "seeds").read_text().split())
         assert f"{totals} WEAVEMESH_FIRST_SEED={seed} " in " ".join(capsys.readouterr().out.split())
-    assert not run({"hung": "sleep 200"}, tmp_path / "new", limit_s=1)
+    assert not run({"hung": "sleep 200"}, tmp_path / "new", limit_s=0.1)
     printed = capsys.readouterr().out
     assert "timed out" in printed and f"={seed} " not in printed
 

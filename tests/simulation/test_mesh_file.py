@@ -46,6 +46,9 @@ class Mesh(GossipSimulator):
             self.at(self.now + self.rng.uniform(0, 2), partial(self._learn_ring, host), host=host)
             self.repeat(host, LAG_CHECK_INTERVAL_S, self._help_laggard)
 
+    def check(self, host):
+        """Leave the invariants of gossip to its own simulations."""
+
     def deliver(self, host, source, payload, *, is_unicast):  # noqa: ARG002
         if self.replicas[host].receive(payload, sender=(source,), now=self.now):
             self._adopted(host)

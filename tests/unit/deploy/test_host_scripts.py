@@ -26,6 +26,8 @@ def test_scripts_wait_for_the_lock_of_apts_lists(tmp_path, name):
     functions = (PROJECT / "deploy/release/install.sh").read_text().rstrip().rpartition("\n")[0]
     command = {"install.sh": f"{functions}\napt_update", "packages.sh": f"sh {PROJECT}/scripts/packages.sh wm-no:wm-no"}
     write_program(tmp_path / "bin/id", "echo 0")
+    # The pause of the script lasts until the test closes its input.
+    write_program(tmp_path / "bin/sleep", "exec cat")
     write_program(tmp_path / "bin/apt-get", f'[ "$1" = install ] || exec {shutil.which("apt-get")} "$@"')
     with open(tmp_path / "var/lib/apt/lists/lock", "w") as lock:
         fcntl.lockf(lock, fcntl.LOCK_EX)
@@ -33,12 +35,14 @@ def test_scripts_wait_for_the_lock_of_apts_lists(tmp_path, name):
             ["sh", "-euc", command[name]],
             cwd=tmp_path,
             env=os.environ | {"APT_CONFIG": str(tmp_path / "config"), "PATH": f"{tmp_path}/bin:{os.environ['PATH']}"},
+            stdin=subprocess.PIPE,
             stdout=subprocess.PIPE,
             stderr=subprocess.STDOUT,
             text=True,
         ) as script:
             has_waited = any("waiting for another apt" in line for line in script.stdout)
             lock.close()
+            script.stdin.close()
             script.stdout.read()
     assert has_waited
     assert script.returncode == 0

@@ -45,7 +45,9 @@ def test_equal_users_do_not_displace_each_other():
 
 
 def flood(bucket, now):
-    return sum(bucket.take(("first", "mallory", f"ghost{now}-{number}"), now) for number in range(2000))
+    """Let more users ask than the bucket has tokens: it is full at first, and then gains 100 each second."""
+    users = 2000 if now == 0 else 400
+    return sum(bucket.take(("first", "mallory", f"ghost{now}-{number}"), now) for number in range(users))
 
 
 def test_any_number_of_users_get_no_more_than_the_rate():

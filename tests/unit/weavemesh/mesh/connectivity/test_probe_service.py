@@ -14,6 +14,7 @@ from tests.toolkit.waiting import DEADLINE_S, let_tasks_run
 from weavemesh.base.errors import UserError
 from weavemesh.base.host_port import PROBE_PORT
 from weavemesh.base.types import Endpoint
+from weavemesh.mesh.connectivity import probe_schedule
 from weavemesh.mesh.connectivity.path_mtu import MtuChanged, PathMtus
 from weavemesh.mesh.connectivity.probe_service import TunnelProbes, encode_probe
 from weavemesh.mesh.connectivity.tunnel_prober import PathSet, Prober
@@ -23,6 +24,13 @@ from weavemesh.mesh.limits import flood_guard
 # The port is fixed, so each process that runs these tests has its own addresses. A process ID has at most 22 bits.
 ONE, OTHER = (IPv4Address("127.64.0.0") + 2 * os.getpid() + end for end in (0, 1))
 PEER = PeerName("other")
+
+
+@pytest.fixture(autouse=True)
+def short_intervals(monkeypatch):
+    monkeypatch.setattr(probe_schedule, "SETTLE_S", 0.0)
+    monkeypatch.setattr(probe_schedule, "IDLE_PROBES_PER_SECOND", 100.0)
+    monkeypatch.setattr(probe_schedule, "IDLE_INTERVAL_MIN_S", 0.01)
 
 
 def probes(seed, *, on_event=lambda _: None, device_mtu=1420):

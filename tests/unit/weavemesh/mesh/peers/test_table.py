@@ -3,6 +3,8 @@
 import asyncio
 from ipaddress import IPv4Address, IPv4Network
 
+import pytest
+
 import gossip
 from gossip import PeerName, PublishAddresses
 from tests.toolkit.memory_links import MemoryNetwork
@@ -109,6 +111,7 @@ async def test_watchers_are_called_once_for_a_burst_and_at_once_for_each_peer():
     assert bursts.empty()
 
 
+@pytest.mark.simulated_time
 async def test_a_record_that_changes_only_links_or_the_statement_causes_no_pass():
     network = MemoryNetwork()
     ours, theirs, third = (LinkedPeer(network, f"192.0.2.{number}") for number in (1, 2, 3))

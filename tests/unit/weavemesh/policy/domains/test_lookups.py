@@ -51,7 +51,8 @@ def test_a_datagram_counts_once_and_only_after_its_question(pod):
     assert read(pod, reply(1)) == ([], "accept")
 
 
-def test_the_oldest_questions_and_names_make_room(pod):
+def test_the_oldest_questions_and_names_make_room(pod, monkeypatch):
+    monkeypatch.setattr(lookups, "QUESTIONS_MAX", 2 * lookups.NAMES_MAX)
     numbers = range(lookups.QUESTIONS_MAX + 1)
     for number in numbers:
         pod.asked(query(number), 0)
@@ -127,7 +128,8 @@ def test_a_chain_counts_that_the_pod_follows_step_by_step(pod):
     assert look_up(pod, "c.net", "c.net. 2 A 192.0.2.1", at=400) == ["c.net", "b.org"]
 
 
-def test_the_oldest_aliases_and_targets_make_room(pod):
+def test_the_oldest_aliases_and_targets_make_room(pod, monkeypatch):
+    monkeypatch.setattr(lookups, "TARGETS_MAX", 64)
     names = [f"{number}.com" for number in range(lookups.ALIASES_MAX + 1)]
     for name in names:
         look_up(pod, name, f"{name}. 300 CNAME c.net.", at=0)

@@ -1,6 +1,7 @@
 """Each block of the README, of getting started and of the guides runs in a test here, or is listed in elsewhere.py."""
 
 import ast
+from functools import cache
 from pathlib import Path
 
 import pytest
@@ -15,6 +16,7 @@ NO_COMMANDS = "text"
 """The language of a picture."""
 
 
+@cache
 def followed():
     """Page and heading of the sections that tests name with `@follows`."""
     found = set()

@@ -6,6 +6,7 @@ A type is a list of alternatives, such as `null | string`. `nothing` means that 
 import re
 from collections.abc import Iterator, Mapping
 from contextlib import redirect_stderr, redirect_stdout
+from functools import cache
 from io import StringIO
 from tempfile import TemporaryDirectory
 from typing import Any, get_args, get_type_hints
@@ -158,6 +159,7 @@ def api() -> Table:
     return table
 
 
+@cache
 def requests() -> dict[str, tuple[list[str], Any, Any]]:
     """For each method and path, the names of the query, and the types of the request and of the answer."""
     declarations = declared(Request, module="requests")

@@ -55,7 +55,10 @@ def tell(peer: Allocator, *events: ipam_crdt.Input, now: float = 0.0) -> list[Ou
 
 
 def checked(peer: Allocator) -> list[Output]:
-    outputs = peer.outputs()
+    return _check(peer, peer.outputs())
+
+
+def _check(peer: Allocator, outputs: list[Output]) -> list[Output]:
     assert not any(isinstance(output, ipam_crdt.Persist) for output in outputs[1:]), (
         "what is promised is persisted first"
     )
@@ -135,10 +138,13 @@ class Mesh:
             when, name = min(due, default=(end, ANNE))
             if when >= end:
                 self.now = end
+                assert all(peer.check() == [] for peer in self.peers.values())
                 return outputs
             self.now = max(self.now, when)
             self.peers[name].tick(self.now)
-            outputs += self._perform(name, checked(self.peers[name]))
+            # A long wait has thousands of ticks that do nothing, and checking each would take a third of its time.
+            if produced := self.peers[name].outputs():
+                outputs += self._perform(name, _check(self.peers[name], produced))
 
     def state(self, source: Owner, *ownerships: tuple[Block, Ownership]) -> None:
         """Publish a statement in the name of a peer, true or false."""

@@ -53,6 +53,7 @@ def tree(tmp_path):
     return tmp_path
 
 
+@pytest.mark.slow
 def test_import_contracts_hold(tree):
     result = lint(tree)
     assert result.returncode == 0, result.stdout

@@ -63,6 +63,7 @@ def breaches(source):
     return {ast.unparse(node) for node in nodes if reads_words(node)} - NOT_OUR_SENTENCES
 
 
+@pytest.mark.slow
 def test_no_code_reads_the_words_of_a_sentence():
     assert not [f"{path.relative_to(PROJECT)}: {line}" for path in MODULES for line in breaches(path.read_text())]
 

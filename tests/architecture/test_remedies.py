@@ -60,12 +60,14 @@ def spelled_out(text):
     return text.replace(f"`{COMPUTED} -", "`iptables -")
 
 
+@pytest.mark.slow
 def test_each_command_in_a_text_is_accepted():
     texts = [(path, spelled_out(text)) for path, text in assembled_texts()]
     assert len({command for _, text in texts for command in commands_in(text)}) > 250
     assert not [f"{path}: {fault}" for path, text in texts for fault in faults_in(text)]
 
 
+@pytest.mark.slow
 def test_each_text_runs_a_known_program():
     """The other tests would overlook its command."""
     told = {(path, quoted) for path, text in assembled_texts() for quoted in re.findall(r"\b[Rr]un (`.+?`)", text)}
@@ -110,6 +112,7 @@ NEEDED_TO_START = re.compile(
 """If one of these options is wrong, no agent runs."""
 
 
+@pytest.mark.slow
 def test_advice_to_set_an_option_of_a_running_agent_includes_the_restart():
     texts = [(path, NEEDED_TO_START.sub("", text)) for path, text in assembled_texts()]
     advice = [(path, text) for path, text in texts if "`weavemesh set --" in text and "cli" not in path.parts]
@@ -117,6 +120,7 @@ def test_advice_to_set_an_option_of_a_running_agent_includes_the_restart():
     assert not [f"{path}: {text}" for path, text in advice if not re.search("restart|`weavemesh (stop|up)", text)]
 
 
+@pytest.mark.slow
 def test_a_host_that_is_reset_is_told_to_join():
     """Without a host, the next `weavemesh up` would create a second mesh."""
     advice = [(path, text) for path, text in assembled_texts() if re.search("`weavemesh reset`.* new host", text)]
@@ -124,6 +128,7 @@ def test_a_host_that_is_reset_is_told_to_join():
     assert not [f"{path}: {text}" for path, text in advice if "`weavemesh up HOST`" not in text]
 
 
+@pytest.mark.slow
 def test_no_text_advises_up_without_a_host_after_a_reset():
     """That would create a second mesh."""
     assert not [
@@ -131,6 +136,7 @@ def test_no_text_advises_up_without_a_host_after_a_reset():
     ]
 
 
+@pytest.mark.slow
 def test_no_text_calls_a_host_compromised():
     assert not [f"{path}: {text}" for path, text in all_texts() if re.search(r"is compromised[:,;.]", text)]
 
@@ -179,6 +185,7 @@ def definitions(path):
         yield from map(ast.unparse, node.body if isinstance(node, ast.ClassDef) else [node])
 
 
+@pytest.mark.slow
 def test_advice_for_plain_hosts_gets_its_counterpart_on_a_node():
     adapted = [code.name.upper().replace("-", "_") for code in all_codes() if code.node_note or code.node_remedy]
     counterpart = re.compile("|".join([*adapted, "node_note|node_remedy|on_a_host|Kubernetes|DaemonSet|Helm"]))
@@ -198,6 +205,7 @@ def test_advice_for_plain_hosts_gets_its_counterpart_on_a_node():
     ]
 
 
+@pytest.mark.slow
 def test_no_remedy_teaches_another_way_to_change_an_option_than_set():
     other_way = re.compile(rf"\b(re)?start(ing)? [^,;.]*with(out)? `?--({OPTIONS})\b|up --unset", re.IGNORECASE)
     assert not [f"{path}: {text}" for path, text in all_texts() if other_way.search(text) and "cli" not in path.parts]

@@ -5,6 +5,7 @@ import re
 import subprocess
 import sys
 
+import pytest
 import yaml
 
 from tests.all.parts import PARTS
@@ -48,6 +49,7 @@ def test_a_run_resumes_with_its_seed_and_counts_retries(tmp_path, capsys, monkey
     assert "timed out" in printed and f"={seed} " not in printed
 
 
+@pytest.mark.slow
 def test_only_an_expected_skip_is_accepted(tmp_path):
     for name, text in {
         "expected": "def test(): pytest.skip('needs a kernel without WireGuard')",

@@ -163,7 +163,6 @@ def test_a_command_that_cannot_notice_the_end_of_kubectl_exec_has_a_time_limit(o
     assert b"`kubectl exec -i`" in done.stderr
 
 
-@pytest.mark.smoke
 def test_a_mirrored_request_arrives_whole_and_encrypted(pair, tmp_path):
     one, other = pair
     mine, _ = bring_up(one, other)

@@ -15,7 +15,6 @@ def names(machine):
     return {one["name"]: one for one in json.loads(machine.weavemesh("ps", "--all", "--json").stdout)}
 
 
-@pytest.mark.smoke
 def test_hosts_know_names_and_labels_of_all_containers(pair):
     one, other = pair
     bring_up(one, other)

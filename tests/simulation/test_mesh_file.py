@@ -138,7 +138,7 @@ def run_history(seed):
         assert sim.all_have(sim.signed[-1])
 
 
-@each_seed(30, at_least=15)
+@each_seed(30, at_least=15, quick=3)
 def test_hosts_adopt_only_what_the_operator_signed_never_go_back_and_converge(seed):
     run_history(seed)
 

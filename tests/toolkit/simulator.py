@@ -371,11 +371,17 @@ def seed_count(usual: int) -> int:
     return max(1, usual * int(os.environ.get("WEAVEMESH_SEEDS", "100")) // 100)
 
 
-def each_seed(usual: int, *, at_least: int = 1) -> pytest.MarkDecorator:
-    """Run a test once for each of so many seeds. With WEAVEMESH_SEED=S, run only this one."""
+def each_seed(usual: int, *, at_least: int = 1, quick: int | None = None) -> pytest.MarkDecorator:
+    """Run a test once for each of so many seeds. With WEAVEMESH_SEED=S, run only this one.
+
+    With `quick`, all seeds after so many are marked `slow`.
+    """
     if os.environ.get("WEAVEMESH_SEED"):
         return pytest.mark.parametrize("seed", [int(os.environ["WEAVEMESH_SEED"])])
-    return pytest.mark.parametrize("seed", range(first_seed(), first_seed() + max(at_least, seed_count(usual))))
+    seeds = range(first_seed(), first_seed() + max(at_least, seed_count(usual)))
+    quick_seeds = seeds[:quick]
+    slow_seeds = [pytest.param(seed, marks=pytest.mark.slow) for seed in seeds if seed not in quick_seeds]
+    return pytest.mark.parametrize("seed", [*quick_seeds, *slow_seeds])
 
 
 def trace_in_another_process(run: Callable[[int], Simulator[Any]], seed: int) -> int:

@@ -161,6 +161,7 @@ def test_command_runs(programs, tmp_path, line):
     assert LINES[line] in while_serving(tmp_path, SampleAgent(), lambda: output(programs, tmp_path, *words))
 
 
+@pytest.mark.slow
 def test_ui_serves_its_page(programs, tmp_path):
     def page():
         words = ("kubectl-weavemesh", "ui")
@@ -175,6 +176,7 @@ def test_ui_serves_its_page(programs, tmp_path):
     assert b"<title>" in while_serving(tmp_path, SampleAgent(), page)
 
 
+@pytest.mark.slow
 def test_the_lines_for_hosts_are_as_in_the_reference(programs, tmp_path):
     def line():
         words = ("kubectl-weavemesh", "dns", "list", "--json")
@@ -184,11 +186,13 @@ def test_the_lines_for_hosts_are_as_in_the_reference(programs, tmp_path):
         assert msgspec.json.decode(msgspec.json.encode(msgspec.convert(printed, documented))) == printed
 
 
+@pytest.mark.slow
 def test_help_knows_all_codes(programs, tmp_path):
     explained = json.loads(output(programs, tmp_path, "kubectl-weavemesh", "help", "problems", "--json"))
     assert list(explained) == [code.name for code in all_codes()]
 
 
+@pytest.mark.slow
 def test_kubectl_gets_completions(programs, tmp_path):
     def offered(*words):
         lines = output(programs, tmp_path, "kubectl_complete-weavemesh", *words).splitlines()

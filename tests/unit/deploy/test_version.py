@@ -11,6 +11,8 @@ import pytest
 
 from weavemesh import NEXT_RELEASE
 
+pytestmark = pytest.mark.slow
+
 PROJECT = Path(__file__).resolve().parents[3]
 FILES = (
     ".gitattributes", "scripts/archived.txt", "scripts/version.py", "weavemesh/__init__.py",

@@ -237,21 +237,40 @@ async def test_list_of_names_leaves_out_the_largest_host(tmp_path, monkeypatch):
     await host.run(scenario)
 
 
-def test_index_needs_few_bytes_for_a_name_and_forgets_them():
-    universe, index = IPv4Network("10.32.0.0/12"), NameIndex()
-    hosts = {
+LARGE_RANGE = IPv4Network("10.32.0.0/12")
+
+
+def names_of_hosts(count):
+    """Return the grouped names and the blocks of so many hosts, each with 110 pods."""
+    return {
         PeerName(f"host{number}"): (
             document.grouped([Entry(block[pod], f"pod-{number}-{pod}", "pod") for pod in range(110)]),
             (block,),
         )
-        for number, block in zip(range(300), universe.subnets(new_prefix=24), strict=False)
+        for number, block in zip(range(count), LARGE_RANGE.subnets(new_prefix=24), strict=False)
     }
-    tracemalloc.start()
+
+
+def add_hosts(index, hosts):
     for peer, (groups, blocks) in hosts.items():
-        index.set(peer, HostIndex(groups, blocks, universe))
+        index.set(peer, HostIndex(groups, blocks, LARGE_RANGE))
+
+
+@pytest.mark.slow
+def test_index_needs_few_bytes_for_a_name():
+    hosts = names_of_hosts(300)
+    index = NameIndex()
+    tracemalloc.start()
+    add_hosts(index, hosts)
     used = tracemalloc.get_traced_memory()[0]
     tracemalloc.stop()
     assert used < 26 * 110 * len(hosts)
+
+
+def test_index_finds_names_and_forgets_them():
+    hosts = names_of_hosts(10)
+    index = NameIndex()
+    add_hosts(index, hosts)
     assert "host7" in index.candidates(key_of("POD-7-9"))
     for peer in hosts:
         index.set(peer, None)

@@ -1,6 +1,6 @@
 """A path that loses packets is left for a better one, and only for a better one."""
 
-from itertools import combinations, permutations
+from itertools import combinations, permutations, product
 
 import pytest
 
@@ -9,6 +9,7 @@ from tests.toolkit.simulator import each_seed
 from weavemesh.mesh.connectivity.path import PathKind
 
 CHECKS = ("check", "answer")
+ENDS = ("controlling end", "other end")
 
 
 def mesh(seed, *, kinds=("none",) * 3, fault=None, second_network=False):
@@ -64,13 +65,33 @@ def lost_share(sim, seconds):
     return 1 - sim.counts["received"] / sim.counts["sent"]
 
 
-@pytest.mark.parametrize("fault", FAULTS)
-@pytest.mark.parametrize("order", [1, -1], ids=["from the controlling end", "from the other end"])
-@each_seed(3)
-def test_a_bad_path_is_left_and_retried_cheaply_until_it_recovers(fault, order, seed):
+def cases(*values, quick):
+    """Return all combinations of the values. Each takes seconds, so only those in `quick` are not marked `slow`."""
+    return [case if case in quick else pytest.param(*case, marks=pytest.mark.slow) for case in product(*values)]
+
+
+def mesh_that_left_a_bad_path(seed, *, fault, sender):
     sim, one, other = mesh(seed)
-    damage(sim, *(one, other)[::order], FAULTS[fault])
+    ends = (one, other) if sender == "controlling end" else (other, one)
+    damage(sim, *ends, FAULTS[fault])
     sim.run_until(lambda: kinds(one, other) == {PathKind.RELAYED}, at_most_s=30)
+    return sim, one, other
+
+
+@pytest.mark.parametrize("fault", FAULTS)
+@pytest.mark.parametrize("sender", ENDS)
+@each_seed(3)
+def test_a_bad_path_is_left(fault, sender, seed):
+    sim, one, other = mesh_that_left_a_bad_path(seed, fault=fault, sender=sender)
+    assert sim.packets_pass(one, other) and sim.packets_pass(other, one)
+
+
+@pytest.mark.parametrize(
+    ("fault", "sender"), cases(FAULTS, ENDS, quick=[("30 %", "other end"), ("throttled", "controlling end")])
+)
+@each_seed(3)
+def test_a_bad_path_is_retried_cheaply_until_it_recovers(fault, sender, seed):
+    sim, one, other = mesh_that_left_a_bad_path(seed, fault=fault, sender=sender)
     assert lost_share(sim, 600) < 0.01
     sim.drops = lambda *_: False
     sim.run_until(lambda: kinds(one, other) == {PathKind.DIRECT}, at_most_s=630)
@@ -104,7 +125,11 @@ def test_a_lossy_relay_is_replaced(seed):
     assert lost_share(sim, 200) < 0.01 and sim.via(one, other) == sim.via(other, one) != relay.name
 
 
-@pytest.mark.parametrize("nats", [["none"] * 4, ["symmetric", "symmetric", "none"]], ids=["public", "behind NATs"])
+@pytest.mark.parametrize(
+    "nats",
+    [pytest.param(["none"] * 4, marks=pytest.mark.slow), ["symmetric", "symmetric", "none"]],
+    ids=["public", "behind NATs"],
+)
 @each_seed(3)
 def test_tcp_takes_over_where_handshakes_are_dropped(nats, seed):
     def drops(origin, target, _, packet):
@@ -123,8 +148,7 @@ def test_a_path_with_little_loss_is_kept(seed):
     assert not sim.counts["path changes"]
 
 
-@pytest.mark.parametrize("share", [0.3, 0.5])
-@pytest.mark.parametrize("index", [0, 1], ids=["controlling end", "other end"])
+@pytest.mark.parametrize(("share", "index"), cases([0.3, 0.5], [0, 1], quick=[(0.3, 1), (0.5, 0)]))
 @each_seed(3)
 def test_loss_that_all_paths_share_is_reported_and_causes_no_flapping(share, index, seed):
     sim, one, other = mesh(seed)

@@ -174,6 +174,7 @@ def test_the_only_relay_of_a_blocked_host_is_found_among_many(index):
     assert all_pass(sim)
 
 
+@pytest.mark.slow
 def test_a_stream_that_never_closes_is_noticed(monkeypatch):
     monkeypatch.setattr(timing, "STREAM_IDLE_S", 1e9)
     with pytest.raises(AssertionError, match="idle"):

@@ -50,7 +50,6 @@ for _variable in ("COLUMNS", "FORCE_COLOR", "NO_COLOR"):
 @pytest.hookimpl(tryfirst=True)
 def pytest_configure(config):
     config.option.hypothesis_seed = config.option.hypothesis_seed or str(first_seed())
-    config.addinivalue_line("markers", "simulated_time: an `async def` test without sockets, whose waits take no time")
 
 
 def pytest_itemcollected(item):

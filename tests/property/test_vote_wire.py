@@ -37,8 +37,8 @@ def votes(draw):
     name = draw(names)
     known = tuple(sorted({name, *draw(abridged_names)}))
     first, second = sorted([draw(ballots), draw(ballots)])
-    accepted = draw(st.none() | st.builds(ipam_crdt.votes.Accepted, st.just(first), decrees))
-    promised = second if accepted is not None else draw(st.sampled_from([ipam_crdt.votes.NO_BALLOT, second]))
+    accepted = ipam_crdt.votes.Accepted(first, draw(decrees)) if draw(st.booleans()) else None
+    promised = second if accepted is not None or draw(st.booleans()) else ipam_crdt.votes.NO_BALLOT
     return Vote(name, draw(counters), draw(electorates), known, promised, accepted)
 
 

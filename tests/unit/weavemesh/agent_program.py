@@ -51,7 +51,3 @@ def main() -> None:
         run_in_foreground(config, options, run_sample, environment=os.environ, say=print)
     except UserError as error:
         sys.exit(f"weavemesh: {error}")
-
-
-if __name__ == "__main__":
-    main()

@@ -12,11 +12,13 @@ from weavemesh.agent.background import Ready, StartingAgent
 from weavemesh.api.agent_process import RunningAgent
 
 PROJECT = Path(__file__).resolve().parents[3]
+_MAIN = "import gc; gc.disable(); from tests.unit.weavemesh.agent_program import main; main()"
+"""Like `weavemesh`, the program spares its imports the garbage collector."""
 
 
 def command(behaviour: str, folder: Path) -> list[str]:
     words = [behaviour, str(folder / "state"), str(folder / "run")]
-    return [sys.executable, "-P", "-m", "tests.unit.weavemesh.agent_program", *words]
+    return [sys.executable, "-P", "-c", _MAIN, *words]
 
 
 def environment() -> dict[str, str]:

@@ -18,7 +18,7 @@ from weavemesh.linux.netlink.veths import Veth
 from weavemesh.linux.nftables import kernel_features
 from weavemesh.mesh.control.address_pool import NotDurable
 from weavemesh.mesh.directory import document
-from weavemesh.mesh.directory.model import DockerDetails
+from weavemesh.mesh.directory.model import DockerDetails, Entry, PodDetails
 from weavemesh.mesh.guard.bypass import Bypass
 from weavemesh.policy.enforce.enforcer import NotEnforced
 from weavemesh.policy.requests import APPLY, SET_CLUSTER_POLICIES
@@ -213,3 +213,19 @@ async def test_an_address_that_is_released_by_hand_does_not_pass_on_its_labels(t
         await agent.add_pod(app="db")
         await agent.ask(RELEASE, ident="net/pod/eth0")
         assert agent.host.directory.user(ADDRESSES["pod"][0]) is None
+
+
+async def test_no_pod_starts_if_its_labels_do_not_fit_on_the_disk(tmp_path):
+    async with running_agent(tmp_path) as agent:
+        agent.fill_disk()
+        with pytest.raises(NotDurable):
+            await agent.add_pod(app="db")
+
+
+async def test_a_pod_does_not_get_the_labels_of_an_earlier_pod_with_its_name(tmp_path):
+    async with running_agent(tmp_path) as agent:
+        directory = agent.host.directory
+        directory.put("net/pod/eth0", Entry(ADDRESSES["pod"][0], "db-0", "pod", "shop", uid="new", is_described=False))
+        for uid, labels in (("earlier", {}), ("new", {"role": "primary"})):
+            await directory.set_pods([PodDetails("shop", "db-0", {"role": "primary"}, (), uid=uid)])
+            assert directory.own("net/pod/eth0").labels == labels

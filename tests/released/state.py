@@ -246,7 +246,7 @@ def copy(recorded: Path, target: Path) -> None:
 def restore(folder: Path, machine: Machine) -> None:
     """Put the recorded files on a host, and create the interfaces of its pods."""
     copy(folder / machine.name, file_of(machine, STATE))
-    if (path := file_of(machine, STATE) / invitations.FILE).exists():
+    if (path := file_of(machine, STATE) / state_files.INVITATIONS.name).exists():
         records = msgspec.msgpack.decode(unseal(path.read_bytes()))
         postponed = {name: record | {"expires_at": time.time() + 3600} for name, record in records.items()}
         path.write_bytes(seal(msgspec.msgpack.encode(postponed)))

@@ -38,7 +38,7 @@ def test_waiting_agent_continues_alone(tmp_path):
         steps = []
         # Retry until the program is listening.
         while not steps:
-            outcome = agent.wait(timeout_s=0.5, on_progress=steps.append)
+            outcome = agent.wait(timeout_s=0, on_progress=steps.append)
         assert outcome == NotYet("waiting for the first host")
         assert steps == ["waiting for the first host"]
         found = RunningAgent.find(tmp_path / "run")
@@ -89,7 +89,7 @@ def test_agent_ended_by_a_signal_is_reported(tmp_path, number, sentence):
     with program.starting("waits", tmp_path) as agent:
         steps = []
         while not steps:
-            agent.wait(timeout_s=0.5, on_progress=steps.append)
+            agent.wait(timeout_s=0, on_progress=steps.append)
         os.kill(agent.pid, number)
         with pytest.raises(UserError) as caught:
             agent.wait(timeout_s=DEADLINE_S, on_progress=None)

@@ -133,7 +133,7 @@ def test_up_says_what_a_running_agent_waits_for(where, tmp_path, capsys):
     with program.starting("waits", tmp_path) as agent:
         steps = []
         while not steps:
-            agent.wait(timeout_s=0.5, on_progress=steps.append)
+            agent.wait(timeout_s=0, on_progress=steps.append)
         assert main(["up", "--wait", "0.1", *where]) == 1
         assert "but is not ready after 0 s: waiting for the first host; it keeps trying" in capsys.readouterr().err
         assert main(["up", "--wait", "0", *where]) == 0

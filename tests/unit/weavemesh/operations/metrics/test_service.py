@@ -157,7 +157,7 @@ async def test_clients_that_do_not_read_do_not_keep_others_out():
 
 
 async def test_client_that_does_not_read_holds_up_no_other(monkeypatch):
-    monkeypatch.setattr(http_server, "SEND_S", 0.2)
+    monkeypatch.setattr(http_server, "SEND_S", 3600.0)
     monkeypatch.setattr(service, "CACHE_TTL_S", 3600.0)
     async with serving() as (port, agent):
         stuck = socket.socket()

@@ -179,7 +179,9 @@ async def test_unknown_messages_and_a_second_hello_are_ignored():
 async def test_member_that_sends_no_hello_is_refused(monkeypatch):
     monkeypatch.setattr(module, "HANDSHAKE_S", 0.2)
     async with listening() as listener:
-        await malicious_member(listener)
+        # On a busy machine, the time can run out during the TLS handshake.
+        with suppress(ConnectionError, ssl.SSLError):
+            await malicious_member(listener)
         await until(lambda: bool(listener.refusals()))
         assert listener.refusals()[0].code is Failure.TIMEOUT
 

@@ -3,6 +3,7 @@
 from contextlib import contextmanager
 from ipaddress import IPv4Network
 from random import Random
+from unittest.mock import patch
 
 import gossip
 from ipam_crdt import Allocator, Electorate, Owner
@@ -53,6 +54,9 @@ def lone_host(path, *, pool=None):
     with StateDirectory.open(path) as folder:
         nodes = NodeTable(peer.mesh, peers, pool, own_node=None)
         clusters = Clusters(peer.mesh, peers, nodes, folder, own=None)
+        # Listing the kernel's tables needs root.
+        with patch("weavemesh.linux.nftables.ruleset.is_available", return_value=False):
+            guard = Guard(config, peer=peer.identity.name)
         yield Host(
             config=config,
             identity=peer.identity,
@@ -66,5 +70,5 @@ def lone_host(path, *, pool=None):
                 mesh, peers, pool, presence, folder, clusters=clusters, nickname="one", domain=config.dns_domain
             ),
             nodes=nodes,
-            guard=Guard(config, peer=peer.identity.name),
+            guard=guard,
         )

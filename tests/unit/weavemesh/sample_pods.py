@@ -1,6 +1,7 @@
 """The service for pods of a host whose other parts are stand-ins."""
 
 from types import SimpleNamespace
+from unittest.mock import patch
 
 from tests.unit.weavemesh.local_api import sample_config
 from tests.unit.weavemesh.sample_directory import SampleDirectory
@@ -16,6 +17,9 @@ async def no_bridges(_):
 
 def pod_service(pool, *, bridges=no_bridges, options=None):
     kernel, directory = SimpleNamespace(bridges=bridges), SampleDirectory()
+    # The check of the boot would list the kernel's tables, and write to the machine's own /run.
+    with patch("weavemesh.mesh.guard.service.BootCheck"):
+        guard = Guard(sample_config(options), peer="sample")
     return PodService(
         sample_config(options),
         pool=pool,
@@ -23,6 +27,6 @@ def pod_service(pool, *, bridges=no_bridges, options=None):
         kernel=kernel,
         enforcer=SampleEnforcer(),
         routes=RouteTable(),
-        guard=Guard(sample_config(options), peer="sample"),
+        guard=guard,
         mtu=1420,
     )

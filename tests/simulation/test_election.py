@@ -155,6 +155,7 @@ def test_contradicting_command_lines_create_at_most_one_ring(seed):
     run_muddle(seed)
 
 
+@pytest.mark.slow
 def test_same_seed_gives_the_same_trace():
     assert run_chaos(4).trace == trace_in_another_process(run_chaos, 4)
 

@@ -162,6 +162,7 @@ def test_a_host_with_too_few_links_redials_a_target_that_once_had_no_room():
     run_chaos(110918488)
 
 
+@pytest.mark.slow
 def test_same_seed_gives_the_same_trace():
     assert run_chaos(7).trace == trace_in_another_process(run_chaos, 7)
 

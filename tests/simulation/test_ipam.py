@@ -38,6 +38,7 @@ def test_block_stays_with_its_receiver_if_no_other_peer_has_heard_of_the_transfe
     assert run_lost_transfer(0).hosts[-1].owned
 
 
+@pytest.mark.slow
 def test_same_seed_gives_the_same_trace():
     assert run_chaos(3).trace == trace_in_another_process(run_chaos, 3)
 

@@ -86,9 +86,7 @@ def test_a_bad_path_is_left(fault, sender, seed):
     assert sim.packets_pass(one, other) and sim.packets_pass(other, one)
 
 
-@pytest.mark.parametrize(
-    ("fault", "sender"), cases(FAULTS, ENDS, quick=[("30 %", "other end"), ("throttled", "controlling end")])
-)
+@pytest.mark.parametrize(("fault", "sender"), cases(FAULTS, ENDS, quick=[("throttled", "controlling end")]))
 @each_seed(3)
 def test_a_bad_path_is_retried_cheaply_until_it_recovers(fault, sender, seed):
     sim, one, other = mesh_that_left_a_bad_path(seed, fault=fault, sender=sender)
@@ -125,9 +123,10 @@ def test_a_lossy_relay_is_replaced(seed):
     assert lost_share(sim, 200) < 0.01 and sim.via(one, other) == sim.via(other, one) != relay.name
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "nats",
-    [pytest.param(["none"] * 4, marks=pytest.mark.slow), ["symmetric", "symmetric", "none"]],
+    [["none"] * 4, ["symmetric", "symmetric", "none"]],
     ids=["public", "behind NATs"],
 )
 @each_seed(3)
@@ -148,7 +147,7 @@ def test_a_path_with_little_loss_is_kept(seed):
     assert not sim.counts["path changes"]
 
 
-@pytest.mark.parametrize(("share", "index"), cases([0.3, 0.5], [0, 1], quick=[(0.3, 1), (0.5, 0)]))
+@pytest.mark.parametrize(("share", "index"), cases([0.3, 0.5], [0, 1], quick=[(0.5, 0)]))
 @each_seed(3)
 def test_loss_that_all_paths_share_is_reported_and_causes_no_flapping(share, index, seed):
     sim, one, other = mesh(seed)

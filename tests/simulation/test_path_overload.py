@@ -43,6 +43,7 @@ def test_a_starved_agent_that_pauses_causes_no_work(size):
     assert not any(one.core.prober.health(other.name).is_lossy for one, other in permutations(sim.hosts, 2))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("size", SIZES)
 def test_a_starved_host_that_returns_is_not_flooded(size):
     sim = mesh(size)
@@ -57,6 +58,7 @@ def test_a_starved_host_that_returns_is_not_flooded(size):
     assert len(slow.checks) - checks <= 10 * size and sim.counts["signals"] <= 6 * size
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("size", SIZES)
 def test_a_slow_host_that_joins_is_not_flooded(size):
     sim = mesh(size, without=[5])
@@ -68,6 +70,7 @@ def test_a_slow_host_that_joins_is_not_flooded(size):
     assert not disturbances(sim) and are_direct(sim) and sim.counts["signals"] <= 8 * size
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("size", SIZES)
 def test_a_partition_of_slow_hosts_heals_without_a_storm(size):
     sim = mesh(size)

@@ -119,6 +119,7 @@ def output(programs, folder, *words):
     return done.stdout
 
 
+@pytest.mark.slow
 def test_it_has_nothing_of_the_agent(wheel):
     with zipfile.ZipFile(wheel) as archive:
         names = [name.removeprefix("kubectl_weavemesh/") for name in archive.namelist() if ".dist-info/" not in name]

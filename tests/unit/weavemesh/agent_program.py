@@ -43,11 +43,11 @@ async def run_sample(config: AgentConfig, *, on_ready: Callable[[str], None], **
         await agent.stopped.wait()
 
 
-def main() -> None:
+def main(say: Callable[[str], None] = print) -> None:
     state_dir, run_dir = Path(sys.argv[2]), Path(sys.argv[3])
     options = Options(targets=("host1",), nickname="n1", secret_file=os.environ.get("WEAVEMESH_SECRET_FILE"))
     config = check(options, state_dir=state_dir, run_dir=run_dir, environment={})
     try:
-        run_in_foreground(config, options, run_sample, environment=os.environ, say=print)
+        run_in_foreground(config, options, run_sample, environment=os.environ, say=say)
     except UserError as error:
         sys.exit(f"weavemesh: {error}")

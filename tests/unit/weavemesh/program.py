@@ -1,14 +1,17 @@
 """Runs `agent_program` as `weavemesh up` runs the agent, and always ends it."""
 
+import multiprocessing
 import os
 import signal
 import sys
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
+from multiprocessing.connection import Connection
 from pathlib import Path
 
 from tests.toolkit.waiting import DEADLINE_S
-from weavemesh.agent.background import Ready, StartingAgent
+from tests.unit.weavemesh import agent_program
+from weavemesh.agent.background import StartingAgent
 from weavemesh.api.agent_process import RunningAgent
 
 PROJECT = Path(__file__).resolve().parents[3]
@@ -41,9 +44,30 @@ def starting(behaviour: str, folder: Path) -> Iterator[StartingAgent]:
 
 @contextmanager
 def running(folder: Path, behaviour: str = "ready") -> Iterator[RunningAgent]:
-    """A program that is ready, as `RunningAgent.find` returns it."""
-    with starting(behaviour, folder) as agent:
-        assert isinstance(agent.wait(timeout_s=DEADLINE_S, on_progress=None), Ready)
-        found = RunningAgent.find(folder / "run")
-        assert found is not None
-        yield found
+    """A program that is ready, as `RunningAgent.find` returns it. It is killed at the end.
+
+    Nearly all of the program's start goes into imports, so this one is forked from a process that has done them.
+    """
+    forks = multiprocessing.get_context("forkserver")
+    forks.set_forkserver_preload([agent_program.__name__, __name__])
+    reports, reporter = forks.Pipe(duplex=False)
+    process = forks.Process(target=_run_forked, args=(behaviour, folder, dict(os.environ), reporter))
+    with reports:
+        with reporter:
+            process.start()
+        try:
+            assert reports.poll(DEADLINE_S) and reports.recv().startswith("ready")
+            found = RunningAgent.find(folder / "run")
+            assert found is not None
+            yield found
+        finally:
+            process.kill()
+            process.join()
+            process.close()
+
+
+def _run_forked(behaviour: str, folder: Path, variables: dict[str, str], reporter: Connection) -> None:
+    os.environ.clear()
+    os.environ.update(variables)
+    sys.argv[1:] = [behaviour, str(folder / "state"), str(folder / "run")]
+    agent_program.main(say=reporter.send)

@@ -23,7 +23,8 @@ def test_ready_agent_is_reported(tmp_path):
 
 
 def test_agent_is_detached_from_its_starter(tmp_path):
-    with program.running(tmp_path) as agent:
+    with program.starting("ready", tmp_path) as agent:
+        agent.wait(timeout_s=DEADLINE_S, on_progress=None)
         assert os.getsid(agent.pid) == os.getpgid(agent.pid) == agent.pid
         assert os.readlink(f"/proc/{agent.pid}/fd/0") == os.devnull
         assert os.readlink(f"/proc/{agent.pid}/cwd") == "/"
@@ -120,7 +121,8 @@ def test_long_log_is_renamed(tmp_path, monkeypatch):
     monkeypatch.setattr(background, "LOG_BYTES_MAX", 10)
     (tmp_path / "run").mkdir()
     (tmp_path / "run" / LOG_NAME).write_text("x" * 11)
-    with program.running(tmp_path):
+    with program.starting("ready", tmp_path) as agent:
+        agent.wait(timeout_s=DEADLINE_S, on_progress=None)
         assert (tmp_path / "run" / f"{LOG_NAME}.1").read_text() == "x" * 11
         assert "x" not in (tmp_path / "run" / LOG_NAME).read_text()
 

@@ -28,7 +28,8 @@ def test_stop_ends_the_agent_and_can_be_repeated(tmp_path, capsys):
 
 
 def test_stop_after_a_kill_is_no_error(tmp_path, capsys):
-    with program.running(tmp_path) as agent:
+    with program.starting("ready", tmp_path) as agent:
+        agent.wait(timeout_s=DEADLINE_S, on_progress=None)
         os.kill(agent.pid, signal.SIGKILL)
         os.waitpid(agent.pid, 0)
         assert main(["stop", "--run-dir", str(tmp_path / "run"), "--json"]) == 0

@@ -62,6 +62,7 @@ def test_a_pipe_gets_all_without_colours(tmp_path, command, capsys):
     assert printed and not re.search("\x1b|…|wider window|\\(\\+", printed)
 
 
+@pytest.mark.slow
 def test_a_terminal_gets_colours_unless_the_user_wants_none(tmp_path):
     coloured = in_terminal(tmp_path, "flows")
     assert "\x1b[1;31mdenied by shop/database\x1b[0m" in coloured

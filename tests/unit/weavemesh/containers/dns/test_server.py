@@ -224,6 +224,7 @@ def test_connections_of_another_host_displace_only_its_own(tmp_path):
         run_scenario(tmp_path, scenario)
 
 
+@pytest.mark.slow
 def test_queries_of_sybil_hosts_leave_cpu_time_for_others(tmp_path, monkeypatch):
     monkeypatch.setattr(other_hosts, "CPU_S_PER_S", 1e-9)
     query = make_query("db.mesh.internal", "A")

@@ -10,6 +10,7 @@ import dns.asyncquery
 import dns.edns
 import dns.flags
 import dns.rrset
+import pytest
 from dns.message import from_wire, make_query, make_response
 
 from tests.toolkit.dns_bytes import check_parsers
@@ -108,6 +109,7 @@ def test_both_paths_give_the_same_response(tmp_path, monkeypatch, seed):
     assert has_all_outcomes(), outcomes
 
 
+@pytest.mark.slow
 @each_seed(5)
 def test_the_parsers_agree_with_dnspython_on_damaged_messages(seed):
     rng = random.Random(seed)

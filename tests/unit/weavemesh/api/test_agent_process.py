@@ -6,6 +6,7 @@ import signal
 
 import pytest
 
+from tests.toolkit.waiting import block_until
 from tests.unit.weavemesh.program import running
 from weavemesh.api.agent_process import LOCK_NAME, AgentLock, RunningAgent
 from weavemesh.base.errors import UserError
@@ -53,7 +54,7 @@ def test_suspended_agent_is_killed(tmp_path):
 def test_killed_agent_is_not_found(tmp_path):
     with running(tmp_path) as agent:
         os.kill(agent.pid, signal.SIGKILL)
-        os.waitpid(agent.pid, 0)
+        block_until(lambda: not os.path.exists(f"/proc/{agent.pid}"))
         assert json.loads((tmp_path / "run" / LOCK_NAME).read_text())["pid"] == agent.pid
         assert RunningAgent.find(tmp_path / "run") is None
 

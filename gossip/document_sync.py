@@ -113,6 +113,7 @@ class DocumentSync:
         self._outbox = context.outbox
         self._counters = context.counters
         self._weigh = context.options.document_weight
+        self._assess = context.options.assess_document or self._assess_by_weight
         self._shares = context.shares
         self._memory = MemoryLimit(context.shares, what="names", usual_bytes=USUAL_BYTES)
         self._absent: set[PeerName] = set()
@@ -298,13 +299,18 @@ class DocumentSync:
                 if link.forged >= FORGED_MAX:
                     raise RemoteViolation("forged documents", f"{link.forged} of them")
                 continue
-            weight = self._weigh(document.content)
-            if self._shares.take(lineage, now, work_us=_work_us(weight)):
-                self._shares.count_document(lineage, now, work_us=_work_us(weight))
+            weight, callers_us = self._assess(origin, document.content)
+            work_us = SIGNED_US + callers_us
+            if self._shares.take(lineage, now, work_us=work_us):
+                self._shares.count_document(lineage, now, work_us=work_us)
                 self._accept(document, weight, now, known_on=wanted.ranks)
             else:
                 self._shares.spend(lineage, now, work_us=SIGNED_US)
-                self._wanted.postpone(origin, work_us=_work_us(weight))
+                self._wanted.postpone(origin, work_us=work_us)
+
+    def _assess_by_weight(self, _origin: PeerName, content: bytes) -> tuple[int, float]:
+        weight = self._weigh(content)
+        return weight, WEIGHT_US * weight
 
     def _accept(self, document: Document, weight: int, now: float, *, known_on: Mapping[LinkId, Rank]) -> None:
         origin = document.origin

@@ -64,5 +64,10 @@ class MeshOptions(Struct, frozen=True, kw_only=True):
     """Callback that estimates the memory in bytes that a document's content needs, including everything the caller
     derives from it. The result is also used to estimate CPU cost. It must accept arbitrary bytes.
     """
+    assess_document: Callable[[PeerName, bytes], tuple[int, float]] | None = None
+    """Callback for a caller that reads only the difference between two versions of a document. It takes a peer's name
+    and the content of its new version, which may be arbitrary bytes. It returns the content's `document_weight`, and
+    the CPU time in microseconds that the caller will need for it. If None, that time is estimated from the weight.
+    """
     discovery: bool = True
     """Whether to dial known peers automatically. If False, only the targets are dialled."""

@@ -44,6 +44,7 @@ from weavemesh.mesh.directory.clusters import Clusters, cluster_of
 from weavemesh.mesh.directory.nodes import NodeTable
 from weavemesh.mesh.directory.presence import Presence
 from weavemesh.mesh.directory.service import Directory
+from weavemesh.mesh.directory.versions import Versions
 from weavemesh.mesh.guard.service import Guard
 from weavemesh.mesh.host import Host
 from weavemesh.mesh.limits.link_budget import LinkBudget
@@ -105,7 +106,10 @@ async def assemble(config: AgentConfig, stack: AsyncExitStack) -> Assembly:
     # The stored guard gets the new epoch first, or a power cut between the two writes would outdate it.
     await guard.enter_epoch(folder.coming_epoch(started_at))
     epoch = folder.next_epoch(started_at)
-    core = startup.open_mesh(config, identity, secrets, folder, host_addresses, epoch=epoch, now=clock())
+    versions = Versions()
+    core = startup.open_mesh(
+        config, identity, secrets, folder, host_addresses, epoch=epoch, now=clock(), versions=versions
+    )
     allocator = (
         lost_ring.allocator() if lost_ring else startup.open_allocator(config, identity, founders, saved_ring, clock())
     )
@@ -169,6 +173,7 @@ async def assemble(config: AgentConfig, stack: AsyncExitStack) -> Assembly:
         clusters=clusters,
         nickname=identity.nickname,
         domain=config.dns_domain,
+        versions=versions,
     )
     pool.set_display_names(directory.display_name)
     readiness = ReadinessLog()

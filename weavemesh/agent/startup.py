@@ -36,6 +36,7 @@ from weavemesh.mesh.control import codes
 from weavemesh.mesh.control.record_time import stated_time
 from weavemesh.mesh.control.transport.failure import Failure, LinkFailed
 from weavemesh.mesh.directory import document
+from weavemesh.mesh.directory.versions import Versions
 from weavemesh.mesh.limits.lineages import LineageOf
 from weavemesh.mesh.peers.codes import WRONG_SECRET
 from weavemesh.mesh.peers.summary import Summary, endpoint_texts, summary_of
@@ -139,6 +140,7 @@ def open_mesh(
     *,
     epoch: int,
     now: float,
+    versions: Versions | None = None,
 ) -> Mesh:
     """Create the gossip core, restoring it from its snapshot if possible.
 
@@ -158,6 +160,7 @@ def open_mesh(
                 dial_addresses=partial(dial_addresses, own=own),
                 stated_time=stated_time,
                 document_weight=document.weight,
+                assess_document=None if versions is None else versions.assess,
                 discovery=config.discovery,
             ),
             rng=random.Random(),

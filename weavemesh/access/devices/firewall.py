@@ -18,8 +18,9 @@ from weavemesh.linux.failures import problem_of
 from weavemesh.linux.internet import non_public_networks
 from weavemesh.linux.netlink.host_monitor import HostWatch
 from weavemesh.linux.nftables import rules as nft
-from weavemesh.linux.nftables.elements import Group, element, group_of
+from weavemesh.linux.nftables.elements import Group, address_of, element, group_of
 from weavemesh.linux.nftables.table_guard import NftTableGuard
+from weavemesh.mesh.directory.model import Entry, UsersChange
 from weavemesh.mesh.host import Host
 
 NAME: Final = f"{nft.PREFIX}devices"
@@ -37,14 +38,14 @@ class DeviceFirewall:
     def __init__(self, host: Host) -> None:
         self._host, self._is_enabled = host, False
         self._addresses: dict[PeerName, Group] = {}
-        """Maps each peer to the addresses of its containers and the addresses of the host itself. This is a cache: a
-        peer's entry is dropped when the directory reports a change for that peer.
+        """Maps each peer to the addresses of its containers and the addresses of the host itself. This is a cache of
+        the directory.
         """
         self._with_internet: Collection[IPv4Address] = ()
         self._internet_changed = Notifier[()]("a change of the devices")
         self._guard = NftTableGuard(NAME, takes_over=True)
         self._reconciler = Reconciler(self._reconcile, interval_s=INTERVAL_S)
-        host.directory.host_changed.watch(self._on_host_changed)
+        host.directory.users_changed.watch(self._on_users_changed)
         host.peers.routes.changed.watch(self._wake)
 
     @property
@@ -78,8 +79,12 @@ class DeviceFirewall:
         is_applied = not await self._reconciler.wait_attempted() and await self._guard.wait_attempted()
         return () if is_applied else self.problems
 
-    def _on_host_changed(self, peer: PeerName) -> None:
-        self._addresses.pop(peer, None)
+    def _on_users_changed(self, peer: PeerName, change: UsersChange | None) -> None:
+        before = self._addresses.pop(peer, None)
+        if before is not None and change is not None:
+            removed = {int(user.address) for user in change.removed}
+            kept = [packed for packed in before if address_of(packed) not in removed]
+            self._addresses[peer] = group_of([*kept, *_elements(change.added)])
         self._wake()
 
     def _wake(self) -> None:
@@ -94,12 +99,7 @@ class DeviceFirewall:
         groups = {}
         for peer in directory.hosts():
             if (known := self._addresses.get(peer)) is None:
-                users = list(directory.users(peer))
-                containers = {int(user.address) for user in users if user.kind != "host"}
-                known = self._addresses[peer] = group_of(
-                    element(_CONTAINERS if used in containers else _HOSTS, used)
-                    for used in {int(user.address) for user in users}
-                )
+                known = self._addresses[peer] = group_of(_elements(directory.users(peer)))
                 await asyncio.sleep(0)
             groups[peer] = known
         sets = tuple(
@@ -123,3 +123,10 @@ class DeviceFirewall:
         ).chains()
         self._guard.declare(nft.Table(NAME, chains, sets=sets, groups=groups))
         return problems
+
+
+def _elements(users: Collection[Entry]) -> list[int]:
+    """Return the set elements for these hosts and containers. An address that is both counts as a container's."""
+    containers = {int(user.address) for user in users if user.kind != "host"}
+    addresses = {int(user.address) for user in users}
+    return [element(_CONTAINERS if address in containers else _HOSTS, address) for address in addresses]

@@ -29,7 +29,7 @@ class Report:
         self._routed_since: dict[tuple[IPAddress, PeerName], float] = {}
         self._accepted: dict[PeerName, list[bytes]] = {}
         """A cache of the peers' attachments."""
-        host.directory.host_changed.watch(self._on_host_changed)
+        host.directory.extras_changed.watch(self._on_attachments_changed)
 
     def update(self, plan: Plan) -> None:
         """Take note of a plan that the kernel and the table of routes have."""
@@ -88,5 +88,5 @@ class Report:
             self._accepted[peer] = self._host.directory.attachment(peer, ATTACHMENT).split()
         return self._accepted[peer]
 
-    def _on_host_changed(self, peer: PeerName) -> None:
+    def _on_attachments_changed(self, peer: PeerName) -> None:
         self._accepted.pop(peer, None)

@@ -37,7 +37,7 @@ class Gateways:
         self._down: set[PeerName] = set()
         self._served: dict[PeerName, list[bytes]] = {}
         self.changed = Notifier[()]("a change of a gateway")
-        self._directory.host_changed.watch(self._on_host_changed)
+        self._directory.extras_changed.watch(self._on_attachments_changed)
 
     def find(self, name: str, *, before: PeerName | None = None) -> PeerName | None:
         """Resolve a gateway name to a peer ID. Return None if the name matches no host, or several.
@@ -125,6 +125,6 @@ class Gateways:
             return not health.is_alive if peer in self._down else health.silent
         return time.monotonic() > self._watched_since[peer] + UNKNOWN_FOR_S
 
-    def _on_host_changed(self, peer: PeerName) -> None:
+    def _on_attachments_changed(self, peer: PeerName) -> None:
         if self._served.pop(peer, None) is not None:
             self.changed.notify()

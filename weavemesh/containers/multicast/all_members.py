@@ -7,10 +7,11 @@ from typing import Final
 from msgspec import Struct
 
 from gossip import FairShare, PeerName
+from weavemesh.base.notifier import Notifier
 from weavemesh.containers.multicast import model
 from weavemesh.containers.multicast.addresses import Group
 from weavemesh.containers.multicast.model import Member, Members
-from weavemesh.mesh.directory.model import Entry
+from weavemesh.mesh.directory.model import Entry, UsersChange
 from weavemesh.mesh.directory.service import Directory
 from weavemesh.mesh.peers.table import PeerTable
 
@@ -37,6 +38,11 @@ class HostMembers(Struct, frozen=True, eq=False):
     most updates of the document do not change them.
     """
 
+    def is_affected_by(self, change: UsersChange) -> bool:
+        """Return whether a change concerns the host itself or a member. Most pods join no group."""
+        members = {member.address for member in self.members}
+        return any(entry.kind == "host" or entry.address in members for entry in (*change.added, *change.removed))
+
 
 class AllMembers:
     """Caches which pods on each host have joined multicast groups.
@@ -52,7 +58,10 @@ class AllMembers:
         self._capacity = FairShare[PeerName](limit=MEMBERSHIPS_MAX)
         self._refused: set[PeerName] = set()
         """The hosts whose multicast members are ignored because accepting them would exceed MEMBERSHIPS_MAX."""
-        directory.host_changed.watch(self.changed)
+        self.outdated = Notifier[()]("a change of multicast members")
+        """Notifies when `hosts` may return something else."""
+        directory.extras_changed.watch(self.changed)
+        directory.users_changed.watch(self._on_users_changed)
 
     def hosts(self) -> Mapping[PeerName, HostMembers]:
         """Return the multicast members of every host that has an address, including this host.
@@ -77,6 +86,12 @@ class AllMembers:
         """Mark the cached multicast members of `peer` as stale."""
         if self._stale is not None:
             self._stale.add(peer)
+        self.outdated.notify()
+
+    def _on_users_changed(self, peer: PeerName, change: UsersChange | None) -> None:
+        host = self._hosts.get(peer)
+        if change is None or host is None or host.is_affected_by(change):
+            self.changed(peer)
 
     def of_group(self, group: Group) -> Iterator[tuple[HostMembers, Member]]:
         """Yield each member of a multicast group, together with its host."""

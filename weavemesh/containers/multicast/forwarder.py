@@ -85,7 +85,7 @@ class Forwarder:
         self._reconciler = Reconciler(self._reconcile, interval_s=INTERVAL_S)
         self._cpu_budget = TokenBucket(capacity=CPU_BURST_S, per_second=CPU_SHARE)
         self._is_awaited = asyncio.Event()
-        host.directory.host_changed.watch(lambda _: self._wake())
+        members.outdated.watch(self._wake)
         enforcer.changed.watch(self._wake)
         pods.changed.watch(self._wake)
 

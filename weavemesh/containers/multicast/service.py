@@ -55,7 +55,7 @@ class MulticastService(Service):
         )
         self._losses = Losses(host.directory, self._forwarder)
         self._has_had_pods = False
-        host.directory.host_changed.watch(self._look_for_members)
+        host.directory.extras_changed.watch(self._look_for_members)
         host.directory.own_changed.watch(self._on_own_entries_changed)
         self._pods.changed.watch(self._on_pods_changed)
         self._own.changed.watch(self._on_own_members_changed)

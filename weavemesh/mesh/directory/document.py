@@ -10,13 +10,14 @@ A document consists of up to three parts, each compressed separately with zlib:
 
 import zlib
 from bisect import bisect_left
-from collections.abc import Collection, Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from ipaddress import IPv4Address
+from operator import add, sub
 from typing import Annotated, Final, NamedTuple, Self, TypeVar, cast
 
 import msgspec
 from msgspec import Meta, Raw, Struct
-from msgspec.structs import replace
+from msgspec.structs import astuple, replace
 
 from gossip import DOCUMENT_BYTES_MAX
 from weavemesh.mesh.directory import model
@@ -132,6 +133,11 @@ class Group(Struct, frozen=True, array_like=True):
             has_ipv6=entry.has_ipv6,
         )
 
+    @property
+    def lists_users(self) -> bool:
+        """Whether the members use their addresses, as hosts, pods and containers do. Other groups only add names."""
+        return self.kind in KINDS and self.kind != "custom"
+
     def exported(self) -> Iterator[ExportedPod]:
         """Yield the pods of the exported Services that are listed here."""
         suffixes = (EXPORT_SUFFIX, f".{self.namespace}{EXPORT_SUFFIX}") if self.namespace else (EXPORT_SUFFIX,)
@@ -180,6 +186,51 @@ class _Outline(Struct, frozen=True, array_like=True, gc=False):
         """Return the number of labels plus the number of ports that these directory entries share."""
         return _length(self.labels) + _length(self.ports) + _length(self.more_labels) + _length(self.more_ports)
 
+    def weight(self) -> int:
+        """Return the part of a document's `weight` that is due to this group."""
+        members = _length(self.members)
+        details = self.details()
+        if bytes(self.kind).endswith(_SERVICE_KIND_BYTES):
+            members *= _KEYS_PER_SERVICE
+        members += 2 * _length(self.hostnames)
+        # Count a shared namespace and shared labels once per pod, because the local API repeats them for each pod when
+        # it lists names.
+        shared = len(self.namespace) + len(self.labels) + len(self.more_labels)
+        return 16 + 2 * details + members * (20 + details // 8 + shared // 256)
+
+
+class Parts(NamedTuple):
+    """A document that is split, but not decoded."""
+
+    groups: list[bytes]
+    unpacked_bytes: int
+    """The decompressed size of all groups."""
+    rest: bytes
+    """The compressed policies and attachments."""
+
+
+class Size(Struct, frozen=True, gc=False):
+    """What some groups add to the limits and the weight of a document."""
+
+    groups: int = 0
+    entries: int = 0
+    details: int = 0
+    """Number of labels and ports, counted once for each entry."""
+    weight: int = 0
+
+    def __add__(self, other: "Size") -> "Size":
+        return Size(*map(add, astuple(self), astuple(other)))
+
+    def __sub__(self, other: "Size") -> "Size":
+        return Size(*map(sub, astuple(self), astuple(other)))
+
+    def check(self) -> None:
+        """Raise DocumentInvalid if a document of this size exceeds a limit."""
+        if self.entries > ENTRIES_MAX:
+            raise DocumentInvalid(f"it has more than {ENTRIES_MAX} entries")
+        if self.details > DETAILS_MAX:
+            raise DocumentInvalid(f"it has more than {DETAILS_MAX} labels and ports")
+
 
 class _Members(Struct, frozen=True, array_like=True, gc=False):
     """A `Group` of similar directory entries in which only the addresses are decoded, for fast search by address."""
@@ -193,8 +244,8 @@ class _Members(Struct, frozen=True, array_like=True, gc=False):
 
 _encoder = msgspec.msgpack.Encoder(order="deterministic")
 _decoder = msgspec.msgpack.Decoder(tuple[Group, ...])
-_outlines = msgspec.msgpack.Decoder[tuple[_Outline, ...]](Annotated[tuple[_Outline, ...], Meta(max_length=ENTRIES_MAX)])
-_raw_groups = msgspec.msgpack.Decoder(tuple[Raw, ...])
+_outline = msgspec.msgpack.Decoder(_Outline)
+_raw_groups = msgspec.msgpack.Decoder[tuple[Raw, ...]](Annotated[tuple[Raw, ...], Meta(max_length=ENTRIES_MAX)])
 _members = msgspec.msgpack.Decoder(_Members)
 _attachments = msgspec.msgpack.Decoder[dict[str, bytes]](Annotated[dict[str, bytes], Meta(max_length=64)])
 _group = msgspec.msgpack.Decoder(Group)
@@ -309,21 +360,42 @@ def weight(content: bytes) -> int:
     times its weight in memory, and at most 0.15 ms of CPU time per KiB of weight.
     """
     try:
-        unpacked, _ = _inflate(content)
-        outlines = _read(_outlines, unpacked)
+        parts = split(content)
+        size = size_of(parts.groups)
     except DocumentInvalid:
         return max(3 * len(content) // 2, UNPACKED_BYTES_MAX // 16)
-    total = 512 + len(content) // 3 + len(unpacked) // 16
-    for group in outlines:
-        members, details = _length(group.members), group.details()
-        if bytes(group.kind).endswith(_SERVICE_KIND_BYTES):
-            members *= _KEYS_PER_SERVICE
-        members += 2 * _length(group.hostnames)
-        # Count a shared namespace and shared labels once per pod, because the local API repeats them for each pod when
-        # it lists names.
-        shared = len(group.namespace) + len(group.labels) + len(group.more_labels)
-        total += 16 + 2 * details + members * (20 + details // 8 + shared // 256)
-    return max(3 * len(content) // 2, total)
+    return weight_of(size, packed_bytes=len(content), unpacked_bytes=parts.unpacked_bytes)
+
+
+def weight_of(size: Size, *, packed_bytes: int, unpacked_bytes: int) -> int:
+    """Return the `weight` of a document whose groups have this size."""
+    total = 512 + packed_bytes // 3 + unpacked_bytes // 16 + size.weight
+    return max(3 * packed_bytes // 2, total)
+
+
+def split(content: bytes) -> Parts:
+    """Split a document into its encoded groups and its rest. Raises DocumentInvalid if that is impossible."""
+    unpacked, rest = _inflate(content)
+    raw_groups = _read(_raw_groups, unpacked)
+    return Parts(list(map(bytes, raw_groups)), len(unpacked), rest)
+
+
+def size_of(raw_groups: Iterable[bytes]) -> Size:
+    """Measure encoded groups without decoding their fields. Raises DocumentInvalid if one lacks a field."""
+    count = entries = details = total_weight = 0
+    for raw in raw_groups:
+        outline = _read(_outline, raw)
+        members = _length(outline.members)
+        count += 1
+        entries += members
+        details += members * outline.details()
+        total_weight += outline.weight()
+    return Size(count, entries, details, total_weight)
+
+
+def decode_group(raw: bytes) -> Group:
+    """Decode one group, after `Size.check` has bounded the work. Raises DocumentInvalid if it is malformed."""
+    return _read(_group, raw)
 
 
 def decode(content: bytes) -> tuple[Entry, ...]:
@@ -339,18 +411,9 @@ def checked_groups(content: bytes) -> tuple[Group, ...]:
 
     Raises DocumentInvalid if the document is malformed or exceeds a limit.
     """
-    unpacked, _ = _inflate(content)
-    outlines = _read(_outlines, unpacked)
-    if sum(_length(group.members) for group in outlines) > ENTRIES_MAX:
-        raise DocumentInvalid(f"it has more than {ENTRIES_MAX} entries")
-    decoded = _read(_decoder, unpacked)
-    details = (
-        len(group.members) * sum(map(len, (group.labels, group.more_labels, group.ports, group.more_ports)))
-        for group in decoded
-    )
-    if sum(details) > DETAILS_MAX:
-        raise DocumentInvalid(f"it has more than {DETAILS_MAX} labels and ports")
-    return decoded
+    raw_groups = split(content).groups
+    size_of(raw_groups).check()
+    return tuple(map(decode_group, raw_groups))
 
 
 def groups(content: bytes) -> tuple[Group, ...]:

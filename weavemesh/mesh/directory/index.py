@@ -7,12 +7,13 @@ lowest bits.
 
 from array import array
 from bisect import bisect_left, bisect_right, insort
+from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from ipaddress import IPv4Address, IPv4Network
-from typing import Final
+from typing import Final, NamedTuple
 
 from gossip import PeerName
-from weavemesh.mesh.directory.document import EXPORT_KINDS, PROJECT_KIND, SERVICE_KINDS, STOPPED, Group
+from weavemesh.mesh.directory.document import EXPORT_KINDS, PROJECT_KIND, SERVICE_KINDS, STOPPED, ExportedPod, Group
 from weavemesh.mesh.directory.model import KINDS
 from weavemesh.mesh.directory.names import parents_of
 
@@ -30,6 +31,9 @@ _SERVICE: Final = 16
 
 Lookups compare this bit, so service names form a separate namespace.
 """
+_NOT_COUNTED: Final = _STOPPED | _NOT_OWNED | _SERVICE
+"""The bits of the rows that are no directory entries."""
+_NOTED_KINDS: Final = ("custom", *EXPORT_KINDS)
 _HASH: Final = 2**64 - 32
 _HOSTS_MAX: Final = 2**16
 """Maximum number of hosts in the index. Only block owners have documents, and the range has at most 4,096 blocks."""
@@ -71,27 +75,90 @@ class Owners:
         return self._blocks[after - 1][2] if after and int(address) < self._blocks[after - 1][1] else None
 
 
+class KeysChange(NamedTuple):
+    """The hashes of the names that a host has begun, and has ceased, to publish."""
+
+    added: set[int]
+    removed: set[int]
+
+
 class HostIndex:
     """A lookup table for the names that one host publishes. Each row holds a name's hash and address, in hash order."""
 
-    __slots__ = ("_addresses", "_bounds", "_keys", "blocks", "containers", "count", "has_custom", "has_exports")
+    __slots__ = ("_addresses", "_bounds", "_ipv4_only", "_keys", "_kinds", "blocks", "containers", "count")
 
     def __init__(self, groups: Sequence[Group], blocks: Blocks, universe: IPv4Network) -> None:
-        self.containers = sum(len(group.members) for group in groups if group.kind in ("pod", "container"))
-        self.has_custom = any(group.kind == "custom" for group in groups)
-        self.has_exports = any(group.kind in EXPORT_KINDS for group in groups)
+        self.containers = 0
+        self._kinds = Counter[str]()
+        """Number of groups of each kind in `_NOTED_KINDS`."""
+        self._tally(groups, 1)
+        self._ipv4_only = array("I", sorted(_ipv4_only(groups)))
+        """The addresses that a group lists as having no IPv6 address, once for each such group."""
         self._sort(_rows(groups, universe), blocks)
+
+    @property
+    def has_custom(self) -> bool:
+        return self._kinds["custom"] > 0
+
+    @property
+    def has_exports(self) -> bool:
+        return any(self._kinds[kind] for kind in EXPORT_KINDS)
+
+    def change(self, *, added: Sequence[Group], removed: Sequence[Group], universe: IPv4Network) -> KeysChange:
+        """Replace some of the groups. Each row comes from a single group, so the others need not be read."""
+        self._tally(added, 1)
+        self._tally(removed, -1)
+        for address in _ipv4_only(removed):
+            del self._ipv4_only[bisect_left(self._ipv4_only, address)]
+        for address in _ipv4_only(added):
+            insort(self._ipv4_only, address)
+
+        rows = Counter(_rows(added, universe))
+        rows.subtract(_rows(removed, universe))
+        keys = {key & ~_FLAGS for (key, _), copies in rows.items() if copies}
+        listed_before = set(filter(self._lists, keys))
+        for (key, address), copies in rows.items():
+            if copies:
+                self._change_row(self._marked(key, address), address, copies)
+        listed = set(filter(self._lists, keys))
+        return KeysChange(added=listed - listed_before, removed=listed_before - listed)
+
+    def _change_row(self, key: int, address: int, copies: int) -> None:
+        """Insert copies of a row, or delete them if `copies` is negative."""
+        at = bisect_left(self._addresses, address, bisect_left(self._keys, key), bisect_right(self._keys, key))
+        if copies > 0:
+            self._keys[at:at] = array("Q", [key] * copies)
+            self._addresses[at:at] = array("I", [address] * copies)
+        else:
+            del self._keys[at : at - copies]
+            del self._addresses[at : at - copies]
+        if not key & _NOT_COUNTED:
+            self.count += copies
+
+    def _tally(self, groups: Sequence[Group], sign: int) -> None:
+        for group in groups:
+            if group.kind in ("pod", "container"):
+                self.containers += sign * len(group.members)
+            elif group.kind in _NOTED_KINDS:
+                self._kinds[group.kind] += sign
+
+    def _lists(self, key: int) -> bool:
+        """Return whether a row has this hash, whatever its flags."""
+        return bisect_left(self._keys, key) < bisect_right(self._keys, key | _FLAGS)
+
+    def _marked(self, key: int, address: int) -> int:
+        """Return the key with the flag that says whether the host may publish a name for this address."""
+        if key & _OUTSIDE or self.owns(address):
+            return key & ~_NOT_OWNED
+        return key | _NOT_OWNED
 
     def _sort(self, rows: Iterable[tuple[int, int]], blocks: Blocks) -> None:
         self.blocks = blocks
-        self._bounds = bounds = array("Q", sorted(bound for block in blocks for bound in _bounds(block)))
-        marked = sorted(
-            (key & ~_NOT_OWNED if key & _OUTSIDE or bisect_right(bounds, address) & 1 else key | _NOT_OWNED, address)
-            for key, address in rows
-        )
+        self._bounds = array("Q", sorted(bound for block in blocks for bound in _bounds(block)))
+        marked = sorted((self._marked(key, address), address) for key, address in rows)
         self._keys = array("Q", [key for key, _ in marked])
         self._addresses = array("I", [address for _, address in marked])
-        self.count = len([key for key, _ in marked if not key & (_STOPPED | _NOT_OWNED | _SERVICE)])
+        self.count = len([key for key, _ in marked if not key & _NOT_COUNTED])
         """Number of directory entries that the host publishes.
 
         Stopped containers, service names, and entries for mesh addresses that the host does not own are not counted.
@@ -128,7 +195,9 @@ class HostIndex:
 
     def address(self, row: int) -> tuple[int, bool]:
         """Return the IPv4 address at position `row` of this index, and whether it has a matching IPv6 address."""
-        return self._addresses[row], not self._keys[row] & _NO_IPV6
+        address = self._addresses[row]
+        is_ipv4_only = bisect_left(self._ipv4_only, address) < bisect_right(self._ipv4_only, address)
+        return address, not (is_ipv4_only or self._keys[row] & _NO_IPV6)
 
 
 class NameIndex:
@@ -155,17 +224,22 @@ class NameIndex:
         number = self._numbers[peer]
         assert number < _HOSTS_MAX
         old, new = (set[int]() if version is None else version.keys() for version in (before, index))
-        for key in old - new:
-            bucket, first = self._place(key)
-            del bucket[bisect_left(bucket, first + number)]
-        for key in new - old:
-            bucket, first = self._place(key)
-            insort(bucket, first + number)
+        self.change(peer, KeysChange(added=new - old, removed=old - new))
         if index is None:
             self._unused.append(self._numbers.pop(peer))
             self._peers.pop(number, None)
         else:
             self.hosts[peer], self._peers[number] = index, peer
+
+    def change(self, peer: PeerName, keys: KeysChange) -> None:
+        """Follow a change of a host's `HostIndex`."""
+        number = self._numbers[peer]
+        for key in keys.removed:
+            bucket, first = self._place(key)
+            del bucket[bisect_left(bucket, first + number)]
+        for key in keys.added:
+            bucket, first = self._place(key)
+            insort(bucket, first + number)
 
     def candidates(self, key: int) -> list[PeerName]:
         """Return the hosts that publish a name whose hash is `key`. A collision occasionally adds one that does not."""
@@ -186,28 +260,47 @@ def without_ipv6(groups: Iterable[Group]) -> set[int]:
 
     A user-added name that points to one of them has no IPv6 address either.
     """
-    return {address for group in groups if not group.has_ipv6 for address, _ in group.members}
+    return set(_ipv4_only(groups))
 
 
-def _rows(groups: Sequence[Group], universe: IPv4Network) -> Iterator[tuple[int, int]]:
-    (first, end), lacking = _bounds(universe), without_ipv6(groups)
-    exported = [(group.kind, pod) for group in groups for pod in group.exported()]
-    names = [name for group in groups if group.kind not in EXPORT_KINDS for _, name in group.members]
-    for kind, pod in exported:
-        flags = _NO_IPV6 if pod.address in lacking or kind == EXPORT_KINDS[0] else 0
+def _ipv4_only(groups: Iterable[Group]) -> list[int]:
+    return [address for group in groups if not group.has_ipv6 for address, _ in group.members]
+
+
+def _rows(groups: Iterable[Group], universe: IPv4Network) -> Iterator[tuple[int, int]]:
+    """Yield the key and the address of each name in the groups, and of the domains above these names."""
+    mesh = range(*_bounds(universe))
+    for group in groups:
+        if group.kind in EXPORT_KINDS:
+            exported = list(group.exported())
+            yield from _export_rows(exported, has_ipv6=group.kind != EXPORT_KINDS[0])
+            names = [name for pod in exported for name in pod.services]
+        else:
+            yield from _member_rows(group, mesh)
+            names = [name for _, name in group.members]
+        for parent in parents_of(names):
+            yield parent_key(parent), 0
+
+
+def _export_rows(pods: Iterable[ExportedPod], *, has_ipv6: bool) -> Iterator[tuple[int, int]]:
+    flags = 0 if has_ipv6 else _NO_IPV6
+    for pod in pods:
         yield from ((export_key(name) | flags, pod.address) for name in pod.services)
         yield from ((export_key(name, is_pod=True) | flags, pod.address) for name in pod.names)
-        names += pod.services
-    yield from ((parent_key(parent), 0) for parent in parents_of(names))
-    for group in groups:
-        for address, name in group.members if group.kind in SERVICE_KINDS else ():
-            yield from ((key | (_NO_IPV6 if address in lacking else 0), address) for key in _service_keys(group, name))
-        for address, name in group.members if group.kind == PROJECT_KIND else ():
+
+
+def _member_rows(group: Group, mesh: range) -> Iterator[tuple[int, int]]:
+    if group.kind in SERVICE_KINDS:
+        for address, name in group.members:
+            yield from ((key, address) for key in _service_keys(group, name))
+    elif group.kind == PROJECT_KIND:
+        for address, name in group.members:
             yield service_key(name, kind=PROJECT_KIND, project=group.namespace), address
+    elif group.kind in KINDS or group.kind == STOPPED:
         flags = _STOPPED if group.kind == STOPPED else 0
-        for address, name in group.members if flags or group.kind in KINDS else ():
-            if first <= address < end:
-                yield hash(name.lower()) & _HASH | flags | (_NO_IPV6 if address in lacking else 0), address
+        for address, name in group.members:
+            if address in mesh:
+                yield key_of(name) | flags, address
             elif group.kind == "custom":
                 yield key_of(name, is_outside=True), address
 

@@ -1,9 +1,9 @@
 """Defines directory entries, each of which describes what uses one address. This module does no I/O."""
 
 import hashlib
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from ipaddress import IPv4Address, ip_interface
-from typing import Annotated, Final, Literal, get_args
+from typing import Annotated, Final, Literal, Self, get_args
 
 from msgspec import Meta, Struct
 
@@ -197,6 +197,26 @@ def container_entry(
     if namespace == name and not is_node:
         return Entry(address, name, "container", labels=labels)
     return Entry(address, name, "pod", namespace, labels)
+
+
+class UsersChange(Struct, frozen=True):
+    """How the result of `Directory.users` has changed for one host.
+
+    Drop the entries at the addresses of `removed`, and then add `added`. A pod whose labels have changed is in both.
+    """
+
+    added: tuple[Entry, ...]
+    removed: tuple[Entry, ...]
+
+    @classmethod
+    def between(cls, before: Iterable[Entry], after: Iterable[Entry]) -> Self:
+        """Compare two sets of entries, neither of which has an address twice."""
+        old = {entry.address: entry for entry in before}
+        new = {entry.address: entry for entry in after}
+        return cls(
+            added=tuple(entry for address, entry in new.items() if old.get(address) != entry),
+            removed=tuple(entry for address, entry in old.items() if new.get(address) != entry),
+        )
 
 
 class PodDetails(Struct, frozen=True):

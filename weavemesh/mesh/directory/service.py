@@ -2,7 +2,8 @@
 
 Each host publishes its own entries as one document, which `gossip` signs and distributes. An entry is valid only if its
 host owns the address, and only while the tunnel to that host answers. The documents of other hosts stay compressed and
-are decoded on demand. The `index` module finds the hosts that publish a name.
+are decoded on demand; of a new version, only the difference is read (`versions`).
+The `index` module finds the hosts that publish a name.
 
 This host's entries are persisted in a state file, so that they survive a restart.
 """
@@ -39,9 +40,10 @@ from weavemesh.mesh.directory.exports import Exports
 from weavemesh.mesh.directory.host_names import HostNames
 from weavemesh.mesh.directory.index import HostIndex, NameIndex, Owners, export_key, key_of, without_ipv6
 from weavemesh.mesh.directory.lookup import Lookup
-from weavemesh.mesh.directory.model import KINDS, NAME_CHARACTERS_MAX, DockerDetails, Entry, Name, PodDetails
+from weavemesh.mesh.directory.model import NAME_CHARACTERS_MAX, DockerDetails, Entry, Name, PodDetails, UsersChange
 from weavemesh.mesh.directory.names import in_cluster, is_export, relative
 from weavemesh.mesh.directory.presence import Presence
+from weavemesh.mesh.directory.versions import Change, Versions
 from weavemesh.mesh.peers.ipv6 import embedded_address
 from weavemesh.mesh.peers.table import PeerTable
 
@@ -50,6 +52,8 @@ PUBLISH_INTERVAL_S: Final = 0.05
 
 Changes are batched, because many containers often start together and `gossip` rate-limits documents.
 """
+CHANGED_MEMBERS_MAX: Final = 256
+"""Number of entries in the changed groups of a document beyond which watchers are told to read the host again."""
 INVALID_LINES_BURST: Final = 20
 """Burst size for log messages about invalid documents. After the burst, one message per minute is logged."""
 
@@ -74,11 +78,12 @@ class Directory(Service):
         clusters: Clusters,
         nickname: str,
         domain: str | None = None,
+        versions: Versions | None = None,
     ) -> None:
         """Load this host's entries, and index the known documents.
 
-        `nickname` is this host's nickname, and `domain` is the mesh's DNS domain. Raises UserError if the state file
-        cannot be read or decoded.
+        `nickname` is this host's nickname, and `domain` is the mesh's DNS domain. `versions` is the object with which
+        gossip assesses documents. Raises UserError if the state file cannot be read or decoded.
         """
         self._mesh, self._peers, self._pool, self.domain = mesh, peers, pool, domain
         self._nickname = nickname[:NAME_CHARACTERS_MAX]
@@ -114,8 +119,7 @@ class Directory(Service):
         self._published: tuple[Entry, ...] = ()
         """The entries that this host currently publishes as running, including the entry for the host itself."""
         self._own_groups: Sequence[Group] = ()
-        self._contents: dict[PeerName, bytes] = {}
-        """Maps each other host to its validated document. The bytes objects are shared with `gossip`, not copied."""
+        self._versions = versions or Versions()
         self._index = NameIndex()
         self._invalid_log_bucket = FairBucket(burst=INVALID_LINES_BURST, per_second=1 / 60)
         self._left_out = 0
@@ -124,6 +128,12 @@ class Directory(Service):
         """Notifies watchers when anything in the directory may have changed, which can happen very often."""
         self.host_changed = Notifier[PeerName]("a change of a name")
         """Notifies watchers with the name of each host whose pods, network policies or attachments may have changed."""
+        self.users_changed = Notifier[PeerName, UsersChange | None]("a change of a name")
+        """Notifies watchers when a host's `users` may have changed. None means that they must be read again."""
+        self.extras_changed = Notifier[PeerName]("a change of a name")
+        """Notifies watchers with the name of each host whose network policies or attachments may have changed."""
+        self.document_changed = Notifier[PeerName, Change]("a change of a name")
+        """Notifies watchers of the groups that another host has added or removed, even for addresses of others."""
         self._publication = Debounce(self._publish_document, interval_s=PUBLISH_INTERVAL_S)
         self._presence = presence
         presence.changed.watch(self.changed.notify)
@@ -131,7 +141,7 @@ class Directory(Service):
         self.lookup = Lookup(self._index, self.host_names, self._presence, peers, clusters=clusters, domain=domain)
         self.exports = Exports(self.lookup, groups=self._groups, owner=self.owner)
         peers.watch(self._on_peers_changed)
-        clusters.changed.watch(self.host_changed.notify)
+        clusters.changed.watch(self._notify_all)
         mesh.watch_documents(self._on_document)
         for view in mesh.core.peers():
             self._on_document(view.name)
@@ -248,11 +258,10 @@ class Directory(Service):
             return None
         if peer not in self._index.hosts or not self._index.hosts[peer].mentions(int(ipv4)):
             return None
-        entries = (
-            document.entries_at(self._contents[peer], int(ipv4))
-            if peer in self._contents
-            else (entry for entry in self._published if entry.address == ipv4)
-        )
+        if (content := self._versions.content(peer)) is not None:
+            entries = document.entries_at(content, int(ipv4))
+        else:
+            entries = (entry for entry in self._published if entry.address == ipv4)
         custom = None
         for entry in entries:
             if entry.kind != "custom":
@@ -292,14 +301,12 @@ class Directory(Service):
         recovers.
         """
         index = self.lookup.host(peer)
-        if index is None:
-            return ()
-        groups = (
-            replace(group, members=tuple([member for member in group.members if index.owns(member[0])]))
-            for group in self._groups(peer)
-            if group.kind in KINDS and group.kind != "custom"
-        )
-        return tuple(self.clusters.for_policies(peer, (entry for group in groups for entry in group.entries())))
+        return () if index is None else self._users_in(peer, index, self._groups(peer))
+
+    def _users_in(self, peer: PeerName, index: HostIndex, groups: Iterable[Group]) -> tuple[Entry, ...]:
+        entries = (entry for group in groups if group.lists_users for entry in group.entries())
+        owned = (entry for entry in entries if index.owns(int(entry.address)))
+        return tuple(self.clusters.for_policies(peer, owned))
 
     def pods(self) -> Mapping[str, Entry]:
         """Return this host's running pods and containers by ident, including those whose labels are still unknown."""
@@ -349,8 +356,9 @@ class Directory(Service):
         """Return the named attachment of a host's document, or empty bytes if it is missing or cannot be decoded."""
         if peer == self._peers.own_name:
             return self._attachments.get(name, b"")
+        content = self._versions.content(peer)
         try:
-            return document.decode_attachment(self._contents[peer], name) if peer in self._contents else b""
+            return b"" if content is None else document.decode_attachment(content, name)
         except document.DocumentInvalid:
             return b""
 
@@ -565,18 +573,41 @@ class Directory(Service):
     def _on_document(self, peer: PeerName) -> None:
         if peer == self._peers.own_name:
             return
-        content = self._mesh.core.document(peer)
-        groups: tuple[Group, ...] = ()
+        change = self._read_document(peer)
+        index = self.lookup.host(peer)
+        if self._versions.content(peer) is None:
+            self._set_groups(peer, ())
+        elif index is None:
+            self._set_groups(peer, change.added)
+        else:
+            self._apply_change(peer, index, change)
+        self.document_changed.notify(peer, change)
+
+    def _read_document(self, peer: PeerName) -> Change:
+        """Return how a host's document has changed. One that is missing or invalid lists nothing."""
         try:
-            groups = document.checked_groups(content) if content else ()
+            if content := self._mesh.core.document(peer):
+                return self._versions.accept(peer, content)
         except document.DocumentInvalid as error:
             if self._invalid_log_bucket.take(self._peers.lineages.of(peer), asyncio.get_running_loop().time()):
                 log(WARNING, Event.PEER_INVALID, peer=peer, reason=f"its names cannot be read: {error}")
-        if content and groups:
-            self._contents[peer] = content
+        return self._versions.forget(peer)
+
+    def _apply_change(self, peer: PeerName, index: HostIndex, change: Change) -> None:
+        self._index.change(peer, index.change(added=change.added, removed=change.removed, universe=self._universe))
+        self.changed.notify()
+        self.host_changed.notify(peer)
+        members = sum(len(group.members) for group in (*change.added, *change.removed))
+        if change.has_shared_addresses or members > CHANGED_MEMBERS_MAX:
+            self.users_changed.notify(peer, None)
         else:
-            self._contents.pop(peer, None)
-        self._set_groups(peer, groups)
+            users = UsersChange.between(
+                self._users_in(peer, index, change.removed), self._users_in(peer, index, change.added)
+            )
+            if users.added or users.removed:
+                self.users_changed.notify(peer, users)
+        if change.has_new_extras:
+            self.extras_changed.notify(peer)
 
     def _on_peers_changed(self) -> None:
         """Update the directory after a change in block ownership, reachability, or this host's own address."""
@@ -588,7 +619,7 @@ class Directory(Service):
         for peer in self.hosts() if before is not self._ranges else ():
             if before.get(peer) != self._ranges.get(peer):
                 self.lookup.host(peer)
-                self.host_changed.notify(peer)
+                self._notify_all(peer)
         if self._own_entries() != self._published:
             self._own_changed()
         self.changed.notify()
@@ -596,10 +627,19 @@ class Directory(Service):
     def _set_groups(self, peer: PeerName, groups: Sequence[Group]) -> None:
         self._index.set(peer, HostIndex(groups, self._peers.owned(peer), self._universe) if groups else None)
         self.changed.notify()
+        self._notify_all(peer)
+
+    def _notify_all(self, peer: PeerName) -> None:
+        """Tell the watchers that anything about a host may have changed."""
         self.host_changed.notify(peer)
+        self.users_changed.notify(peer, None)
+        self.extras_changed.notify(peer)
 
     def _groups(self, peer: PeerName) -> Sequence[Group]:
-        return self._own_groups if peer == self._peers.own_name else document.groups(self._contents[peer])
+        if peer == self._peers.own_name:
+            return self._own_groups
+        content = self._versions.content(peer)
+        return () if content is None else document.groups(content)
 
     def _is_removed(self, peer: PeerName) -> bool:
         # Any member can declare a host gone, which must not cost it its name while its agent merely restarts.

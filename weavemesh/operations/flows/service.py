@@ -20,9 +20,9 @@ class FlowService(Service):
 
     def __init__(self, host: Host, *, pods: PodService, policy: PolicyService) -> None:
         self._config, self._pods = host.config, pods
-        self._former = FormerPods(host.directory, host.peers.own_name, host.mesh.core.document)
+        self._former = FormerPods(host.directory, host.peers.own_name)
         host.directory.own_changed.watch(self._former.note_own)
-        host.mesh.watch_documents(self._former.note_document)
+        host.directory.document_changed.watch(self._former.note_document)
         self._collector = Collector(host.directory, policy, self._former.departures)
 
     async def run(self) -> None:

@@ -80,8 +80,9 @@ class Mirrors:
         # Reconcile once at startup, to resume the traffic mirroring of the previous agent or remove its leftover
         # interfaces.
         self._reconciler.wake()
-        directory.host_changed.watch(self._on_host_changed)
-        # `host_changed` does not fire when a host that receives mirrored packets becomes reachable or unreachable, so
+        directory.users_changed.watch(lambda peer, _: self._on_host_changed(peer))
+        directory.extras_changed.watch(self._on_host_changed)
+        # Neither fires when a host that receives mirrored packets becomes reachable or unreachable, so
         # watch all changes to the directory too.
         directory.changed.watch(Debounce(self._on_mesh_changed, interval_s=MESH_INTERVAL_S).trigger)
 

@@ -7,7 +7,7 @@ from weavemesh.base.notifier import Notifier
 from weavemesh.containers.multicast import all_members, model
 from weavemesh.containers.multicast.all_members import AllMembers
 from weavemesh.containers.multicast.model import Member, Members
-from weavemesh.mesh.directory.model import Entry
+from weavemesh.mesh.directory.model import Entry, UsersChange
 
 
 class Mesh:
@@ -15,9 +15,11 @@ class Mesh:
 
     def __init__(self):
         self.published, self.named, self.changed = {}, [], Notifier("test")
+        self.users_changed = Notifier("test")
         directory = SimpleNamespace(
             hosts=self.published.keys,
-            host_changed=self.changed,
+            extras_changed=self.changed,
+            users_changed=self.users_changed,
             users=lambda host: (
                 [Entry(IPv4Address(f"10.32.{host}.1"), "host", "host")] if host in self.published else []
             ),
@@ -67,3 +69,13 @@ def test_a_document_that_says_the_same_changes_nothing():
     del mesh.published[1]
     mesh.changed.notify(1)
     assert not mesh.members.hosts()
+
+
+def test_a_host_is_read_again_only_if_a_member_or_the_host_itself_has_changed():
+    mesh, outdated = Mesh(), []
+    mesh.say(1, "10.32.1.2")
+    mesh.members.hosts()
+    mesh.members.outdated.watch(lambda: outdated.append(True))
+    for address, kind, count in (("10.32.1.3", "pod", 0), ("10.32.1.2", "pod", 1), ("10.32.1.1", "host", 2)):
+        mesh.users_changed.notify(1, UsersChange(added=(), removed=(Entry(IPv4Address(address), "name", kind),)))
+        assert len(outdated) == count

@@ -7,6 +7,7 @@ import pytest
 from tests.unit.weavemesh.sample_directory import HERE, SampleDirectory
 from weavemesh.mesh.directory import document
 from weavemesh.mesh.directory.model import Entry
+from weavemesh.mesh.directory.versions import Versions
 from weavemesh.operations.flows import former_pods
 from weavemesh.operations.flows.former_pods import FormerPods
 
@@ -16,16 +17,16 @@ class Mesh(SampleDirectory):
 
     def __init__(self):
         super().__init__()
-        self.documents = {}
-        self.former = FormerPods(self, HERE, self.documents.get)
+        self.versions = Versions()
+        self.former = FormerPods(self, HERE)
 
     def owner(self, address):
         return str(address.packed[1])
 
     def publish(self, host, **pods):
         entries = [Entry(IPv4Address(address), name, "pod", "shop") for name, address in pods.items()]
-        self.documents[host], _ = document.encode(entries)
-        self.former.note_document(host)
+        content, _ = document.encode(entries)
+        self.former.note_document(host, self.versions.accept(host, content))
 
     def gone(self):
         departures = self.former.departures()

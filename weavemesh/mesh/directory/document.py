@@ -357,7 +357,7 @@ def weight(content: bytes) -> int:
     """Return the *weight* of a document: an estimate, in bytes, of the cost of holding and processing it.
 
     This implements `gossip.MeshOptions.document_weight`, and accepts malformed input. A document needs at most 1.5
-    times its weight in memory, and at most 0.15 ms of CPU time per KiB of weight.
+    times its weight in memory. `versions` estimates the CPU time.
     """
     try:
         parts = split(content)

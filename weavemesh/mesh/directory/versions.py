@@ -24,10 +24,12 @@ COMPARED_BYTE_US: Final = 0.005
 """Estimated CPU time for inflating and comparing one byte of either version."""
 COMPARED_GROUP_US: Final = 0.4
 """Estimated CPU time for splitting off and comparing one group of either version."""
-CHANGED_WEIGHT_US: Final = 2.5
-"""Estimated CPU time for each byte of weight of an added or removed group, including what the consumers do with it."""
+DECODED_GROUP_US: Final = 25
+"""Estimated CPU time for validating one added or removed group, whatever its size."""
+CHANGED_WEIGHT_US: Final = 2.0
+"""Estimated CPU time for each byte of weight of such a group, including what the consumers do with it."""
 WHOLE_WEIGHT_US: Final = 0.15
-"""That time for a document that is read as a whole, which is cheaper for each group."""
+"""That time for a document that is read as a whole, which is cheaper for each entry."""
 ASSESSED_BYTES_MAX: Final = 1024 * 1024
 """Memory for the differences that have been assessed but not accepted yet. Beyond it, they are computed again."""
 
@@ -158,14 +160,14 @@ def _compare(before: _Version, content: bytes) -> _Difference:
     weight = document.weight_of(size, packed_bytes=len(content), unpacked_bytes=new.unpacked_bytes)
     has_new_extras = new.rest != old.rest
 
+    work_us: float = DIFFERENCE_US + DECODED_GROUP_US * (len(added) + len(removed))
+    work_us += COMPARED_BYTE_US * (old.unpacked_bytes + new.unpacked_bytes)
+    work_us += COMPARED_GROUP_US * (len(old.groups) + len(new.groups))
     whole_us = WHOLE_WEIGHT_US * (weight + removed_size.weight)
-    if has_new_extras or before.has_shared_addresses or not before.content:
-        # The consumers read the whole document.
-        work_us = whole_us
+    if has_new_extras or before.has_shared_addresses:
+        # The consumers read the whole document, however few groups have changed.
+        work_us += whole_us + DECODED_GROUP_US * (len(new.groups) - len(added))
     else:
-        work_us = DIFFERENCE_US
-        work_us += COMPARED_BYTE_US * (old.unpacked_bytes + new.unpacked_bytes)
-        work_us += COMPARED_GROUP_US * (len(old.groups) + len(new.groups))
         work_us += min(whole_us, CHANGED_WEIGHT_US * (added_size.weight + removed_size.weight))
     return _Difference(before, content, added, removed, has_new_extras, size, weight, work_us)
 

@@ -279,6 +279,7 @@ bench: setup
 	@$(BIN)/python -m tests.bench.growing_mesh
 	@$(BIN)/python -m tests.bench.slow_agent
 	@$(BIN)/python -m tests.bench.light_peers
+	@$(BIN)/python -m tests.bench.busy_cluster
 	@$(BIN)/python -m tests.bench.devices idle
 	@$(BIN)/python -m tests.bench.other_hosts
 	@$(BIN)/python -m tests.bench.map_cost

@@ -227,7 +227,7 @@ class PolicySources(Service):
         latest documents.
         """
         self._publish()
-        directory.host_changed.watch(self._on_host_changed)
+        directory.extras_changed.watch(self._on_extras_changed)
         self._search_at: float | None = -inf
         """Earliest time of the next attempt to resolve the host names given in `--policy-from` to peers.
 
@@ -474,7 +474,7 @@ class PolicySources(Service):
             if (summary := summary_of(view)) is not None and summary.nickname == name
         ]
 
-    def _on_host_changed(self, peer: PeerName) -> None:
+    def _on_extras_changed(self, peer: PeerName) -> None:
         for name, host in self.hosts.items():
             if host == peer:
                 self._follow(name)

@@ -103,7 +103,7 @@ class BridgePorts:
         self._declared_from: object = None
         self._reconciler = Reconciler(self._reconcile)
         self._reconciler.wake()
-        enforcer.changed.watch(self._reconciler.wake)
+        enforcer.policies_changed.watch(self._reconciler.wake)
         directory.own_changed.watch(self._reconciler.wake)
 
     @property
@@ -149,8 +149,7 @@ class BridgePorts:
         self._starting = {
             ident: self._starting[ident] for ident in self._starting.keys() & pods.keys() - described.keys()
         }
-        # Skip the update if the local containers are unchanged. The policy enforcer also triggers updates for changes
-        # on other hosts, which do not affect the rules for bridge ports.
+        # Most changes of policies and names do not affect the rules for bridge ports.
         starting = dict(self._starting)
         if (inputs := (described, restricted, starting)) == self._declared_from:
             return ()

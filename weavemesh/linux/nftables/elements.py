@@ -8,7 +8,8 @@ that they share is skipped.
 from array import array
 from bisect import bisect_left
 from collections import defaultdict
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence, Set
+from itertools import filterfalse
 from typing import Any, Final
 
 Group = Sequence[int]
@@ -44,6 +45,20 @@ def group_of(elements: Iterable[int]) -> Group:
     """
     ordered = sorted(elements)
     return tuple(ordered) if ordered and ordered[-1] >> 64 else array("Q", ordered)
+
+
+def at_addresses(group: Group, addresses: Set[int]) -> set[int]:
+    """Return the elements of `group` that have one of these IPv4 addresses."""
+    if not addresses:
+        return set()
+    return {member for member in group if (member & _KEY_MASK) >> _ADDRESS_SHIFT in addresses}
+
+
+def with_changes(group: Group, *, removed: Set[int], added: Sequence[int]) -> Group:
+    """Return a group without the elements `removed`, and then with those `added`. It is `group` if both are empty."""
+    if not removed and not added:
+        return group
+    return group_of([*filterfalse(removed.__contains__, group), *added])
 
 
 def packed(keys: Iterable[int], *, has_port: bool) -> Iterator[bytes]:

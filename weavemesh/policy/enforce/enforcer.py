@@ -25,7 +25,7 @@ from weavemesh.base.types import IPAddress
 from weavemesh.linux.nftables import kernel_features as features
 from weavemesh.linux.nftables.live_sets import LiveSets
 from weavemesh.linux.nftables.table_guard import NftTableGuard
-from weavemesh.mesh.directory.model import Entry
+from weavemesh.mesh.directory.model import Entry, UsersChange
 from weavemesh.mesh.directory.service import Directory
 from weavemesh.mesh.peers.table import PeerTable
 from weavemesh.policy import codes
@@ -116,7 +116,9 @@ class Enforcer(Service):
         self._keeps_earlier_rules = False
         self._compiled: CompiledPolicies | None = None
         self.changed = Notifier[()]("a change for network policies")
-        """Notifies when the policies, the local pods or `compiled` may have changed."""
+        """Notifies when the policies, the local pods or `compiled` may have changed, which remote pods cause too."""
+        self.policies_changed = sources.changed
+        """Notifies when the policies may have changed."""
         self._domain_inputs: object = None
         """The policies, pods, networks and resolvers that were last searched for allowed domain names.
 
@@ -128,7 +130,7 @@ class Enforcer(Service):
         began.
         """
         self._reconciler.wake()
-        directory.host_changed.watch(self._on_host_changed)
+        directory.users_changed.watch(self._on_users_changed)
         sources.changed.watch(self._on_policies_changed)
         domains.resolvers_changed.watch(self._reconciler.wake)
 
@@ -376,8 +378,8 @@ class Enforcer(Service):
             self._noisy = blocks
             self._reconciler.wake()
 
-    def _on_host_changed(self, peer: PeerName) -> None:
-        self._labels.changed(peer)
+    def _on_users_changed(self, peer: PeerName, change: UsersChange | None) -> None:
+        self._labels.changed(peer, change)
         if peer == self._peers.own_name:
             self._on_own_changed()
 

@@ -1,21 +1,21 @@
 """Computes the addresses that each selector in a policy matches. This module does no I/O.
 
-The pods of each host become one `Group` of set elements. Only a hash of their labels is kept. When a host publishes its
-pods again, only new or changed pods are matched, and only against selectors that could match.
+The pods of each host become one `Group` of set elements. Only a hash of their labels is kept. Only new or changed pods
+are matched, and only against selectors that could match.
 
 *Work* is measured in comparisons of a pod with a selector, plus elements added.
 """
 
 from array import array
 from collections import Counter
-from collections.abc import Collection, Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence, Set
 from math import inf
 from typing import Final, Literal
 
 from msgspec import Struct
 
 from gossip import PeerName
-from weavemesh.linux.nftables.elements import Group, address_of, element, group_of, set_of
+from weavemesh.linux.nftables.elements import Group, at_addresses, element, set_of, with_changes
 from weavemesh.mesh.directory.model import Entry, Labels
 from weavemesh.policy.model import Pods, Protocol, has_known_namespace, namespace_labels
 from weavemesh.policy.selector import Selector
@@ -30,7 +30,11 @@ USUAL_SETS_MAX: Final = 32
 
 Each match adds the pod to another nftables set, which needs a separate netlink message and is slow.
 """
-_PREFIX_SHIFT: Final = 12
+USUAL_HOST_ELEMENTS: Final = 256 * USUAL_WORK
+"""Upper bound on the set elements of an ordinary host. Copying this many costs about as much as receiving a change."""
+_COPIES_PER_WORK: Final = 8
+"""Copying this many set elements costs as much as adding one."""
+_PREFIX_SHIFT: Final = 8
 """Number of low bits to drop from a pod's address to get its key in the index that finds hosts claiming the same
 address.
 """
@@ -60,6 +64,9 @@ that require no label are indexed under None.
 """
 
 
+Left = Literal["nothing", "costly", "any"]
+
+
 class Progress(Struct, frozen=True):
     """The outcome of adding one host's pods to the nftables sets: the work done, and which pods remain to be added."""
 
@@ -67,7 +74,7 @@ class Progress(Struct, frozen=True):
     costly_work: int = 0
     """The part of the total work that was spent on costly pods, meaning pods that unusually many selectors could match.
     """
-    left: Literal["nothing", "costly", "any"] = "nothing"
+    left: Left = "nothing"
     """Which of the host's pods have yet to be added to the nftables sets.
 
     "costly" means only pods that unusually many selectors could match. Until a pod is added, the firewall treats its
@@ -85,6 +92,17 @@ class _Match(Struct, frozen=True):
     """
     work: int
     is_costly: bool
+
+
+class _Matched(Struct):
+    """The pods that are about to be added to the nftables sets. The last three fields are those of `Progress`."""
+
+    hashes: dict[int, int] = {}
+    """Maps each pod's address to its hash."""
+    elements: list[int] = []
+    work: int = 0
+    costly_work: int = 0
+    left: Left = "nothing"
 
 
 class _Selectors:
@@ -211,45 +229,87 @@ class MemberSets:
         A pod that is gone or has changed is always removed. Pods are added only until the work done, counted in
         selectors tested plus elements added, reaches `work_max`.
         """
-        described, samples = _described(pods)
+        return self._replace(
+            peer,
+            self._hosts.get(peer, _NO_PODS).addresses,
+            pods,
+            usual_elements=USUAL_WORK * len(pods),
+            work_max=work_max,
+            with_costly=with_costly,
+        )
+
+    def change_pods(
+        self, peer: PeerName, changed: Mapping[int, Entry | None], *, work_max: float = inf, with_costly: bool = True
+    ) -> Progress:
+        """Replace a host's pods at some addresses, as `set_pods` does for all. None in `changed` removes a pod.
+
+        `Progress.left` does not cover the pods that earlier calls have left out.
+        """
+        return self._replace(
+            peer,
+            changed.keys(),
+            [pod for pod in changed.values() if pod is not None],
+            usual_elements=USUAL_HOST_ELEMENTS,
+            work_max=work_max,
+            with_costly=with_costly,
+        )
+
+    def _replace(
+        self,
+        peer: PeerName,
+        addresses: Iterable[int],
+        pods: Sequence[Entry],
+        *,
+        usual_elements: int,
+        work_max: float,
+        with_costly: bool,
+    ) -> Progress:
+        """Replace a host's pods at `addresses` with `pods`.
+
+        Any change copies all of the host's set elements, so a host with many could make small changes expensive. The
+        elements beyond `usual_elements` therefore count as work.
+        """
         before = self._hosts.get(peer, _NO_PODS)
-        elements_before, unusual = before.elements, max(0, len(before.elements) - USUAL_WORK * len(pods))
-        if unusual and work_max <= 0:
-            # The caller has no work budget left, and this host's pods are in so many nftables sets that picking out the
-            # changed pods would be expensive. Remove all of the host's pods instead.
-            before = self._remove(peer, set(before.addresses))
-        pairs = zip(before.addresses, before.hashes, strict=True)
-        before = self._remove(peer, {address for address, hashed in pairs if described.get(address) != hashed})
-        for address in before.addresses:
-            del described[address]
-        added: dict[int, int] = {}
-        elements: list[int] = []
+        unusual_elements = max(0, len(before.elements) - usual_elements)
+        if unusual_elements and work_max <= 0:
+            # No work is left for picking out the changed pods, so all are removed.
+            self._clear(peer)
+            return Progress(unusual_elements // _COPIES_PER_WORK, left="any")
+        described, samples = _described(pods)
+        present = dict(zip(before.addresses, before.hashes, strict=True))
+        outdated = {address for address in present.keys() & addresses if described.get(address) != present[address]}
+        new = {address: hashed for address, hashed in described.items() if present.get(address) != hashed}
+        matched = self._match(new, samples, work_max=work_max, with_costly=with_costly)
+        work = matched.work
+        if outdated or matched.hashes:
+            self._remove_from_others(peer, matched.hashes.keys())
+            self._change(peer, outdated, matched)
+            work += unusual_elements // _COPIES_PER_WORK
+        return Progress(work, matched.costly_work, matched.left, len(self._hosts.get(peer, _NO_PODS).elements))
+
+    def _match(
+        self, hashes: Mapping[int, int], samples: Mapping[int, Entry], *, work_max: float, with_costly: bool
+    ) -> _Matched:
+        """Find the set elements of pods until the work reaches `work_max`. The arguments come from `_described`."""
+        matched = _Matched()
         matches: dict[int, _Match] = {}
-        work = costly_work = 0
-        left: Literal["nothing", "costly", "any"] = "nothing"
-        for address, hashed in described.items():
-            if work >= work_max:
-                left = "any"
+        for address, hashed in hashes.items():
+            if matched.work >= work_max:
+                matched.left = "any"
                 break
             cost = 0
             if (match := matches.get(hashed)) is None:
                 match = matches[hashed] = self._selectors.match(samples[hashed], with_costly=with_costly)
                 cost = match.work
             if match.elements is None:
-                left = "costly"
+                matched.left = "costly"
             else:
-                added[address] = hashed
-                elements += map(element(0, address).__or__, match.elements)
+                matched.hashes[address] = hashed
+                matched.elements += map(element(0, address).__or__, match.elements)
                 cost += len(match.elements)
-                costly_work += cost if match.is_costly else 0
-            work += cost
-        if added:
-            self._add(peer, added, elements)
-        if added or before.elements is not elements_before:
-            # Changing a host's pods copies all of its nftables set elements. Charge for the elements beyond the usual
-            # number; copying eight of them costs as much as adding one.
-            work += unusual // 8
-        return Progress(work, costly_work, left, len(before.elements) + len(elements))
+                matched.costly_work += cost if match.is_costly else 0
+            matched.work += cost
+        return matched
 
     def update(self) -> tuple[dict[PeerName, Group], set[int]]:
         """Return the current contents of the nftables sets of pod addresses, as packed elements grouped by host.
@@ -259,38 +319,40 @@ class MemberSets:
         shrunk, self._shrunk = self._shrunk, set()
         return {peer: host.elements for peer, host in self._hosts.items()}, shrunk
 
-    def _add(self, peer: PeerName, hashes: Mapping[int, int], elements: Sequence[int]) -> None:
-        for neighbour in {
-            neighbour for prefix in _prefixes(hashes) for neighbour in self._hosts_by_prefix.get(prefix, ())
-        } - {peer}:
-            self._remove(neighbour, hashes.keys() & self._hosts[neighbour].addresses)
+    def _remove_from_others(self, peer: PeerName, addresses: Set[int]) -> None:
+        """Remove the pods that other hosts have at these addresses, which `peer` has taken over."""
+        neighbours = {host for prefix in _prefixes(addresses) for host in self._hosts_by_prefix.get(prefix, ())}
+        for neighbour in neighbours - {peer}:
+            if taken := addresses & set(self._hosts[neighbour].addresses):
+                self._change(neighbour, taken, _Matched())
+
+    def _change(self, peer: PeerName, removed: Set[int], added: _Matched) -> None:
+        """Remove a host's pods at the addresses `removed` from every nftables set, and add others."""
         host = self._hosts.get(peer, _NO_PODS)
-        self._store(
-            peer, [*host.addresses, *hashes], [*host.hashes, *hashes.values()], group_of([*host.elements, *elements])
-        )
+        hashes = dict(zip(host.addresses, host.hashes, strict=True))
+        for address in removed:
+            del hashes[address]
+        hashes.update(added.hashes)
+        lost = at_addresses(host.elements, removed)
+        self._shrunk.update(map(set_of, lost))
+        elements = with_changes(host.elements, removed=lost, added=added.elements)
+        self._store(peer, _Host(array("I", hashes), array("q", hashes.values()), elements))
 
-    def _remove(self, peer: PeerName, addresses: set[int]) -> _Host:
-        """Remove a host's pods with these addresses from every nftables set, and return the host's remaining pods."""
-        if addresses:
-            host = self._hosts[peer]
-            kept = [index for index, address in enumerate(host.addresses) if address not in addresses]
-            elements = [member for member in host.elements if address_of(member) not in addresses] if kept else []
-            self._shrunk.update(map(set_of, set(host.elements).difference(elements)))
-            self._store(
-                peer,
-                [host.addresses[index] for index in kept],
-                [host.hashes[index] for index in kept],
-                group_of(elements),
-            )
-        return self._hosts.get(peer, _NO_PODS)
+    def _clear(self, peer: PeerName) -> None:
+        self._shrunk.update(map(set_of, self._hosts[peer].elements))
+        self._store(peer, _NO_PODS)
 
-    def _store(self, peer: PeerName, addresses: list[int], hashes: list[int], elements: Group) -> None:
-        for prefix in _prefixes(self._hosts.pop(peer, _NO_PODS).addresses):
+    def _store(self, peer: PeerName, host: _Host) -> None:
+        old_prefixes = _prefixes(self._hosts.pop(peer, _NO_PODS).addresses)
+        new_prefixes = _prefixes(host.addresses)
+        for prefix in old_prefixes - new_prefixes:
             self._hosts_by_prefix[prefix].remove(peer)
-        for prefix in _prefixes(addresses):
+            if not self._hosts_by_prefix[prefix]:
+                del self._hosts_by_prefix[prefix]
+        for prefix in new_prefixes - old_prefixes:
             self._hosts_by_prefix.setdefault(prefix, set()).add(peer)
-        if addresses:
-            self._hosts[peer] = _Host(array("I", addresses), array("q", hashes), elements)
+        if host.addresses:
+            self._hosts[peer] = host
 
 
 def _prefixes(addresses: Collection[int]) -> set[int]:

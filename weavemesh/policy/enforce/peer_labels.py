@@ -1,5 +1,8 @@
 """Feeds the pod labels of all hosts from the directory into the rules, in short steps and within shared limits.
 
+The directory reports which pods have changed, and only those are processed. All pods of a host are read again if the
+directory asks for that, and to find those that a limit has held back.
+
 A pod that is delayed by a limit is not in any nftables set yet. It fails closed: no selector in an accept rule matches
 it, and every deny rule that might match it applies. Unchanged pods of the same host stay in their sets.
 `weavemesh.policy.enforce.members` defines the unit of work.
@@ -10,16 +13,23 @@ from collections.abc import Callable
 from math import inf
 from typing import Final
 
+from msgspec.structs import replace
+
 from gossip import UNPROVEN, FairBucket, FairShare, PeerName
+from weavemesh.mesh.directory.model import UsersChange
 from weavemesh.mesh.directory.service import Directory
 from weavemesh.mesh.peers.table import PeerTable
 from weavemesh.policy.enforce.members import USUAL_WORK, Progress
+from weavemesh.policy.enforce.pending_changes import PendingChanges
 from weavemesh.policy.enforce.rules import PolicyRules
 
 WORK_BURST: Final = 1_000_000
 """Burst size of the rate limit on matching pods against selectors, enough for 1,100 new hosts with 110 pods each."""
-WORK_PER_SECOND: Final = 2_000
-"""Sustained rate limit on matching pods against selectors: about 250 new pods per second, or 0.5 % of a core."""
+WORK_PER_SECOND: Final = 8_000
+"""Sustained rate limit on matching pods against selectors, which takes 2 % of a core.
+
+It allows about 1,000 ordinary new pods per second, and 100 of the most expensive ones that do not count as costly.
+"""
 COSTLY_BURST, COSTLY_PER_SECOND = 300_000, 500
 """Rate limit on matching *costly* pods against selectors. A pod is costly if unusually many selectors could match it.
 
@@ -32,6 +42,8 @@ match.
 The limit can be low, because pods behind a tunnel that has never answered have few connections that a delay could
 affect.
 """
+READ_WORK: Final = 2
+"""The work that is charged for each pod of a host whose document is read again to find the pods that wait."""
 STEP_WORK_MAX: Final = 2_000
 """Maximum number of selector tests and nftables set additions between two yields to the event loop.
 
@@ -73,8 +85,7 @@ class PeerLabels:
         self._is_needed = False
         self._unread: set[PeerName] = set()
         """The hosts whose pods have yet to be added again since the nftables sets of pod addresses were emptied."""
-        self._changed: set[PeerName] = set()
-        """The hosts whose pods may have changed since they were read."""
+        self._pending = PendingChanges()
         self._waiting: dict[PeerName, bool] = {}
         """The hosts with pods that a rate limit or size limit has kept out of the nftables sets so far.
 
@@ -93,11 +104,11 @@ class PeerLabels:
         self._full: set[PeerName] = set()
         """The hosts whose pods have reached the per-host limit on elements in the nftables sets of pod addresses."""
 
-    def changed(self, peer: PeerName) -> None:
-        """Record that the pods of a host may have changed, and schedule an update."""
+    def changed(self, peer: PeerName, change: UsersChange | None) -> None:
+        """Record a change of a host's pods, and schedule an update. None means that any of them may have changed."""
         if not self._is_needed:
             return
-        self._changed.add(peer)
+        self._pending.add(peer, change, group=self._peers.lineages.group_of(peer))
         if self._changes.take(self._peers.lineages.of(peer), self._clock()):
             self._wake()
         else:
@@ -110,7 +121,8 @@ class PeerLabels:
         """
         self._is_needed = self._rules.needs_pods
         self._unread = {self._peers.own_name, *self._directory.hosts()} if self._is_needed else set()
-        self._changed, self._waiting = set(), {}
+        self._pending = PendingChanges()
+        self._waiting = {}
         self._reset_limits()
 
     async def complete(self) -> None:
@@ -120,7 +132,7 @@ class PeerLabels:
         """
         own = self._peers.own_name
         for peer in self._unread - {own}:
-            self._changed.discard(peer)
+            self._pending.pop(peer)
             pods = self._directory.users(peer)
             # Add pods that match a normal number of selectors regardless of the shared rate limits. Otherwise a policy
             # change would cut these pods off whenever other hosts have exhausted those limits.
@@ -128,13 +140,13 @@ class PeerLabels:
                 peer, self._rules.set_pods(peer, pods, work_max=USUAL_WORK * len(pods), with_costly=False)
             )
             await asyncio.sleep(0)
-            while peer in self._waiting and peer in self._element_quota and self._may_work(peer):
-                self._step(peer, STEP_WORK_MAX)
+            while peer in self._waiting and peer in self._element_quota and self._may_resume(peer):
+                self._resume(peer, STEP_WORK_MAX)
                 await asyncio.sleep(0)
             self._unread.remove(peer)
-        if own in self._changed or own in self._unread:
+        if own in self._pending.hosts or own in self._unread:
             self._rules.set_pods(own, self._directory.users(own))
-            self._changed.discard(own)
+            self._pending.pop(own)
             self._unread.discard(own)
         if self._waiting:
             self._wake_within(RETRY_S)
@@ -144,30 +156,42 @@ class PeerLabels:
 
         Hosts that have recently caused the least work are processed first.
         """
-        now, lineage = self._clock(), self._peers.lineages.of
-        peers = self._changed | self._waiting.keys() if now >= self._retry_at else set(self._changed)
-        if now >= self._retry_at:
-            self._retry_at = now + RETRY_S
-        peers.discard(self._peers.own_name)
-        if blocked := [peer for peer in peers - self._changed if not self._may_work(peer)]:
-            peers.difference_update(blocked)
-            self._report_excess(blocked[0])
+        now = self._clock()
+        resumed = self._hosts_to_resume(now)
+        peers = (resumed | self._pending.hosts) - {self._peers.own_name}
         work = 0
-        # Process first the hosts that have recently used the least of the rate limit. To measure a host's usage, ask
-        # when it could take more tokens than the bucket holds: the more it has used, the later that time is.
-        for peer in sorted(peers, key=lambda peer: self._work.ready_at(lineage(peer), now, count=2 * WORK_BURST)):
+        for peer in sorted(peers, key=lambda peer: self._usage(peer, now)):
             may_work = self._may_work(peer)
-            if peer in self._changed or (may_work and work < ROUND_WORK_MAX):
-                work += self._step(peer, max(1, min(STEP_WORK_MAX, ROUND_WORK_MAX - work)) if may_work else 0)
+            work_max = max(1, min(STEP_WORK_MAX, ROUND_WORK_MAX - work)) if may_work else 0
+            if peer in resumed and work < ROUND_WORK_MAX and self._may_resume(peer):
+                work += self._resume(peer, work_max)
+                await asyncio.sleep(0)
+            elif peer in self._pending.hosts:
+                work += self._apply_changes(peer, work_max)
                 await asyncio.sleep(0)
             if peer not in self._waiting:
                 continue
-            if may_work and peer in self._element_quota and self._may_work(peer):
+            if may_work and peer in self._element_quota and self._may_resume(peer):
                 self._retry_at = now
             else:
                 self._report_excess(peer)
         if self._waiting:
             self._wake_within(self._retry_at - self._clock())
+
+    def _hosts_to_resume(self, now: float) -> set[PeerName]:
+        """If a retry is due, return the hosts with pods that a limit has held back and now allows."""
+        if now < self._retry_at:
+            return set()
+        self._retry_at = now + RETRY_S
+        resumed = set(filter(self._may_resume, self._waiting))
+        if blocked := self._waiting.keys() - resumed:
+            self._report_excess(blocked.pop())
+        return resumed
+
+    def _usage(self, peer: PeerName, now: float) -> float:
+        """Return a number that grows with the part of the rate limit that a host has recently used."""
+        # The more a host has used, the later it could take more tokens than the bucket holds.
+        return self._work.ready_at(self._peers.lineages.of(peer), now, count=2 * WORK_BURST)
 
     def _costly(self, peer: PeerName) -> FairBucket:
         return self._unproven_costly if self._peers.lineages.of(peer)[0] == UNPROVEN else self._proven_costly
@@ -178,25 +202,51 @@ class PeerLabels:
 
     def _may_work(self, peer: PeerName) -> bool:
         """Return whether the rate and size limits allow adding more of the peer's pods to the nftables sets now."""
-        if self._waiting.get(peer) and peer not in self._changed and not self._is_ready(self._costly(peer), peer):
-            return False
         return peer not in self._full and self._is_ready(self._work, peer)
 
-    def _step(self, peer: PeerName, work_max: int) -> int:
-        """Update the nftables sets of pod addresses from a host's current document.
+    def _may_add_costly(self, peer: PeerName) -> bool:
+        return self._is_ready(self._costly(peer), peer)
 
-        Return the work done, which is roughly the number of selectors tested plus set elements added.
-        """
-        pods, costly = self._directory.users(peer) if self._is_needed else (), self._costly(peer)
-        progress = self._rules.set_pods(peer, pods, work_max=work_max, with_costly=self._is_ready(costly, peer))
-        # Charge the host's rate limit for rereading its document, even though the document has not changed.
-        work = progress.work + (0 if peer in self._changed else 2 * len(pods))
-        self._changed.discard(peer)
-        for bucket, count in ((self._work, work), (costly, progress.costly_work)):
-            if work_max and count:
-                bucket.spend(self._peers.lineages.of(peer), self._clock(), count=count)
+    def _may_resume(self, peer: PeerName) -> bool:
+        """Return whether the limits now allow adding the pods of this peer that they have held back."""
+        only_costly_wait = self._waiting.get(peer, False)
+        if only_costly_wait and not self._may_add_costly(peer):
+            return False
+        return self._may_work(peer)
+
+    def _apply_changes(self, peer: PeerName, work_max: int) -> int:
+        """Update the nftables sets of pod addresses with a host's pending changes, and return the work done."""
+        with_costly = self._may_add_costly(peer)
+        changed = self._pending.pop(peer)
+        if changed is None:
+            pods = self._directory.users(peer)
+            progress = self._rules.set_pods(peer, pods, work_max=work_max, with_costly=with_costly)
+        else:
+            progress = self._rules.change_pods(peer, changed, work_max=work_max, with_costly=with_costly)
+            # The pods that were held back earlier still wait.
+            if peer in self._waiting and progress.left != "any":
+                progress = replace(progress, left="costly" if self._waiting[peer] else "any")
+        if work_max:
+            self._charge(peer, progress)
         self._record_progress(peer, progress)
-        return work
+        return progress.work
+
+    def _resume(self, peer: PeerName, work_max: int) -> int:
+        """Read all pods of a host to add those that were held back, and return the work done."""
+        self._pending.pop(peer)
+        pods = self._directory.users(peer)
+        progress = self._rules.set_pods(peer, pods, work_max=work_max, with_costly=self._may_add_costly(peer))
+        progress = replace(progress, work=progress.work + READ_WORK * len(pods))
+        self._charge(peer, progress)
+        self._record_progress(peer, progress)
+        return progress.work
+
+    def _charge(self, peer: PeerName, progress: Progress) -> None:
+        lineage = self._peers.lineages.of(peer)
+        if progress.work:
+            self._work.spend(lineage, self._clock(), count=progress.work)
+        if progress.costly_work:
+            self._costly(peer).spend(lineage, self._clock(), count=progress.costly_work)
 
     def _record_progress(self, peer: PeerName, progress: Progress) -> None:
         """Record whether a host still has pods to add to the nftables sets, and how many set elements its pods have.

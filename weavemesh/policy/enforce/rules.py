@@ -116,6 +116,12 @@ class PolicyRules:
         """Replace a local or remote host's pods in the nftables sets of pod addresses. See `MemberSets.set_pods`."""
         return self._members.set_pods(peer, pods, work_max=work_max, with_costly=with_costly)
 
+    def change_pods(
+        self, peer: PeerName, changed: Mapping[int, Entry | None], *, work_max: float = inf, with_costly: bool = True
+    ) -> Progress:
+        """Replace a host's pods at some addresses. See `MemberSets.change_pods`."""
+        return self._members.change_pods(peer, changed, work_max=work_max, with_costly=with_costly)
+
     def set_own(self, own: Mapping[IPv4Address, Entry | None]) -> None:
         """Set the local pods. `own` maps each pod's address to its directory entry.
 

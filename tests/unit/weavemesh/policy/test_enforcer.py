@@ -59,6 +59,10 @@ class Rules(PolicyRules):
         self.pods[peer] = tuple(pods)
         return Progress()
 
+    def change_pods(self, peer, changed, **_):
+        kept = [pod for pod in self.pods.get(peer, ()) if int(pod.address) not in changed]
+        return self.set_pods(peer, [*kept, *filter(None, changed.values())])
+
     def set_own(self, own):
         self.own = own
 

@@ -29,7 +29,7 @@ class Scene:
     def __init__(self, host, directory):
         self.host, self.rules = host, PolicyRules(is_enforced=True)
         self.labels = PeerLabels(directory, host.table, self.rules, wake=lambda: None)
-        directory.host_changed.watch(self.labels.changed)
+        directory.users_changed.watch(self.labels.changed)
         self.rules.set_mesh((MESH,))
         self.rules.set_own({DB.address: DB})
 

@@ -3,7 +3,7 @@
 import asyncio
 from collections import defaultdict
 from contextlib import asynccontextmanager
-from ipaddress import IPv4Address, IPv4Network
+from ipaddress import IPv4Address, IPv4Network, IPv6Network
 from types import SimpleNamespace
 from unittest.mock import Mock
 
@@ -11,6 +11,7 @@ import pytest
 
 from weavemesh.linux.netlink import conntrack
 from weavemesh.linux.nftables.ruleset import NftablesError
+from weavemesh.mesh.directory.model import Entry, UsersChange
 from weavemesh.policy.domains import learned, sets
 from weavemesh.policy.domains.reuse import AddressReuse
 from weavemesh.policy.domains.set_names import USED_SETS, domain_set
@@ -19,6 +20,7 @@ from weavemesh.policy.domains.sets import DomainSets
 POD = IPv4Address("10.32.0.2")
 SERVER = IPv4Address("198.51.100.7").packed
 IN_MESH = IPv4Address("10.32.0.200").packed
+ULA = IPv6Network("fd57::/96")
 PATTERN = "*.example.com"
 TTL_S = 60
 
@@ -135,18 +137,22 @@ async def test_an_expired_address_stays_only_if_a_pod_may_be_using_it(tmp_path, 
     ("holders", "is_allowed"),
     [(["db", None, "db"], True), ([None, "db"], True), (["db", None, "other"], False), ([None, "db", "other"], False)],
 )
-async def test_the_address_of_a_pod_is_no_longer_allowed_once_another_pod_has_it(tmp_path, kernel, holders, is_allowed):
+@pytest.mark.parametrize("change", [None, UsersChange((Entry(IPv4Address(IN_MESH), "x", "container"),), ())])
+@pytest.mark.parametrize("address", [IN_MESH, ULA[0].packed[:-4] + IN_MESH], ids=["IPv4", "IPv6"])
+async def test_the_address_of_a_pod_is_no_longer_allowed_once_another_pod_has_it(
+    tmp_path, kernel, holders, is_allowed, change, address
+):
     def give_address_to(holder):
         directory.user.return_value = holder and ("host", SimpleNamespace(display_name=holder))
 
     directory = Mock(owner=lambda _: "host")
     async with running(tmp_path, kernel) as domains:
-        AddressReuse(directory, Mock(networks=lambda: [IPv4Network("10.32.0.0/24")]), domains)
-        (on_host_changed,) = directory.host_changed.watch.call_args.args
+        AddressReuse(directory, Mock(networks=lambda: [IPv4Network("10.32.0.0/24"), ULA], ula=ULA), domains)
+        (on_users_changed,) = directory.users_changed.watch.call_args.args
         give_address_to(holders[0])
-        await resolve(domains, address=IN_MESH)
+        await resolve(domains, address=address)
         for holder in holders[1:]:
             give_address_to(holder)
-            on_host_changed("host")
+            on_users_changed("host", change)
         await domains._reconciler.wait_attempted()
-        assert (IN_MESH in kernel.allowed) == is_allowed
+        assert any(address in keys for keys in kernel.sets.values()) == is_allowed

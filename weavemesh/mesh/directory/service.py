@@ -114,6 +114,8 @@ class Directory(Service):
         """The network policies that the user has configured on this host, compressed for inclusion in its document."""
         self._attachments: dict[str, bytes] = {}
         self._ranges: Mapping[PeerName, tuple[IPv4Network, ...]] = {}
+        self._moved: set[PeerName] = set()
+        """The hosts whose blocks have changed since the watchers were last told."""
         self._universe = pool.allocator.universe
         self._owners = Owners({})
         self._published: tuple[Entry, ...] = ()
@@ -300,6 +302,7 @@ class Directory(Service):
         They are returned even while the host's tunnel is down, so that policies are already in place when the tunnel
         recovers.
         """
+        self._note_moved_blocks()
         index = self.lookup.host(peer)
         return () if index is None else self._users_in(peer, index, self._groups(peer))
 
@@ -573,6 +576,7 @@ class Directory(Service):
     def _on_document(self, peer: PeerName) -> None:
         if peer == self._peers.own_name:
             return
+        self._note_moved_blocks()
         change = self._read_document(peer)
         index = self.lookup.host(peer)
         if self._versions.content(peer) is None:
@@ -615,14 +619,26 @@ class Directory(Service):
             self._universe = self._pool.allocator.universe
             for peer in self.hosts():
                 self._set_groups(peer, self._groups(peer))
-        before, self._ranges = self._ranges, self._peers.ranges
-        for peer in self.hosts() if before is not self._ranges else ():
-            if before.get(peer) != self._ranges.get(peer):
-                self.lookup.host(peer)
-                self._notify_all(peer)
+        self._note_moved_blocks()
+        moved = self._moved
+        self._moved = set()
+        for peer in moved:
+            self.lookup.host(peer)
+            self._notify_all(peer)
         if self._own_entries() != self._published:
             self._own_changed()
         self.changed.notify()
+
+    def _note_moved_blocks(self) -> None:
+        """Remember the hosts whose blocks have changed. Call this before telling a watcher about users.
+
+        The table of peers announces its changes late, and a block may have moved back by then. A comparison at that
+        time would find nothing, although watchers have learned of pods, or missed them, under the other owner.
+        """
+        before = self._ranges
+        self._ranges = self._peers.ranges
+        if before is not self._ranges:
+            self._moved.update(peer for peer in self.hosts() if before.get(peer) != self._ranges.get(peer))
 
     def _set_groups(self, peer: PeerName, groups: Sequence[Group]) -> None:
         self._index.set(peer, HostIndex(groups, self._peers.owned(peer), self._universe) if groups else None)

@@ -22,7 +22,7 @@ from weavemesh.policy.selector import Selector
 
 DB = Entry(OWN_BLOCK[2], "db", "container")
 SELECTORS = ["app=a", "app in (a, b)", "app!=c", *(f"costly,x!={number}" for number in range(33))]
-PEERS = tuple(Pods(Selector.parse(text), "shop") for text in SELECTORS)
+PEERS = tuple(Pods(Selector.parse(text), "") for text in SELECTORS)
 POLICIES = Policies((Policy("all", Pods(namespace=""), (Rule("deny", PEERS, (PortName("http"),)),), tier="admin"),))
 ADDRESSES = [block[number] for block in (OTHER_BLOCK, LIARS_BLOCK) for number in range(6)]
 LIMITS = {
@@ -81,7 +81,7 @@ class Scene:
         else:
             is_described = random.random() < 0.9
             name = random.choice("xy")
-            self.pods[peer][address] = Entry(address, name, "pod", "shop", labels, ports, is_described=is_described)
+            self.pods[peer][address] = Entry(address, name, "container", "", labels, ports, is_described=is_described)
         self.publish(peer)
 
     def move_the_blocks(self, random):
@@ -120,7 +120,7 @@ def play(folder, scenario):
     simloop.run(None, host.run(run))
 
 
-@each_seed(5)
+@each_seed(25, quick=1)
 @pytest.mark.parametrize("limit", LIMITS)
 def test_changes_give_the_sets_of_a_full_computation_and_limits_only_delay_whole_pods(
     tmp_path, monkeypatch, limit, seed
@@ -130,7 +130,8 @@ def test_changes_give_the_sets_of_a_full_computation_and_limits_only_delay_whole
     random = Random(seed)
 
     async def scenario(scene):
-        for _ in range(25):
+        first_ranges = scene.host.table.ranges
+        for _ in range(20):
             for _ in range(random.randrange(1, 6)):
                 scene.change_a_pod(random)
                 if random.random() < 0.1:
@@ -148,17 +149,20 @@ def test_changes_give_the_sets_of_a_full_computation_and_limits_only_delay_whole
             for address in [address for address, pod in pods.items() if "costly" in pod.labels]:
                 del pods[address]
                 scene.publish(peer)
-        for _ in range(30):
-            await asyncio.sleep(10)
+        scene.host.table.set_ranges(first_ranges)
+        scene.pods[OTHER][ADDRESSES[0]] = Entry(ADDRESSES[0], "x", "container")
+        scene.publish(OTHER)
+        for _ in range(10):
+            await asyncio.sleep(100)
             await scene.follow()
-        assert await scene.follow() == scene.expected(), "the pods that a limit has delayed arrive"
+        assert await scene.follow() == scene.expected() != {}, "the pods that a limit has delayed arrive"
 
     play(tmp_path, scenario)
 
 
 def test_a_change_reads_no_other_pod(tmp_path, monkeypatch):
     async def scenario(scene):
-        pods = [Entry(address, "x", "pod", "shop", {"app": "a"}) for address in ADDRESSES[:3]]
+        pods = [Entry(address, "x", "container", "", {"app": "a"}) for address in ADDRESSES[:3]]
         scene.host.say(OTHER, *pods[:2])
         await asyncio.sleep(1)
         await scene.follow()
@@ -170,10 +174,10 @@ def test_a_change_reads_no_other_pod(tmp_path, monkeypatch):
 
 
 def test_the_rate_limit_allows_100_new_pods_a_second_unless_they_are_costly():
-    selectors = tuple(Pods(Selector.parse(f"x!={number}"), "shop") for number in range(members.USUAL_SETS_MAX))
+    selectors = tuple(Pods(Selector.parse(f"x!={number}"), "") for number in range(members.USUAL_SETS_MAX))
     rules = PolicyRules(is_enforced=True)
     rules.set_policies(Policies((Policy("all", Pods(), (Rule(peers=selectors),)),)))
-    pod = Entry(ADDRESSES[0], "x", "pod", "shop", dict.fromkeys("abcdefghijklmnop", ""))
+    pod = Entry(ADDRESSES[0], "x", "container", "", dict.fromkeys("abcdefghijklmnop", ""))
     progress = rules.change_pods(OTHER, {int(pod.address): pod})
     assert progress.elements == members.USUAL_SETS_MAX and not progress.costly_work
     assert 100 * progress.work <= peer_labels.WORK_PER_SECOND
@@ -181,7 +185,7 @@ def test_the_rate_limit_allows_100_new_pods_a_second_unless_they_are_costly():
 
 def test_small_changes_of_a_host_with_very_many_elements_are_charged():
     rules = new_rules()
-    pods = [Entry(IPv4Address("10.33.0.0") + number, "x", "pod", "shop", {"costly": ""}) for number in range(400)]
+    pods = [Entry(IPv4Address("10.33.0.0") + number, "x", "container", "", {"costly": ""}) for number in range(400)]
     rules.set_pods(OTHER, pods)
     assert rules.change_pods(OTHER, {int(pods[0].address): None}).work > 1000
     progress = rules.change_pods(OTHER, {int(pods[1].address): None}, work_max=0)
@@ -197,3 +201,24 @@ def test_only_the_host_with_the_most_pending_changes_is_read_again(monkeypatch):
     assert pending.pop(LIAR) is None
     assert pending.pop(OTHER) == {int(DB.address): DB}
     assert not pending.hosts
+
+
+@pytest.mark.parametrize("is_read_whole", [False, True])
+def test_blocks_that_move_and_return_before_the_directory_is_told_leave_no_trace(tmp_path, is_read_whole):
+    async def scenario(scene):
+        stopped, running = (Entry(address, "x", "container", labels={"app": "a"}) for address in ADDRESSES[:2])
+        scene.host.say(OTHER, stopped, running)
+        scene.host.say(LIAR, Entry(running.address, "x", "container", labels={"app": "b"}))
+        await asyncio.sleep(1)
+        await scene.follow()
+        ranges = scene.host.table.ranges
+        scene.host.table.set_ranges({**ranges, OTHER: (LIARS_BLOCK,), LIAR: (OTHER_BLOCK,)})
+        if is_read_whole:
+            scene.rules.set_pods(LIAR, scene.directory.users(LIAR))
+        else:
+            scene.host.say(OTHER, running)
+        scene.host.table.set_ranges(ranges)
+        await asyncio.sleep(1)
+        assert await scene.follow() == scene.expected()
+
+    play(tmp_path, scenario)

@@ -273,6 +273,7 @@ bench: setup
 	@$(BIN)/python -m tests.bench.routes failover
 	@$(BIN)/python -m tests.bench.tcp_fallback
 	@$(BIN)/python -m tests.bench.lossy_paths
+	@$(BIN)/python -m tests.bench.idle_host
 	@$(BIN)/python -m tests.bench.mesh_file
 	@sh scripts/packages.sh nebula:nebula
 	@$(BIN)/python -m tests.bench.nebula

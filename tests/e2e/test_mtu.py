@@ -24,7 +24,7 @@ with socket.create_server((sys.argv[1], 0), family=family) as listening:
 _CONNECT = "import socket, sys; socket.create_connection((sys.argv[1], int(sys.argv[2]))).recv(1)"
 _TIMESTAMPS_BYTES = 12
 IDLE_S = 180
-"""One in four probes through an idle tunnel is a long one, here one each 16 s. 3 s without its answer show that the MTU
+"""One in 16 probes through an idle tunnel is a long one, here one each 64 s. 3 s without its answer show that the MTU
 has fallen.
 """
 

@@ -3,7 +3,7 @@
 This is Datagram Packetization Layer Path MTU Discovery (RFC 8899), which does not rely on ICMP messages from routers.
 All sizes refer to IP packets inside the tunnel. Responses are short, so each end measures only its own direction.
 
-*Confirmation.* The probes of `tunnel_prober` are padded to the assumed MTU. On idle tunnels, only one probe in four is
+*Confirmation.* The probes of `tunnel_prober` are padded to the assumed MTU. On idle tunnels, only one probe in 16 is
 padded. The prober retries an unanswered probe without padding, so a tunnel whose MTU has shrunk is not mistaken for
 dead.
 
@@ -62,10 +62,11 @@ CHECK_INTERVAL_MIN_S = 2.0
 """Minimum interval between the checks of one path. On a lossy path, each lost probe would otherwise start one."""
 LAST_ANSWERS_S = 0.03
 """How long an MTU measurement waits for further responses once its smallest probe, which is sent last, is answered."""
-SHORT_PROBES_BETWEEN = 3
+SHORT_PROBES_BETWEEN = 15
 """Number of unpadded probes between two full-size probes on an idle tunnel.
 
-An overloaded agent reads incoming probes late, and mistakes the unread bytes for pod traffic. If every probe were
+A full-size probe costs as much as a dozen short ones, and a tunnel gets one anyway when it comes into use. Besides, an
+overloaded agent reads incoming probes late, and mistakes the unread bytes for pod traffic. If every probe were
 full-size, an idle tunnel could appear to be in use, and would then be probed even more often.
 """
 PACKETS_MAX = 64

@@ -171,6 +171,8 @@ def _rival_of_working_path(table: PathTable, path: PeerPath, candidate: Path, rt
         return Decision.SWITCH
     if not table.is_controlling(path) or path.history.is_avoided(candidate.kind, now):
         return Decision.IGNORE
+    if path.is_trial_postponed(now):
+        return Decision.IGNORE
     # A late response to a check of the last trial must not start the next one.
     sent_at = now - rtt_s
     failed_at = path.history.trial_failed_at

@@ -49,7 +49,9 @@ class SignalMessage(Struct, frozen=True):
     wants_reply: bool
     """True if the receiver should reply with its own `SignalMessage`, which lists its endpoints and relays."""
     loss: float | None = None
-    """The heavy loss that the sender sees in the tunnel, or 0. None from releases before 0.5, which run no trials."""
+    """The heavy loss that the sender sees in a tunnel in use, or 0. Release 0.5.0 also states that of an idle tunnel.
+    None from earlier releases, which run no trials.
+    """
     carrier: str | None = None
     """The `Path.label` of the sender's path or of the candidate that it is testing, or "" if it has no path. None if
     the sender switches without trials.
@@ -116,7 +118,7 @@ class TunnelAlive(Struct, frozen=True):
     is_first: bool = False
     """True if this is the peer's first response, or its first since the tunnel went silent."""
     loss: float = 0.0
-    """The tunnel's loss if that is heavy, and otherwise 0."""
+    """The tunnel's loss if that is heavy and the tunnel is in use, and otherwise 0."""
     lost_at: float | None = None
     """When the last lost probe was sent, or None if no probe was lost."""
 

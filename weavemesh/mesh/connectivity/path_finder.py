@@ -120,10 +120,14 @@ class PathFinder:
         return self._paths[peer].carrier if peer in self._paths else None
 
     def suspect_relays(self) -> set[PeerName]:
-        """Return the relays that lossy paths use or have tried. The way to them may be what loses the packets."""
+        """Return the relays that lossy paths use or have tried. The way to them may be what loses the packets.
+
+        The prober treats their tunnels as in use. Only paths with real traffic count here, or else the relays behind a
+        weak uplink would keep each other suspect forever.
+        """
         relays: set[PeerName] = set()
         for path in self._paths.values():
-            if path.tunnel.loss and path.tunnel.is_alive:
+            if path.tunnel.loss and path.tunnel.is_alive and path.name in self._table.used:
                 relays.update(path.relays.failed_at)
                 if path.relay is not None:
                     relays.add(path.relay)
@@ -312,6 +316,9 @@ class PathFinder:
         if not path.works and not path.has_signalled_since_failure:
             # The peer now counts as `indirect`.
             self._outbox.emit(events.PathsChanged())
+        if signal.loss and not path.signal.loss:
+            # The peer may be the only end that sees the loss, or the traffic that suffers from it.
+            path.history.forget_failed_screenings()
         path.signal = signal
         path.signal_at = now
         if signal.wants_reply:

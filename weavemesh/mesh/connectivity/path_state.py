@@ -44,7 +44,8 @@ Terms:
     reachable        connected over control links, perhaps through other hosts. It says nothing about the tunnel.
     allocation       a relay's agreement to forward for one end. It forwards once both ends have one.
     stream           a TLS connection that carries WireGuard's packets where UDP fails
-    heavy loss       15 % of the probes or more (`probe_history`)
+    heavy loss       15 % of the probes or more (`probe_history`). It counts only while the tunnel is in use.
+    in use           carrying traffic other than probes (`tunnel_usage`). Either end may be the one that notices.
     blocked          a path that answers checks while its tunnel carries nothing. It counts as WORKING with total loss.
     lineage          the peers through which a peer got its addresses. Shared limits count them together.
 

@@ -136,8 +136,9 @@ class PathTable:
             path.down_since = now
 
     def restart_search(self, path: PeerPath, now: float) -> None:
-        """Send a round of checks at once, and start the intervals from their shortest."""
+        """Send a round of checks at once, and start the intervals of rounds and of trials from their shortest."""
         self.touch(path.name)
+        path.history.forget_failed_screenings()
         path.search = Search(next_at=now)
 
     # -- verification ---------------------------------------------------------------------------------
@@ -217,6 +218,7 @@ def _replace_current(path: PeerPath, new: Path, now: float) -> None:
     # The port does not matter, because a NAT may have changed it.
     if new.kind is PathKind.DIRECT and history.former is not None and history.former.address == new.endpoint.address:
         history.former = None
+    history.forget_failed_screenings()
     path.current = new
     path.since = now
     path.rtt_s = None

@@ -41,7 +41,7 @@ class TunnelReport(Struct):
     is_alive: bool = False
     """True if the tunnel answers, which it may do over another path than the current one."""
     loss: float = 0.0
-    """The tunnel's loss if that is heavy, and otherwise 0."""
+    """The tunnel's loss if that is heavy and the tunnel is in use, or if it is blocked. Otherwise 0."""
     lost_at: float | None = None
     """When the last lost probe was sent. None if none was lost, or if the tunnel is blocked and loses all."""
 
@@ -188,6 +188,14 @@ class Avoidance(Struct, frozen=True):
         return self.since + self.duration_s
 
 
+class FailedScreenings(Struct, frozen=True):
+    """A series of trials whose screenings have found no candidate to test."""
+
+    first_at: float
+    retry_at: float
+    """Earliest time of the next trial."""
+
+
 class PathHistory(Struct):
     """What earlier failures have taught about the paths to one peer."""
 
@@ -204,6 +212,8 @@ class PathHistory(Struct):
     """The latest avoidance of each kind, also after it has ended. Only the controlling end avoids paths."""
     trial_failed_at: float | None = None
     """When a trial has last ended without a new path, or None if none has."""
+    failed_screenings: FailedScreenings | None = None
+    """None unless a screening has failed since the path or its circumstances last changed."""
     direct_loss: float = 0.0
     """The loss because of which the direct path was left or rejected, or 0. `weavemesh status` shows it."""
     former: Endpoint | None = None
@@ -215,6 +225,18 @@ class PathHistory(Struct):
     def waive_trials(self) -> None:
         """Switch without trials again, because the peer's release knows none."""
         self.needs_trials = False
+
+    def note_failed_screening(self, now: float) -> None:
+        """Postpone the next trial by as long as screenings have been failing, so that the pause keeps doubling.
+
+        The first failure thus postpones nothing. The second trial must follow soon, because it also tries a stream.
+        """
+        first_at = now if self.failed_screenings is None else self.failed_screenings.first_at
+        pause_s = timing.retry_s(now - first_at, shortest_s=0.0, longest_s=timing.SCREENING_PAUSE_S_MAX)
+        self.failed_screenings = FailedScreenings(first_at, retry_at=now + pause_s)
+
+    def forget_failed_screenings(self) -> None:
+        self.failed_screenings = None
 
     def is_avoided(self, kind: PathKind, now: float) -> bool:
         return kind in self.avoided and now < self.avoided[kind].until
@@ -394,6 +416,11 @@ class PeerPath(Struct):
         if self.signal.loss and self.has_recent_signal(now):
             return max(self.own_loss(now), self.signal.loss)
         return self.own_loss(now)
+
+    def is_trial_postponed(self, now: float) -> bool:
+        """Return whether failed screenings hold back the next trial. A blocked tunnel cannot afford to wait."""
+        failed = self.history.failed_screenings
+        return failed is not None and now < failed.retry_at and self.worst_loss(now) < TOTAL_LOSS
 
     # -- the peer's endpoints -------------------------------------------------------------------------
 

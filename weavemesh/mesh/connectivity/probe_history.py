@@ -15,7 +15,7 @@ from msgspec import Struct
 PROBES_MAX = 100
 """Number of probes that a history keeps."""
 WINDOW_S = 30.0
-"""The loss is computed from the probes of this period."""
+"""The loss is computed from the probes of this period, and from earlier ones as far back as the losses go."""
 SAMPLES_MIN = 16
 """Number of samples from which the loss is computed even if they are older than `WINDOW_S`, as on an idle tunnel."""
 RECENT_SAMPLES = 16
@@ -126,12 +126,17 @@ class ProbeHistory:
                 probe.is_sample = False
 
     def update(self, now: float, *, overdue_before: float) -> None:
-        """Compute the loss again. Responses to the probes that were sent before `overdue_before` are overdue."""
+        """Compute the loss again. Responses to the probes that were sent before `overdue_before` are overdue.
+
+        An idle tunnel gets too few probes in `WINDOW_S` to show heavy loss. A longer window would show a loss long
+        after its end. So older probes count only until `RECENT_SAMPLES` in a row have passed.
+        """
         window_start = self._window_start(now)
         # This list tells for each sample whether it was lost, the latest first.
         samples: list[bool] = []
         for probe in reversed(self.probes):
-            if len(samples) >= SAMPLES_MIN and probe.sent_at < window_start:
+            is_old = len(samples) >= SAMPLES_MIN and probe.sent_at < window_start
+            if is_old and not any(samples[-RECENT_SAMPLES:]):
                 break
             is_lost = probe.is_lost(overdue_before)
             if is_lost is None:

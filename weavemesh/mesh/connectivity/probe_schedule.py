@@ -56,7 +56,7 @@ RETRY_INTERVAL_S = 0.15
 AFTER_TEST_S = USED_INTERVAL_S
 """Delay between the end of a trial's test and the next regular probe."""
 
-# -- tunnels that lose probes ---------------------------------------------------------------------------
+# -- tunnels in use that lose probes --------------------------------------------------------------------
 
 LOSS_INTERVAL_S = 0.15
 """Interval between probes after a loss. The usual rate gives too few samples to tell whether the loss is heavy."""
@@ -97,15 +97,15 @@ class Cadence(Enum):
     SPECULATIVE = auto()
     """As `PATHLESS`, and the peer is unproven, so it may be a Sybil host."""
     LOSS = auto()
-    """A probe was lost recently, so more samples are needed."""
+    """The tunnel carries traffic and has lost a probe recently, so more samples are needed."""
     BORDERLINE_LOSS = auto()
     """As `LOSS`, and it is hard to tell whether the loss is heavy."""
     SPARED = auto()
-    """A probe was lost recently, but the agent is slow, or the loss has long been known to be heavy."""
+    """As `LOSS`, but the agent is slow, or the loss has long been known to be heavy."""
     IN_USE = auto()
     """The tunnel carries traffic, which a failure would interrupt."""
     IDLE = auto()
-    """The tunnel carries no traffic, so it shares one rate with all other idle tunnels."""
+    """The tunnel carries no traffic, so it shares one rate with all other idle tunnels, even if it loses probes."""
 
 
 def cadence_before_first_response(
@@ -121,9 +121,11 @@ def cadence_before_first_response(
 
 def cadence_after_first_response(tunnel: Tunnel, now: float, *, is_used: bool) -> Cadence:
     """Decide how often to probe a tunnel that works, or that has worked before."""
+    if not is_used:
+        return Cadence.IDLE
     history = tunnel.history
     if history.recent_losses == 0 or tunnel.is_silent:
-        return Cadence.IN_USE if is_used else Cadence.IDLE
+        return Cadence.IN_USE
     if _waited_for_agent_s(tunnel, now) >= SLOW_AGENT_AFTER_S:
         return Cadence.SPARED
     if history.heavy_since is not None and now >= history.heavy_since + LASTING_LOSS_AFTER_S:

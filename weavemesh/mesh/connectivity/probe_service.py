@@ -111,8 +111,12 @@ class TunnelProbes:
         self.feed(tunnel_prober.Watched(rate))
 
     def probe_traffic_bytes(self, peer: PeerName) -> int:
-        """Return how many of the bytes that WireGuard has counted for a peer are due to probes and their responses."""
+        """Return how many of the bytes that WireGuard has counted for a peer may be due to probing by either end."""
         return self._packet_bytes[peer]
+
+    def has_recent_loss(self, peer: PeerName) -> bool:
+        health = self._prober.health(peer)
+        return health is not None and health.has_recent_loss
 
     def health(self, name: str) -> TunnelHealth | None:
         """Return the health of the tunnel to a peer, or None if the peer is not being probed."""
@@ -174,6 +178,8 @@ class TunnelProbes:
             peer = self._count(address, HEADERS_BYTES + len(content))
             if kind == _PROBE:
                 self._count(address, HEADERS_BYTES + _DATAGRAM.size)
+                if len(content) == _DATAGRAM.size:
+                    self._count_unseen_echo(address)
                 await endpoint.send(_DATAGRAM.pack(_MAGIC, _ANSWER, nonce), (address, port))
             elif kind == _ANSWER and port == PROBE_PORT and peer is not None:
                 with supervision.contained("a probe"):
@@ -183,6 +189,14 @@ class TunnelProbes:
         if peer := self._count(address, ECHO_BYTES):
             with supervision.contained("a probe"):
                 self.feed(tunnel_prober.ProbeAnswered(peer, nonce, is_echo=True))
+
+    def _count_unseen_echo(self, address: str) -> None:
+        """Count the echo request that may have come with a short probe, and the reply to it.
+
+        The kernel handles both without the agent. They would otherwise make a lossy tunnel appear to be in use.
+        """
+        self._count(address, ECHO_BYTES)
+        self._count(address, ECHO_BYTES)
 
     def _count(self, address: str, packet_bytes: int) -> PeerName | None:
         """Count a packet to or from a probed peer, and return that peer. Other sources could exhaust the memory."""

@@ -414,11 +414,12 @@ class ConnectivityService(Service):
                 if peer.last_handshake and peer.public_key in names
             ]
             now = asyncio.get_running_loop().time()
+            packet_bytes = {name: peer.rx_bytes + peer.tx_bytes for name, peer in peers}
             used = self._usage.update(
-                {name: peer.rx_bytes + peer.tx_bytes for name, peer in peers}, self.probes.probe_traffic_bytes, now
+                packet_bytes, self.probes.probe_traffic_bytes, now, has_recent_loss=self.probes.has_recent_loss
             )
-            self.probes.use(frozenset(used | self.paths.suspect_relays()))
             self._runner.feed(events.TunnelsInUse(frozenset(used)))
+            self.probes.use(frozenset(used | self.paths.suspect_relays()))
             self._runner.feed(
                 events.DeviceEndpoints({name: peer.endpoint for name, peer in peers if peer.endpoint is not None})
             )

@@ -11,6 +11,7 @@ from typing import Final
 from gossip import Mesh, PeerName
 from weavemesh.base.notifier import Notifier
 from weavemesh.mesh.connectivity.events import ProbeTunnel, TunnelAlive, TunnelSilent
+from weavemesh.mesh.connectivity.probe_history import HEAVY_LOSS
 from weavemesh.mesh.connectivity.probe_service import TunnelEvent, TunnelProbes
 from weavemesh.mesh.connectivity.tunnel_prober import LATER_PROBES_PER_SECOND_MAX, TunnelHealth
 from weavemesh.mesh.peers.table import PeerTable
@@ -44,7 +45,9 @@ def agent_state(health: TunnelHealth, *, is_reachable: bool, reachable_since: fl
         return AgentState.UNSUSPECTED
     if not is_reachable:
         return AgentState.STOPPED
-    if health.is_lossy or health.last_answer is None or reachable_since is None:
+    # On an idle tunnel, it takes minutes until enough probes are lost to call the loss heavy.
+    may_be_lossy = health.is_lossy or health.loss >= HEAVY_LOSS
+    if may_be_lossy or health.last_answer is None or reachable_since is None:
         return AgentState.UNSUSPECTED
     # An agent that has returned is not slow just because it missed probes while it was away.
     silent_since = max(health.agent_silent_since, reachable_since)

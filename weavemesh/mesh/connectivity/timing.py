@@ -145,6 +145,8 @@ LOSS_CEASED_AFTER_S = SCREENING_ROUNDS * SCREENING_INTERVAL_S
 """Time without a lost probe after which a trial takes the current path's loss to be over. It spans the screening."""
 SCREENING_ROUNDS_PER_PROBE = 4
 """A lossy tunnel is probed once in this many rounds, to learn whether its loss lasts."""
+SCREENING_PAUSE_S_MAX = 600.0
+"""Longest pause between trials whose screenings keep failing, as they do if all paths share a weak uplink."""
 REFRESH_AFTER_SCREENING_S = 0.1
 """How long each check of a screening holds back the regular request to the same relay."""
 TRIAL_STEP_TIMEOUT_S = 5.0

@@ -49,7 +49,7 @@ def at_controlling_end(path: PeerPath, now: float) -> Action:
         return compare_steps(path.trial, path.signal)
     # A peer that is still in the last trial must leave it first.
     is_peer_ready = path.signal.step is None
-    if path.works and is_peer_ready and path.worst_loss(now) > 0:
+    if path.works and is_peer_ready and path.worst_loss(now) > 0 and not path.is_trial_postponed(now):
         return Action.START
     return Action.WAIT
 

@@ -1,8 +1,9 @@
 """Replaces a working path only with one that has proven better in the tunnel. This module does no I/O.
 
-A *trial* starts if the path loses packets, or if a preferred path answers after an earlier failure. It *screens* all
-candidates with checks, and then *tests* the best one with probes through the tunnel. A failed test loses packets, so
-that kind of path is avoided ever longer. A failed screening loses none, so the next round of the search may repeat it.
+A *trial* starts if a path in use loses packets, or if a preferred path answers after an earlier failure. It *screens*
+all candidates with checks, and then *tests* the best one with probes through the tunnel. A failed test loses packets,
+so that kind of path is avoided ever longer. A failed screening loses none, but sends hundreds of checks. So its
+repetitions become ever rarer too, until something changes.
 
 This module acts. `trial_protocol` decides what each end does next, `screening` evaluates the checks, and `choice` picks
 the candidate.
@@ -196,6 +197,7 @@ class Trials:
     def _pick(self, path: PeerPath, trial: Trial, now: float) -> None:
         candidate = choice.candidate_to_test(self._table, path, self._sound_candidates(path, trial, now), now)
         if candidate is None:
+            path.history.note_failed_screening(now)
             self._table.end_trial(path, now)
         else:
             self._test(path, trial, candidate, now)

@@ -12,7 +12,7 @@ response shows that the tunnel works. Without both, it is *silent* after a few r
     trial_probes      whether the path of a trial passes its test
     path_mtu          to which size a probe is padded, and which MTU follows from the responses
 
-`probe_service` sends the probes, and `path_finder` replaces the path of a tunnel that is silent or lossy.
+`probe_service` sends the probes, and `path_finder` replaces the path of a tunnel that is silent, or lossy and in use.
 """
 
 from collections.abc import Mapping
@@ -101,6 +101,8 @@ class TunnelHealth(Struct, frozen=True):
     """True if the loss is heavy and lasting."""
     agent_silent_since: float | None = None
     """The time since which only the peer's kernel has answered. None if the agent answers, or the tunnel is silent."""
+    has_recent_loss: bool = False
+    """True if one of the latest probes was lost, or the tunnel is silent."""
 
     @property
     def is_alive(self) -> bool:
@@ -181,13 +183,14 @@ class Prober:
         if tunnel is None:
             return None
         if tunnel.is_silent:
-            return TunnelHealth(tunnel.rtt_s, tunnel.last_answer, loss=1.0, silent=True)
+            return TunnelHealth(tunnel.rtt_s, tunnel.last_answer, loss=1.0, silent=True, has_recent_loss=True)
         return TunnelHealth(
             tunnel.rtt_s,
             tunnel.last_answer,
             loss=tunnel.history.loss,
             is_lossy=tunnel.history.is_loss_heavy,
             agent_silent_since=tunnel.agent_silent_since,
+            has_recent_loss=tunnel.history.recent_losses > 0,
         )
 
     # -- inputs ---------------------------------------------------------------------------------------
@@ -302,7 +305,7 @@ class Prober:
 
         A padded probe also confirms the MTU. But it is lost if the MTU has shrunk, which must look like neither silence
         nor loss. So retries are short, and fit any path. The MTU of an idle tunnel may be out of date for long, so its
-        padded probes are no samples, and only short ones are sent while its loss is being measured.
+        padded probes are no samples, and only short ones are sent while it loses probes.
         """
         is_used = tunnel.name in self._schedule.used
         is_retry = tunnel.agent_awaited_since is not None or not tunnel.is_alive
@@ -406,7 +409,9 @@ class Prober:
         tunnel.mark_alive(now, rtt_s=rtt_s)
         self._schedule.answered.add(tunnel.name)
         history = tunnel.history
-        heavy_loss = history.loss if history.is_loss_heavy else 0.0
+        # Loss harms nobody on an idle tunnel. On a weak uplink, the search for better paths would never end.
+        is_harmful = history.is_loss_heavy and tunnel.name in self._schedule.used
+        heavy_loss = history.loss if is_harmful else 0.0
         self._outputs.append(
             events.TunnelAlive(tunnel.name, rtt_s, is_first=is_first, loss=heavy_loss, lost_at=history.lost_at)
         )

@@ -87,9 +87,11 @@ AGENT_SLOW = Code(
 PACKET_LOSS = Code(
     name="packet-loss",
     severity="warning",
-    meaning="The path to another host keeps losing at least 15 % of its packets, and no better path was found.",
+    meaning="The path to another host keeps losing at least 15 % of its packets. No better path was found, or "
+    "none is sought because the tunnel is idle.",
     cause="A link is saturated or faulty, or UDP is rate-limited. If all paths are affected, it is this host's uplink. "
-    "`weavemesh why NAME` shows the path.",
+    "`weavemesh why NAME` shows the path. An idle tunnel is probed rarely, so the warning can outlast the loss by "
+    "minutes.",
     remedy="Fix that link, or add a host that both reach as a relay. Upgrade hosts older than 0.5.0, which never leave "
     "a lossy path.",
 )

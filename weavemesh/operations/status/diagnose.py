@@ -301,8 +301,7 @@ def _path_problems(router: RouterStatus, peers: Sequence[PeerStatus]) -> Iterato
     if lossy := [peer for peer in peers if peer.is_lossy]:
         loss = f"{'up to ' * (len(lossy) > 1)}{100 * max(peer.loss or 0 for peer in lossy):.0f} %"
         yield codes.PACKET_LOSS(
-            f"{loss} of the packets between this host and {join_display_names(lossy)} are lost, and no better path "
-            "has been found",
+            f"{loss} of the recent packets between this host and {join_display_names(lossy)} were lost",
             remedy="look for a saturated or faulty link between the hosts, or for a limit on UDP",
             peers=_names(lossy),
         )

@@ -158,7 +158,7 @@ def _tunnel_faults(report: StatusReport, peer: PeerStatus) -> list[str]:
     elif peer.tunnel != "live" and peer.direct_loss == 1 and not peer.why_not_direct:
         sentences.append("its UDP port is open, but WireGuard's packets are dropped")
     if peer.is_lossy:
-        sentences.append("the path loses many packets, and no better one has been found")
+        sentences.append("the path loses many packets; a better one is sought while it carries traffic")
     if not peer.reachable:
         sentences.append("its agent is unreachable, so it cannot help to find a path")
         sentences += _proxy_failure(report, [peer])

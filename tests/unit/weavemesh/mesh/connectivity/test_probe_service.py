@@ -141,7 +141,8 @@ async def test_only_traffic_of_known_peers_is_counted():
             other.watch({PEER: ONE})
             assert other.probe_traffic_bytes(PEER) == 0
             await ask()
-            assert other.probe_traffic_bytes(PEER) > 0
+            # The probe, its response, and the echo request and reply that the agent cannot see.
+            assert other.probe_traffic_bytes(PEER) >= 2 * counted_bytes(41) + 2 * counted_bytes(36)
             other.watch({})
             other.watch({PEER: ONE})
             assert other.probe_traffic_bytes(PEER) == 0, "the counter of a removed peer is deleted"

@@ -33,4 +33,6 @@ def test_a_lossy_path_does_not_make_an_agent_slow_but_lost_control_links_make_it
     lossy = TunnelHealth(0.001, SLOW_AFTER_S, 0.5, is_lossy=True, agent_silent_since=0.0)
     assert agent_state(sound, is_reachable=True, reachable_since=0.0) is AgentState.SLOW
     assert agent_state(lossy, is_reachable=True, reachable_since=0.0) is AgentState.UNSUSPECTED
+    idle_and_lossy = TunnelHealth(0.001, SLOW_AFTER_S, 0.25, agent_silent_since=0.0)
+    assert agent_state(idle_and_lossy, is_reachable=True, reachable_since=0.0) is AgentState.UNSUSPECTED
     assert agent_state(lossy, is_reachable=False, reachable_since=None) is AgentState.STOPPED

@@ -139,6 +139,25 @@ def test_one_lost_probe_speeds_up_probing_for_a_moment(busy):
     assert not busy.deaths and 0 < busy.health.loss < 0.1
 
 
+def test_an_idle_tunnel_gets_no_fast_probes_after_a_loss():
+    tunnels = Tunnels()
+    tunnels.run(10)
+    while not tunnels.run(0.05, agent=0):
+        pass
+    assert len(tunnels.run(10)) <= 1 + 10 * probe_schedule.IDLE_PROBES_PER_SECOND
+
+
+def test_heavy_loss_that_has_ended_does_not_return_with_a_single_lost_probe():
+    tunnels = Tunnels()
+    tunnels.run(200, agent=0.5)
+    assert tunnels.health.is_lossy
+    tunnels.run(60)
+    while not tunnels.run(0.05, agent=0):
+        pass
+    tunnels.run(10)
+    assert not tunnels.health.is_lossy
+
+
 def test_requests_for_probes_do_not_hasten_a_verdict(busy):
     for _ in range(80):
         busy.feed(events.ProbeTunnel(A))

@@ -6,7 +6,8 @@ because all namespaces of a kernel share the neighbour table. All agents start a
 measures the time until all know each other, until all pairs have exchanged a ping, until a new name resolves on all
 hosts, and until all notice a failed host. It also measures memory, processor time, and false alarms while all
 processors are busy. At last it checks whether all agents agree again after FAULTS_S seconds of random kills, cuts and
-restarts. With IDLE_S 0, it only forms the mesh, and counts the problems that remain a minute later.
+restarts. With IDLE_S 0, it only forms the mesh. A minute later, it counts the work that a crowd should not cause, such
+as streams and false alarms, and the problems that remain.
 
 The times of events come from the logs of the agents. Frequent requests would cost them more than the measured work.
 """
@@ -73,16 +74,20 @@ class AgentHost:
         self.is_ready = False
         """It has an address in the mesh."""
         self.links_given_up = 0
+        self.event_counts = Counter[str]()
+        self.streams_dialled = 0
+        self.allocations: set[tuple[str, str]] = set()
+        """The relays that it has asked, each with the peer for which it has asked."""
         self.process: subprocess.Popen[str] | None = None
         self.pid = 0
         self.client = ApiClient(Path(f"/proc/{machine.init_pid}/root/run/weavemesh/agent.sock"))
         self._read_bytes = 0
 
-    def start(self, *targets: str, niceness: int = 0) -> None:
+    def start(self, *arguments: str, niceness: int = 0) -> None:
         with self.log.open("a") as log:
             self.process = self.machine.start(
                 *("nice", "-n", str(niceness)),
-                *(sys.executable, "-m", "weavemesh", "up", "--foreground", *targets),
+                *(sys.executable, "-m", "weavemesh", "up", "--foreground", *arguments),
                 stdout=log.fileno(),
                 stderr=log.fileno(),
             )
@@ -124,7 +129,9 @@ class AgentHost:
             self._parse_event(dict(word.partition("=")[::2] for word in line.split(" ")))
 
     def _parse_event(self, fields: dict[str, str]) -> None:
-        match fields.get("event"):
+        event = fields.get("event", "")
+        self.event_counts[event] += 1
+        match event:
             case "agent-started":
                 self.name, self.started_at, self.reachable = fields["peer"], time_of(fields), {}
                 self.is_ready = False
@@ -135,6 +142,10 @@ class AgentHost:
                 self.lost.append((fields["peer"], time_of(fields)))
             case "link-closed" if fields.get("reason") == '"nothing':
                 self.links_given_up += 1
+            case "stream-opened" if fields["outbound"] == "True":
+                self.streams_dialled += 1
+            case "relay-asked":
+                self.allocations.add((fields["relay"], fields["peer"]))
 
 
 def time_of(fields: dict[str, str]) -> float:
@@ -183,14 +194,14 @@ class Scene:
         return "" not in names and all(site.reachable.keys() == names - {site.name} for site in self.sites)
 
 
-def form(scene: Scene) -> float:
-    """Start all agents at once. Return the seconds until all pairs have exchanged a ping."""
+def form(scene: Scene, *options: str) -> float:
+    """Start all agents at once, with these options. Return the seconds until all pairs have exchanged a ping."""
     first, machines = scene.sites[0], [site.machine for site in scene.sites]
     with closing(PairPings(machines)) as pings:
         pings.expect_all(machines)
         begin = time.time()
         for site in scene.sites:
-            site.start(*([] if site is first else [first.address]))
+            site.start(*options, *([] if site is first else [first.address]))
         scene.wait_until(pings.send_round, at_most_s=READY_S_MAX, what="all pairs have exchanged a ping", pause_s=0)
         pinged_s = time.time() - begin
     scene.wait_until(scene.all_reachable, at_most_s=CONNECT_S_MAX, what="all know each other")
@@ -207,6 +218,23 @@ def form(scene: Scene) -> float:
         f"  processor time per agent until then               {mean(s.cpu_s() for s in scene.sites):.2f} s", flush=True
     )
     return pinged_s
+
+
+def count_work(sites: list[AgentHost]) -> None:
+    """Print what all hosts together have done since they started. In a network without faults, most of it is waste."""
+    for site in sites:
+        site.read_log()
+    events = sum((site.event_counts for site in sites), Counter[str]())
+    totals = {
+        "streams opened": sum(site.streams_dialled for site in sites),
+        "relay allocations requested": sum(len(site.allocations) for site in sites),
+        "signals sent": events["signal-sent"],
+        "false alarms: a host was called unreachable": events["peer-unreachable"],
+        "control links given up as silent": sum(site.links_given_up for site in sites),
+        "failed dials that were logged": events["dial-failed"],
+    }
+    for what, total in totals.items():
+        print(f"  {what:<50}{total}", flush=True)
 
 
 def count_problems(sites: list[AgentHost]) -> None:
@@ -367,11 +395,14 @@ def main() -> None:
     with lab_keeping_logs() as lab:
         scene = Scene(lab, count)
         print(f"{count} agents", flush=True)
-        form(scene)
         if not steady_s:
+            # Only the debug log has the signals and the requests to relays.
+            form(scene, "--log-level", "debug")
             time.sleep(60)
+            count_work(scene.sites)
             count_problems(scene.sites)
             return
+        form(scene)
         # Tunnels are still being set up then.
         measure_names(scene, range(5), "at the start")
         measure_steady(scene, steady_s)

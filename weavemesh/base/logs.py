@@ -57,6 +57,8 @@ class Event(StrEnum):
     KERNEL_CHANGED = "kernel-changed"
     KERNEL_FAILED = "kernel-failed"
     PATH_CHANGED = "path-changed"
+    SIGNAL_SENT = "signal-sent"
+    RELAY_ASKED = "relay-asked"
     STREAM_OPENED = "stream-opened"
     STREAM_CLOSED = "stream-closed"
     NODE_PUBLISHED = "node-published"

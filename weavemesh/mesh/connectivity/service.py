@@ -10,7 +10,7 @@ import asyncio
 from collections.abc import Iterable, Mapping
 from contextlib import suppress
 from functools import partial
-from logging import INFO
+from logging import DEBUG, INFO
 from pathlib import Path
 from random import SystemRandom
 
@@ -256,6 +256,8 @@ class ConnectivityService(Service):
                     sender=self._name, receiver=peer, nonce=nonce, allocate_for=allocate_for, uses_relay=uses_relay
                 )
                 self._send(message, endpoint)
+                if allocate_for is not None and not uses_relay:
+                    log(DEBUG, Event.RELAY_ASKED, peer=allocate_for, relay=peer)
             case events.SetEndpoint(peer=peer, endpoint=endpoint, send_keepalive=send_keepalive):
                 # If both ends started a handshake at once, neither would get a session. So one of them waits.
                 if send_keepalive and peer < self._name:
@@ -267,6 +269,7 @@ class ConnectivityService(Service):
                 self.probes.feed(output)
             case events.SendSignal(peer=peer, signal=signal):
                 self._mesh.send(PATH_CHANNEL, peer, encode_signal(signal))
+                log(DEBUG, Event.SIGNAL_SENT, peer=peer, has_no_path=signal.has_no_path)
             case events.OpenStream(peer=peer):
                 self.streams.dial(peer)
             case events.CloseStream(peer=peer):

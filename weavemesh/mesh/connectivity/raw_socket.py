@@ -14,6 +14,7 @@ from contextlib import suppress
 from ipaddress import IPv4Address, IPv6Address
 from typing import Final, Self
 
+from gossip.adaptive_timeout import AdaptiveTimeout
 from weavemesh.base.errors import UserError
 from weavemesh.base.ip_packet import IpPacket, checksum
 from weavemesh.base.types import Endpoint
@@ -26,7 +27,8 @@ QUEUED_S_MAX: Final = 2.0
 """How long a received datagram may wait to be read before it is dropped.
 
 An overloaded host would otherwise spend all its CPU time on responses to checks that have already timed out, while its
-peers keep repeating their own checks.
+peers keep repeating their own checks. Busy hosts wait longer for responses, so they extend this time too. With a fixed
+time, a starved crowd would drop a quarter of its exchanges, and have to repeat them.
 """
 _RECEIVE_BYTES: Final = 2048
 _RECEIVE_BATCH_MAX: Final = 512
@@ -55,8 +57,11 @@ _JUMP_IF_AT_LEAST: Final = 0x35
 class RawPort:
     """A raw UDP socket for each supported address family. A single reader receives datagrams by iterating over it."""
 
-    def __init__(self, sockets: dict[int, socket.socket], *, port: int, others: range, magic: bytes) -> None:
+    def __init__(
+        self, sockets: dict[int, socket.socket], *, port: int, others: range, magic: bytes, timeouts: AdaptiveTimeout
+    ) -> None:
         self._sockets = sockets
+        self._timeouts = timeouts
         self._guards = {
             version: FloodGuard(raw, first=_filter(version, port, others, magic), tag_offset=_SENDER.start)
             for version, raw in sockets.items()
@@ -71,11 +76,11 @@ class RawPort:
             loop.add_reader(raw, self._receive, version, raw)
 
     @classmethod
-    def open(cls, *, port: int, others: range, magic: bytes) -> Self:
+    def open(cls, *, port: int, others: range, magic: bytes, timeouts: AdaptiveTimeout | None = None) -> Self:
         """Open raw sockets that receive the UDP datagrams sent to the WireGuard `port` or to the port range `others`.
 
-        A datagram is received only if its payload starts with the 4-byte `magic`. Raises UserError if the process is
-        not permitted to open raw sockets.
+        A datagram is received only if its payload starts with the 4-byte `magic`. `timeouts` is the estimate of the
+        load. Raises UserError if the process is not permitted to open raw sockets.
         """
         sockets: dict[int, socket.socket] = {}
         try:
@@ -90,7 +95,7 @@ class RawPort:
                 remedy="run weavemesh as root, or with the capability CAP_NET_RAW",
                 code=codes.NO_PERMISSION,
             ) from error
-        return cls(sockets, port=port, others=others, magic=magic)
+        return cls(sockets, port=port, others=others, magic=magic, timeouts=timeouts or AdaptiveTimeout())
 
     def send(self, content: bytes, to: Endpoint, *, local: Endpoint | None = None) -> None:
         """Send a datagram without blocking. The source endpoint is `local`, or by default WireGuard's own."""
@@ -113,7 +118,7 @@ class RawPort:
         """Yield each received datagram with its source and destination endpoints."""
         while True:
             arrived_at, content, source, local = await self._arrived.get()
-            if self._clock() - arrived_at > QUEUED_S_MAX:
+            if self._clock() - arrived_at > self._timeouts.extend(QUEUED_S_MAX):
                 self.lost += 1
             else:
                 yield content, source, local

@@ -228,7 +228,7 @@ class ConnectivityService(Service):
 
     async def run(self) -> None:
         """Find and maintain paths until cancelled. Raises UserError if raw sockets are not permitted."""
-        self._raw = RawPort.open(port=self._port, others=RELAY_PORTS, magic=MAGIC)
+        self._raw = RawPort.open(port=self._port, others=RELAY_PORTS, magic=MAGIC, timeouts=self.probes.timeouts)
         try:
             await supervision.supervise(
                 self._runner.run,

@@ -7,6 +7,7 @@ from ipaddress import ip_address
 
 import pytest
 
+from gossip.adaptive_timeout import AdaptiveTimeout
 from tests.toolkit.waiting import DEADLINE_S
 from weavemesh.base.types import Endpoint
 from weavemesh.mesh.connectivity.raw_socket import QUEUED_S_MAX, RawPort
@@ -76,6 +77,23 @@ async def test_the_source_address_and_port_can_be_set():
         raw.send(MAGIC, to, local=Endpoint(ip_address("127.0.0.5"), 40001))
         raw.close()
         assert listener.recvfrom(100)[1] == ("127.0.0.5", 40001)
+
+
+async def test_a_busy_host_keeps_datagrams_for_longer(monkeypatch):
+    timeouts = AdaptiveTimeout()
+    with udp("127.0.0.1") as owner, udp("127.0.0.1") as speaker:
+        raw = RawPort.open(port=owner.getsockname()[1], others=range(0), magic=MAGIC, timeouts=timeouts)
+        now = 0.0
+        monkeypatch.setattr(raw, "_clock", lambda: now)
+        for content in (b"first", b"late"):
+            speaker.sendto(MAGIC + content, owner.getsockname())
+        arrived = aiter(raw)
+        assert (await anext(arrived))[0] == MAGIC + b"first"
+        now += QUEUED_S_MAX + 1
+        timeouts.timer_fired(0.0, now)
+        speaker.sendto(MAGIC + b"fresh", owner.getsockname())
+        assert (await anext(arrived))[0] == MAGIC + b"late"
+        raw.close()
 
 
 async def test_datagrams_that_have_waited_too_long_are_dropped(monkeypatch):

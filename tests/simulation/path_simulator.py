@@ -198,6 +198,8 @@ class PathSimulator(Simulator[PathHost]):
         """Whether the network drops a UDP packet from one host to an endpoint of another."""
         self.is_busy: Callable[[PathHost, PathHost], bool] = lambda *_: True
         """Whether the tunnel between two hosts is in use."""
+        self.has_heard_of: Callable[[PathHost, PathHost], bool] = lambda *_: True
+        """Whether gossip has told one host about another. Until then, it has no key for that host's checks."""
         self._components: tuple[object, dict[int, int]] = (None, {})
         self._outdated: set[PathHost] = set()
         self.distance: dict[tuple[int, int], float] = {}
@@ -308,7 +310,7 @@ class PathSimulator(Simulator[PathHost]):
         peers = {name: peer for name, (peer, _) in self.invented.items()}
         components = self._control_components()
         for other in self.hosts:
-            if other is host or other.life == 0:
+            if other is host or other.life == 0 or not self.has_heard_of(host, other):
                 continue
             seen = other.core.paths.observed.endpoints() if other.is_up else ()
             endpoints = tuple(dict.fromkeys((*seen, Endpoint(other.nat.inside, PORT))))
@@ -545,6 +547,8 @@ class PathSimulator(Simulator[PathHost]):
                     return
 
     def _receive_check(self, host: PathHost, source: Endpoint, to: Endpoint, packet: Packet) -> None:
+        if not self.has_heard_of(host, self.by_name[packet.sender]):
+            return
         if packet.kind == "answer":
             nonce, observed_endpoint, *rest = packet.content
             self.feed(host, events.CheckAnswered(packet.sender, nonce, observed_endpoint, *rest))  # type: ignore[arg-type]  # as sent

@@ -2,7 +2,8 @@
 
 The obvious rule is to fall back whenever checks go unanswered. But an overloaded peer does not answer either, and each
 relay request and TLS handshake would add to its load. So this host waits until the peer's signals say that it has no
-path either. They prove that its agent is responsive, and that the network is at fault.
+path either. They prove that its agent is responsive, and that the network is at fault. That holds only if both ends
+have checked in vain, so neither signals nor falls back while the other is new to it.
 
 The one exception is a path that has just failed. The same fault may have broken the control link, so that path gets one
 attempt without a signal.
@@ -33,7 +34,7 @@ class Fallback:
 
     def consider(self, path: PeerPath, now: float, *, is_first_attempt: bool = False) -> None:
         """Take the steps that are due if the path is down, and set the timer for the next step."""
-        if path.down_since is None or not path.peer.reachable:
+        if path.down_since is None or not path.peer.reachable or self._table.awaits_first_response(path, now):
             return
         is_wanted = path.peer_wants_fallback(now)
         if is_wanted:

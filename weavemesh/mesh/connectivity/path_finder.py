@@ -321,7 +321,8 @@ class PathFinder:
             path.history.forget_failed_screenings()
         path.signal = signal
         path.signal_at = now
-        if signal.wants_reply:
+        # The reply would say that there is no path, and the peer would fall back although checks are still under way.
+        if signal.wants_reply and not self._table.awaits_first_response(path, now):
             self._outbox.signal(path.name)
         self._relays.signal_received(path)
         self._searches.signal_received(path, now)

@@ -37,6 +37,9 @@ Each transition is a method of `PathTable`. What leaves WORKING can also leave V
 Only `choice` decides that a candidate is used. The search for candidates runs in every state, until the path is
 *settled*: direct, without heavy loss, and with no earlier direct path to return to.
 
+A new peer ignores checks until it has heard of this host. So NO_PATH begins with checks alone, and signals, relays and
+streams follow once the peer has had the time for that (`PathTable.awaits_first_response`).
+
 Terms:
 
     controlling end  the end whose name sorts first, as in ICE. It commits to a relay and leads trials.

@@ -52,6 +52,20 @@ class PathTable:
             interval_s += min(len(self.paths) * timing.IDLE_DELAY_S_PER_PEER, timing.IDLE_DELAY_S_MAX)
         return self.timeouts.extend(interval_s)
 
+    def awaits_first_response(self, path: PeerPath, now: float) -> bool:
+        """Return whether a peer is so new that its silence says nothing about the network.
+
+        A peer ignores checks until gossip has told it about this host. That is normally a matter of milliseconds, but
+        can take a minute if a crowd of hosts starts on few CPUs. Signals would be ignored too, and they are the most
+        expensive way to wait: every host on their route verifies them, which delays the gossip further. Once the peer
+        knows this host, its own first check finds the path. So until then, this host neither signals nor falls back.
+        """
+        if path.current is not None or path.device_endpoint is not None:
+            return False
+        crowd_factor = min(len(self.paths) * timing.CROWD_FACTOR_PER_PEER, timing.CROWD_FACTOR_MAX)
+        gossip_delay_s = crowd_factor * self.timeouts.overload_s()
+        return not self.is_down_for(path, timing.FIRST_RESPONSE_S + gossip_delay_s, now)
+
     # -- a path comes into use ------------------------------------------------------------------------
 
     def use(self, path: PeerPath, new: Path, now: float, *, is_on_device: bool = False) -> None:

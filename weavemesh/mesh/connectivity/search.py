@@ -5,7 +5,8 @@ so both ends must send at about the same time (hole punching). The peer may also
 itself. So a search works as in ICE (RFC 8445):
 
 - Each *round* sends a check to all known endpoints. The interval between the rounds doubles.
-- From the second round on, a signal over the control links asks the peer for a round of its own.
+- From the second round on, a signal over the control links asks the peer for a round of its own. A new peer first
+  gets the time to hear of this host (`PathTable.awaits_first_response`).
 - A check from the peer *triggers* a check to where it came from.
 
 A response goes to `choice`. The search ends when the path is settled.
@@ -133,7 +134,7 @@ class Searches:
         shortest_s = self._table.first_round_interval_s(path)
         # If this host has become busy since the first round, the responses are probably just waiting to be read.
         has_first_round_failed = now >= search.since + shortest_s
-        if has_first_round_failed and not search.is_quiet:
+        if has_first_round_failed and not search.is_quiet and not self._table.awaits_first_response(path, now):
             self._outbox.signal(path.name, wants_reply=True)
         search.is_quiet = False
 

@@ -6,6 +6,8 @@ from weavemesh.mesh.limits.lineages import is_unproven
 
 LOAD_FACTOR_MAX = 8.0
 """An attempt costs up to this many tokens, so its bucket needs at least this burst."""
+HARMLESS_EXTRA_S = 1.0
+"""Extension of the timeouts that is no sign of overload. A satellite link or one late timer can cause as much."""
 BRANCH_LENGTH = 2
 """Number of peers at the start of a lineage that tell whether two peers are related. One is not enough, because every
 lineage may start with the host that created the mesh.
@@ -32,6 +34,10 @@ class SharedTimeouts(AdaptiveTimeout):
         Overloaded hosts miss each other's checks, and attempts at the full rate would keep them overloaded.
         """
         return min(self.extend(1.0), LOAD_FACTOR_MAX)
+
+    def overload_s(self) -> float:
+        """Return the part of the timeouts' extension that only a lack of CPU time explains. It is usually 0."""
+        return max(0.0, self.extend(0.0) - HARMLESS_EXTRA_S)
 
     def answered_by(self, lineage: Lineage, after_s: float) -> None:
         """Record that the peer with `lineage` took `after_s` seconds to respond.

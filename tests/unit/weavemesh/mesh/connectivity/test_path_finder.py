@@ -3,12 +3,15 @@
 from ipaddress import IPv4Address
 from random import Random
 
+import pytest
+
 from gossip import UNPROVEN, PeerName
 from weavemesh.base.types import Endpoint
 from weavemesh.mesh.connectivity import events, timing
 from weavemesh.mesh.connectivity.path import Path, PathKind
 from weavemesh.mesh.connectivity.path_finder import PathFinder
 from weavemesh.mesh.connectivity.peer_path import PeerPath
+from weavemesh.mesh.limits.timeouts import SharedTimeouts
 from weavemesh.mesh.peers.peer import PathPeer
 
 US, PEER, LATER = PeerName("a"), PeerName("b"), PeerName("c")
@@ -70,6 +73,47 @@ def test_signals_are_delayed_when_processor_time_is_short():
     assert events.ConnectivityCheck(LATER, SECOND, 102) in soon
     assert not [output for output in soon if isinstance(output, events.SendSignal)]
     assert [output for output in run(paths, until=10.0) if isinstance(output, events.SendSignal)]
+
+
+def among_silent_peers(count, *, answer_s):
+    """Return a path finder to which PEER and `count` others are new, while responses take `answer_s`."""
+    timeouts = SharedTimeouts()
+    for _ in range(100):
+        timeouts.answered(answer_s)
+    timeouts.timer_fired(None, 0.0)
+    paths = PathFinder(name=US, nonce=100, timeouts=timeouts)
+    peer = PathPeer((FIRST,), range(0), reachable=True, accepts_streams=True, is_dialled=True)
+    names = [PEER, *(PeerName(f"silent{number}") for number in range(count))]
+    paths.receive(events.PathPeers(dict.fromkeys(names, peer)), 0.0)
+    return paths
+
+
+def reactions_to_a_peer_without_a_path(paths, now):
+    signal = events.SignalMessage((), (), (), has_no_path=True, wants_reply=True, loss=0.0)
+    paths.receive(events.SignalReceived(PEER, signal), now)
+    return {type(output) for output in paths.outputs()} & {events.SendSignal, events.OpenStream}
+
+
+@pytest.mark.parametrize(
+    ("count", "answer_s", "now", "reactions"),
+    [
+        pytest.param(100, 0.01, 0.05, set(), id="its own check is under way"),
+        pytest.param(100, 0.01, 0.2, {events.SendSignal}, id="idle hosts"),
+        pytest.param(100, 0.6, 1.1, {events.SendSignal}, id="a satellite link"),
+        pytest.param(1, 6.0, 15.0, {events.SendSignal, events.OpenStream}, id="a few starved hosts"),
+        pytest.param(100, 6.0, 100.0, set(), id="a starved crowd"),
+        pytest.param(1000, 6.0, 120.0, {events.SendSignal, events.OpenStream}, id="any crowd after two minutes"),
+    ],
+)
+def test_a_new_peer_is_told_that_there_is_no_path_only_once_checks_have_had_their_time(count, answer_s, now, reactions):
+    paths = among_silent_peers(count, answer_s=answer_s)
+    assert reactions_to_a_peer_without_a_path(paths, now) == reactions
+
+
+def test_a_peer_whose_tunnel_has_outlasted_a_restart_is_not_new():
+    paths = among_silent_peers(100, answer_s=6.0)
+    paths.receive(events.DeviceEndpoints({PEER: ELSEWHERE}), 0.0)
+    assert reactions_to_a_peer_without_a_path(paths, 0.05) == {events.SendSignal}
 
 
 def test_the_first_endpoint_that_answers_is_set_on_the_device():

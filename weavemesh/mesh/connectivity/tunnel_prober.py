@@ -270,7 +270,9 @@ class Prober:
         Verdicts count probes. If every request sent one, a burst of requests would make a working tunnel silent before
         the first response could arrive.
         """
-        if tunnel.test is not None or tunnel.is_verdict_pending(now):
+        is_verdict_pending = tunnel.is_verdict_pending(now)
+        tunnel.mark_urgent()
+        if tunnel.test is not None or is_verdict_pending:
             return
         due = self._timers.get(tunnel.name)
         if due is None:
@@ -288,9 +290,13 @@ class Prober:
 
     def _probe(self, tunnel: Tunnel, now: float) -> None:
         """Judge the probes so far, send another one, and schedule the next in case this one gets no response."""
+        if tunnel.name in self._schedule.used:
+            tunnel.mark_urgent()
         verdict = tunnel.verdict(now)
         if verdict is not Verdict.TOO_EARLY:
             tunnel.mark_silent()
+        if verdict is Verdict.POSTPONE_REPORT:
+            tunnel.postpone_report(now)
         if verdict is Verdict.REPORT_SILENCE:
             tunnel.mark_silence_reported()
             is_blocked = tunnel.state(now) is TunnelState.BLOCKED

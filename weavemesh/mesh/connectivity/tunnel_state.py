@@ -17,6 +17,10 @@ endpoint that has answered a connectivity check. That restarts the count of unan
 
 The path finder hears of silence once, and once more for each path that the tunnel gets. Otherwise it would keep
 forever a path that broke before it carried the first response.
+
+In a large mesh, an idle tunnel's session expires between its probes. One lost handshake then silences it for 5 s on a
+sound path, and a host with a weak uplink would move one tunnel after another to a relay. So the report of such a
+silence is postponed, unless traffic or a request for a probe makes it urgent.
 """
 
 from enum import Enum, auto
@@ -34,6 +38,10 @@ SILENT_AFTER_PROBES = 4
 """Number of unanswered probes in a row that make a tunnel silent. Each recent loss adds one."""
 BLOCKED_AFTER_S = 7.0
 """How long a tunnel may take to answer on a path that answers checks. WireGuard retries a handshake after 5 s."""
+SESSION_MAY_EXPIRE_AFTER_S = 60.0
+"""Pause after which a tunnel may need a handshake. WireGuard renews a session from 120 s on, and drops it at 180 s."""
+POSTPONED_REPORT_S = 22.0
+"""How long the report of silence is postponed after such a pause. WireGuard sends four more handshakes meanwhile."""
 OVERDUE_AFTER_S = 0.3
 """Minimum time after which a response is overdue."""
 OVERDUE_AFTER_RTTS = 3
@@ -70,6 +78,8 @@ class Verdict(Enum):
     """Too few probes are unanswered to call the tunnel silent."""
     SILENT = auto()
     """The tunnel is silent, but that has been reported already, or a handshake may still succeed."""
+    POSTPONE_REPORT = auto()
+    """The tunnel has just become silent, but a lost handshake may explain that, and nobody is waiting for it."""
     REPORT_SILENCE = auto()
     """The tunnel is silent, and the path finder must hear of it now."""
 
@@ -101,6 +111,8 @@ class Tunnel(Struct):
     """Until when silence is not reported because a handshake may be pending, or None if there is no such delay."""
     blocked_at: float | None = None
     """When silence starts to mean that the tunnel is blocked. None unless it has got a path since the last response."""
+    is_urgent: bool = False
+    """True if the tunnel has been in use since the last response, or a probe has been requested."""
 
     # -- queries --------------------------------------------------------------------------------------
 
@@ -117,7 +129,11 @@ class Tunnel(Struct):
         """Decide whether the tunnel is silent. Call this when the last probe has had its time to be answered."""
         if self.unanswered < self.silent_after_probes:
             return Verdict.TOO_EARLY
-        return Verdict.REPORT_SILENCE if self._may_report_silence(now) else Verdict.SILENT
+        if not self._may_report_silence(now):
+            return Verdict.SILENT
+        if self._may_have_lost_session(now) and not self.is_urgent and not self.is_silent:
+            return Verdict.POSTPONE_REPORT
+        return Verdict.REPORT_SILENCE
 
     @property
     def has_answered(self) -> bool:
@@ -171,6 +187,12 @@ class Tunnel(Struct):
         if self.is_silence_reported:
             return False
         return self.no_report_before is None or now >= self.no_report_before
+
+    def _may_have_lost_session(self, now: float) -> bool:
+        """Return whether the tunnel is still on its path, and has paused for long enough to need a handshake."""
+        if self.last_answer is None or self.blocked_at is not None:
+            return False
+        return now > self.last_answer + SESSION_MAY_EXPIRE_AFTER_S
 
     def _is_handshake_overdue(self, now: float) -> bool:
         return self.blocked_at is not None and now >= self.blocked_at
@@ -228,9 +250,19 @@ class Tunnel(Struct):
         self.is_silence_reported = False
         self.no_report_before = None
         self.blocked_at = None
+        self.is_urgent = False
 
     def mark_silent(self) -> None:
         self.is_silent = True
+
+    def postpone_report(self, now: float) -> None:
+        self.no_report_before = now + POSTPONED_REPORT_S
+
+    def mark_urgent(self) -> None:
+        """End any postponement of a report. A new path keeps its time for a handshake."""
+        self.is_urgent = True
+        if self.blocked_at is None:
+            self.no_report_before = None
 
     def mark_silence_reported(self) -> None:
         self.is_silence_reported = True

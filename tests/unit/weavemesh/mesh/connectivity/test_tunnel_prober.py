@@ -158,6 +158,34 @@ def test_heavy_loss_that_has_ended_does_not_return_with_a_single_lost_probe():
     assert not tunnels.health.is_lossy
 
 
+def rarely_probed_tunnel_that_has_just_become_silent():
+    tunnels = Tunnels(50)
+    tunnels.run(300)
+    while not tunnels.health.silent:
+        tunnels.run(0.5, agent=0)
+    return tunnels
+
+
+def is_silence_reported(tunnels):
+    return any(death.peer == A for _, death in tunnels.deaths)
+
+
+def test_a_rarely_probed_tunnel_gets_time_for_more_handshakes_before_its_silence_is_reported():
+    tunnels = rarely_probed_tunnel_that_has_just_become_silent()
+    tunnels.run(tunnel_state.POSTPONED_REPORT_S - 1, agent=0)
+    assert not is_silence_reported(tunnels)
+    tunnels.run(2, agent=0)
+    assert is_silence_reported(tunnels)
+
+
+@pytest.mark.parametrize("event", [events.ProbeTunnel(A), events.TunnelsInUse(frozenset({A}))], ids=["request", "use"])
+def test_a_postponed_report_of_silence_is_made_once_it_is_urgent(event):
+    tunnels = rarely_probed_tunnel_that_has_just_become_silent()
+    tunnels.feed(event)
+    tunnels.run(0.2, agent=0)
+    assert is_silence_reported(tunnels)
+
+
 def test_requests_for_probes_do_not_hasten_a_verdict(busy):
     for _ in range(80):
         busy.feed(events.ProbeTunnel(A))

@@ -1,4 +1,4 @@
-"""Paths to hosts of release 0.4.0, which runs no trials and takes a silent agent for a broken path."""
+"""Paths to hosts of earlier releases. 0.4.0 runs no trials, and takes a silent agent for a broken path."""
 
 import time
 
@@ -6,7 +6,7 @@ import pytest
 
 from tests.toolkit.agent import addresses_of, path_of, share_secret, start_mesh, wait_for_code
 from tests.toolkit.bad_links import UDP, dropping, random_loss
-from tests.toolkit.lab import wait_until
+from tests.toolkit.lab import running, wait_until
 from tests.toolkit.pings import Pings, every_ping_answered
 from tests.toolkit.slow_agent import agent_pid, paused
 
@@ -35,3 +35,21 @@ def test_a_pause_loses_nothing_a_cut_is_relayed_and_loss_is_reported(lab, old_so
         wait_for_path("direct")
         with dropping(new, f"ip saddr 192.0.2.2 {UDP} {random_loss(30)}"):
             wait_for_code(new, "packet-loss")
+
+
+@pytest.mark.parametrize("old_source", ["0.5.0"], indirect=True)
+def test_a_lossy_path_is_left_together_with_a_host_that_also_runs_trials_for_idle_tunnels(lab, old_source):
+    relay, old, new = machines = lab.lan("relay", "old", "new")
+    old.environment["PYTHONPATH"] = str(old_source)
+    share_secret(*machines)
+    start_mesh(*machines)
+
+    def wait_for_path(via):
+        paths = (via, "live")
+        wait_until(lambda: path_of(old, new) == path_of(new, old) == paths, what=f"the path {via}", seconds=300)
+
+    wait_for_path("direct")
+    pings = new.start("ping", "-q", addresses_of(old)[0])
+    with running(pings), dropping(old, f"ip saddr 192.0.2.3 {UDP} {random_loss(40)}"):
+        wait_for_path(relay.name)
+    wait_for_path("direct")

@@ -19,6 +19,7 @@ from weavemesh.base.errors import UserError
 from weavemesh.base.ip_packet import IpPacket, checksum
 from weavemesh.base.types import Endpoint
 from weavemesh.linux import bpf, codes
+from weavemesh.mesh.connectivity.check_packet import CHECK_BYTES
 from weavemesh.mesh.limits.flood_guard import FloodGuard
 
 QUEUE_MAX: Final = 4096
@@ -159,14 +160,25 @@ class RawPort:
             local = IPv6Address(packed[:16])
             source = IPv6Address(address[0].partition("%")[0])
         source_port, local_port, length, _ = _UDP.unpack_from(content)
-        if source_port == 0 or not self._guards[version].admits(source.packed, content[_SENDER].ljust(4)):
+        if source_port == 0:
             return
-        try:
-            self._arrived.put_nowait(
-                (self._clock(), content[_UDP.size : length], Endpoint(source, source_port), Endpoint(local, local_port))
-            )
-        except asyncio.QueueFull:
-            self.lost += 1
+        endpoints = Endpoint(source, source_port), Endpoint(local, local_port)
+        for check in _split_coalesced(content[_UDP.size : length]):
+            if not self._guards[version].admits(source.packed, content[_SENDER].ljust(4)):
+                return
+            try:
+                self._arrived.put_nowait((self._clock(), check, *endpoints))
+            except asyncio.QueueFull:
+                self.lost += 1
+
+
+def _split_coalesced(payload: bytes) -> list[bytes]:
+    """Return the datagrams of a payload that begins with a check.
+
+    A current wireguard-go enables UDP_GRO on its port. The kernel then joins datagrams of equal length that arrive
+    together, and raw sockets get them as one. An empty payload still counts as a datagram, so that it is charged.
+    """
+    return [payload[start : start + CHECK_BYTES] for start in range(0, len(payload), CHECK_BYTES)] or [payload]
 
 
 class _NoFamily(Exception):

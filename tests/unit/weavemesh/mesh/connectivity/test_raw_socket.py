@@ -10,10 +10,12 @@ import pytest
 from gossip.adaptive_timeout import AdaptiveTimeout
 from tests.toolkit.waiting import DEADLINE_S
 from weavemesh.base.types import Endpoint
+from weavemesh.mesh.connectivity.check_packet import CHECK_BYTES
 from weavemesh.mesh.connectivity.raw_socket import QUEUED_S_MAX, RawPort
 from weavemesh.mesh.limits import flood_guard
 
 MAGIC = b"WMK1"
+UDP_SEGMENT = 103
 LOOPBACKS = ["127.0.0.1", "::1"]
 
 
@@ -67,6 +69,21 @@ async def test_only_datagrams_with_the_magic_number_are_received(address):
                 if len(seen) == 2:
                     break
         assert seen == [(MAGIC + b"first", port), (MAGIC + b"last of the others", others.stop - 1)]
+        raw.close()
+
+
+@pytest.mark.parametrize("address", LOOPBACKS)
+async def test_checks_that_arrive_coalesced_are_all_received(address):
+    checks = [MAGIC.ljust(CHECK_BYTES, filler) for filler in (b"a", b"b", b"c")]
+    with udp(address) as owner, udp(address) as speaker:
+        raw = RawPort.open(port=owner.getsockname()[1], others=range(0), magic=MAGIC)
+        # Loopback delivers such a batch in one piece, as a network card with GRO does.
+        speaker.setsockopt(socket.SOL_UDP, UDP_SEGMENT, CHECK_BYTES)
+        speaker.sendto(b"".join(checks), owner.getsockname())
+        arrived = aiter(raw)
+        async with asyncio.timeout(DEADLINE_S):
+            for check in checks:
+                assert (await anext(arrived))[0] == check
         raw.close()
 
 

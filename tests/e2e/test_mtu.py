@@ -111,6 +111,25 @@ def test_a_transfer_continues_on_a_path_that_passes_fragments(nats):
 
 
 @pytest.mark.long
+def test_a_transfer_continues_when_a_router_reports_a_smaller_mtu(lab):
+    """The sender's kernel then fragments single packets, but refuses the batches of a current wireguard-go."""
+    one, other, router = lab.machine("one"), lab.machine("other"), lab.machine("router", forwarding=True)
+    lab.wire(one, "eth0=192.0.2.1/24", router, "eth0=192.0.2.254/24")
+    lab.wire(other, "eth0=198.51.100.1/24", router, "eth1=198.51.100.254/24")
+    one.ip("route", "add", "default", "via", "192.0.2.254")
+    other.ip("route", "add", "default", "via", "198.51.100.254")
+    share_secret(one, other)
+    a, b = bring_up(one, other)
+    wait_for_mtu(one, other, 1420)
+    router.ip("route", "add", "198.51.100.1", "dev", "eth1", "mtu", "lock", "1400")
+    for address in (str(b.ipv4), str(b.ipv6)):
+        with Transfer(a, b, address, total_bytes=5_000_000) as transfer:
+            transfer.finish(seconds=60)
+    if one.status()["encryption"]["datapath"] != "kernel":
+        wait_until(lambda: mtu_of(one, other) == (1328, True), seconds=IDLE_S, what="packets that need no fragments")
+
+
+@pytest.mark.long
 def test_hosts_in_a_network_with_an_mtu_of_1450_need_no_option(lab):
     """The MTU of clouds whose networks are made with VXLAN."""
     one, other = lab.lan("one", "other")

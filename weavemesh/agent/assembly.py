@@ -146,7 +146,7 @@ async def assemble(config: AgentConfig, stack: AsyncExitStack) -> Assembly:
     peers.watch_each(membership.peer_changed)
     peers.watch(membership.update)
 
-    probes = TunnelProbes(Prober(mtus, rng=random.Random(), lineage_of=peers.lineages.of))
+    probes = TunnelProbes(Prober(mtus, rng=random.Random(), lineage_of=peers.lineages.of), endpoint_of=peers.chosen)
     answered = AnsweredPeers(probes, peers, folder)
     stopped = StoppedAgents(core, peers, probes)
     paths = ConnectivityService(

@@ -11,7 +11,7 @@ import asyncio
 import socket
 import struct
 from collections import Counter
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from contextlib import ExitStack, closing, suppress
 from functools import partial
 from ipaddress import IPv4Address
@@ -23,9 +23,11 @@ from weavemesh.base.core_runner import CoreRunner
 from weavemesh.base.host_port import PROBE_PORT
 from weavemesh.base.logs import Event, log
 from weavemesh.base.notifier import Notifier
+from weavemesh.base.types import Endpoint
 from weavemesh.mesh.connectivity import tunnel_prober
 from weavemesh.mesh.connectivity.echo_socket import ECHO_BYTES, EchoSocket
 from weavemesh.mesh.connectivity.events import TunnelAlive, TunnelSilent, TunnelsInUse, TunnelTested, TunnelVerdict
+from weavemesh.mesh.connectivity.fragmentation import would_fragment
 from weavemesh.mesh.connectivity.path_mtu import MtuChanged, SendProbe
 from weavemesh.mesh.connectivity.tunnel_prober import Prober, TunnelHealth
 from weavemesh.mesh.connectivity.tunnel_usage import counted_bytes
@@ -68,8 +70,10 @@ def _nonce(content: bytes, wanted: int) -> int | None:
 class TunnelProbes:
     """Runs the tunnel prober. Probes that fall due before `run` is called wait for it."""
 
-    def __init__(self, prober: Prober) -> None:
+    def __init__(self, prober: Prober, *, endpoint_of: Callable[[PeerName], Endpoint | None] = lambda _: None) -> None:
+        """`endpoint_of` returns the endpoint to which WireGuard sends a peer's packets, if it is known."""
         self._prober = prober
+        self._endpoint_of = endpoint_of
         self.mtus = prober.mtus
         self.timeouts = prober.timeouts
         self.flooded: Notifier[PeerName] = Notifier("a flood of probes")
@@ -164,11 +168,20 @@ class TunnelProbes:
             probe = await self._unsent.get()
             content = encode_probe(probe.nonce, packet_bytes=probe.packet_bytes)
             address = str(probe.address)
-            self._count(address, HEADERS_BYTES + len(content))
-            await endpoint.send(content, (address, PROBE_PORT))
+            if not self._is_too_large(address, probe.packet_bytes):
+                self._count(address, HEADERS_BYTES + len(content))
+                await endpoint.send(content, (address, PROBE_PORT))
             if probe.has_echo and echoes is not None:
                 self._count(address, ECHO_BYTES)
                 echoes.send(address, probe.nonce)
+
+    def _is_too_large(self, address: str, packet_bytes: int) -> bool:
+        """Return whether a padded probe would only arrive in fragments. It must then count as lost."""
+        peer = self._names.get(address)
+        if peer is None or not packet_bytes:
+            return False
+        endpoint = self._endpoint_of(peer)
+        return endpoint is not None and would_fragment(packet_bytes, endpoint)
 
     async def _receive(self, endpoint: DatagramSocket) -> None:
         async for content, (address, port) in endpoint:

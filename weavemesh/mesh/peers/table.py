@@ -169,6 +169,10 @@ class PeerTable:
             self._chosen[peer] = endpoint
             self._stale.add(peer)
 
+    def chosen(self, peer: PeerName) -> Endpoint | None:
+        """Return the endpoint of the path chosen for a peer, or None if none has been chosen."""
+        return self._chosen.get(peer)
+
     # Subscriptions
 
     def watch(self, act: Callable[[], None]) -> None:

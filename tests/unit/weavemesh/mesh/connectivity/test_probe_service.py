@@ -4,7 +4,7 @@ import asyncio
 import os
 import socket
 from contextlib import asynccontextmanager
-from ipaddress import IPv4Address
+from ipaddress import IPv4Address, ip_address
 from random import Random
 
 import pytest
@@ -15,6 +15,7 @@ from weavemesh.base.errors import UserError
 from weavemesh.base.host_port import PROBE_PORT
 from weavemesh.base.types import Endpoint
 from weavemesh.mesh.connectivity import probe_schedule
+from weavemesh.mesh.connectivity.fragmentation import would_fragment
 from weavemesh.mesh.connectivity.path_mtu import MtuChanged, PathMtus
 from weavemesh.mesh.connectivity.probe_service import TunnelProbes, encode_probe
 from weavemesh.mesh.connectivity.tunnel_prober import PathSet, Prober
@@ -61,6 +62,13 @@ async def test_a_peer_that_answers_has_a_round_trip_time():
         health = local.health(PEER)
         assert health is not None and health.rtt_s is not None and 0 <= health.rtt_s < DEADLINE_S
         assert local.health("unknown") is None
+
+
+@pytest.mark.parametrize(("address", "largest_bytes"), [("127.0.0.1", 65535 - 60), ("::1", 65536 - 80)])
+def test_a_packet_is_too_large_if_it_exceeds_the_mtu_of_the_route_with_its_headers(address, largest_bytes):
+    endpoint = Endpoint(ip_address(address), 6783)
+    assert not would_fragment(largest_bytes, endpoint)
+    assert would_fragment(largest_bytes + 1, endpoint)
 
 
 async def test_a_peer_that_floods_is_named(monkeypatch):

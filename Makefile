@@ -24,7 +24,7 @@
 	test-kernel-smoke test-kubernetes-smoke dist deb image release docs screenshots bench bench-kernel bench-kubernetes \
 	test-long test-histories constraints clean test-all coverage audit setup-system setup-long test-image test-guests \
 	setup-kubernetes setup-kubernetes-suite test-kubernetes-clusters test-kubernetes-emulated bench-apps test-docker \
-	test-kubernetes-suite test-kubernetes-recipe test-kubernetes-upgrade test-hosts test-boot
+	test-kubernetes-suite test-kubernetes-recipe test-kubernetes-upgrade test-hosts test-boot test-wireguard-go
 
 BIN := .venv/bin
 
@@ -113,6 +113,16 @@ DOCKER := $(wildcard $(foreach name,docker compose traefik,$(SYSTEM:%=%/test_$(n
 test-docker: setup-system
 	@sh scripts/packages.sh mmdebstrap:mmdebstrap go:golang-go
 	@WM_TEST_DOCKER=current WM_TEST_COMPOSE=5 WEAVEMESH_STRICT_SKIPS=1 $(BY_FILE) $(call shard,$(DOCKER))
+
+# The other targets use the host's wireguard-go. This one uses Debian 12's (old) and Debian 13's (current).
+WIREGUARD_GO := old current
+TUNNELS := $(foreach name,wireguard userspace endpoint_update relay_nftables,tests/kernel/test_$(name).py) \
+	$(foreach name,mesh nat ipv6 tcp_fallback mtu lossy_paths netem moved_hosts second_network attacks_on_paths \
+		stopped_agent multicast wireguard_go,tests/e2e/test_$(name).py)
+test-wireguard-go: setup-long
+	@sh scripts/packages.sh mmdebstrap:mmdebstrap
+	@for version in $(WIREGUARD_GO); do \
+		WM_TEST_WIREGUARD_GO=$$version $(BY_FILE) $(call shard,$(TUNNELS)) || exit; done
 
 # HOSTS selects rows and histories of the table of ordinary hosts, as `pytest -k` does.
 test-hosts: setup-system
@@ -275,7 +285,7 @@ bench: setup
 	@$(BIN)/python -m tests.bench.lossy_paths
 	@$(BIN)/python -m tests.bench.idle_host
 	@$(BIN)/python -m tests.bench.mesh_file
-	@sh scripts/packages.sh nebula:nebula
+	@sh scripts/packages.sh mmdebstrap:mmdebstrap
 	@$(BIN)/python -m tests.bench.nebula
 	@$(BIN)/python -m tests.bench.growing_mesh
 	@$(BIN)/python -m tests.bench.slow_agent

@@ -9,7 +9,7 @@ import signal
 import pytest
 from hypothesis import HealthCheck, settings
 
-from tests.toolkit import simloop
+from tests.toolkit import simloop, wireguard_go
 from tests.toolkit.agent import log_lines, logged_internal_errors, share_secret, start_mesh
 from tests.toolkit.lab import BIN, CNI_PLUGIN, Lab
 from tests.toolkit.preloaded import preloaded_command
@@ -50,6 +50,7 @@ for _variable in ("COLUMNS", "FORCE_COLOR", "NO_COLOR"):
 @pytest.hookimpl(tryfirst=True)
 def pytest_configure(config):
     config.option.hypothesis_seed = config.option.hypothesis_seed or str(first_seed())
+    wireguard_go.select_for_tests()
 
 
 def pytest_itemcollected(item):

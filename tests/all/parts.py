@@ -17,6 +17,8 @@ PARTS = {
     "boot-1": "make test-boot CASES='reboot or power_cut or firewall'",
     "boot-2": "make test-boot CASES='not reboot and not power_cut and not firewall'",
     "nat": "make test-nat",
+    "wireguard-go-old": "make test-wireguard-go WIREGUARD_GO=old",
+    "wireguard-go-current": "make test-wireguard-go WIREGUARD_GO=current",
     "histories": "make test-histories",
     "fuzz": "make fuzz",
     "image": "make test-image",

@@ -93,6 +93,8 @@ class Link(Struct, frozen=True):
     """For a veth, the ID by which this namespace refers to the other end's namespace. None if they are the same."""
     master: int | None = None
     """Index of the bridge that this interface is a port of, or None."""
+    has_vnet_header: bool | None = None
+    """Whether a TUN device's packets have the header that segmentation offload needs. None for other interfaces."""
 
 
 class LinkAddress(Struct, frozen=True):
@@ -713,10 +715,11 @@ def _decode_link(message: Message) -> Link:
         *("IFLA_LINK_NETNSID", "IFLA_MASTER"),
     )
     information = values.get("IFLA_LINKINFO")
+    kind = sockets.attributes(information, "IFLA_INFO_KIND").get("IFLA_INFO_KIND", "") if information else ""
     return Link(
         index=message["index"],
         name=values["IFLA_IFNAME"],
-        kind=sockets.attributes(information, "IFLA_INFO_KIND").get("IFLA_INFO_KIND", "") if information else "",
+        kind=kind,
         mtu=values["IFLA_MTU"],
         up=bool(message["flags"] & _UP),
         mac=values.get("IFLA_ADDRESS") or "",
@@ -724,7 +727,16 @@ def _decode_link(message: Message) -> Link:
         alias=values.get("IFLA_IFALIAS"),
         peer_netns=values.get("IFLA_LINK_NETNSID"),
         master=values.get("IFLA_MASTER"),
+        has_vnet_header=_has_vnet_header(values["IFLA_LINKINFO"]) if kind == "tun" else None,
     )
+
+
+def _has_vnet_header(information: Message) -> bool | None:
+    """Return a TUN device's flag IFF_VNET_HDR, or None if the kernel does not report it."""
+    settings = sockets.attributes(information, "IFLA_INFO_DATA").get("IFLA_INFO_DATA")
+    if settings is None:
+        return None
+    return bool(sockets.attributes(settings, "IFLA_TUN_VNET_HDR").get("IFLA_TUN_VNET_HDR"))
 
 
 def _has_ipv6(families: Message | None) -> bool:

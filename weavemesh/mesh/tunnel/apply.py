@@ -303,6 +303,7 @@ class Kernel:
             addresses=tuple(entry.address for entry in addresses if not entry.address.is_link_local),
             peers=state.peers,
             routes=routes,
+            userspace_offload=link.has_vnet_header,
         )
         return observed, link.index
 

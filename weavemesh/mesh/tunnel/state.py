@@ -74,3 +74,5 @@ class ObservedState(Struct, frozen=True):
     peers: tuple[ObservedPeer, ...]
     routes: tuple[Route, ...]
     """The routes owned by weavemesh, excluding the routes to local pods."""
+    userspace_offload: bool | None = None
+    """Whether the running wireguard-go uses segmentation offload. None without wireguard-go."""

@@ -60,6 +60,7 @@ class Snapshot(Struct, frozen=True, kw_only=True):
     generated_at: float
     agent: AgentStatus
     datapath: str
+    userspace_offload: bool | None = None
     secret_fingerprint: str
     router: RouterStatus
     peers: Sequence[PeerStatus]
@@ -84,7 +85,7 @@ def diagnose(state: Snapshot, findings: Sequence[Problem] = ()) -> StatusReport:
         verdict=_verdict(len(problems)),
         problems=problems,
         agent=state.agent,
-        encryption=_encryption(members, datapath=state.datapath, secret_fingerprint=state.secret_fingerprint),
+        encryption=_encryption(members, state),
         router=state.router,
         peers=tuple(peers),
         ipam=state.ipam,
@@ -211,15 +212,16 @@ def _verdict(problems: int) -> str:
     return "1 problem" if problems == 1 else f"{problems} problems"
 
 
-def _encryption(peers: Sequence[PeerStatus], *, datapath: str, secret_fingerprint: str) -> EncryptionStatus:
+def _encryption(peers: Sequence[PeerStatus], state: Snapshot) -> EncryptionStatus:
     others = [peer for peer in peers if not peer.ourselves]
     live = sum(peer.tunnel == "live" for peer in others)
     return EncryptionStatus(
-        datapath=datapath,
+        datapath=state.datapath,
+        userspace_offload=state.userspace_offload,
         peers=len(others),
         live_tunnels=live,
         coverage=_coverage(live, len(others)),
-        secret_fingerprint=secret_fingerprint,
+        secret_fingerprint=state.secret_fingerprint,
     )
 
 

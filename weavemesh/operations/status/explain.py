@@ -79,7 +79,22 @@ def netcheck(report: StatusReport) -> list[str]:
             f"this host is a relay for {names.get(pair.one, pair.one)} and {names.get(pair.other, pair.other)}: "
             f"{pair.packets} packets, {pair.octets} bytes"
         )
+    sentences += _old_wireguard_go(report)
     return [printable(sentence) for sentence in sentences]
+
+
+def _old_wireguard_go(report: StatusReport) -> list[str]:
+    """Say what a newer wireguard-go would bring. The old process outlives every upgrade, so it must be replaced."""
+    if report.encryption.userspace_offload is not False:
+        return []
+    if report.workload == "pod":
+        remedy = "delete this node's pod of weavemesh-wireguard to get it"
+    elif any(peer.endpoint and peer.endpoint.startswith("[") for peer in report.peers):
+        # Except in the image, newer versions lose packets to IPv6 endpoints while they also send to IPv4 endpoints.
+        return []
+    else:
+        remedy = f"install its latest release, then run `ip link del {report.agent.interface}`"
+    return [f"wireguard-go is old, and a newer one is up to four times as fast; {remedy}"]
 
 
 def _proxy_failure(report: StatusReport, peers: Sequence[PeerStatus]) -> list[str]:

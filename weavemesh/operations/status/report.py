@@ -99,6 +99,8 @@ class EncryptionStatus(msgspec.Struct, frozen=True, kw_only=True):
     """The protocol that encrypts the control links."""
     enabled: bool = True
     """Always true, because there is no plaintext mode."""
+    userspace_offload: bool | None = None
+    """Whether the running wireguard-go uses segmentation offload. None without wireguard-go."""
 
 
 class TargetStatus(msgspec.Struct, frozen=True, kw_only=True):

@@ -146,6 +146,7 @@ class StatusService(Service):
             generated_at=inputs.unix_now,
             agent=replace(fields["agent"], device_is_up=device is not None and device.up),
             datapath=self._kernel.datapath,
+            userspace_offload=None if device is None else device.userspace_offload,
             secret_fingerprint=self._mesh.secrets.newest.fingerprint(),
             router=router,
             peers=peers,

@@ -110,6 +110,29 @@ def test_netcheck_counts_only_peers_that_answer():
     assert not any("sees this host at" in sentence or "no host answers" in sentence for sentence in sentences)
 
 
+def with_offload(userspace_offload, *, node=None):
+    ours, *others = peers()
+    report = sound_report()
+    encryption = msgspec.structs.replace(report.encryption, userspace_offload=userspace_offload)
+    ours = msgspec.structs.replace(ours, node=node)
+    return msgspec.structs.replace(report, encryption=encryption, peers=(ours, *others))
+
+
+@pytest.mark.parametrize(
+    ("node", "remedy"), [(None, "`ip link del wm0`"), ("uid/n1", "delete this node's pod of weavemesh-wireguard")]
+)
+def test_netcheck_says_how_to_replace_an_old_wireguard_go(node, remedy):
+    *usual, advice = netcheck(with_offload(False, node=node))
+    assert "four times as fast" in advice and remedy in advice
+    assert usual == netcheck(with_offload(True, node=node)) == netcheck(with_offload(None, node=node))
+
+
+def test_netcheck_does_not_advise_a_wireguard_go_that_would_lose_packets_to_an_ipv6_peer():
+    report = changed(endpoint="[2001:db8::2]:6783")
+    with_old_version = msgspec.structs.replace(report, encryption=with_offload(False).encryption)
+    assert netcheck(with_old_version) == netcheck(report)
+
+
 def test_path_to_an_unreachable_peer_is_not_called_direct():
     assert why(changed(reachable=False), "n3", "n2") == [
         (

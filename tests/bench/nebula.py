@@ -1,15 +1,16 @@
-"""Compares weavemesh with Debian's Nebula, as root: python -m tests.bench.nebula. It prints a Markdown table.
+"""Compares weavemesh with Debian sid's Nebula, as root: python -m tests.bench.nebula. It prints a Markdown table.
 
 Each program gets its own hosts, those of `many_agents`. The first is the target of `up`, or Nebula's lighthouse.
 
 - `mesh`: all hosts start at once, with the secret or their certificates in place. Nebula makes tunnels on demand, so a
   mesh counts as formed when every pair has exchanged a ping. The meshes form in turn, and then idle side by side. Costs
-  are means over the hosts, and include all their processes. The work of kernel WireGuard would not be counted.
-- `throughput`: one TCP connection between two hosts, in turns (see `throughput`). It also runs in the guest, but that
-  is unfair to Nebula: User-Mode Linux has slow system calls, and Nebula makes some for each packet.
+  are means over the hosts, and include all their processes. weavemesh uses the current wireguard-go.
+- `throughput`: one TCP connection between two hosts, in turns (see `throughput`), with the current wireguard-go and
+  with the old one.
 
 Nebula has the settings of its example file, and thus AES-GCM. It also gets weavemesh's MTU, the larger socket buffers
-that the file suggests, and a firewall that allows everything. Its package has only a template unit, so nothing starts.
+that the file suggests, and a firewall that allows everything.
+Nebula and wireguard-go are unpacked into ~/.cache/weavemesh. Delete `nebula-sid` there to get a newer Nebula.
 """
 
 import argparse
@@ -31,7 +32,10 @@ from tests.bench.agent_logs import lab_keeping_logs
 from tests.bench.many_agents import PAGE_BYTES, READY_S_MAX, TICKS_PER_S, Scene
 from tests.bench.pair_pings import PairPings
 from tests.bench.throughput import MTU, Connection, TcpStream, namespace_of, ratio, run
+from tests.toolkit import wireguard_go
+from tests.toolkit.debian_packages import command_of
 from tests.toolkit.lab import PROJECT
+from weavemesh import __version__
 
 NETWORK, PORT = ip_network("172.29.0.0/16"), 4242
 SOCKET_BUFFER_BYTES = 10 << 20
@@ -94,6 +98,12 @@ class Mesh:
 class Weavemesh(Mesh):
     interface = "wm0"
 
+    def __init__(self, lab, count, version="current"):
+        super().__init__(lab, count)
+        self.tunnel = f"`wireguard-go` {wireguard_go.package_version(version)}"
+        for machine in self.machines:
+            machine.environment.update(wireguard_go.environment_for(version))
+
     def start(self, site):
         site.start(*([] if site is self.first else [self.first.address]))
 
@@ -103,11 +113,12 @@ class Nebula(Mesh):
 
     def __init__(self, lab, count):
         super().__init__(lab, count)
+        certify = nebula_command("nebula-cert")
         with tempfile.TemporaryDirectory(prefix="wm-nebula-") as directory:
-            subprocess.run(["nebula-cert", "ca", "-name", "wm"], cwd=directory, check=True)
+            subprocess.run([*certify, "ca", "-name", "wm"], cwd=directory, check=True)
             for site in self.scene.sites:
                 name, address = site.machine.name, f"{NETWORK[site.number + 1]}/{NETWORK.prefixlen}"
-                subprocess.run(["nebula-cert", "sign", "-name", name, "-ip", address], cwd=directory, check=True)
+                subprocess.run([*certify, "sign", "-name", name, "-ip", address], cwd=directory, check=True)
                 files = {"ca": "ca.crt", "cert": f"{name}.crt", "key": f"{name}.key"}
                 pki = {key: Path(directory, file).read_text() for key, file in files.items()}
                 site.machine.write_file("/run/wm-nebula.yml", json.dumps({"pki": pki, **self.settings(site)}))
@@ -126,9 +137,13 @@ class Nebula(Mesh):
 
     def start(self, site):
         # The scheduler shares the CPUs between sessions, and wireguard-go has its own, too.
-        command = ("setsid", "nebula", "-config", "/run/wm-nebula.yml")
+        command = ("setsid", *nebula_command("nebula"), "-config", "/run/wm-nebula.yml")
         with site.log.open("a") as log:
             site.process = site.machine.start(*command, stdout=log.fileno(), stderr=log.fileno())
+
+
+def nebula_command(program):
+    return command_of(f"usr/bin/{program}", package="nebula", suite="sid")
 
 
 def link_value(machine, path):
@@ -175,15 +190,16 @@ def measure_mesh(lab, options):
 
 
 def measure_throughput(lab, options):
-    meshes = Weavemesh(lab, 2), Nebula(lab, 2)
+    our_meshes = Weavemesh(lab, 2, "current"), Weavemesh(lab, 2, "old")
+    meshes = Nebula(lab, 2), *our_meshes
     for mesh in meshes:
         mesh.form()
     streams = [mesh.stream() for mesh in meshes]
     _warm_up, *rounds = ([stream.mbit_s(TURN_S) for stream in streams] for _ in range(1 + options.rounds))
-    ours, theirs = zip(*rounds, strict=True)
-    tunnel = "`wireguard-go`" if meshes[0].first.machine.processes("wireguard-go") else "kernel WireGuard"
-    rates = (f"{median(turns):,.0f} Mbit/s" for turns in (ours, theirs))
-    yield f"TCP between two hosts, with {tunnel}", *rates, ratio(ours, theirs)
+    theirs, *our_turns = zip(*rounds, strict=True)
+    for mesh, ours in zip(our_meshes, our_turns, strict=True):
+        rates = (f"{median(turns):,.0f} Mbit/s" for turns in (ours, theirs))
+        yield f"TCP between two hosts, with {mesh.tunnel}", *rates, ratio(ours, theirs)
 
 
 def main():
@@ -195,8 +211,9 @@ def main():
     parser.add_argument("--idle", type=float, default=240, help="seconds for which it is measured")
     parser.add_argument("--rounds", type=int, default=25, help="turns of each program in `throughput`")
     options = parser.parse_args()
-    if not shutil.which("nebula"):
-        raise SystemExit("Nebula is missing; run `sh scripts/packages.sh nebula:nebula`")
+    if not shutil.which("mmdebstrap"):
+        raise SystemExit("mmdebstrap is missing; run `sh scripts/packages.sh mmdebstrap:mmdebstrap`")
+    nebula_version = run([*nebula_command("nebula"), "-version"]).split()[-1]
     # An installed package has its bytecode, too.
     subprocess.run(
         [sys.executable, "-m", "compileall", "-qq", "weavemesh", "gossip", "ipam_crdt"], cwd=PROJECT, check=False
@@ -205,7 +222,7 @@ def main():
     for name in [options.only] if options.only else parts:
         with lab_keeping_logs() as lab:
             rows += parts[name](lab, options)
-    headers = "", "weavemesh", f"Nebula {run(['nebula', '-version']).split()[-1]}", "ratio"
+    headers = "", f"weavemesh {__version__}", f"Nebula {nebula_version}", "ratio"
     print(tabulate(rows, headers, tablefmt="github", disable_numparse=True))
 
 

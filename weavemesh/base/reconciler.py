@@ -24,8 +24,8 @@ class Reconciler:
     backoff. Passes never overlap.
 
     `interval_s` is the minimum time between the starts of two passes. The interval is extended if passes are slow, and
-    skipped if a caller is waiting for a pass. `delay` is awaited before each pass, for example to let a burst of
-    changes settle.
+    skipped if a caller is waiting for a pass. `pause_s_max` limits the pause that this causes after a pass. `delay` is
+    awaited before each pass, for example to let a burst of changes settle.
     """
 
     def __init__(
@@ -33,10 +33,12 @@ class Reconciler:
         reconcile: Callable[[], Awaitable[Iterable[Problem] | None]],
         *,
         interval_s: float | None = None,
+        pause_s_max: float | None = None,
         delay: Callable[[], Awaitable[None]] | None = None,
         resync_s: float | None = None,
     ) -> None:
         self._reconcile, self._delay = reconcile, delay
+        self._pause_s_max = pause_s_max
         self.interval_s = interval_s
         """Minimum start-to-start interval between calls of `reconcile`, or None for no minimum. `reconcile` may change
         this value.
@@ -93,7 +95,10 @@ class Reconciler:
                 backoff.reset()
             if self.interval_s is not None:
                 took_s = clock() - began
-                await _wait(self._hurried, timeout_s=interval_after(took_s, at_least_s=self.interval_s) - took_s)
+                pause_s = interval_after(took_s, at_least_s=self.interval_s) - took_s
+                if self._pause_s_max is not None:
+                    pause_s = min(pause_s, self._pause_s_max)
+                await _wait(self._hurried, timeout_s=pause_s)
 
     async def _pass(self) -> None:
         generation = self._generation

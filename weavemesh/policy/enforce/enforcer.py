@@ -53,6 +53,12 @@ APPLY_S: Final = 5.0
 """Timeout for the kernel to apply the rules, which normally takes milliseconds."""
 INTERVAL_S: Final = 0.02
 """Minimum interval between two rule updates that are caused by other hosts."""
+PAUSE_S_MAX: Final = 0.25
+"""Longest pause after a slow rule update.
+
+An update can take seconds, when new selectors are matched against all pods or when conntrack marks are cleared. The
+usual pause in proportion to that would keep new pods of other hosts out for several times as long.
+"""
 CURRENT_LABELS_S: Final = 5.0
 """Maximum time that a restarted agent leaves the old firewall rules in place while it waits for other hosts to send the
 current labels of their pods.
@@ -106,7 +112,7 @@ class Enforcer(Service):
         self._missing_feature = features.problem_without(
             features.NF_TABLES, features.CT, features.CT_MARK, features.COUNTER, effect=features.CT_MARK.cost
         )
-        self._reconciler = Reconciler(self._reconcile, interval_s=INTERVAL_S)
+        self._reconciler = Reconciler(self._reconcile, interval_s=INTERVAL_S, pause_s_max=PAUSE_S_MAX)
         self._labels = PeerLabels(directory, peers, self._rules, wake=self._reconciler.wake)
         self.denials = Denials(sources, endpoints, is_enforced=is_enforced, set_noisy=self._set_noisy)
         self._is_active = bool(sources.policies.policies)

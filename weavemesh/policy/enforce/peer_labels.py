@@ -63,10 +63,11 @@ The limit exists because the agent iterates over all of these elements whenever 
 """
 RETRY_S: Final = 1.0
 """How often the agent retries adding pods to the nftables sets after a rate limit or size limit has held them back."""
-CHANGES_BURST, CHANGES_PER_SECOND = 100, 10
+CHANGES_BURST, CHANGES_PER_SECOND = 100, 4
 """Rate limit on updating the firewall immediately when the pods of another host change.
 
-Changes above the limit are batched, because each update of the nftables table takes 1 ms.
+Changes above the limit are batched, because each update of the nftables table takes a few milliseconds, however little
+it changes. After a removal, it also makes the kernel evaluate all open connections again.
 """
 COLLECT_S: Final = 0.25
 _LIMIT_NAME: Final = "labels for network policies"
@@ -108,7 +109,7 @@ class PeerLabels:
         """Record a change of a host's pods, and schedule an update. None means that any of them may have changed."""
         if not self._is_needed:
             return
-        self._pending.add(peer, change, group=self._peers.lineages.group_of(peer))
+        self._pending.add(peer, change)
         if self._changes.take(self._peers.lineages.of(peer), self._clock()):
             self._wake()
         else:
@@ -156,6 +157,8 @@ class PeerLabels:
 
         Hosts that have recently caused the least work are processed first.
         """
+        # This update includes the changes that the timer was collecting.
+        self._cancel_timer()
         now = self._clock()
         resumed = self._hosts_to_resume(now)
         peers = (resumed | self._pending.hosts) - {self._peers.own_name}
@@ -284,9 +287,13 @@ class PeerLabels:
     def _wake_within(self, seconds: float) -> None:
         at = self._clock() + seconds
         if self._timer is None or at < self._timer.when():
-            if self._timer is not None:
-                self._timer.cancel()
+            self._cancel_timer()
             self._timer = asyncio.get_running_loop().call_at(at, self._on_timer)
+
+    def _cancel_timer(self) -> None:
+        if self._timer is not None:
+            self._timer.cancel()
+            self._timer = None
 
     def _on_timer(self) -> None:
         self._timer = None

@@ -95,6 +95,22 @@ async def test_the_interval_holds_unless_somebody_waits():
         assert passes.count == 2
 
 
+@pytest.mark.simulated_time
+@pytest.mark.parametrize(("pause_s_max", "pause_s"), [(None, 6), (0.25, 0.25)])
+async def test_the_pause_after_a_slow_pass_can_be_limited(pause_s_max, pause_s):
+    starts = []
+
+    async def reconcile():
+        starts.append(asyncio.get_running_loop().time())
+        reconciler.wake()
+        await asyncio.sleep(2)
+
+    async with running(reconcile, interval_s=0.02, pause_s_max=pause_s_max) as reconciler:
+        reconciler.wake()
+        await reconciler.passes.wait_until(lambda: len(starts) == 2)
+    assert starts[1] - starts[0] == pytest.approx(2 + pause_s)
+
+
 async def test_a_resync_needs_no_change():
     async with running(passes := Passes(), resync_s=0.01) as reconciler:
         await reconciler.passes.wait_until(lambda: passes.count >= 2)

@@ -61,10 +61,14 @@ class Scene:
         self.host = host
         self.directory = directory
         self.rules = new_rules()
-        self.labels = PeerLabels(directory, host.table, self.rules, wake=lambda: None)
+        self.labels = PeerLabels(directory, host.table, self.rules, wake=self._wake)
+        self.is_woken = False
         directory.users_changed.watch(self.labels.changed)
         self.pods = {OTHER: {}, LIAR: {}}
         self.table = self.rules.table()
+
+    def _wake(self):
+        self.is_woken = True
 
     def publish(self, peer):
         self.host.say(peer, *self.pods[peer].values())
@@ -173,6 +177,37 @@ def test_a_change_reads_no_other_pod(tmp_path, monkeypatch):
     play(tmp_path, scenario)
 
 
+def test_a_quiet_mesh_is_followed_at_once_and_a_busy_one_in_few_prompt_updates(tmp_path, monkeypatch):
+    monkeypatch.setattr(peer_labels, "CHANGES_BURST", 4)
+
+    async def scenario(scene):
+        clock = asyncio.get_running_loop().time
+        delays_s = []
+        updates = 0
+
+        async def change_for_two_seconds(rate):
+            nonlocal updates
+            unapplied = []
+            for number in range(2 * rate):
+                scene.labels.changed([OTHER, LIAR][number % 2], UsersChange((), (DB,)))
+                unapplied.append(clock())
+                if scene.is_woken:
+                    scene.is_woken = False
+                    await scene.labels.follow()
+                    updates += 1
+                    delays_s.append(clock() - unapplied[0])
+                    unapplied.clear()
+                await asyncio.sleep(1 / rate)
+
+        await change_for_two_seconds(3)
+        assert (updates, max(delays_s)) == (6, 0)
+        await change_for_two_seconds(100)
+        assert 6 + 7 <= updates <= 6 + 20
+        assert max(delays_s) < 0.3
+
+    play(tmp_path, scenario)
+
+
 def test_the_rate_limit_allows_100_new_pods_a_second_unless_they_are_costly():
     selectors = tuple(Pods(Selector.parse(f"x!={number}"), "") for number in range(members.USUAL_SETS_MAX))
     rules = PolicyRules(is_enforced=True)
@@ -195,9 +230,9 @@ def test_small_changes_of_a_host_with_very_many_elements_are_charged():
 def test_only_the_host_with_the_most_pending_changes_is_read_again(monkeypatch):
     monkeypatch.setattr(pending_changes, "SIZE_MAX", 10)
     pending = PendingChanges()
-    pending.add(OTHER, UsersChange((DB,), ()), group=())
+    pending.add(OTHER, UsersChange((DB,), ()))
     for address in ADDRESSES:
-        pending.add(LIAR, UsersChange((Entry(address, "x", "container"),), ()), group=())
+        pending.add(LIAR, UsersChange((Entry(address, "x", "container"),), ()))
     assert pending.pop(LIAR) is None
     assert pending.pop(OTHER) == {int(DB.address): DB}
     assert not pending.hosts

@@ -9,13 +9,13 @@ from array import array
 from bisect import bisect_left
 from collections import defaultdict
 from collections.abc import Iterable, Iterator, Mapping, Sequence, Set
-from itertools import filterfalse
+from itertools import filterfalse, groupby
 from typing import Any, Final
 
 Group = Sequence[int]
 """A sorted batch of nftables set elements. Each is an integer that packs the ID of its set, an IPv4 address and a port.
 
-No element occurs in two batches of the same table.
+No element occurs twice, neither in one batch nor in two batches of the same table.
 """
 
 _SET_SHIFT: Final = 48
@@ -39,11 +39,11 @@ def address_of(element: int) -> int:
 
 
 def group_of(elements: Iterable[int]) -> Group:
-    """Return integer-encoded elements of nftables sets as a compact, sorted sequence.
+    """Return integer-encoded elements of nftables sets as a compact, sorted sequence without repetitions.
 
     Each element takes 8 bytes, unless one of them has a set ID that does not fit into 16 bits.
     """
-    ordered = sorted(elements)
+    ordered = [member for member, _ in groupby(sorted(elements))]
     return tuple(ordered) if ordered and ordered[-1] >> 64 else array("Q", ordered)
 
 
@@ -99,25 +99,52 @@ def missing(
     `numbers` maps the ID of each set to compare in `present` to its ID in `wanted`. The result maps set IDs in `wanted`
     to the missing keys, each of which packs an address and a port.
     """
-    is_renumbered = any(before != after for before, after in numbers.items())
     compared = set(numbers.values())
     added: dict[int, array[int]] = defaultdict(lambda: array("Q"))
     removed: dict[int, array[int]] = defaultdict(lambda: array("Q"))
-    for name in wanted.keys() | present.keys():
-        new, old = wanted.get(name, ()), present.get(name, ())
-        if is_renumbered:
-            old = [
-                numbers[set_of(element)] << _SET_SHIFT | element & _KEY_MASK
-                for element in old
-                if set_of(element) in numbers
-            ]
-        elif new is old or new == old:
-            continue
-        new_elements, old_elements = set(new), set(old)
-        for keys, elements in ((added, new_elements - old_elements), (removed, old_elements - new_elements)):
+    for new, old in _changed_groups(wanted, present, numbers):
+        for keys, elements in zip((added, removed), _differences(new, old), strict=True):
             for element in elements:
                 if (number := element >> _SET_SHIFT) in compared:
                     keys[number].append(element & _KEY_MASK)
     # A set element that has only moved from one of the table's batches to another is not missing.
     moved = {number: array("Q", set(added[number]).difference(removed[number])) for number in added.keys() & removed}
     return {**added, **moved}
+
+
+def _changed_groups(
+    wanted: Mapping[Any, Group], present: Mapping[Any, Group], numbers: Mapping[int, int]
+) -> Iterator[tuple[Group, Group]]:
+    """Yield both versions of each group that may differ, with the set IDs of `wanted`. See `missing`."""
+    is_renumbered = any(before != after for before, after in numbers.items())
+    for name, old in present.items():
+        new = wanted.get(name, ())
+        if is_renumbered:
+            compared = (member for member in old if set_of(member) in numbers)
+            yield new, group_of(numbers[set_of(member)] << _SET_SHIFT | member & _KEY_MASK for member in compared)
+        elif new is not old and new != old:
+            yield new, old
+    for name in filterfalse(present.__contains__, wanted):
+        yield wanted[name], ()
+
+
+def _differences(new: Group, old: Group) -> tuple[list[int], list[int]]:
+    """Return the elements that only `new` has, and those that only `old` has.
+
+    Python's sets take two to five times as long, because most elements have the same low bits and therefore collide.
+    """
+    only_new: list[int] = []
+    only_old: list[int] = []
+    remaining = iter(old)
+    candidate = next(remaining, None)
+    for member in new:
+        while candidate is not None and candidate < member:
+            only_old.append(candidate)
+            candidate = next(remaining, None)
+        if candidate == member:
+            candidate = next(remaining, None)
+        else:
+            only_new.append(member)
+    if candidate is not None:
+        only_old += (candidate, *remaining)
+    return only_new, only_old

@@ -331,10 +331,9 @@ class DocumentSync:
 
     # -- what is due ---------------------------------------------------------------------------------------------------
 
-    def deadline(self) -> float | None:
-        """Return when we next need to publish, request or announce a document, or None if nothing is pending."""
-        soonest = min(self._write_at, self._wanted.deadline(), self._announce_at)
-        return None if soonest == inf else soonest
+    def deadline(self) -> float:
+        """Return when we next need to publish, request or announce a document, or infinity if nothing is pending."""
+        return min(self._write_at, self._wanted.deadline(), self._announce_at)
 
     def settle(self, now: float, *, slowdown_s: float = 0.0) -> None:
         """Do the work that is due: write our document, request missing documents and announce new documents.

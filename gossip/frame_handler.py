@@ -55,7 +55,7 @@ class FrameHandler:
     def frame_received(self, ident: LinkId, encoded: bytes, now: float) -> bool:
         """Decode and handle a frame, closing the link on a protocol violation. Frames on a closed link are ignored.
 
-        Return False if the frame only showed that a healthy link is still alive, so that no further work follows.
+        Return False if the frame has changed no link, record or route, so that only documents may need further work.
         """
         link = self._links.get(ident)
         if link is None:
@@ -68,7 +68,7 @@ class FrameHandler:
             return True
         try:
             frame = wire.decode(encoded)
-            is_routine = was_healthy and self._has_nothing_new(frame)
+            is_routine = was_healthy and self._leaves_mesh_unchanged(frame)
             if isinstance(frame, wire.Hello):
                 self._link_manager.hello_received(link, frame, now)
             elif isinstance(frame, wire.Bye):
@@ -111,11 +111,11 @@ class FrameHandler:
             if not self._shares.is_unproven(origin):
                 self._outbox.persist()
 
-    def _has_nothing_new(self, frame: wire.Frame) -> bool:
-        """Return whether `frame` is a heartbeat, or carries only records that we already have."""
+    def _leaves_mesh_unchanged(self, frame: wire.Frame) -> bool:
+        """Return whether `frame` is a heartbeat, is about documents, or carries only records that we already have."""
         if isinstance(frame, wire.Records):
             return all(record.rank == self._store.rank(record.origin) for record in frame.records)
-        return isinstance(frame, wire.Ping | wire.Pong)
+        return isinstance(frame, wire.Ping | wire.Pong | wire.DocumentFrame)
 
     def _has_budget(self, link: Link, encoded: bytes, now: float) -> bool:
         return wire.is_link_control(encoded) or self._shares.take(self._shares.of_link(link), now, work_us=FRAME_US)

@@ -137,7 +137,7 @@ class Mesh:
         self._repair_at = now
         self._deadline: float | None = None
         self._work_due_at = inf
-        """When the next timer is due, apart from the heartbeats and timeouts of links."""
+        """When the next timer is due, apart from those of documents and the heartbeats and timeouts of links."""
         self._record_sync = records = RecordSync(context)
         self._document_sync = documents = DocumentSync(context)
         self._router = router = Router(context, record_sync=records, now=now)
@@ -167,8 +167,9 @@ class Mesh:
         now = self._advance_clock(now)
         match event:
             case events.FrameReceived(ident, frame):
-                # Most frames are heartbeats or duplicate records, for which `_settle` would double the CPU time.
+                # Most frames are heartbeats, duplicate records or about documents. `_settle` would double their cost.
                 if not self._frame_handler.frame_received(ident, frame, now):
+                    self._document_sync.settle(now, slowdown_s=self._slowdown_s())
                     self._set_deadline(now)
                     return
             case (
@@ -462,14 +463,13 @@ class Mesh:
             self._dialer.deadline(self._router.unreachable_count()),
             self._link_manager.deadline(),
             self._record_sync.deadline(),
-            self._document_sync.deadline(),
             self._repair_at if self._links.currents() or self._document_sync.is_memory_scarce else None,
         )
         self._work_due_at = min([when for when in due if when is not None], default=inf)
         self._set_deadline(now)
 
     def _set_deadline(self, now: float) -> None:
-        soonest = min(self._work_due_at, self._link_manager.heartbeat_deadline())
+        soonest = min(self._work_due_at, self._document_sync.deadline(), self._link_manager.heartbeat_deadline())
         # A deadline can lie in the past if its work had to wait for an event. Clamp it to `now`, or the next tick would
         # appear to be late and be mistaken for a stall of this process.
         self._deadline = None if soonest == inf else max(now, soonest)

@@ -7,7 +7,7 @@ neighbour that has it, and announcements about peers without addresses are limit
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Container, Iterable
 from math import inf
 
 from msgspec import Struct, field
@@ -18,8 +18,12 @@ from gossip.shares import Shares
 from gossip.types import LinkId, PeerName
 from gossip.wire import RECORDS_MAX
 
-REQUEST_INTERVAL_S = 0.05
-"""Minimum interval between two batches of document requests."""
+REQUEST_INTERVAL_S = 0.1
+"""Minimum interval between two batches of document requests. The first request after a pause is sent at once.
+
+In a busy mesh, this interval sets the pace of all that follows: the documents of a batch arrive together, are applied
+together, and are announced in one frame per link. Each hop delays a change by half the interval on average.
+"""
 
 REVIEW_S_PER_DOCUMENT = 0.001
 """Delay per missing document between two passes that retry the requests for all missing documents. Between passes, only
@@ -205,7 +209,7 @@ class WantedDocuments:
             wanted, lineage = self._wanted.get(origin), self._shares.of(origin)
             if wanted is None or origin in self._requested:
                 continue
-            source = self._source(wanted, now)
+            source = self._source(wanted, now, asked=requests)
             if source is None or self._ready_at(origin, now) > now:
                 continue
             queue = source, self._shares.is_unproven(origin)
@@ -224,8 +228,12 @@ class WantedDocuments:
                 requests.setdefault(source, []).append(origin)
         return requests
 
-    def _source(self, wanted: Wanted, now: float) -> LinkId | None:
+    def _source(self, wanted: Wanted, now: float, *, asked: Container[LinkId]) -> LinkId | None:
+        """Choose the link on which to request a document. `asked` holds the links that this batch already uses."""
         links = [link for ident in reversed(wanted.ranks) if (link := self._links.get(ident)) and not link.is_blocked]
+        if wanted.requested_from is None:
+            # Each further link costs both ends a request and a response. A retry still goes to another link.
+            links.sort(key=lambda link: link.ident not in asked)
         if len(links) > 1:
             return max(links, key=lambda link: self._reliability(link, now)).ident
         return links[0].ident if links else None

@@ -21,7 +21,7 @@ from collections import defaultdict
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 from pathlib import Path
-from statistics import median
+from statistics import mean, median
 from threading import Thread
 from typing import NamedTuple
 
@@ -112,6 +112,7 @@ class Run:
         self._cluster, self._kernel = cluster, kernel
         self.changes = [Change(*fields) for fields in ask(cluster.peers, f"plan {plan}", answer="planned")]
         self._admitted = [change for change in self.changes if change.is_admitted]
+        self.signature_checks_s = []
 
     def play(self):
         cluster = self._cluster
@@ -123,9 +124,12 @@ class Run:
         cluster.peers.begin(f"play {self._begin}")
         with ThreadPoolExecutor(DNS_SAMPLES_PER_S * LAG_S_MAX) as pool:
             delays = pool.map(cluster.dns_delay_s, samples, map(self._time_of, samples))
-            while time.monotonic() + STATUS_INTERVAL_S < end:
-                time.sleep(STATUS_INTERVAL_S)
-                cluster.note_problems()
+            for second in range(1, int(end - self._begin) + 1):
+                time.sleep(max(0, self._begin + second - time.monotonic()))
+                # The machine's speed varies, so the unit is measured while the agent is.
+                self.signature_checks_s.append(signature_check_s())
+                if second % STATUS_INTERVAL_S == 0:
+                    cluster.note_problems()
             cluster.peers.until("said")
             while None in map(self._delay_s, self._admitted) and time.monotonic() < end + LAG_S_MAX:
                 time.sleep(0.2)
@@ -177,7 +181,7 @@ def show_delays(label, delays):
 
 
 def signature_check_s():
-    identity, message, checks = Identity.generate(), os.urandom(2000), 1000
+    identity, message, checks = Identity.generate(), os.urandom(2000), 50
     signed = identity.name, identity.public_key, message, identity.sign(message)
     began = time.thread_time()
     for _ in range(checks):
@@ -226,6 +230,7 @@ def load(cluster, options):
 
 @contextmanager
 def profiled(pid, path):
+    """py-spy cannot tell which threads of another PID namespace are idle, so ignore the stacks that end in a wait."""
     if path is None:
         yield
         return
@@ -242,10 +247,9 @@ def measure(cluster, kernel, options):
 
     print(f"{options.rate} changes a second for {options.seconds} s")
     busy = Run(cluster, kernel, f"{options.rate * options.seconds} {options.rate}")
-    check_before_s = signature_check_s()
     with profiled(cluster.pid, options.profile):
         busy.play()
-    check_s = (check_before_s + signature_check_s()) / 2
+    check_s = mean(busy.signature_checks_s)
     busy.show_delays()
     change_s = busy.cpu_s / len(busy.changes)
     show("CPU time for each change", f"{1000 * change_s:.2f} ms, {100 * busy.cpu_share:.0f} % of a core")

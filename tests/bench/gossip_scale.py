@@ -1,6 +1,7 @@
 """Simulates large meshes to measure gossip: python tests/bench/gossip_scale.py [PEERS …], by default 100 and 1000.
 
 With `--growth`, it measures only what `growing_mesh` measures with real agents, as far as that is a matter of gossip.
+With `--busy`, it measures only how fast documents spread while 100 change every second, with 5 ms between peers.
 
 The peers run the real core (`gossip.Mesh`) in the simulator of tests/simulation, with 50 ms from each to each. All are
 told to join the same three. It measures how fast a change reaches all peers, the number of links, traffic and processor
@@ -20,6 +21,7 @@ import random
 import sys
 import time
 from functools import partial
+from itertools import cycle, islice
 from pathlib import Path
 from statistics import mean, median
 
@@ -44,6 +46,7 @@ DOCUMENT_BYTES = 700
 """Ten pods with usual labels, compressed."""
 DOCUMENT_CHANGES_PER_SECOND = 10
 DOCUMENTS_S = 30.0
+BUSY_DELAY_S, BUSY_CHANGES_PER_SECOND, BUSY_S = 0.005, 100, 3
 CORES_ALONE = 10
 ROUNDS = 5
 
@@ -54,6 +57,9 @@ class Watched(GossipSimulator):
     watched_peer: PeerName | None = None
     since = 0.0
     received: dict[int, float]
+    published_at: dict[bytes, float] | None = None
+    """When each document of a busy mesh was published. `document_delays` has how long each took to each host."""
+    document_delays: list[float]
 
     @functools.cached_property
     def owners(self) -> NameOwners:
@@ -69,6 +75,8 @@ class Watched(GossipSimulator):
 
     def perform(self, host: GossipHost, output: Output) -> None:
         super().perform(host, output)
+        if self.published_at and isinstance(output, DocumentChanged) and host.name != output.peer:
+            self.document_delays.append(self.now - self.published_at[host.core.document(output.peer)])
         if (
             isinstance(output, PeerChanged | DocumentChanged)
             and output.peer == self.watched_peer
@@ -93,9 +101,9 @@ class Stopwatch:
         print(f"    ({self._what}: {self.virtual_s:.0f} s in {self.cpu_s:.1f} s of one core)", flush=True)
 
 
-def form_mesh(count: int, *, spare: int = 0) -> Watched:
+def form_mesh(count: int, *, spare: int = 0, delay_s: float = DELAY_S) -> Watched:
     """A mesh of `count` peers that has become stable, and `spare` peers that have not started."""
-    sim = Watched(seed=1, host_count=count + spare, delay_s=(DELAY_S, DELAY_S), verify=lambda *_: True)
+    sim = Watched(seed=1, host_count=count + spare, delay_s=(delay_s, delay_s), verify=lambda *_: True)
     rng = random.Random(2)
     seeds = [host.target for host in sim.hosts[:3]]
     for host in sim.hosts[:count]:
@@ -292,12 +300,38 @@ def measure_documents(sim: Watched) -> None:
     )
 
 
+def measure_busy(sim: Watched) -> None:
+    rng = random.Random(7)
+    sim.published_at, sim.document_delays = {}, []
+    changes = BUSY_S * BUSY_CHANGES_PER_SECOND
+    frames_before = sum(host.frames_sent for host in sim.hosts)
+    with Stopwatch(sim, "busy"):
+        # The hosts take turns, so that no version overtakes another.
+        for host in islice(cycle(rng.sample(sim.hosts, len(sim.hosts))), changes):
+            content = rng.randbytes(DOCUMENT_BYTES)
+            sim.published_at[content] = sim.now
+            sim.publish_document(host, content)
+            sim.run(1 / BUSY_CHANGES_PER_SECOND)
+        sim.run_until(sim.agrees_on_documents, at_most_s=60, step_s=0.5)
+    delays = sorted(sim.document_delays)
+    frames = sum(host.frames_sent for host in sim.hosts) - frames_before
+    print(
+        f"  a document is known after                   {median(delays):.2f} s median, "
+        f"{delays[int(0.99 * len(delays))]:.2f} s p99, {delays[-1]:.2f} s by the last"
+    )
+    print(f"  frames that a peer sends for each change    {frames / changes / len(sim.hosts):.2f}")
+
+
 def main() -> None:
     gc.disable()  # the garbage collector would take longer than everything else
     vars(record_store)["open_body"] = functools.lru_cache(maxsize=100_000)(
         open_body
     )  # a thousand peers read the same bytes here
-    for count in [int(text) for text in sys.argv[1:] if text != "--growth"] or [100, 1000]:
+    for count in [int(text) for text in sys.argv[1:] if not text.startswith("--")] or [100, 1000]:
+        if "--busy" in sys.argv:
+            print(f"{count} peers, {BUSY_DELAY_S * 1000:.0f} ms one way")
+            measure_busy(form_mesh(count, delay_s=BUSY_DELAY_S))
+            continue
         print(f"{count} peers, {DELAY_S * 1000:.0f} ms one way")
         sim = form_mesh(count, spare=JOINS)
         measure_joins(sim)

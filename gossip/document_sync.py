@@ -302,7 +302,7 @@ class DocumentSync:
             weight, callers_us = self._assess(origin, document.content)
             work_us = SIGNED_US + callers_us
             if self._shares.take(lineage, now, work_us=work_us):
-                self._shares.count_document(lineage, now, work_us=work_us)
+                self._shares.count_document(lineage, now, work_us=work_us, size_bytes=len(document.content))
                 self._accept(document, weight, now, known_on=wanted.ranks)
             else:
                 self._shares.spend(lineage, now, work_us=SIGNED_US)
@@ -453,4 +453,8 @@ class DocumentSync:
 
 
 def _work_us(weight: int) -> float:
+    """Estimate the CPU time for a version that has not arrived yet, assuming that all of it has changed.
+
+    The estimate only decides whether the version is requested now. The charge follows from what has really changed.
+    """
     return SIGNED_US + WEIGHT_US * weight

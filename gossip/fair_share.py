@@ -14,7 +14,7 @@ the first host.
 
 from __future__ import annotations
 
-from collections.abc import Hashable, Iterator
+from collections.abc import Collection, Hashable, Iterator
 from math import inf
 from typing import Generic, TypeVar
 
@@ -50,6 +50,23 @@ HALF_LIFE_S = 5.0
 
 FORGOTTEN_PART = 1e-3
 """Fraction of the total recent usage below which a `FairBucket` stops tracking a consumer."""
+
+
+SUSPECT_FACTOR = 2
+"""A group is blamed for a limit if its part of the usage is more than this multiple of its part of the peers."""
+
+
+def _is_out_of_proportion(group: Lineage, used_part: float, peers: Collection[Lineage]) -> bool:
+    """Return whether a group that has `used_part` of all usage has too few of `peers` to explain that.
+
+    Using most of a limit proves nothing by itself. Most peers get their addresses through the same one or two peers,
+    whose groups then have most of the usage even if all behave alike. Unproven peers explain nothing, because they cost
+    an attacker nothing.
+    """
+    if UNPROVEN in group:
+        return True
+    members = sum(lineage[: len(group)] == group for lineage in peers)
+    return not members or used_part > SUSPECT_FACTOR * members / len(peers)
 
 
 class _Group(Generic[Key]):
@@ -131,12 +148,24 @@ class FairShare(Generic[Key]):
         Lineages form a tree. The search starts at the root, and descends as long as one child accounts for more than
         half of its parent's usage.
         """
+        return self._largest_group().lineage
+
+    def culprit(self, peers: Collection[Lineage]) -> Lineage:
+        """Return the `largest` lineage if it is to blame for the usage, or else an empty lineage.
+
+        `peers` holds the lineages of all peers.
+        """
+        group = self._largest_group()
+        used = sum(group.sizes.values())
+        return group.lineage if used and _is_out_of_proportion(group.lineage, used / self.used, peers) else ()
+
+    def _largest_group(self) -> _Group[Key]:
         node = self._all
         while isinstance(inner := max(node.sizes, key=node.sizes.__getitem__, default=None), _Group):
             if 2 * node.sizes[inner] <= sum(node.sizes.values()):
                 break
             node = inner
-        return node.lineage
+        return node
 
     def _add(self, member: Key | _Group[Key], node: _Group[Key] | None, size: int) -> None:
         self.used += size
@@ -174,6 +203,8 @@ class FairBucket:
         """Maps each lineage, and each prefix of it, to the number of tokens that it has taken recently. The counts
         decay exponentially. The key `()` holds the total.
         """
+        self._taken_itself: dict[Lineage, float] = {}
+        """The same for each consumer alone, without the consumers whose lineages begin with its own."""
         self._halved_at = -inf
 
     def take(self, user: Lineage, now: float, *, count: float = 1) -> bool:
@@ -194,7 +225,9 @@ class FairBucket:
             kept = 0.5 ** ((now - self._halved_at) / HALF_LIFE_S)
             least = FORGOTTEN_PART * self._taken.get((), 0.0)
             self._taken = {group: taken * kept for group, taken in self._taken.items() if taken > least}
+            self._taken_itself = {user: taken * kept for user, taken in self._taken_itself.items() if taken > least}
             self._halved_at = now
+        self._taken_itself[user] = self._taken_itself.get(user, 0.0) + count
         for length in range(len(user) + 1):
             self._taken[user[:length]] = self._taken.get(user[:length], 0.0) + count
 
@@ -219,3 +252,16 @@ class FairBucket:
             if group and group[:-1] == largest and 2 * self._taken[group] > self._taken[largest]:
                 largest = group
         return largest
+
+    def culprit(self, peers: Collection[Lineage]) -> Lineage:
+        """Return the `largest` lineage if it is to blame for the usage, or else an empty lineage.
+
+        It is to blame if its last peer has taken most of its tokens, or if it has taken far more than its number of
+        peers explains. `peers` holds the lineages of all peers.
+        """
+        largest = self.largest()
+        if not largest:
+            return ()
+        taken = self._taken[largest]
+        is_one_peer = 2 * self._taken_itself.get(largest, 0.0) > taken
+        return largest if is_one_peer or _is_out_of_proportion(largest, taken / self._taken[()], peers) else ()

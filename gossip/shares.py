@@ -28,26 +28,40 @@ WORK_US_PER_SECOND = 60_000
 one peer that publishes large documents at its full rate.
 """
 
-PROVEN_GROWTH = 4
-"""Growth rate of the CPU budget with the number of proven peers, as a multiple of the growth rate of the other shared
-limits.
+PROVEN_SCALE_MAX = 5
+"""Largest factor by which proven peers enlarge the CPU budget.
 
-The budget has to cover a thousand peers that restart together, each causing 10 ms of work. Unproven peers cannot use
-the extra budget, nor can a lineage that causes most of the work.
+That budget covers 100 changed documents per second, or a thousand peers that restart together, each causing 10 ms of
+work. Unproven peers cannot use the extra budget, nor can a lineage that is to blame for most of the work.
 """
 
-DOCUMENTS_PART, DOCUMENT_FRAMES = 0.8, 14
-"""Parameters for charging documents to the CPU budget.
+PROVEN_PER_BUDGET = 50
+"""Number of proven peers for which the CPU budget grows by its base size. It is complete at 200 peers."""
 
-- DOCUMENTS_PART: the fraction of the budget that documents may use. Further requests for documents are postponed, so
-  that documents never cause other frames to be dropped.
-- DOCUMENT_FRAMES: the number of frames that are charged for announcing and delivering one document.
+DOCUMENTS_PART = 0.8
+"""The fraction of the budget that documents may use. Further requests for documents are postponed, so that documents
+never cause other frames to be dropped.
 """
 
-FRAME_US, ENTRY_US, BYTE_US = 60, 3, 0.01
+DOCUMENT_FRAMES_US = 900
+"""Estimated CPU time in microseconds for the frames that announce, request and deliver one document.
+
+A busy mesh needs about two incoming frames per document. They cost far more than FRAME_US, because each wakes the
+process. `tests/bench/busy_cluster.py` counts them.
+"""
+
+FETCHED_BYTES_BURST = 5 * 1024 * 1024
+FETCHED_BYTES_PER_SECOND = 400 * 1024
+"""Rate limit on the documents that this host fetches from all neighbours together.
+
+It stays below what the agent accepts on a single control link. Otherwise a neighbour would be throttled and blamed for
+sending what this host has requested.
+"""
+
+FRAME_US, ENTRY_US, BYTE_US = 100, 3, 0.01
 """Estimated CPU times in microseconds, which are charged to a neighbour to limit the work that it can cause.
 
-- FRAME_US: handling one frame.
+- FRAME_US: handling one of several frames that arrive together.
 - ENTRY_US: one record or digest entry that is received, or sent in a response.
 - BYTE_US: one byte of a response.
 """
@@ -101,14 +115,16 @@ class Shares:
         self._document_work = FairBucket(
             burst=DOCUMENTS_PART * WORK_BURST_US, per_second=DOCUMENTS_PART * WORK_US_PER_SECOND
         )
+        self._document_bytes = FairBucket(burst=FETCHED_BYTES_BURST, per_second=FETCHED_BYTES_PER_SECOND)
         self._proven_scale = SCALE_MAX
         self._heavy: Lineage = ()
-        """The lineage that has recently used most of our CPU time for gossip, or an empty lineage if none dominates. It
-        is denied the extra CPU time that proven peers otherwise get.
+        """The lineage that has recently used most of our CPU time for gossip, or an empty lineage if none is to blame.
+        It is denied the extra CPU time that proven peers otherwise get.
         """
         self._is_refusing = False
         self._refusing_reviews = 0
-        self._is_postponing = False
+        self._postponed_by: FairBucket | None = None
+        """The limit for which a document was last postponed, or None if none was since the last `review`."""
         self._postponing_reviews = 0
         self._rate_limited: dict[PeerName, int] = {}
         """Maps each peer that recently exceeded its own rate limit to the number of the period in which it did so. Each
@@ -126,7 +142,7 @@ class Shares:
         before, self.owners = self.owners, owners
         proven = sum(lineage[0] != UNPROVEN for lineage in owners.values())
         self.scale = 1 + proven / UNPROVEN_MAX if owners else SCALE_MAX
-        self._proven_scale = 1 + PROVEN_GROWTH * proven / UNPROVEN_MAX
+        self._proven_scale = min(1 + proven / PROVEN_PER_BUDGET, PROVEN_SCALE_MAX)
         gone = [peer for peer in before if peer not in owners]
         return gone + [peer for peer, lineage in owners.items() if before.get(peer) != lineage]
 
@@ -177,20 +193,22 @@ class Shares:
         """Return whether we can afford the CPU time to fetch and process `count` documents, which take `work_us`
         microseconds in total. `user` is the lineage to be charged.
         """
-        tokens = self._tokens(user, work_us + count * DOCUMENT_FRAMES * FRAME_US)
-        if self._document_work.ready_at(user, now, count=tokens) > now:
-            self._is_refusing |= self._is_heavy(user)
-            self._is_postponing = True
-            return False
+        tokens = self._tokens(user, work_us + count * DOCUMENT_FRAMES_US)
+        for limit, needed in ((self._document_work, tokens), (self._document_bytes, 0)):
+            if limit.ready_at(user, now, count=needed) > now:
+                self._is_refusing |= self._is_heavy(user)
+                self._postponed_by = limit
+                return False
         return self.has_budget(user, now, work_us=work_us)
 
-    def count_document(self, user: Lineage, now: float, *, work_us: float) -> None:
-        """Count an accepted document against the separate, lower limit on CPU time for documents. `user` is the lineage
-        of the document's origin.
+    def count_document(self, user: Lineage, now: float, *, work_us: float, size_bytes: int = 0) -> None:
+        """Count an accepted document against the separate limits on the CPU time and the bytes of documents. `user` is
+        the lineage of the document's origin.
 
         The caller must already have counted `work_us` against the overall CPU limit for gossip.
         """
-        self._document_work.spend(user, now, count=self._tokens(user, work_us + DOCUMENT_FRAMES * FRAME_US))
+        self._document_work.spend(user, now, count=self._tokens(user, work_us + DOCUMENT_FRAMES_US))
+        self._document_bytes.spend(user, now, count=size_bytes)
 
     @property
     def is_overloaded(self) -> bool:
@@ -212,26 +230,28 @@ class Shares:
 
     def note_excess(self, largest: Lineage, what: str) -> None:
         """Record that the shared limit on the resource `what` was exceeded, so that the next `review` reports it.
-        `largest` is the lineage that used most of the resource.
+        `largest` is the lineage that is to blame, or empty if the mesh as a whole is.
         """
         self._excess[what] = largest
 
     def review(self) -> list[Excess]:
         """Return the CPU, memory and rate limits that were exceeded since the last call, each with the lineage that
-        used the most.
+        is to blame.
 
         Call this every few seconds.
         """
         self._refusing_reviews = self._refusing_reviews + 1 if self._is_refusing else 0
-        largest = self._work.largest()
+        largest = self._work.culprit(self.owners.values())
         self._heavy = largest if len(largest) > 1 + (UNPROVEN in largest or FORWARDED in largest) else ()
         if self._refusing_reviews >= (EXCESS_REVIEWS if self._heavy else GENERAL_EXCESS_REVIEWS):
             self.note_excess(() if FORWARDED in largest else largest, "messages")
-        self._postponing_reviews = self._postponing_reviews + 1 if self._is_postponing else 0
-        if self._postponing_reviews >= GENERAL_EXCESS_REVIEWS:
-            self.note_excess(self._document_work.largest(), "changes of names")
+        self._postponing_reviews = self._postponing_reviews + 1 if self._postponed_by else 0
+        if self._postponed_by and self._postponing_reviews >= GENERAL_EXCESS_REVIEWS:
+            self.note_excess(self._postponed_by.culprit(self.owners.values()), "changes of names")
         self._rate_limited = {peer: review for peer, review in self._rate_limited.items() if review == self._reviews}
-        self._is_refusing, self._is_postponing, self._reviews = False, False, self._reviews + 1
+        self._is_refusing = False
+        self._postponed_by = None
+        self._reviews += 1
         excess, self._excess = self._excess, {}
         return [Excess(largest, what) for what, largest in excess.items()]
 
@@ -319,9 +339,9 @@ class MemoryLimit:
 
     def note_excess(self) -> None:
         """Arrange to notify the agent that the stored records or documents exceeded their memory limit, naming the
-        lineage that uses the most memory.
+        lineage that is to blame.
         """
-        self._shares.note_excess(self._capacity.largest(), self._what)
+        self._shares.note_excess(self._capacity.culprit(self._shares.owners.values()), self._what)
 
     def _limit(self) -> int:
         return int(UNPROVEN_MAX * self._usual_bytes * self._shares.scale)

@@ -155,6 +155,12 @@ def test_news_of_others_comes_through_at_a_bounded_cost(seed, attack):
         assert any(sim.liars_host.name in lineage for lineage in sim.blamed)
 
 
+@pytest.mark.long
+def test_documents_of_others_come_through_a_flood_while_work_is_scarce(monkeypatch):
+    monkeypatch.setattr(shares, "WORK_US_PER_SECOND", US_PER_SECOND / 2)
+    run_attack(0, Liar.flood_documents)
+
+
 def bytes_in(sim, seconds):
     before = sum(host.bytes_sent for host in sim.owners)
     sim.run(seconds)
@@ -198,6 +204,12 @@ def work_is_global(patch):
     patch.setattr(FairBucket, "ready_at", lambda self, _user, now, count=1: ready_at(self, (), now, count=count))
 
 
+def work_is_global_and_scarce(patch):
+    """Otherwise the budget would recover enough for one document between two batches of requests."""
+    work_is_global(patch)
+    patch.setattr(shares, "WORK_US_PER_SECOND", US_PER_SECOND / 2)
+
+
 def first_comer_keeps_room(patch):
     patch.setattr(gossip.FairShare, "_choose_victim", lambda _self, own: own[0])
 
@@ -235,7 +247,7 @@ def unicasts_count_for_the_stated_source(patch):
     ("put_in", "attack"),
     [
         (work_is_global, Liar.flood_records),
-        (work_is_global, Liar.flood_documents),
+        (work_is_global_and_scarce, Liar.flood_documents),
         (work_is_global, Liar.flood_unicasts),
         (first_comer_keeps_room, Liar.fill_records),
         (first_comer_keeps_room, Liar.fill_documents),

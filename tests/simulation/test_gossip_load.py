@@ -66,10 +66,10 @@ def work_done(lineages):
     return taken / 10 / len(lineages)
 
 
-def test_a_thousand_proven_peers_may_restart_together_unless_they_are_of_one_member():
+def test_a_thousand_peers_may_restart_together_if_they_are_proven():
     lineages = through_first(f"host{number}" for number in range(1000))
     assert work_done(lineages) == 1
-    assert work_done({name: ("first", "mallory", name) for name in lineages}) < 0.95
+    assert work_done({name: ("first", "donor", name) for name in lineages}) == 1
     assert work_done({name: (UNPROVEN, *lineage) for name, lineage in lineages.items()}) < 0.5
 
 

@@ -122,6 +122,18 @@ def test_late_document_is_accepted_after_all_its_links_have_ended():
     assert conversation.mesh.document(NAMES["eve"]) == b"pods"
 
 
+def test_documents_of_a_busy_mesh_are_requested_together_from_few_neighbours():
+    conversation = conversation_with("ann", "bob")
+    conversation.say(1, announced(document("dan", 1)))
+    assert "<< 1: request documents dan" in conversation.page(), "the first request does not wait"
+    conversation.forget()
+    conversation.say(1, announced(document("eve", 1), document("cat", 1)))
+    conversation.say(2, announced(document("cat", 1)))
+    assert "request" not in conversation.page()
+    conversation.pass_time(REQUEST_INTERVAL_S)
+    assert "<< 1: request documents eve cat" in conversation.page()
+
+
 def test_newer_document_that_was_announced_meanwhile_is_requested_next():
     conversation = conversation_with("ann")
     for version in (1, 2):
@@ -240,14 +252,16 @@ def test_signature_of_a_record_is_not_valid_for_a_document():
     assert conversation.mesh.document(NAMES["eve"]) is None
 
 
-def test_peer_that_publishes_too_much_has_to_wait():
+def test_peer_that_publishes_too_much_has_to_wait(monkeypatch):
+    interval_s = 0.05
+    monkeypatch.setattr("gossip.wanted_documents.REQUEST_INTERVAL_S", interval_s)
     conversation = conversation_with("ann")
     count = 0
     while count < 100:
         large = document("eve", count + 1, bytes(DOCUMENT_BYTES_MAX))
         conversation.forget()
         conversation.say(1, announced(large))
-        conversation.pass_time(REQUEST_INTERVAL_S)
+        conversation.pass_time(interval_s)
         if "request" not in conversation.page():
             break
         conversation.say(1, Documents((large,)))

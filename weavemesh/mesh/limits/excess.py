@@ -70,10 +70,13 @@ class Excess:
 
     def _problem(self, largest: Lineage, resources: list[str]) -> Problem:
         peers = [name for name in largest if is_peer_name(name)]
+        if largest:
+            if_it_persists = f"if it persists and nothing on that host explains it, see {GUIDE}"
+        else:
+            if_it_persists = f"if it persists, start and stop fewer at a time; if none start or stop, see {GUIDE}"
         return codes.SENDS_TOO_MUCH(
             self._sentence(largest, resources),
-            remedy="this can happen while many hosts or containers start; if it persists and nothing on that "
-            f"host explains it, see {GUIDE}",
+            remedy=f"this can happen while many hosts or containers start; {if_it_persists}",
             subject=", ".join(resources),
             peers=peers[-1:],
         )

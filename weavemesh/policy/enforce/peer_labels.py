@@ -15,7 +15,7 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from gossip import UNPROVEN, FairBucket, FairShare, PeerName
+from gossip import UNPROVEN, FairBucket, FairShare, Lineage, PeerName
 from weavemesh.mesh.directory.model import UsersChange
 from weavemesh.mesh.directory.service import Directory
 from weavemesh.mesh.peers.table import PeerTable
@@ -270,19 +270,27 @@ class PeerLabels:
             self._full.discard(lost)
 
     def _report_excess(self, peer: PeerName) -> None:
-        """Report who has exhausted the limit that keeps this peer's pods out of the nftables sets.
+        """Report who has exhausted the limit that keeps this peer's pods out of the nftables sets."""
+        now = self._clock()
+        if now >= self._reported_at + RETRY_S:
+            self._reported_at = now
+            self._peers.excess.note(self._culprit(peer), _LIMIT_NAME)
 
-        The report names either the peer itself or a lineage that it belongs to.
-        """
-        if self._clock() < self._reported_at + RETRY_S:
-            return
-        self._reported_at, lineage = self._clock(), self._peers.lineages.of(peer)
-        bucket = self._costly(peer) if self._waiting[peer] else self._work
-        largest = bucket.largest() if peer in self._element_quota else self._element_quota.largest()
-        # Blame the lineage that uses most of the limit only if this peer belongs to it. Check this against the start of
-        # the peer's own lineage, because the quota on set elements no longer lists a peer whose pods it has evicted.
-        is_in_it = bool(largest) and largest == lineage[: len(largest)]
-        self._peers.excess.note(largest if is_in_it and peer not in self._full else lineage, _LIMIT_NAME)
+    def _culprit(self, peer: PeerName) -> Lineage:
+        """Return the lineage that is to blame if this peer's pods wait. It is empty for the mesh as a whole."""
+        lineage = self._peers.lineages.of(peer)
+        owners = self._peers.lineages.placed.values()
+        if peer in self._full:
+            return lineage
+        if peer in self._element_quota:
+            bucket = self._costly(peer) if self._is_ready(self._work, peer) else self._work
+            return bucket.culprit(owners)
+        # The quota has evicted this peer as its largest user, and no longer lists it. The others share the blame only
+        # if the peer belongs to their lineage.
+        largest = self._element_quota.largest()
+        if largest and largest == lineage[: len(largest)]:
+            return self._element_quota.culprit(owners)
+        return lineage
 
     def _wake_within(self, seconds: float) -> None:
         at = self._clock() + seconds

@@ -1,7 +1,7 @@
 """Tests the limits on matching other hosts' labels: the heaviest host is delayed first, and its pods are in no set."""
 
 import asyncio
-from ipaddress import IPv4Address
+from ipaddress import IPv4Address, IPv4Network
 
 import pytest
 
@@ -91,6 +91,27 @@ def test_a_heavy_user_waits_with_its_changed_pods_closed(tmp_path, monkeypatch):
         assert WEB.address in await scene.in_sets()
         await scene.select([*SELECTORS, "other"])
         assert await scene.in_sets() == {WEB.address, kept.address}
+
+    play(tmp_path, scenario)
+
+
+@pytest.mark.parametrize("has_common_donor", [False, True])
+def test_no_host_is_blamed_if_all_use_the_limit_alike(tmp_path, monkeypatch, has_common_donor):
+    monkeypatch.setattr(peer_labels, "COSTLY_BURST", 4000)
+    monkeypatch.setattr(peer_labels, "COSTLY_PER_SECOND", 1e-6)
+    blocks = {letter * 16: IPv4Network(f"10.32.{number}.0/24") for number, letter in enumerate("bcde", start=1)}
+
+    async def scenario(scene):
+        donors = dict.fromkeys(blocks, (OTHER,) if has_common_donor else ()) | {OTHER: ()}
+        scene.host.table.set_ranges({peer: (block,) for peer, block in blocks.items()}, donors)
+        for peer in blocks:
+            scene.host.table.answered(peer)
+        for version in "1234":
+            for peer, block in blocks.items():
+                scene.host.say(peer, Entry(block[1], "x", "container", labels={"heavy": version}))
+            await scene.labels.follow()
+        (problem,) = scene.host.table.excess.problems()
+        assert not problem.peers
 
     play(tmp_path, scenario)
 

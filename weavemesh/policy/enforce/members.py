@@ -9,6 +9,7 @@ are matched, and only against selectors that could match.
 from array import array
 from collections import Counter
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence, Set
+from itertools import chain
 from math import inf
 from typing import Final, Literal
 
@@ -34,6 +35,8 @@ USUAL_HOST_ELEMENTS: Final = 256 * USUAL_WORK
 """Upper bound on the set elements of an ordinary host. Copying this many costs about as much as receiving a change."""
 _COPIES_PER_WORK: Final = 8
 """Copying this many set elements costs as much as adding one."""
+_NUMBERS_MAX: Final = 1 << 16
+"""Number of sets whose elements can be stored compactly. The sets are numbered anew when these numbers run out."""
 _PREFIX_SHIFT: Final = 8
 """Number of low bits to drop from a pod's address to get its key in the index that finds hosts claiming the same
 address.
@@ -99,6 +102,8 @@ class _Matched(Struct):
 
     hashes: dict[int, int] = {}
     """Maps each pod's address to its hash."""
+    namespaces: list[int] = []
+    """A hash of each pod's namespace, in the order of `hashes`."""
     elements: list[int] = []
     work: int = 0
     costly_work: int = 0
@@ -108,8 +113,8 @@ class _Matched(Struct):
 class _Selectors:
     """Finds the selectors and named ports that match a pod. Each selector is indexed by a label that it requires."""
 
-    def __init__(self, members: Collection[Members], namespaces: Mapping[str, Labels]) -> None:
-        self.numbers = {member: number for number, member in enumerate(members)}
+    def __init__(self, numbers: Mapping[Members, int], namespaces: Mapping[str, Labels]) -> None:
+        self.numbers = numbers
         self.namespaces = namespaces
         self._known = self.numbers.get(Known())
         self._ports = {
@@ -123,7 +128,7 @@ class _Selectors:
         The outer key is the namespace that a selector is limited to, or None. The inner key is a label that it
         requires. Each selector is stored with the number of its nftables set.
         """
-        required = {pods: list(_required(pods)) for pods in members if isinstance(pods, Pods)}
+        required = {pods: list(_required(pods)) for pods in numbers if isinstance(pods, Pods)}
         uses = Counter(label for choices in required.values() for labels in choices for label in labels)
         for pods, choices in required.items():
             for label in min(choices, key=lambda labels: sum(uses[label] for label in labels), default=[None]):
@@ -182,6 +187,8 @@ class _Host(Struct, frozen=True):
     hashes: Sequence[int] = ()
     """A hash of each pod's kind, namespace, labels and ports, in the order of `addresses`. Used to detect changed pods.
     """
+    namespaces: Sequence[int] = ()
+    """A hash of each pod's namespace, in the order of `addresses`."""
     elements: Group = ()
 
 
@@ -194,7 +201,9 @@ class MemberSets:
     """
 
     def __init__(self) -> None:
-        self._selectors = _Selectors((), {})
+        self._selectors = _Selectors({}, {})
+        self._next_number = 0
+        self._outdated_hosts: set[PeerName] = set()
         self._hosts: dict[PeerName, _Host] = {}
         self._hosts_by_prefix: dict[int, set[PeerName]] = {}
         """The hosts that have pods in each address prefix, used to find conflicting claims to an address."""
@@ -212,13 +221,63 @@ class MemberSets:
         """Set the selectors and named ports that need an nftables set of pod addresses, and the labels of each
         namespace.
 
-        Return True if this emptied the sets. The caller must then call `set_pods` again for every host.
+        Return True if this emptied the sets. The caller must then call `set_pods` again for every host, and otherwise
+        for those of `pop_outdated_hosts`.
+
+        Matching all pods of a large cluster again takes seconds, and its policies and namespaces change often. But
+        most changes concern few namespaces. So the sets keep their numbers, and only those namespaces lose their pods.
         """
-        if members and self.numbers.keys() >= set(members) and namespaces == self._selectors.namespaces:
+        before = self._selectors
+        added = [member for member in members if member not in before.numbers]
+        if members and not added and namespaces == before.namespaces:
             return False
-        self._selectors = _Selectors(members, namespaces)
-        self._hosts, self._hosts_by_prefix, self._shrunk = {}, {}, set()
-        return True
+        selectors = [member for member in added if isinstance(member, Pods)]
+        concerns_all_pods = len(selectors) < len(added) or bool(namespaces) != bool(before.namespaces)
+        lacks_numbers = self._next_number + len(added) > _NUMBERS_MAX
+        if not members or not before.numbers or concerns_all_pods or lacks_numbers:
+            self._selectors = _Selectors({member: number for number, member in enumerate(members)}, namespaces)
+            self._next_number = len(members)
+            self._hosts = {}
+            self._hosts_by_prefix = {}
+            self._shrunk = set()
+            self._outdated_hosts = set()
+            return True
+        # The remaining pods may still be in the sets of former selectors, so no number is used twice.
+        numbers = {member: before.numbers[member] for member in members if member in before.numbers}
+        numbers.update((member, number) for number, member in enumerate(added, start=self._next_number))
+        self._next_number += len(added)
+        self._selectors = _Selectors(numbers, namespaces)
+        self._remove_namespaces(self._outdated_namespaces(selectors, before=before.namespaces))
+        return False
+
+    def pop_outdated_hosts(self) -> set[PeerName]:
+        """Return the hosts of which `set_members` has removed some pods since the last call."""
+        hosts = self._outdated_hosts
+        self._outdated_hosts = set()
+        return hosts
+
+    def _outdated_namespaces(self, added: Collection[Pods], *, before: Mapping[str, Labels]) -> set[int]:
+        """Return the hashes of the namespaces that have other labels than before, or that a new selector may reach."""
+        namespaces = self._selectors.namespaces
+        names = {name for name in namespaces.keys() | before.keys() if namespaces.get(name) != before.get(name)}
+        names.update(pods.namespace for pods in added if pods.namespace is not None)
+        by_labels = {pods.namespaces for pods in added if pods.namespace is None}
+        for selector in by_labels:
+            names.update(name for name, labels in namespaces.items() if selector.matches(labels))
+        outdated = set(map(hash, names))
+        if by_labels:
+            # Other clusters have namespaces that this one lacks, and a selector can match them by name.
+            in_use = set(chain.from_iterable(host.namespaces for host in self._hosts.values()))
+            outdated |= in_use.difference(map(hash, namespaces))
+        return outdated
+
+    def _remove_namespaces(self, outdated: Set[int]) -> None:
+        """Remove the pods whose namespaces have these hashes from every nftables set."""
+        for peer, host in [*self._hosts.items()]:
+            if not outdated.isdisjoint(host.namespaces):
+                pods = zip(host.addresses, host.namespaces, strict=True)
+                self._change(peer, {address for address, namespace in pods if namespace in outdated}, _Matched())
+                self._outdated_hosts.add(peer)
 
     def set_pods(
         self, peer: PeerName, pods: Sequence[Entry], *, work_max: float = inf, with_costly: bool = True
@@ -305,6 +364,7 @@ class MemberSets:
                 matched.left = "costly"
             else:
                 matched.hashes[address] = hashed
+                matched.namespaces.append(hash(samples[hashed].namespace))
                 matched.elements += map(element(0, address).__or__, match.elements)
                 cost += len(match.elements)
                 matched.costly_work += cost if match.is_costly else 0
@@ -330,13 +390,17 @@ class MemberSets:
         """Remove a host's pods at the addresses `removed` from every nftables set, and add others."""
         host = self._hosts.get(peer, _NO_PODS)
         hashes = dict(zip(host.addresses, host.hashes, strict=True))
+        namespaces = dict(zip(host.addresses, host.namespaces, strict=True))
         for address in removed:
             del hashes[address]
+            del namespaces[address]
         hashes.update(added.hashes)
+        namespaces.update(zip(added.hashes, added.namespaces, strict=True))
         lost = at_addresses(host.elements, removed)
         self._shrunk.update(map(set_of, lost))
         elements = with_changes(host.elements, removed=lost, added=added.elements)
-        self._store(peer, _Host(array("I", hashes), array("q", hashes.values()), elements))
+        addresses = array("I", hashes)
+        self._store(peer, _Host(addresses, array("q", hashes.values()), array("q", namespaces.values()), elements))
 
     def _clear(self, peer: PeerName) -> None:
         self._shrunk.update(map(set_of, self._hosts[peer].elements))

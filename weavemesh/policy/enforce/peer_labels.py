@@ -85,7 +85,7 @@ class PeerLabels:
         self._clock = asyncio.get_running_loop().time
         self._is_needed = False
         self._unread: set[PeerName] = set()
-        """The hosts whose pods have yet to be added again since the nftables sets of pod addresses were emptied."""
+        """The hosts whose pods have yet to be added again since a change of the policies removed them."""
         self._pending = PendingChanges()
         self._waiting: dict[PeerName, bool] = {}
         """The hosts with pods that a rate limit or size limit has kept out of the nftables sets so far.
@@ -97,10 +97,13 @@ class PeerLabels:
         self._changes = FairBucket(burst=CHANGES_BURST, per_second=CHANGES_PER_SECOND)
         self._reset_limits()
 
-    def _reset_limits(self) -> None:
+    def _reset_rates(self) -> None:
         self._work = FairBucket(burst=WORK_BURST, per_second=WORK_PER_SECOND)
         self._proven_costly = FairBucket(burst=COSTLY_BURST, per_second=COSTLY_PER_SECOND)
         self._unproven_costly = FairBucket(burst=UNPROVEN_COSTLY_BURST, per_second=UNPROVEN_COSTLY_PER_SECOND)
+
+    def _reset_limits(self) -> None:
+        self._reset_rates()
         self._element_quota = FairShare[PeerName](limit=ELEMENTS_MAX)
         self._full: set[PeerName] = set()
         """The hosts whose pods have reached the per-host limit on elements in the nftables sets of pod addresses."""
@@ -129,8 +132,12 @@ class PeerLabels:
     async def complete(self) -> None:
         """Add the pods that must be in the nftables sets before the firewall is next updated.
 
-        These are the local pods and, after `restart`, the pods of all hosts.
+        These are the local pods, and those that a change of the policies has removed from the sets.
         """
+        if outdated := self._rules.pop_outdated_hosts():
+            self._unread |= outdated
+            # The hosts have not caused this work, so what they have used earlier must not keep their pods out.
+            self._reset_rates()
         own = self._peers.own_name
         for peer in self._unread - {own}:
             self._pending.pop(peer)

@@ -93,7 +93,7 @@ class PolicyRules:
         """Set the policies of this host.
 
         Return True if this emptied the nftables sets of pod addresses. The caller must then call `set_pods` for every
-        host.
+        host, and otherwise for those of `pop_outdated_hosts`.
         """
         if policies.nodes != self._policies.nodes:
             self._maps = ()
@@ -102,6 +102,10 @@ class PolicyRules:
             return False
         self._compile(policies, self._compiler.families)
         return self._members.set_members(self._compiler.members, policies.namespaces)
+
+    def pop_outdated_hosts(self) -> set[PeerName]:
+        """Return the hosts with pods that must be matched again, because the policies have changed."""
+        return self._members.pop_outdated_hosts()
 
     def set_mesh(self, networks: tuple[IPNetwork, ...]) -> None:
         """Set the mesh's IPv4 network and, if IPv6 is enabled, its IPv6 network."""

@@ -52,6 +52,9 @@ class Rules(PolicyRules):
         self.policies = policies
         return True
 
+    def pop_outdated_hosts(self):
+        return set()
+
     def set_mesh(self, networks):
         self.networks = networks
 

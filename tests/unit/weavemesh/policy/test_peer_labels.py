@@ -34,10 +34,9 @@ class Scene:
         self.rules.set_own({DB.address: DB})
 
     async def select(self, selectors):
-        assert self.rules.set_policies(
-            Policies(read({"policies": {"a": {"for": "any", "in": [{"from": selectors}]}}}, is_local=True))
-        )
-        self.labels.restart()
+        policies = read({"policies": {"a": {"for": "any", "in": [{"from": selectors}]}}}, is_local=True)
+        if self.rules.set_policies(Policies(policies)):
+            self.labels.restart()
         await self.labels.complete()
 
     async def in_sets(self):

@@ -1,6 +1,7 @@
 """Tests that the nftables table for network policies tracks changes, and has readable names."""
 
 from ipaddress import IPv4Address, IPv6Network
+from itertools import count
 from random import Random
 
 import pytest
@@ -15,7 +16,7 @@ from weavemesh.mesh.directory.model import Entry, Kind, NamedPort
 from weavemesh.policy.enforce.names import address_set, unique_names
 from weavemesh.policy.enforce.rules import PolicyRules
 from weavemesh.policy.formats.read import read
-from weavemesh.policy.model import Domains, Node, Nodes, Pods, Policies, Policy, PortRange, Rule
+from weavemesh.policy.model import NAMESPACE_NAME, Domains, Node, Nodes, Pods, Policies, Policy, PortRange, Rule
 from weavemesh.policy.selector import Selector
 
 HERE, THERE = PeerName("here"), PeerName("there")
@@ -133,7 +134,8 @@ def test_a_pod_in_a_namespace_that_this_node_does_not_know_counts_as_unknown():
     new = Entry(IPv4Address("10.33.0.3"), "new", "pod", "new")
     rules = rules_for(Policies(read(deny), {"shop": {}}), [DB], [WEB, new])
     assert elements(table_of(rules), "known") == {DB.address.packed, WEB.address.packed}
-    assert rules.set_policies(Policies(read(deny), {"shop": {}, "new": {"team": "lab"}}))
+    rules.set_policies(Policies(read(deny), {"shop": {}, "new": {"team": "lab"}}))
+    assert rules.pop_outdated_hosts() == {THERE}
     rules.set_pods(THERE, [WEB, new])
     assert new.address.packed in elements(table_of(rules), "known") & elements(table_of(rules), "team.lab/all")
 
@@ -241,6 +243,58 @@ def test_sets_have_what_their_selectors_match_and_differences_lead_there():
             if set_.name in old:
                 assert set(packed(added.get(set_.number, ()), has_port=False)) == expected - elements(before, set_.name)
         before = table
+
+
+def test_after_a_change_of_policies_or_namespaces_only_the_outdated_hosts_need_to_be_read():
+    random = Random(3)
+    names = ["shop", "lab", "new", "far"]
+    texts = ["", "app=a", "app!=a", "tier", *(f"{NAMESPACE_NAME}={name}" for name in names)]
+    selectors = [Selector.parse(text) for text in texts]
+
+    def some_labels():
+        return {key: random.choice("ab") for key in ("app", "tier") if random.random() < 0.7}
+
+    def some_peer():
+        return Pods(random.choice(selectors[:4]), random.choice([*names, "", None, None]), random.choice(selectors))
+
+    addresses = (WEB.address + number for number in count())
+    hosts = {
+        PeerName(f"host{number}"): [
+            Entry(next(addresses), "x", "pod", random.choice([*names, ""]), some_labels()) for _ in range(2)
+        ]
+        for number in range(6)
+    }
+    peers = [some_peer() for _ in range(3)]
+    namespaces = {}
+    rules = rules_for(policies(), [DB])
+    for _ in range(200):
+        if random.random() < 0.5:
+            peers = [*peers[1:], some_peer()]
+        else:
+            namespaces = {**namespaces, random.choice(names[:3]): some_labels()}
+            namespaces.pop(random.choice(names), None)
+        applied = Policies((Policy("all", Pods(), (Rule("deny", tuple(peers)),), tier="admin"),), namespaces)
+        is_emptied = rules.set_policies(applied)
+        for host in hosts if is_emptied else rules.pop_outdated_hosts():
+            rules.set_pods(host, hosts[host])
+        anew = rules_for(applied, [DB])
+        anew.set_pods(HERE, [])
+        for host, pods in hosts.items():
+            anew.set_pods(host, pods)
+        assert content(rules.table()) == content(anew.table())
+
+
+def test_a_change_in_one_namespace_leaves_the_pods_of_the_others_alone():
+    namespaces = {"shop": {}, "lab": {}}
+    in_lab = [Entry(WEB.address + number, "x", "pod", "lab", {"app": f"a{number}"}) for number in range(1, 100)]
+    rules = rules_for(replace(policies(ACCESS), namespaces=namespaces), [DB], [WEB, *in_lab])
+    rules.set_pods(PeerName("lab only"), [replace(in_lab[0], address=WEB.address + 100)])
+    assert not rules.set_policies(replace(policies(ACCESS), namespaces={**namespaces, "empty": {}}))
+    assert not rules.pop_outdated_hosts()
+    more = policies(ACCESS, network_policy("more", {}, ingress=[from_pods(app="new")]))
+    assert not rules.set_policies(replace(more, namespaces=namespaces))
+    assert rules.pop_outdated_hosts() == {HERE, THERE}
+    assert rules.set_pods(THERE, [WEB, *in_lab]).work < 10
 
 
 def test_the_work_for_a_pod_does_not_grow_with_selectors_that_cannot_match():

@@ -69,6 +69,8 @@ Outcome = Literal["created", "configured", "unchanged"]
 Reading = tuple[tuple[Policy, ...], tuple[Problem, ...]]
 """The result of parsing a list of policies: the usable policies, and problems for invalid or partly unsupported ones.
 """
+Parsed = dict[bytes, tuple[Policy, ...]]
+"""The policies in each valid JSON document."""
 
 
 class Source(Struct, frozen=True):
@@ -85,17 +87,24 @@ class Source(Struct, frozen=True):
     resolvers: tuple[str, ...] = ()
     """Addresses of the cluster's DNS servers. Release 0.1.0 ignores this field and `nodes` in the state file."""
 
-    def read(self, name: str) -> Reading:
+    def read(self, name: str, *, parsed: Parsed | None = None) -> Reading:
         """Parse these policies, and return the usable ones together with any problems.
 
-        `name` says where they came from. If it names another host, it is prefixed to the name of each policy.
+        `name` says where they came from. If it names another host, it is prefixed to the name of each policy. The
+        documents in `parsed` are not parsed again. Afterwards, it holds the documents of this source and no others.
         """
+        parsed = {} if parsed is None else parsed
+        documents = [bytes(content) for content in self.objects]
+        for obsolete in parsed.keys() - documents:
+            del parsed[obsolete]
         policies: list[Policy] = []
         problems: list[Problem] = []
         unusable = partial(codes.POLICY_INVALID, subject=name)
-        for content in self.objects:
+        for content in documents:
             try:
-                policies += _read(content, is_local=name != KUBERNETES)
+                if content not in parsed:
+                    parsed[content] = _read(content, is_local=name != KUBERNETES)
+                policies += parsed[content]
             except UserError as error:
                 problems.append(unusable(f"a network policy cannot be used: {error.sentence}", remedy=error.remedy))
             except (msgspec.DecodeError, RecursionError, UnicodeDecodeError) as error:
@@ -201,7 +210,11 @@ class PolicySources(Service):
         """Maps each place that policies come from, such as "local", to the problems with its invalid or unsupported
         policies.
         """
-        self._scoped: tuple[tuple[Policy, ...], tuple[Policy, ...]] = (), ()
+        self._parsed_cluster: Parsed = {}
+        self._parsing = asyncio.Lock()
+        """Held while a thread updates `_parsed_cluster`."""
+        self._scoped: dict[Policy, Policy] = {}
+        """Maps each policy to the form in which the nodes of this cluster enforce it."""
         self.policies = Policies()
         """All network policies that apply on this host, wherever they came from."""
         self.mesh_file_selects_pods = False
@@ -217,7 +230,8 @@ class PolicySources(Service):
         for name in saved.sources:
             if name in (LOCAL, KUBERNETES, *self.hosts):
                 source = saved.source(name)
-                self._use(name, source, source.read(name))
+                parsed = self._parsed_cluster if name == KUBERNETES else None
+                self._use(name, source, source.read(name, parsed=parsed))
         self._file.mark_loaded()
         self._cached = {name: self._directory.policies(self.hosts[name]) for name in self.hosts.keys() & self._sources}
         """Maps each host named in `--policy-from` to its policies as they were cached in the directory at startup.
@@ -308,7 +322,8 @@ class PolicySources(Service):
         if KUBERNETES in self._sources and source.objects == self._cluster.objects:
             reading = self.by_source[KUBERNETES], self._invalid[KUBERNETES]
         else:
-            reading = await asyncio.to_thread(source.read, KUBERNETES)
+            async with self._parsing:
+                reading = await asyncio.to_thread(source.read, KUBERNETES, parsed=self._parsed_cluster)
         self._node_peers = self._peers_of(source)
         self._change(KUBERNETES, source, reading)
 
@@ -416,27 +431,26 @@ class PolicySources(Service):
 
     def _use(self, name: str, source: Source, reading: Reading) -> None:
         known = self._invalid.get(name, ())
+        earlier = self.by_source.get(name)
         self._sources[name] = source
         self.by_source[name], self._invalid[name] = reading
-        # Duplicates are dropped, because a local policy may be a copy of a policy in the mesh file.
-        every = tuple(dict.fromkeys(policy for name in sorted(self.by_source) for policy in self.by_source[name]))
-        if self.is_node:
-            every = self._in_cluster(every, self._directory.clusters.own_name)
+        # A change of the nodes or namespaces leaves the policies as they are.
+        every = self.policies.policies if self.by_source[name] is earlier else self._of_all_sources()
         self.policies = Policies(
             every, self._cluster.namespaces, _with_mesh_addresses(self._cluster.nodes, self._node_peers)
         )
         for problem in self._invalid[name] if self._invalid[name] is not known else ():
             log(WARNING, Event.POLICY_INVALID, reason=str(problem))
 
-    def _in_cluster(self, policies: tuple[Policy, ...], cluster: str | None) -> tuple[Policy, ...]:
-        """Return the policies as the nodes of this cluster enforce them.
-
-        The result is cached, because this method also runs on every change of the nodes, which leaves the policies
-        unchanged.
-        """
-        if policies != self._scoped[0]:
-            self._scoped = policies, tuple(scoped(policy, cluster) for policy in policies)
-        return self._scoped[1]
+    def _of_all_sources(self) -> tuple[Policy, ...]:
+        """Return the policies of all sources as this host enforces them."""
+        # Duplicates are dropped, because a local policy may be a copy of a policy in the mesh file.
+        every = dict.fromkeys(policy for name in sorted(self.by_source) for policy in self.by_source[name])
+        if not self.is_node:
+            return tuple(every)
+        cluster = self._directory.clusters.own_name
+        self._scoped = {policy: self._scoped.get(policy) or scoped(policy, cluster) for policy in every}
+        return tuple(self._scoped.values())
 
     # The following methods track the policies of the hosts named in `--policy-from`.
 
@@ -556,7 +570,7 @@ def _with_mesh_addresses(nodes: Mapping[str, NodeDetails], peers: Mapping[str, N
     )
 
 
-def _read(content: msgspec.Raw, *, is_local: bool) -> tuple[Policy, ...]:
+def _read(content: msgspec.Raw | bytes, *, is_local: bool) -> tuple[Policy, ...]:
     """Parse the policies in one JSON object. Raises DecodeError for bad JSON, and UserError for an invalid policy."""
     return read(msgspec.json.decode(content, type=dict[str, Any]), is_local=is_local)
 

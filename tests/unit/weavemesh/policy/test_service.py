@@ -2,6 +2,7 @@
 
 import asyncio
 from ipaddress import IPv4Address
+from unittest.mock import patch
 
 import msgspec
 import pytest
@@ -14,7 +15,7 @@ from weavemesh.kube.pod import read_pod
 from weavemesh.mesh.directory.clusters import Cluster
 from weavemesh.mesh.directory.model import Entry, NamedPort, PodDetails
 from weavemesh.mesh.directory.requests import SET_NODES, NodeAddresses, NodesRequest
-from weavemesh.policy import domain_check, explanation
+from weavemesh.policy import domain_check, explanation, sources
 from weavemesh.policy.model import CLUSTER_NODES
 from weavemesh.policy.requests import ClusterPoliciesRequest, ConnectionRequest, NodeDetails, PolicySummary
 from weavemesh.policy.sources import Source
@@ -58,6 +59,25 @@ def test_the_host_of_each_end_knows_its_policies(tmp_path):
             await judged(parts, "web", "unknown")
 
     asked(tmp_path, check)
+
+
+def test_a_change_of_one_cluster_policy_parses_only_that_one(tmp_path):
+    def source(*apps):
+        policies = (
+            {"policies": {f"p{number}": {"for": f"app={app}", "in": "none"}}} for number, app in enumerate(apps)
+        )
+        return Source(tuple(map(msgspec.json.encode, policies)))
+
+    async def check(parts):
+        await parts.sources.set_cluster(source("a", "b", "c"))
+        kept, _, _ = parts.sources.policies.policies
+        with patch.object(sources, "read", wraps=sources.read) as read:
+            await parts.sources.set_cluster(source("a", "x"))
+        first, second = parts.sources.policies.policies
+        assert read.call_count == 1
+        assert first is kept and str(second.subject) == "app=x"
+
+    asked(tmp_path, check, kind="pod")
 
 
 def test_all_nodes_of_kubernetes_have_the_same_policies(tmp_path):

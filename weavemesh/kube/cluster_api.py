@@ -195,6 +195,8 @@ class Cluster:
 
         With a resource version in `not_older_than`, any state since that version will do, so the API server need not
         read from etcd. Raises Missing if it does not serve the kind, and ClusterError on other failures.
+
+        The list has no pages. Before Kubernetes 1.34, the API server reads pages from etcd instead of its cache.
         """
         parameters = resource.filters() + ([f"resourceVersion={not_older_than}"] if not_older_than else [])
         query = f"?{'&'.join(parameters)}" if parameters else ""
@@ -310,7 +312,10 @@ class Cluster:
     def _request(
         self, method: str, path: str, body: object = None, *, read_s: float = ANSWER_TIMEOUT_S
     ) -> "RESTResponse":
-        headers = {"Accept": "application/json"} | ({"Content-Type": _PATCH} if method == "PATCH" else {})
+        # The API server compresses only large responses, such as the list of all nodes, and no watch.
+        headers = {"Accept": "application/json", "Accept-Encoding": "gzip"}
+        if method == "PATCH":
+            headers["Content-Type"] = _PATCH
         request = self._client.param_serialize(
             method, path, header_params=headers, body=body, auth_settings=["BearerToken"]
         )

@@ -5,7 +5,7 @@ Only peers that are not in a mesh take part. The first peer to write the founder
 """
 
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Collection
 from typing import Final
 
 from msgspec import Struct
@@ -109,21 +109,26 @@ class FounderWatch:
         self._record, self._peer, self._node, self._namespace = record, peer, node, namespace
         self._lost_since: float | None = None
 
-    def is_founder(self, cluster: Cluster, now: float) -> bool:
+    def is_founder(self, cluster: Cluster, now: float, *, nodes: Collection[Node]) -> bool:
         """Return whether this peer must now create the mesh, taking over if the elected peer has been gone long enough.
 
-        `now` is a monotonic time in seconds. Raises ClusterError if a request fails.
+        `now` is a monotonic time in seconds. `nodes` is the watch's copy of the nodes, because all agents of a new
+        cluster wait at once, and their lists would overload the API server. Raises ClusterError if a request fails.
         """
         record = cluster.founder_record(self._namespace)
         if record is None or record != self._record:
             self._lost_since = None
             self._record = record or self._record
             return record is not None and record.founder == self._peer
-        if record.founder == self._peer or not founder_is_lost(record, self._node, cluster.nodes()):
+        if record.founder == self._peer or not founder_is_lost(record, self._node, nodes):
             self._lost_since = None
             return False
         self._lost_since = now if self._lost_since is None else self._lost_since
         if now - self._lost_since < LOST_S:
+            return False
+        # The watch may have fallen behind, and a takeover by mistake would create a second mesh.
+        if not founder_is_lost(record, self._node, cluster.nodes()):
+            self._lost_since = None
             return False
         try:
             cluster.replace_founder_record(record, founder=self._peer, node=self._node, namespace=self._namespace)

@@ -21,15 +21,28 @@ MISSING_S: Final = 5.0
 """Interval between polls for a kind whose CustomResourceDefinition (CRD) is not installed.
 
 It is short because users often create the first object right after installing the CRD. Watching CRDs instead would need
-an additional permission. Polling is cheap: a 404 response costs the API server less than the lease renewal that every
-kubelet sends every 10 s.
+an additional permission. A 404 response costs the API server less than the lease renewal that every kubelet sends
+every 10 s.
 """
+MISSING_S_PER_NODE: Final = 0.05
+"""Every agent polls, so a large cluster does it less often. This keeps the API server's request rate level."""
+MISSING_S_MAX: Final = 30.0
+"""Upper bound of that interval, because the first policy of a new kind is not enforced before the next poll."""
 FAILURES_MAX: Final = 3
 """Number of consecutive failures that are tolerated before a problem is reported. With backoff, the retries outlast a
 restart of the API server, so a restart alone is not reported.
 """
 
 T = TypeVar("T")
+
+
+def poll_interval_s(node_count: int) -> float:
+    """Return the interval between polls for a missing kind.
+
+    >>> [poll_interval_s(node_count) for node_count in (3, 500, 5000)]
+    [5.0, 25.0, 30.0]
+    """
+    return min(max(MISSING_S, MISSING_S_PER_NODE * node_count), MISSING_S_MAX)
 
 
 class Informer(Generic[T]):
@@ -56,6 +69,8 @@ class Informer(Generic[T]):
         self._expired_version = ""
         self.is_missing = False
         """True if the kind is optional and the API server does not serve it."""
+        self.node_count = 0
+        """The size of the cluster, which decides how often a missing kind is polled. The owner may update it."""
         self._backoff = DoublingDelay(first_s=RETRY_S, longest_s=RETRY_S_MAX)
         self._failures = FailureLog(Event.CLUSTER_FAILED)
         self._failure_count = 0
@@ -116,7 +131,7 @@ class Informer(Generic[T]):
             # Clear the objects only after a second 404, because a server that just started may not serve all kinds yet.
             if self.is_missing:
                 self._set({})
-            time.sleep(jittered(MISSING_S) if self.is_missing else RETRY_S)
+            time.sleep(jittered(poll_interval_s(self.node_count)) if self.is_missing else RETRY_S)
             self.is_missing = True
 
     def _list(self, cluster: Cluster) -> None:

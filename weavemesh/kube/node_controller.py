@@ -45,6 +45,12 @@ STATUS_INTERVAL_S: Final = 60.0
 """Interval between requests for the agent's status while nothing changes. It is long because a status report is
 expensive to build in a large mesh.
 """
+STATUS_PAUSE_S_PER_NODE: Final = 0.01
+"""Minimum pause between two requests for the status, for each node of the cluster. A larger cluster has both a more
+expensive report and more changes of nodes.
+"""
+FOUNDER_CHECK_S: Final = 5.0
+"""Interval at which a node that waits to join the mesh asks the API server which peer creates it."""
 DELETED_S: Final = 5.0
 """Grace period before the peer of a deleted node is removed, because the node may be recreated immediately."""
 RETRY_S: Final = 1.0
@@ -94,6 +100,7 @@ class NodeController:
         self._origin, self._port = origin, setup.port
         self._first_start = FirstStart()
         self._next_obstacle_at = 0.0
+        self._next_founder_check_at = 0.0
         self._absent = AbsentNodes(own=own.node, namespace=setup.namespace, port=setup.port)
         self._sent_absent: AbsentNodesRequest | None = None
         self._absent_among: tuple[Node, ...] | None = None
@@ -119,6 +126,7 @@ class NodeController:
         self._removed: frozenset[str] = frozenset()
         self._still_running: frozenset[str] = frozenset()
         self._next_status_at = 0.0
+        self._status_paused_until = 0.0
         self._failures = FailureLog(Event.CLUSTER_FAILED)
         self._attempt_failures = defaultdict[str, FailureLog](partial(FailureLog, Event.CLUSTER_FAILED))
         self.restart_reason: RestartReason | None = None
@@ -175,7 +183,7 @@ class NodeController:
         elif not self._is_ready and not readiness.ready:
             if self._is_stuck(self._joining_obstacle, now):
                 self._restart("stuck")
-            elif self._founder_watch is not None and self._founder_watch.is_founder(self._connected(), now):
+            elif self._has_become_founder(now):
                 self._restart("founder")
         else:
             return self._step_when_ready(now)
@@ -188,6 +196,13 @@ class NodeController:
         self._next_obstacle_at = now + IDLE_POLL_S
         self.obstacle = find_obstacle()
         return self.obstacle is not None and self._first_start.must_exit(self.obstacle)
+
+    def _has_become_founder(self, now: float) -> bool:
+        """Return whether this peer has taken over the task of creating the mesh."""
+        if self._founder_watch is None or self._nodes is None or now < self._next_founder_check_at:
+            return False
+        self._next_founder_check_at = now + FOUNDER_CHECK_S
+        return self._founder_watch.is_founder(self._connected(), now, nodes=self._nodes)
 
     def _joining_obstacle(self) -> Problem | None:
         founders = (node for node in self._nodes or () if node.name == self._own.founder)
@@ -225,7 +240,10 @@ class NodeController:
             return IDLE_POLL_S
         if not self._origin.is_done:
             return IDLE_POLL_S
+        if now < self._status_paused_until:
+            return min(self._status_paused_until - now, IDLE_POLL_S)
         status = self._agent.ask(STATUS, BRIEF)
+        self._status_paused_until = now + STATUS_PAUSE_S_PER_NODE * len(self._nodes)
         members = [Member(peer.name, peer.node, peer.ourselves or peer.reachable) for peer in status.peers if peer.node]
         cluster = decisions.agreed_cluster(members, self._nodes, own=self._own.node, cluster=self._own.cluster)
         must_save = self._nodes is not self._saved_nodes or cluster != self._own.cluster

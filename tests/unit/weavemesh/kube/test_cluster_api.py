@@ -1,5 +1,6 @@
 """Tests for requests to the API server. A fake server checks what the official client sends."""
 
+import gzip
 import random
 import socket
 import ssl
@@ -37,6 +38,8 @@ class Server(ThreadingHTTPServer):
         self.tokens = []
         self.missing_bytes = 0
         self.is_chunked = False
+        self.compresses = False
+        self.sent_bytes = 0
 
 
 class Handler(BaseHTTPRequestHandler):
@@ -50,6 +53,10 @@ class Handler(BaseHTTPRequestHandler):
         status, content = self.server.answers.pop(0)
         self.send_response(status)
         self.send_header("Content-Type", "application/json")
+        if self.server.compresses and self.headers.get("Accept-Encoding") == "gzip":
+            content = gzip.compress(content)
+            self.send_header("Content-Encoding", "gzip")
+        self.server.sent_bytes += len(content)
         if self.server.is_chunked:
             self.send_header("Transfer-Encoding", "chunked")
         else:
@@ -93,6 +100,14 @@ def cluster_of(*answers):
 
 def refusal(code, message):
     return code, msgspec.json.encode({"kind": "Status", "code": code, "message": message})
+
+
+def test_a_long_list_arrives_compressed():
+    nodes = msgspec.json.encode({"metadata": {}, "items": [{"metadata": {"name": "n1"}}] * 100})
+    with cluster_of((200, nodes)) as (cluster, server):
+        server.compresses = True
+        assert len(cluster.nodes()) == 100
+        assert server.sent_bytes < len(nodes) / 10
 
 
 def test_nodes_and_the_founder_record_are_read():

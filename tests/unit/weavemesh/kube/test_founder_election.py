@@ -81,6 +81,10 @@ def test_the_election_waits_for_the_api_server_and_for_its_own_node():
     assert pauses[-1] != pauses[-2], "retries have jitter"
 
 
+def is_founder(watch, cluster, now):
+    return watch.is_founder(cluster, now, nodes=tuple(cluster.objects.values()))
+
+
 def watch_for(cluster):
     cluster.record = FounderRecord(founder="p0", node="n0", cluster="cluster1", version="1")
     return FounderWatch(cluster.record, peer="p1", node="n1", namespace="weavemesh")
@@ -90,44 +94,55 @@ def test_a_lost_founder_is_replaced_by_one_peer_after_some_time():
     cluster = FakeCluster(node("n1"), node("n2"))
     ours = watch_for(cluster)
     theirs = FounderWatch(watch_for(cluster)._record, peer="p2", node="n2", namespace="weavemesh")
-    assert not ours.is_founder(cluster, 100.0) and not theirs.is_founder(cluster, 100.0)
-    assert not ours.is_founder(cluster, 100.0 + LOST_S - 1)
-    assert ours.is_founder(cluster, 100.0 + LOST_S)
+    assert not is_founder(ours, cluster, 100.0) and not is_founder(theirs, cluster, 100.0)
+    assert not is_founder(ours, cluster, 100.0 + LOST_S - 1)
+    assert is_founder(ours, cluster, 100.0 + LOST_S)
     assert cluster.record and cluster.record.founder == "p1"
-    assert not theirs.is_founder(cluster, 100.0 + LOST_S)
+    assert not is_founder(theirs, cluster, 100.0 + LOST_S)
     # The new founder is not lost, because its node exists.
-    assert not theirs.is_founder(cluster, 100.0 + 3 * LOST_S)
+    assert not is_founder(theirs, cluster, 100.0 + 3 * LOST_S)
 
 
 def test_a_founder_is_not_replaced_while_its_node_or_its_mesh_exists():
     cluster = FakeCluster(node("n0"), node("n1"))
     ours = watch_for(cluster)
-    assert not any(ours.is_founder(cluster, now) for now in (0.0, 50.0, 100.0))
+    assert not any(is_founder(ours, cluster, now) for now in (0.0, 50.0, 100.0))
     cluster.delete("n0")
-    assert not ours.is_founder(cluster, 110.0)
+    assert not is_founder(ours, cluster, 110.0)
     cluster.put(node("n2", annotations={PEER: "p2", RING: "ring1"}))
-    assert not any(ours.is_founder(cluster, now) for now in (120.0, 160.0, 200.0))
+    assert not any(is_founder(ours, cluster, now) for now in (120.0, 160.0, 200.0))
     cluster.delete("n2")
     # The timer starts over.
-    assert not ours.is_founder(cluster, 210.0)
-    assert not ours.is_founder(cluster, 210.0 + LOST_S - 1)
-    assert ours.is_founder(cluster, 210.0 + LOST_S)
+    assert not is_founder(ours, cluster, 210.0)
+    assert not is_founder(ours, cluster, 210.0 + LOST_S - 1)
+    assert is_founder(ours, cluster, 210.0 + LOST_S)
+
+
+def test_a_waiting_peer_lists_the_nodes_only_before_it_takes_over():
+    cluster = FakeCluster(node("n0"), node("n1"))
+    ours = watch_for(cluster)
+    lists = cluster.lists
+    outdated = (node("n1"),)
+    assert not any(ours.is_founder(cluster, now, nodes=outdated) for now in (0.0, 1.0, 2.0))
+    assert cluster.lists == lists
+    assert not ours.is_founder(cluster, LOST_S, nodes=outdated), "the founder's node exists"
+    assert cluster.lists == lists + 1
 
 
 def test_a_peer_notices_that_it_has_become_the_founder():
     cluster = FakeCluster(node("n1"))
     ours = watch_for(cluster)
     cluster.record = FounderRecord(founder="p1", node="n1", cluster="cluster1", version="2")
-    assert ours.is_founder(cluster, 0.0)
+    assert is_founder(ours, cluster, 0.0)
 
 
 def test_a_mesh_is_created_again_after_a_reset_of_all_nodes():
     cluster = FakeCluster(*(node(f"n{n}", annotations={PEER: f"former{n}", RING: "ring1"}) for n in (1, 2)))
     cluster.record = FounderRecord(founder="former1", node="n1", cluster="cluster1", version="1")
     ours = FounderWatch(elect(cluster, "p1", "n1").record, peer="p1", node="n1", namespace="weavemesh")
-    assert not any(ours.is_founder(cluster, now) for now in (0.0, LOST_S))
+    assert not any(is_founder(ours, cluster, now) for now in (0.0, LOST_S))
     elect(cluster, "p2", "n2")
-    assert [ours.is_founder(cluster, now) for now in (100.0, 100.0 + LOST_S)] == [False, True]
+    assert [is_founder(ours, cluster, now) for now in (100.0, 100.0 + LOST_S)] == [False, True]
 
 
 def test_a_new_node_of_a_cluster_that_joined_another_mesh_never_creates_one():
@@ -138,4 +153,4 @@ def test_a_new_node_of_a_cluster_that_joined_another_mesh_never_creates_one():
     cluster.put(node("n1"))
     cluster.delete("n2")
     ours = FounderWatch(elect(cluster, "p1", "n1").record, peer="p1", node="n1", namespace="weavemesh")
-    assert not any(ours.is_founder(cluster, now) for now in (0.0, LOST_S, 10 * LOST_S))
+    assert not any(is_founder(ours, cluster, now) for now in (0.0, LOST_S, 10 * LOST_S))

@@ -132,7 +132,7 @@ class Setup:
 
 @pytest.fixture
 def begin(monkeypatch):
-    for name in ("START_POLL_S", "BUSY_POLL_S", "IDLE_POLL_S", "RETRY_S", "RETRY_S_MAX"):
+    for name in ("START_POLL_S", "BUSY_POLL_S", "IDLE_POLL_S", "FOUNDER_CHECK_S", "RETRY_S", "RETRY_S_MAX"):
         monkeypatch.setattr(node_controller, name, 0.01)
     monkeypatch.setattr(node_controller, "STATUS_INTERVAL_S", 0.05)
     monkeypatch.setattr(node_controller, "DELETED_S", 0.1)
@@ -328,6 +328,31 @@ def test_a_peer_that_replaces_a_lost_founder_restarts(begin, monkeypatch):
     block_until(lambda: setup.agent.stopped == ["founder"])
     assert setup.node_controller.restart_reason == "founder"
     assert setup.cluster.record.founder == A
+
+
+def test_a_node_that_waits_for_the_mesh_does_not_ask_the_api_server_at_each_step(begin, monkeypatch):
+    monkeypatch.setattr(node_controller, "FOUNDER_CHECK_S", 3600)
+    record = FounderRecord(founder="p0", node="n0", cluster="cluster1", version="1")
+    watch = FounderWatch(record, peer=A, node="n1", namespace="weavemesh")
+    setup = begin(node("n0", "10.0.0.9"), node("n1", "10.0.0.1"), founder_watch=watch)
+    setup.cluster.founder_record = Mock(return_value=record)
+    setup.agent.readiness = Readiness(ready=False, steps=("waiting",), known=1)
+    setup.node_controller.start()
+    block_until(lambda: setup.cluster.founder_record.called)
+    setup.agent.wait_for_round_with(READY)
+    assert setup.cluster.founder_record.call_count == 1
+
+
+def test_changes_of_nodes_share_one_status_report(begin, monkeypatch):
+    monkeypatch.setattr(node_controller, "STATUS_PAUSE_S_PER_NODE", 3600)
+    setup = begin(node("n1", "10.0.0.1"))
+    setup.node_controller.start()
+    block_until(lambda: setup.saved_nodes)
+    for address in ("10.0.0.2", "10.0.0.3"):
+        setup.cluster.put(node(address, address))
+        block_until(lambda address=address: address in setup.agent.targets)
+    setup.agent.wait_for_round_with(READY)
+    assert setup.agent.requests[STATUS.path] == 1
 
 
 def test_the_controller_waits_for_the_agent(begin):

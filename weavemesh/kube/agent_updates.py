@@ -8,7 +8,7 @@ import threading
 import time
 from collections.abc import Callable, Collection, Iterator, Mapping
 from contextlib import suppress
-from functools import cache, partial
+from functools import partial
 from ipaddress import ip_address
 from typing import Final
 
@@ -29,21 +29,27 @@ from weavemesh.kube import cluster_api, ranges
 from weavemesh.kube.api_server_check import ApiServerCheck, Facts
 from weavemesh.kube.exports import EXPORTED_SLICES, read_export, with_exports
 from weavemesh.kube.informer import Informer
-from weavemesh.kube.node import ADDRESS, PEER, Node, WatchedNode, read_watched_node
+from weavemesh.kube.node import ADDRESS, Node, WatchedNode, read_watched_node
 from weavemesh.kube.pod import read_pod
-from weavemesh.kube.policy import read_cluster_network_policy, read_namespace, read_network_policy, selects_nodes
+from weavemesh.kube.policy import (
+    PolicyTexts,
+    mentioned,
+    read_cluster_network_policy,
+    read_namespace,
+    read_network_policy,
+)
 from weavemesh.kube.policy_versions import PolicyVersions
 from weavemesh.kube.resolvers import Resolvers
-from weavemesh.mesh.directory.model import Labels, PodDetails, usable_labels
-from weavemesh.mesh.directory.requests import SET_NODES, SET_PODS, NodeAddresses, NodesRequest, PodsRequest
+from weavemesh.mesh.directory.model import PodDetails, usable_labels
+from weavemesh.mesh.directory.requests import SET_NODES, SET_PODS, NodesRequest, PodsRequest
 from weavemesh.operations.status.codes import EXPORTS_OUTDATED
 from weavemesh.policy import requests
 from weavemesh.policy.codes import POLICIES_OUTDATED
-from weavemesh.policy.stable_labels import CONTROLLER_LABELS
 
 DEBOUNCE_S: Final = 0.02
 """Delay that batches changes into one request, because `kubectl apply` often creates many objects."""
 RETRY_S: Final = 1.0
+_LABELS: Final = msgspec.json.Decoder(dict[str, str])
 
 
 class NodeSetup(Struct, frozen=True, kw_only=True):
@@ -101,12 +107,12 @@ class AgentUpdates:
         self._sent_api_servers = ranges.ApiServers()
         self._check_facts: Facts | None = None
         self._api_server_check = ApiServerCheck(lambda: self._check_facts, connected, changed)
-        self._needs_nodes = False
+        self._texts: PolicyTexts | None = None
         self._connected = connected
         self._service_ranges: tuple[str, ...] | None = None
         self._resolvers = Resolvers(connected, changed)
         self._sent_failures = requests.ClusterFailuresRequest()
-        self._sent_nodes: tuple[Node, ...] | None = None
+        self._sent_nodes: Mapping[str, Node] | None = None
         self._collision: Problem | None = None
         self._sent_pods: PodsRequest | None = None
         self._sent_policies: requests.ClusterPoliciesRequest | None = None
@@ -146,6 +152,7 @@ class AgentUpdates:
         return None if (watched := self._nodes.objects) is None else tuple(entry.node for entry in watched)
 
     def _nodes_changed(self) -> None:
+        self._cluster_policies.node_count = len(self._nodes.objects or ())
         self._on_nodes()
         self._changed.set()
 
@@ -187,20 +194,22 @@ class AgentUpdates:
             self._agent.ask(requests.SET_CLUSTER_FAILURES, failures)
             self._sent_failures = failures
 
-    def _send_pods(self, policies: tuple[bytes, ...] | None) -> None:
+    def _send_pods(self, policies: PolicyTexts | None) -> None:
         if self._pods.objects is None:
             return
         by_uid, exports = {pod.uid: pod.details for pod in self._pods.objects}, self._exports.objects
         details = by_uid.values() if exports is None else with_exports(by_uid, exports)
-        pods = PodsRequest(pods=tuple(without_controller_labels(pod, policies) for pod in details))
+        unused = () if policies is None else policies.unused_labels
+        pods = PodsRequest(pods=tuple(_without_labels(pod, unused) for pod in details))
         if pods != self._sent_pods:
             self._agent.ask(SET_PODS, pods)
             self._sent_pods = pods
 
     def _send_nodes(self) -> None:
-        nodes = self.nodes()
-        if nodes is None:
+        watched = self._nodes.objects
+        if watched is None:
             return
+        nodes = {entry.node.name: entry.node for entry in watched}
         if self._sent_nodes is None:
             # The first request includes the API servers, unless they cannot be listed, as with an older manifest.
             self._api_servers.tried.wait(cluster_api.ANSWER_TIMEOUT_S)
@@ -209,31 +218,35 @@ class AgentUpdates:
         api_servers = next(listed, self._sent_api_servers)
         if (nodes, api_servers) == (self._sent_nodes, self._sent_api_servers):
             return
-        used = list(ranges.used_by_nodes(nodes, api_addresses=self._setup.api_addresses))
-        self._collision = ranges.collision_problem(self._setup.ranges, used)
         if self._service_ranges is None:
             with suppress(cluster_api.ClusterError):
                 self._service_ranges = tuple(map(str, ranges.service_ranges(self._connected())))
-        addresses = {node.name: _addresses_of(node) for node in nodes}
         request = NodesRequest(
-            nodes=addresses,
+            nodes={entry.node.name: entry.addresses for entry in watched},
             service_ranges=self._service_ranges or (),
             api_servers=api_servers.addresses,
             api_port=api_servers.port,
             api_service=self._setup.api_service,
         )
         self._agent.ask(SET_NODES, request)
+        self._collision = self._find_collision(nodes)
         self._sent_nodes, self._sent_api_servers = nodes, api_servers
         self._check_facts = Facts(
             node=self._node,
-            mesh_addresses=tuple(
-                address for node in nodes if node.name == self._node for address in _mesh_addresses(node)
-            ),
+            mesh_addresses=tuple(_mesh_addresses(nodes[self._node])) if self._node in nodes else (),
             cluster=request,
             ranges=self._setup.ranges,
             node_networks=self._setup.node_networks,
             namespace=self._setup.namespace,
         )
+
+    def _find_collision(self, nodes: Mapping[str, Node]) -> Problem | None:
+        """Return a problem if the mesh's ranges contain an address of a node or of the API server."""
+        # If the nodes that were sent last had no such address, only the changed ones can have one.
+        harmless = self._sent_nodes if self._sent_nodes and self._collision is None else {}
+        changed = (node for name, node in nodes.items() if node != harmless.get(name))
+        used = list(ranges.used_by_nodes(changed, api_addresses=self._setup.api_addresses))
+        return ranges.collision_problem(self._setup.ranges, used)
 
     def _missing_plugins(self) -> Iterator[Problem]:
         for plugin in self._setup.missing_plugins:
@@ -246,26 +259,23 @@ class AgentUpdates:
                     subject=plugin,
                 )
 
-    def _policies_request(self, policies: tuple[bytes, ...]) -> requests.ClusterPoliciesRequest | None:
+    def _policies_request(self, policies: PolicyTexts) -> requests.ClusterPoliciesRequest | None:
         """Build the request that sends the agent the policies and the objects to which they refer.
 
         Return None until all of the referenced objects are known, so that no rule is enforced with incomplete data.
         """
-        for_nodes = [policy for policy in policies if selects_nodes(policy)]
-        self._needs_nodes = bool(for_nodes)
-        needs_resolvers = _mentions(policies, "domainNames")
-        if needs_resolvers:
+        if policies.names_domains:
             self._resolvers.needed.set()
         else:
             self._resolvers.needed.clear()
-        nodes = self._nodes.objects if for_nodes else ()
-        resolvers = self._resolvers.addresses if needs_resolvers else self._resolvers.addresses or ()
+        nodes = self._nodes.objects if policies.for_nodes else ()
+        resolvers = self._resolvers.addresses if policies.names_domains else self._resolvers.addresses or ()
         if self._namespaces.objects is None or nodes is None or resolvers is None:
             return None
         return requests.ClusterPoliciesRequest(
-            objects=tuple(map(msgspec.Raw, policies)),
+            objects=tuple(map(msgspec.Raw, policies.objects)),
             namespaces=dict(self._namespaces.objects),
-            nodes=_node_details(nodes, for_nodes),
+            nodes=_node_details(nodes, policies.for_nodes),
             resolvers=resolvers,
         )
 
@@ -276,7 +286,7 @@ class AgentUpdates:
         """
         informers = (self._policies, self._cluster_policies, self._namespaces, self._pods)
         failure = next(filter(None, (informer.failure for informer in informers)), None)
-        if failure is None and self._needs_nodes:
+        if failure is None and self._texts is not None and self._texts.for_nodes:
             failure = self._nodes.failure
         if failure is None:
             return None
@@ -294,23 +304,17 @@ class AgentUpdates:
         sentence = f"changes of the exported Services do not arrive from the API server: {failure}"
         return EXPORTS_OUTDATED(sentence, remedy=cluster_api.remedy_for(failure))
 
-    def _all_policies(self) -> tuple[bytes, ...] | None:
+    def _all_policies(self) -> PolicyTexts | None:
         """Return all NetworkPolicies and ClusterNetworkPolicies, or None until both kinds have been listed."""
         if self._policies.objects is None or self._cluster_policies.objects is None:
             return None
-        return (*self._policies.objects, *self._cluster_policies.objects)
+        objects = (*self._policies.objects, *self._cluster_policies.objects)
+        if self._texts is None or objects != self._texts.objects:
+            self._texts = PolicyTexts(objects)
+        return self._texts
 
 
-def without_controller_labels(pod: PodDetails, policies: Collection[bytes] | None) -> PodDetails:
-    """Return a copy of the pod without the labels that Kubernetes controllers add, such as `pod-template-hash`.
-
-    Labels that a policy mentions are kept. If `policies` is None, all labels are kept.
-    """
-    unused = {
-        label
-        for label in CONTROLLER_LABELS & pod.labels.keys()
-        if policies is not None and not _mentions(policies, label)
-    }
+def _without_labels(pod: PodDetails, unused: Collection[str]) -> PodDetails:
     return replace(pod, labels={key: value for key, value in pod.labels.items() if key not in unused})
 
 
@@ -320,36 +324,18 @@ def _mesh_addresses(node: Node) -> Iterator[IPAddress]:
             yield ip_address(text)
 
 
-def _addresses_of(node: Node) -> NodeAddresses:
-    peer = node.annotation(PEER) or ""
-    return NodeAddresses(peer=peer, internal=node.internal_addresses(), addresses=node.ip_addresses())
-
-
 def _node_details(nodes: Collection[WatchedNode], policies: Collection[bytes]) -> dict[str, requests.NodeDetails]:
     """Return the details of each node, by name.
 
     Only the labels that a policy mentions are included, so that changes to other labels are not sent to the agent.
     """
-
-    @cache
-    def is_mentioned(label: str) -> bool:
-        return _mentions(policies, label)
-
-    def labels(watched: WatchedNode) -> Labels:
-        all_labels = msgspec.json.decode(watched.labels, type=dict[str, str])
-        return usable_labels({key: value for key, value in all_labels.items() if is_mentioned(key)})
-
+    labels = [_LABELS.decode(watched.labels) for watched in nodes]
+    used = mentioned({key for of_node in labels for key in of_node}, policies)
     return {
         watched.node.name: requests.NodeDetails(
-            labels=labels(watched), addresses=watched.node.ip_addresses(), peer=watched.node.annotation(PEER) or ""
+            labels=usable_labels({key: value for key, value in of_node.items() if key in used}),
+            addresses=watched.addresses.addresses,
+            peer=watched.addresses.peer,
         )
-        for watched in nodes
+        for watched, of_node in zip(nodes, labels, strict=True)
     }
-
-
-def _mentions(policies: Collection[bytes], word: str) -> bool:
-    """Return whether any policy contains `word` as a JSON key or string value.
-
-    A substring search is enough, because the API server does not escape any character that is valid in a label.
-    """
-    return any(f'"{word}"'.encode() in policy for policy in policies)

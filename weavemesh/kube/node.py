@@ -15,6 +15,7 @@ from msgspec.structs import replace
 from weavemesh.base.errors import UserError
 from weavemesh.config.agent_config import parse_target
 from weavemesh.kube.objects import Meta
+from weavemesh.mesh.directory.requests import NodeAddresses
 
 PEER: Final = "weavemesh.io/peer"
 """Annotation in which the node's agent publishes its peer name."""
@@ -114,12 +115,17 @@ class WatchedNode(Struct, frozen=True):
     node: Node
     labels: bytes
     """All of the node's labels, kept as JSON to save memory. Only network policies need them."""
+    addresses: NodeAddresses
+    """The addresses as the agent gets them. They are parsed once, because each request to the agent has all nodes."""
 
 
 def read_watched_node(content: msgspec.Raw) -> WatchedNode:
     """Decode a Node object, keeping all of its labels for network policies."""
     node = msgspec.json.decode(content, type=Node)
-    return WatchedNode(_strip_metadata(node), msgspec.json.encode(node.metadata.labels or {}, order="sorted"))
+    labels = msgspec.json.encode(node.metadata.labels or {}, order="sorted")
+    peer = node.annotation(PEER) or ""
+    addresses = NodeAddresses(peer=peer, internal=node.internal_addresses(), addresses=node.ip_addresses())
+    return WatchedNode(_strip_metadata(node), labels, addresses)
 
 
 def read_node(content: msgspec.Raw) -> Node:

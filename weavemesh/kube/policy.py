@@ -3,12 +3,15 @@
 The rules themselves are parsed by `weavemesh.policy.formats.read`.
 """
 
+from collections.abc import Iterable
+
 import msgspec
 from msgspec import Struct
 
 from weavemesh.kube.objects import Meta, meta_of
 from weavemesh.mesh.directory.model import Labels, usable_labels
 from weavemesh.policy.model import CLUSTER_NODES
+from weavemesh.policy.stable_labels import CONTROLLER_LABELS
 
 
 class _Policy(Struct, kw_only=True, rename="camel"):
@@ -18,6 +21,27 @@ class _Policy(Struct, kw_only=True, rename="camel"):
     kind: str = ""
     metadata: Meta
     spec: msgspec.Raw
+
+
+class PolicyTexts:
+    """All policies of the cluster as JSON, and what they refer to. They are searched once, not for each pod or node."""
+
+    def __init__(self, objects: tuple[bytes, ...]) -> None:
+        self.objects = objects
+        self.for_nodes = tuple(filter(selects_nodes, objects))
+        """The policies that may have a rule for nodes."""
+        self.names_domains = bool(mentioned(["domainNames"], objects))
+        self.unused_labels = CONTROLLER_LABELS - mentioned(CONTROLLER_LABELS, objects)
+        """The labels that Kubernetes controllers add to pods, such as `pod-template-hash`, and that no policy uses."""
+
+
+def mentioned(words: Iterable[str], policies: Iterable[bytes]) -> set[str]:
+    """Return those of the words that a policy contains as a JSON key or string value.
+
+    A substring search is enough, because the API server does not escape any character that is valid in a label.
+    """
+    text = b"".join(policies)
+    return {word for word in words if f'"{word}"'.encode() in text}
 
 
 def read_network_policy(content: msgspec.Raw) -> bytes:

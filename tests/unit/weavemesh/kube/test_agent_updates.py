@@ -2,6 +2,7 @@
 
 import threading
 from ipaddress import ip_network
+from unittest.mock import Mock
 
 import msgspec
 import pytest
@@ -11,7 +12,7 @@ from tests.unit.weavemesh.kube.fake_cluster import FakeCluster, node
 from tests.unit.weavemesh.local_api import DirectClient
 from weavemesh.base.errors import UserError
 from weavemesh.base.request import Changed
-from weavemesh.kube import agent_updates, cluster_api, informer, policy_versions, resolvers
+from weavemesh.kube import agent_updates, cluster_api, informer, policy_versions, ranges, resolvers
 from weavemesh.kube.agent_updates import AgentUpdates, NodeSetup
 from weavemesh.kube.cluster_api import CLUSTER_NETWORK_POLICIES, NAMESPACES, NETWORK_POLICIES, pods_on, services_in
 from weavemesh.kube.exports import EXPORTED_SLICES, HEADLESS, read_export, with_exports
@@ -377,6 +378,29 @@ def test_a_later_node_inside_the_range_is_a_problem_unless_that_is_its_address_i
     block_until(lambda: [problem.code for problem in agent.problems] == ["range-overlap"])
     cluster.put(node("n2", "10.40.0.2", annotations={ADDRESS: "10.40.0.2,fd00::2"}))
     block_until(lambda: not agent.problems)
+
+
+def test_a_change_of_one_node_searches_no_policy_and_checks_only_that_node(cluster, monkeypatch):
+    put_policy(cluster, "a", "app")
+    for number in range(1, 4):
+        cluster.put(node(f"n{number}", f"192.0.2.{number}"))
+    agent = begin(cluster, NodeSetup(ranges=(ip_network("10.32.0.0/12"),)))
+    block_until(lambda: agent.cluster_policies and agent.nodes)
+    cluster.put(node("n4", "10.40.0.4"))
+    block_until(lambda: agent.problems)
+    cluster.put(node("n5", "192.0.2.5"))
+    cluster.put(node("n6", "10.40.0.6"))
+    cluster.delete("n4")
+    block_until(lambda: [problem.subject for problem in agent.problems] == ["10.40.0.6/32"])
+    cluster.delete("n6")
+    block_until(lambda: not agent.problems)
+    searched, checked = Mock(wraps=agent_updates.PolicyTexts), Mock(wraps=ranges.collision_problem)
+    monkeypatch.setattr(agent_updates, "PolicyTexts", searched)
+    monkeypatch.setattr(ranges, "collision_problem", checked)
+    cluster.put(node("n7", "10.40.0.7"))
+    block_until(lambda: agent.problems)
+    assert not searched.called
+    assert [str(used.network) for used in checked.call_args.args[1]] == ["10.40.0.7/32"]
 
 
 @pytest.mark.parametrize(

@@ -123,8 +123,11 @@ def test_costly_pods_wait_for_the_first_answer_of_their_tunnel(tmp_path, monkeyp
         scene.host.say(LIAR, *heavy(60), usual)
         addresses = await scene.in_sets()
         assert usual.address in addresses and len(addresses) < 40
+        later = Entry(LIARS_BLOCK[62], "y", "container", labels={"app": "web"})
+        scene.host.say(LIAR, *heavy(60), usual, later)
+        assert await scene.in_sets() == addresses | {later.address}
         scene.host.table.answered(LIAR)
-        assert len(await scene.in_sets()) == 61
+        assert len(await scene.in_sets()) == 62
 
     play(tmp_path, scenario)
 

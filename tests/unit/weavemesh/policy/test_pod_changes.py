@@ -105,6 +105,12 @@ class Scene:
             assert generation(self.table) != generation(before)
         return elements_by_address(self.table)
 
+    async def catch_up(self):
+        for _ in ADDRESSES:
+            await asyncio.sleep(100)
+            await self.labels.follow()
+        return await self.follow()
+
     def expected(self):
         rules = new_rules()
         for peer in self.directory.hosts():
@@ -149,6 +155,8 @@ def test_changes_give_the_sets_of_a_full_computation_and_limits_only_delay_whole
             assert actual == {address: expected.get(address) for address in actual}
             if limit in ("none", "pending changes"):
                 assert actual == expected
+            elif "elements" not in limit and random.random() < 0.5:
+                assert await scene.catch_up() == expected, "the pods that a rate limit has delayed arrive"
         for peer, pods in scene.pods.items():
             for address in [address for address, pod in pods.items() if "costly" in pod.labels]:
                 del pods[address]
@@ -156,10 +164,7 @@ def test_changes_give_the_sets_of_a_full_computation_and_limits_only_delay_whole
         scene.host.table.set_ranges(first_ranges)
         scene.pods[OTHER][ADDRESSES[0]] = Entry(ADDRESSES[0], "x", "container")
         scene.publish(OTHER)
-        for _ in range(10):
-            await asyncio.sleep(100)
-            await scene.follow()
-        assert await scene.follow() == scene.expected() != {}, "the pods that a limit has delayed arrive"
+        assert await scene.catch_up() == scene.expected() != {}, "pods arrive once the sets have room"
 
     play(tmp_path, scenario)
 

@@ -38,10 +38,10 @@ trap 'exit 1' HUP INT TERM
 
 run_buildah() { buildah --root "$work/images" --runroot "$work/run" --storage-driver vfs "$@"; }
 
-mmdebstrap --quiet --variant=apt bookworm "$work/base.tar"
+mmdebstrap --quiet --variant=apt trixie "$work/base.tar"
 base=$(run_buildah from scratch)
 run_buildah add --quiet "$base" "$work/base.tar" / >/dev/null
-run_buildah commit --quiet --rm "$base" debian:bookworm-slim >/dev/null
+run_buildah commit --quiet --rm "$base" debian:trixie-slim >/dev/null
 
 cat >"$work/image-digests.txt" <<END
 # NAME@DIGEST: of the manifest. containerd and Podman show it, and it stays with skopeo copy --preserve-digests.

@@ -12,7 +12,7 @@ import pytest
 from tests.toolkit.lab import PROJECT
 
 UNPACKED_BYTES_MAX = 105 * 1000 * 1000
-PACKAGES = "usr/local/lib/python3.11/dist-packages"
+PACKAGES = "usr/local/lib/python3.13/dist-packages"
 ELF_MACHINES = {"amd64": 62, "arm64": 183}
 
 pytestmark = [pytest.mark.root, pytest.mark.timeout(1800)]
@@ -132,7 +132,7 @@ def test_image_is_small_and_has_no_shell(image):
 def test_scanners_find_the_version_and_the_packages(image):
     assert "ID=debian" in (image.root / "etc/os-release").read_text()
     debian = [HeaderParser().parsestr(path.read_text()) for path in (image.root / "var/lib/dpkg/status.d").iterdir()]
-    assert {package["Package"] for package in debian} >= {"libc6", "libssl3", "python3.11-minimal", "wireguard-go"}
+    assert {package["Package"] for package in debian} >= {"libc6", "libssl3t64", "python3.13-minimal", "wireguard-go"}
     assert {package["Architecture"] for package in debian} == {image.architecture}
     python = {package.name: package.version for package in distributions(path=[str(image.root / PACKAGES)])}
     assert python["weavemesh"] == image.version

@@ -52,7 +52,7 @@ spec:
           resources:
             requests:
               cpu: 250m
-              memory: 64Mi
+              memory: 128Mi
           securityContext:
             # Only root can use /dev/net/tun and the folder of the control socket.
             runAsUser: 0

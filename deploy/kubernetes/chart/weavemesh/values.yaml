@@ -76,4 +76,4 @@ wireguard:
   resources:
     requests:
       cpu: 250m
-      memory: 64Mi
+      memory: 128Mi

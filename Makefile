@@ -114,12 +114,12 @@ test-docker: setup-system
 	@sh scripts/packages.sh mmdebstrap:mmdebstrap go:golang-go
 	@WM_TEST_DOCKER=current WM_TEST_COMPOSE=5 WEAVEMESH_STRICT_SKIPS=1 $(BY_FILE) $(call shard,$(DOCKER))
 
-# The other targets use the host's wireguard-go. This one uses Debian 12's (old) and Debian 13's (current).
-WIREGUARD_GO := old current
-TUNNELS := $(foreach name,wireguard userspace endpoint_update relay_nftables,tests/kernel/test_$(name).py) \
+# The other targets use the host's wireguard-go. This one uses Debian 12's (old), Debian 13's (current) and the image's.
+WIREGUARD_GO := old current image
+TUNNELS := $(foreach name,userspace endpoint_update,tests/kernel/test_$(name).py) \
 	$(foreach name,mesh nat ipv6 tcp_fallback mtu lossy_paths netem moved_hosts second_network attacks_on_paths \
 		stopped_agent multicast wireguard_go,tests/e2e/test_$(name).py)
-test-wireguard-go: setup-long
+test-wireguard-go: setup-long $(filter image,$(WIREGUARD_GO))
 	@sh scripts/packages.sh mmdebstrap:mmdebstrap
 	@for version in $(WIREGUARD_GO); do \
 		WM_TEST_WIREGUARD_GO=$$version $(BY_FILE) $(call shard,$(TUNNELS)) || exit; done

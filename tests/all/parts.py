@@ -19,6 +19,7 @@ PARTS = {
     "nat": "make test-nat",
     "wireguard-go-old": "make test-wireguard-go WIREGUARD_GO=old",
     "wireguard-go-current": "make test-wireguard-go WIREGUARD_GO=current",
+    "wireguard-go-image": "make test-wireguard-go WIREGUARD_GO=image",
     "histories": "make test-histories",
     "fuzz": "make fuzz",
     "image": "make test-image",

@@ -5,6 +5,7 @@ import socket
 
 import pytest
 
+from tests.toolkit import wireguard_go
 from tests.toolkit.agent import endpoint_of, mtu_of, path_of, share_secret, start_mesh, wait_until_well
 from tests.toolkit.lab import running, wait_until
 from tests.toolkit.nat import wait_for_transport
@@ -33,6 +34,11 @@ def test_pods_have_ipv4_and_ipv6_over_an_ipv6_only_network(lab):
     wait_until_well(one)
 
 
+@pytest.mark.xfail(
+    wireguard_go.SELECTED == "current",
+    reason="Debian 13's wireguard-go sends to a wrong IPv6 address after it has sent to an IPv4 address",
+    run=False,
+)
 def test_an_ipv4_host_and_an_ipv6_host_use_a_relay_with_both(lab):
     hub, four, six = lab.machine("hub"), lab.machine("four"), lab.machine("six")
     lab.wire(four, "eth0=192.0.2.4/24", hub, "eth0=192.0.2.1/24")

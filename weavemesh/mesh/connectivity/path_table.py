@@ -62,8 +62,7 @@ class PathTable:
         """
         if path.current is not None or path.device_endpoint is not None:
             return False
-        crowd_factor = min(len(self.paths) * timing.CROWD_FACTOR_PER_PEER, timing.CROWD_FACTOR_MAX)
-        gossip_delay_s = crowd_factor * self.timeouts.overload_s()
+        gossip_delay_s = self.timeouts.gossip_delay_s(len(self.paths))
         return not self.is_down_for(path, timing.FIRST_RESPONSE_S + gossip_delay_s, now)
 
     # -- a path comes into use ------------------------------------------------------------------------

@@ -24,10 +24,6 @@ IDLE_DELAY_S_MAX = 2.0
 """The most that all peers together add to that interval."""
 FIRST_RESPONSE_S = 0.1
 """How long the checks to a new peer may go unanswered before this host says in a signal that it has no path."""
-CROWD_FACTOR_PER_PEER = 0.25
-"""Multiple of the overload (`SharedTimeouts.overload_s`) that each peer in the mesh adds to that time."""
-CROWD_FACTOR_MAX = 12.0
-"""The largest such multiple. It limits the time to two minutes, which is twice what gossip needs in a starved crowd."""
 CHECK_TIMEOUT_S = 5.0
 """Time after which a response to a check is ignored."""
 TRIGGERED_CHECK_INTERVAL_S = 0.1

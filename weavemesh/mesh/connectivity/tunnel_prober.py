@@ -292,7 +292,7 @@ class Prober:
         """Judge the probes so far, send another one, and schedule the next in case this one gets no response."""
         if tunnel.name in self._schedule.used:
             tunnel.mark_urgent()
-        verdict = tunnel.verdict(now)
+        verdict = tunnel.verdict(now, gossip_delay_s=self.timeouts.gossip_delay_s(len(self._tunnels)))
         if verdict is not Verdict.TOO_EARLY:
             tunnel.mark_silent()
         if verdict is Verdict.POSTPONE_REPORT:

@@ -16,7 +16,8 @@ A response may come from the peer's agent or from its kernel. A tunnel "gets a p
 endpoint that has answered a connectivity check. That restarts the count of unanswered probes.
 
 The path finder hears of silence once, and once more for each path that the tunnel gets. Otherwise it would keep
-forever a path that broke before it carried the first response.
+forever a path that broke before it carried the first response. It hears nothing of a tunnel that has had neither a path
+nor a response.
 
 In a large mesh, an idle tunnel's session expires between its probes. One lost handshake then silences it for 5 s on a
 sound path, and a host with a weak uplink would move one tunnel after another to a relay. So the report of such a
@@ -125,10 +126,17 @@ class Tunnel(Struct):
             return TunnelState.BLOCKED if self._is_handshake_overdue(now) else TunnelState.SILENT
         return TunnelState.ANSWERING if self.has_answered else TunnelState.NEW
 
-    def verdict(self, now: float) -> Verdict:
-        """Decide whether the tunnel is silent. Call this when the last probe has had its time to be answered."""
+    def verdict(self, now: float, *, gossip_delay_s: float = 0.0) -> Verdict:
+        """Decide whether the tunnel is silent. Call this when the last probe has had its time to be answered.
+
+        A peer answers checks once it has this host's key, but drops the tunnel's packets until it also knows this
+        host's addresses. So a tunnel that has never answered gets `gossip_delay_s` more before it is reported.
+        """
         if self.unanswered < self.silent_after_probes:
             return Verdict.TOO_EARLY
+        if not self.has_answered and not self._is_handshake_overdue(now - gossip_delay_s):
+            # This includes a tunnel without a path. A report could cross its first path, and fail it untested.
+            return Verdict.SILENT
         if not self._may_report_silence(now):
             return Verdict.SILENT
         if self._may_have_lost_session(now) and not self.is_urgent and not self.is_silent:

@@ -8,6 +8,10 @@ LOAD_FACTOR_MAX = 8.0
 """An attempt costs up to this many tokens, so its bucket needs at least this burst."""
 HARMLESS_EXTRA_S = 1.0
 """Extension of the timeouts that is no sign of overload. A satellite link or one late timer can cause as much."""
+CROWD_FACTOR_PER_PEER = 0.25
+"""Multiple of any further extension that each peer in the mesh adds to the delay of gossip."""
+CROWD_FACTOR_MAX = 12.0
+"""The largest such multiple. It allows for almost two minutes, and a starved crowd of 70 hosts needs up to one."""
 BRANCH_LENGTH = 2
 """Number of peers at the start of a lineage that tell whether two peers are related. One is not enough, because every
 lineage may start with the host that created the mesh.
@@ -35,9 +39,14 @@ class SharedTimeouts(AdaptiveTimeout):
         """
         return min(self.extend(1.0), LOAD_FACTOR_MAX)
 
-    def overload_s(self) -> float:
-        """Return the part of the timeouts' extension that only a lack of CPU time explains. It is usually 0."""
-        return max(0.0, self.extend(0.0) - HARMLESS_EXTRA_S)
+    def gossip_delay_s(self, peer_count: int) -> float:
+        """Return how much longer than usual a peer may need to hear of this host. It is 0 unless hosts are overloaded.
+
+        A response waits for the CPU on two hosts. A record waits on every hop, and behind the records of all peers.
+        """
+        overload_s = max(0.0, self.extend(0.0) - HARMLESS_EXTRA_S)
+        crowd_factor = min(peer_count * CROWD_FACTOR_PER_PEER, CROWD_FACTOR_MAX)
+        return crowd_factor * overload_s
 
     def answered_by(self, lineage: Lineage, after_s: float) -> None:
         """Record that the peer with `lineage` took `after_s` seconds to respond.

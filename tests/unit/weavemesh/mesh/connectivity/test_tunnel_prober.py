@@ -101,6 +101,23 @@ def test_a_tunnel_is_blocked_if_it_stays_silent_on_a_path_that_answers_checks(bu
     assert tunnels.deaths == [(pytest.approx(due), events.TunnelSilent(A, is_blocked=True))]
 
 
+def test_the_silence_of_a_tunnel_that_never_had_a_path_is_not_reported():
+    tunnels = Tunnels()
+    tunnels.run(60, agent=0)
+    assert tunnels.health.silent and not tunnels.deaths
+
+
+def test_a_new_tunnel_in_a_starved_crowd_is_blocked_only_once_gossip_has_had_its_time():
+    tunnels = Tunnels(50)
+    for _ in range(100):
+        tunnels.prober.timeouts.answered(6.0)
+    tunnels.feed(probing.PathSet(A, ENDPOINT))
+    tunnels.run(100, agent=0)
+    assert not tunnels.deaths
+    tunnels.run(100, agent=0)
+    assert [death for _, death in tunnels.deaths] == [events.TunnelSilent(A, is_blocked=True)]
+
+
 def test_a_stopped_agent_is_neither_silence_nor_loss_and_gets_no_more_probes(busy):
     sent = busy.run(60, agent=0, kernel=1)
     assert len(sent) < 70 and sum(probe.packet_bytes > 0 for _, probe in sent) == 1

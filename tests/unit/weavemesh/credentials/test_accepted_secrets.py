@@ -89,6 +89,7 @@ async def links(dialler, acceptor):
     """Whether the two can open a link."""
     accepting = acceptor.issuer(Identity.generate(nickname="acceptor"))
     listener = await ControlListener.open(0, issuer=accepting, host="127.0.0.1")
+    await listener.start()
     try:
         transport = TlsTransport(dialler.issuer(Identity.generate(nickname="dialler")))
         connection = await transport.dial("127.0.0.1", listener.port)
@@ -156,6 +157,7 @@ async def test_links_close_only_when_a_secret_is_no_longer_accepted(path):
         AcceptedSecrets(OLD).issuer(Identity.generate(nickname="dialler")),
     )
     listener = await ControlListener.open(0, issuer=mine.issuer(Identity.generate(nickname="me")), host="127.0.0.1")
+    await listener.start()
     connection = await TlsTransport(theirs).dial("127.0.0.1", listener.port)
     accepted = await listener.accept()
     begin_rotation(path)

@@ -85,6 +85,7 @@ class ControlListener:
         self.port = port
         self._issuer, self._budget = issuer, budget
         self._server: asyncio.Server | None = None
+        self._socket: socket.socket | None = None
         self._half_open: dict[TlsConnection, str] = {}
         """The source network of each connection that is not a link yet, in order of arrival."""
         self._accepted: asyncio.Queue[TlsConnection] = asyncio.Queue(ACCEPTED_MAX)
@@ -104,8 +105,9 @@ class ControlListener:
     ) -> Self:
         """Listen on a TCP port (0 for any free port), on `host` or by default on all IPv4 and IPv6 addresses.
 
-        `budget` is shared with outbound links. `streams` receives the streams that members of the mesh open. Raises
-        UserError if the port is in use or not permitted, or if the address does not belong to this host.
+        Connections wait in the kernel until `start` or `accept` is called. `budget` is shared with outbound links.
+        `streams` receives the streams that members of the mesh open. Raises UserError if the port is in use or not
+        permitted, or if the address does not belong to this host.
         """
         listening = _listening_socket(host, port)
         listener = cls(
@@ -116,12 +118,25 @@ class ControlListener:
             streams=streams,
         )
         listener._server = await asyncio.get_running_loop().create_server(
-            listener._create_protocol, sock=listening, backlog=ACCEPT_BATCH_MAX
+            listener._create_protocol, sock=listening, backlog=ACCEPT_BATCH_MAX, start_serving=False
         )
+        listener._socket = listening
+        return listener
+
+    async def start(self) -> None:
+        """Begin to answer handshakes. Calling this again has no effect.
+
+        The agent binds its port long before it can use a link. Handshakes in between would slow its start, and their
+        diallers would give up and come again. A crowd could thus keep the host that it joins from ever starting.
+        """
+        assert self._server is not None and self._socket is not None
+        if self._closed or self._server.is_serving():
+            return
+        await self._server.start_serving()
         # asyncio's `backlog` argument sets both the number of connections accepted per loop iteration and the listen
         # backlog. Only the former should be small, so raise the listen backlog again.
-        listening.listen(BACKLOG)
-        return listener
+        if not self._closed:
+            self._socket.listen(BACKLOG)
 
     @property
     def half_open(self) -> int:
@@ -133,6 +148,7 @@ class ControlListener:
         return self._refusals.all()
 
     async def accept(self) -> TlsConnection:
+        await self.start()
         return await self._accepted.get()
 
     def close(self) -> None:

@@ -102,6 +102,7 @@ async def test_a_guest_needs_the_key_and_gets_the_secret_with_the_trust_anchor(t
     monkeypatch.setattr("weavemesh.access.routes.gateways.Gateways.find", lambda *_, **__: "b" * 16)
     async with running_agent(tmp_path, admin=anchor, routes={ip_network("172.20.0.0/16"): ("office",)}) as agent:
         listener = await ControlListener.open(0, issuer=issuer(), host="127.0.0.1", guests=agent.guests)
+        await listener.start()
         invited = await agent.ask(INVITE, uses=2, expires_s=3600)
         invitation = replace(Invitation.parse(invited.invitation), targets=(f"127.0.0.1:{listener.port}",))
         _, grant = await asyncio.to_thread(guest.redeem, invitation, run_dir=tmp_path)

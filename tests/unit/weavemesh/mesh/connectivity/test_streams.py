@@ -33,6 +33,7 @@ class Member:
         self.issuer = issuer()
         self.name, self.transport = self.issuer.identity.name, TlsTransport(self.issuer)
         self.listener = await self.transport.listen(0, host="127.0.0.1")
+        await self.listener.start()
         self.device, self.relay, self.mesh = udp_socket(stack), Mock(forwards_from=lambda *_: False), Mock()
         self.mesh.core.targets.return_value = ()
         peers = Mock(own_name=self.name, lineages=SimpleNamespace(of=unrelated))

@@ -31,6 +31,7 @@ async def listening(
 ) -> AsyncIterator[ControlListener]:
     """Yield a listener that accepts links for a peer."""
     listener = await ControlListener.open(0, issuer=peer or issuer(), host=host)
+    await listener.start()
     try:
         yield listener
     finally:

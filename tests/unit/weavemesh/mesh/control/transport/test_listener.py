@@ -167,8 +167,23 @@ async def test_address_of_another_host_is_refused():
         await ControlListener.open(0, issuer=issuer(), host="192.0.2.1")
 
 
+async def test_connections_cost_nothing_until_the_agent_accepts_links():
+    listener = await ControlListener.open(0, issuer=issuer(), host="127.0.0.1")
+    async with raw(listener.port) as (_, _):
+        # A whole handshake elsewhere takes many turns of the event loop.
+        async with listening() as other, link_to(other):
+            assert listener.half_open == 0
+        far, near = await asyncio.gather(listener.accept(), TlsTransport(issuer()).dial("127.0.0.1", listener.port))
+        assert listener.half_open == 1
+        near.close("done")
+        await far.wait_closed()
+        await near.wait_closed()
+        listener.close()
+
+
 async def test_closed_listener_closes_links_that_were_not_accepted():
     listener = await ControlListener.open(0, issuer=issuer(), host="127.0.0.1")
+    await listener.start()
     near = await TlsTransport(issuer()).dial("127.0.0.1", listener.port)
     await until(lambda: listener.half_open == 0)
     async with raw(listener.port) as (_, _):

@@ -128,8 +128,6 @@ class Directory(Service):
         """Number of this host's directory entries and service names that do not fit into its document."""
         self.changed = Notifier[()]("a change of a name")
         """Notifies watchers when anything in the directory may have changed, which can happen very often."""
-        self.host_changed = Notifier[PeerName]("a change of a name")
-        """Notifies watchers with the name of each host whose pods, network policies or attachments may have changed."""
         self.users_changed = Notifier[PeerName, UsersChange | None]("a change of a name")
         """Notifies watchers when a host's `users` may have changed. None means that they must be read again."""
         self.extras_changed = Notifier[PeerName]("a change of a name")
@@ -600,7 +598,6 @@ class Directory(Service):
     def _apply_change(self, peer: PeerName, index: HostIndex, change: Change) -> None:
         self._index.change(peer, index.change(added=change.added, removed=change.removed, universe=self._universe))
         self.changed.notify()
-        self.host_changed.notify(peer)
         members = sum(len(group.members) for group in (*change.added, *change.removed))
         if change.has_shared_addresses or members > CHANGED_MEMBERS_MAX:
             self.users_changed.notify(peer, None)
@@ -647,7 +644,6 @@ class Directory(Service):
 
     def _notify_all(self, peer: PeerName) -> None:
         """Tell the watchers that anything about a host may have changed."""
-        self.host_changed.notify(peer)
         self.users_changed.notify(peer, None)
         self.extras_changed.notify(peer)
 

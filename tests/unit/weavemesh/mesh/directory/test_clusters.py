@@ -102,7 +102,7 @@ def test_a_plain_host_labels_pods_with_their_cluster_and_leaves_containers_alone
     async def scenario(directory):
         assert seen(directory) == UNKNOWN, "a rule may deny the cluster that its host has yet to name"
         changed = []
-        directory.host_changed.watch(changed.append)
+        directory.users_changed.watch(lambda peer, _: changed.append(peer))
         for name in ("west", None):
             changed.clear()
             claim(host, Cluster("other", name))
@@ -119,7 +119,7 @@ def test_a_plain_host_labels_pods_with_their_cluster_and_leaves_containers_alone
 def test_confirmed_nodes_outlast_a_lost_annotation_and_a_restart(east):
     async def first(directory):
         changed = []
-        directory.host_changed.watch(changed.append)
+        directory.users_changed.watch(lambda peer, _: changed.append(peer))
         claim(east, Cluster(CLUSTER, None))
         assert seen(directory) == "east", "before the first list of nodes, the cluster's ID is enough"
         await list_nodes(east, n2="")

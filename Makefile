@@ -234,6 +234,7 @@ test-kubernetes-emulated: setup-kubernetes
 bench-kubernetes: setup image
 	@$(BIN)/python -m tests.kubernetes install
 	@$(BIN)/python -m tests.bench.exports
+	@$(BIN)/python -m tests.bench.busy_api_server
 
 # Coverage-guided fuzzing of everything that other hosts and containers can send.
 FUZZ_S := 120

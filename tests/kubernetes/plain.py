@@ -38,7 +38,8 @@ class PlainControlPlane(ControlPlane):
         self.services = Services(machine, folder / "log" / "control")
         self.kubeconfig.write_text(self.kubeconfig_of("admin", groups=["system:masters"]))
 
-    def start(self, nodes: Sequence[Node]) -> None:
+    def start_api_alone(self, *flags: str) -> None:
+        """Start only etcd and the API server, which gets these additional flags."""
         peers = "http://127.0.0.1:2380"
         self.services.start(
             *("etcd", program("etcd"), "--data-dir", "/run/etcd", "--log-level", "warn", "--logger", "zap"),
@@ -46,8 +47,11 @@ class PlainControlPlane(ControlPlane):
             *("--listen-peer-urls", peers, "--initial-advertise-peer-urls", peers),
             *("--initial-cluster", f"default={peers}"),
         )
-        self.services.start("kube-apiserver", *self._api_server())
+        self.services.start("kube-apiserver", *self._api_server(), *flags)
         self.wait_for_api()
+
+    def start(self, nodes: Sequence[Node]) -> None:
+        self.start_api_alone()
         for name, flags in (
             ("kube-controller-manager", self._controller_manager()),
             ("kube-scheduler", ["--leader-elect=false", "--bind-address=127.0.0.1"]),

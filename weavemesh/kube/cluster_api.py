@@ -5,6 +5,7 @@ the fields that are needed, because the client's model classes use several times
 releases. The manifests in `deploy/kubernetes` grant exactly the permissions that these requests need.
 """
 
+import mmap
 import os
 import random
 import socket
@@ -41,6 +42,8 @@ _SOCKET_OPTIONS: Final = (
 """Keepalives end a watch within 40 s if the API server's machine has lost power, or a NAT has forgotten the flow."""
 EVENT_BYTES_MAX: Final = 16 << 20
 """Maximum size of a watch event. A Node object is about 10 KiB, and etcd accepts objects of at most 1.5 MiB."""
+_CHUNK_BYTES: Final = 16 << 10
+"""How much of a response is read at once, before it is decompressed."""
 
 _PATCH: Final = "application/strategic-merge-patch+json"
 """Content type of PATCH requests. A strategic merge patch merges a node's conditions by type, whereas a JSON merge
@@ -339,12 +342,22 @@ class Cluster:
             f"{method} {path.partition('?')[0]} failed at {self.address}: {message}"
         )
 
-    def _body(self, answer: "RESTResponse") -> bytes:
-        """Read the body of a response. Raises ClusterError if the connection breaks or times out first."""
+    def _body(self, answer: "RESTResponse") -> memoryview:
+        """Read the body of a response. Raises ClusterError if the connection breaks or times out first.
+
+        The list of 500 nodes has 7 MiB. As `bytes`, it would be copied while it is read, and malloc would keep that
+        memory in the arena of each thread that has ever listed them. A memory map returns to the kernel after use.
+        """
+        body = mmap.mmap(-1, _CHUNK_BYTES, flags=mmap.MAP_PRIVATE)
         try:
-            return bytes(answer.read())
+            for chunk in answer.response.stream(_CHUNK_BYTES, decode_content=True):
+                needed_bytes = body.tell() + len(chunk)
+                if needed_bytes > len(body):
+                    body.resize(2 * needed_bytes)
+                body.write(chunk)
         except (OSError, _http_error()) as error:
             raise self._lost(error) from error
+        return memoryview(body)[: body.tell()]
 
     def _lost(self, error: Exception) -> ClusterError:
         return ClusterError(f"connection lost to {self.address} ({root_cause(error)})")

@@ -103,10 +103,10 @@ def refusal(code, message):
 
 
 def test_a_long_list_arrives_compressed():
-    nodes = msgspec.json.encode({"metadata": {}, "items": [{"metadata": {"name": "n1"}}] * 100})
+    nodes = msgspec.json.encode({"metadata": {}, "items": [{"metadata": {"name": "n1"}}] * 2000})
     with cluster_of((200, nodes)) as (cluster, server):
         server.compresses = True
-        assert len(cluster.nodes()) == 100
+        assert len(cluster.nodes()) == 2000
         assert server.sent_bytes < len(nodes) / 10
 
 

@@ -127,13 +127,13 @@ class Benchmark:
 
     def change_policies(self):
         known = {"namespaceSelector": {"matchLabels": {"example.com/owner": objects.namespace_of(CLIENT)}}}
-        self._set_policy({"from": [known], "ports": [{"port": PORT + 1}]})
-        time.sleep(3 * TAIL_S)
+        self._prepare(partial(self._set_port, known))
         self._toggle("a policy gets another port", partial(self._set_port, known))
-        self._toggle("a policy gets a new selector", self._set_selector)
+        self._toggle("a new selector for one namespace", partial(self._set_selector, known["namespaceSelector"]))
+        self._toggle("a new selector for all namespaces", partial(self._set_selector, {}))
         granted = {"namespaceSelector": {"matchLabels": {"example.com/access": "granted"}}}
         self._set_policy({"from": [granted], "ports": [{"port": PORT}]})
-        time.sleep(3 * TAIL_S)
+        self._prepare(self._set_namespace_label)
         self._toggle("a namespace gets a label that a policy uses", self._set_namespace_label)
         with self.measuring("a namespace is created", count=ROUNDS):
             for number in range(ROUNDS):
@@ -162,6 +162,12 @@ class Benchmark:
         self.api.request(method, path, body)
         time.sleep(TAIL_S)
 
+    def _prepare(self, change):
+        """Open and close the connection once, so that earlier changes are not measured with the next ones."""
+        for is_open in (True, False):
+            change(0, is_open)
+            wait_until(partial(self._has_verdict, is_open), what="the first verdicts")
+
     def _toggle(self, label, change):
         """Let `change(round, is_open)` open and close the connection in turn."""
         with self.measuring(label, count=ROUNDS) as durations_s:
@@ -183,10 +189,12 @@ class Benchmark:
     def _set_port(self, peer, _, is_open):
         self._set_policy({"from": [peer], "ports": [{"port": PORT if is_open else PORT + 1}]})
 
-    def _set_selector(self, number, is_open):
+    def _set_selector(self, namespaces, number, is_open):
         names = [f"new-{number}", f"app-{CLIENT}" if is_open else "nobody"]
         selector = {"matchExpressions": [{"key": objects.NAME_LABEL, "operator": "In", "values": names}]}
-        self._set_policy({"from": [{"namespaceSelector": {}, "podSelector": selector}], "ports": [{"port": PORT}]})
+        self._set_policy(
+            {"from": [{"namespaceSelector": namespaces, "podSelector": selector}], "ports": [{"port": PORT}]}
+        )
 
     def _set_namespace_label(self, _, is_open):
         labels = {"example.com/access": "granted" if is_open else None}

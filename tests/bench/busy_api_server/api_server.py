@@ -27,7 +27,12 @@ class ApiServer:
         self._audit_log = folder / "audit.log"
         audit_policy = folder / "audit.json"
         audit_policy.write_text(json.dumps(_AUDIT_POLICY))
-        self.control.start_api_alone(f"--audit-policy-file={audit_policy}", f"--audit-log-path={self._audit_log}")
+        self.control.start_api_alone(
+            f"--audit-policy-file={audit_policy}",
+            f"--audit-log-path={self._audit_log}",
+            # Otherwise a stopping server keeps its watches open for a minute.
+            "--shutdown-watch-termination-grace-period=1s",
+        )
         self._connection = self._connect()
 
     @property

@@ -148,8 +148,13 @@ class Informer(Generic[T]):
         if event.type != "BOOKMARK":
             current = None if event.type == "DELETED" else self._read(event.object)
             if current != self._by_uid.get(meta.uid):
-                rest = {uid: value for uid, value in self._by_uid.items() if uid != meta.uid}
-                self._set(rest if current is None else {**rest, meta.uid: current})
+                # A changed object keeps its position, or `objects` would differ even for those who ignore the change.
+                by_uid = dict(self._by_uid)
+                if current is None:
+                    del by_uid[meta.uid]
+                else:
+                    by_uid[meta.uid] = current
+                self._set(by_uid)
         return meta.resource_version
 
     def _set(self, by_uid: dict[str, T]) -> None:

@@ -355,6 +355,16 @@ def test_changes_of_nodes_share_one_status_report(begin, monkeypatch):
     assert setup.agent.requests[STATUS.path] == 1
 
 
+def test_a_label_that_the_mesh_does_not_use_is_no_change_of_the_nodes(begin):
+    setup = begin(node("n2", "10.0.0.2"), node("n1", "10.0.0.1"))
+    setup.node_controller.start()
+    block_until(lambda: setup.saved_nodes and KERNEL_WIREGUARD in (setup.saved_nodes[-1][-1].metadata.labels or {}))
+    setup.cluster.label("n2", {"example.com/patched": "true"})
+    setup.cluster.put(node("n3", "10.0.0.3"))
+    block_until(lambda: len(setup.saved_nodes[-1]) == 3)
+    assert [one.name for one in setup.saved_nodes[-1]] == ["n2", "n1", "n3"], "another order would count as a change"
+
+
 def test_the_controller_waits_for_the_agent(begin):
     setup = begin(node("n1", "10.0.0.1"), node("n2", "10.0.0.2"))
     setup.agent.is_running = False

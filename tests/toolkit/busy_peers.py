@@ -19,9 +19,9 @@ import socket
 import sys
 from collections import deque
 from functools import partial
+from heapq import heappop, heappush
 from ipaddress import IPv4Address
 from itertools import count, cycle
-from math import exp
 
 from gossip import wire
 from gossip.document import write_document
@@ -36,6 +36,8 @@ from weavemesh.mesh.directory import document
 from weavemesh.mesh.directory.model import Entry
 
 LOAD_S_MAX = 300
+SPREADS = 20
+"""Number of random graphs from which the delays are drawn."""
 
 
 class Node:
@@ -95,6 +97,7 @@ class BusyPeers(LightPeers):
     async def plan(self, changes, rate, only_admitted=""):
         """Pods start and stop in turn, on random hosts. The oldest pod of a host stops first."""
         self._planned, described = [], []
+        self._spreads = [self._spread(float(rate)) for _ in range(SPREADS)]
         for number in range(int(changes)):
             at = (number + self._rng.random() / 2) / float(rate)
             is_start = number % 2 == 0
@@ -107,14 +110,14 @@ class BusyPeers(LightPeers):
     async def play(self, begin):
         loop = asyncio.get_running_loop()
         self._all.counts.clear()
-        rate = len(self._planned) / self._planned[-1][0]
         for at, changed in self._planned:
             await asyncio.sleep(float(begin) + at - loop.time())
+            delays_s = self._rng.choice(self._spreads)
             for name, neighbour in self._neighbours.items():
                 if name == changed.origin:
                     neighbour.publish(changed)
                 else:
-                    heard_at = float(begin) + at + self._delay_s(rate)
+                    heard_at = float(begin) + at + self._rng.choice(delays_s)
                     loop.call_at(heard_at, neighbour.announced_elsewhere, changed)
 
     async def report(self):
@@ -136,17 +139,23 @@ class BusyPeers(LightPeers):
             if node.pods and (not only_admitted or self._pods.is_admitted(node.pods[0])):
                 return node, node.pods.popleft()
 
-    def _delay_s(self, rate):
-        """Draw the time until a neighbour hears of a change from a host other than the agent."""
-        interval_s = self._all.request_interval_s
-        delay_s, reached, chance = ROUND_TRIP_S / 2, self._all.links - 1, self._rng.random()
-        while chance < exp(-reached / len(self._hosts)):
-            # One more host lies between. If it has just requested other documents, it waits for its next batch.
-            if self._rng.random() < rate * interval_s:
-                delay_s += self._rng.uniform(0, interval_s)
-            delay_s += 1.5 * ROUND_TRIP_S + FORWARD_DELAY_S
-            reached *= self._all.links - 1
-        return delay_s
+    def _spread(self, rate):
+        """Follow one change through a random graph, and return how long it takes until each host hears of it."""
+        interval_s, hosts = self._all.request_interval_s, range(len(self._hosts))
+        heard_after_s, announcements = {}, [(0.0, 0)]
+        while announcements:
+            after_s, host = heappop(announcements)
+            if host in heard_after_s:
+                continue
+            heard_after_s[host] = after_s
+            if host != 0:
+                after_s += ROUND_TRIP_S + FORWARD_DELAY_S
+                # A host that has just requested other documents waits for its next batch.
+                if self._rng.random() < rate * interval_s:
+                    after_s += self._rng.uniform(0, interval_s)
+            for neighbour in self._rng.sample(hosts, self._all.links - 1):
+                heappush(announcements, (after_s + ROUND_TRIP_S / 2, neighbour))
+        return [after_s for host, after_s in heard_after_s.items() if host != 0]
 
     def _agent_has_all(self):
         known = self._all.agent_hash

@@ -111,6 +111,7 @@ def test_the_search_for_a_way_around_loss_ends_with_the_traffic(seed):
     assert sim.counts["signals"] == sim.counts["relay requests"] == 0
 
 
+@pytest.mark.slow
 @each_seed(3)
 def test_failed_screenings_become_rare_until_the_direct_path_recovers(seed):
     sim, one, other = idle_mesh(seed)
@@ -127,6 +128,7 @@ def test_failed_screenings_become_rare_until_the_direct_path_recovers(seed):
     sim.run_until(lambda: sim.via(one, other) == DIRECT, at_most_s=timing.SCREENING_PAUSE_S_MAX + 30)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("end", ENDS)
 @each_seed(3)
 def test_traffic_on_a_lossy_relay_does_not_wait_for_the_pause_after_failed_screenings(end, seed):

@@ -65,6 +65,11 @@ def lost_share(sim, seconds):
     return 1 - sim.counts["received"] / sim.counts["sent"]
 
 
+def variants(values, *, quick):
+    """Return the values. All but `quick` are marked `slow`."""
+    return [value if value == quick else pytest.param(value, marks=pytest.mark.slow) for value in values]
+
+
 def cases(*values, quick):
     """Return all combinations of the values. Each takes seconds, so only those in `quick` are not marked `slow`."""
     return [case if case in quick else pytest.param(*case, marks=pytest.mark.slow) for case in product(*values)]
@@ -95,7 +100,7 @@ def test_a_bad_path_is_retried_cheaply_until_it_recovers(fault, sender, seed):
     sim.run_until(lambda: kinds(one, other) == {PathKind.DIRECT}, at_most_s=630)
 
 
-@pytest.mark.parametrize("fault", FAULTS)
+@pytest.mark.parametrize("fault", variants(FAULTS, quick="only WireGuard"))
 @each_seed(3)
 def test_without_a_relay_tcp_takes_over(fault, seed):
     sim, one, other = mesh(seed, kinds=["none"] * 2)
@@ -104,7 +109,7 @@ def test_without_a_relay_tcp_takes_over(fault, seed):
     assert lost_share(sim, 200) < 0.01
 
 
-@pytest.mark.parametrize("fault", FAULTS)
+@pytest.mark.parametrize("fault", variants(FAULTS, quick="80 %"))
 @each_seed(3)
 def test_another_address_is_preferred_to_a_relay(fault, seed):
     sim, one, other = mesh(seed, second_network=True)

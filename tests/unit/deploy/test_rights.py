@@ -49,14 +49,17 @@ class Recorder:
         verb = METHODS.get(method) or ("watch" if "watch=1" in query else "get" if rest else "list")
         kind = "/".join([f"{resource}.{group}".rstrip("."), *rest[1:]])
         self.used.append(("" if namespace == "any" else namespace, kind, rest[0] if rest and namespace else "", verb))
-        return SimpleNamespace(status=200, read=lambda: msgspec.json.encode(ANSWER), response=NoStream())
+        return SimpleNamespace(status=200, response=Response([] if verb == "watch" else [msgspec.json.encode(ANSWER)]))
 
 
-class NoStream:
-    """A watch without events."""
+class Response:
+    """The body of a response. That of a watch has no events."""
 
-    def stream(self, **_):
-        return iter(())
+    def __init__(self, chunks):
+        self.chunks = chunks
+
+    def stream(self, *_, **__):
+        return iter(self.chunks)
 
     def close(self):
         """There is no connection."""

@@ -194,6 +194,8 @@ class ConnectivityService(Service):
             self._has_peers.set()
 
     def _receive_signal(self, message: Delivered) -> None:
+        if not self._device_was_read.is_set():
+            return
         if not self._signals.take(self._lineage_of(message.source), asyncio.get_running_loop().time()):
             return
         if (signal := decode_signal(message.payload)) is not None:
@@ -268,8 +270,7 @@ class ConnectivityService(Service):
             case events.ProbeTunnel() | events.TestTunnel():
                 self.probes.feed(output)
             case events.SendSignal(peer=peer, signal=signal):
-                self._mesh.send(PATH_CHANNEL, peer, encode_signal(signal))
-                log(DEBUG, Event.SIGNAL_SENT, peer=peer, has_no_path=signal.has_no_path)
+                self._send_signal(peer, signal)
             case events.OpenStream(peer=peer):
                 self.streams.dial(peer)
             case events.CloseStream(peer=peer):
@@ -288,6 +289,16 @@ class ConnectivityService(Service):
         own = self._mesh.own
         if own.seen_as or own.advertised or seen_as != own.endpoints[:1]:
             self._mesh.publish(seen_as=seen_as)
+
+    def _send_signal(self, peer: PeerName, signal: events.SignalMessage) -> None:
+        """Send a signal, unless this host does not handle checks yet (see `_receive`).
+
+        On a starved host, that can last a minute. The signal would say that there is no path, and every peer would take
+        that for blocked UDP. For the same reason, the peers' signals are ignored meanwhile.
+        """
+        if self._device_was_read.is_set():
+            self._mesh.send(PATH_CHANNEL, peer, encode_signal(signal))
+            log(DEBUG, Event.SIGNAL_SENT, peer=peer, has_no_path=signal.has_no_path)
 
     def _send_late_keepalive(self, peer: PeerName, endpoint: Endpoint) -> None:
         """Send the delayed keepalive to a newly chosen endpoint, unless the path has changed in the meantime."""

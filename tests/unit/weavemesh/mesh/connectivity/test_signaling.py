@@ -1,14 +1,17 @@
 """Encoding of signals between path finders."""
 
 from ipaddress import IPv4Address, IPv6Address
+from unittest.mock import Mock
 
 import msgspec
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
 from gossip import PeerName
 from weavemesh.base.types import Endpoint
 from weavemesh.mesh.connectivity.events import SignalMessage
+from weavemesh.mesh.connectivity.service import ConnectivityService
 from weavemesh.mesh.connectivity.signaling import SIGNAL_BYTES_MAX, decode_signal, encode_signal
 
 SIGNAL = SignalMessage(
@@ -47,3 +50,12 @@ def test_values_beyond_their_limits_are_rejected():
 def test_unknown_fields_are_ignored():
     fields = msgspec.msgpack.decode(encode_signal(SIGNAL))
     assert decode_signal(msgspec.msgpack.encode({**fields, "future": 1})) == SIGNAL
+
+
+@pytest.mark.parametrize("handles_checks", [False, True])
+async def test_a_host_exchanges_signals_only_once_it_handles_checks(handles_checks):
+    signal = SignalMessage((), (), (), has_no_path=True, wants_reply=True, loss=0.0)
+    service = Mock(_device_was_read=Mock(is_set=lambda: handles_checks))
+    ConnectivityService._send_signal(service, "peer", signal)
+    ConnectivityService._receive_signal(service, Mock(source="peer", payload=encode_signal(signal)))
+    assert (service._mesh.send.called, service._runner.feed.called) == (handles_checks, handles_checks)

@@ -321,6 +321,8 @@ class PathFinder:
             path.history.forget_failed_screenings()
         path.signal = signal
         path.signal_at = now
+        if path.first_signal_at is None:
+            path.first_signal_at = now
         # The reply would say that there is no path, and the peer would fall back although checks are still under way.
         if signal.wants_reply and not self._table.awaits_first_response(path, now):
             self._outbox.signal(path.name)

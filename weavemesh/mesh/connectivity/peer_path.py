@@ -283,6 +283,8 @@ class PeerPath(Struct):
     """The peer's last signal."""
     signal_at: float | None = None
     """When that signal arrived, or None if none has."""
+    first_signal_at: float | None = None
+    """When the peer's first signal arrived, or None if none has."""
     learned: tuple[Endpoint, ...] = ()
     """Endpoints from the peer's checks and signals, newest first."""
     checked: dict[Endpoint, Endpoint] = field(default_factory=dict)

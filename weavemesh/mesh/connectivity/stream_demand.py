@@ -34,7 +34,7 @@ class StreamDemand:
             return
         # A silent peer is overloaded or does not know this host yet, and TLS handshakes would only add to its load.
         is_due = path.peer_wants_fallback(now) and self._table.is_down_for(path, timing.STREAM_AFTER_S, now)
-        if not is_due and not path.enters_stream:
+        if not path.enters_stream and (not is_due or self._leaves_dialling_to_peer(path, now)):
             return
         is_last_resort = self._table.is_down_for(path, timing.ANY_STREAM_AFTER_S, now)
         self.dial(path, for_peer=path.name, is_last_resort=is_last_resort, now=now)
@@ -46,6 +46,21 @@ class StreamDemand:
         for to_relay in dialled_first:
             if self.dial(to_relay, for_peer=path.name, is_last_resort=is_last_resort, now=now):
                 break
+
+    def _leaves_dialling_to_peer(self, path: PeerPath, now: float) -> bool:
+        """Return whether it is too early for this host to dial the first stream to a new peer.
+
+        A host that joins a large mesh sets up all its tunnels at once. It says that it has no path, and answers checks
+        late, just like a host without UDP. Each of its peers would dial it, and delay it further. But a host without
+        UDP dials by itself. So the more direct paths show that UDP works here, the longer this host waits for that.
+        """
+        if path.current is not None or path.first_signal_at is None:
+            return False
+        direct_paths = sum(other.works_directly for other in self._paths.values())
+        if direct_paths <= timing.FEW_DIRECT_PATHS:
+            return False
+        wait_s = min((direct_paths - timing.FEW_DIRECT_PATHS) * timing.FIRST_DIAL_S_PER_PATH, timing.FIRST_DIAL_S_MAX)
+        return now < path.first_signal_at + self._table.timeouts.extend(wait_s)
 
     def dial(self, path: PeerPath, *, for_peer: PeerName, is_last_resort: bool, now: float) -> bool:
         """Dial a stream if the limits allow it, and return whether they did. The lineage of `for_peer` is charged.

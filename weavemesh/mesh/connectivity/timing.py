@@ -123,6 +123,12 @@ PROBE_ALL_INTERVAL_S = 10.0
 
 # -- streams ------------------------------------------------------------------------------------------
 
+FEW_DIRECT_PATHS = 8
+"""Number of direct paths up to which this host dials a new peer without waiting for that peer to dial."""
+FIRST_DIAL_S_PER_PATH = 0.5
+"""What each further direct path adds to that wait."""
+FIRST_DIAL_S_MAX = 30.0
+"""The longest such wait. In a starved crowd of 100, a new host answers its last checks after about 20 s."""
 DIAL_INTERVAL_S_MIN = 0.1
 """Interval between the first dials of a stream to one peer."""
 DIAL_INTERVAL_S_MAX = 20.0

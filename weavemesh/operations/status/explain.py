@@ -94,7 +94,7 @@ def _old_wireguard_go(report: StatusReport) -> list[str]:
         return []
     else:
         remedy = f"install its latest release, then run `ip link del {report.agent.interface}`"
-    return [f"wireguard-go is old, and a newer one is up to four times as fast; {remedy}"]
+    return [f"wireguard-go is old, and a newer one is several times as fast; {remedy}"]
 
 
 def _proxy_failure(report: StatusReport, peers: Sequence[PeerStatus]) -> list[str]:

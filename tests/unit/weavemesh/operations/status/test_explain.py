@@ -123,7 +123,7 @@ def with_offload(userspace_offload, *, node=None):
 )
 def test_netcheck_says_how_to_replace_an_old_wireguard_go(node, remedy):
     *usual, advice = netcheck(with_offload(False, node=node))
-    assert "four times as fast" in advice and remedy in advice
+    assert "several times as fast" in advice and remedy in advice
     assert usual == netcheck(with_offload(True, node=node)) == netcheck(with_offload(None, node=node))
 
 

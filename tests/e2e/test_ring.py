@@ -155,11 +155,14 @@ def test_a_peer_that_leaves_gives_its_blocks_to_another(pair):
     assert other.run("ls", "/var/lib/weavemesh", check=False).stdout == ""
     assert owners(one) == {"one": ("10.32.0.0/12",)}
     assert not ipam(one)["gone"]
-    fails(one, "down", "--leave", says="no other host of the mesh can be reached")
     wait_until_well(one)
     other.weavemesh("up", "192.0.2.1")
     assert other.status()["agent"]["name"] != name
     assert one.add_pod("pod2").answers(str(other.add_pod("pod2").ipv4))
+    other.weavemesh("down", "--leave")
+    wait_until_well(one)
+    assert "last host" in one.weavemesh("down", "--leave").stdout
+    assert leftovers(one) == []
 
 
 @pytest.mark.long

@@ -120,16 +120,13 @@ class IpamService(Service):
         )
 
     async def leave(self, _: Nothing) -> Changed:
-        """Leave the mesh, and wait until another peer has taken over all our addresses."""
+        """Leave the mesh, and wait until another peer has taken over all our addresses, unless we are the last."""
         allocator = self._pool.allocator
         if not allocator.ready:
             raise UserError("this host is not in a mesh yet", remedy="run `weavemesh reset` instead")
-        if not any(allocator.owned(owner) for owner in self._reachable()):
-            raise UserError(
-                "no other host of the mesh can be reached to take over this host's addresses",
-                remedy="try again when one can be reached, or run `weavemesh down` to keep them; or run `weavemesh "
-                f"reset` here, and then `weavemesh rmpeer {self._own_name}` on another host",
-            )
+        reachable = self._reachable()
+        if not any(allocator.owned(owner) for owner in reachable):
+            return await self._leave_as_last_host(reachable)
         if not allocator.has_left:
             await self._change(ipam_crdt.Leave())
         if not await self._pool.wait_until(lambda: allocator.has_handed_over, deadline_s=LEAVE_S):
@@ -139,6 +136,33 @@ class IpamService(Service):
                 f"`weavemesh rmpeer {self._own_name}` on another host",
             )
         return Changed(sentences=("this host has left the mesh; other hosts have its addresses",))
+
+    async def _leave_as_last_host(self, reachable: set[Owner]) -> Changed:
+        """Leave without a handover. Raises UserError unless all other hosts have left or were removed.
+
+        A host that is cut off reaches nobody either, but its ring still lists the others.
+        """
+        allocator = self._pool.allocator
+        other_owners = [owner for owner in allocator.owners() if owner != self._own_name]
+        if silent := [owner for owner in other_owners if not allocator.is_gone(owner)]:
+            raise UserError(
+                "no other host of the mesh can be reached to take over this host's addresses, but the mesh still has "
+                f"{self._listed(silent)}",
+                remedy="try again when one can be reached, or run `weavemesh down` to keep them; or run `weavemesh "
+                f"reset` here, and then `weavemesh rmpeer {self._own_name}` on another host, if any is left",
+            )
+        if reachable:
+            raise UserError(
+                f"no other host has addresses, but this host is still connected to {self._listed(sorted(reachable))}",
+                remedy="try again when each of them has finished joining or leaving; or run `weavemesh reset` here",
+            )
+        if not allocator.has_left:
+            await self._change(ipam_crdt.Leave())
+        sentences = ["this was the last host of the mesh, so the mesh no longer exists"]
+        if other_owners:
+            removed = self._listed(other_owners)
+            sentences.append(f"if a removed host ({removed}) returns, run `weavemesh rmpeer {self._own_name}` there")
+        return Changed(sentences=tuple(sentences))
 
     async def lookup(self, request: requests.LookupRequest) -> requests.Holder:
         """Return an address together with the host that owns it and the pod, container or host that uses it.

@@ -123,13 +123,40 @@ async def test_host_that_created_the_mesh_can_leave_it():
         assert two.pool.allocator.owners() == (Owner(two.identity.name),)
 
 
-async def test_host_that_is_alone_cannot_leave():
-    one = RingPeer(MemoryNetwork(), "h1", electorate=ALONE)
+async def test_last_host_can_leave():
+    network = MemoryNetwork()
+    one = RingPeer(network, "h1", electorate=ALONE)
+    two = RingPeer(network, "h2", "h1", electorate=None)
     async with running(one):
-        await one.address()
+        async with running(two):
+            await together(one, two)
+            await two.handlers.leave(Nothing())
+            assert "still connected to h2" in (await refused(one.handlers.leave(Nothing()))).sentence
+        await one.until(lambda: len(one.reachable()) == 1)
+        for _ in range(2):
+            (sentence,) = (await one.handlers.leave(Nothing())).sentences
+            assert "last host" in sentence
+        assert one.pool.allocator.has_left
+
+
+async def test_host_that_is_cut_off_can_leave_only_after_removing_the_others():
+    network = MemoryNetwork()
+    one = RingPeer(network, "h1", electorate=ALONE)
+    two = RingPeer(network, "h2", "h1", electorate=None)
+    async with running(one):
+        async with running(two):
+            await together(one, two)
+        await one.until(lambda: len(one.reachable()) == 1)
         error = await refused(one.handlers.leave(Nothing()))
+        assert "still has h2" in error.sentence
         assert "`weavemesh down`" in error.remedy and "rmpeer" in error.remedy
         assert not one.pool.allocator.has_left
+        await one.handlers.remove(RemoveRequest(peer="h2"))
+        _, advice = (await one.handlers.leave(Nothing())).sentences
+        assert f"(h2) returns, run `weavemesh rmpeer {one.identity.name}`" in advice
+
+
+async def test_host_without_a_ring_cannot_leave():
     none_yet = RingPeer(MemoryNetwork(), "h1", electorate=None)
     async with running(none_yet):
         assert "not in a mesh yet" in (await refused(none_yet.handlers.leave(Nothing()))).sentence

@@ -202,12 +202,13 @@ def power_on(root: Path, folders: Sequence[str], *, place: Literal["memory", "di
 
 
 def leftovers(host: Host) -> list[str]:
-    """Files, interfaces, routes, tables and processes of weavemesh. apt's caches do not count."""
+    """Files, units, interfaces, routes, tables and processes of weavemesh. apt's caches do not count."""
     others = " ".join(f"! -path '{folder}/*'" for folder in ("/run/systemd", "/root", "/var/lib/apt", "/var/cache/apt"))
     files = host(f"find / /run -xdev -name '*weavemesh*' {others}")
     processes = host("cat /proc/[0-9]*/comm 2>/dev/null || :")
+    units = host("systemctl list-units --all --no-legend")
     # With the programs of the real host, because this one may lack them.
     listing = "ip -o link; ip route show table all; ip -6 route show table all; nft list tables"
     network = host.machine.call(lambda: subprocess.check_output(["sh", "-ec", listing], text=True))
-    lines = (files + network + processes).splitlines()
+    lines = (files + units + network + processes).splitlines()
     return [line for line in lines if re.search(r"weavemesh|wireguard|\bwm|proto 87", line)]

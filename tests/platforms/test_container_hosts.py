@@ -85,6 +85,7 @@ class ContainerHost:
     def leftovers(self):
         listed = self(
             "find / /run -xdev -name '*weavemesh*' ! -path '/run/systemd/*' ! -path '/root/*' || :; ip -o link; "
+            "systemctl list-units --all --no-legend 'weavemesh*'; "
             f"nft list ruleset; cat /proc/[0-9]*/comm || :; docker network ls; {self.engine} images"
         )
         return [line for line in listed.splitlines() if re.search(r"weavemesh|wireguard|\bwm", line)]
@@ -163,6 +164,9 @@ def test_services_of_systemd(mesh):
     other.fetches("client", "web")
     assert one.agent()["pid"] == before[0]
     assert "Unable to locate plugin" not in one("journalctl -u docker"), "Docker has not waited for the agent"
+
+    other("systemctl restart weavemesh; test -S /run/weavemesh/agent.sock")
+    assert "ready" in other("systemctl show -p StatusText weavemesh"), "the quadlet has waited for the agent"
 
     assert_upgrade_can_be_taken_back(mesh)
     assert one("ip -o link show wm0") == before[1], "the tunnel device has stayed"

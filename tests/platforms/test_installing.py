@@ -98,6 +98,22 @@ def test_wheel_needs_no_compiler(hosts):
 
 
 @each_release
+def test_each_way_to_install_can_follow_the_other(hosts):
+    host = hosts.host1
+    with_pip = commands(INSTALL, "With pip") + commands(INSTALL, "Wheel")
+    with_apt = commands(INSTALL, "Debian package", 2)
+    host(commands(INSTALL, "Debian package", 1), online=True)
+    for installing, uninstalling in ((with_pip, 2), (with_apt, 1), (with_pip, 2)):
+        host(installing, online=True)
+        assert "ready" in host("weavemesh up --init --enable")
+        host("systemctl is-active weavemesh-guard; systemctl is-active weavemesh-guard-shutdown")
+        wait_until(lambda: "all is well" in host("weavemesh status || :"), what="a good status")
+        assert "last host" in host("weavemesh down --leave")
+        host(commands(INSTALL, "Uninstall", uninstalling))
+        assert leftovers(host) == ["/var/lib/weavemesh-admin"]
+
+
+@each_release
 def test_sdist_without_a_compiler_says_how_to_get_the_static_executables(hosts):
     hosts.install(commands(INSTALL, "With pip") + commands(INSTALL, "sdist") + TOOLS)
     assert_hosts_connect(hosts)

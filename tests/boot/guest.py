@@ -64,13 +64,7 @@ class Guest(Machine):
         return self._router.command(*ssh, "-S", f"/run/wm-ssh-{self._qemu.pid}", ADDRESS, shlex.join(command))
 
     def run(self, *command, check=True, timeout_s=0, **options):
-        result = super().run(*command, check=False, timeout_s=max(timeout_s, _DEADLINE_S), **options)
-        if "systemd has not started the agent after" in result.stderr:
-            # `weavemesh up` waits only 30 s for the service, and Python can take longer to start in the emulator.
-            self.wait_for_unit("weavemesh", ActiveState="active")
-        elif check and result.returncode != 0:
-            raise LabError(f"guest: {shlex.join(command)} → {result.returncode}\n{result.stdout}{result.stderr}")
-        return result
+        return super().run(*command, check=check, timeout_s=max(timeout_s, _DEADLINE_S), **options)
 
     def weavemesh(self, *arguments, **options):
         return self.run("weavemesh", *arguments, **options)

@@ -192,6 +192,26 @@ def test_up_without_waiting_accepts_a_service_that_starts_slowly(host):
 
 
 @pytest.mark.long
+def test_up_waits_for_a_slow_service_without_restarting_it(host, peer):
+    del peer
+    gate = "[Service]\nExecStartPre=/bin/sh -c 'until [ -e /run/go ]; do sleep 0.2; done'\n"
+    host.write_file("/etc/systemd/system/weavemesh.service.d/slow.conf", gate)
+    host.run("systemctl", "enable", "weavemesh")
+    late = host.weavemesh("up", PEER, "--wait=1", check=False, timeout_s=300)
+    assert late.returncode == 1 and "still starting" in late.stderr
+    start = shown(host, "InvocationID")
+    # The service is held until the second command has outlasted its default of 30 s.
+    script = f"""
+        {BIN}/weavemesh up 2>/run/notes &
+        until grep -q 'still starting' /run/notes; do sleep 0.2; done
+        touch /run/go
+        wait $!
+    """
+    assert "with 1 other host" in host.run("sh", "-c", script, timeout_s=400).stdout
+    assert shown(host, "InvocationID") == start
+
+
+@pytest.mark.long
 def test_a_unit_that_the_operator_has_written(host):
     commands = f"ExecStart={BIN}/weavemesh up --foreground --nickname mine\nExecStop={BIN}/weavemesh stop\n"
     host.write_file("/etc/systemd/system/mesh.service", f"[Service]\nType=notify\nRestart=always\n{commands}")

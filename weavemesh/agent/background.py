@@ -10,7 +10,6 @@ import signal
 import site
 import subprocess
 import sys
-import time
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from pathlib import Path
@@ -19,8 +18,9 @@ import msgspec
 from msgspec import Struct
 
 import weavemesh
-from weavemesh.api.agent_process import SOCKET_NAME
-from weavemesh.api.client import STARTING_S, AgentNotRunning, ApiClient
+from weavemesh.api.agent_process import SOCKET_NAME, is_alive
+from weavemesh.api.client import AgentNotRunning, ApiClient
+from weavemesh.api.start_deadline import SLOW_START_S_MAX, StartDeadline
 from weavemesh.api.start_progress import NOTIFY_ENV, REPORT_ENV, StartProgress, StartReport
 from weavemesh.base.errors import UserError
 from weavemesh.base.private_file import PRIVATE_DIR_MODE, PRIVATE_MODE, make_directory, unwritable
@@ -60,6 +60,7 @@ class StartingAgent:
         self.pid = process.pid
         self._process = process
         self._pipe = pipe
+        self._run_dir = run_dir
         self._log = run_dir / LOG_NAME
         self._api = ApiClient(run_dir / SOCKET_NAME, timeout_s=0)
 
@@ -89,16 +90,14 @@ class StartingAgent:
             os.close(write_end)
         return cls(process, read_end, run_dir)
 
-    def wait(self, *, timeout_s: float, on_progress: Callable[[str], None] | None) -> Ready | NotYet | Problem:
-        """Wait up to `timeout_s` for the agent to become ready or fail. A timeout does not stop the agent.
-
-        If the agent's local API has not responded yet, wait for at least STARTING_S, even if `timeout_s` is shorter.
+    def wait(self, deadline: StartDeadline, *, on_progress: Callable[[str], None] | None) -> Ready | NotYet | Problem:
+        """Wait for the agent to become ready or fail. A timeout does not stop the agent.
 
         Returns a Problem if the agent is running but will never be ready. Raises UserError with the agent's own error
         if startup failed, or with the last line of the agent's log if it crashed.
         """
-        progress, began = StartProgress(self._api, on_progress), time.monotonic()
-        while time.monotonic() - began < (timeout_s if progress.has_answered else max(timeout_s, STARTING_S)):
+        progress = StartProgress(self._api, on_progress)
+        while True:
             if select.select([self._pipe], [], [], PROGRESS_INTERVAL_S)[0]:
                 return self._outcome()
             try:
@@ -108,7 +107,10 @@ class StartingAgent:
                     progress.last_step = str(error)
             if progress.refusal is not None:
                 return progress.refusal
-        return NotYet(progress.last_step)
+            # Other commands cannot see the process before it has its lock, so the next `up` would start a second one.
+            may_leave = is_alive(self._run_dir) or deadline.waited_s >= SLOW_START_S_MAX
+            if deadline.has_passed(progress) and may_leave:
+                return NotYet(progress.last_step)
 
     def give_up(self) -> None:
         """Terminate the agent process, and kill it if it does not exit in time."""

@@ -19,6 +19,16 @@ from weavemesh.linux import systemd
 from weavemesh.mesh.guard import boot_check as guard
 
 
+def forget_stale_unit() -> None:
+    """Make systemd read the service's file again if it was changed or deleted. Raises UserError on failure.
+
+    systemd still shows the unit of a former installation as loaded, although it cannot enable it any more.
+    """
+    unit = systemd.Unit.named(UNIT)
+    if unit is not None and unit.is_stale:
+        systemd.reload()
+
+
 def sandbox() -> Sandbox:
     """Return the sandbox in which the service will run once it is enabled."""
     unit = systemd.Unit.named(UNIT)

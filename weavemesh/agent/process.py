@@ -93,7 +93,7 @@ class AgentProcess(Service):
         if waits_for is None and readiness.ready:
             return replace(readiness, steps=(self._readiness.last or "",), failures=self._failures())
         if waits_for is None:
-            return readiness
+            return replace(readiness, is_unobstructed=self._readiness.obstacle is None and not self._failures())
         # The client polls again immediately, so delay the response to avoid a busy loop.
         await asyncio.sleep(min(poll.wait_s, WAITING_INTERVAL_S))
         return replace(readiness, ready=False, steps=(waits_for,))

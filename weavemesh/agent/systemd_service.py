@@ -120,6 +120,11 @@ class Service:
         return self.unit.is_started and (self._run_dir / FAILURE_FILE).exists()
 
     @property
+    def is_starting(self) -> bool:
+        """Whether a start is under way, and has not failed. Use this only while no agent has taken its lock."""
+        return self.unit.is_started and not self.unit.awaits_restart and not self.is_failing
+
+    @property
     def stopped_sentence(self) -> str:
         """The message that tells the user when the service will run again after `stop`."""
         boot = f" or the next boot; `systemctl disable {self.unit.name}` prevents the start at boot"
@@ -160,6 +165,10 @@ class Service:
         # systemd may be waiting to restart a failed agent, so stop the service first.
         self.stop()
         _write(self._run_dir / REQUEST_FILE, request)
+        self.resume()
+
+    def resume(self) -> None:
+        """Start the service with the last request, but do not interrupt a start that is under way."""
         self.unit.start()
 
     def stop(self) -> None:
@@ -176,18 +185,17 @@ class Service:
         unit = Unit.named(self.unit.name)
         if (failure := _reported_failure(self._run_dir)) is not None:
             return failure
-        if unit is not None and unit.is_started and not unit.awaits_restart:
+        # On a busy host, systemd may not answer in time.
+        if unit is None or (unit.is_started and not unit.awaits_restart):
             return None
         return UserError(
             f"{self.unit.name} has ended before the agent was ready", remedy=f"see `journalctl -u {self.unit.name}`"
         )
 
-    def not_started(self, waited_s: float) -> UserError:
-        """Return the error to report if the agent has neither failed nor responded since `start`."""
-        return UserError(
-            f"systemd has not started the agent after {waited_s:.0f} s",
-            remedy="`systemctl list-jobs` shows what it waits for",
-        )
+    @property
+    def delay_advice(self) -> str:
+        """Where to look if the agent has neither failed nor responded since `start`."""
+        return f"`systemctl list-jobs` and `journalctl -u {self.unit.name}` show what delays it"
 
 
 class _Container(Service):
@@ -217,9 +225,12 @@ class _Container(Service):
     def stopped_sentence(self) -> str:
         return f"{super().stopped_sentence}, or until systemd starts it"
 
-    def start(self, request: StartRequest) -> None:
-        self.stop()
-        _write(self._run_dir / REQUEST_FILE, request)
+    @property
+    def is_starting(self) -> bool:
+        # The host's systemd cannot be asked, but the request stays until the agent is ready or is stopped.
+        return (self._run_dir / REQUEST_FILE).exists() and self.failure() is None
+
+    def resume(self) -> None:
         container_host.start_agent()
 
     def stop(self) -> None:
@@ -229,11 +240,9 @@ class _Container(Service):
     def failure(self) -> UserError | None:
         return _reported_failure(self._run_dir)
 
-    def not_started(self, waited_s: float) -> UserError:
-        return UserError(
-            f"the agent in {self.unit.name} does not answer after {waited_s:.0f} s",
-            remedy="see `journalctl -u weavemesh`, or `docker logs weavemesh` if it has no systemd service",
-        )
+    @property
+    def delay_advice(self) -> str:
+        return "for the cause, see `journalctl -u weavemesh`, or `docker logs weavemesh` if it has no systemd service"
 
 
 def own_service(environment: Mapping[str, str], *, run_dir: Path) -> Service | None:

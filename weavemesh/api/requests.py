@@ -33,6 +33,8 @@ class Readiness(Struct, frozen=True, kw_only=True):
     """The reason why the agent will never be ready, or is no longer ready."""
     failures: tuple[Problem, ...] = ()
     """The steps of startup that have failed and are being retried, although the agent is ready."""
+    is_unobstructed: bool = False
+    """True if the agent is starting and only needs time: it waits for no other host, and no step has failed."""
 
 
 class FailureAnswer(Struct, frozen=True, kw_only=True):

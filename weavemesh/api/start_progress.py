@@ -46,6 +46,7 @@ class StartProgress:
         self._known = 0
         self.has_answered = False
         self.is_ready = False
+        self.is_unobstructed = False
         self.refusal: Problem | None = None
         """The problem that keeps the agent from ever becoming ready, or None if the agent has not reported such a
         problem.
@@ -60,6 +61,7 @@ class StartProgress:
         readiness = self._client.ask(READY, Poll(known=self._known, wait_s=wait_s))
         self.has_answered, self._known = True, readiness.known
         self.is_ready, self.refusal = readiness.ready, readiness.refusal
+        self.is_unobstructed = readiness.is_unobstructed
         for step in readiness.steps:
             self.last_step = step
             if self._on_step is not None and not readiness.ready:

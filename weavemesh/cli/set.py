@@ -125,7 +125,12 @@ class _Agent:
 
         notes += change.notes(after.resolved, newly_used={} if self._reads_file else file_before)
         done = change.summary(file_before=file_before, file_name=str(options_file.PATH))
-        if self._running is None:
+        if self._running is None and self._service is not None and self._service.is_starting:
+            done.append(
+                "the agent is still starting; to apply this, wait for it with `weavemesh up`, and then restart it with "
+                "`weavemesh stop` and `weavemesh up`"
+            )
+        elif self._running is None:
             done.append(self._when_applied(upcoming))
         elif change.needs_restart(running=last, upcoming=upcoming):
             done.append("to apply this, run `weavemesh stop` and `weavemesh up`")

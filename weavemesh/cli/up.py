@@ -18,6 +18,7 @@ from pathlib import Path
 from typing import Any
 
 import click
+from click.core import ParameterSource
 from msgspec.structs import replace
 
 from weavemesh.access.admin.trust import TrustFiles
@@ -26,12 +27,14 @@ from weavemesh.agent import boot, systemd_service
 from weavemesh.agent.background import NotYet, StartingAgent, agent_command, agent_environment
 from weavemesh.agent.stored_targets import storing
 from weavemesh.agent.systemd_service import Service, StartRequest
-from weavemesh.api.agent_process import RunningAgent
-from weavemesh.api.client import ApiClient
+from weavemesh.api.agent_process import RunningAgent, is_alive
+from weavemesh.api.client import NOT_RUNNING_STATUS, STARTING_S, AgentStarting
 from weavemesh.api.requests import READY
+from weavemesh.api.start_deadline import DEFAULT_WAIT_S, SLOW_START_S_MAX, StartDeadline
 from weavemesh.api.start_progress import REPORT_ENV, StartProgress
 from weavemesh.base import state_files
 from weavemesh.base.errors import UserError
+from weavemesh.base.formatting import duration
 from weavemesh.base.private_file import full_disk
 from weavemesh.base.problem import Problem, by_severity
 from weavemesh.base.state_directory import DEFAULT_STATE_DIR
@@ -63,14 +66,15 @@ _CAP_NET_ADMIN = 12
 
 _NOT_AT_BOOT = "the mesh will not start after a reboot; `weavemesh up --enable` changes that"
 
+_HOW_TO_WAIT = "`weavemesh up` waits until it is ready"
+
 _OTHER_REMOVALS = {
     "admin": "run `weavemesh admin forget` instead",
     "route": "run `weavemesh route remove NETWORK` instead",
 }
 """Options that `--unset` cannot remove because they are stored separately, each with the command to use instead."""
 
-_POLL_S = 5.0
-_SERVICE_POLL_S = 0.2
+_POLL_S = 0.2
 _SERVICE_START_S = 30.0
 """Minimum time allowed for the service's agent to respond, so that a short --wait does not fail on a busy host."""
 
@@ -85,13 +89,18 @@ class _Start:
     cli: Invocation
     given_state_dir: str | None
     no_resume: bool
-    wait_s: float
+    wait_s: float | None
+    """The value of --wait, or None if it was not given."""
     is_first: bool = False
     """True if the host had no address ring before this command."""
 
     @property
     def state_dir(self) -> Path:
         return self.cli.state_dir(self.given_state_dir)
+
+    def deadline(self, *, answer_s: float = STARTING_S) -> StartDeadline:
+        note = f"the agent is still starting; waiting up to {duration(SLOW_START_S_MAX)} for it"
+        return StartDeadline(self.wait_s, answer_s=answer_s, on_extension=lambda: print_note(note))
 
     def stored(self) -> Sources:
         return stored_sources(state_dir=self.state_dir, run_dir=self.cli.run_dir, resume=not self.no_resume)
@@ -145,9 +154,9 @@ def _unsettable(text: str) -> str:
 @click.option(
     "--wait",
     type=_seconds,
-    default=30.0,
+    default=DEFAULT_WAIT_S,
     metavar="SECONDS",
-    help="wait at most this long until the agent is ready; 0: do not wait (default: 30)",
+    help="wait at most this long until the agent is ready; 0: do not wait (default: 30, or up to 300 on a slow host)",
 )
 @state_dir_option
 @click.pass_obj
@@ -176,7 +185,8 @@ def up(
     """
     if init or enable or unset or foreground or invitation is not None:
         refuse_in_pod("up")
-    start = _Start(cli, state_dir, no_resume, wait)
+    is_default_wait = click.get_current_context().get_parameter_source("wait") is ParameterSource.DEFAULT
+    start = _Start(cli, state_dir, no_resume, None if is_default_wait else wait)
     if init and invitation is not None:
         raise UserError("--init creates a mesh, but --invitation joins one", remedy="leave one out", exit_status=2)
     if foreground and (enable or invitation is not None):
@@ -192,6 +202,8 @@ def up(
         _run_as_service(start, arguments)
         return None
     _check_privileges()
+    if enable:
+        boot.forget_stale_unit()
     steps = new_host.Steps(init=init, invitation=invitation, enable=enable, unset=unset)
     # The command that has spawned a background agent has already done this.
     written = arguments if REPORT_ENV in os.environ else _set_up(start, steps, arguments, in_foreground=foreground)
@@ -254,6 +266,10 @@ def _start(start: _Start, written: Options, *, restarts: bool) -> Result:
     if service is not None:
         if restarts and running is not None and service.unit.main_pid != running.pid:
             running.end()
+        # A bare `up` is the way to wait for a slow start. A restart would lose its progress and the hosts to join.
+        changes_start = restarts or start.no_resume or start.given_state_dir or written.given()
+        if running is None and service.is_starting and not changes_start:
+            return _resume_service(start, service)
         return _start_service(start, written, service)
     if options_file.variables() and options_file.agent() != cli.run_dir:
         print_note(
@@ -353,8 +369,9 @@ def _background(start: _Start, config: AgentConfig, written: Options) -> Result:
         run_dir=config.run_dir,
         environment=agent_environment(os.environ),
     )
+    deadline = start.deadline()
     try:
-        outcome = starting.wait(timeout_s=start.wait_s, on_progress=_progress())
+        outcome = starting.wait(deadline, on_progress=_progress())
     except KeyboardInterrupt:
         starting.give_up()
         _interrupted(config)
@@ -363,7 +380,7 @@ def _background(start: _Start, config: AgentConfig, written: Options) -> Result:
     if isinstance(outcome, Problem):
         raise UserError.of(outcome)
     if isinstance(outcome, NotYet):
-        return _not_ready(start, starting.pid, outcome.sentence)
+        return _not_ready(start, starting.pid, outcome.sentence, waited_s=deadline.waited_s)
     return _ready(start, [outcome.sentence])
 
 
@@ -396,15 +413,20 @@ def _start_service(start: _Start, written: Options, service: Service) -> Result:
     print_note(f"starting {service.unit.name}, with the options in {service.options_place}")
     service.start(StartRequest(options=planned.sources.request, no_resume=start.no_resume, state_dir=str(state)))
     try:
-        _await_service(start, service)
+        result = _await_service(start, service)
     except KeyboardInterrupt:
         service.stop()
         _interrupted(config)
         raise
-    client = start.cli.agent()
-    result = _await_running(start, client, client.ask(STATUS, BRIEF).agent.pid, (), wait_s=0)
     is_disabled = service.unit.name == systemd_service.UNIT and not service.unit.is_enabled
     return result._replace(hints=[_NOT_AT_BOOT] if is_disabled else [])
+
+
+def _resume_service(start: _Start, service: Service) -> Result:
+    """Wait for a start that an earlier command or the boot has begun."""
+    print_note(f"{service.unit.name} is already starting")
+    service.resume()
+    return _await_service(start, service)
 
 
 def _refuse_lost_options(written: Options, planned: PlannedStart, service: Service) -> None:
@@ -425,21 +447,32 @@ def _refuse_lost_options(written: Options, planned: PlannedStart, service: Servi
         )
 
 
-def _await_service(start: _Start, service: Service) -> None:
-    """Wait until the service's agent is ready, reports that it cannot become ready, or `--wait` expires.
+def _await_service(start: _Start, service: Service) -> Result:
+    """Wait until the service's agent is ready.
 
-    Raises UserError if the service fails or its agent never responds.
+    Raises UserError if the deadline passes, if the agent cannot become ready, or if the service fails. Only a service
+    that has failed is stopped.
     """
-    progress, began = StartProgress(start.cli.agent(timeout_s=0), _progress()), time.monotonic()
+    progress = StartProgress(start.cli.agent(timeout_s=0), _progress())
+    deadline = start.deadline(answer_s=_SERVICE_START_S)
     while (failure := service.failure()) is None:
-        waited_s = time.monotonic() - began
         with suppress(UserError):
             progress.poll()
-            if progress.is_ready or progress.refusal is not None or waited_s >= start.wait_s:
-                return
-        if waited_s > max(start.wait_s, _SERVICE_START_S):
-            raise service.not_started(waited_s)
-        time.sleep(_SERVICE_POLL_S)
+        if progress.refusal is not None:
+            raise UserError.of(progress.refusal)
+        if progress.is_ready:
+            return _ready(start, [progress.last_step])
+        if deadline.has_passed(progress):
+            running = RunningAgent.find(start.cli.run_dir)
+            if running is not None and progress.has_answered:
+                return _not_ready(start, running.pid, progress.last_step, waited_s=deadline.waited_s)
+            if start.wait_s == 0:
+                return sentences([f"{service.unit.name} is still starting; {_HOW_TO_WAIT}"])
+            raise UserError(
+                f"the agent is still starting after {deadline.waited_s:.0f} s",
+                remedy=f"{_HOW_TO_WAIT}; {service.delay_advice}",
+            )
+        time.sleep(_POLL_S)
     service.stop()
     raise failure
 
@@ -543,31 +576,52 @@ def _compare_with_running(start: _Start, written: Options, pid: int, service: Se
 
 def _connect_running(start: _Start, given: Options, pid: int) -> Result:
     """Tell the running agent to connect to the given targets, and wait until it is ready."""
-    client = start.cli.agent()
-    if given.targets:
-        targets = reachable(given.targets, client)
-        changed = storing(
-            start.cli.run_dir, client, lambda agent: agent.ask(CONNECT, ConnectRequest(targets=targets)).sentences
-        )
-        done = changed or (f"the agent (process {pid}) already connects to {', '.join(targets)}",)
+    deadline = start.deadline()
+    progress = StartProgress(start.cli.agent(timeout_s=0))
+    _await_answer(progress, deadline)
+    if not given.targets:
+        done: Sequence[str] = (f"the agent already runs (process {pid})",)
+    elif progress.has_answered:
+        done = _connect(start, given.targets, pid)
+        progress.poll()
     else:
-        done = (f"the agent already runs (process {pid})",)
-    return _await_running(start, client, pid, done, wait_s=start.wait_s)
+        raise UserError(
+            f"the agent (process {pid}) is still starting, and cannot be given more hosts yet",
+            remedy="run the same command again",
+            exit_status=NOT_RUNNING_STATUS,
+        )
+    while not (progress.is_ready or progress.refusal or deadline.has_passed(progress)):
+        try:
+            progress.poll(wait_s=_POLL_S)
+        except UserError:
+            # On a slow host, a starting agent can be too busy to answer.
+            if not is_alive(start.cli.run_dir):
+                raise
+            time.sleep(_POLL_S)
+    if progress.refusal is not None:
+        raise UserError.of(progress.refusal)
+    if progress.is_ready:
+        return _ready(start, [*done, progress.last_step])
+    render(sentences(done), as_json=start.cli.as_json)
+    return _not_ready(start, pid, progress.last_step, waited_s=deadline.waited_s)
 
 
-def _await_running(start: _Start, client: ApiClient, pid: int, done: Sequence[str], *, wait_s: float) -> Result:
-    progress, until = StartProgress(client), time.monotonic() + wait_s
-    while True:
-        left = max(0.0, until - time.monotonic())
-        progress.poll(wait_s=min(left, _POLL_S))
-        if progress.refusal is not None:
-            raise UserError.of(progress.refusal)
-        if progress.is_ready:
-            return _ready(start, [*done, progress.last_step])
-        if left == 0.0:
-            if done:
-                render(sentences(done), as_json=start.cli.as_json)
-            return _not_ready(start, pid, progress.last_step)
+def _await_answer(progress: StartProgress, deadline: StartDeadline) -> None:
+    """Wait until a running agent listens on its socket, or the deadline passes. Raises UserError if the agent ends."""
+    while not (progress.has_answered or deadline.has_passed(progress)):
+        try:
+            progress.poll()
+        except AgentStarting:
+            time.sleep(_POLL_S)
+
+
+def _connect(start: _Start, given_targets: Sequence[str], pid: int) -> Sequence[str]:
+    client = start.cli.agent()
+    targets = reachable(given_targets, client)
+    changed = storing(
+        start.cli.run_dir, client, lambda agent: agent.ask(CONNECT, ConnectRequest(targets=targets)).sentences
+    )
+    return changed or (f"the agent (process {pid}) already connects to {', '.join(targets)}",)
 
 
 def _ready(start: _Start, done: Sequence[str]) -> Result:
@@ -588,13 +642,13 @@ def _overlap_warnings(start: _Start) -> list[str]:
     return [f"warning: {loss}" for loss in (*lines, *problems)]
 
 
-def _not_ready(start: _Start, pid: int, waiting_for: str) -> Result:
+def _not_ready(start: _Start, pid: int, waiting_for: str, *, waited_s: float) -> Result:
     if start.wait_s == 0:
         return sentences([f"the agent starts (process {pid})"])
     problem = _first_problem(start)
-    remedy = "it keeps trying; see `weavemesh status`, or stop it with `weavemesh stop`"
+    remedy = f"it keeps trying, and {_HOW_TO_WAIT}; see `weavemesh status`, or stop it with `weavemesh stop`"
     raise UserError(
-        f"the agent runs (process {pid}) but is not ready after {start.wait_s:.0f} s: "
+        f"the agent (process {pid}) is still starting, and is not ready after {waited_s:.0f} s: "
         f"{problem.sentence if problem else waiting_for}",
         remedy=problem.remedy if problem and problem.code == OTHER_RANGE.name else remedy,
     )

@@ -16,7 +16,9 @@ _BOOTED: Final = Path("/run/systemd/system")
 """This directory exists only if the host was booted with systemd (sd_booted(3))."""
 _TIMEOUT_S: Final = 120
 """Timeout for `systemctl`. It exceeds the 90 s that systemd waits by default before it kills a stopping service."""
-_PROPERTIES: Final = "LoadState,ActiveState,SubState,UnitFileState,MainPID,Job,ExecStart,Environment,EnvironmentFiles"
+_PROPERTIES: Final = (
+    "LoadState,ActiveState,SubState,UnitFileState,NeedDaemonReload,MainPID,Job,ExecStart,Environment,EnvironmentFiles"
+)
 _SANDBOX_PROPERTIES: Final = (
     *("ProtectHome", "PrivateTmp", "InaccessiblePaths", "BindPaths", "BindReadOnlyPaths"),
     *("ProtectSystem", "ReadWritePaths", "StateDirectory", "RuntimeDirectory"),
@@ -38,6 +40,8 @@ class Unit(Struct, frozen=True, kw_only=True):
     """True if the service is running or systemd is about to start it."""
     awaits_restart: bool
     has_failed: bool = False
+    is_stale: bool = False
+    """True if the unit's files were changed or deleted after systemd had read them."""
     sandbox: dict[str, str] = {}
     """The settings that decide which files the service can read and write."""
 
@@ -63,6 +67,7 @@ class Unit(Struct, frozen=True, kw_only=True):
             is_started=values["ActiveState"] not in ("inactive", "failed") or bool(values.get("Job")),
             awaits_restart=values["SubState"] == "auto-restart",
             has_failed=values["ActiveState"] == "failed",
+            is_stale=values.get("NeedDaemonReload") == "yes",
             sandbox={key: values[key] for key in _SANDBOX_PROPERTIES if key in values},
         )
 
@@ -78,6 +83,11 @@ class Unit(Struct, frozen=True, kw_only=True):
 def is_running() -> bool:
     """Return whether systemd is this host's init system."""
     return _BOOTED.is_dir()
+
+
+def reload() -> None:
+    """Make systemd read all unit files again. Raises UserError on failure."""
+    _systemctl("daemon-reload")
 
 
 def enable(name: str) -> None:

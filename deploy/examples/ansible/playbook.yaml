@@ -46,6 +46,11 @@
         enabled: true
         state: "{{ 'restarted' if options is changed else 'started' }}"
 
+    # systemd can report the service as started while the agent of a slow host still waits for its address.
+    - name: Wait until the agent is ready
+      ansible.builtin.command: weavemesh up --wait 300
+      changed_when: false
+
     - name: Wait until all is well
       ansible.builtin.command: weavemesh status
       register: status

@@ -14,17 +14,18 @@ from tests.unit.weavemesh import program
 from weavemesh.agent import background
 from weavemesh.agent.background import LOG_NAME, NotYet, Ready, StartingAgent, agent_command, agent_environment
 from weavemesh.api.agent_process import RunningAgent
+from weavemesh.api.start_deadline import StartDeadline
 from weavemesh.base.errors import UserError
 
 
 def test_ready_agent_is_reported(tmp_path):
     with program.starting("ready", tmp_path) as agent:
-        assert agent.wait(timeout_s=DEADLINE_S, on_progress=None) == Ready("ready: n1 has 10.32.0.1")
+        assert agent.wait(StartDeadline(DEADLINE_S), on_progress=None) == Ready("ready: n1 has 10.32.0.1")
 
 
 def test_agent_is_detached_from_its_starter(tmp_path):
     with program.starting("ready", tmp_path) as agent:
-        agent.wait(timeout_s=DEADLINE_S, on_progress=None)
+        agent.wait(StartDeadline(DEADLINE_S), on_progress=None)
         assert os.getsid(agent.pid) == os.getpgid(agent.pid) == agent.pid
         assert os.readlink(f"/proc/{agent.pid}/fd/0") == os.devnull
         assert os.readlink(f"/proc/{agent.pid}/cwd") == "/"
@@ -39,7 +40,7 @@ def test_waiting_agent_continues_alone(tmp_path):
         steps = []
         # Retry until the program is listening.
         while not steps:
-            outcome = agent.wait(timeout_s=0, on_progress=steps.append)
+            outcome = agent.wait(StartDeadline(0), on_progress=steps.append)
         assert outcome == NotYet("waiting for the first host")
         assert steps == ["waiting for the first host"]
         found = RunningAgent.find(tmp_path / "run")
@@ -49,7 +50,7 @@ def test_waiting_agent_continues_alone(tmp_path):
 
 def test_agent_that_will_never_be_ready_is_reported_and_keeps_running(tmp_path):
     with program.starting("removed", tmp_path) as agent:
-        outcome = agent.wait(timeout_s=DEADLINE_S, on_progress=None)
+        outcome = agent.wait(StartDeadline(DEADLINE_S), on_progress=None)
         assert (outcome.sentence, outcome.remedy) == ("this host was removed", "begin as a new host")
         found = RunningAgent.find(tmp_path / "run")
         assert found is not None
@@ -58,7 +59,7 @@ def test_agent_that_will_never_be_ready_is_reported_and_keeps_running(tmp_path):
 
 def test_failed_start_is_reported_with_the_agents_error(tmp_path):
     with program.starting("fails", tmp_path) as agent, pytest.raises(UserError) as caught:
-        agent.wait(timeout_s=DEADLINE_S, on_progress=None)
+        agent.wait(StartDeadline(DEADLINE_S), on_progress=None)
     assert str(caught.value) == "port 6783 is taken; choose another with --port"
     assert not (tmp_path / "state").exists()
 
@@ -67,14 +68,14 @@ def test_crash_of_a_task_is_reported_with_its_exception(tmp_path):
     command = [sys.executable, "-c", "raise ExceptionGroup('', [ExceptionGroup('', [KeyError('cause')])])"]
     agent = StartingAgent.start(command, run_dir=tmp_path, environment={})
     with pytest.raises(UserError) as caught:
-        agent.wait(timeout_s=DEADLINE_S, on_progress=None)
+        agent.wait(StartDeadline(DEADLINE_S), on_progress=None)
     agent.leave()
     assert caught.value.sentence == "the agent ended unexpectedly (exit status 1): KeyError: 'cause'"
 
 
 def test_crash_is_reported_with_the_last_line_of_the_log(tmp_path):
     with program.starting("dies", tmp_path) as agent, pytest.raises(UserError) as caught:
-        agent.wait(timeout_s=DEADLINE_S, on_progress=None)
+        agent.wait(StartDeadline(DEADLINE_S), on_progress=None)
     assert caught.value.sentence == "the agent ended unexpectedly (exit status 7): last words"
     assert LOG_NAME in caught.value.remedy
 
@@ -90,10 +91,10 @@ def test_agent_ended_by_a_signal_is_reported(tmp_path, number, sentence):
     with program.starting("waits", tmp_path) as agent:
         steps = []
         while not steps:
-            agent.wait(timeout_s=0, on_progress=steps.append)
+            agent.wait(StartDeadline(0), on_progress=steps.append)
         os.kill(agent.pid, number)
         with pytest.raises(UserError) as caught:
-            agent.wait(timeout_s=DEADLINE_S, on_progress=None)
+            agent.wait(StartDeadline(DEADLINE_S), on_progress=None)
     assert caught.value.sentence == sentence
 
 
@@ -106,7 +107,7 @@ def test_giving_up_ends_the_agent(tmp_path):
 def test_second_agent_is_refused_and_the_first_keeps_running(tmp_path):
     with program.running(tmp_path) as first, program.starting("ready", tmp_path) as second:
         with pytest.raises(UserError, match=f"runs already .* \\(process {first.pid}\\)"):
-            second.wait(timeout_s=DEADLINE_S, on_progress=None)
+            second.wait(StartDeadline(DEADLINE_S), on_progress=None)
         found = RunningAgent.find(tmp_path / "run")
         assert found is not None
         assert found.pid == first.pid
@@ -122,7 +123,7 @@ def test_long_log_is_renamed(tmp_path, monkeypatch):
     (tmp_path / "run").mkdir()
     (tmp_path / "run" / LOG_NAME).write_text("x" * 11)
     with program.starting("ready", tmp_path) as agent:
-        agent.wait(timeout_s=DEADLINE_S, on_progress=None)
+        agent.wait(StartDeadline(DEADLINE_S), on_progress=None)
         assert (tmp_path / "run" / f"{LOG_NAME}.1").read_text() == "x" * 11
         assert "x" not in (tmp_path / "run" / LOG_NAME).read_text()
 

@@ -154,7 +154,7 @@ class PlainHost:
         with patch.dict(os.environ, {**environment, REPORT_ENV: ""}, clear=True):
             status = main(command[command.index("up") :])
         assert status == 0, self._capsys.readouterr().err
-        return SimpleNamespace(pid=self.pid, wait=lambda **_: background.Ready("ready"), leave=lambda: None)
+        return SimpleNamespace(pid=self.pid, wait=lambda *_, **__: background.Ready("ready"), leave=lambda: None)
 
     def _run_agent(self, config, options, _run_agent, *, environment, **_):
         if self.pid is not None:

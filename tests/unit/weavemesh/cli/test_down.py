@@ -8,6 +8,7 @@ import pytest
 from tests.toolkit.waiting import DEADLINE_S
 from tests.unit.weavemesh import program
 from weavemesh.api.agent_process import RunningAgent
+from weavemesh.api.start_deadline import StartDeadline
 from weavemesh.base import state_files
 from weavemesh.base.errors import UserError
 from weavemesh.base.state_directory import StateDirectory, seal
@@ -29,7 +30,7 @@ def test_stop_ends_the_agent_and_can_be_repeated(tmp_path, capsys):
 
 def test_stop_after_a_kill_is_no_error(tmp_path, capsys):
     with program.starting("ready", tmp_path) as agent:
-        agent.wait(timeout_s=DEADLINE_S, on_progress=None)
+        agent.wait(StartDeadline(DEADLINE_S), on_progress=None)
         os.kill(agent.pid, signal.SIGKILL)
         os.waitpid(agent.pid, 0)
         assert main(["stop", "--run-dir", str(tmp_path / "run"), "--json"]) == 0
@@ -61,7 +62,7 @@ def test_a_peer_that_cannot_leave_keeps_everything(tmp_path, capsys):
     where = ["--run-dir", str(tmp_path / "run"), "--state-dir", str(tmp_path / "state")]
     assert main(["down", "--leave", *where]) == 3
     with program.starting("removed", tmp_path) as agent:
-        agent.wait(timeout_s=DEADLINE_S, on_progress=None)
+        agent.wait(StartDeadline(DEADLINE_S), on_progress=None)
         before = sorted(entry.name for entry in (tmp_path / "state").iterdir())
         capsys.readouterr()
         assert main(["down", "--leave", *where]) == 1

@@ -1,11 +1,13 @@
 """Tests the checks of `weavemesh up` and its handling of a running agent. tests/e2e starts real agents."""
 
 import os
+import re
 
 import pytest
 
 from tests.toolkit.waiting import DEADLINE_S
 from tests.unit.weavemesh import program
+from weavemesh.api.start_deadline import StartDeadline
 from weavemesh.cli.main import main
 from weavemesh.config.options import Options, save_options
 from weavemesh.credentials.cluster_secret import ClusterSecret
@@ -133,16 +135,16 @@ def test_up_says_what_a_running_agent_waits_for(where, tmp_path, capsys):
     with program.starting("waits", tmp_path) as agent:
         steps = []
         while not steps:
-            agent.wait(timeout_s=0, on_progress=steps.append)
+            agent.wait(StartDeadline(0), on_progress=steps.append)
         assert main(["up", "--wait", "0.1", *where]) == 1
-        assert "but is not ready after 0 s: waiting for the first host; it keeps trying" in capsys.readouterr().err
+        assert re.search("still starting.*: waiting for the first host; it keeps trying", capsys.readouterr().err)
         assert main(["up", "--wait", "0", *where]) == 0
         assert f"the agent starts (process {agent.pid})" in capsys.readouterr().out
 
 
 def test_up_says_at_once_that_the_peer_was_removed(where, tmp_path, capsys):
     with program.starting("removed", tmp_path) as agent:
-        agent.wait(timeout_s=DEADLINE_S, on_progress=None)
+        agent.wait(StartDeadline(DEADLINE_S), on_progress=None)
         assert main(["up", "--nickname=n1", *where]) == 1
         assert capsys.readouterr().err == "weavemesh: this host was removed; begin as a new host\n"
 

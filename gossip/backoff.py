@@ -11,8 +11,13 @@ BACKOFF_FACTOR = 1.6
 """Factor by which the delay grows with each failure. The maximum is reached after ten failures."""
 
 BACKOFF_LONGEST_S = 30.0
-"""Maximum delay between two attempts, before jitter. A host that returns after days is redialled within this time, and
-a thousand dead hosts cost only 33 dials per second.
+"""Maximum delay between two attempts, before jitter, unless the peer is dormant. A thousand dead hosts cost only 33
+dials per second.
+"""
+
+DORMANT_INTERVAL_S = 300.0
+"""Delay between two attempts to reach a peer that is not expected back soon, before jitter. Some providers treat steady
+traffic to unused private addresses as a scan. A peer that returns does not wait for it, because it dials too.
 """
 
 BACKOFF_JITTER = 0.25
@@ -42,6 +47,14 @@ class Backoff:
         wait_s = min(BACKOFF_LONGEST_S, BACKOFF_FIRST_S * BACKOFF_FACTOR**exponent)
         self.attempts += 1
         self.next_at = now + wait_s * rng.uniform(1 - BACKOFF_JITTER, 1 + BACKOFF_JITTER)
+
+    def is_at_longest(self) -> bool:
+        """Return whether so many attempts have failed that the delay no longer grows."""
+        return BACKOFF_FIRST_S * BACKOFF_FACTOR ** min(self.attempts, 64) >= BACKOFF_LONGEST_S
+
+    def postpone(self, now: float, rng: random.Random) -> None:
+        """Delay the next attempt, because the peer is dormant."""
+        self.next_at = now + DORMANT_INTERVAL_S * rng.uniform(1 - BACKOFF_JITTER, 1 + BACKOFF_JITTER)
 
     def end(self, now: float, lived_s: float, rng: random.Random) -> None:
         """Schedule the next attempt after a link has ended. The link counts as a failure if `lived_s` is too short."""

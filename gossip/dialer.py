@@ -26,6 +26,8 @@ class Dialer:
         self._links = context.links
         self._shares = context.shares
         self._outbox = context.outbox
+        self._dormant: dict[PeerName, tuple[Target, ...]] = {}
+        """Maps each peer that is not expected back soon to its addresses."""
         self.targets = TargetTable(context.rng, may_stay_unlinked=context.options.discovery)
         self.discovery = Discovery(me=context.me, rng=context.rng, is_enabled=context.options.discovery, now=now)
 
@@ -39,6 +41,7 @@ class Dialer:
     def failed(self, target: Target, reason: Reason, now: float) -> None:
         """Handle a failed dial of `target`."""
         if self.targets.failed(target, reason, now):
+            self.targets.postpone(target, self._dormant, now)
             return
         self.discovery.failed(target, reason, now)
         self._retry_redirecting_targets(now)
@@ -70,6 +73,11 @@ class Dialer:
             self.discovery.remove(peer)
         else:
             self.discovery.add(peer, now, is_unproven=self._shares.is_unproven(peer))
+
+    def set_dormant(self, peers: frozenset[PeerName], now: float) -> None:
+        """Replace the set of peers that are dialled only rarely."""
+        self._dormant = {peer: self._known_addresses(peer) for peer in peers}
+        self.discovery.set_dormant(peers, now)
 
     def dial_targets(self, is_reachable: Callable[[PeerName], bool], now: float) -> None:
         """Dial the targets that are due."""

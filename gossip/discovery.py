@@ -12,7 +12,8 @@ Every DISCOVERY_INTERVAL_S, discovery checks for two conditions:
 Proven peers are dialled before unproven peers, which may be Sybil peers.
 
 Of any two peers, the peer with the smaller name dials immediately. The other dials only after DIAL_FALLBACK_S, in case
-the first cannot reach it. Each peer has its own backoff, and its addresses are tried in rotation.
+the first cannot reach it. Each peer has its own backoff, and its addresses are tried in rotation. A *dormant*
+peer, which the caller does not expect back soon, is dialled only every few minutes.
 
 A peer at its link limit suggests the addresses of other peers. These *hints* are dialled first, because a joining peer
 knows no other addresses yet. See also `targets.py`, which dials configured addresses, and `link_trimmer.py`, which
@@ -130,6 +131,7 @@ class Discovery:
         address because another peer suggested it.
         """
         self._hints: dict[Target, None] = {}
+        self._dormant: frozenset[PeerName] = frozenset()
         self._next_check_at = now
         self._dialled_at = -inf
         self._explore_at = now + EXPLORE_INTERVAL_S
@@ -156,6 +158,13 @@ class Discovery:
             known_peer.backoff.reset(now)
             known_peer.failure = known_peer.found_instead = None
 
+    def set_dormant(self, peers: frozenset[PeerName], now: float) -> None:
+        """Replace the set of dormant peers. Those that are no longer dormant may be dialled at once."""
+        for peer in self._dormant - peers:
+            if (known_peer := self._known.get(peer)) is not None:
+                known_peer.backoff.reset(now)
+        self._dormant = peers
+
     def hint(self, targets: tuple[Target, ...]) -> bool:
         """Store the addresses to which a peer at its link limit has redirected us.
 
@@ -179,7 +188,8 @@ class Discovery:
     def found_instead(self, peer: PeerName) -> PeerName | None:
         """Return the peer that unexpectedly answered when we dialled `peer`.
 
-        Return None if this has not happened since the record of `peer` last changed.
+        Return None if this has not happened since the record of `peer` last changed. The result does not show that
+        `peer` is gone, because hosts in different networks can have the same private address.
         """
         known_peer = self._known.get(peer)
         return None if known_peer is None else known_peer.found_instead
@@ -254,7 +264,8 @@ class Discovery:
         """
         expected = self._dialling.pop(target, None)
         if expected is not None and expected != peer:
-            self._back_off(expected, Reason(f"{target} leads to another host, {peer}"), now)
+            answering = "this host itself" if peer == self._me else f"another host, {peer}"
+            self._back_off(expected, Reason(f"{target} leads to {answering}"), now)
             known_peer = self._known.get(expected)
             # Many hosts advertise the same local address, such as that of Docker's bridge, in addition to their
             # preferred address. Dialling such an address leads back to this host, which says nothing about the expected
@@ -297,6 +308,8 @@ class Discovery:
         if known_peer is not None:
             known_peer.backoff.fail(now, self._rng)
             known_peer.failure = reason
+            if peer in self._dormant:
+                known_peer.backoff.postpone(now, self._rng)
 
     def _is_due(self, peer: PeerName, known_peer: _KnownPeer, now: float) -> bool:
         if known_peer.backoff.next_at > now:

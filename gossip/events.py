@@ -140,6 +140,12 @@ class PublishDocument(Struct, frozen=True):
     """The document's content, as opaque bytes. The maximum size is DOCUMENT_BYTES_MAX."""
 
 
+class NameDormant(Struct, frozen=True):
+    """Tells the gossip layer which peers are not expected back soon, so that it dials them only rarely."""
+
+    peers: frozenset[PeerName]
+
+
 class NameOwners(Struct, frozen=True):
     """Tells the gossip layer which peers own addresses.
 
@@ -195,6 +201,7 @@ Input = (
     | TargetResolved
     | GossipNews
     | SendUnicast
+    | NameDormant
     | NameOwners
     | ReportPaths
     | LinkBlocked

@@ -79,6 +79,7 @@ Command = (
     | events.TargetResolved
     | events.GossipNews
     | events.SendUnicast
+    | events.NameDormant
     | events.NameOwners
     | events.ReportPaths
 )
@@ -346,6 +347,8 @@ class Mesh:
                 self._router.send(event)
             case events.PublishDocument(content):
                 self._document_sync.publish(content)
+            case events.NameDormant(peers):
+                self._dialer.set_dormant(peers, now)
             case events.NameOwners():
                 self._name_owners(event, now)
             case _:

@@ -24,7 +24,8 @@ persisted and listed as a target.
 from __future__ import annotations
 
 import random
-from collections.abc import Callable
+from collections.abc import Callable, Collection, Mapping
+from ipaddress import ip_address
 
 from msgspec import Struct
 
@@ -182,6 +183,21 @@ class TargetTable:
         self._update_deadline()
         return True
 
+    def postpone(self, target: Target, dormant: Mapping[PeerName, Collection[Target]], now: float) -> None:
+        """Delay the next dial of a target that keeps failing, if it is the private address of a dormant peer.
+
+        `dormant` maps each such peer to its addresses. Public addresses and names keep their usual backoff, because
+        the host there may be the only one that can be dialled.
+        """
+        state = self._states[target]
+        if state.peer is None:
+            is_dormant = any(target in addresses for addresses in dormant.values())
+        else:
+            is_dormant = state.peer in dormant
+        if is_dormant and state.backoff.is_at_longest() and _is_private(target):
+            state.backoff.postpone(now, self._rng)
+            self._update_deadline()
+
     def found(self, target: Target, peer: PeerName, *, ourselves: bool) -> bool:
         """Handle a dial that reached `peer`. Return whether the dial belonged to a target rather than to discovery."""
         state = self._states.get(target)
@@ -296,3 +312,10 @@ class TargetTable:
     def _update_deadline(self) -> None:
         waiting = (s.backoff.next_at for s in self._states.values() if s.phase is TargetPhase.WAITING)
         self._due_at = min(waiting, default=None)
+
+
+def _is_private(target: Target) -> bool:
+    try:
+        return not ip_address(target.rpartition(":")[0].strip("[]")).is_global
+    except ValueError:
+        return False

@@ -4,7 +4,7 @@ import subprocess
 
 import pytest
 
-from tests.toolkit.agent import SECRET_FILE, kill_agent, leftovers, start_mesh, wait_until_well
+from tests.toolkit.agent import SECRET_FILE, kill_agent, leftovers, resolve, share_secret, start_mesh, wait_until_well
 from tests.toolkit.lab import wait_until
 from tests.toolkit.remedies import run_remedy
 from weavemesh.credentials.cluster_secret import ClusterSecret
@@ -144,6 +144,28 @@ def test_a_copy_of_a_machine_is_detected_and_leaves_the_mesh(trio):
 
     run_remedy(copy, remedy, HOST="192.0.2.1")
     assert_connected(near, copy.add_pod("pod1"))
+
+
+@pytest.mark.long
+def test_a_host_that_was_rebuilt_at_another_address_gets_its_name_back_everywhere(lab):
+    one, two, old, new = lab.lan("one", "two", "three", "three")
+    share_secret(one, two, old, new)
+    start_mesh(one, two, old)
+    wait_until_well(one, two, old)
+    old_id = old.status()["agent"]["name"]
+    lab.power_off(old)
+    new.weavemesh("up", "192.0.2.1")
+    _, addresses = new.add_container("web")
+    client, _ = two.add_container("client")
+
+    remedy = told(one, "runs under the same name")
+    assert old_id in remedy
+    assert not resolve(client, "web.three"), "silence alone must not cost a host its name"
+    run_remedy(one, remedy)
+    wait_until_well(one, two, new)
+    wait_until(lambda: addresses[0] in resolve(client, "web.three"), what="the name to resolve")
+    assert "directly to 192.0.2.4" in two.weavemesh("why", "three").stdout
+    two.weavemesh("check", "three")
 
 
 @pytest.mark.long

@@ -182,7 +182,15 @@ def build_services(mesh: Assembly, *, on_ready: Callable[[str], None]) -> tuple[
     overlap = OverlapService(host)
     dns = DnsService(host, addresses=pods.addresses, services=service_names)
     admin = AdminService(host, sources=sources, policy=policy, routes=routes, dns=dns)
-    status = StatusService(host, kernel=kernel, paths=mesh.paths, stopped=mesh.stopped, pods=pods, services=services)
+    status = StatusService(
+        host,
+        kernel=kernel,
+        paths=mesh.paths,
+        stopped=mesh.stopped,
+        absent_peers=mesh.absent_peers,
+        pods=pods,
+        services=services,
+    )
     lifecycle = Lifecycle(
         host,
         tunnels=mesh.tunnels,

@@ -24,6 +24,7 @@ from weavemesh.credentials.identity import Identity
 from weavemesh.credentials.key_rotation import KeyRotation
 from weavemesh.linux.firewalls.transit import TransitFilter
 from weavemesh.linux.nftables import kernel_features
+from weavemesh.mesh.connectivity.absent_peers import AbsentPeers
 from weavemesh.mesh.connectivity.answered_peers import AnsweredPeers, read_answered
 from weavemesh.mesh.connectivity.endpoint_update import DeviceEndpointUpdater
 from weavemesh.mesh.connectivity.probe_service import TunnelProbes
@@ -64,6 +65,7 @@ class Assembly(NamedTuple):
     tunnels: TunnelService
     paths: ConnectivityService
     stopped: StoppedAgents
+    absent_peers: AbsentPeers
     epoch: int
     lost_ring: LostRing | None
     guests: Guests
@@ -149,6 +151,7 @@ async def assemble(config: AgentConfig, stack: AsyncExitStack) -> Assembly:
     probes = TunnelProbes(Prober(mtus, rng=random.Random(), lineage_of=peers.lineages.of), endpoint_of=peers.chosen)
     answered = AnsweredPeers(probes, peers, folder)
     stopped = StoppedAgents(core, peers, probes)
+    absent_peers = AbsentPeers(mesh, peers, pool, probes, folder)
     paths = ConnectivityService(
         config,
         mesh,
@@ -200,10 +203,20 @@ async def assemble(config: AgentConfig, stack: AsyncExitStack) -> Assembly:
         nodes=nodes,
         guard=guard,
     )
-    services = [mesh, machine, keys, targets, pool, tunnels, paths, answered]
+    services = [mesh, machine, keys, targets, pool, tunnels, paths, answered, absent_peers]
     services += [directory, nodes, clusters]
     return Assembly(
-        host, services, tunnels, paths, stopped, epoch, lost_ring, transport.guests, transit, was_member(folder)
+        host,
+        services,
+        tunnels,
+        paths,
+        stopped,
+        absent_peers,
+        epoch,
+        lost_ring,
+        transport.guests,
+        transit,
+        was_member(folder),
     )
 
 

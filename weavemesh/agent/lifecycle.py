@@ -255,12 +255,18 @@ class Lifecycle(Service):
                         await service.serving()
         if self._peers.has_left:
             return
-        others = len(self._pool.allocator.owners()) - 1
-        sentence = startup.ready_sentence(self._identity, address, others=others, datapath=self._kernel.datapath)
+        sentence = self._ready_sentence(address)
         log(INFO, Event.AGENT_READY, address=address)
         self._is_member = True
         self.readiness.finish(sentence)
         self._on_ready(sentence)
+
+    def _ready_sentence(self, address: IPv4Address) -> str:
+        others = self._membership.current_peers().intersection(self._pool.allocator.owners()) - {self._identity.name}
+        reached = others.intersection(self._mesh.core.reachable())
+        return startup.ready_sentence(
+            self._identity, address, others=len(reached), missing=len(others - reached), datapath=self._kernel.datapath
+        )
 
     def _has_published(self, address: IPv4Address) -> bool:
         view = self._mesh.core.peer(self._identity.name)

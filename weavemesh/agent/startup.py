@@ -125,9 +125,11 @@ def refuse_wrong_secret(
         )
 
 
-def ready_sentence(identity: Identity, address: IPv4Address, *, others: int, datapath: str) -> str:
-    """Return the message that is shown to the user when the agent is ready."""
+def ready_sentence(identity: Identity, address: IPv4Address, *, others: int, missing: int, datapath: str) -> str:
+    """Return the message that is shown when the agent is ready. It reaches `others` hosts, but not `missing` more."""
     peers = f"{others} other {'host' if others == 1 else 'hosts'}"
+    if missing:
+        peers += f" ({missing} more not reached)"
     return f"ready: {identity.nickname} has {address} in the mesh with {peers}; encrypted by WireGuard, {datapath}"
 
 

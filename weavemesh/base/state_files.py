@@ -184,6 +184,16 @@ ANSWERED: Final = StateFile(
 )
 """Owned by `weavemesh.mesh.connectivity.answered_peers`."""
 
+LAST_SEEN: Final = StateFile(
+    name="last-seen",
+    format=Format.JSON,
+    copy=Copy.UNSYNCED,
+    content="when each host was last seen",
+    without_it="A silent host counts as last seen when it last renewed its lease.",
+    is_dispensable=True,
+)
+"""Owned by `weavemesh.mesh.connectivity.absent_peers`."""
+
 RELAY: Final = StateFile(
     name="relay",
     format=Format.JSON,

@@ -26,7 +26,7 @@ def rmpeer(cli: Invocation, *, peer: str | None, without_secret: bool) -> Output
     """Remove a host that is permanently gone, so that its addresses can be reused.
 
     Run this on any one host. A running host cannot be removed, and one that returns keeps its addresses unless others
-    already use them.
+    already use them. If a host was rebuilt, its name selects the former identity here.
     """
     if (peer is None) != without_secret:
         name = f"{cli.program.name} rmpeer"

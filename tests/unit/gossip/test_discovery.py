@@ -3,6 +3,7 @@ from random import Random
 import pytest
 
 from gossip import PeerName, Reason, Target, discovery
+from gossip.backoff import DORMANT_INTERVAL_S
 from gossip.discovery import Discovery, links_wanted
 from tests.unit.gossip.transcript import FixedRandom
 
@@ -142,6 +143,18 @@ def test_only_its_first_address_shows_that_this_host_has_replaced_a_peer():
     assert away.choose(1.0) == ["n:2"]
     away.discovery.found(Target("n:2"), ME, 1.1)
     assert away.discovery.found_instead(PeerName("n")) is None
+
+
+def test_dormant_peer_is_dialled_rarely_until_it_is_expected_again():
+    scene = Scene("n")
+    scene.discovery.set_dormant(frozenset({"n"}), 0.0)
+    assert scene.choose(0.0) == ["n"]
+    scene.discovery.failed(Target("n"), Reason("no answer"), 0.0)
+    assert scene.choose(DORMANT_INTERVAL_S - 1) == []
+    assert scene.choose(DORMANT_INTERVAL_S) == ["n:2"]
+    scene.discovery.failed(Target("n:2"), Reason("no answer"), DORMANT_INTERVAL_S)
+    scene.discovery.set_dormant(frozenset(), DORMANT_INTERVAL_S + 1)
+    assert scene.choose(DORMANT_INTERVAL_S + 1) == ["n"]
 
 
 def test_linked_peers_and_those_without_address_are_not_dialled():

@@ -3,7 +3,7 @@ import random
 import pytest
 
 from gossip import LocalMisuse, Reason, Target, TargetPhase
-from gossip.backoff import BACKOFF_LONGEST_S
+from gossip.backoff import BACKOFF_LONGEST_S, DORMANT_INTERVAL_S
 from gossip.targets import LOST_DIALS_PER_SECOND, REDIRECTED_S, TARGETS_MAX, TargetTable
 from tests.unit.gossip.transcript import NAMES, FixedRandom
 
@@ -160,3 +160,26 @@ def test_targets_are_limited():
     with pytest.raises(LocalMisuse):
         full.connect((ONE,), replace=False, now=1.0)
     assert full.connect((ONE,), replace=True, now=1.0)
+
+
+@pytest.mark.parametrize(
+    ("target", "dormant_at", "longest_s"),
+    [
+        ("10.0.1.5:1", "10.0.1.5:1", DORMANT_INTERVAL_S),
+        ("[fd00::5]:1", "[fd00::5]:1", DORMANT_INTERVAL_S),
+        ("10.0.1.5:1", "10.0.1.6:1", BACKOFF_LONGEST_S),
+        ("1.2.3.4:1", "1.2.3.4:1", BACKOFF_LONGEST_S),
+        ("one:1", "one:1", BACKOFF_LONGEST_S),
+    ],
+)
+def test_only_the_private_address_of_a_dormant_peer_is_dialled_rarely(target, dormant_at, longest_s):
+    it = table(target)
+    waits_s = []
+    for _ in range(12):
+        now = it.deadline()
+        assert start(it, now) == [target]
+        it.failed(target, Reason("no answer"), now)
+        it.postpone(target, {BOB: (dormant_at,)}, now)
+        waits_s.append(it.deadline() - now)
+    assert waits_s[0] < 1, "a new host may be starting at that address"
+    assert waits_s[-1] == pytest.approx(longest_s)

@@ -71,6 +71,8 @@ class Documents(MeshService):
         self.clusters: dict[PeerName, Cluster] = {}
         """The clusters that they claim."""
         self.versions: dict[PeerName, str] = {}
+        self.found_instead: dict[PeerName, PeerName] = {}
+        """Who has answered at the address of each host."""
         self.core = cast(
             "Mesh",
             SimpleNamespace(
@@ -90,7 +92,11 @@ class Documents(MeshService):
             return None
         summary = _summary(self.members[name], self.clusters.get(name), self.versions.get(name, "0.1.0"))
         return SimpleNamespace(
-            name=name, reachable=name in self.reachable, is_member=True, found_instead=None, summary=summary
+            name=name,
+            reachable=name in self.reachable,
+            is_member=True,
+            found_instead=self.found_instead.get(name),
+            summary=summary,
         )
 
     def watch_documents(self, act):

@@ -73,7 +73,8 @@ class Gateways:
 
     def similar(self, name: str) -> list[str]:
         """Return host names that are similar to `name`, as suggestions for a typo."""
-        known = {*(self._nodes.nodes or ()), *filter(None, map(self._directory.nickname, self._directory.hosts()))}
+        hosts = set(self._directory.hosts()) - self._directory.removed_hosts.current()
+        known = {*(self._nodes.nodes or ()), *filter(None, map(self._directory.nickname, hosts))}
         return get_close_matches(name, sorted(known - {name}))
 
     def display_name(self, name: str) -> str:

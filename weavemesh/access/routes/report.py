@@ -62,7 +62,8 @@ def problems_of(
 
 def _no_gateway_remedy(status: RouteStatus, *, is_any_up: bool) -> str:
     if not is_any_up:
-        return "check that a gateway runs, and see `weavemesh status` there"
+        advice = _new_gateway_advice(status)
+        return f"check that a gateway runs, and see `weavemesh status` there; if it was rebuilt, {advice}"
     if status.sources == ("local",):
         # A gateway that was specified by ID is displayed with its self-chosen nickname. That text is untrusted, so the
         # suggested command uses the bare ID.
@@ -74,6 +75,15 @@ def _no_gateway_remedy(status: RouteStatus, *, is_any_up: bool) -> str:
             f"a gateway needs the route too, so run `{command}` there; if it has it, `weavemesh status` there says why"
         )
     return "`weavemesh status` and `weavemesh route list` on the gateway say why"
+
+
+def _new_gateway_advice(status: RouteStatus) -> str:
+    """Return how to move a route to a rebuilt gateway. Routes never follow a name, which any member can take."""
+    if "mesh file" in status.sources:
+        return "remove the old host, and apply the mesh file again"
+    if "option" in status.sources:
+        return "name it by its new ID in the agent's options"
+    return "remove the old host, and add the route again"
 
 
 def refusal(network: IPNetwork, kept: Mapping[str, str]) -> Problem:

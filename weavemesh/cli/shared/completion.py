@@ -13,6 +13,7 @@ from weavemesh.base.request import AnswerT, ContentT, Request
 from weavemesh.cli.shared.invocation import Invocation, Program
 from weavemesh.mesh.directory.requests import NAMES
 from weavemesh.operations.remote.hosts import ALL
+from weavemesh.operations.status.diagnose import removed_peers
 from weavemesh.operations.status.requests import BRIEF, STATUS
 
 REQUEST_TIMEOUT_S: Final = 1.0
@@ -72,7 +73,13 @@ def _in_directory(*kinds: str) -> Completer:
     )
 
 
-HOSTS: Final = from_agent(lambda cli: (peer.nickname or peer.name for peer in ask(cli, STATUS, BRIEF).peers))
+def _host_names(cli: Invocation) -> list[str]:
+    report = ask(cli, STATUS, BRIEF)
+    removed = removed_peers(report.peers, report.ipam)
+    return [peer.nickname or peer.name for peer in report.peers if peer.name not in removed]
+
+
+HOSTS: Final = from_agent(_host_names)
 PODS: Final = _in_directory("pod", "container")
 ALL_NAMES: Final = _in_directory()
 

@@ -72,7 +72,7 @@ class IpamService(Service):
         self._require_ring()
         if request.peer is None:
             return await self._remove_non_members()
-        owner = self._resolve_peer(request.peer)
+        owner = self._resolve_peer(request.peer, prefers_silent=True)
         if owner == self._own_name:
             raise UserError(
                 "a host cannot remove itself",
@@ -272,26 +272,36 @@ class IpamService(Service):
     def _reachable(self) -> set[Owner]:
         return {Owner(view.name) for view in self._mesh.peers() if view.reachable and view.hops != 0}
 
-    def _resolve_peer(self, text: str) -> Owner:
+    def _resolve_peer(self, text: str, *, prefers_silent: bool = False) -> Owner:
         """Return the peer with this name or nickname, even if it owns no addresses.
 
-        Raises UserError if no peer or more than one peer matches.
+        A rebuilt host shares its nickname with its former identities, which stay known for a long time. Those that
+        were removed or own nothing count only if there is no other match. With `prefers_silent`, the same then holds
+        for running hosts. Raises UserError if no peer or more than one peer matches.
         """
-        allocator, nicknames = self._pool.allocator, self._membership.nicknames()
+        allocator = self._pool.allocator
         known = {*allocator.owners(), *(Owner(view.name) for view in self._mesh.peers())}
         if text in known:
             return Owner(text)
-        named = sorted(name for name in known if nicknames.get(name) == text) or sorted(
-            name for name in known if relative(text, self._domain) in self._names_of(name, nicknames.get(name, ""))
-        )
-        # Prefer peers that own addresses: after a host is replaced, the old peer with the same nickname stays known for
-        # a long time.
-        matches = [name for name in named if allocator.owned(name)] or named
+        nicknames = self._membership.nicknames()
+        current = self._membership.current_peers()
+        name = relative(text, self._domain)
+        matches = [
+            peer
+            for peer in sorted(known)
+            if nicknames.get(peer) == text or name in self._names_of(peer, nicknames.get(peer, ""))
+        ]
+        matches = [peer for peer in matches if peer in current] or matches
+        matches = [peer for peer in matches if nicknames.get(peer) == text] or matches
+        matches = [peer for peer in matches if allocator.owned(peer)] or matches
+        if prefers_silent:
+            running = self._reachable() | {self._own_name}
+            matches = [peer for peer in matches if peer not in running] or matches
         if len(matches) > 1:
             raise UserError(f"{text} is the name of {self._listed(matches)}", remedy="use the ID of one of them")
         if matches:
             return matches[0]
-        others = sorted(known - {Owner(self._own_name)})
+        others = sorted(current - {self._own_name})
         raise UserError(
             f"there is no host {text!r} in this mesh",
             remedy=f"the other hosts are {self._listed(others)}" if others else "this host is the only one",
@@ -328,7 +338,10 @@ class IpamService(Service):
     def _display_name(self, owner: str) -> str:
         nicknames = self._membership.nicknames()
         nickname, cluster = nicknames.pop(owner, ""), self._directory.clusters.shown(PeerName(owner))
-        is_unique = nickname not in (*nicknames, *nicknames.values())
+        current = self._membership.current_peers()
+        # The name of a removed host is shown with its ID if any other host has it, but not the other way round.
+        rivals = [nicknames[peer] for peer in nicknames if peer in current or owner not in current]
+        is_unique = nickname not in (*nicknames, *rivals)
         return display_name(nickname=in_cluster(nickname, cluster), name=owner, is_unique=is_unique)
 
     def _listed(self, names: list[str] | list[Owner]) -> str:

@@ -86,7 +86,9 @@ class KeyService(Service):
         if await self._secrets.reload():
             self._mesh.publish()
         sentences = [f"the agent accepts {' and '.join(self._secrets.fingerprints())}"]
+        current = self._membership.current_peers()
         others = [view for view in self._mesh.core.peers() if view.summary is not None and not view.is_member]
+        others = [view for view in others if view.name in current]
         if others:
             names = self._membership.nicknames()
             out = ", ".join(display_name(nickname=names.get(view.name, ""), name=view.name) for view in others)
@@ -153,7 +155,9 @@ class KeyService(Service):
 
     def _display_names(self, peers: Sequence[PeerName]) -> str:
         names = self._membership.nicknames()
-        uses = Counter(text.lower() for text in (*names, *names.values()))
+        counted = self._membership.current_peers().union(peers)
+        uses = Counter(names.keys())
+        uses.update(nickname.lower() for peer, nickname in names.items() if peer in counted)
         display_names = [
             display_name(nickname=names.get(peer), name=peer, is_unique=uses[names.get(peer, "").lower()] == 1)
             for peer in peers

@@ -192,6 +192,15 @@ class Membership:
         summaries = ((view.name, summary_of(view)) for view in self._mesh.peers())
         return {str(name): summary.nickname for name, summary in summaries if summary is not None}
 
+    def current_peers(self) -> set[str]:
+        """Return the peers that messages count and suggest: those that run, or own addresses and were not removed.
+
+        Gossip remembers other peers for a long time, even after their addresses have been reclaimed.
+        """
+        allocator = self._pool.allocator
+        owners = set[str](allocator.owners()).difference(allocator.status().gone)
+        return owners.union(self._mesh.names()[:1], self._mesh.reachable())
+
     def _is_election_over(self) -> bool:
         """Return whether this host already has a ring, or can copy one from a peer whose mesh it is joining.
 

@@ -3,14 +3,19 @@
 Nothing stops a peer from choosing another peer's nickname, so a name that several hosts share resolves to none of them.
 If one of those hosts is proven, however, the unproven ones are ignored. This keeps Sybil hosts, most of which are
 unproven, from making an honest host's name ambiguous.
+
+Silence alone never costs a host its name, or any member could take the name of a host that reboots. A silent host
+yields it once it is removed, or once a host of the same name answers at its address, as after `weavemesh reset`.
 """
 
-from collections.abc import Callable, Collection
+from collections.abc import Collection
 from itertools import islice
 from typing import Final
 
 from gossip import Mesh, PeerName
 from weavemesh.mesh.directory.names import host_names
+from weavemesh.mesh.directory.presence import Presence
+from weavemesh.mesh.directory.removed_hosts import RemovedHosts
 from weavemesh.mesh.peers.summary import summary_of
 from weavemesh.mesh.peers.table import PeerTable
 
@@ -21,8 +26,11 @@ NAMESAKES_MAX: Final = 8
 class HostNames:
     """Finds hosts by peer name, nickname or `NICKNAME.CLUSTER`. Only hosts that own addresses are included."""
 
-    def __init__(self, mesh: Mesh, peers: PeerTable, *, is_removed: Callable[[PeerName], bool]) -> None:
-        self._mesh, self._peers, self._is_removed = mesh, peers, is_removed
+    def __init__(self, mesh: Mesh, peers: PeerTable, *, presence: Presence, removed: RemovedHosts) -> None:
+        self._mesh = mesh
+        self._peers = peers
+        self._presence = presence
+        self._removed = removed
         self._nicknames: dict[PeerName, str] = {}
         self._clusters: dict[PeerName, str | None] = {}
         self._by_name: dict[str, list[PeerName]] = {}
@@ -40,11 +48,11 @@ class HostNames:
         """
         if name in self._nicknames:
             return self._current_nicknames([PeerName(name)])
-        if not (named := self._by_name.get(name)):
+        named: Collection[PeerName] = self._by_name.get(name, ())
+        if not named:
             return {}
-        if 1 < len(named) <= NAMESAKES_MAX:
-            # A removed host owns its addresses for a while longer, but its replacement needs the name now.
-            named = [peer for peer in named if not self._is_removed(peer)]
+        if len(named) > 1:
+            named = self._without_former_hosts(named)
         proven = self._peers.lineages.answered.intersection(named)
         return self._current_nicknames(proven) or self._current_nicknames(named)
 
@@ -69,14 +77,30 @@ class HostNames:
         )
         return {name: tuple(sorted(hosts)) for name, hosts in by_name if len(hosts) > 1}
 
+    def _without_former_hosts(self, namesakes: Collection[PeerName]) -> set[PeerName]:
+        """Leave out the hosts that yield their name. They still own addresses, but a replacement needs the name now."""
+        hosts = set(namesakes) - self._removed.current()
+        if len(hosts) > NAMESAKES_MAX:
+            return hosts
+        return {peer for peer in hosts if not self._was_reset(peer, namesakes=namesakes)}
+
+    def _was_reset(self, peer: PeerName, *, namesakes: Collection[PeerName]) -> bool:
+        """Return whether a host is silent, and one of its `namesakes` answers at its address.
+
+        The address alone proves nothing, because hosts in different networks can have the same private address.
+        """
+        view = self._mesh.peer(peer)
+        if view is None or view.reachable or view.found_instead is None:
+            return False
+        return view.found_instead in namesakes and self._presence.is_silent(peer)
+
     def _current_nicknames(self, hosts: Collection[PeerName]) -> dict[PeerName, str]:
-        current = islice(hosts, NAMESAKES_MAX) if len(hosts) > NAMESAKES_MAX else filter(self._is_current, hosts)
+        current = islice(hosts, NAMESAKES_MAX) if len(hosts) > NAMESAKES_MAX else filter(self._is_member, hosts)
         return {peer: self._nicknames[peer] for peer in current}
 
-    def _is_current(self, peer: PeerName) -> bool:
+    def _is_member(self, peer: PeerName) -> bool:
         view = self._mesh.peer(peer)
-        # A host that was reset becomes a new peer. Ignore the old peer once the new one answers at the same address.
-        return view is not None and view.is_member and view.found_instead is None
+        return view is not None and view.is_member
 
     def _update(self) -> None:
         owners = set(self._peers.ranges)

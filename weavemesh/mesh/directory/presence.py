@@ -37,18 +37,22 @@ class Presence:
         """
         return not self._stopped.is_down(peer) and (self._is_reachable(peer) or self._has_answered(peer))
 
+    def is_silent(self, peer: PeerName) -> bool:
+        """Return whether a host is down, or its agent has been away for longer than a restart takes."""
+        return not self.is_up(peer) or self.has_lost_agent(peer)
+
     def has_lost_agent(self, peer: PeerName) -> bool:
         """Return whether a host's tunnel works, but its agent has been unresponsive for at least `AGENT_LOST_S`.
 
         What such a host last published about its pods may be out of date. `kubeadm reset` leaves a node in this state.
         """
-        return self._is_silent(peer, AGENT_LOST_S)
+        return self._has_silent_agent(peer, AGENT_LOST_S)
 
     def is_agent_gone(self, peer: PeerName) -> bool:
         """Return whether a host's tunnel works, but its agent has been unresponsive for at least `AGENT_GONE_S`."""
-        return self._is_silent(peer, AGENT_GONE_S)
+        return self._has_silent_agent(peer, AGENT_GONE_S)
 
-    def _is_silent(self, peer: PeerName, duration_s: float) -> bool:
+    def _has_silent_agent(self, peer: PeerName, duration_s: float) -> bool:
         # A slow agent answers no probe in time, but still publishes its changes while gossip reaches it.
         return peer not in self._reachable and self._stopped.stopped_s(peer) >= duration_s
 

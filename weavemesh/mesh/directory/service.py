@@ -18,7 +18,6 @@ import msgspec
 from msgspec.structs import replace
 
 from gossip import FairBucket, PeerName
-from ipam_crdt import Owner
 from weavemesh.base import state_files
 from weavemesh.base.autosave import Autosave
 from weavemesh.base.debounce import Debounce
@@ -43,6 +42,7 @@ from weavemesh.mesh.directory.lookup import Lookup
 from weavemesh.mesh.directory.model import NAME_CHARACTERS_MAX, DockerDetails, Entry, Name, PodDetails, UsersChange
 from weavemesh.mesh.directory.names import in_cluster, is_export, relative
 from weavemesh.mesh.directory.presence import Presence
+from weavemesh.mesh.directory.removed_hosts import RemovedHosts
 from weavemesh.mesh.directory.versions import Change, Versions
 from weavemesh.mesh.peers.ipv6 import embedded_address
 from weavemesh.mesh.peers.table import PeerTable
@@ -137,7 +137,8 @@ class Directory(Service):
         self._publication = Debounce(self._publish_document, interval_s=PUBLISH_INTERVAL_S)
         self._presence = presence
         presence.changed.watch(self.changed.notify)
-        self.host_names = HostNames(mesh.core, peers, is_removed=self._is_removed)
+        self.removed_hosts = RemovedHosts(pool, presence)
+        self.host_names = HostNames(mesh.core, peers, presence=presence, removed=self.removed_hosts)
         self.lookup = Lookup(self._index, self.host_names, self._presence, peers, clusters=clusters, domain=domain)
         self.exports = Exports(self.lookup, groups=self._groups, owner=self.owner)
         peers.watch(self._on_peers_changed)
@@ -652,11 +653,6 @@ class Directory(Service):
             return self._own_groups
         content = self._versions.content(peer)
         return () if content is None else document.groups(content)
-
-    def _is_removed(self, peer: PeerName) -> bool:
-        # Any member can declare a host gone, which must not cost it its name while its agent merely restarts.
-        is_silent = not self._presence.is_up(peer) or self._presence.has_lost_agent(peer)
-        return is_silent and self._pool.allocator.is_gone(Owner(peer))
 
     def _is_outside(self, entry: Entry) -> bool:
         return entry.kind == "custom" and entry.address not in self._universe

@@ -74,6 +74,7 @@ class PeerTable:
         self._ranges: Mapping[PeerName, tuple[IPv4Network, ...]] = {}
         """Maps each peer to the blocks that it owns. If there are too many unproven peers, some of them are omitted."""
         self._chosen: dict[PeerName, Endpoint] = {}
+        self._paused: frozenset[PeerName] = frozenset()
         self._entries: dict[PeerName, _Entry] = {}
         self._stale: set[PeerName] = {view.name for view in mesh.peers()}
         self._linked: set[PeerName] = set()
@@ -163,6 +164,12 @@ class PeerTable:
         self._ranges = ranges
         self.notify(cause)
 
+    def pause(self, peers: frozenset[PeerName]) -> None:
+        """Replace the set of absent peers that get neither checks nor probes. Their tunnels stay configured."""
+        if peers != self._paused:
+            self._paused = peers
+            self.notify()
+
     def choose(self, peer: PeerName, endpoint: Endpoint) -> None:
         """Record the endpoint of the path chosen for a peer, so that it is preferred when the tunnel is configured."""
         if self._chosen.get(peer) != endpoint:
@@ -212,7 +219,11 @@ class PeerTable:
         Peers that own no blocks are excluded, because no traffic goes to them and they could be Sybil hosts.
         """
         self._refresh()
-        return {name: entry.path for name, entry in sorted(self._entries.items()) if entry.address and self.owned(name)}
+        return {
+            name: entry.path
+            for name, entry in sorted(self._entries.items())
+            if entry.address and self.owned(name) and name not in self._paused
+        }
 
     def probe_addresses(self) -> dict[PeerName, IPv4Address]:
         """Map each peer to the mesh address at which to probe it.
@@ -225,6 +236,7 @@ class PeerTable:
         return {
             name: entry.address
             for name, entry in self._entries.items()
+            if name not in self._paused
             if entry.address is not None and any(entry.address in network for network in self.owned(name))
         }
 

@@ -95,7 +95,7 @@ def lines(expelled: PeerStatus, staying: Mapping[str, str], reports: Sequence[St
 
 
 def _losses(report: StatusReport, leaving: Collection[str]) -> Iterator[str]:
-    names = distinct_names(report.peers)
+    names = distinct_names(report)
     for route in report.routes:
         if lost := [peer for peer in route.peers if peer in leaving]:
             yield f"the route to {route.network} loses {len(lost)} of its {len(route.peers)} gateways"

@@ -82,7 +82,7 @@ def resolve_hosts(names: Sequence[str], *, local: ApiClient, options: Sequence[s
             Hosts(hosts).close()
             raise
     elif not any(host.agent is local for host in hosts):
-        hosts.append(TargetHost(distinct_names(report.peers)[report.agent.name], local, report.agent.name))
+        hosts.append(TargetHost(distinct_names(report)[report.agent.name], local, report.agent.name))
     return Hosts([*hosts, *ssh.others(report, hosts)], is_all=True)
 
 
@@ -155,7 +155,7 @@ class _Ssh:
         excluded = removed_peers(report.peers, report.ipam) | {report.agent.name}
         called = (peers_called(report, host.name.rpartition("@")[2]) for host in named)
         excluded |= {peers[0].name for peers in called if len(peers) == 1}
-        names = distinct_names(report.peers)
+        names = distinct_names(report)
         peers = [peer for peer in report.peers if peer.foremost and peer.name not in excluded]
         hosts = []
         for peer in sorted(peers, key=lambda peer: (not peer.reachable, names[peer.name])):

@@ -65,7 +65,8 @@ PEER_UNREACHABLE = Code(
     severity="fault",
     meaning="Another host's agent is unreachable, both directly and through other hosts.",
     cause="Run `weavemesh status` on that host, and test its TCP port 6783 from here.",
-    remedy="Start its agent, or open the port. If the host is gone for good, run `weavemesh rmpeer NAME`.",
+    remedy="Start its agent, or open the port. If the host is gone for good, or was rebuilt and has joined again, run "
+    "`weavemesh rmpeer NAME`.",
 )
 NO_TUNNEL = Code(
     name="no-tunnel",

@@ -21,6 +21,7 @@ from weavemesh.containers.pods.requests import PodStatus
 from weavemesh.credentials.accepted_secrets import AcceptedSecrets
 from weavemesh.credentials.identity import wireguard_key_of
 from weavemesh.linux.wireguard.device import ObservedPeer
+from weavemesh.mesh.connectivity.absence import has_vanished
 from weavemesh.mesh.connectivity.events import PathView
 from weavemesh.mesh.connectivity.path_mtu import PathMtus
 from weavemesh.mesh.connectivity.streams import Streams
@@ -81,6 +82,10 @@ class StatusInputs(Struct, frozen=True, kw_only=True):
     secrets: AcceptedSecrets
     stopped: Container[str] = ()
     """The peers whose tunnels work although their agents are slow or stopped."""
+    dormant: Container[str] = ()
+    """The peers that have been absent for so long that their tunnels are rarely or never probed."""
+    seen_before_start: Callable[[PeerName], float | None] = lambda _: None
+    """Returns the Unix time of the last sign of a peer that this run of the agent has not seen, and otherwise None."""
     streams: Streams | None = None
     is_brief: bool = False
     """True for a brief report, which omits the details that are listed in `weavemesh.operations.status.report`."""
@@ -118,14 +123,13 @@ def _peer_status(
     health = None if ourselves else inputs.health(view.name)
     has_path = has_details and not ourselves
     path = inputs.path(view.name) if has_path else None
-    state = "none" if ourselves else _tunnel_state(tunnel, health)
+    state = "none" if ourselves else _tunnel_state(tunnel, health, is_dormant=view.name in inputs.dormant)
     # The path finder keeps its last path until it finds a new one, so the reported path may no longer work.
     is_lost = state == "silent" or (state != "live" and not view.reachable)
     used = None if is_lost else path
-    answers = [view.last_heard, None if health is None else health.agent_last_seen]
     # Take this host's ring ID from the ring itself, because the record that this host publishes lags slightly behind.
     ring_id = inputs.ring.ring_id if ourselves else summary.ring.ring_id if summary and summary.ring else None
-    last_seen = max((time for time in answers if time is not None), default=None)
+    last_seen_s = None if ourselves else _last_seen_s(inputs, view, health)
     # An address that is configured as a target is not also dialled by peer discovery. For an unreachable peer, prefer
     # the error from dialling its target, because that error is more recent.
     of_targets = (target.reason for target in inputs.targets if target.peer == view.name and target.reason)
@@ -149,7 +153,7 @@ def _peer_status(
         endpoint=_endpoint(inputs, tunnel),
         endpoint_source=_endpoint_source(tunnel, view, summary) if has_details else None,
         tunnel=state,
-        last_seen_s=None if ourselves or last_seen is None else max(0.0, inputs.now - last_seen),
+        last_seen_s=last_seen_s,
         last_handshake_s=_since(inputs.unix_now, tunnel.last_handshake) if tunnel else None,
         rtt_ms=_milliseconds(health.rtt_s) if health and not is_lost else None,
         control_rtt_ms=_milliseconds(view.linked.rtt_s) if view.linked else None,
@@ -164,7 +168,7 @@ def _peer_status(
         dial_problem=_link_problem(dial_failure),
         ring_id=ring_id.hex() if ring_id else None,
         agent_is_stopped=view.name in inputs.stopped,
-        found_instead=view.found_instead,
+        found_instead=_namesake_at_address(inputs, view),
         node=summary.node if summary else None,
         place=places.of(view.name, summary) if places and summary else None,
         uptime_s=_since(inputs.unix_now, summary.started_at) if summary else None,
@@ -178,7 +182,30 @@ def _peer_status(
         port=summary.port if summary else None,
         is_lossy=health is not None and health.is_lossy,
         direct_loss=(path.direct_loss or None) if path else None,
+        has_vanished=state != "live" and has_vanished(view, last_seen_s),
     )
+
+
+def _last_seen_s(inputs: StatusInputs, view: PeerView, health: TunnelHealth | None) -> float | None:
+    """Return the time since the last sign of a peer's agent, or None if there has been none.
+
+    Gossip and the probes know only this run. They also take a dead host's record for a sign when it first arrives.
+    """
+    if not view.reachable and (seen_at := inputs.seen_before_start(view.name)) is not None:
+        return _since(inputs.unix_now, seen_at)
+    answers = [view.last_heard, None if health is None else health.agent_last_seen]
+    return _since(inputs.now, max((time for time in answers if time is not None), default=None))
+
+
+def _namesake_at_address(inputs: StatusInputs, view: PeerView) -> str | None:
+    """Return the host of the same name that answers at the address of an unreachable peer, or None.
+
+    Any other host there says nothing about the peer, because private addresses are shared and reassigned.
+    """
+    if view.reachable or view.found_instead is None:
+        return None
+    nickname = inputs.nicknames.get(view.name)
+    return view.found_instead if nickname == inputs.nicknames.get(view.found_instead) else None
 
 
 def _endpoint(inputs: StatusInputs, tunnel: ObservedPeer | None) -> str | None:
@@ -246,12 +273,15 @@ def _ipv6_problem(summary: Summary | None, ours: Summary | None) -> Problem | No
     )
 
 
-def _tunnel_state(tunnel: ObservedPeer | None, health: TunnelHealth | None) -> status_report.TunnelState:
+def _tunnel_state(
+    tunnel: ObservedPeer | None, health: TunnelHealth | None, *, is_dormant: bool
+) -> status_report.TunnelState:
     if health is not None and health.is_alive:
         return "live"
     if tunnel is None:
         return "none"
-    return "silent" if health is not None and health.last_answer is not None else "connecting"
+    has_answered = health is not None and health.last_answer is not None
+    return "silent" if has_answered or is_dormant else "connecting"
 
 
 def _endpoint_source(tunnel: ObservedPeer | None, view: PeerView, summary: Summary | None) -> str | None:

@@ -5,7 +5,6 @@ only the agent's services can detect are passed in as `findings`.
 """
 
 import shlex
-from collections import Counter
 from collections.abc import Collection, Iterator, Mapping, Sequence
 
 from msgspec import Struct
@@ -23,6 +22,7 @@ from weavemesh.containers.pods.requests import PodStatus
 from weavemesh.mesh.control.codes import LEFT, NO_RING, OTHER_MESH, OWNER_UNREACHABLE
 from weavemesh.mesh.peers.codes import INVITE_AGAIN, NO_ROUTE_TO_HOST, WRONG_SECRET
 from weavemesh.operations.status import absent_nodes, codes
+from weavemesh.operations.status.namesakes import Replacements, mark_namesakes, yielding_peers
 from weavemesh.operations.status.order import sorted_report
 from weavemesh.operations.status.report import (
     AgentStatus,
@@ -71,7 +71,8 @@ class Snapshot(Struct, frozen=True, kw_only=True):
 
 def diagnose(state: Snapshot, findings: Sequence[Problem] = ()) -> StatusReport:
     """Assemble the report, with its sections sorted and each problem listed once."""
-    peers = sorted(mark_namesakes(state.peers), key=lambda peer: (not peer.ourselves, peer.nickname, peer.name))
+    peers = mark_namesakes(state.peers, yielding=yielding_peers(state.peers, state.ipam))
+    peers.sort(key=lambda peer: (not peer.ourselves, peer.nickname, peer.name))
     removed = removed_peers(peers, state.ipam)
     members = [peer for peer in peers if peer.name not in removed]
     faults = [finding for finding in findings if _is_fault(finding)]
@@ -134,12 +135,6 @@ def _problems(
         problems += [*_other_rings(members, ring_id=ipam.ring_id)] or problems_after_grace(_unknown_owners(state))
     problems += absent_nodes.problems(absent, namespace=state.absent.namespace)
     return problems
-
-
-def mark_namesakes(peers: Sequence[PeerStatus]) -> list[PeerStatus]:
-    """Return the peers with `has_namesake` set. A nickname that equals a peer's ID is ambiguous, too."""
-    uses = Counter(name.lower() for peer in peers for name in (peer.host, peer.name))
-    return [replace(peer, has_namesake=uses[peer.host.lower()] > 1) for peer in peers]
 
 
 def with_findings(report: StatusReport, problems: Sequence[Problem], notes: Sequence[str]) -> StatusReport:
@@ -262,16 +257,18 @@ def _peer_problems(
     # If there are many unproven peers, which may be Sybil hosts, proven peers are reported separately from them.
     has_many_unproven = sum(not peer.proven for peer in peers) > NAMED_MAX
     problems: list[Problem] = []
-    unreachable: dict[tuple[str, bool], list[PeerStatus]] = {}
+    unreachable: dict[tuple[str, bool, bool], list[PeerStatus]] = {}
     without_tunnel: dict[tuple[str, bool], list[PeerStatus]] = {}
+    replacements = Replacements(peers)
     for peer in peers:
         is_separate = has_many_unproven and peer.proven
-        if problem := _single_problem(peer):
+        if problem := _single_problem(peer, replacement=replacements.of(peer)):
             problems.append(replace(problem, subject=peer.name, peers=(peer.name,)))
         elif peer.ourselves:
             continue
         elif not peer.reachable:
-            unreachable.setdefault((_unreachable_remedy(peer, port=peer.port or port), is_separate), []).append(peer)
+            remedy = _unreachable_remedy(peer, port=peer.port or port)
+            unreachable.setdefault((remedy, peer.has_vanished, is_separate), []).append(peer)
         elif peer.ring_id not in (None, ring_id):
             # This peer belongs to another mesh, which is reported as a separate problem.
             continue
@@ -279,8 +276,10 @@ def _peer_problems(
             without_tunnel.setdefault((_tunnel_remedy(peer, port=peer.port or port), is_separate), []).append(peer)
     by_name = {peer.name: peer for peer in peers}
     problems += (
-        codes.PEER_UNREACHABLE(_unreachable_sentence(group, by_name), remedy=remedy, peers=_names(group))
-        for (remedy, _), group in unreachable.items()
+        codes.PEER_UNREACHABLE(
+            _unreachable_sentence(group, by_name), remedy=_removal_advice(group) + remedy, peers=_names(group)
+        )
+        for (remedy, _, _), group in unreachable.items()
     )
     problems += (
         codes.NO_TUNNEL(_tunnel_sentence(group), remedy=remedy + _relay_advice(group), peers=_names(group))
@@ -346,16 +345,39 @@ def _stream_cause(peer: PeerStatus, *, port: int) -> tuple[str, str, str]:
     return cause, f"{action} UDP {ports}", ports
 
 
-def _single_problem(peer: PeerStatus) -> Problem | None:
+def _single_problem(peer: PeerStatus, *, replacement: PeerStatus | None) -> Problem | None:
     """Return a problem that must be reported for this peer individually, such as a wrong secret, or else None."""
     if peer.problem is not None:
         return replace(peer.problem, sentence=f"{peer.display_name}: {peer.problem.sentence}")
+    if replacement is not None:
+        return _replaced_problem(peer, replacement)
     if not peer.ourselves and peer.version is not None and not peer.secrets:
         return WRONG_SECRET(
             f"{peer.display_name} has a different cluster secret from this host, so it is not connected",
             remedy=f"{INVITE_AGAIN}; if that host is gone, run `weavemesh rmpeer {peer.name}`",
         )
     return None
+
+
+def _replaced_problem(peer: PeerStatus, replacement: PeerStatus) -> Problem:
+    """Return the problem of a silent host with a running namesake.
+
+    Any member can choose that name. So the sentence says where the namesake is, and the operator decides.
+    """
+    namesake = display_name(nickname=replacement.host, name=replacement.name)
+    if replacement.ourselves:
+        cause = "this host has the same name"
+    elif peer.found_instead == replacement.name:
+        cause = f"{namesake} now has its address and its name"
+    elif replacement.via == "direct" and replacement.endpoint:
+        cause = f"{namesake} runs under the same name at {replacement.endpoint}"
+    else:
+        cause = f"{namesake} runs under the same name"
+    return codes.PEER_UNREACHABLE(
+        f"{display_name(nickname=peer.host, name=peer.name)} is unreachable, {_last_seen(peer)}, and {cause}",
+        remedy=f"if you have rebuilt or replaced it, run `weavemesh rmpeer {peer.name}`, which leaves the name to the "
+        "new host; otherwise start it, and rename one of the two",
+    )
 
 
 def _tunnel_sentence(peers: Sequence[PeerStatus]) -> str:
@@ -368,8 +390,6 @@ def _tunnel_sentence(peers: Sequence[PeerStatus]) -> str:
 
 def _unreachable_remedy(peer: PeerStatus, *, port: int) -> str:
     """Return the remedy for a peer whose agent is unreachable."""
-    if peer.found_instead is not None:
-        return f"if that host was reset or replaced, run `weavemesh rmpeer {peer.name}`"
     if peer.firewall_drop is not None:
         return peer.firewall_drop
     # Do not show the remedy for "no route to host" if the peer's tunnel has also stopped answering. The same error
@@ -377,6 +397,15 @@ def _unreachable_remedy(peer: PeerStatus, *, port: int) -> str:
     is_silent = peer.tunnel == "silent" and peer.dial_problem and peer.dial_problem.code == NO_ROUTE_TO_HOST.name
     remedy = peer.dial_problem.remedy if peer.dial_problem and not is_silent else ""
     return remedy or f"check that weavemesh runs there and that TCP port {port} is open between the hosts"
+
+
+def _removal_advice(peers: Sequence[PeerStatus]) -> str:
+    """Return the start of the remedy for these unreachable hosts: removal if they have vanished, or else ""."""
+    if not peers[0].has_vanished:
+        return ""
+    if len(peers) > 1:
+        return "run `weavemesh rmpeer NAME` for each that is gone for good; for the others, "
+    return f"if it is gone for good, run `weavemesh rmpeer {peers[0].name}`; otherwise "
 
 
 def _tunnel_remedy(peer: PeerStatus, *, port: int) -> str:
@@ -410,12 +439,12 @@ def _unreachable_sentence(peers: Sequence[PeerStatus], by_name: Mapping[str, Pee
     causes = {peer.dial_problem.sentence if peer.dial_problem else "" for peer in peers}
     cause = causes.pop() if len(causes) == 1 else ""
     if len(peers) > 1:
-        return f"{join_display_names(peers)} are unreachable" + (f": {cause}" if cause else "")
+        sentence = f"{join_display_names(peers)} are unreachable"
+        if peers[0].has_vanished:
+            sentence += f", last seen {duration(min(peer.last_seen_s or 0.0 for peer in peers))} ago or earlier"
+        return sentence + (f": {cause}" if cause else "")
     [peer] = peers
-    if peer.found_instead is not None:
-        successor = by_name.get(peer.found_instead)
-        cause = f"{successor.display_name if successor else peer.found_instead} now has its address"
-    elif peer.agent_is_stopped:
+    if peer.agent_is_stopped:
         cause = "its agent does not answer, but its tunnel works"
     elif (
         peer.tunnel == "silent"

@@ -14,6 +14,7 @@ from weavemesh.base.host_port import split_address
 from weavemesh.mesh.directory.names import host_names, relative
 from weavemesh.mesh.peers.codes import PROXY_FAILED, PROXY_INTERCEPTS
 from weavemesh.operations.status.diagnose import removed_peers
+from weavemesh.operations.status.namesakes import is_running, is_silent, yielding_peers
 from weavemesh.operations.status.report import PeerStatus, StatusReport
 
 _OVER_TCP: Final = (
@@ -174,7 +175,9 @@ def _tunnel_faults(report: StatusReport, peer: PeerStatus) -> list[str]:
         sentences.append("its UDP port is open, but WireGuard's packets are dropped")
     if peer.is_lossy:
         sentences.append("the path loses many packets; a better one is sought while it carries traffic")
-    if not peer.reachable:
+    if peer.name in yielding_peers([peer], report.ipam):
+        sentences.append("that host was removed from the mesh")
+    elif not peer.reachable:
         sentences.append("its agent is unreachable, so it cannot help to find a path")
         sentences += _proxy_failure(report, [peer])
     return sentences
@@ -213,9 +216,10 @@ def find_peer(report: StatusReport, text: str) -> PeerStatus:
 
     Raises UserError if no peer matches, or if several peers have the name.
     """
-    named = [peer for peer in report.peers if text in (peer.name, peer.nickname)] or peers_called(report, text)
+    named = peers_called(report, text)
+    named = [peer for peer in named if text in (peer.name, peer.nickname)] or named
     if len(named) > 1:
-        raise UserError(f"{len(named)} hosts are called {text}", remedy="use the ID from `weavemesh status peers`")
+        raise UserError(f"{len(named)} hosts are called {text}", remedy=_ambiguity_remedy(named))
     if named:
         return named[0]
     try:
@@ -234,10 +238,30 @@ def find_peer(report: StatusReport, text: str) -> PeerStatus:
     raise UserError(f"no host owns {text}", remedy=remedy)
 
 
+def _ambiguity_remedy(namesakes: Sequence[PeerStatus]) -> str:
+    running = [peer for peer in namesakes if is_running(peer)]
+    silent = [peer for peer in namesakes if is_silent(peer)]
+    if len(namesakes) == 2 and running and silent:
+        return (
+            f"use {running[0].name} for the one that runs; if it has replaced the other, run "
+            f"`weavemesh rmpeer {silent[0].name}`"
+        )
+    return "use the ID from `weavemesh status peers`"
+
+
 def peers_called(report: StatusReport, text: str) -> list[PeerStatus]:
-    """Return the peers that have this DNS name, including unreachable peers."""
+    """Return the peers that have this ID, nickname or DNS name, including unreachable peers.
+
+    A removed host counts only if no other host has the name, or if `text` is its ID.
+    """
     name = relative(text, domain_of(report))
-    return [peer for peer in report.peers if name in host_names(peer.name, peer.nickname, peer.cluster)]
+    named = [
+        peer
+        for peer in report.peers
+        if text == peer.nickname or name in host_names(peer.name, peer.nickname, peer.cluster)
+    ]
+    yielding = yielding_peers(named, report.ipam)
+    return [peer for peer in named if peer.name == name or peer.name not in yielding] or named
 
 
 def own_cluster(report: StatusReport) -> list[PeerStatus]:
@@ -246,13 +270,15 @@ def own_cluster(report: StatusReport) -> list[PeerStatus]:
     return [peer for peer in report.peers if own is None or peer.cluster in (None, own)]
 
 
-def distinct_names(peers: Sequence[PeerStatus]) -> dict[str, str]:
-    """Map each peer name to a unique display name: the nickname, plus the peer name if the nickname is shared."""
-    resolve_hosts = Counter(peer.host for peer in peers)
-    return {
-        peer.name: (resolve_hosts[peer.host] == 1 and peer.host) or display_name(nickname=peer.host, name=peer.name)
-        for peer in peers
-    }
+def distinct_names(report: StatusReport) -> dict[str, str]:
+    """Map each peer name to a unique display name: the nickname, with the ID if it is shared or the host is removed."""
+    yielding = yielding_peers(report.peers, report.ipam)
+    uses = Counter(peer.host for peer in report.peers if peer.name not in yielding)
+    names = {}
+    for peer in report.peers:
+        is_unique = bool(peer.host) and peer.name not in yielding and uses[peer.host] == 1
+        names[peer.name] = peer.host if is_unique else display_name(nickname=peer.host, name=peer.name)
+    return names
 
 
 def domain_of(report: StatusReport) -> str | None:

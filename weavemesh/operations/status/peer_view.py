@@ -31,7 +31,7 @@ def peer_view(report: StatusReport) -> str:
 
     If the table would have too many rows, proven hosts are kept first, and then hosts with problems.
     """
-    names, removed = distinct_names(report.peers), removed_peers(report.peers, report.ipam)
+    names, removed = distinct_names(report), removed_peers(report.peers, report.ipam)
     with_problems = {peer for problem in report.problems for peer in problem.peers}
     peers = [peer for peer in report.peers if peer.ourselves or peer.name not in removed]
     peers.sort(key=lambda peer: (not peer.ourselves, peer.cluster or "", names[peer.name]))

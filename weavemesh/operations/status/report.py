@@ -238,7 +238,7 @@ class PeerStatus(msgspec.Struct, frozen=True, kw_only=True, gc=False):
     """How the endpoint was learned, such as "advertised" or "seen by other hosts"."""
     tunnel: TunnelState
     last_seen_s: float | None
-    """The time since anything was last received from the peer's agent, on any path."""
+    """The time since the last sign of the peer's agent, on any path, even if that was before this agent started."""
     last_handshake_s: float | None
     """The time since the last WireGuard handshake, if any."""
     rtt_ms: float | None
@@ -271,7 +271,7 @@ class PeerStatus(msgspec.Struct, frozen=True, kw_only=True, gc=False):
     agent_is_stopped: bool = False
     """Whether only the peer's kernel answers through the tunnel. Its pods remain reachable."""
     found_instead: str | None = None
-    """The name of the peer that now answers at this peer's address, because the host was reset or replaced."""
+    """The ID of a host that answers at this unreachable peer's address and has its name, as after a reset."""
     dial_failure: str | None = None
     """Why this host last failed to connect to the peer."""
     node: str | None = None
@@ -317,9 +317,11 @@ class PeerStatus(msgspec.Struct, frozen=True, kw_only=True, gc=False):
     left. It is 1 if only WireGuard's packets are dropped.
     """
     has_namesake: bool = True
-    """Whether another host has the same nickname, so that messages add the ID."""
+    """Whether messages add the ID, because another host has the same nickname or this one was removed."""
     firewall_drop: str | None = None
     """Which firewall is known to drop the packets that the connection or tunnel needs, and what to do."""
+    has_vanished: bool = False
+    """Whether the peer's agent and tunnel have been silent for an hour, or for its lease if that is shorter."""
 
     @property
     def display_name(self) -> str:

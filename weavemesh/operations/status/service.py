@@ -24,6 +24,7 @@ from weavemesh.containers.pods.requests import PodStatus
 from weavemesh.containers.pods.service import PodService
 from weavemesh.linux.codes import FIREWALL_DROPS, NFTABLES_FAILED
 from weavemesh.linux.nftables.ruleset import NftablesError
+from weavemesh.mesh.connectivity.absent_peers import AbsentPeers
 from weavemesh.mesh.connectivity.service import ConnectivityService
 from weavemesh.mesh.connectivity.stopped_agents import StoppedAgents
 from weavemesh.mesh.host import Host
@@ -35,7 +36,8 @@ from weavemesh.operations.status import collect, dropping_firewalls, host_requir
 from weavemesh.operations.status.codes import PODS_UNREADABLE, ROUTE_MISSING, ROUTE_OVERRIDDEN
 from weavemesh.operations.status.config_drift import config_drift
 from weavemesh.operations.status.connecting import Connecting, is_connecting
-from weavemesh.operations.status.diagnose import Snapshot, diagnose, mark_namesakes, with_findings
+from weavemesh.operations.status.diagnose import Snapshot, diagnose, with_findings
+from weavemesh.operations.status.namesakes import mark_namesakes, yielding_peers
 from weavemesh.operations.status.problem_log import ProblemLog
 from weavemesh.operations.status.ranking import Ranking
 from weavemesh.operations.status.report import PeerStatus, RelayedStatus, RouterStatus, SeenStatus, StatusReport
@@ -71,12 +73,14 @@ class StatusService(Service):
         kernel: Kernel,
         paths: ConnectivityService,
         stopped: StoppedAgents,
+        absent_peers: AbsentPeers,
         pods: PodService,
         services: Sequence[Service],
     ) -> None:
         self._host = host
         self._config, self._mesh, self._peers, self._pool = host.config, host.mesh, host.peers, host.pool
         self._kernel, self._paths, self._stopped, self._pods = kernel, paths, stopped, pods
+        self._absent_peers = absent_peers
         self._services = services
         self._connecting, self._log = Connecting(), ProblemLog()
         self._absent = AbsentNodesRequest()
@@ -155,7 +159,8 @@ class StatusService(Service):
             absent=self._absent,
         )
         findings += filter(None, [self._host.readiness.refusal, *self._peers.excess.problems()])
-        findings += self._version_problems(mark_namesakes(peers), fields.get("policy"))
+        marked_peers = mark_namesakes(peers, yielding=yielding_peers(peers, ipam))
+        findings += self._version_problems(marked_peers, fields.get("policy"))
         lines = tuple(line for service in self._services for line in service.status_lines())
         report = diagnose(state, findings)
         report = replace(report, dns=fields.get("dns"), policy=fields.get("policy"), lines=(*lines, *report.lines))
@@ -333,6 +338,8 @@ class StatusService(Service):
             clones=self._peers.clones,
             secrets=self._mesh.secrets,
             stopped=self._stopped,
+            dormant=self._absent_peers.dormant,
+            seen_before_start=self._absent_peers.seen_before_start,
             streams=self._paths.streams,
             is_brief=is_brief,
         )

@@ -15,6 +15,7 @@ from weavemesh.base.terminal import Style, Styled, is_narrow, paragraphs, wrap
 from weavemesh.containers.dns.requests import DnsStatus
 from weavemesh.operations.status import report as model
 from weavemesh.operations.status.diagnose import NAMED_MAX, join_display_names, removed_peers
+from weavemesh.operations.status.namesakes import is_running, yielding_peers
 from weavemesh.operations.status.report import PeerStatus, StatusReport
 from weavemesh.policy.requests import PolicyStatus
 
@@ -145,8 +146,12 @@ def _shared_names(dns: DnsStatus, all_peers: Sequence[PeerStatus]) -> Iterator[L
         pair for pair in dns.shared_names.items() if len({display_names.get(peer) for peer in pair[1]}) < len(pair[1])
     ]
     shared.sort(key=lambda pair: min(ranks.get(peer, len(ranks)) for peer in pair[1]))
+    running = {peer.name for peer in all_peers if is_running(peer)}
     for name, hosts in shared[:NAMED_MAX]:
-        yield "SharedName", f"{name} is the name of {' and '.join(hosts)}; use NAME.{hosts[0]}.{dns.domain}"
+        sentence = f"{name} is the name of {' and '.join(hosts)}"
+        if example := next((host for host in hosts if host in running), None):
+            sentence += f"; use NAME.{example}.{dns.domain}"
+        yield "SharedName", sentence
     if shared[NAMED_MAX:]:
         yield "SharedName", f"and {len(shared) - NAMED_MAX} more; `--json` has all"
 
@@ -219,11 +224,12 @@ def _error_counts(router: model.RouterStatus) -> str:
 def _peer_count(peers: Sequence[PeerStatus], removed: Collection[str]) -> str:
     """Format the number of peers and connections. As in Weave Net, each connection is counted once for each end."""
     links = sum(peer.link_count or len(peer.links) for peer in peers if peer.reachable or peer.ourselves)
-    absent = [
-        "removed" if peer.name in removed else "unreachable" for peer in peers if not (peer.reachable or peer.ourselves)
-    ]
-    missing = "".join(f", {absent.count(word)} {word}" for word in ("unreachable", "removed") if word in absent)
-    return f"{len(peers)} (with {links} established {'connection' if links == 1 else 'connections'}{missing})"
+    members = [peer for peer in peers if peer.name not in removed]
+    unreachable = [peer for peer in members if not peer.reachable and not peer.ourselves]
+    missing = f", {len(unreachable)} unreachable" if unreachable else ""
+    if removed:
+        missing += f"; not counting {len(removed)} removed"
+    return f"{len(members)} (with {links} established {'connection' if links == 1 else 'connections'}{missing})"
 
 
 def problem_fields(problem: Problem) -> Iterator[Line]:
@@ -258,6 +264,8 @@ class _Names:
             **{peer.name: peer.host for peer in report.peers},
         }
         self._uses = Counter((*self._nicknames, *self._nicknames.values()))
+        self._yielding = yielding_peers(report.peers, report.ipam)
+        self._uses_by_members = self._uses - Counter(self._nicknames[peer] for peer in self._yielding)
 
     def cell(self, peer: str | None) -> str:
         return self._nicknames.get(peer) or peer if peer else _NOTHING
@@ -265,7 +273,8 @@ class _Names:
     def unambiguous(self, peer: str) -> str:
         """Return an unambiguous name for a peer, for output that has no ID column."""
         nickname = self._nicknames.get(peer)
-        return nickname if nickname and self._uses[nickname] == 1 else display_name(nickname=nickname, name=peer)
+        uses = self._uses if peer in self._yielding else self._uses_by_members
+        return nickname if nickname and uses[nickname] == 1 else display_name(nickname=nickname, name=peer)
 
     def id_column(self) -> Column:
         """Return the ID column. On a narrow terminal it is dropped first, unless two peers share a nickname."""

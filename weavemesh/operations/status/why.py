@@ -362,9 +362,8 @@ def _peer_or_text(report: StatusReport, names: Sequence[NameStatus], text: str) 
 
 def _address(report: StatusReport, text: str) -> str:
     """Return the mesh address of the peer with this name or nickname, or else the text unchanged."""
-    return next(
-        (peer.addresses[0] for peer in report.peers if text in (peer.name, peer.nickname) and peer.addresses), text
-    )
+    named = [peer for peer in peers_called(report, text) if text in (peer.name, peer.nickname)]
+    return next((peer.addresses[0] for peer in named if peer.addresses), text)
 
 
 def _resolve_end(client: ApiClient, report: StatusReport, text: str, names: dict[str, str]) -> str:

@@ -101,7 +101,7 @@ def view(answers: Answers) -> View:
     report = answers.mesh.report
     removed = removed_peers(report.peers, report.ipam)
     peers = [peer for peer in report.peers if peer.name not in removed]
-    display_names = {peer: printable(name) for peer, name in distinct_names(peers).items()}
+    display_names = {peer: printable(name) for peer, name in distinct_names(report).items() if peer not in removed}
     asked = _by_peer(answers.hosts, [peer for peer in own_cluster(report) if peer.name not in removed])
     silent = _silent(asked)
     problems = _problems(asked, display_names, silent)

@@ -32,6 +32,7 @@ from weavemesh.base.types import PublicKey
 from weavemesh.config.options import Options, save_options, saved_options
 from weavemesh.containers.pods.requests import EXPOSE, HIDE, ExposeRequest
 from weavemesh.linux.wireguard.userspace import Userspace
+from weavemesh.mesh.connectivity.absent_peers import AbsentPeers
 from weavemesh.mesh.connectivity.endpoint_update import DeviceEndpointUpdater
 from weavemesh.mesh.connectivity.path_mtu import PathMtus
 from weavemesh.mesh.connectivity.probe_service import TunnelProbes
@@ -119,7 +120,15 @@ def play(tmp_path, monkeypatch, troubled, waits_for, services):
             ),
             Targets(host.config, mesh, peers, pool, membership, AsyncMock(return_value=())),
             troubled,
-            StatusService(host, kernel=RecordingTunnel(), paths=paths, stopped=stopped, pods=pods, services=services),
+            StatusService(
+                host,
+                kernel=RecordingTunnel(),
+                paths=paths,
+                stopped=stopped,
+                absent_peers=AbsentPeers(mesh, peers, pool, paths.probes, host.folder),
+                pods=pods,
+                services=services,
+            ),
             AgentProcess(host, waits_for=waits_for),
         ]
         async with serving(tmp_path, *services):

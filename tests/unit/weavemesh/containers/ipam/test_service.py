@@ -96,6 +96,26 @@ async def test_removal_says_when_the_addresses_are_free_and_can_be_repeated():
             assert again.pool.allocator.allocations() == two.pool.allocator.allocations()
 
 
+async def test_name_of_a_rebuilt_host_removes_its_former_identity_and_then_means_the_new_one():
+    network = MemoryNetwork()
+    one = RingPeer(network, "h1", electorate=ALONE)
+    old = RingPeer(network, "h2", "h1", electorate=None, nickname="web")
+    new = RingPeer(network, "h3", "h1", electorate=None, nickname="web")
+    async with running(one):
+        async with running(old):
+            await together(one, old)
+        await one.until(lambda: len(one.reachable()) == 1)
+        async with running(new):
+            await new.address()
+            await one.until(lambda: len(one.pool.allocator.owners()) == 3 and len(one.reachable()) == 2)
+            changed = await one.handlers.remove(RemoveRequest(peer="web"))
+            assert changed.sentences[0].startswith(f"web ({old.identity.name}) is removed")
+            again = await refused(one.handlers.remove(RemoveRequest(peer="web")))
+            assert again.sentence.startswith("web is running")
+            unknown = await refused(one.handlers.remove(RemoveRequest(peer="h9")))
+            assert unknown.remedy == "the other hosts are web"
+
+
 async def test_nickname_means_the_peer_that_owns_addresses():
     network = MemoryNetwork()
     one = RingPeer(network, "h1", electorate=ALONE)

@@ -57,6 +57,9 @@ async def test_entry_of_a_peer_follows_its_changes(tmp_path, monkeypatch):
         table.changed(name)
         assert table.probe_addresses() == {name: IPv4Address("10.40.0.1")}, "its names depend on the probes"
         assert list(table.path_peers()) == [name], "it keeps its tunnels"
+        table.pause(frozenset({name}))
+        assert (table.path_peers(), table.probe_addresses(), table.planned()) == ({}, {}, (planned,))
+        table.pause(frozenset())
         table.set_ranges({})
         assert table.path_peers() == {}, "no packets are sent to it"
 

@@ -16,6 +16,11 @@ from weavemesh.operations.status.codes import TARGET_UNREACHABLE
 OURS, SECOND, THIRD = sample.peers()
 SILENT, LOST = sample.silent_peer(), sample.lost_peer()
 LOST_SINCE = "n3 is unreachable, last seen 2 min 12 s ago"
+FORMER_SINCE = f"n3 ({sample.C}) is unreachable, last seen 2 min 12 s ago"
+REMOVE_FORMER = (
+    f"if you have rebuilt or replaced it, run `weavemesh rmpeer {sample.C}`, which leaves the name to the new host; "
+    "otherwise start it, and rename one of the two"
+)
 OPEN_TCP = "check that weavemesh runs there and that TCP port 6783 is open between the hosts"
 OPEN_UDP = "check that UDP port 6783 is open between the hosts"
 NO_ANSWER = TARGET_UNREACHABLE("no answer", remedy="")
@@ -62,9 +67,29 @@ NO_ANSWER = TARGET_UNREACHABLE("no answer", remedy="")
         ),
         ([replace(LOST, dial_problem=WRONG_CLOCK("a; b", remedy="set it"))], f"{LOST_SINCE}: a; b", "set it"),
         (
-            [SECOND, replace(LOST, found_instead=sample.B)],
-            f"{LOST_SINCE}: n2 now has its address",
-            f"if that host was reset or replaced, run `weavemesh rmpeer {sample.C}`",
+            [replace(SECOND, nickname="n3"), replace(LOST, found_instead=sample.B)],
+            f"{FORMER_SINCE}, and n3 ({sample.B}) now has its address and its name",
+            REMOVE_FORMER,
+        ),
+        (
+            [replace(SECOND, nickname="n3"), LOST],
+            f"{FORMER_SINCE}, and n3 ({sample.B}) runs under the same name at 192.0.2.2:6783",
+            REMOVE_FORMER,
+        ),
+        (
+            [replace(LOST, nickname="n1")],
+            f"n1 ({sample.C}) is unreachable, last seen 2 min 12 s ago, and this host has the same name",
+            REMOVE_FORMER,
+        ),
+        (
+            [replace(LOST, has_vanished=True)],
+            LOST_SINCE,
+            f"if it is gone for good, run `weavemesh rmpeer {sample.C}`; otherwise {OPEN_TCP}",
+        ),
+        (
+            [replace(peer, reachable=False, has_vanished=True, last_seen_s=7200.0) for peer in (SECOND, THIRD)],
+            "n2 and n3 are unreachable, last seen 2 h ago or earlier",
+            f"run `weavemesh rmpeer NAME` for each that is gone for good; for the others, {OPEN_TCP}",
         ),
         (
             [replace(THIRD, secrets=())],

@@ -11,6 +11,7 @@ import click
 
 from weavemesh.base.errors import UserError
 from weavemesh.cli import kubectl, main
+from weavemesh.cli.shared.command import ExtraArguments
 from weavemesh.cli.shared.invocation import Invocation, Program
 from weavemesh.cli.shared.parameters import given_options
 from weavemesh.config.agent_config import check
@@ -79,9 +80,11 @@ def _usage_error(root: click.Group, program: Program, words: list[str], *, is_co
         return error.format_message() if is_complete else None
     except click.BadParameter as error:
         return None if _is_placeholder(error.param, words) else error.format_message()
+    except ExtraArguments as error:
+        return None if error.words == [COMPUTED] else error.format_message()
     except click.UsageError as error:
         is_mention = not is_complete and error.message == f"{words[-1]} needs a value"
-        return None if is_mention or error.message.endswith(f"extra argument ({COMPUTED})") else error.format_message()
+        return None if is_mention else error.format_message()
     except UserError as error:
         return error.sentence
     return None

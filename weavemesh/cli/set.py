@@ -13,12 +13,14 @@ from weavemesh.api.agent_process import RunningAgent
 from weavemesh.base.errors import UserError
 from weavemesh.base.table import Column, Table
 from weavemesh.cli.shared import planning, risky_changes, unusable_options
-from weavemesh.cli.shared.command import Command
+from weavemesh.cli.shared.command import Command, options_of
 from weavemesh.cli.shared.invocation import Invocation
+from weavemesh.cli.shared.listed_options import with_dashes
 from weavemesh.cli.shared.parameters import agent_options, given_options
 from weavemesh.cli.shared.plain_hosts import refuse_in_pod
 from weavemesh.cli.shared.remote_program import command_words, run_on_each
 from weavemesh.cli.shared.result import Output, Result, sentences
+from weavemesh.cli.shared.usage_errors import similar
 from weavemesh.config import environment_file, kept, options_file
 from weavemesh.config.agent_config import changed_options, ineffective_option_warnings
 from weavemesh.config.option_change import OptionChange, shown
@@ -34,11 +36,21 @@ _COLUMNS: Final = (Column("OPTION"), Column("VALUE"), Column("SOURCE"))
 def _removable(text: str) -> str:
     name = text.removeprefix("--").replace("-", "_")
     if name not in Options.__struct_fields__:
-        raise click.BadParameter("name an option of the agent, such as mtu")
+        names = [flag_of(field)[2:] for field in Options.__struct_fields__]
+        example = next(iter(similar(text.lower().removeprefix("weavemesh_"), names)), "mtu")
+        raise click.BadParameter(f"name an option of the agent, such as {example}")
     return name
 
 
-@click.command(cls=Command, example="set --mtu 1380", on="several", params=agent_options())
+class _SetCommand(Command):
+    """Also accepts options in the form in which `set` lists them."""
+
+    def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
+        with_value = [flag for flag, option in options_of(ctx).items() if not option.is_flag]
+        return super().parse_args(ctx, args if ctx.resilient_parsing else with_dashes(args, with_value=with_value))
+
+
+@click.command(cls=_SetCommand, example="set --mtu 1380", on="several", params=agent_options())
 @click.option("--targets", multiple=True, metavar="HOST[:PORT]", help="a host to connect to")
 @click.option("--unset", multiple=True, type=_removable, metavar="OPTION", help="return this option to its default")
 @click.option("--state-dir", metavar="DIR", help="the agent's state directory, if it is not that of the last start")
@@ -48,7 +60,7 @@ def set(cli: Invocation, /, *, unset: tuple[str, ...], state_dir: str | None, **
 
     The options are checked, and written to /etc/weavemesh/options. Arguments and variables of `weavemesh up` take
     precedence. Without arguments, this command lists the options that are set, their sources, and what is wrong with
-    them.
+    them. An option can also be written as in that list: `weavemesh set mtu 1380`.
     """
     if cli.hosts is not None:
         return run_on_each(cli.hosts, command_words(with_json=cli.as_json), prints_json=cli.as_json)
@@ -57,9 +69,12 @@ def set(cli: Invocation, /, *, unset: tuple[str, ...], state_dir: str | None, **
     with suppress(FileNotFoundError):
         options_file.PATH.open().close()
     for name, value in given.items():
-        if value in ("", ("",)) or (value and name in unset):
-            remedy = f"give it a value, or only `--unset {flag_of(name)[2:]}`"
-            raise UserError(f"{flag_of(name)} is empty or also removed", remedy=remedy, exit_status=2)
+        flag = flag_of(name)
+        if value in ("", ("",)):
+            remedy = f"give it one, or remove the option with `weavemesh set --unset {flag[2:]}`"
+            raise UserError(f"{flag} has an empty value", remedy=remedy, exit_status=2)
+        if value and name in unset:
+            raise UserError(f"{flag} is both set and unset", remedy="leave one of the two out", exit_status=2)
     agent = _Agent(cli, state_dir)
     change = OptionChange(given_options(given).with_absolute_paths(), unset)
     return agent.store(change) if change.names else agent.show()

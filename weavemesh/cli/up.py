@@ -46,7 +46,7 @@ from weavemesh.cli.shared.parameters import agent_options, given_options, state_
 from weavemesh.cli.shared.plain_hosts import refuse_in_pod
 from weavemesh.cli.shared.render import print_note, render
 from weavemesh.cli.shared.result import Result, sentences
-from weavemesh.cli.shared.targets import reachable
+from weavemesh.cli.shared.targets import reachable, refuse_mistaken_words
 from weavemesh.config import carry_over, emptied_file, options, options_file, start_decisions
 from weavemesh.config.agent_config import AgentConfig, ineffective_option_warnings
 from weavemesh.config.kept import last_options, unchanged_options
@@ -201,6 +201,8 @@ def up(
         _complete_environment(start)
         _run_as_service(start, arguments)
         return None
+    if not foreground:
+        refuse_mistaken_words(arguments.targets or ())
     _check_privileges()
     if enable:
         boot.forget_stale_unit()

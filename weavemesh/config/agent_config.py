@@ -21,6 +21,7 @@ from weavemesh.base import node_remedies
 from weavemesh.base.errors import UserError
 from weavemesh.base.host_port import CONTROL_PORT, PROBE_PORT, split_address
 from weavemesh.base.own_pod import with_node_note
+from weavemesh.base.pasted_secrets import SECRET_PATTERN, redacted
 from weavemesh.base.types import CLUSTER_NAME, Endpoint, IPNetwork
 from weavemesh.config.options import Options, flag_of, merge, variable
 from weavemesh.config.proxy import Proxy, parse_proxy
@@ -300,18 +301,11 @@ def changed_options(running: Options, *, wanted: Options) -> list[str]:
 
 
 _LABEL = re.compile(r"(?!-)[A-Za-z0-9_-]{1,63}(?<!-)")
-_PASTED_SECRET = re.compile(r"(?i)(wmi1|wm1|wma1private)-(?:[a-z2-7]{56,}|(?:[a-z2-7]{8}-){6}[a-z2-7]{8})")
-"""Matches a secret that was pasted in place of a host name, so that the error message can avoid quoting it."""
 _PASTED = {
     "wmi1": ("an invitation", "write `weavemesh up --invitation` before it"),
     "wm1": ("a cluster secret", f"write it to {DEFAULT_FILE}"),
     "wma1private": ("a private admin key", "keep it in its file, and give --admin the public key"),
 }
-
-
-def redacted(text: str) -> str:
-    """Hide a secret that was written in place of a value, and the password in a URL."""
-    return _PASTED_SECRET.sub("…", re.sub(r"(//[^\s:/@]*):\S*@", r"\1:…@", text))
 
 
 def parse_target(text: str, *, default_port: int) -> str:
@@ -324,7 +318,7 @@ def parse_target(text: str, *, default_port: int) -> str:
 
     Raises UserError if the text is neither a host name nor the IP address of a host.
     """
-    if secret := _PASTED_SECRET.fullmatch(text):
+    if secret := re.fullmatch(SECRET_PATTERN, text):
         what, remedy = _PASTED[secret[1].lower()]
         raise InvalidOption("targets", f"this is {what}, not a host", remedy=remedy)
     try:
@@ -392,6 +386,13 @@ _INTERFACE = re.compile(r"wm[A-Za-z0-9_.-]{1,13}")
 
 
 def _interface(name: str) -> str:
+    if not name.startswith("wm"):
+        remedy = "to choose the network for the tunnels, give this host's address in it as `--advertise ADDRESS`"
+        raise _option_error(
+            "interface",
+            f'{name!r} cannot be the name of the WireGuard device that weavemesh creates, which begins with "wm"',
+            with_node_note(remedy, node_remedies.ENDPOINT),
+        )
     if not _INTERFACE.fullmatch(name) or name.startswith("wmv"):
         raise _option_error(
             "interface",
@@ -607,7 +608,7 @@ def _duration_s(name: str, text: str, *, days_max: int) -> int:
 def _secret_file(options: Options, environment: Mapping[str, str]) -> Path:
     if options.secret_file is None:
         return DEFAULT_FILE
-    if _PASTED_SECRET.search(options.secret_file):
+    if re.search(SECRET_PATTERN, options.secret_file):
         raise _option_error("secret_file", "this is a secret, not a file", "write it to a file that only root can read")
     if ENVIRONMENT in environment:
         raise _option_error(

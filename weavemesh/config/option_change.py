@@ -6,7 +6,8 @@ from typing import Final, NamedTuple
 
 from msgspec.structs import replace
 
-from weavemesh.config.agent_config import changed_options, redacted
+from weavemesh.base.pasted_secrets import redacted
+from weavemesh.config.agent_config import changed_options
 from weavemesh.config.options import Options, flag_of
 from weavemesh.config.resolution import Resolved, Source, Sources, resolve, well_formed
 from weavemesh.config.start_checks import Obstacle

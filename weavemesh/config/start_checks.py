@@ -15,9 +15,10 @@ from ipam_crdt import SnapshotCorrupt, SnapshotTooNew
 from ipam_crdt.snapshot import read_snapshot
 from weavemesh.base import state_files
 from weavemesh.base.errors import UserError
+from weavemesh.base.pasted_secrets import redacted
 from weavemesh.base.state_directory import SealBroken, read_file
 from weavemesh.config import options_file
-from weavemesh.config.agent_config import AgentConfig, InvalidOption, check, redacted
+from weavemesh.config.agent_config import AgentConfig, InvalidOption, check
 from weavemesh.config.options import Options, flag_of, variable
 from weavemesh.config.proxy import PASSWORD_VARIABLE
 from weavemesh.config.resolution import Resolved, Source, Sources, resolve

@@ -32,10 +32,36 @@ _OPTION: Final = re.compile(r"-(?![\d.]*$)[^ =]*(=|$)")
 """Matches a word that looks like an option: it begins with a dash, is not a negative number, and has no space before
 the first `=`.
 """
+_BOOLEANS: Final = ("true", "false", "yes", "no")
 
 _UNDECODED: Final = re.compile("[\udc80-\udcff]")
 _PATH_METAVAR: Final = re.compile("FILE|DIR|PATH|NETNS")
 """Matches the parameters that take a path, which can have any encoding."""
+
+
+class ExtraArguments(click.UsageError):
+    """Raised for more arguments than a command takes. The message omits them, because one could be a password."""
+
+    def __init__(self, words: Sequence[str], context: click.Context) -> None:
+        takes_any = any(isinstance(parameter, click.Argument) for parameter in context.command.params)
+        fault = "got too many arguments" if takes_any else "takes only options"
+        super().__init__(f"`{context.command_path}` {fault}", context)
+        self.words = words
+
+
+class FlagWithValue(click.UsageError):
+    """Raised for a value after an option that takes none, as in `--no-dns=false`."""
+
+    def __init__(self, flag: str, value: str, context: click.Context) -> None:
+        super().__init__(f"{flag} takes no value", context)
+        self.flag = flag
+        self.value = value
+
+
+def options_of(context: click.Context) -> dict[str, click.Option]:
+    """Return the options of a context's command, by each of their spellings."""
+    parameters = context.command.get_params(context)
+    return {flag: option for option in parameters if isinstance(option, click.Option) for flag in option.opts}
 
 
 def not_utf8(what: str) -> UserError:
@@ -95,6 +121,9 @@ class SectionOption(click.Option):
 class Command(click.Command):
     """A command whose callback returns an `Output` to be printed, or None."""
 
+    # click's own error would quote the extra arguments, so `parse_args` reports them.
+    allow_extra_args = True
+
     def __init__(
         self,
         *arguments: Any,
@@ -123,25 +152,31 @@ class Command(click.Command):
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
         """Parse the arguments.
 
-        Unlike click, this accepts positional arguments such as -1, and reports a missing value if an option that needs
-        a value is followed by another option.
+        Unlike click, this accepts positional arguments such as -1. It reports a missing value if an option that needs
+        one is followed by another option, and it does not take the `false` after a flag for an argument.
         """
         if ctx.resilient_parsing:
             return super().parse_args(ctx, args)
-        options = {
-            flag: option for option in self.get_params(ctx) if isinstance(option, click.Option) for flag in option.opts
-        }
+        options = options_of(ctx)
         with_value = {flag for flag, option in options.items() if not option.is_flag}
         words = list(takewhile(lambda word: word != "--", args))
         for flag, value in pairwise([*words, "--"]):
             if flag in with_value and options[flag].flag_value != "" and value.partition("=")[0] in (*options, "--"):
                 ctx.fail(f"{flag} needs a value")
+            name, has_value, attached = flag.partition("=")
+            if has_value and name in options and name not in with_value:
+                raise FlagWithValue(name, attached, ctx)
+            # After --json, the word is more likely the name of a host.
+            if value in _BOOLEANS and flag in options and flag not in (*with_value, "--json"):
+                raise FlagWithValue(flag, value, ctx)
         option_words: list[str] = []
         arguments: list[str] = []
         for previous, word in pairwise(["", *words]):
             is_option = previous in with_value or word[:2] in options or _OPTION.match(word)
             (option_words if is_option else arguments).append(word)
-        return super().parse_args(ctx, [*option_words, "--", *arguments, *args[len(words) + 1 :]])
+        if extra := super().parse_args(ctx, [*option_words, "--", *arguments, *args[len(words) + 1 :]]):
+            raise ExtraArguments(extra, ctx)
+        return []
 
     def invoke(self, ctx: click.Context) -> int:
         """Resolve the hosts of `--on`, run the callback, print its output, and return the exit status."""

@@ -2,6 +2,7 @@
 
 import glob
 import os
+import re
 import shlex
 from collections.abc import Sequence
 from pathlib import Path
@@ -30,7 +31,9 @@ def read_into(files: PolicyFiles, names: Sequence[str], *, is_recursive: bool) -
         raise UserError("no file is given", remedy="name one, or - for standard input", exit_status=2)
     paths = (file for given in names for file in _files(given, is_recursive=is_recursive, command=files.command))
     for name in dict.fromkeys(paths):
-        files.add(_text(name), name=_display_name(name))
+        text = _text(name)
+        _refuse_other_formats(text, name)
+        files.add(text, name=_display_name(name))
     for note in files.notes():
         print_note(note)
 
@@ -74,6 +77,26 @@ def _files(name: str, *, is_recursive: bool, command: str) -> list[str]:
     if not os.path.exists(name) and (parts := name.split(",") if "," in name else sorted(glob.glob(name))):
         return [file for part in parts for file in _files(part, is_recursive=is_recursive, command=command)]
     return [name]
+
+
+def _refuse_other_formats(text: str, name: str) -> None:
+    """Raise UserError for a file of Compose or wg-quick.
+
+    This looks at the text, because the YAML parser would stumble over details of these files, and could quote a key.
+    """
+    keys = set(re.findall(r"(?m)^(\w+) *:", text))
+    if keys & {"services", "include"} and not keys & {"policies", "routes", "resolvers", "kind"}:
+        has_default_name = re.fullmatch(r"-|(docker-)?compose(\.override)?\.ya?ml", name)
+        command = "weavemesh compose" if has_default_name else shlex.join(["weavemesh", "compose", "-f", name])
+        raise UserError(
+            f"{_display_name(name)} is a Compose file, which describes services and not the mesh",
+            remedy=f"run `{command}` to prepare the project, or `{command} --policies` to print its policies",
+        )
+    if re.search(r"(?m)^\[Interface\]", text):
+        raise UserError(
+            f"{_display_name(name)} is a WireGuard configuration, but the agent makes its own",
+            remedy="to connect a machine that runs only WireGuard, run `weavemesh device add NAME`",
+        )
 
 
 def _text(name: str) -> str:

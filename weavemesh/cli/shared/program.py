@@ -14,13 +14,15 @@ import click
 from weavemesh import __version__
 from weavemesh.base import codes
 from weavemesh.base.errors import UserError, permission_remedy
+from weavemesh.base.pasted_secrets import redacted
 from weavemesh.base.problem import UNKNOWN
 from weavemesh.base.terminal import Styled, wrap
 from weavemesh.cli.commands import HOST_COMMANDS
 from weavemesh.cli.shared.command import JSON_OPTION, LazyGroup, not_utf8, write_epilog
+from weavemesh.cli.shared.corrections import correction
 from weavemesh.cli.shared.invocation import Invocation, Program
 from weavemesh.cli.shared.plain_hosts import not_in_plugin
-from weavemesh.cli.shared.weavenet import counterpart
+from weavemesh.cli.shared.usage_errors import usage_error
 
 INTERRUPTED_STATUS: Final = 130
 """Exit status after Ctrl-C. Shells use the same value, 128 + SIGINT."""
@@ -49,7 +51,7 @@ class _Root(LazyGroup):
         name, is_brief = ctx.obj.program.name, self._is_brief(ctx)
         formatter.write_paragraph()
         more = f"`{name} help --all` lists all commands. " if is_brief else ""
-        formatter.write_text(f"{more}`{name} help COMMAND` explains one command, and `{name} help CODE` a problem.")
+        formatter.write_text(f"{more}`{name} help WORD` explains a command, an option, a subject or a problem code.")
         write_epilog(formatter, example=self._example, with_statuses=not is_brief)
 
 
@@ -120,7 +122,7 @@ def run(root: click.Group, program: Program, argv: Sequence[str] | None) -> int:
 def _invoke(root: click.Group, program: Program, words: list[str]) -> int:
     """Parse and run a command line, and return its exit status.
 
-    Raises UserError for incorrect usage. If the user typed a Weave Net command, the error names its equivalent.
+    Raises UserError for incorrect usage. If it is clear what the user meant, the error names that command.
     """
     try:
         with root.make_context(program.name, list(words) or ["--help"], obj=Invocation(program)) as context:
@@ -132,27 +134,25 @@ def _invoke(root: click.Group, program: Program, words: list[str]) -> int:
         if error.encoding != "utf-8":
             raise
         raise not_utf8("a file name, argument or variable") from error
+    except UserError as error:
+        if answer := correction(root, program, words, failure=error):
+            raise answer from error
+        raise
     except click.UsageError as error:
         is_at_root = error.ctx is not None and error.ctx.parent is None
         if isinstance(error, click.NoSuchCommand) and is_at_root and error.command_name in HOST_COMMANDS:
             raise not_in_plugin(error.command_name) from error
-        if not program.is_plugin and (answer := counterpart(words)):
-            replacement, reason = answer
-            raise UserError(reason, remedy=f"type `{replacement}`", exit_status=2) from error
-        path = error.ctx.command_path if error.ctx else program.name
+        if answer := correction(root, program, words):
+            raise answer from error
         if error.ctx:
             _print_error(error.ctx.get_usage())
-        sentence = error.format_message().rstrip(".")
-        if isinstance(error, click.NoSuchCommand | click.NoSuchOption) and error.possibilities:
-            meant = " or ".join(f"`{word}`" for word in error.possibilities)
-            sentence = f"{error.message.rstrip('.')} (did you mean {meant}?)"
-        raise UserError(sentence, remedy=f"see `{path} --help`", exit_status=2) from error
+        raise usage_error(error, program=program.name) from error
 
 
 def _print_error(line: str) -> None:
     # If standard error is unwritable, the exit status still reports the failure.
     with suppress(OSError):
-        print(line, file=sys.stderr)
+        print(redacted(line), file=sys.stderr)
 
 
 def _drop_unwritable_output() -> None:

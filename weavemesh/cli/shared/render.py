@@ -12,6 +12,7 @@ import msgspec
 from weavemesh.base import terminal
 from weavemesh.base.errors import UserError
 from weavemesh.base.formatting import printable
+from weavemesh.base.pasted_secrets import redacted
 from weavemesh.base.table import StreamingTable, Table, host_column
 from weavemesh.cli.shared.reader import exit_on_hangup
 from weavemesh.cli.shared.result import HostResults, HostStreams, Output, Result
@@ -50,7 +51,7 @@ def print_note(sentence: str) -> None:
     """Print a message for the user to standard error, keeping it out of the output that scripts parse."""
     # The command must continue even if standard error is a log on a full disk.
     with suppress(OSError):
-        print(terminal.paragraphs([sentence], stream=sys.stderr), end="", file=sys.stderr, flush=True)
+        print(terminal.paragraphs([redacted(sentence)], stream=sys.stderr), end="", file=sys.stderr, flush=True)
 
 
 def answers_of(

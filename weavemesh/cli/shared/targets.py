@@ -1,5 +1,7 @@
 """Normalizes and validates targets, which are the hosts that an agent is told to connect to."""
 
+import re
+import socket
 from collections.abc import Iterable, Sequence
 from ipaddress import IPv4Address, IPv6Address, ip_address, ip_network
 
@@ -12,6 +14,31 @@ from weavemesh.operations.status.requests import BRIEF, STATUS
 
 _BROADCAST = IPv4Address("255.255.255.255")
 _OUTSIDE = "give the address that the host has outside the mesh"
+
+
+def refuse_mistaken_words(targets: Sequence[str]) -> None:
+    """Raise UserError for an argument of `up` that was not meant as a host, as in `up init` or wg-quick's `up wg0`.
+
+    The agent would store the word, and keep looking for that host. A host that really has such a name resolves.
+    """
+    for word in targets:
+        is_option = word in ("init", "enable", "help")
+        is_local_name = re.fullmatch(r"w[gm]\d(\.conf)?|weavemesh(\.service)?", word)
+        if (is_option or is_local_name) and not _resolves(word):
+            command = f"weavemesh up --{word}" if is_option else "weavemesh up"
+            raise UserError(
+                f"the arguments of `up` are hosts to join, and no host is called {word}",
+                remedy=f"type `{command}`, or write {word}:PORT if it is a host that does not resolve yet",
+                exit_status=2,
+            )
+
+
+def _resolves(name: str) -> bool:
+    try:
+        socket.getaddrinfo(name, None)
+    except OSError:
+        return False
+    return True
 
 
 def normalized(targets: Sequence[str], client: ApiClient) -> tuple[str, ...]:

@@ -250,6 +250,8 @@ class Project(Struct, frozen=True):
                     if suggestions
                     else f"choose among {', '.join(sorted(self.services))}"
                 )
+                if name in ("build", "config", "exec", "logs", "run"):
+                    remedy = f"`weavemesh compose` only prepares the project, so use `docker compose {name}`"
                 raise UserError(f"the project {self.name} has no service {name!r}", remedy=remedy, exit_status=2)
             if missing := sorted(self.services[name].colocated_services().difference(local_services)):
                 raise UserError(

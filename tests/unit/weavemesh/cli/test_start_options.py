@@ -240,8 +240,8 @@ def test_set_does_not_take_the_file_from_the_service(plain_host):
         (["--targets=10.32.0.1"], 1, "in the mesh's own range"),
         (["--datapath=kernel"], 1, "has no WireGuard"),
         (["--unset=policy-form"], 2, "name an option"),
-        (["--policy-from="], 2, "is empty or also removed"),
-        (["--mtu=1300", "--unset=mtu"], 2, "is empty or also removed"),
+        (["--policy-from="], 2, "has an empty value"),
+        (["--mtu=1300", "--unset=mtu"], 2, "is both set and unset"),
         (["--mtu=1", "--unset=port"], 2, "is not a number"),
     ],
 )

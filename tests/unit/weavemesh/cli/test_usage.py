@@ -8,7 +8,7 @@ import pytest
 
 from tests.unit.weavemesh.cli.commands import parse
 from weavemesh.cli.main import main
-from weavemesh.cli.shared import weavenet
+from weavemesh.cli.shared import listed_options, other_tools
 
 
 @pytest.mark.parametrize(
@@ -26,7 +26,7 @@ def test_help_is_printed(typed, shown, capsys):
     ("typed", "command"),
     [
         ("sing", "weavemesh"),
-        ("status weather", "weavemesh status"),
+        ("status peers weather", "weavemesh status"),
         ("connect", "weavemesh connect"),
         ("up --wait -1", "weavemesh up"),
         ("up --por 7", "weavemesh up"),
@@ -90,7 +90,8 @@ def test_an_address_may_have_a_prefix_length():
 
 
 def test_the_doctests_pass():
-    assert doctest.testmod(weavenet).failed == 0
+    assert doctest.testmod(other_tools).failed == 0
+    assert doctest.testmod(listed_options).failed == 0
 
 
 @pytest.mark.parametrize(

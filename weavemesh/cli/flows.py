@@ -240,5 +240,10 @@ def row(flow: Flow, *, is_wide: bool = True) -> tuple[Cell, ...]:
 def _verdict(flow: Flow) -> Styled:
     if _is_unanswered(flow) and flow.verdict == "allowed":
         return Styled("allowed here, no answer", "warning")
-    why = f" by {', '.join(flow.policies)}" if flow.policies else f": {flow.reason}" if flow.reason else ""
+    if flow.labels_unknown:
+        why = ": labels were not yet known"
+    elif flow.policies:
+        why = f" by {', '.join(flow.policies)}"
+    else:
+        why = f": {flow.reason}" if flow.reason else ""
     return Styled(flow.verdict + why, _STYLES[flow.verdict])

@@ -176,7 +176,9 @@ def denial_line(denial: requests.Denial) -> str:
     at = time.strftime("%Y-%m-%d %H:%M:%S", time.localtime(denial.last_at))
     what = protocol_and_port(denial.protocol, denial.port)
     verb = "denied" if denial.dropped else "would be denied"
-    why = f"{denial.direction} rules of {', '.join(denial.policies)}" if denial.policies else denial.reason
+    why = denial.reason
+    if denial.policies and not denial.labels_unknown:
+        why = f"{denial.direction} rules of {', '.join(denial.policies)}"
     count = f"  \N{MULTIPLICATION SIGN}{denial.count}" if denial.count > 1 else ""
     client = endpoint(denial.client.address, denial.client.name or None)
     server = endpoint(denial.server.address, denial.server.name or denial.domain)

@@ -55,8 +55,8 @@ POLICY_HOST_AMBIGUOUS = Code(
 LABELS_UNKNOWN = Code(
     name="labels-unknown",
     severity="fault",
-    meaning="A network policy could select local containers whose labels are unknown. Their connections are denied "
-    "until the labels arrive.",
+    meaning="A network policy could select local containers whose labels are unknown. Until the labels arrive, "
+    "their connections are denied, except those that any labels would allow.",
     cause="Labels come from the Kubernetes API server, or from the runtime when it attaches a container.",
     remedy="In Kubernetes, check that this node reaches the API server. Elsewhere, restart these containers.",
     # Labels usually arrive within a second.

@@ -8,11 +8,12 @@ from collections.abc import Sequence
 from typing import Final, assert_never
 
 from msgspec import Struct
+from msgspec.structs import replace
 
 from weavemesh.base.host_port import DNS_PORT
 from weavemesh.base.own_pod import WORKLOAD
 from weavemesh.linux.firewalls.iptables import DNS_SERVER
-from weavemesh.policy import model
+from weavemesh.policy import model, unknown_labels
 from weavemesh.policy.advice import rule_to_add
 from weavemesh.policy.endpoints import Endpoint
 from weavemesh.policy.requests import Decision
@@ -37,18 +38,13 @@ def evaluate(
     pod's connection to its own address is subject to policies only if the connection goes through a Service.
     """
     subject, peer = (server, client) if direction == "ingress" else (client, server)
-    connection = _Connection(policies, direction, subject, peer, server, protocol, port)
+    selecting = [] if subject.entry is None else policies.selecting(subject.entry)
+    connection = _Connection(policies, selecting, direction, subject, peer, server, protocol, port)
     if direction == "egress" and client.is_device and (str(server.address), port) == (DNS_SERVER, DNS_PORT):
         # A laptop or phone in the mesh sends all its DNS queries to the mesh's DNS server. Denying those queries would
         # cut it off from the internet.
         return Decision(True, (), "a device can always query the DNS server of its host")
-    return (
-        _evaluate_unknown(connection)
-        or _evaluate_in_order(connection, "admin")
-        or _evaluate_isolation(connection)
-        or _evaluate_in_order(connection, "baseline")
-        or Decision(True, (), f"no policy restricts {connection.display_name}")
-    )
+    return _evaluate_unknown(connection) or _evaluate_tiers(connection)
 
 
 def is_peer(peer: model.Peer, end: Endpoint, policies: model.Policies) -> bool:
@@ -75,6 +71,8 @@ def has_known_labels(end: Endpoint, policies: model.Policies) -> bool:
 
 class _Connection(Struct, frozen=True):
     policies: model.Policies
+    selecting: Sequence[model.Policy]
+    """The policies that select the subject."""
     direction: model.Direction
     subject: Endpoint
     """The endpoint whose policies are evaluated."""
@@ -93,10 +91,9 @@ class _Connection(Struct, frozen=True):
 
         These are the server's ingress rules or the client's egress rules, depending on which are being evaluated.
         """
-        selecting = [] if self.subject.entry is None else self.policies.selecting(self.subject.entry)
         return [
             (policy, rules)
-            for policy in selecting
+            for policy in self.selecting
             if policy.tier == tier and (rules := policy.rules(self.direction)) is not None
         ]
 
@@ -130,24 +127,34 @@ class _Connection(Struct, frozen=True):
         )
 
 
-def _evaluate_unknown(connection: _Connection) -> Decision | None:
-    """Return a denial if the pod whose policies are being evaluated has unknown labels, and a policy could select it.
+def _evaluate_tiers(connection: _Connection) -> Decision:
+    return (
+        _evaluate_in_order(connection, "admin")
+        or _evaluate_isolation(connection)
+        or _evaluate_in_order(connection, "baseline")
+        or Decision(True, (), f"no policy restricts {connection.display_name}")
+    )
 
-    Otherwise return None.
-    """
+
+def _evaluate_unknown(connection: _Connection) -> Decision | None:
+    """Decide for a subject whose labels are not known yet. Return None if they are known, or cannot matter."""
     entry, policies = connection.subject.entry, connection.policies
     if entry is None and not connection.subject.is_unknown:
         return None
-    selecting = policies.policies if entry is None else policies.undecided(entry)
-    names = tuple(policy.name for policy in selecting if policy.rules(connection.direction) is not None)
+    undecided = policies.policies if entry is None else policies.undecided(entry)
+    names = tuple(policy.name for policy in undecided if policy.rules(connection.direction) is not None)
     if not names:
         return None
-    return Decision(
-        False,
-        names,
-        f"the labels of {connection.subject.display_name} are not known yet, and {_listed(names)} could concern it",
-        "wait until its host publishes them",
-    )
+    unknown = f"the labels of {connection.subject.display_name} are not known yet"
+    cases = None if entry is None else unknown_labels.cases(policies, entry, connection.direction)
+    if cases is not None:
+        decisions = (_evaluate_tiers(replace(connection, selecting=case)) for case in cases)
+        denial = next((decision for decision in decisions if not decision.allowed), None)
+        if denial is None:
+            return Decision(True, (), f"{unknown}, but the policies allow it with any labels")
+        names = denial.policies
+    sentence = f"{unknown}, and {_listed(names)} could deny it"
+    return Decision(False, names, sentence, "wait until its host publishes them", awaits_labels=True)
 
 
 def _evaluate_in_order(connection: _Connection, tier: model.Tier) -> Decision | None:
@@ -170,7 +177,7 @@ def _evaluate_in_order(connection: _Connection, tier: model.Tier) -> Decision | 
 def _denied_as_unknown(peer: Endpoint, policy: str, *, rule: str) -> Decision:
     if peer.entry is None or peer.is_unknown:
         sentence = f"{rule} could concern {peer.display_name}, whose labels are not known yet"
-        return Decision(False, (policy,), sentence, "wait until its host publishes them")
+        return Decision(False, (policy,), sentence, "wait until its host publishes them", awaits_labels=True)
     namespace = peer.entry.namespace
     sentence = (
         f"{rule} could concern {peer.display_name}, because this node knows no namespace {namespace} and its labels"
@@ -198,13 +205,11 @@ def _evaluate_isolation(connection: _Connection) -> Decision | None:
     remedy = rule_to_add(
         connection.peer, subject=connection.subject, policy=best, direction=connection.direction, port=port
     )
-    return Decision(
-        False,
-        names,
-        f"{_listed(names)} {'restricts' if len(names) == 1 else 'restrict'} "
-        f"{connection.display_name}, and no rule allows it",
-        remedy,
-    )
+    restricting = f"{_listed(names)} {'restricts' if len(names) == 1 else 'restrict'} {connection.display_name}"
+    if connection.peer.is_unknown and any(connection.may_match(rule) for _, rules in isolating for rule in rules):
+        sentence = f"{restricting}, and the labels of {connection.peer.display_name} are not known yet"
+        return Decision(False, names, sentence, remedy, awaits_labels=True)
+    return Decision(False, names, f"{restricting}, and no rule allows it", remedy)
 
 
 def _listed(names: Sequence[str]) -> str:

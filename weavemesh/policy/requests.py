@@ -26,6 +26,8 @@ class Decision(Struct, frozen=True):
     """Reason for the verdict, without a full stop."""
     remedy: str = ""
     """How to allow the connection or find out more. Empty if there is nothing to do."""
+    awaits_labels: bool = False
+    """True if the connection is denied while the labels of one end are not known, and could be allowed afterwards."""
 
     def line(self, direction: Direction) -> str:
         """Format the decision as `weavemesh why` prints it."""
@@ -61,7 +63,7 @@ class Denial(Struct, frozen=True, kw_only=True):
     policies: tuple[str, ...]
     """The policy that denies the connection or, if no rule matches, the policies that restrict the pod's traffic.
 
-    Empty if the current policies would allow the connection.
+    Empty if the current policies would allow the connection, or if it was not yet known which of them select the pod.
     """
     reason: str
     remedy: str
@@ -72,6 +74,8 @@ class Denial(Struct, frozen=True, kw_only=True):
     """The multicast group to which the packets were sent, if any. `server` is then a member of the group."""
     domain: str | None = None
     """The DNS name that the client resolved to the server's address. Known only on the client's host."""
+    labels_unknown: bool = False
+    """True if the packets were denied because the labels of one end were not yet known."""
 
 
 class RecentDenials(Struct, frozen=True, kw_only=True):

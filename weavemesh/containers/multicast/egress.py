@@ -29,10 +29,13 @@ EVERYTHING, NOTHING = UDP | OTHERS, 0
 
 
 def egress_policies(policies: model.Policies, sender: Entry | None) -> tuple[model.Policy, ...]:
-    """Return the policies that restrict the egress of `sender`. If `sender` is None, its labels are unknown, so all
-    egress policies are returned.
+    """Return the policies that restrict the egress of `sender`, or could once its labels are known.
+
+    If `sender` is None, nothing is known about it, so all egress policies are returned.
     """
     selecting = policies.policies if sender is None else policies.selecting(sender)
+    if sender is not None and (undecided := policies.undecided(sender)):
+        selecting = list(dict.fromkeys((*selecting, *undecided)))
     return tuple(policy for policy in selecting if policy.egress is not None)
 
 

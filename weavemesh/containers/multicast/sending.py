@@ -247,9 +247,11 @@ class Restrictions:
         policies = egress_policies(self._policies, sender)
         if not policies:
             return None
-        key = prefix, None if sender is None else tuple(map(id, policies))
+        # The verdicts for a pod whose labels are not known yet also depend on what is known about it.
+        undecided = (sender.namespace, sender.is_described) if sender and self._policies.undecided(sender) else ()
+        key = prefix, None if sender is None else (*map(id, policies), *undecided)
         if key not in self._by_policies:
-            name = hashed("send", None if sender is None else policies)
+            name = hashed("send", None if sender is None else (*policies, *undecided))
             self._by_policies[key] = _Restricted(name, Egress(self._policies, sender), prefix)
         return self._by_policies[key]
 

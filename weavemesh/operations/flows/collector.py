@@ -157,6 +157,7 @@ class Collector:
             # longer do.
             if denial is not None and denial.policies:
                 flow = replace(flow, verdict=denial.verdict, policies=denial.policies, reason=denial.reason)
+                flow = replace(flow, labels_unknown=denial.labels_unknown)
             flows.append(flow)
             if len(flows) % LOOKUP_BATCH_FLOWS == 0:
                 await asyncio.sleep(0)
@@ -398,6 +399,7 @@ def _denied_flow(denial: Denial) -> Flow:
         verdict="denied" if denial.dropped else "would be denied",
         policies=denial.policies,
         reason="; ".join(filter(None, (denial.reason, denial.remedy))),
+        labels_unknown=denial.labels_unknown,
         domain=denial.domain,
         devices=tuple(end.address for end in (denial.client, denial.server) if end.is_device),
     )

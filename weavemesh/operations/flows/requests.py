@@ -50,6 +50,8 @@ class Flow(Struct, frozen=True, kw_only=True):
     """The network policies that deny the flow."""
     reason: str = ""
     """Why the flow is denied, and how to allow it."""
+    labels_unknown: bool = False
+    """True if the packets were denied because the labels of one end were not yet known."""
     domain: str | None = None
     """The DNS name that the client resolved to get the address. Known only on the client's host."""
     gateway: str | None = None

@@ -22,7 +22,7 @@ class CompiledPolicies(Struct, frozen=True):
     policies: Policies = Policies()
     networks: tuple[IPNetwork, ...] = ()
     own: Mapping[IPv4Address, Entry | None] = {}
-    """The local pods by address. None marks a pod that is isolated because its labels are unknown."""
+    """The local pods by address. None marks a pod that is isolated because nothing is known about it."""
     numbers: Mapping[Members, int] = {}
     """Maps each pod selector or named port to the number of its nftables set. Packed set elements contain this number.
     """

@@ -8,6 +8,8 @@
   server's port (`ct reply proto-src`), so packets in both directions get the same verdict.
 - Each policy has a chain for each direction, and each selector in a rule has a set of addresses. Each local pod that a
   policy applies to has the chains `to/ADDRESS` and `from/ADDRESS`, which jump to its policies.
+- A pod whose labels are not known yet jumps to a chain `to/case-…` or `from/case-…` for each set of policies that
+  could select it. Each of these chains returns if it allows the connection.
 - Each domain, each node selector and the resolvers have a set for each address family. A connection that a domain rule
   allows passes through the chain `allowed-domain`, which records that its address is in use.
 - A Docker container's bridge addresses also lead to its chain `from/ADDRESS`. The `bridged-…` chains apply it to
@@ -32,7 +34,7 @@ from weavemesh.linux.nftables import rules as nft
 from weavemesh.linux.nftables.names import hashed
 from weavemesh.linux.nftables.rules import Chain
 from weavemesh.mesh.directory.model import Entry
-from weavemesh.policy import model
+from weavemesh.policy import model, unknown_labels
 from weavemesh.policy.domains.set_names import USED_SETS
 from weavemesh.policy.endpoints import Endpoint
 from weavemesh.policy.enforce.members import Known, Members, PortMembers
@@ -83,11 +85,13 @@ class Side(Struct, frozen=True):
     hook: nft.Hook
     """Netfilter hook at which the rules run, after destination NAT. Connections from the host itself bypass it."""
     priority: int
+    case: str | None = None
+    """The name of the chain, if the rules check one of several sets of policies that must all allow a connection."""
 
     @property
     def allow(self) -> nft.Part:
-        """The nftables verdict that goes to the chain for allowed connections, `allowed-in` or `allowed-out`."""
-        return nft.goto(f"allowed-{self.word}")
+        """The nftables verdict for allowed connections: go to `allowed-in` or `allowed-out`, or to the next case."""
+        return nft.goto(f"allowed-{self.word}") if self.case is None else nft.RETURN
 
     @property
     def deny(self) -> nft.Part:
@@ -161,10 +165,9 @@ _Parts = tuple[int | None, tuple[nft.Part, ...]]
 """A fragment of an nftables rule, as (IP version, expressions). The version is None if the fragment suits both."""
 
 
-class PolicyChain(Struct, frozen=True, eq=False):
-    """The compiled rules of one policy for one direction."""
+class SharedChain(Struct, frozen=True, eq=False):
+    """A chain to which the chains of several pods can jump."""
 
-    policy: model.Policy
     chain: Chain
     others: tuple[Chain, ...]
     """Auxiliary chains to which the rules of `chain` jump."""
@@ -174,13 +177,19 @@ class PolicyChain(Struct, frozen=True, eq=False):
     """The sets of domain, node and resolver addresses that the rules use."""
 
 
+class PolicyChain(SharedChain, frozen=True, eq=False):
+    """The compiled rules of one policy for one direction."""
+
+    policy: model.Policy
+
+
 class PodChains(Struct, frozen=True, eq=False):
     """The compiled chains for one local pod."""
 
     entry: Entry | None
     chains: tuple[Chain, ...]
-    policies: tuple[PolicyChain, ...]
-    """The policy chains to which the pod's chains jump."""
+    policies: tuple[SharedChain, ...]
+    """The chains of policies and cases to which the pod's chains jump."""
     verdicts: Mapping[str, tuple[bytes, nft.Part]]
     """The pod's element (address and verdict) in each verdict map, by map name."""
     bridged: Mapping[IPInterface, Mapping[str, nft.Part]] = {}
@@ -234,7 +243,8 @@ class Compiler:
         self._names = unique_names({policy: policy.name for policy in policies.policies})
         self._chains: dict[str, PolicyChain] = {}
         """Cache of compiled policy chains, by chain name."""
-        self._dns_rules: dict[tuple[bool, tuple[PolicyChain, ...]], list[nft.Rule]] = {}
+        self._cases: dict[tuple[model.Direction, unknown_labels.Case], SharedChain] = {}
+        self._dns_rules: dict[tuple[bool, tuple[PolicyChain, ...] | None], list[nft.Rule]] = {}
 
     def common(self, number: int, noisy: Sequence[IPv4Network] = ()) -> Iterator[Chain]:
         """Yield the nftables chains that all packets traverse, whichever policies apply.
@@ -310,7 +320,7 @@ class Compiler:
         `sides` selects the ingress rules, the egress rules or both, and must be the same in all calls on one compiler.
         """
         chains: list[Chain] = []
-        policies: list[PolicyChain] = []
+        policies: list[SharedChain] = []
         verdicts: dict[str, tuple[bytes, nft.Part]] = {}
         bridged: dict[IPInterface, dict[str, nft.Part]] = {}
         for side in sides:
@@ -354,14 +364,12 @@ class Compiler:
         shared = [chain for policy in policies.values() for chain in (policy.chain, *policy.others)]
         addresses = tuple(dict.fromkeys(addresses for policy in policies.values() for addresses in policy.addresses))
         if any(isinstance(domain, str) for domain in addresses):
-            notes = (
-                (nft.note_ct_saddr("reply", family.version, USED_SETS[family.version]),) for family in self.families
-            )
+            notes = ((_note_use(family),) for family in self.families)
             shared.append(Chain(_ALLOWED_DOMAIN, (*notes, (EGRESS.allow,))))
         return HostChains((*shared, *chains), tuple(maps), sets, addresses, bridges)
 
     def _pod_chains(
-        self, side: Side, address: IPv4Address, entry: Entry | None, policies: list[PolicyChain]
+        self, side: Side, address: IPv4Address, entry: Entry | None, policies: list[SharedChain]
     ) -> list[Chain]:
         """Return a pod's ingress or egress chains. The policy chains that they use are appended to `policies`.
 
@@ -372,6 +380,8 @@ class Compiler:
         if entry is None:
             is_any = any(policy.rules(side.direction) is not None for policy in self.policies.policies)
             return [Chain(name, ((side.deny,),))] if is_any else []
+        if self.policies.undecided(entry):
+            return self._undecided_chains(side, name, entry, policies)
         selecting = [
             self._chain(policy, side)
             for policy in self.policies.selecting(entry)
@@ -398,15 +408,60 @@ class Compiler:
         following = f"{name}/passed"
         return [Chain(name, (*first, (nft.goto(following),))), Chain(following, tuple(rules))]
 
-    def _mesh_dns(self, side: Side, entry: Entry, selecting: Sequence[PolicyChain]) -> list[nft.Rule]:
+    def _undecided_chains(self, side: Side, name: str, entry: Entry, shared: list[SharedChain]) -> list[Chain]:
+        """Return the chain of a pod whose labels are not known yet. The chains that it uses are appended to `shared`.
+
+        The usual chains of policies cannot serve here, because the first one that allows a connection ends the
+        evaluation. This pod needs the consent of every set of policies that could select it.
+        """
+        cases = unknown_labels.cases(self.policies, entry, side.direction)
+        if cases is None:
+            return [Chain(name, ((side.deny,),))]
+        if not cases:
+            return []
+        to_others = [self._case_chain(case, side) for case in cases]
+        to_itself = [self._case_chain(_for_itself(case), side) for case in cases if _for_itself(case)]
+        itself = Chain(f"{name}/itself", (*((nft.jump(case.chain.name),) for case in to_itself), (side.allow,)))
+        shared += [*to_others, *to_itself, SharedChain(itself, (), {}, ())]
+        own_addresses = (ip_network(family.address(entry.address)) for family in self.families)
+        rules = (
+            *self._mesh_dns(side, entry, None),
+            *((side.peer_is(address), nft.goto(itself.name)) for address in own_addresses),
+            *((nft.jump(case.chain.name),) for case in to_others),
+            (side.allow, nft.comment(entry.display_name)),
+        )
+        return [Chain(name, rules)]
+
+    def _case_chain(self, case: unknown_labels.Case, side: Side) -> SharedChain:
+        """Return a chain that returns if these policies together allow a connection, and otherwise denies it."""
+        if (side.direction, case) in self._cases:
+            return self._cases[side.direction, case]
+        name = hashed(f"{side.pods}/case", case)
+        side = replace(side, case=name)
+        admin, isolating, baseline = (
+            [policy for policy in case if policy.tier == tier] for tier in ("admin", "namespace", "baseline")
+        )
+        first = [rule for policy in admin for rule in self._rules(policy, side, name, {})]
+        later = [rule for policy in isolating or baseline for rule in self._rules(policy, side, name, {})]
+        later.append((side.deny if isolating else side.allow,))
+        chain = Chain(name, tuple(later))
+        others: tuple[Chain, ...] = ()
+        if admin:
+            chain = Chain(name, (*first, (nft.goto(f"{name}/passed"),)))
+            others = (Chain(f"{name}/passed", tuple(later)),)
+        self._cases[side.direction, case] = SharedChain(chain, others, *self._sets_of(case, side))
+        return self._cases[side.direction, case]
+
+    def _mesh_dns(self, side: Side, entry: Entry, selecting: Sequence[PolicyChain] | None) -> list[nft.Rule]:
         """Return rules that keep allowing queries to the mesh's DNS server when destination NAT redirects them.
 
-        Containers' queries are redirected while no agent runs (`weavemesh.containers.dns.fallback`).
+        Containers' queries are redirected while no agent runs (`weavemesh.containers.dns.fallback`). `selecting` is
+        None while the container's labels are not known.
         """
         if side is not EGRESS or entry.kind != "container":
             return []
         pod, server = Endpoint(entry.address, entry, True), Endpoint(_MESH_DNS, is_resolver=True)
-        if (key := (pod.is_device, tuple(selecting))) not in self._dns_rules:
+        if (key := (pod.is_device, None if selecting is None else tuple(selecting))) not in self._dns_rules:
             self._dns_rules[key] = [
                 (nft.l4proto(protocol), nft.ct_target(_MESH_DNS, DNS_PORT), side.allow)
                 for protocol in _DNS_FIELDS
@@ -419,11 +474,18 @@ class Compiler:
         if name not in self._chains:
             others: dict[str, Chain] = {}
             rules = tuple(dict.fromkeys(self._rules(policy, side, name, others)))
-            sets = {self._sets[members]: members for members in _members_of(policy, side.direction)}
-            peers = (peer for rule in policy.rules(side.direction) or () for peer in rule.peers or ())
-            addresses = tuple(addresses for peer in peers for addresses in _addresses_of(peer))
-            self._chains[name] = PolicyChain(policy, Chain(name, rules), tuple(others.values()), sets, addresses)
+            sets, addresses = self._sets_of([policy], side)
+            self._chains[name] = PolicyChain(Chain(name, rules), tuple(others.values()), sets, addresses, policy)
         return self._chains[name]
+
+    def _sets_of(
+        self, policies: Sequence[model.Policy], side: Side
+    ) -> tuple[dict[str, Members], tuple[Addresses, ...]]:
+        """Return the sets that the rules of these policies use, as `SharedChain.sets` and `SharedChain.addresses`."""
+        sets = {self._sets[members]: members for policy in policies for members in _members_of(policy, side.direction)}
+        rules = (rule for policy in policies for rule in policy.rules(side.direction) or ())
+        peers = (peer for rule in rules for peer in rule.peers or ())
+        return sets, tuple(addresses for peer in peers for addresses in _addresses_of(peer))
 
     def _rules(self, policy: model.Policy, side: Side, name: str, others: dict[str, Chain]) -> Iterator[nft.Rule]:
         is_strict = False
@@ -437,15 +499,22 @@ class Compiler:
             yield from ((*parts, side.deny) for parts in self._unknown(rule, side))
             yield from self._unknown_ports(rule, side, name, others)
             verdicts: list[_Parts] = [(None, (side.deny,))]
-            if rule.action == "pass":
+            if rule.action == "pass" and side.case is not None:
+                verdicts = [(None, (nft.goto(f"{side.case}/passed"),))]
+            elif rule.action == "pass":
                 versions = ((family.version, f"{side.pods}-passed{family.suffix}") for family in self.families)
                 verdicts = [(version, (side.by_subject(version, map_),)) for version, map_ in versions]
             yield from self._matching(rule, side, verdicts, name, others)
 
     def _accepting(self, rule: model.Rule, side: Side, name: str, others: dict[str, Chain]) -> Iterator[nft.Rule]:
         if domains := tuple(peer for peer in rule.peers or () if isinstance(peer, model.Domains)):
-            verdict = nft.goto(_ALLOWED_DOMAIN)
-            yield from self._matching(replace(rule, peers=domains), side, [(None, (verdict,))], name, others)
+            verdicts: list[_Parts] = [(None, (nft.goto(_ALLOWED_DOMAIN),))]
+            if side.case is not None:
+                verdicts = [
+                    *((family.version, (_note_use(family),)) for family in self.families),
+                    (None, (side.allow,)),
+                ]
+            yield from self._matching(replace(rule, peers=domains), side, verdicts, name, others)
             rule = replace(rule, peers=tuple(peer for peer in rule.peers or () if not isinstance(peer, model.Domains)))
         yield from self._matching(rule, side, [(None, (side.allow,))], name, others)
         yield from ((*parts, side.allow) for parts in _untracked_dns(rule, side, self._to_this_host))
@@ -456,7 +525,8 @@ class Compiler:
         """Yield nftables rules that apply the verdicts to the connections that `rule` matches.
 
         The number of rules grows with the sum of peers, exceptions and ports, never with their product. Otherwise
-        anyone who may write policies could exhaust the memory of all hosts.
+        anyone who may write policies could exhaust the memory of all hosts. The chain of a case is the exception,
+        because an auxiliary chain cannot return from it. `unknown_labels` limits its size.
         """
 
         def jump(*rules: nft.Rule) -> nft.Part:
@@ -467,11 +537,15 @@ class Compiler:
             return nft.jump(chain.name)
 
         ends: list[_Parts] = list(_pairs(self._ports(rule, side), verdicts))
-        if sum(len(_addresses_of(peer)) or 1 for peer in rule.peers or ()) > 1 and len(ends) > 1:
+        has_many_peers = sum(len(_addresses_of(peer)) or 1 for peer in rule.peers or ()) > 1
+        if has_many_peers and len(ends) > 1 and side.case is None:
             ends = [(None, (jump(*(parts for _, parts in ends)),))]
         for peer in (None,) if rule.peers is None else rule.peers:
             after = ends
-            if isinstance(peer, model.Network) and peer.excepted:
+            if isinstance(peer, model.Network) and side.case is not None:
+                not_excepted = tuple(nft.no(side.peer_is(ip_network(block))) for block in peer.excepted)
+                after = list(_pairs([(None, not_excepted)], ends))
+            elif isinstance(peer, model.Network) and peer.excepted:
                 excepted = ((side.peer_is(ip_network(block)), nft.RETURN) for block in peer.excepted)
                 after = [(None, (jump(*excepted, *(parts for _, parts in ends)),))]
             yield from (parts for _, parts in _pairs(self._peer(peer, side), after))
@@ -534,6 +608,17 @@ class Compiler:
             "deny", None if rule.needs_labels else rule.peers, tuple(map(model.PortRange, rule.named_protocols))
         )
         yield from self._matching(possible, side, verdicts, name, others)
+
+
+def _for_itself(case: unknown_labels.Case) -> unknown_labels.Case:
+    """Return the policies that decide a pod's connection to itself, which the `namespace` tier always allows."""
+    is_isolated = any(policy.tier == "namespace" for policy in case)
+    return tuple(policy for policy in case if policy.tier == "admin" or not is_isolated)
+
+
+def _note_use(family: Family) -> nft.Part:
+    """Return the statement which records that the address of a domain is in use."""
+    return nft.note_ct_saddr("reply", family.version, USED_SETS[family.version])
 
 
 def _pairs(firsts: Iterable[_Parts], others: Sequence[_Parts]) -> Iterator[_Parts]:

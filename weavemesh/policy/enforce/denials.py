@@ -10,7 +10,7 @@ first.
 
 import asyncio
 import time
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Collection, Iterable
 from ipaddress import IPv4Address, ip_address
 from typing import Final
 
@@ -28,9 +28,9 @@ from weavemesh.linux.netlink.nflog import LoggedPacket, PacketLog
 from weavemesh.policy.advice import advised
 from weavemesh.policy.endpoints import Endpoint, Endpoints
 from weavemesh.policy.enforce.compiler import LOG_GROUP
-from weavemesh.policy.evaluation import evaluate
+from weavemesh.policy.evaluation import evaluate, has_known_labels
 from weavemesh.policy.model import Direction
-from weavemesh.policy.requests import Denial, DeniedEnd, RecentDenials
+from weavemesh.policy.requests import Decision, Denial, DeniedEnd, RecentDenials
 from weavemesh.policy.sources import PolicySources
 
 KEPT_MAX: Final = 500
@@ -106,6 +106,8 @@ class Denials:
         self._lookups = FairBucket(burst=LOOKUPS_BURST, per_second=LOOKUPS_PER_SECOND)
         self._noisy_until: dict[str, float] = {}
         self._noisy_timer: asyncio.TimerHandle | None = None
+        self.undescribed: Collection[IPv4Address] = ()
+        """The local pods whose labels the kernel's rules lack. On a busy host, the directory has them much earlier."""
         self.count = 0
         """Number of denied packets seen so far."""
         self._new_denial = Notifier[()]("a denied packet")
@@ -179,6 +181,8 @@ class Denials:
         Return only the address if the pod's labels and ports are too large to store.
         """
         end = self._endpoints.at(address)
+        if end.entry is not None and end.entry.address in self.undescribed:
+            end = replace(end, entry=replace(end.entry, is_described=False))
         labels, ports = ({}, ()) if end.entry is None else (end.entry.labels, end.entry.ports)
         size = 128 * (len(labels) + len(ports)) + sum(map(len, (*labels, *labels.values())))
         return end if size <= DETAILS_BYTES_MAX else address
@@ -255,6 +259,11 @@ class Denials:
         changed = "the policies or labels have changed, and would allow it now"
         if server.names:
             changed = "it would be allowed now, after a lookup or a change of the policies"
+        if decision.allowed:
+            decision = Decision(False, (), changed)
+        elif decision.awaits_labels:
+            subject, peer = (client, server) if denied.direction == "egress" else (server, client)
+            decision = self._without_labels(decision, subject=subject, peer=peer)
         return Denial(
             last_at=denied.last_at,
             count=denied.count,
@@ -263,13 +272,23 @@ class Denials:
             protocol=denied.protocol,
             port=denied.port,
             direction=denied.direction,
-            policies=() if decision.allowed else decision.policies,
-            reason=changed if decision.allowed else decision.sentence,
+            policies=decision.policies,
+            reason=decision.sentence,
             remedy=decision.remedy,
             dropped=self._is_enforced,
             group=None if denied.group is None else str(denied.group),
             domain=domain,
+            labels_unknown=decision.awaits_labels,
         )
+
+    def _without_labels(self, decision: Decision, *, subject: Endpoint, peer: Endpoint) -> Decision:
+        """Reword a decision that lacked labels. It names policies only if they select the subject and still deny it."""
+        if not has_known_labels(subject, self._sources.policies):
+            return Decision(False, (), f"the labels of {subject.display_name} were not yet known", awaits_labels=True)
+        sentence = f"the labels of {peer.display_name} were not yet known"
+        if self._endpoints.at(peer.address).is_unknown:
+            return replace(decision, sentence=sentence)
+        return Decision(False, (), sentence, awaits_labels=True)
 
 
 def _is_reassigned(before: Endpoint | IPAddress, now: Endpoint | IPAddress) -> bool:

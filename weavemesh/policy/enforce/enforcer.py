@@ -1,7 +1,7 @@
 """Keeps the kernel's rules in sync with the network policies and the directory.
 
-The directory supplies the labels of all pods. A pod whose labels are still unknown is isolated if a policy could select
-it. Without policies, the kernel has no table and the enforcer is idle.
+The directory supplies the labels of all pods. A pod whose labels are still unknown may do only what any labels would
+allow. Without policies, the kernel has no table and the enforcer is idle.
 """
 
 import asyncio
@@ -41,7 +41,7 @@ from weavemesh.policy.model import Direction, Policies
 from weavemesh.policy.sources import KUBERNETES, PolicySources
 
 LABELS_S: Final = 1.0
-"""How long a new pod waits for its labels. After this time, the pod starts anyway but is isolated."""
+"""How long a new pod waits for its labels. After this time, the pod starts with what any labels would allow."""
 MESH_FILE_S: Final = 5.0
 """How long a new pod waits if this host has not yet received the mesh file, or its cluster's policies.
 
@@ -131,8 +131,10 @@ class Enforcer(Service):
         The search is skipped while they stay the same.
         """
         self._noisy: tuple[IPv4Network, ...] = ()
+        self._undescribed: set[IPv4Address] = set()
+        """The local pods whose labels the latest table lacks."""
         self._isolated_since: dict[IPv4Address, float] = {}
-        """Maps the address of each local pod that is isolated because its labels are unknown to the time its isolation
+        """Maps the address of each local pod that is restricted because its labels are unknown to the time that this
         began.
         """
         self._reconciler.wake()
@@ -234,7 +236,9 @@ class Enforcer(Service):
             else "restart these containers, or attach them again with their labels"
         )
         return codes.LABELS_UNKNOWN(
-            f"the labels of {pods} are unknown, so network policies deny their connections", remedy=remedy
+            f"the labels of {pods} are unknown, so network policies deny their connections, except those that any "
+            "labels would allow",
+            remedy=remedy,
         )
 
     async def denied(self, direction: Direction) -> int:
@@ -325,6 +329,7 @@ class Enforcer(Service):
         with suppress(TimeoutError):
             async with asyncio.timeout(APPLY_S):
                 await self._guard.wait_attempted()
+            self.denials.undescribed = self._undescribed
 
     async def _compile(self) -> None:
         """Compile the current policies and pods into an nftables table, and schedule it to be applied to the kernel."""
@@ -336,8 +341,10 @@ class Enforcer(Service):
             self._labels.restart()
         await self._labels.complete()
         self._follow_domains(policies)
-        own = {pod.address: None if policies.undecided(pod) else pod for pod in self._directory.pods().values()}
-        isolated = (address for address, entry in own.items() if entry is None)
+        own = {pod.address: pod for pod in self._directory.pods().values()}
+        isolated = [address for address, pod in own.items() if policies.undecided(pod)]
+        self._undescribed = {address for address, pod in own.items() if not pod.is_described}
+        self.denials.undescribed = self._undescribed.union(self.denials.undescribed)
         self._isolated_since = {address: self._isolated_since.get(address, time.monotonic()) for address in isolated}
         if policies.policies:
             self._rules.set_own(own)

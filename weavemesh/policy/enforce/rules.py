@@ -129,7 +129,7 @@ class PolicyRules:
     def set_own(self, own: Mapping[IPv4Address, Entry | None]) -> None:
         """Set the local pods. `own` maps each pod's address to its directory entry.
 
-        The entry is None if the pod must be isolated because its labels are not known yet.
+        The entry is None if nothing is known about the pod, which is then isolated.
         """
         if own != self._own:
             # A new pod that reuses the address of a removed pod must not inherit its connections.

@@ -158,3 +158,27 @@ def test_the_next_pod_with_an_address_does_not_inherit_the_count(monkeypatch):
         assert await counts() == [("shop/next", 1)]
 
     run(scenario)
+
+
+def test_a_drop_before_the_rules_had_the_labels_blames_no_policy():
+    async def scenario(seen):
+        seen.undescribed = {DB.address}
+        seen.add(packet("10.32.0.2", 40000, "10.32.0.3", 5432))
+        seen.undescribed = ()
+        (denial,) = (await seen.recent(known=0, wait_s=0)).denials
+        assert (denial.policies, denial.labels_unknown, denial.remedy) == ((), True, "")
+        assert denial.reason == "the labels of shop/db were not yet known"
+
+    run(scenario)
+
+
+def test_a_client_whose_labels_came_late_is_not_denied_by_the_policy_that_allows_it():
+    async def scenario(seen):
+        from_web = Rule(peers=(Pods(Selector.parse("app=web"), "shop"),))
+        seen._sources.policies = Policies((Policy("shop/db", HTTP_ONLY.subject, ingress=(from_web,)),))
+        seen.undescribed = {WEB.address}
+        seen.add(SYN)
+        (denial,) = (await seen.recent(known=0, wait_s=0)).denials
+        assert (denial.policies, denial.reason) == ((), "the labels of shop/web were not yet known")
+
+    run(scenario)

@@ -363,9 +363,9 @@ def test_pod_of_kubernetes_is_closed_until_its_labels_are_known(tmp_path, monkey
         assert agent.guard.declared == [], "an earlier agent may have left rules, and the API server knows better"
         await agent.set_cluster(raw(policy("db", namespace="shop", app="db")), {"shop": {}})
         address = await agent.add_pod(POD, "shop/db", {})
-        assert agent.rules.own == {address: None}
+        assert not agent.rules.own[address].is_described
         elsewhere = await agent.add_pod("net/b/eth0", "lab/db", {})
-        assert agent.rules.own[elsewhere] is not None, "no policy concerns its namespace"
+        assert not agent.rules.policies.undecided(agent.rules.own[elsewhere]), "no policy concerns its namespace"
         await agent.directory.set_pods([PodDetails("shop", "db", {"app": "db"}, ())])
         await until(lambda: (entry := agent.rules.own[address]) and entry.labels == {"app": "db"})
 
@@ -601,7 +601,8 @@ def test_container_whose_labels_are_lost_is_closed_and_named(host, monkeypatch):
         address = await agent.pool.allocate(POD, deadline_s=DEADLINE_S)
         PodAddresses(agent.pool, agent.directory, agent.enforcer).expect(POD, "db", address)
         await agent.apply(policy("db", app="db"))
-        assert agent.rules.own == {address: None}
+        assert not agent.rules.own[address].is_described
+        assert address in agent.enforcer.denials.undescribed
         # The clock stands still, and then jumps over the grace period.
         now = agent.enforcer._isolated_since[address]
         monkeypatch.setattr(enforcer, "time", SimpleNamespace(monotonic=lambda: now))
@@ -630,9 +631,9 @@ def test_pod_is_closed_until_the_labels_of_its_namespace_are_known(tmp_path):
         await agent.directory.set_pods([PodDetails("new", "db", {}, ())])
         await agent.set_cluster(objects, {"default": {}})
         address = await agent.add_pod(POD, "new/db", {})
-        assert agent.rules.own[address] is None
+        assert agent.rules.policies.undecided(agent.rules.own[address])
         await agent.set_cluster(objects, {"default": {}, "new": {}})
-        assert agent.rules.own[address] is not None
+        assert not agent.rules.policies.undecided(agent.rules.own[address])
 
     play(Host(tmp_path, is_node=True), scenario)
 

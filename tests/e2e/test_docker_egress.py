@@ -184,3 +184,29 @@ def test_an_exposed_host_lets_its_lan_reach_its_containers_and_its_dns_server(ma
     assert "hello" in outside.run("sh", "-c", FETCH.format(docker.address("shown"), 80)).stdout
     host.weavemesh("hide")
     assert outside.run("dig", "+tries=1", "+time=1", "@10.32.0.1", "shown.mesh.internal", check=False).returncode
+
+
+@pytest.mark.long
+def test_the_first_query_passes_if_all_policies_allow_it_and_other_drops_blame_none(lab):
+    (host,) = lab.lan("fresh")
+    share_secret(host)
+    with dockerd(host) as docker:
+        host.weavemesh("up")
+        docker.wait_for_network()
+        host.apply_policy(
+            """
+            policies:
+              shop: {for: project=shop, in: none}
+              shop.back.internal:
+                for: project=shop,back,internal
+                out: [{to: "project=shop,back"}, {to: 169.254.1.1, ports: [udp/53, tcp/53]}]
+            """
+        )
+        docker.start("web")
+        # Each container races with the agent, which can read its labels only after it has started.
+        for _ in range(8):
+            script = "busybox nslookup -type=a web 169.254.1.1 & ping -c1 -W1 10.32.0.1; wait"
+            docker("run", "--rm", "--network=weavemesh", "--entrypoint=sh", IMAGE, "-c", script)
+        listed = json.loads(host.weavemesh("flows", "--json").stdout)
+        for flow in (flow for flow in listed if flow["verdict"] != "allowed"):
+            assert (flow["protocol"], flow["policies"], flow["labels_unknown"]) == ("icmp", [], True)

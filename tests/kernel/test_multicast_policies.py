@@ -103,19 +103,22 @@ def test_random_policies(groups, seed):
 
 
 @each_seed(2)
-def test_unknown_pods(groups, seed):
+@pytest.mark.parametrize("state", ["unknown", "undescribed"])
+def test_unknown_pods(groups, seed, state):
     """Before a pod's labels are known, it is treated as for connections."""
     generator = _MostlyUdp(Random(seed), POD_ADDRESSES)
     for number, unknown in enumerate(POD_ADDRESSES):
         cluster = generator.cluster()
         entries = {address: entry for address, entry in entries_of(cluster).items() if address not in unknown}
+        if state == "undescribed":
+            entries = entries_of(cluster, undescribed=unknown)
         groups.enforce(policies_of(cluster), entries, EVERYBODY)
         connections = [
             Connection(client[family], server[family], protocol, port)
             for client, server, family in product(POD_ADDRESSES, POD_ADDRESSES, (0, 1))
             for protocol, port in {(packet.protocol, packet.port) for packet in PACKETS}
         ]
-        allows = judged(cluster, connections, unknown=unknown).get
+        allows = judged(cluster, connections, **{state: unknown}).get
         wrong = groups.wrong(PACKETS, partial(_receivers, EVERYBODY, allows))
         assert wrong == [], f"round {number} of WEAVEMESH_SEED={seed}: {cluster}"
 

@@ -69,9 +69,9 @@ def enforcing(lab):
         _enforcing(lab, lab.two, Path(folder_two)) as two,
     ):
 
-        def enforce(cluster, *, unknown=()):
-            one(cluster, unknown=unknown)
-            two(cluster, unknown=unknown)
+        def enforce(cluster, **known):
+            one(cluster, **known)
+            two(cluster, **known)
 
         yield enforce
 
@@ -88,8 +88,8 @@ def _enforcing(lab, host, folder):
         async with asyncio.TaskGroup() as group:
             started.put((asyncio.get_running_loop(), group.create_task(supervise(guard.run, domains.run))))
 
-    def enforce(cluster, *, unknown=()):
-        entries, policies = entries_of(cluster), policies_of(cluster)
+    def enforce(cluster, *, unknown=(), undescribed=()):
+        entries, policies = entries_of(cluster, undescribed=undescribed), policies_of(cluster)
         rules.set_policies(policies)
         for machine in (lab.one, lab.two):
             pods = [ipv4 for ipv4, _ in POD_ADDRESSES if lab.host_of(ipv4) is machine]
@@ -212,6 +212,18 @@ def test_unknown_pods(policy_lab, seed):
             cluster = replace(generator.cluster(), answers=answers)
             enforce(cluster, unknown=pod)
             wrong = policy_lab.wrong(judged(cluster, CONNECTIONS, unknown=pod))
+            assert wrong == [], f"round {number} of WEAVEMESH_SEED={seed}: {cluster}"
+
+
+@each_seed(2)
+def test_pods_of_which_only_the_namespace_is_known(policy_lab, seed):
+    generator = ClusterGenerator(Random(seed), POD_ADDRESSES)
+    answers = generator.cluster().answers  # a host keeps them
+    with enforcing(policy_lab) as enforce:
+        for number, pod in enumerate(POD_ADDRESSES):
+            cluster = replace(generator.cluster(policies_max=8), answers=answers)
+            enforce(cluster, undescribed=pod)
+            wrong = policy_lab.wrong(judged(cluster, CONNECTIONS, undescribed=pod))
             assert wrong == [], f"round {number} of WEAVEMESH_SEED={seed}: {cluster}"
 
 

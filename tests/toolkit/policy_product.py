@@ -24,7 +24,7 @@ def policies_of(cluster: Cluster) -> Policies:
     return Policies(tuple(policy for one in cluster.policies for policy in read(one)), namespaces, nodes)
 
 
-def entries_of(cluster: Cluster) -> dict[str, Entry]:
+def entries_of(cluster: Cluster, *, undescribed: Sequence[str] = ()) -> dict[str, Entry]:
     """What the directory says of each address of a pod."""
     entries: dict[str, Entry] = {}
     for pod in cluster.pods:
@@ -37,15 +37,20 @@ def entries_of(cluster: Cluster) -> dict[str, Entry]:
         metadata = pod["metadata"]
         labels = metadata.get("labels") or {}
         entry = Entry(IPv4Address(addresses[0]), metadata["name"], "pod", metadata["namespace"], labels, ports)
+        if addresses[0] in undescribed:
+            entry = Entry(entry.address, entry.name, "pod", entry.namespace, is_described=False)
         entries |= dict.fromkeys(addresses, entry)
     return entries
 
 
 def judged(
-    cluster: Cluster, connections: Sequence[Connection], *, unknown: Sequence[str] = ()
+    cluster: Cluster, connections: Sequence[Connection], *, unknown: Sequence[str] = (), undescribed: Sequence[str] = ()
 ) -> dict[Connection, bool]:
-    """Whether the product allows each connection. `unknown`: addresses of pods that nobody has described yet."""
-    policies, entries = policies_of(cluster), entries_of(cluster)
+    """Whether the product allows each connection. `unknown`: addresses of pods that nobody has described yet.
+
+    Of the pods in `undescribed`, only the name and the namespace are known.
+    """
+    policies, entries = policies_of(cluster), entries_of(cluster, undescribed=undescribed)
 
     def end(address: str) -> Endpoint:
         names = tuple(name for name, addresses in cluster.answers.items() if address in addresses)

@@ -380,7 +380,7 @@ class Compiler:
         if entry is None:
             is_any = any(policy.rules(side.direction) is not None for policy in self.policies.policies)
             return [Chain(name, ((side.deny,),))] if is_any else []
-        if self.policies.undecided(entry):
+        if any(policy.rules(side.direction) is not None for policy in self.policies.undecided(entry)):
             return self._undecided_chains(side, name, entry, policies)
         selecting = [
             self._chain(policy, side)

@@ -1,5 +1,7 @@
 """Provides fakes of the network policy components, and wires up the real components without multicast."""
 
+from ipaddress import ip_network
+
 from msgspec.structs import replace
 
 from tests.unit.weavemesh.local_api import sample_config
@@ -22,6 +24,9 @@ class SampleEndpoints(Endpoints):
     def name_asked(self, pod, address): ...
 
     def gateway(self, address): ...
+
+    def networks(self):
+        return ip_network("10.32.0.0/12"), ip_network("fd32::a20:0/108")
 
     def in_mesh(self, address):
         return address

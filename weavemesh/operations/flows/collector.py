@@ -7,7 +7,7 @@ so the agent limits the CPU time that it spends reading them, and reports how ma
 import asyncio
 import time
 from collections import Counter, deque
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from contextlib import closing
 from ipaddress import IPv4Address, IPv6Address, ip_address
 from operator import attrgetter
@@ -22,12 +22,12 @@ from weavemesh.base.errors import UserError
 from weavemesh.base.ip_packet import PROTOCOLS, WITH_PORTS
 from weavemesh.base.notifier import Notifier
 from weavemesh.base.request import Poll
-from weavemesh.base.types import Endpoint, IPAddress
+from weavemesh.base.types import Endpoint, IPAddress, IPNetwork
 from weavemesh.linux.netlink.conntrack import Connection, ConnectionEvents, Counters, connections
 from weavemesh.linux.sysctl import ACCOUNTING, Settings
 from weavemesh.mesh.directory.model import DEVICE_LABEL
 from weavemesh.mesh.directory.service import Directory
-from weavemesh.operations.flows.former_pods import Departures
+from weavemesh.operations.flows.former_pods import Departures, FormerPod, holder_at
 from weavemesh.operations.flows.own_pods import OwnPods
 from weavemesh.operations.flows.rates import History
 from weavemesh.operations.flows.requests import Flow, Flows, State
@@ -64,10 +64,8 @@ _Traffic = tuple[int, int]
 """The packet count and byte count of a flow, summed over both directions."""
 _Endpoints = tuple[IPAddress, IPAddress]
 """The client's address and the original destination address of a connection."""
-_Former = tuple[str | None, str | None]
-"""A pair of display names for a connection's client and server. A name is set only if that end was a pod that has since
-been removed, and is None otherwise.
-"""
+_Former = tuple[FormerPod | None, FormerPod | None]
+"""A connection's client and server. An end is set only if it was a pod that has since been removed."""
 
 
 class _Names(dict[bytes, tuple[IPAddress, str | None]]):
@@ -136,7 +134,8 @@ class Collector:
         except OSError as error:
             raise _unusable(error) from error
         names, now = _Names(self._directory), time.time()
-        denied = {_key(flow): flow for flow in map(_denied_flow, (await self._policy.denials(Poll())).denials)}
+        denials = (await self._policy.denials(Poll())).denials
+        denied = {_key(flow): flow for flow in map(self._former_ends().renamed, map(_denied_flow, denials))}
         flows: list[Flow] = []
         for total in shown:
             example = total.example
@@ -204,7 +203,7 @@ class Collector:
             if self._history_expiry is not None:
                 self._history_expiry.cancel()
             try:
-                return await asyncio.to_thread(_totals, self._pods(), self._history, self._departures())
+                return await asyncio.to_thread(_totals, self._pods(), self._history, self._former_ends())
             finally:
                 self._history_expiry = asyncio.get_running_loop().call_later(REMEMBERED_S, self._history.clear)
 
@@ -226,14 +225,14 @@ class Collector:
         """
         cpu_deadline = time.thread_time() + BUDGET_S
         pods, names, now = self._pods(), _Names(self._directory), time.time()
-        departures = self._departures()
+        former_ends = self._former_ends()
         while time.thread_time() < cpu_deadline and (event := events.receive()):
             if pods.has(event):
                 event = pods.in_mesh(event)
                 state: State = "new" if not event.has_ended else "ended" if event.is_answered else "unanswered"
                 counters = event.counters() if event.has_ended else None
                 traffic = None if counters is None else (counters.packets, counters.bytes_)
-                former = _former(event, departures)
+                former = former_ends.of(event)
                 self._add(_flow(event, names, former=former, at=now, state=state, traffic=traffic), names.ends(event))
         lost = events.lost()
         self._count += lost - self._lost
@@ -265,6 +264,9 @@ class Collector:
         gateway = ends and self._policy.endpoints.gateway(ends[1])
         return replace(flow, domain=domain, gateway=gateway) if domain or gateway else flow
 
+    def _former_ends(self) -> "_FormerEnds":
+        return _FormerEnds(self._departures(), self._policy.endpoints.networks())
+
     def _pods(self) -> OwnPods:
         return OwnPods(self._directory, in_mesh=self._policy.endpoints.in_mesh)
 
@@ -285,7 +287,7 @@ class _Total(Struct):
         return sum(counters.packets for counters in self.counted), sum(counters.bytes_ for counters in self.counted)
 
 
-def _totals(pods: OwnPods, history: History, departures: Departures) -> list[_Total]:
+def _totals(pods: OwnPods, history: History, former_ends: "_FormerEnds") -> list[_Total]:
     """Dump and aggregate the conntrack entries of `pods`, sorted by descending traffic. Raises OSError if the dump
     fails.
     """
@@ -293,7 +295,7 @@ def _totals(pods: OwnPods, history: History, departures: Departures) -> list[_To
     key_of = attrgetter("client", "target", "target_port", "server", "port", "protocol", "is_answered", "is_closed")
     now = time.monotonic()
     for connection in map(pods.in_mesh, connections(pods.has)):
-        former = _former(connection, departures)
+        former = former_ends.of(connection)
         total = totals.setdefault((key_of(connection), former), _Total(connection, former))
         total.connections += 1
         if counters := connection.counters():
@@ -304,19 +306,32 @@ def _totals(pods: OwnPods, history: History, departures: Departures) -> list[_To
     return sorted(totals.values(), key=lambda total: (total.traffic() or (0, 0), total.connections), reverse=True)
 
 
-def _former(connection: Connection, departures: Departures) -> _Former:
-    """Return the names of the connection's client and server, if they are pods that were removed after it started.
+class _FormerEnds:
+    """Finds the pods that had the addresses of a flow when it began. Any thread may use it."""
 
-    Addresses are matched by their last four bytes, because a pod's IPv6 address ends with its IPv4 address.
-    """
+    def __init__(self, departures: Departures, networks: Sequence[IPNetwork]) -> None:
+        self._departures = departures
+        self._ipv6_prefixes = tuple(network[0].packed[:-4] for network in networks if network.version == 6)
 
-    def display_name(address: bytes) -> str | None:
-        gone = departures.get(int.from_bytes(address[-4:]))
-        if not gone or (started_at := connection.started_at) is None:
-            return None
-        return next((display_name for at, display_name in gone if started_at < at), None)
+    def of(self, connection: Connection) -> _Former:
+        """Return the connection's client and server, if they are pods that were removed after it started."""
+        if not self._departures or (started_at := connection.started_at) is None:
+            return None, None
+        return self.holder(connection.client, started_at), self.holder(connection.server, started_at)
 
-    return display_name(connection.client), display_name(connection.server)
+    def holder(self, packed: bytes, at: float) -> FormerPod | None:
+        """Return the removed pod that had this packed address at a Unix time, if any."""
+        # A pod's IPv6 address ends with its IPv4 address.
+        key = packed[-4:] if packed.startswith(self._ipv6_prefixes) else packed
+        return holder_at(self._departures, int.from_bytes(key), at)
+
+    def renamed(self, denied: Flow) -> Flow:
+        """Correct the names in a denial. During a flood, they are looked up later, and may be those of other pods."""
+        if client := self.holder(ip_address(denied.source).packed, denied.at):
+            denied = replace(denied, source_name=client.display_name)
+        if server := self.holder(ip_address(denied.destination).packed, denied.at):
+            denied = replace(denied, destination_name=server.display_name)
+        return denied
 
 
 def _shown(totals: list[_Total], sender: Callable[[IPAddress], Lineage]) -> list[_Total]:
@@ -355,6 +370,7 @@ def _flow(
     connections: int = 1,
     traffic: _Traffic | None,
 ) -> Flow:
+    former_client, former_server = former
     source, source_name = names[connection.client]
     destination, destination_name = names[connection.server]
     protocol = PROTOCOLS.get(connection.protocol, str(connection.protocol))
@@ -368,9 +384,9 @@ def _flow(
         at=at,
         state=state,
         source=str(source),
-        source_name=source_name and (former[0] or source_name),
+        source_name=source_name if former_client is None else former_client.display_name,
         destination=str(destination),
-        destination_name=destination_name and (former[1] or destination_name),
+        destination_name=destination_name if former_server is None else former_server.display_name,
         protocol=protocol,
         port=port,
         service=service,

@@ -6,12 +6,14 @@ Conntrack entries outlive their pod by minutes or days, and by then the address 
 import heapq
 import time
 from collections import deque
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Mapping, Sequence
 from ipaddress import IPv4Address
-from typing import Final
+from operator import attrgetter
+from typing import Final, NamedTuple
 
 from gossip import PeerName
-from weavemesh.mesh.directory.document import Group
+from weavemesh.mesh.directory.document import STOPPED, Group
+from weavemesh.mesh.directory.model import Entry
 from weavemesh.mesh.directory.service import Directory
 from weavemesh.mesh.directory.versions import Change
 
@@ -21,11 +23,29 @@ entries loses its oldest entry.
 """
 TRIMMED_SHARE: Final = 0.05
 """Share of them that is forgotten at once."""
+HANDOVER_S: Final = 1.0
+"""How long a pod on another host may have used an address before this host hears that it has replaced another pod."""
 
-_DisplayNames = Mapping[int, str]
-"""The display names of pods, keyed by IPv4 address."""
-Departures = Mapping[int, list[tuple[float, str]]]
-"""The pods that previously held each IPv4 address, as pairs of Unix removal time and display name, oldest first."""
+
+class FormerPod(NamedTuple):
+    """A pod that had an address during some period. The times are Unix times."""
+
+    address: int
+    """The IPv4 address in the mesh, or an address on a Docker bridge of this host."""
+    display_name: str | None
+    """None if it is not known which pod had the address."""
+    until: float
+    since: float = 0.0
+    """The start of the period, or 0 if it began when the previous pod left."""
+
+
+Departures = Mapping[int, Sequence[FormerPod]]
+"""The pods that previously held each address, oldest first."""
+
+
+def holder_at(departures: Departures, address: int, at: float) -> FormerPod | None:
+    """Return the pod that had an address at a Unix time, or None if no pod has left the address since."""
+    return next((pod for pod in departures.get(address, ()) if pod.since <= at < pod.until), None)
 
 
 class FormerPods:
@@ -34,44 +54,70 @@ class FormerPods:
     def __init__(self, directory: Directory, own_name: PeerName) -> None:
         self._directory = directory
         self._own_name = own_name
-        self._own = self._own_display_names()
-        self._gone: dict[PeerName, deque[tuple[float, int, str]]] = {}
+        self._own: Mapping[str, Entry] = {}
+        self._gone: dict[PeerName, deque[FormerPod]] = {}
         self._count = 0
-        self._departures: dict[int, list[tuple[float, str]]] | None = None
-        """Maps each IPv4 address to the removal times and names of the pods that once held it. None if this cache must
-        be rebuilt.
-        """
+        self._departures: Departures | None = None
+        """The result of `departures`, or None if it must be rebuilt."""
+        self.note_own()
 
     def departures(self) -> Departures:
-        """Return a mapping from each IPv4 address to the pods that used to have it, as (removal time, name) pairs.
-
-        The mapping is never modified, so any thread may read it.
-        """
+        """Return the pods that used to have each address. The result is never modified, so any thread may read it."""
         if self._departures is None:
-            self._departures = {}
-            for at, address, display_name in sorted(pod for pods in self._gone.values() for pod in pods):
-                self._departures.setdefault(address, []).append((at, display_name))
+            by_address: dict[int, list[FormerPod]] = {}
+            for pod in sorted((pod for pods in self._gone.values() for pod in pods), key=attrgetter("until")):
+                by_address.setdefault(pod.address, []).append(pod)
+            self._departures = by_address
         return self._departures
 
     def note_own(self) -> None:
-        """Record the pods that have been removed from this host since the last call."""
-        before, self._own = self._own, self._own_display_names()
-        self._compare(self._own_name, before, self._own)
+        """Record the addresses that the pods of this host have given up since the last call."""
+        now = time.time()
+        before = self._own
+        self._own = dict(self._directory.pods())
+        for ident, pod in before.items():
+            if (current := self._own.get(ident)) is not pod:
+                self._note_own_change(pod, current, now=now)
+        for ident, pod in self._own.items():
+            # Only a container from the state directory appears with its time of joining. Its predecessors are unknown.
+            if ident not in before and pod.docker and pod.docker.joined_at:
+                self._add(self._own_name, FormerPod(int(pod.address), None, until=pod.docker.joined_at))
+
+    def _note_own_change(self, pod: Entry, current: Entry | None, *, now: float) -> None:
+        # A Docker container gets its name together with its labels, so that change of name is no departure.
+        is_replaced = current is not None and pod.is_described and current.display_name != pod.display_name
+        if current is None or current.address != pod.address or is_replaced:
+            self._add(self._own_name, FormerPod(int(pod.address), pod.display_name, until=now))
+        if pod.docker and (current is None or current.docker != pod.docker):
+            # Containers outside the mesh use the same bridges, so the period needs a start.
+            for interface in set(pod.bridged).difference(current.bridged if current else ()):
+                former = FormerPod(int(interface.ip), pod.display_name, until=now, since=pod.docker.joined_at)
+                self._add(self._own_name, former)
 
     def note_document(self, peer: PeerName, change: Change) -> None:
         """Record the pods that have disappeared from the document of another host."""
-        self._compare(peer, _display_names(change.removed), _display_names(change.added))
-
-    def _own_display_names(self) -> _DisplayNames:
-        return {int(pod.address): pod.display_name for pod in self._directory.pods().values() if pod.is_described}
-
-    def _compare(self, peer: PeerName, before: _DisplayNames, after: _DisplayNames) -> None:
         now = time.time()
-        for address, display_name in before.items():
-            if after.get(address) != display_name and self._directory.owner(IPv4Address(address)) == peer:
-                self._gone.setdefault(peer, deque()).append((now, address, display_name))
-                self._count += 1
-                self._departures = None
+        described = _display_names(filter(_is_described, change.added))
+        for address, display_name in _display_names(filter(_is_described, change.removed)).items():
+            if address not in described:
+                self._add_remote(peer, FormerPod(address, display_name, until=now))
+            elif described[address] != display_name:
+                self._add_remote(peer, FormerPod(address, display_name, until=now - HANDOVER_S))
+                self._add_remote(peer, FormerPod(address, None, until=now))
+        # A short-lived container can connect and exit before its labels are published.
+        listed = _display_names(change.added)
+        for address, display_name in _display_names(group for group in change.removed if group.kind == STOPPED).items():
+            if address not in described and listed.get(address) != display_name:
+                self._add_remote(peer, FormerPod(address, display_name, until=now))
+
+    def _add_remote(self, peer: PeerName, pod: FormerPod) -> None:
+        if self._directory.owner(IPv4Address(pod.address)) == peer:
+            self._add(peer, pod)
+
+    def _add(self, peer: PeerName, pod: FormerPod) -> None:
+        self._gone.setdefault(peer, deque()).append(pod)
+        self._count += 1
+        self._departures = None
         if self._count > KEPT_MAX:
             self._trim()
 
@@ -90,14 +136,15 @@ class FormerPods:
                 del self._gone[host]
 
 
-def _display_names(groups: Iterable[Group]) -> _DisplayNames:
-    """Return the display names of the pods in these groups.
+def _is_described(group: Group) -> bool:
+    return group.kind in ("pod", "container") and group.is_described
 
-    A pod whose labels are not known yet is omitted, because its name may still change when its details arrive.
-    """
+
+def _display_names(groups: Iterable[Group]) -> dict[int, str]:
+    """Return the display names of the pods in these groups, by IPv4 address."""
     return {
         address: f"{group.namespace}/{name}" if group.namespace else name
         for group in groups
-        if group.kind in ("pod", "container") and group.is_described
+        if group.kind in ("pod", "container", STOPPED)
         for address, name in group.members
     }

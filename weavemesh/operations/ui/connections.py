@@ -41,7 +41,7 @@ class End(Struct, frozen=True, array_like=True):
     """A client or server that `weavemesh ui` shows: a pod, or something that communicates with a pod."""
 
     kind: Literal["pod", "container", "device", "host", "domain", "outside", "unknown"]
-    """The type of endpoint. "unknown" is an unassigned mesh address, or a removed pod whose address has been reused."""
+    """The type of endpoint. "unknown" is a removed pod, or a mesh address for which the flow has no name."""
     address: str
     name: str
     namespace: str = ""
@@ -154,13 +154,16 @@ class Connections:
     ) -> int:
         """Return the index in `self.ends` of the client or server with this address, adding it if it is new.
 
+        The flows and the list of pods come from different polls, and an address can change hands in between. So a flow
+        belongs to a listed pod only if it also has that pod's name.
+
         An address outside the mesh gets one entry as a client and another as a server.
         """
-        is_other_pod = name is not None and name != self._display_names.get(address, name)
+        is_other_pod = name != self._display_names.get(address, name)
         if address in self._indexes and not is_other_pod:
             return self._indexes[address]
         end = self._unlisted_end(host, printable(address), name, domain=domain, route=route)
-        key = end.address if end.kind == "unknown" and not is_other_pod else (end, end.kind == "outside" and is_client)
+        key = end, end.kind == "outside" and is_client
         if key not in self._unlisted_indexes:
             self._unlisted_indexes[key] = len(self.ends)
             self.ends.append(end)
@@ -169,12 +172,12 @@ class Connections:
     def _unlisted_end(self, host: HostAnswer, address: str, name: str | None, *, domain: str | None, route: str) -> End:
         if address in _GATEWAYS:
             return End("host", address, printable(host.name) or "this host", host=host.peer)
+        inside = self._mesh_address(address)
+        if inside is not None or name is not None:
+            return End("unknown", inside or address, printable(name or inside or address))
         if domain:
             return End("domain", address, printable(domain), route=route)
-        inside = self._mesh_address(address)
-        if inside is None and name is None:
-            return End("outside", address, address, route=route)
-        return End("unknown", inside or address, printable(name or inside or address))
+        return End("outside", address, address, route=route)
 
     def _mesh_address(self, text: str) -> str | None:
         """Return the IPv4 form of a mesh address, or None for any other address."""

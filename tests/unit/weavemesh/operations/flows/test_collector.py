@@ -17,6 +17,7 @@ from weavemesh.linux.netlink.sockets import raw_messages
 from weavemesh.mesh.directory.model import Entry
 from weavemesh.operations.flows import collector, rates
 from weavemesh.operations.flows.collector import Collector
+from weavemesh.operations.flows.former_pods import FormerPod
 
 WEB = Entry(IPv4Address("10.32.0.2"), "web", "pod", "shop")
 
@@ -172,3 +173,13 @@ async def test_a_client_follows_an_agent_that_was_restarted(monkeypatch):
         assert (answer.flows, answer.missed) == ((), 0)
         Events.waiting.append(event("10.32.0.2", "198.51.100.7", 443))
         assert len((await flows.poll_events(Poll(known=answer.known, wait_s=60))).flows) == 1
+
+
+async def test_a_removed_pod_keeps_its_name_even_if_nobody_has_its_address(monkeypatch):
+    monkeypatch.setattr(collector, "connections", lambda _: [event("10.33.0.7", "10.32.0.2", 80)])
+    monkeypatch.setattr(Connection, "started_at", 10.0)
+    directory = SampleDirectory()
+    directory.put("web", WEB)
+    job = FormerPod(int(ip_address("10.33.0.7")), "shop/job", until=20.0)
+    (flow,) = (await Collector(directory, SamplePolicies(), lambda: {job.address: [job]}).flows()).flows
+    assert (flow.source_name, flow.destination_name) == ("shop/job", "shop/web")

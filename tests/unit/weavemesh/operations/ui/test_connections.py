@@ -169,3 +169,16 @@ def test_ended_connections_have_traffic_but_are_not_open(mesh):
     mesh.connect(mesh.web, mesh.db, 5432, 100.0, connections=2)
     mesh.connect(mesh.web, mesh.db, 5432, 50.0, connections=30, state="ended")
     assert (shown(mesh)["web", "db"].count, shown(mesh)["web", "db"].bytes_per_s) == (2, 150.0)
+
+
+@pytest.mark.parametrize("name", ["blog/db", None])
+def test_a_connection_to_the_previous_user_of_an_address_is_not_shown_for_the_listed_pod(mesh, name):
+    mesh.connect(mesh.web, mesh.db, 5432, destination_name=name)
+    assert list(shown(mesh)) == [("web", name or mesh.db.addresses[0])]
+
+
+def test_a_removed_container_is_not_outside_the_mesh(mesh):
+    mesh.connect(mesh.web, "172.18.0.3", 80, destination_name="bridged")
+    mesh.connect(mesh.web, "10.33.0.9", 80, domain="db.example.com")
+    page = view(mesh.answers())
+    assert [page.ends[row.server].kind for row in page.connections] == ["unknown", "unknown"]

@@ -88,6 +88,9 @@ def test_commands_say_where_it_is_and_what_keeps_its_packets_from_arriving(share
         for ends in (("phone", "web"), ("web", "phone"), ("phone", PRINTER), ("phone", "198.51.100.7", "tcp/80")):
             assert "phone has not connected" in said(two, "why", *ends), ends
         assert "belongs to the device's host" in said(two, "why", "phone", "192.0.2.2", "tcp/443")
+        assert said(two, "why", "phone", "two", "tcp/443").startswith("egress is denied: two is a host")
+        assert said(two, "why", "phone", "172.31.0.9", "tcp/443").startswith("egress is denied: 172.31.0.9 is not a")
+        assert "add a port" in two.weavemesh("why", "phone", "192.0.2.2", check=False).stderr
         assert "IPv6 traffic bypasses" in said(two, "why", "phone", "2001:db8::7", "tcp/443")
     finally:
         two.weavemesh("device", "remove", "phone")

@@ -181,13 +181,28 @@ class Explanation:
         return decision
 
     def _closed_to_device(self, client: Endpoint, server: Endpoint) -> Decision:
-        if any(server.address in network for network in self._closed or () if network not in NOT_PUBLIC):
-            sentence = f"{server.address} belongs to the device's host or its LAN, which --internet does not open"
+        """Say why a device cannot reach this server."""
+        device = client.display_name
+        to_container = "point the site's name to its container under `names` in the mesh file"
+        if server.entry is not None:
+            sentence = f"{server.display_name} is a host, and a device cannot connect to a host or its published ports"
+            return Decision(False, (), sentence, f"connect to the container itself, or {to_container}")
+        if server.is_mesh:
             return Decision(
-                False, (), sentence, "point the site's name to its container under `names` in the mesh file"
+                False, (), f"{device} is a device, and no known {WORKLOAD} has the address {server.address}"
             )
-        others = " and routed networks" if self._closed is None else ", routed networks and public addresses"
-        return Decision(False, (), f"{client.display_name} is a device, and reaches only containers, Services{others}")
+        if self._endpoints.is_routed(server.address):
+            sentence = f"this host does not use its route for {server.address}, so its devices cannot either"
+            return Decision(False, (), sentence, "see `weavemesh route list`")
+        if self._closed is None:
+            sentence = f"{device} is a device without --internet, and no route of the mesh leads to {server.address}"
+            return Decision(False, (), sentence)
+        if any(server.address in network for network in NOT_PUBLIC):
+            sentence = f"{server.address} is not a public address, so --internet does not open it"
+            remedy = f"add a route to its network or, for a site on the device's host, {to_container}"
+            return Decision(False, (), sentence, remedy)
+        sentence = f"{server.address} belongs to the device's host or its LAN, which --internet does not open"
+        return Decision(False, (), sentence, to_container)
 
     def _is_open_to_devices(self, server: Endpoint, *, is_local: bool) -> bool:
         if not server.is_mesh:
@@ -345,8 +360,9 @@ class Explanation:
         elif addresses and is_own and not has_route([str(address) for address in addresses]):
             notes.append(f"this host has no route to {name}, so packets do not arrive")
         ingress = self._decide(client, server, "ingress") if server.is_mesh else _outside(name)
+        address = str(server.address) if addresses else None
         egress = egress if client.is_mesh else _outside(client.display_name)
-        return Evaluation(egress=egress, ingress=ingress, in_mesh=False, notes=tuple(notes))
+        return Evaluation(egress=egress, ingress=ingress, in_mesh=False, notes=tuple(notes), address=address)
 
     async def _lookup_notes(self, client: Endpoint, name: str, *, known: str | None, notes: list[str]) -> list[str]:
         """Return sentences that tell the user whether an allowed domain has been resolved yet, and what might prevent

@@ -188,6 +188,8 @@ class Evaluation(Struct, frozen=True, kw_only=True):
     """True if both endpoints are in the mesh."""
     notes: tuple[str, ...] = ()
     """Additional remarks about the connection. Most concern a client or server that is outside the mesh."""
+    address: str | None = None
+    """If the server is a domain, the address to which the verdicts apply."""
 
 
 class PolicyStatus(Struct, frozen=True, kw_only=True):

@@ -22,7 +22,7 @@ from weavemesh.operations.status.explain import domain_of, find_peer, own_cluste
 from weavemesh.operations.status.report import PeerStatus, StatusReport
 from weavemesh.operations.status.requests import OBSTACLES, STATED, TRANSIT, HostQuery, ObstacleQuery
 from weavemesh.operations.status.settled_status import settled_status
-from weavemesh.operations.status.why_device import device_notes
+from weavemesh.operations.status.why_device import device_notes, is_device, needs_hairpin
 from weavemesh.operations.status.why_service import Resolution, resolve_destination, wrong_port
 from weavemesh.policy.requests import EVALUATE, ConnectionRequest
 
@@ -112,7 +112,14 @@ def _explain_connection(
         lines = evaluation.egress.line("egress"), evaluation.ingress.line("ingress"), *evaluation.notes
         sentences += map(printable, lines)
         if not evaluation.in_mesh and route is None:
+            server = address or evaluation.address
+            if server and evaluation.egress.allowed:
+                sentences = needs_hairpin(client, report, start, ip_address(server)) + sentences
             return [*sentences, *_obstacles(client, report, start, address, port)]
+    elif address and route is None and not _is_in_mesh(report, address) and is_device(client, start):
+        raise UserError(
+            f"{address} is outside the mesh", remedy=f"add a port, such as tcp/443, to see whether {start} may connect"
+        )
     display_names: dict[str, str] = {}
     ends = [_resolve_end(client, report, start, display_names)]
     if route is not None:
@@ -146,6 +153,11 @@ def _explain_connection(
     missing = (_end_warning(client, report, end, is_ipv6=is_ipv6) for end in dict.fromkeys(ends))
     sentences += map(printable, filter(None, missing))
     return [*sentences, *_obstacles(client, report, ends[0], ends[1], port, other=other)]
+
+
+def _is_in_mesh(report: StatusReport, address: str) -> bool:
+    ranges = filter(None, (report.ipam.range, report.ipam.ipv6_range))
+    return any(ip_address(address) in ip_network(network) for network in ranges)
 
 
 def _overlaps(client: ApiClient, *ends: str | None) -> list[str]:

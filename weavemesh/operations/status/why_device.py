@@ -8,7 +8,8 @@ from weavemesh.access.devices.requests import LIST_DEVICES, PORT, DeviceStatus
 from weavemesh.api.client import ApiClient
 from weavemesh.base.errors import UserError
 from weavemesh.base.formatting import duration, printable
-from weavemesh.base.types import IPAddress
+from weavemesh.base.types import Endpoint, IPAddress
+from weavemesh.operations.status.report import StatusReport
 
 SESSION_S: Final = 180
 """WireGuard rejects a session this long after its handshake. A connected device renews it earlier."""
@@ -23,6 +24,35 @@ def device_notes(agent: ApiClient, client: str, server: IPAddress | None) -> lis
             notes += [_state(device)] if {client, str(server)} & {*device.addresses} else []
             notes += _left_out(device, server) if server and client in device.addresses else []
     return [*map(printable, notes)]
+
+
+def needs_hairpin(agent: ApiClient, report: StatusReport, client: str, server: IPAddress) -> list[str]:
+    """Return a warning if a device with `--internet` connects to the public address of the NAT in front of its host.
+
+    The host's own rules take that address for any other on the internet, so their verdict alone would mislead. The
+    host knows the address only if a peer outside the NAT has reported it.
+    """
+    endpoints = (sighting.endpoint for sighting in report.router.seen_as)
+    if server not in (Endpoint.parse(endpoint).address for endpoint in endpoints):
+        return []
+    # Agents of older releases have no devices.
+    with suppress(UserError):
+        for device in agent.ask(LIST_DEVICES):
+            if device.has_internet and client in (device.name, *device.addresses):
+                warning = (
+                    f"{server} is the public address of this host's NAT, so {device.name} reaches it only if that NAT "
+                    "supports hairpinning; if not, point the site's name to its container under `names` in the "
+                    "mesh file"
+                )
+                return [printable(warning)]
+    return []
+
+
+def is_device(agent: ApiClient, text: str) -> bool:
+    """Return whether a device of this agent has this name or address."""
+    with suppress(UserError):
+        return any(text in (device.name, *device.addresses) for device in agent.ask(LIST_DEVICES))
+    return False
 
 
 def _state(device: DeviceStatus) -> str:

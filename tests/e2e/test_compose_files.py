@@ -107,7 +107,7 @@ def test_the_policies_give_the_networks_their_meaning(dockers, blog, flask):
     one.weavemesh("apply", f"{HOME}/flask.yaml", "--yes")
     assert "isolated" not in flask[0].prepare().stderr
     printed = {"file": "compose.override.yaml", "project": "flask", "services": ["db", "proxy"], "variable": None}
-    assert json.loads(flask[0].prepare("--json").stdout) == printed
+    assert json.loads(flask[0].prepare("--json").stdout).items() >= printed.items()
     assert "flask" in json.loads(flask[0].prepare("--policies", "--json").stdout)["policies"]
     assert_fetches(flask[0], "proxy", "backend", "flask backend")
     assert_fetches(flask[1], "backend", "db", "flask db")
@@ -248,6 +248,47 @@ def test_a_service_with_data_does_not_run_twice_unnoticed(dockers, blog):
 
 
 @pytest.mark.long
+def test_data_that_stays_behind_is_named_until_it_is_deleted(dockers):
+    docker = dockers[0]
+    text = f"""{SERVER}services:
+  web: {{<<: *server}}
+  named: {{<<: *server, volumes: ["data:/data"]}}
+  external: {{<<: *server, volumes: ["wm-archive:/data"]}}
+  anonymous: {{<<: *server, volumes: [/data]}}
+  bound: {{<<: *server, volumes: ["./files:/data"]}}
+  empty: {{<<: *server, volumes: ["unused:/data", "./nothing:/files", /cache]}}
+volumes: {{data: {{}}, unused: {{}}, wm-archive: {{external: true}}}}
+"""
+    project = ComposeProject(docker, "left", {"compose.yaml": text})
+    with_data = ["anonymous", "bound", "external", "named"]
+
+    def warnings():
+        printed = json.loads(project.prepare("web", "--json").stdout)
+        return {warning["code"]: warning for warning in printed["warnings"]}
+
+    docker("volume", "create", "wm-archive")
+    assert list(warnings()) == ["not-isolated"]
+    project.prepare("--all")
+    project("up", "--wait")
+    for service in with_data:
+        project.execute(service, "sh", "-c", "echo value >/data/key")
+    project("stop", "named", "anonymous")
+    before = warnings()
+    assert list(before) == ["data-left", "container-left", "not-isolated"]
+    assert before["data-left"]["services"] == with_data
+    project.run("sh", "-c", re.search("`(.*)`", before["container-left"]["sentence"])[1])
+    project("down")
+    after = warnings()
+    assert list(after) == ["data-left", "data-unattached", "not-isolated"]
+    assert after["data-left"]["services"] == ["bound", "external", "named"]
+    anonymous = re.search("[0-9a-f]{64}", before["data-left"]["sentence"])[0]
+    assert anonymous in after["data-unattached"]["sentence"]
+    docker("volume", "rm", "left_data", "wm-archive", anonymous)
+    project.run("rm", "files/key")
+    assert list(warnings()) == ["not-isolated"]
+
+
+@pytest.mark.long
 def test_the_notes_cover_files_that_compose_reads(dockers):
     text = f"""{SERVER}include: [db.yaml]
 services:
@@ -263,7 +304,7 @@ services:
     files = {"prod.yaml": text, "db.yaml": database, "web.env": "# OLD=172.29.0.9\r\nDB=me:hunter2@172.29.0.9\r\n"}
     project = ComposeProject(dockers[0], "noted", files)
     said = flat(project.prepare("-f", "prod.yaml", "web").stderr)
-    assert "noted/media with db" in said and "172.29.0.9 in DB of web leads" in said
+    assert "noted/media with db" in said and "172.29.0.9 in DB of web" in said
     assert "hunter2" not in said and "noted/shared" not in said
     options = re.search(r"use `docker compose (.*?)`", said)[1].split()
     assert project(*options, "config", "--services").stdout == "web\n"

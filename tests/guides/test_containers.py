@@ -13,6 +13,7 @@ from tests.toolkit.containerd import containerd, prepare_plugins
 from tests.toolkit.lab import wait_until
 from tests.toolkit.login import HOME, ssh_server
 from tests.toolkit.nginx import nginx
+from tests.toolkit.real_images import import_debian, import_redis
 
 pytestmark = [pytest.mark.long, pytest.mark.root, pytest.mark.timeout(600)]
 
@@ -76,6 +77,40 @@ def test_compose(guide, hosts):
         wait_until(lambda: new in web.run("curl", "-sm3", "localhost:8080", check=False).stdout, what="the new api")
         for machine in machines:
             machine.run("sh", "-c", "docker rm -f $(docker ps -q)")
+
+
+@follows("docs/guides/docker.md", "Move a service with data")
+def test_moving_a_volume(guide, dockers, mesh):
+    host1, host2 = mesh
+    install_compose(*mesh)
+    project = guide.file()
+    for docker in dockers:
+        docker.machine.write_file(f"{HOME}/compose.yaml", project)
+        import_redis(docker)
+        import_debian(docker)
+
+    def in_volume(docker, script):
+        return docker("run", "--rm", "--network=none", "-v", "wiki_data:/data", "alpine", "sh", "-ec", script).stdout
+
+    host1.run("sh", "-c", f"cd {HOME} && weavemesh compose && docker compose up --wait")
+    guide.run("redis-cli set")
+    in_volume(
+        dockers[0], "cd /data; mkdir -m 2750 sub; echo >.hidden; ln -s ../.hidden sub/link; chown -h 70:71 sub/link sub"
+    )
+    guide.run("docker compose down")
+    listing = "find /data | sort | xargs stat -c '%N %u:%g %a'"
+    before = in_volume(dockers[0], listing)
+    assert "/data 999:999 700" in before and "/data/dump.rdb 999:999" in before
+    with ssh_server(host2, client=host1):
+        guide.run("ssh host2")
+    assert in_volume(dockers[1], listing) == before
+    guide.run("docker compose up")
+    guide.run("docker compose up")
+    guide.repeat("get greeting")
+    guide.run()
+    assert "data" not in host1.run("sh", "-c", f"cd {HOME} && weavemesh compose").stderr
+    for machine in mesh:
+        machine.run("sh", "-c", "docker rm -f $(docker ps -q)")
 
 
 @follows("docs/reference/compose.md", "Without the command")

@@ -11,7 +11,7 @@ from weavemesh.containers.docker.engine_api import ListedContainer
 HOST = Host([ip_network("10.32.0.0/12")], "mesh.internal")
 
 
-def project(name="shop", **services):
+def project(name="shop", *, profiles="", **services):
     networks = {key: {"name": f"{name}_{key}"} for key in ("default", "front", "back", "fixed", "lan")}
     networks["back"]["internal"] = True
     networks["fixed"]["ipam"] = {"config": [{"subnet": "192.168.77.0/24"}]}
@@ -20,9 +20,15 @@ def project(name="shop", **services):
     networks["named"] = {"name": "mail"}
     volumes = {"nfs": {"driver_opts": {"type": "nfs"}}, "bound": {"driver_opts": {"o": "bind", "device": "/srv/media"}}}
     files = {"secrets": {"key": {"file": "/srv/certs/key"}}, "configs": {"inline": {"content": "a\ndb.mail\n"}}}
-    return msgspec.convert(
-        {"name": name, "services": services, "networks": networks, "volumes": volumes, **files}, Project
-    )
+    volumes["data"] = {"name": f"{name}_data"}
+    volumes["external"] = {"name": "archive", "external": True}
+    described = {"name": name, "services": services, "networks": networks, "volumes": volumes, **files}
+    return msgspec.convert(described | {"x-weavemesh-profiles": profiles}, Project)
+
+
+def mounts(*sources, **options):
+    kinds = {source: "bind" if source.startswith("/") else "volume" for source in sources}
+    return {"volumes": [{"type": kind, "source": source, **options} for source, kind in kinds.items()]}
 
 
 def on(*keys, **settings):

@@ -34,11 +34,6 @@ class Files(NamedTuple):
     earlier: Sequence[Path]
     """The override files that previous runs of `weavemesh compose` wrote."""
 
-    @property
-    def is_automatic(self) -> bool:
-        """True if the override has the name that Compose reads by default."""
-        return self.target.name == _AUTOMATIC
-
     def earlier_services(self) -> list[str]:
         """Return the Compose services that the previous `weavemesh compose` selected to run on this host.
 

@@ -24,17 +24,19 @@ name: probe
 services: {}
 x-files: "${COMPOSE_FILE:-}"
 x-separator: "${COMPOSE_PATH_SEPARATOR:-}"
-x-profiles: "${COMPOSE_PROFILES:-}"
 """
-"""A dummy project that makes Compose print COMPOSE_FILE, COMPOSE_PATH_SEPARATOR and COMPOSE_PROFILES, whether they are
-set in the environment or in `.env`.
+"""A dummy project that makes Compose print COMPOSE_FILE and COMPOSE_PATH_SEPARATOR, whether they are set in the
+environment or in `.env`.
+"""
+_PROFILES: Final = 'x-weavemesh-profiles: "${COMPOSE_PROFILES:-}"'
+"""An addition to the user's files that makes Compose print COMPOSE_PROFILES. The dummy project cannot tell, because the
+`.env` that counts lies beside the user's first file.
 """
 
 
 class _Variables(msgspec.Struct, rename=lambda name: f"x-{name}"):
     files: str = ""
     separator: str = ""
-    profiles: str = ""
 
 
 class Compose:
@@ -49,15 +51,11 @@ class Compose:
         """Return the files that COMPOSE_FILE lists, whether it is set in the environment or in `.env`."""
         return [Path(text) for text in self._variables.files.split(self._variables.separator or os.pathsep) if text]
 
-    @property
-    def enables_all_profiles(self) -> bool:
-        """True if COMPOSE_PROFILES contains the wildcard `*`."""
-        return "*" in map(str.strip, self._variables.profiles.split(","))
-
     def project(self, files: Sequence[Path], *, name: str | None) -> Project:
         """Parse `files` into a project with the services of all profiles. `name` is passed as `--project-name`."""
+        merged = self._merge([*files, Path("-")], name=name, stdin=_PROFILES)
         try:
-            project = msgspec.json.decode(self._merge(files, name=name), type=Project)
+            project = msgspec.json.decode(merged, type=Project)
         except msgspec.DecodeError as error:
             remedy = "report this with the output of `docker compose version`"
             raise UserError(
@@ -75,8 +73,10 @@ class Compose:
             remedy = "upgrade Compose, because some releases cannot override the services of an `include`"
             raise UserError(f"with the override, {error.problem.sentence}", remedy=remedy) from error
 
-    def _merge(self, files: Sequence[Path], *, name: str | None, stdin: str = "") -> str:
-        options = ["--profile=*", *(f"--file={path}" for path in files), *[f"--project-name={name}"] * bool(name)]
+    def _merge(self, files: Sequence[Path], *, name: str | None, stdin: str) -> str:
+        options = ["--profile=*", *(f"--file={path}" for path in files)]
+        if name:
+            options.append(f"--project-name={name}")
         try:
             # Do not require the services' `env_file`s, which may exist only on the host that runs the service. Older
             # versions of Compose reject `--no-env-resolution`, so retry without it.
@@ -97,7 +97,7 @@ def _read_files(project: Project, service: Service) -> None:
     paths = (entry if isinstance(entry, str) else entry["path"] for entry in service.env_file)
     variables = re.findall(r"(?m)^ *(?:export +)?([\w.-]+) *[=:](.*)", "\n".join(map(_without_comments, paths)))
     service.environment.update(dict(variables) | service.environment)
-    for path in (source for source, _ in project.storage(service) if source.startswith("/")):
+    for path in (str(storage.path) for storage in project.storage(service) if not storage.is_volume):
         service.mounted_files[path] = _without_comments(path)
 
 

@@ -7,16 +7,18 @@ commands may contain secrets, so they are only searched, and never written or pr
 import re
 from collections.abc import Collection, Iterator, Mapping
 from difflib import get_close_matches
-from typing import Any, Final
+from pathlib import PurePath
+from typing import Any, Final, NamedTuple
 
-from msgspec import Struct
+from msgspec import Struct, field
 
 from weavemesh.base.errors import UserError
 
 DRIVER: Final = "weavemesh"
 """The name of the mesh's Docker drivers, and of the network that the agent creates."""
 _DOCKER_FILES: Final = re.compile(r".*/docker\.sock|/var/lib/docker(/containers|/volumes)?")
-_NETWORK_STORAGE: Final = ("nfs", "nfs4", "cifs", "smb3", "ceph", "glusterfs")
+NETWORK_STORAGE: Final = ("nfs", "nfs4", "cifs", "smb3", "ceph", "glusterfs", "fuse.glusterfs", "fuse.sshfs")
+"""The types of file system that several hosts can share."""
 _SEARCHED: Final = ("command", "entrypoint", "healthcheck", "post_start", "pre_stop", "dns", "extra_hosts", "logging")
 
 
@@ -57,8 +59,37 @@ class Resource(Struct, frozen=True):
 class Mount(Struct, frozen=True):
     type: str = ""
     source: str = ""
+    target: str = ""
     read_only: bool = False
     volume: Mapping[str, Any] = {}
+
+
+class Storage(NamedTuple):
+    """A path of the host or a local volume, as one service mounts it."""
+
+    source: str
+    """The absolute path, or Docker's name of the volume. It is empty for an anonymous volume."""
+    is_written: bool = True
+    target: str = ""
+    """The path in the container."""
+    subpath: str = ""
+    """The part of the volume that is mounted."""
+
+    @property
+    def is_volume(self) -> bool:
+        return not self.source.startswith("/")
+
+    @property
+    def path(self) -> PurePath:
+        return PurePath(self.source, self.subpath)
+
+    @property
+    def description(self) -> str:
+        return f"the volume {self.path}" if self.is_volume else str(self.path)
+
+
+class Deploy(Struct, frozen=True):
+    replicas: int | None = None
 
 
 class Port(Struct, frozen=True):
@@ -82,6 +113,8 @@ class Service(Struct, frozen=True):
     dns_search: tuple[str, ...] = ()
     dns_opt: tuple[str, ...] = ()
     profiles: tuple[str, ...] = ()
+    scale: int | None = None
+    deploy: Deploy | None = None
     volumes: tuple[Mount, ...] = ()
     volumes_from: tuple[str, ...] = ()
     pid: str = ""
@@ -114,6 +147,9 @@ class Service(Struct, frozen=True):
     def watches_docker(self) -> bool:
         return self.use_api_socket or any(_DOCKER_FILES.fullmatch(mount.source) for mount in self.volumes)
 
+    def network_aliases(self) -> set[str]:
+        return {alias for attachment in filter(None, self.networks.values()) for alias in attachment.get("aliases", ())}
+
     def used_containers(self) -> set[str]:
         """Return the containers that the service refers to by their own names."""
         modes = (self.network_mode, self.pid, self.ipc, *self.volumes_from)
@@ -135,6 +171,24 @@ class Project(Struct, frozen=True):
     volumes: Mapping[str, Resource] = {}
     configs: Mapping[str, Resource] = {}
     secrets: Mapping[str, Resource] = {}
+    profiles_variable: str = field(default="", name="x-weavemesh-profiles")
+    """COMPOSE_PROFILES, as Compose reads it for this project."""
+
+    @property
+    def profiles(self) -> set[str]:
+        """The profiles that are enabled. `*` stands for all."""
+        return {profile.strip() for profile in self.profiles_variable.split(",")}
+
+    def has_enabled_profile(self, name: str) -> bool:
+        """Return whether a service needs no profile, or one of its profiles is enabled."""
+        needed = self.services[name].profiles
+        return not needed or not self.profiles.isdisjoint({"*", *needed})
+
+    def is_enabled(self, name: str) -> bool:
+        """Return whether a plain `docker compose up` starts a service."""
+        service = self.services[name]
+        replicas = service.deploy.replicas if service.deploy else None
+        return self.has_enabled_profile(name) and 0 not in (service.scale, replicas)
 
     def in_mesh(self) -> dict[str, Service]:
         """Return the services that can join the mesh."""
@@ -163,27 +217,24 @@ class Project(Struct, frozen=True):
         search = re.compile(rf"(?<![\w.-]){pattern}(?!\.?[\w-])", re.IGNORECASE).search
         return [key for key, text in self.settings(service) if search(text)]
 
-    def storage(self, service: Service) -> Iterator[tuple[str, bool]]:
-        """Yield each absolute path or local volume that a service mounts, and whether the mount is writable.
-
-        An anonymous volume has an empty name.
-        """
+    def storage(self, service: Service) -> Iterator[Storage]:
+        """Yield each path of the host and each local volume that a service mounts, also as a config or a secret."""
         for mount in service.volumes:
             volume = self.volumes.get(mount.source, Resource())
             options = volume.driver_opts
-            if (
-                mount.type in ("bind", "volume")
-                and volume.driver == "local"
-                and options.get("type") not in _NETWORK_STORAGE
-            ):
-                source = (
-                    options.get("device", "")
-                    if "bind" in options.get("o", "")
-                    else volume.name.removeprefix(f"{self.name}_") or mount.source
-                )
-                yield f"{source}/{mount.volume.get('subpath', '')}".rstrip("/") or source, not mount.read_only
+            is_local = volume.driver == "local" and options.get("type") not in NETWORK_STORAGE
+            if mount.type not in ("bind", "volume") or not is_local:
+                continue
+            source = options.get("device", "") if "bind" in options.get("o", "") else volume.name or mount.source
+            yield Storage(
+                source.rstrip("/") or source,
+                is_written=not mount.read_only,
+                target=mount.target,
+                subpath=mount.volume.get("subpath", ""),
+            )
         for mounts, files in ((service.configs, self.configs), (service.secrets, self.secrets)):
-            yield from ((files[mount.source].file, False) for mount in mounts)
+            paths = (files[mount.source].file for mount in mounts)
+            yield from (Storage(path, is_written=False) for path in paths if path)
 
     def is_internal(self, service: Service) -> bool:
         """Return whether all of the service's networks are internal, so that it has no external connectivity."""

@@ -81,6 +81,7 @@ class _Mount(Struct, rename="pascal"):
     type: str = ""
     name: str = ""
     source: str = ""
+    destination: str = ""
     driver: str = ""
     is_writable: bool = field(default=False, name="RW")
 
@@ -90,6 +91,7 @@ class _ContainerBase(Struct, rename="pascal", kw_only=True):
     """The full container ID, which has 64 hexadecimal digits."""
     host_config: _HostConfig = field(default_factory=_HostConfig)
     network_settings: _NetworkSettings | None = None
+    mounts: list[_Mount] | None = None
 
     @property
     def endpoints(self) -> dict[str, dict[str, Any]]:
@@ -122,7 +124,6 @@ class Container(_ContainerBase):
     slashed_name: str = field(name="Name")
     state: _State
     config: _Config = field(default_factory=_Config)
-    mounts: list[_Mount] | None = None
 
     @property
     def written(self) -> list[str]:
@@ -183,6 +184,27 @@ class Network(Struct, rename="pascal"):
     def subnets(self) -> list[IPNetwork]:
         """The network's IPv4 and IPv6 subnets."""
         return [ip_network(config.subnet, strict=False) for config in self.ipam.config or () if config.subnet]
+
+
+class Volume(Struct, rename="pascal"):
+    """A Docker volume of any driver."""
+
+    name: str
+    driver: str = "local"
+    mountpoint: str = ""
+    options: dict[str, str] | None = None
+
+
+class _Volumes(Struct, rename="pascal"):
+    volumes: list[Volume] | None = None
+
+
+class _ImageConfig(Struct, rename="pascal"):
+    volumes: dict[str, Any] | None = None
+
+
+class _Image(Struct, rename="pascal"):
+    config: _ImageConfig | None = None
 
 
 class Pool(Struct, rename="pascal"):
@@ -276,6 +298,20 @@ async def network(name: str) -> Network | None:
 async def networks() -> list[Network]:
     """Return all Docker networks, without their containers."""
     return _convert(await ask("GET", "/networks") or [], list[Network])
+
+
+async def volumes() -> list[Volume]:
+    """Return all Docker volumes."""
+    return _convert(await ask("GET", "/volumes") or {}, _Volumes).volumes or []
+
+
+async def image_volumes(image: str) -> list[str] | None:
+    """Return the paths that an image declares as volumes, or None if this host lacks the image."""
+    decoded = await ask("GET", f"/images/{quote(image, safe='/:@')}/json")
+    if decoded is None:
+        return None
+    config = _convert(decoded, _Image).config or _ImageConfig()
+    return list(config.volumes or ())
 
 
 async def address_pools() -> list[Pool]:

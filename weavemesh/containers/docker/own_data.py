@@ -11,17 +11,19 @@ from weavemesh.mesh.directory.service import Directory
 
 REPLICATED_LABEL: Final = "weavemesh.io/replicated"
 """Label that marks a service whose replicas are meant to have separate data."""
+CONFIGURATION_ENDINGS: Final = "cfg|cnf|conf|env|ini|sh|template|toml|xml|ya?ml"
+CERTIFICATE_ENDINGS: Final = "cer|cert|crt|csr|jks|key|p12|pem|pfx|pub"
 _ONE_OFF_LABEL: Final = "com.docker.compose.oneoff"
 _NO_DATA: Final = re.compile(
     r"/|/etc(/(localtime|timezone|hosts|passwd|group|machine-id|ssl/certs))?"
     r"|/(dev(?!/shm)|proc|sys|lib/modules|usr/share/zoneinfo|var/lib/docker|(var/)?run/(dbus|udev|docker\.sock))(/.*)?"
-    r"|.*(\.(cfg|cnf|conf|env|ini|sh|sql|template|toml|xml|ya?ml)|/Caddyfile)"
+    rf"|.*(\.({CONFIGURATION_ENDINGS}|{CERTIFICATE_ENDINGS}|sql)|/Caddyfile)"
 )
 _TRANSIENT: Final = re.compile(r"(/var)?/run(/[^/]+)?|.*\.sock(et)?")
 
 
 def is_shareable(source: str) -> bool:
-    """Return False for the host's own files and for configuration files, which are often mounted without `:ro`."""
+    """Return False for the host's own files, configuration and certificates, which often lack `:ro`."""
     return not (source.startswith("/") and _NO_DATA.fullmatch(source))
 
 
@@ -41,7 +43,7 @@ def is_replicated(labels: Mapping[str, str]) -> bool:
     return labels.get(REPLICATED_LABEL, "false").lower() != "false"
 
 
-def runs_twice(service: str, hosts: Iterable[str], *, remedy: str) -> str:
+def _runs_twice(service: str, hosts: Iterable[str], *, remedy: str) -> str:
     """Return the note for a service with data that also runs on `hosts`."""
     return (
         f"{service} also runs on {abridged(sorted(hosts), at_most=3)}, and each host has its own data; {remedy}, "
@@ -67,4 +69,4 @@ def notes(running: Iterable[Container], directory: Directory) -> Iterator[str]:
         if not is_in_mesh:
             remedy = "this one is outside the mesh, as after `docker compose -f` without the override, so remove it"
         if hosts:
-            yield runs_twice(f"{service} of the Compose project {project}", hosts, remedy=remedy)
+            yield _runs_twice(f"{service} of the Compose project {project}", hosts, remedy=remedy)

@@ -4,20 +4,23 @@ from ipaddress import ip_network
 
 import pytest
 
-from tests.toolkit.compose_projects import HOST, on, project, with_container
+from tests.toolkit.compose_projects import HOST, mounts, on, project, with_container
+from weavemesh.containers.compose.causes import warnings
+from weavemesh.containers.compose.disk import Content
 from weavemesh.containers.compose.notes import notes
+from weavemesh.containers.compose.placement import Placement
 
 FIXED = {"networks": {"fixed": {"ipv4_address": "192.168.77.5"}}}
 PUBLISHED = {"ports": [{"published": "5432"}]}
 
 
-def mounts(*sources, **options):
-    kinds = {source: "bind" if source.startswith("/") else "volume" for source in sources}
-    return {"volumes": [{"type": kind, "source": source, **options} for source, kind in kinds.items()]}
+def warned(described, *here, host=HOST, other_hosts=None):
+    return warnings(notes(Placement(described, here, other_hosts or {}), host))
 
 
-def noted(web, db, *here, host=HOST):
-    return list(notes(project(web=on("default") | web, db=on("default") | db), here, host))
+def noted(web, db, *here, host=HOST, profiles=""):
+    described = project(profiles=profiles, web=on("default") | web, db=on("default") | db)
+    return [warning.sentence for warning in warned(described, *here, host=host)]
 
 
 @pytest.mark.parametrize(
@@ -31,13 +34,13 @@ def noted(web, db, *here, host=HOST):
         ({"secrets": [{"source": "key"}]}, mounts("/srv/certs"), "share /srv/certs/key with"),
         (mounts("/var/run/docker.sock"), mounts("/var/run/docker.sock"), "Docker shows web"),
         ({"use_api_socket": True}, {}, "Docker shows web"),
-        ({"dns": ["192.168.77.5"]}, FIXED, "192.168.77.5 in `dns` of web leads to db"),
+        ({"dns": ["192.168.77.5"]}, FIXED, "db at a fixed address, as in 192.168.77.5 in `dns` of web"),
         ({"environment": {"URL": "sql://me:hunter2@192.168.77.5:1"}}, FIXED, "in URL of web"),
         ({"extra_hosts": ["sql=192.168.77.5"]}, FIXED, "in `extra_hosts` of web"),
         (on("fixed"), FIXED, "db at a fixed address"),
         ({"command": ["--db=db.mail"]}, on("named"), "db.mail in `command` of web"),
         ({"configs": [{"source": "inline"}]}, on("named"), "db.mail in the config inline"),
-        ({"environment": {"DB": "host.docker.internal:5432"}}, PUBLISHED, "db publishes port 5432"),
+        ({"environment": {"DB": "host.docker.internal:5432"}}, PUBLISHED, "publishes port 5432 of db"),
         (
             {"environment": {"HOST": "me", "PORT": "5432"}, "extra_hosts": ["me=host-gateway"]},
             PUBLISHED,
@@ -53,7 +56,6 @@ def noted(web, db, *here, host=HOST):
         ({"image": "shop-db:latest"}, {"build": {}}, "docker compose build db"),
         ({"depends_on": {"db": {"condition": "service_completed_successfully"}}}, {}, "for db to finish"),
         ({"depends_on": {"db": {}}}, {"provider": {"type": "sql"}}, "no variables"),
-        ({"profiles": ["debug"]}, {}, "--profile debug"),
         (on("edge"), {}, "each host has its own network proxy"),
     ],
 )
@@ -68,6 +70,7 @@ def test_what_assumes_one_host_is_named_only_across_hosts(web, db, words):
     [
         (mounts("/srv/config", read_only=True), mounts("/srv/config", read_only=True)),
         (mounts("/etc/localtime", "/srv/app.conf", "nfs", ""), mounts("/etc/localtime", "/srv/app.conf", "nfs", "")),
+        (mounts("/srv/cert.pem", "/srv/tls.key"), mounts("/srv/cert.pem", "/srv/tls.key")),
         (mounts("/", read_only=True), mounts("/srv/db")),
         (mounts("/srv/db2"), mounts("/srv/db")),
         (mounts("data", volume={"subpath": "a"}), mounts("data", volume={"subpath": "b"})),
@@ -93,7 +96,8 @@ def test_what_works_across_hosts_gets_no_note(web, db):
         ({"networks": {"default": {"interface_name": "eth0"}}}, "its `interface_name`"),
         ({"environment": {"IPV4_NETWORK": "192.168.77"}}, "subnet in IPV4_NETWORK"),
         (on("edge", "all", labels={"traefik.enable": "true"}), "Traefik may now choose"),
-        ({"hostname": "example.com"}, "example.com leads to this project"),
+        ({"hostname": "example.com"}, "resolve example.com to this project"),
+        ({"profiles": ["debug"]}, "--profile debug"),
     ],
 )
 def test_what_changes_on_one_host_is_named_there_too(web, words):
@@ -103,13 +107,62 @@ def test_what_changes_on_one_host_is_named_there_too(web, words):
 
 def test_a_subnet_inside_the_mesh_is_named():
     (note,) = noted(FIXED, {}, "web", "db", host=HOST._replace(subnets=[ip_network("192.168.0.0/16")]))
-    assert "192.168.77.0/24 overlaps" in note
+    assert "overlaps the subnet 192.168.77.0/24" in note
 
 
 def test_a_volume_of_many_services_is_named_once():
     described = project(**dict.fromkeys("abcd", on("default") | mounts("media")))
-    (note,) = notes(described, ["a", "b"], HOST)
-    assert note.startswith("a and b cannot share the volume media with c and d,")
+    (warning,) = warned(described, "a", "b")
+    assert warning.sentence.startswith("2 services (a and b) cannot share the volume media with c and d,")
+
+
+def test_a_cause_gets_one_short_sentence_and_keeps_every_case():
+    workers = {f"worker{number:02}": on("default", depends_on={"db": {}}) for number in range(46)}
+    (warning,) = warned(project(db=on("default"), **workers), *workers)
+    assert warning.sentence.startswith("46 services (worker00, worker01, worker02 and 43 more) start without")
+    assert warning.services == list(workers)
+    assert len(warning.details) == 46
+    assert warning.details[-1] == "worker45 starts without waiting for db, so it must retry its connections"
+
+
+def test_the_gravest_cause_comes_first():
+    web = on("default", depends_on={"db": {}}, cap_add=["NET_ADMIN"], image="shop-db") | mounts("data")
+    described = project(web=web, db=on("default", build={}) | mounts("data"))
+    codes = [warning.code for warning in warned(described, "web")]
+    assert codes == ["storage-shared", "image-elsewhere", "no-waiting", "default-route"]
+
+
+@pytest.mark.parametrize("profiles", ["full", "other, full", "*"])
+def test_an_enabled_profile_is_not_asked_for(profiles):
+    assert noted({"profiles": ["debug", "full"]}, {}, "web", profiles=profiles) == []
+
+
+@pytest.mark.parametrize("off", [{"profiles": ["debug"]}, {"scale": 0}, {"deploy": {"replicas": 0}}])
+def test_a_service_that_does_not_start_causes_no_note(off):
+    web = mounts("data", "/run/docker.sock") | {"depends_on": {"db": {"required": False}}, "dns": ["127.0.0.11"]}
+    db = mounts("data") | {"cap_add": ["NET_ADMIN"], "hostname": "example.com"} | off
+    assert noted(web, db, "web") == []
+    assert noted(web, db) == []
+    assert list(Placement(project(web=web, db=db), []).here) == ["web"]
+
+
+def test_a_profile_that_only_another_host_enables_counts():
+    described = project(web=on("default") | mounts("data"), db=on("default", profiles=["data"]) | mounts("data"))
+    (warning,) = warned(described, "web", other_hosts={"db": ["host2"]})
+    assert warning.code == "storage-shared"
+    (note,) = noted({"depends_on": {"db": {"required": True}}}, {"profiles": ["data"]}, "web")
+    assert "without waiting for db" in note
+
+
+@pytest.mark.parametrize("name", ["basket.api", "laravel.test", "orders.db", "sql.corp.example"])
+def test_a_dot_in_a_name_is_harmless_without_a_public_domain(name):
+    assert warned(project(**{name: on("default")})) == []
+
+
+@pytest.mark.parametrize("content", [Content.PROVIDED, Content.REMOTE])
+def test_a_directory_that_each_host_has_needs_no_network_storage(content):
+    host = HOST._replace(contents={"/srv/certs": content})
+    assert noted(mounts("/srv/certs"), mounts("/srv/certs"), "web", host=host) == []
 
 
 def test_a_proxy_of_another_project_loses_only_the_services_of_other_hosts():

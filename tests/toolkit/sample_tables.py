@@ -218,7 +218,7 @@ def _policies(*, is_enforced):
     named = (NamedPort("http", "UDP", 80),)
     own = {
         WEB.ipv4: Entry(WEB.ipv4, " ".join(AWKWARD), "container", ports=named, docker=_DOCKER),
-        DB.ipv4: Entry(DB.ipv4, "db", "container", ports=named),
+        DB.ipv4: Entry(DB.ipv4, "db", "container", is_described=False),
     }
     far = {FAR.ipv4: Entry(FAR.ipv4, "far", "pod", "tcp", {"app": "tcp"}, named)}
     rules = PolicyRules(is_enforced=is_enforced)

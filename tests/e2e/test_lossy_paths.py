@@ -6,7 +6,16 @@ import time
 import pytest
 
 from tests.toolkit import agent, bad_links
-from tests.toolkit.agent import addresses_of, endpoint_of, path_of, peer_of, start_mesh, wait_for_code, wait_until_well
+from tests.toolkit.agent import (
+    addresses_of,
+    endpoint_of,
+    log_lines,
+    path_of,
+    peer_of,
+    start_mesh,
+    wait_for_code,
+    wait_until_well,
+)
 from tests.toolkit.bad_links import UDP, dropping, random_loss
 from tests.toolkit.lab import running, wait_until
 from tests.toolkit.nat import Company, wait_for_transport
@@ -94,6 +103,20 @@ def test_tcp_takes_over_from_throttled_udp(pair):
         transfer.finish(seconds=200)
         assert "UDP loses many packets" in wait_for_code(one, "udp-blocked")["sentence"]
     assert agent.mtu_of(one, two)[0] == 1420
+
+
+@pytest.mark.long
+def test_a_link_that_the_tunnel_fills_is_not_left_for_tcp_on_the_same_link(pair):
+    one, two = pair
+    start_mesh(one, two)
+    wait_until_well(one, two)
+    address = addresses_of(two)[0]
+    # The short queue drops a fifth of the large packets, and hardly any small ones.
+    one.run("sh", "-c", "tc qdisc add dev eth0 root tbf rate 4mbit burst 8kb limit 8kb")
+    with running(two.start("iperf3", "-s")):
+        wait_until(lambda: two.run("ss", "-Hltn", "sport = 5201").stdout, what="iperf3")
+        one.run("iperf3", "-c", address, "-P8", "-Ccubic", "-n30M", timeout_s=600)
+    assert not [line for machine in pair for line in log_lines(machine) if "transport=tcp" in line]
 
 
 @pytest.mark.long

@@ -102,3 +102,13 @@ def test_a_used_udp_port_is_found_with_ipv4_and_ipv6(host):
         ) as other:  # mypy cannot infer a lambda with defaults
             other.bind((anywhere, 6783))
             assert host.call(lambda: host_module.udp_port_is_taken(6783))
+
+
+def test_the_addresses_of_tunnels_belong_to_no_lan(host):
+    host.run("ip", "tuntap", "add", "tun0", "mode", "tun")
+    host.run("ip", "address", "add", "10.8.0.2/24", "dev", "tun0")
+    host.run("ip", "address", "add", "10.1.0.2/24", "dev", "eth0")
+    addresses = ask(host, lambda netlink: host_module.host_addresses(netlink, "wm0"))
+    on_lans = ask(host, lambda netlink: host_module.lan_addresses(netlink, addresses))
+    assert "10.8.0.2" in map(str, addresses)
+    assert [str(address) for address in on_lans if str(address).startswith("10.")] == ["10.1.0.2/24"]

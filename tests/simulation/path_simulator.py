@@ -13,8 +13,8 @@ import random
 from collections import Counter
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field, replace
-from functools import partial
-from ipaddress import IPv4Address, IPv4Network
+from functools import cache, partial
+from ipaddress import IPv4Address, ip_interface, ip_network
 from math import inf
 
 from gossip import PeerName
@@ -24,6 +24,7 @@ from weavemesh.base.types import Endpoint, IPAddress
 from weavemesh.mesh.connectivity import events, tunnel_prober
 from weavemesh.mesh.connectivity import relay as relaying
 from weavemesh.mesh.connectivity.endpoint_update import SESSION_S
+from weavemesh.mesh.connectivity.networks import Network
 from weavemesh.mesh.connectivity.path_finder import PathFinder
 from weavemesh.mesh.connectivity.path_mtu import MtuChanged, PathMtus, SendProbe
 from weavemesh.mesh.connectivity.stream import DEVICE_PORT, OWN_ADDRESS
@@ -38,7 +39,6 @@ MAPPING_LIFETIME_S = 30.0
 HANDSHAKE_INTERVAL_S = 5.0
 REKEY_AFTER_S, REJECT_AFTER_S = 120.0, 180.0
 DEVICE_POLL_INTERVAL_S = 1.0
-SECOND_NETWORK = IPv4Network("192.0.2.0/24")
 DATAGRAM_COST_S, SIGNAL_COST_S, DIAL_COST_S = 0.0003, 0.001, 0.01
 """Rough CPU times of a real agent."""
 
@@ -79,6 +79,25 @@ class Nat:
             return True
         since = self.contacted_at.get((port, source.address if self.kind == "address-restricted" else source))
         return since is not None and now - since <= MAPPING_LIFETIME_S
+
+
+@dataclass(eq=False)
+class Lan:
+    """A further network between some hosts. Several may have the same subnet."""
+
+    subnet: str
+    is_vpn: bool = False
+    is_up: bool = True
+    slowness: float = 1.0
+    """The factor on the usual delay between two hosts."""
+    members: dict[IPAddress, "PathHost"] = field(default_factory=dict)
+
+    def attach(self, host: "PathHost", number: int) -> IPAddress:
+        """Give a host the address with this number, and return it."""
+        address = ip_network(self.subnet)[number]
+        self.members[address] = host
+        host.lans[self] = address
+        return address
 
 
 @dataclass
@@ -129,7 +148,10 @@ class PathHost(Host[PathsAndProbes]):
     is_behind_firewall: bool = False
     """No UDP passes, and TCP only outwards."""
     has_open_relay_ports: bool = True
-    has_second_network: bool = False
+    lans: dict[Lan, IPAddress] = field(default_factory=dict)
+    advertised: tuple[IPAddress, ...] = ()
+    ranks_networks: bool = True
+    """False for a host that behaves like release 0.5.0, to which all direct paths are equal."""
     is_powered: bool = True
     """The device works, with or without an agent."""
     is_polling: bool = False
@@ -146,9 +168,13 @@ class PathHost(Host[PathsAndProbes]):
         """The address that stands for this host at the other end of a stream."""
         return IPv4Address(f"127.87.1.{self.index + 1}")
 
-    @property
-    def second_address(self) -> IPv4Address:
-        return SECOND_NETWORK[self.index + 1]
+    def lan_towards(self, address: IPAddress) -> Lan | None:
+        """Return the network into which this host routes an address, or None for its default route."""
+        return next((lan for lan, own in self.lans.items() if address in _interface(lan, own).network), None)
+
+    def addresses(self) -> events.AddressesChanged:
+        lans = [_interface(lan, address) for lan, address in self.lans.items() if not lan.is_vpn]
+        return events.AddressesChanged((self.nat.inside, *self.lans.values()), (ip_interface(self.nat.inside), *lans))
 
     @property
     def can_be_dialled(self) -> bool:
@@ -214,7 +240,6 @@ class PathSimulator(Simulator[PathHost]):
         self.by_name = {host.name: host for host in self.hosts}
         self.by_address: dict[IPAddress, PathHost] = {host.nat.outside: host for host in self.hosts}
         self.by_address |= {host.stream_address: host for host in self.hosts}
-        self.by_address |= {host.second_address: host for host in self.hosts}
         self.by_overlay_address = {host.overlay_address: host for host in self.hosts}
         for one in range(len(kinds)):
             for other in range(one):
@@ -229,8 +254,19 @@ class PathSimulator(Simulator[PathHost]):
     def build(self, host: PathHost) -> PathsAndProbes:
         mtus = PathMtus(device_mtu=1420, unproven=1420, adopted={}, rng=self.rng, lineage_of=self.lineage_of)
         prober = tunnel_prober.Prober(mtus, rng=self.rng, lineage_of=self.lineage_of)
+        paths = PathFinder(
+            name=host.name,
+            nonce=host.life << 40,
+            advertised=host.advertised,
+            lineage_of=self.lineage_of,
+            timeouts=prober.timeouts,
+        )
+        if not host.ranks_networks:
+            paths._table.network_of = lambda *_: Network.OTHER
+            paths._rechecks._promising_endpoints = lambda _: []
+            paths._searches._may_be_better_network = lambda *_: False
         return PathsAndProbes(
-            PathFinder(name=host.name, nonce=host.life << 40, lineage_of=self.lineage_of, timeouts=prober.timeouts),
+            paths,
             prober,
             relaying.Relay(enabled=host.forwards, last_nonces=host.last_nonces, lineage_of=self.lineage_of),
         )
@@ -303,6 +339,11 @@ class PathSimulator(Simulator[PathHost]):
         send(one, other)
         send(other, one)
 
+    def change_addresses(self, host: PathHost) -> None:
+        """Tell a host, and soon all others, that its addresses have changed."""
+        self.feed(host, host.addresses())
+        self._gossip(0.02, 0.2)
+
     def update_peers(self, host: PathHost) -> None:
         """Give a host the present information of the mesh about all others."""
         if not host.is_up:
@@ -313,20 +354,25 @@ class PathSimulator(Simulator[PathHost]):
             if other is host or other.life == 0 or not self.has_heard_of(host, other):
                 continue
             seen = other.core.paths.observed.endpoints() if other.is_up else ()
-            endpoints = tuple(dict.fromkeys((*seen, Endpoint(other.nat.inside, PORT))))
-            endpoints += (Endpoint(other.second_address, PORT),) * other.has_second_network
+            own = _at_port(other.nat.inside, *other.lans.values())
+            advertised = _at_port(*other.advertised)
+            endpoints = tuple(dict.fromkeys((*advertised, *seen, *own)))
+            on_vpns = _at_port(*(address for lan, address in other.lans.items() if lan.is_vpn))
             ports = RELAY_PORTS if other.forwards else range(0)
             peers[other.name] = PathPeer(
                 endpoints,
                 ports,
                 components.get(other.index) == components[host.index],
-                own=(Endpoint(other.nat.inside, PORT),),
+                own=own,
+                advertised=advertised,
+                on_vpns=on_vpns if other.ranks_networks else (),
+                ranks_networks=other.ranks_networks,
                 accepts_streams=host.accepts_streams and other.accepts_streams,
                 is_dialled=host.accepts_streams and self._has_dialled(host, other),
             )
             host.device.setdefault(other.name, Tunnel())
         if not host.is_polling:
-            self.feed(host, events.AddressesChanged((host.nat.inside,)))
+            self.feed(host, host.addresses())
         self.feed(host, events.PathPeers(peers))
         if not host.is_polling:
             host.is_polling = True
@@ -498,8 +544,8 @@ class PathSimulator(Simulator[PathHost]):
         """The source of a packet from this port of the device or of the relay, as its receiver sees it."""
         if is_stream_address(to.address):
             return Endpoint(host.stream_address, DEVICE_PORT if port == PORT else port)
-        if to.address in SECOND_NETWORK:
-            return Endpoint(host.second_address, port)
+        if (lan := host.lan_towards(to.address)) is not None:
+            return Endpoint(host.lans[lan], port)
         source = host.nat.translate_source(to, self.now)
         return source if port == PORT else Endpoint(host.nat.outside, port)
 
@@ -512,16 +558,25 @@ class PathSimulator(Simulator[PathHost]):
         return target.has_open_relay_ports or to.port not in RELAY_PORTS
 
     def _accepts(self, host: PathHost, source: Endpoint, to: Endpoint) -> bool:
-        return host.is_powered and (is_stream_address(to.address) or host.nat.accepts(source, to.port, self.now))
+        passes_no_nat = is_stream_address(to.address) or to.address in host.lans.values()
+        return host.is_powered and (passes_no_nat or host.nat.accepts(source, to.port, self.now))
+
+    def _target(self, origin: PathHost, to: Endpoint) -> PathHost | None:
+        """The host that gets the packets from `origin` to an endpoint."""
+        if (lan := origin.lan_towards(to.address)) is None:
+            return self.by_address.get(to.address)
+        return lan.members.get(to.address) if lan.is_up else None
 
     def _travel(self, origin: PathHost, source: Endpoint, to: Endpoint, packet: Packet) -> None:
-        target = self.by_address.get(to.address)
+        target = self._target(origin, to)
         is_lost = target is None or not self._is_open(origin, target, to)
         if not is_lost and not is_stream_address(to.address):
             is_lost = self.rng.random() < self.loss or self.drops(origin, target, to, packet)
         if is_lost:
             return
         delay = 0.0001 if target is origin else self.distance[origin.index, target.index]
+        if (lan := origin.lan_towards(to.address)) is not None:
+            delay *= lan.slowness
         when = self.now + delay * self.rng.uniform(1.0, 1.1)
         self.at(when, partial(self._arrive, target, source, to, packet))
 
@@ -617,7 +672,7 @@ class PathSimulator(Simulator[PathHost]):
         return self._reaches(one, self._source(one, tunnel.endpoint, PORT), tunnel.endpoint, other)
 
     def _reaches(self, origin: PathHost, source: Endpoint, to: Endpoint, other: PathHost) -> bool:
-        target = self.by_address.get(to.address)
+        target = self._target(origin, to)
         if target is None or not self._is_open(origin, target, to) or not self._accepts(target, source, to):
             return False
         if target is other:
@@ -627,6 +682,15 @@ class PathSimulator(Simulator[PathHost]):
                 if end.source == source and end.local.port == to.port:
                     return self._reaches(target, _relay_source(target, far), far.source, other)
         return False
+
+
+@cache
+def _interface(lan: Lan, address: IPAddress):
+    return ip_interface((address, ip_network(lan.subnet).prefixlen))
+
+
+def _at_port(*addresses: IPAddress) -> tuple[Endpoint, ...]:
+    return tuple(Endpoint(address, PORT) for address in addresses)
 
 
 def _relay_source(relay: PathHost, to: relaying.End) -> Endpoint:

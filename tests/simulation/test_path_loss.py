@@ -4,7 +4,7 @@ from itertools import combinations, permutations, product
 
 import pytest
 
-from tests.simulation.path_simulator import DIRECT, PathSimulator
+from tests.simulation.path_simulator import DIRECT, Lan, PathSimulator
 from tests.toolkit.simulator import each_seed
 from weavemesh.mesh.connectivity.path import PathKind
 
@@ -16,7 +16,10 @@ def mesh(seed, *, kinds=("none",) * 3, fault=None, second_network=False):
     """Return a settled mesh and its first two hosts, which exchange data. `fault` is there from the start."""
     sim = PathSimulator(seed=seed, kinds=kinds, streams=True)
     one, other = sim.hosts[:2]
-    one.has_second_network = other.has_second_network = second_network
+    if second_network:
+        lan = Lan("192.0.2.0/24")
+        lan.attach(one, 1)
+        lan.attach(other, 2)
     sim.is_busy = lambda *ends: set(ends) == {one, other}
     sim.drops = fault or sim.drops
     for host in sim.hosts:

@@ -272,6 +272,7 @@ def own_summary(
         port=config.port,
         advertised=endpoint_texts(config.advertise),
         endpoints=endpoint_texts(Endpoint(address, config.port) for address in host_addresses),
+        on_vpns=(),
         overlay_ipv4=None,
         datapath=kernel.datapath,
         mtu=device_mtu,

@@ -12,7 +12,7 @@ from contextlib import suppress
 from ipaddress import ip_address
 from typing import Final
 
-from weavemesh.base.types import IPAddress, IPNetwork
+from weavemesh.base.types import IPAddress, IPInterface, IPNetwork
 from weavemesh.linux.interface_names import POD_LINK
 from weavemesh.linux.netlink.rtnetlink import Link, RawAddress, RouteSocket
 
@@ -28,6 +28,10 @@ IPVS: Final = "kube-ipvs0"
 """The interface to which kube-proxy in IPVS mode assigns the addresses of all Services."""
 LOCAL_BRIDGES: Final = re.compile(r"docker0|docker_gwbridge|br-[0-9a-f]{12}|podman\d+|cni-podman\d+|nerdctl0")
 """Matches the bridges of container engines, which have the same addresses on every host."""
+LAN_KINDS: Final = frozenset(
+    ("", "bond", "bridge", "dsa", "ipoib", "ipvlan", "macvlan", "netkit", "openvswitch", "team", "veth", "vlan")
+)
+"""The kinds of interface that attach a host to a network without a tunnel. A physical interface has no kind."""
 _REMOTE_ADDRESSES: Final = ((socket.AF_INET, "192.0.2.1"), (socket.AF_INET6, "2001:db8::1"))
 """Documentation addresses (RFC 5737, RFC 3849), which stand in for a destination outside all local networks."""
 
@@ -76,6 +80,16 @@ def host_addresses(netlink: RouteSocket, interface: str) -> tuple[IPAddress, ...
         if is_external[entry.index]:
             addresses[entry.address.ip] = None
     return tuple(addresses)
+
+
+def lan_addresses(netlink: RouteSocket, addresses: Collection[IPAddress]) -> tuple[IPInterface, ...]:
+    """Return those of this host's `addresses` that belong to no tunnel, such as a VPN's, each with its subnet."""
+    names = dict(socket.if_nameindex())
+    packed = {address.packed for address in addresses}
+    entries = netlink.addresses(wanted=lambda raw: raw.packed in packed)
+    links = [netlink.link(names.get(index, "")) for index in {entry.index for entry in entries}]
+    lan_indexes = {link.index for link in links if link is not None and link.kind in LAN_KINDS}
+    return tuple(entry.address for entry in entries if entry.index in lan_indexes)
 
 
 def bridges(

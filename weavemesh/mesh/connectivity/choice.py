@@ -7,7 +7,8 @@ The obvious rule is to take the best path that answers a check. It fails in thre
   its relay, or to the path that it names.
 - WireGuard *roams*: it sends to wherever the peer's last packet came from. Two ends that chose different relays would
   keep undoing each other's choice. So the controlling end chooses the relay, and the other end follows.
-- Which path answers first is partly luck. A restart or a lost check must not move a tunnel that works.
+- Which path answers first is partly luck. A restart or a lost check must not move a tunnel that works, and luck must
+  not keep it on a public network either. So `networks` ranks the direct paths, and only a better rank moves a tunnel.
 
 Each reason to change the path is therefore an `Offer`: a candidate with the evidence for it. `choose` weighs them all.
 """
@@ -19,6 +20,7 @@ from typing import assert_never
 from msgspec import Struct
 
 from weavemesh.mesh.connectivity import relay_selection, timing
+from weavemesh.mesh.connectivity.networks import Network
 from weavemesh.mesh.connectivity.path import Path, PathKind
 from weavemesh.mesh.connectivity.path_state import PathState
 from weavemesh.mesh.connectivity.path_table import PathTable
@@ -104,21 +106,33 @@ def candidate_to_test(table: PathTable, path: PeerPath, sound: Mapping[Path, flo
         is_sound_for_peer = candidate.relay is None or candidate.relay in path.signal.allocations
         if is_sound_for_peer and (is_lossy or is_preferred(table, path, candidate, rtt_s, now)):
             eligible.append(candidate)
-    return min(eligible, key=lambda candidate: (candidate.kind, sound[candidate]), default=None)
+
+    def order(candidate: Path) -> tuple[PathKind, bool, Network, float]:
+        # A private network that passes checks but fails each test must not keep the other direct paths from theirs.
+        has_failed = candidate == path.history.failed_test
+        is_direct = candidate.kind is PathKind.DIRECT
+        network = table.network_of(path, candidate.endpoint) if is_direct else Network.OTHER
+        return candidate.kind, has_failed, network, sound[candidate]
+
+    return min(eligible, key=order, default=None)
 
 
 def is_preferred(table: PathTable, path: PeerPath, candidate: Path, rtt_s: float, now: float) -> bool:
     """Return whether a candidate is preferable to the current path if neither loses packets.
 
-    Between two direct paths, speed alone decides nothing, because the tunnel would follow each fluctuation. It only
-    returns to the endpoint that it was forced to leave, such as a LAN's after a VPN has taken over.
+    Between two direct paths, the network decides. Speed alone decides nothing, because the tunnel would follow each
+    fluctuation. Among equal networks, it only returns to the endpoint that it was forced to leave.
     """
-    assert path.kind is not None
-    if candidate.kind is not path.kind:
-        return candidate.kind < path.kind
+    assert path.current is not None
+    if candidate.kind is not path.current.kind:
+        return candidate.kind < path.current.kind
     if candidate.relay is not None:
         return relay_selection.is_better_relay(table.paths, path.name, candidate.relay, now, table.lineage_of)
+    if table.improves_network(path, candidate):
+        return not path.history.is_held_down(now)
     if candidate.endpoint != path.history.former:
+        return False
+    if table.is_better_network(path, path.current.endpoint, than=candidate.endpoint):
         return False
     return not path.rtt_s or rtt_s <= path.rtt_s + timing.RETURN_RTT_MARGIN_S
 
@@ -164,11 +178,40 @@ def _rival_of_working_path(table: PathTable, path: PeerPath, candidate: Path, rt
         return Decision.SWITCH
     if not is_preferred(table, path, candidate, rtt_s, now):
         return Decision.IGNORE
+    if table.improves_network(path, candidate):
+        return _move_to_better_network(table, path, candidate, rtt_s, now)
     if not path.history.needs_trials:
         return Decision.SWITCH
     if candidate.relay is not None and path.signal.has_no_path and path.has_recent_signal(now):
         # A peer that has lost its relay cannot join a trial, which needs a working path at both ends.
         return Decision.SWITCH
+    return _trial_if_due(table, path, candidate, rtt_s, now)
+
+
+def _move_to_better_network(table: PathTable, path: PeerPath, candidate: Path, rtt_s: float, now: float) -> Decision:
+    """Decide how a tunnel gets from a working direct path to a better network.
+
+    It normally takes a trial, even if no failure is known: the agent may have restarted since it left that network, and
+    under traffic WireGuard roams back unless both ends move together.
+    """
+    assert path.since is not None
+    if path.is_first_path_open(now):
+        # Both ends are getting their first responses. A trial for each new pair would overload a large mesh.
+        return Decision.SWITCH
+    has_failed_before = path.history.needs_trials
+    if not has_failed_before and now < path.since + timing.NEW_PATH_S:
+        # A trial would now start a new session, which loses packets. A recheck follows.
+        return Decision.IGNORE
+    is_trial_possible = path.signal.runs_trials and (table.is_controlling(path) or path.peer.ranks_networks)
+    if is_trial_possible:
+        return _trial_if_due(table, path, candidate, rtt_s, now)
+    # The peer's release would lead no such trial, but it follows when WireGuard roams.
+    is_too_soon = has_failed_before and now < path.since + timing.UNTESTED_RETURN_AFTER_S
+    return Decision.IGNORE if is_too_soon else Decision.SWITCH
+
+
+def _trial_if_due(table: PathTable, path: PeerPath, candidate: Path, rtt_s: float, now: float) -> Decision:
+    """Start a trial for a preferred candidate, unless that is up to the peer or earlier failures hold it back."""
     if not table.is_controlling(path) or path.history.is_avoided(candidate.kind, now):
         return Decision.IGNORE
     if path.is_trial_postponed(now):

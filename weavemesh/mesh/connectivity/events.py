@@ -12,7 +12,7 @@ from enum import IntEnum
 from msgspec import Struct
 
 from gossip import PeerName
-from weavemesh.base.types import Endpoint, IPAddress
+from weavemesh.base.types import Endpoint, IPAddress, IPInterface
 from weavemesh.mesh.connectivity.path import Path
 from weavemesh.mesh.peers.peer import PathPeer
 
@@ -174,6 +174,13 @@ class AddressesChanged(Struct, frozen=True):
 
     addresses: tuple[IPAddress, ...] = ()
     """The complete list of this host's addresses after the change."""
+    on_lans: tuple[IPInterface, ...] = ()
+    """Those of them that belong to no VPN, each with its subnet."""
+
+    @property
+    def on_vpns(self) -> tuple[IPAddress, ...]:
+        lan_addresses = {interface.ip for interface in self.on_lans}
+        return tuple(address for address in self.addresses if address not in lan_addresses)
 
 
 TunnelVerdict = TunnelAlive | TunnelSilent | TunnelTested

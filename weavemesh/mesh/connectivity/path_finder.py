@@ -3,7 +3,8 @@
 This is a sans-I/O state machine, and `events` defines its inputs and outputs. `path_state` explains the states of a
 path and the terms, so read it first. This module passes each input and timer on to the parts:
 
-    they find candidates      `search` (direct paths), and through `fallback`: `relay_client` and `stream_demand`
+    they find candidates      `search` and `rechecks` (direct paths), and through `fallback`: `relay_client` and
+                              `stream_demand`
     they decide               `choice` (which path to use), `roaming` (when WireGuard has moved by itself)
     it proves a candidate     `trials`
     it changes the state      `path_table`; the state itself is in `peer_path`
@@ -11,20 +12,22 @@ path and the terms, so read it first. This module passes each input and timer on
 Every candidate passes through `PathFinder._offer`, which is the only place that makes one the current path.
 """
 
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from random import Random
 from typing import assert_never
 
 from gossip import PeerName
 from weavemesh.base.types import Endpoint, IPAddress
-from weavemesh.mesh.connectivity import choice, events, relay_selection
+from weavemesh.mesh.connectivity import choice, events, relay_selection, screening
 from weavemesh.mesh.connectivity.choice import Decision
 from weavemesh.mesh.connectivity.fallback import Fallback
+from weavemesh.mesh.connectivity.networks import Network, OwnNetworks
 from weavemesh.mesh.connectivity.observed_endpoints import ObservedEndpoints
 from weavemesh.mesh.connectivity.outbox import AnsweredCheck, Outbox
 from weavemesh.mesh.connectivity.path import Path, PathKind
 from weavemesh.mesh.connectivity.path_table import PathTable
 from weavemesh.mesh.connectivity.peer_path import TOTAL_LOSS, PeerPath, TunnelReport
+from weavemesh.mesh.connectivity.rechecks import Rechecks
 from weavemesh.mesh.connectivity.relay_client import RelayClient
 from weavemesh.mesh.connectivity.roaming import Reaction, react_to_roaming
 from weavemesh.mesh.connectivity.search import Searches
@@ -44,6 +47,7 @@ class PathFinder:
         *,
         name: PeerName,
         nonce: int,
+        advertised: Iterable[IPAddress] = (),
         lineage_of: LineageOf = unrelated,
         rng: Random | None = None,
         timeouts: SharedTimeouts | None = None,
@@ -55,18 +59,19 @@ class PathFinder:
         """
         self._lineage_of = lineage_of
         self._timeouts = timeouts or SharedTimeouts()
-        self._own_addresses: frozenset[IPAddress] = frozenset()
         self._timers = Timers[PeerName]()
         self.observed = ObservedEndpoints(lineage_of)
         """The endpoints at which other peers see this host. Read-only."""
         self._outbox = Outbox(self.observed.endpoints, self._timeouts, nonce=nonce, lineage_of=lineage_of, rng=rng)
         self._table = PathTable(name, outbox=self._outbox, timeouts=self._timeouts, lineage_of=lineage_of)
+        self._table.own = OwnNetworks(advertised=frozenset(advertised))
         self._paths = self._table.paths
         self._relays = RelayClient(self._table)
         self._streams = StreamDemand(self._table)
         self._fallback = Fallback(self._table, relays=self._relays, streams=self._streams)
         jitter = rng or Random(name)
         self._searches = Searches(self._table, fallback=self._fallback, streams=self._streams, jitter=jitter)
+        self._rechecks = Rechecks(self._table, jitter=jitter)
         self._trials = Trials(self._table, relays=self._relays, streams=self._streams, offer=self._offer)
 
     def receive(self, event: events.PathInput, now: float) -> None:
@@ -74,9 +79,9 @@ class PathFinder:
             case events.PathPeers(peers=peers):
                 self._set_peers(peers, now)
             case events.TunnelsInUse(peers=used):
-                self._table.used = used
-            case events.AddressesChanged(addresses=addresses):
-                self._addresses_changed(addresses, now)
+                self._set_used(used, now)
+            case events.AddressesChanged():
+                self._addresses_changed(event, now)
             case events.DeviceEndpoints(endpoints=endpoints):
                 for peer, endpoint in endpoints.items():
                     if peer in self._paths:
@@ -108,7 +113,7 @@ class PathFinder:
 
     def view(self, peer: PeerName) -> events.PathView | None:
         """Return a snapshot of the path to a peer, or None if the peer is unknown."""
-        return self._paths[peer].view(self._own_addresses) if peer in self._paths else None
+        return self._paths[peer].view(self._table.own.addresses) if peer in self._paths else None
 
     def working(self, peer: PeerName) -> Path | None:
         """Return the path to this peer, or None unless it works. A blocked path counts as working."""
@@ -135,6 +140,10 @@ class PathFinder:
 
     def is_on_trial(self, peer: PeerName) -> bool:
         return peer in self._paths and self._paths[peer].trial is not None
+
+    def suspects_full_link(self, peer: PeerName, now: float) -> bool:
+        """Return whether a trial is running because of a loss that a full link could explain."""
+        return self.is_on_trial(peer) and 0 < self._paths[peer].worst_loss(now) < screening.FULL_LINK_LOSS_MAX
 
     def indirect(self) -> list[PeerName]:
         """Return the peers that are reached indirectly, or not at all although their agents answer."""
@@ -216,6 +225,8 @@ class PathFinder:
             # The control links say nothing certain about the tunnel, which also works without the peer's agent.
             self._outbox.emit(events.ProbeTunnel(path.name))
             self._outbox.emit(events.PathsChanged())
+        if _addresses_of(peer) != _addresses_of(before):
+            self._rechecks.send_soon(path, now)
         if path.is_settled:
             return
         if peer.reachable and not before.reachable:
@@ -223,13 +234,33 @@ class PathFinder:
             self._streams.peer_returned(path)
         self._searches.peer_changed(path, before, now)
 
-    def _addresses_changed(self, addresses: tuple[IPAddress, ...], now: float) -> None:
+    def _set_used(self, used: frozenset[PeerName], now: float) -> None:
+        for name in sorted(name for name in used if name in self._paths and name not in self._table.used):
+            self._rechecks.came_into_use(self._paths[name], now)
+        self._table.used = used
+
+    def _addresses_changed(self, change: events.AddressesChanged, now: float) -> None:
         """Doubt every path. Those that still work return with the first response to a check or a probe."""
-        self._own_addresses = frozenset(addresses)
+        self._table.own = OwnNetworks(
+            addresses=frozenset(change.addresses),
+            vpn_addresses=frozenset(change.on_vpns),
+            subnets=tuple(interface.network for interface in change.on_lans),
+            advertised=self._table.own.advertised,
+        )
         self.observed.clear()
         for path in self._paths.values():
-            self._table.mark_down(path, now)
+            if self._is_on_private_network(path):
+                # If this path went down, a public one could answer first and take the tunnel.
+                self._table.verify(path, now)
+                self._rechecks.send_soon(path, now)
+            else:
+                self._table.mark_down(path, now)
             self._outbox.emit(events.ProbeTunnel(path.name))
+
+    def _is_on_private_network(self, path: PeerPath) -> bool:
+        if not path.works_directly or path.endpoint is None:
+            return False
+        return self._table.network_of(path, path.endpoint) <= Network.PRIVATE
 
     def _device_was_read(self, path: PeerPath, endpoint: Endpoint, now: float) -> None:
         """Handle an endpoint to which WireGuard has roamed, or which it has kept over a restart of the agent."""
@@ -352,8 +383,7 @@ class PathFinder:
         is_from_relay = check.allocate_for is not None
         if is_udp:
             self._timeouts.answered_by(self._lineage_of(event.peer), check.rtt_s)
-            if self.observed.observe(event.peer, event.observed_endpoint, at_relay=is_from_relay, now=now):
-                self._outbox.emit(events.ObservedEndpointsChanged())
+            self._observe(path, check, event.observed_endpoint, now)
         if is_from_relay:
             if is_udp:
                 path.is_relay_silent = False
@@ -365,14 +395,19 @@ class PathFinder:
         elif path.stream is not None and path.stream.endpoint == check.endpoint:
             self._offer(path, choice.CheckPassed(Path(PathKind.STREAM, check.endpoint), check.rtt_s), now)
 
+    def _observe(self, path: PeerPath, check: AnsweredCheck, observed: Endpoint, now: float) -> None:
+        if path.works_directly and check.endpoint != path.endpoint:
+            # The peer sees another source in each network, and each change would be published to the whole mesh.
+            return
+        if self.observed.observe(path.name, observed, at_relay=check.allocate_for is not None, now=now):
+            self._outbox.emit(events.ObservedEndpointsChanged())
+
     def _peer_answered_directly(self, path: PeerPath, check: AnsweredCheck, observed: Endpoint, now: float) -> None:
         path.note_answer(check.endpoint, observed=observed)
-        is_peer_translated = check.endpoint not in path.peer.own
-        is_this_host_translated = observed.address not in self._own_addresses
-        path.has_nat = is_peer_translated or is_this_host_translated
         self._offer(path, choice.CheckPassed(Path(PathKind.DIRECT, check.endpoint), check.rtt_s), now)
         if check.endpoint == path.endpoint:
             path.rtt_s = check.rtt_s
+            self._table.detect_nat(path, check.endpoint)
 
     def _relay_answered(self, check: AnsweredCheck, event: events.CheckAnswered, now: float) -> None:
         if check.allocate_for not in self._paths:
@@ -403,6 +438,7 @@ class PathFinder:
         if path.verify_by is not None and path.verify_by <= now:
             self._table.mark_down(path, now)
         self._searches.tick(path, now)
+        self._rechecks.tick(path, now)
         self._fallback.tick(path, now)
         if path.refresh_at is not None and path.refresh_at <= now:
             self._searches.refresh(path, now)
@@ -411,3 +447,8 @@ class PathFinder:
         self._trials.tick(path, now)
         self._streams.tick(path, now)
         self._relays.tick(path, now)
+
+
+def _addresses_of(peer: PathPeer) -> tuple[tuple[Endpoint, ...], ...]:
+    """Return all that decides in which networks a peer may be."""
+    return peer.advertised, peer.own, peer.on_vpns

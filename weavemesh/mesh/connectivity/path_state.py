@@ -26,7 +26,7 @@ Each transition is a method of `PathTable`. What leaves WORKING can also leave V
     use          NO_PATH, DOWN → WORKING  a candidate answers a check, or the tunnel answers by itself
     use          WORKING → WORKING        a better candidate answers, or the peer has switched
     use          ON_TRIAL → WORKING       the candidate has passed the test at both ends
-    begin_trial  WORKING → ON_TRIAL       the loss is heavy, or a better candidate answers after a failure
+    begin_trial  WORKING → ON_TRIAL       the loss is heavy, or a better candidate answers and has to prove itself
     end_trial    ON_TRIAL → WORKING       the trial has failed, and the old path stays
     verify       WORKING → VERIFYING      probes cannot judge a direct path: WireGuard has left it, or it is blocked
     confirm      VERIFYING → WORKING      that path has answered a check
@@ -35,7 +35,8 @@ Each transition is a method of `PathTable`. What leaves WORKING can also leave V
     forget       DOWN → NO_PATH           the path's port at its relay has gone to another peer
 
 Only `choice` decides that a candidate is used. The search for candidates runs in every state, until the path is
-*settled*: direct, without heavy loss, and with no earlier direct path to return to.
+*settled*: direct, without heavy loss, and with no earlier direct path to return to. A settled path may still lead over
+a public network while both hosts have a private one (`networks`). So `rechecks` goes on where that seems possible.
 
 A new peer ignores checks until it has heard of this host. So NO_PATH begins with checks alone, and signals, relays and
 streams follow once the peer has had the time for that (`PathTable.awaits_first_response`).
@@ -52,7 +53,7 @@ Terms:
     blocked          a path that answers checks while its tunnel carries nothing. It counts as WORKING with total loss.
     lineage          the peers through which a peer got its addresses. Shared limits count them together.
 
-Three examples, in a small mesh:
+Four examples, in a small mesh:
 
 - *A cut.* After a second the tunnel is silent, and the path is DOWN. After 0.3 s more both ends ask a relay, and the
   path is WORKING through it. The search goes on, so within about 20 s of the repair the direct path answers a check.
@@ -63,6 +64,8 @@ Three examples, in a small mesh:
 - *A restart on a relay.* The kernels keep forwarding, while the new agent is in NO_PATH. It finds a relay's port on the
   device, and concludes that the direct path was left for a reason. So it refuses that path for 3 s, in which it asks
   for its old port again. From then on, the direct path needs a trial.
+- *A private network that comes up late.* The path is WORKING over the public addresses, and settled. Within about 20 s
+  a recheck of the peer's private address is answered, and the controlling end starts a trial that moves the tunnel.
 """
 
 from enum import Enum, auto

@@ -7,7 +7,9 @@ from it: it sets the device and the timers, notes failures, and updates the path
 from collections.abc import Container
 
 from gossip import FairBucket, PeerName
-from weavemesh.mesh.connectivity import events, timing
+from weavemesh.base.types import Endpoint
+from weavemesh.mesh.connectivity import events, networks, timing
+from weavemesh.mesh.connectivity.networks import Network, OwnNetworks
 from weavemesh.mesh.connectivity.outbox import Outbox
 from weavemesh.mesh.connectivity.path import Path, PathKind
 from weavemesh.mesh.connectivity.peer_path import TOTAL_LOSS, PeerPath, Search, Trial
@@ -25,6 +27,7 @@ class PathTable:
         self.timeouts = timeouts
         self.lineage_of = lineage_of
         self.paths: dict[PeerName, PeerPath] = {}
+        self.own = OwnNetworks()
         self.used: Container[str] = ()
         """The peers whose tunnels carry traffic."""
         self.touched: list[PeerName] = []
@@ -40,6 +43,21 @@ class PathTable:
     def is_controlling(self, path: PeerPath) -> bool:
         """Return whether this end of the path chooses its relay and leads its trials."""
         return self.name < path.name
+
+    def network_of(self, path: PeerPath, endpoint: Endpoint) -> Network:
+        """Return the network of a peer's direct endpoint: the proven one, or the expected one until it has answered."""
+        if (source := path.checked.get(endpoint)) is None:
+            return networks.expected_network(self.own, path.peer, endpoint)
+        return networks.network_of(self.own, path.peer, endpoint, source=source.address)
+
+    def is_better_network(self, path: PeerPath, endpoint: Endpoint, *, than: Endpoint) -> bool:
+        return self.network_of(path, endpoint) < self.network_of(path, than)
+
+    def improves_network(self, path: PeerPath, candidate: Path) -> bool:
+        """Return whether a candidate and the current path are both direct, and the candidate's network is better."""
+        if path.current is None or path.kind is not PathKind.DIRECT or candidate.kind is not PathKind.DIRECT:
+            return False
+        return self.is_better_network(path, candidate.endpoint, than=path.current.endpoint)
 
     def is_down_for(self, path: PeerPath, seconds: float, now: float) -> bool:
         """Return whether there has been no path for this long, plus the extra time that busy hosts need."""
@@ -75,6 +93,7 @@ class PathTable:
         self.touch(path.name)
         is_direct_again = new.kind is PathKind.DIRECT and path.current is not None and not path.works_directly
         if new != path.current:
+            self._limit_next_move(path, new, now)
             _replace_current(path, new, now)
         path.down_since = None
         path.fallback_at = None
@@ -88,8 +107,7 @@ class PathTable:
         if new.relay is not None:
             path.relays.note_use(new.relay, new.endpoint, now)
         if new.kind is PathKind.DIRECT:
-            path.history.direct_loss = 0.0
-            path.schedule_refresh(now)
+            self._begin_direct_path(path, new.endpoint, now)
         else:
             self.mark_down_paths_through(path.name, now)
         if is_direct_again or new.kind is PathKind.STREAM:
@@ -106,6 +124,30 @@ class PathTable:
         elif new.kind is PathKind.STREAM:
             # UDP may work after all: the peer has ignored the earlier checks if it did not know this host yet.
             self.restart_search(path, now)
+
+    def _limit_next_move(self, path: PeerPath, new: Path, now: float) -> None:
+        """Note how soon a better network may replace `new`, which is about to become the current path."""
+        if path.current is None and path.device_endpoint is None:
+            path.open_until = now + self.timeouts.extend(timing.FIRST_PATH_OPEN_S)
+        elif path.works and self.improves_network(path, new) and not path.is_first_path_open(now):
+            path.history.note_better_network(now)
+
+    def _begin_direct_path(self, path: PeerPath, endpoint: Endpoint, now: float) -> None:
+        history = path.history
+        history.direct_loss = 0.0
+        if history.former is not None and self.is_better_network(path, endpoint, than=history.former):
+            # The tunnel would not return there.
+            history.former = None
+        self.detect_nat(path, endpoint)
+        path.schedule_refresh(now)
+        path.recheck_at = now + timing.FIRST_RECHECK_S
+
+    def detect_nat(self, path: PeerPath, endpoint: Endpoint) -> None:
+        """Conclude from the last response at the path's direct `endpoint` whether a NAT may lie on the way."""
+        source = path.checked.get(endpoint)
+        is_peer_translated = endpoint not in path.peer.own
+        is_this_host_translated = source is None or source.address not in self.own.addresses
+        path.has_nat = is_peer_translated or is_this_host_translated
 
     def _search_again_through(self, to_relay: PeerPath, now: float) -> None:
         """Give a peer that has just become usable as a relay another chance with the paths that it may improve."""

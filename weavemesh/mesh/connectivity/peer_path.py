@@ -178,7 +178,7 @@ class Trial(Struct):
 
 
 class Avoidance(Struct, frozen=True):
-    """A period in which a kind of path is not tried, because such a path has lost packets in the tunnel."""
+    """A period in which some paths are not tried, because such a path has lost packets or has not lasted."""
 
     since: float
     duration_s: float
@@ -186,6 +186,13 @@ class Avoidance(Struct, frozen=True):
     @property
     def until(self) -> float:
         return self.since + self.duration_s
+
+
+def _next_avoidance(last: Avoidance | None, now: float) -> Avoidance:
+    """Return a period of 30 s, or of 2, 8 and then 10 minutes if the last one was recent."""
+    if last is not None and now - timing.AVOID_RESET_AFTER_S < last.until:
+        return Avoidance(now, min(timing.AVOID_FACTOR * last.duration_s, timing.AVOID_S_MAX))
+    return Avoidance(now, timing.AVOID_S_MIN)
 
 
 class FailedScreenings(Struct, frozen=True):
@@ -218,6 +225,10 @@ class PathHistory(Struct):
     """The loss because of which the direct path was left or rejected, or 0. `weavemesh status` shows it."""
     former: Endpoint | None = None
     """The direct endpoint that failed first, or None. It was once the fastest, so it may be worth returning to."""
+    failed_test: Path | None = None
+    """The candidate that has last failed its test in the tunnel, or None if none has."""
+    hold_down: Avoidance | None = None
+    """The period after the last move to a better network, in which no other follows. None before the first move."""
 
     def require_trials(self) -> None:
         self.needs_trials = True
@@ -246,12 +257,14 @@ class PathHistory(Struct):
 
         The whole kind is avoided, because each failed test loses packets, and there may be many such paths.
         """
-        last = self.avoided.get(kind)
-        if last is not None and now - timing.AVOID_RESET_AFTER_S < last.until:
-            duration_s = min(timing.AVOID_FACTOR * last.duration_s, timing.AVOID_S_MAX)
-        else:
-            duration_s = timing.AVOID_S_MIN
-        self.avoided[kind] = Avoidance(now, duration_s)
+        self.avoided[kind] = _next_avoidance(self.avoided.get(kind), now)
+
+    def is_held_down(self, now: float) -> bool:
+        return self.hold_down is not None and now < self.hold_down.until
+
+    def note_better_network(self, now: float) -> None:
+        """Hold back the next move to a better network, ever longer, so that a link that keeps failing is left alone."""
+        self.hold_down = _next_avoidance(self.hold_down, now)
 
 
 class PeerPath(Struct):
@@ -267,6 +280,8 @@ class PeerPath(Struct):
     """When the current path failed, or the peer appeared or returned. None while the path works."""
     since: float | None = None
     """When the current path came into use. None until a path has been found."""
+    open_until: float | None = None
+    """Until when a better network replaces the first path without a trial. None unless this agent began the tunnel."""
     verify_by: float | None = None
     """When the path goes down unless it has answered a check. None unless it is being verified."""
     trial: Trial | None = None
@@ -299,6 +314,8 @@ class PeerPath(Struct):
     """Earliest time at which an incoming check may trigger another check in return."""
     refresh_at: float | None = None
     """When to send the next keepalive check over a direct path."""
+    recheck_at: float | None = None
+    """When to check the peer's endpoints in better networks than that of the direct path."""
     fallback_at: float | None = None
     """When to try relays and streams again."""
     relays: Relays = field(default_factory=Relays)
@@ -382,6 +399,10 @@ class PeerPath(Struct):
             return self.current.endpoint.address
         return None
 
+    def is_first_path_open(self, now: float) -> bool:
+        """Return whether the responses to a new tunnel's first checks are still coming in, and nothing has failed."""
+        return self.open_until is not None and now < self.open_until and not self.history.needs_trials
+
     def allocated_relays(self) -> tuple[PeerName, ...]:
         """Return the relays with an allocation for this peer: the relay in use first, then the rest, newest first."""
         newest_first = reversed(self.relays.allocations)
@@ -445,8 +466,11 @@ class PeerPath(Struct):
     def note_answer(self, endpoint: Endpoint, *, observed: Endpoint) -> None:
         """Record that the peer has answered a check to `endpoint`, which it saw coming from `observed`."""
         self.checked.pop(endpoint, None)
-        newest_first = [(endpoint, observed), *self.checked.items()]
-        self.checked = dict(newest_first[:CHECKED_MAX])
+        self.checked = {endpoint: observed, **self.checked}
+        if len(self.checked) > CHECKED_MAX:
+            # The endpoint in use stays, because its source tells the network of the path.
+            oldest = next(answered for answered in reversed(self.checked) if answered != self.endpoint)
+            del self.checked[oldest]
 
     # -- timers ---------------------------------------------------------------------------------------
 
@@ -465,7 +489,7 @@ class PeerPath(Struct):
 
     def deadline(self) -> float | None:
         """Return the time of the earliest pending timer for this path, or None if there is none."""
-        times = [self.fallback_at, self.verify_by, self.refresh_at, *self.reapply_at]
+        times = [self.fallback_at, self.verify_by, self.refresh_at, self.recheck_at, *self.reapply_at]
         if self.search is not None:
             times.append(self.search.next_at)
         if self.trial is not None:

@@ -14,6 +14,8 @@ SOUND_LOSS_MAX = 0.08
 """Loss up to which a candidate always passes. It is half of the loss at which a path is left."""
 LOSS_REDUCTION = 4
 """A candidate with more loss passes if the current path loses this many times as much."""
+FULL_LINK_LOSS_MAX = 0.5
+"""Loss up to which the cause may be a full link. Senders that adapt their rate never lose more there."""
 CHECKS_MIN = timing.SCREENING_ROUNDS // 2
 """A candidate that has appeared late counts as having been sent this many checks, so it cannot pass on a few."""
 

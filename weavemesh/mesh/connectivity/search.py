@@ -9,7 +9,8 @@ itself. So a search works as in ICE (RFC 8445):
   gets the time to hear of this host (`PathTable.awaits_first_response`).
 - A check from the peer *triggers* a check to where it came from.
 
-A response goes to `choice`. The search ends when the path is settled.
+A response goes to `choice`. The search ends when the path is settled. From then on, only `rechecks` looks for a better
+network.
 """
 
 from random import Random
@@ -18,7 +19,7 @@ from gossip import PeerName
 from weavemesh.base.types import Endpoint
 from weavemesh.mesh.connectivity import timing
 from weavemesh.mesh.connectivity.fallback import Fallback
-from weavemesh.mesh.connectivity.path import PathKind
+from weavemesh.mesh.connectivity.path import Path, PathKind
 from weavemesh.mesh.connectivity.path_table import PathTable
 from weavemesh.mesh.connectivity.peer_path import CANDIDATES_MAX, PeerPath, Search
 from weavemesh.mesh.connectivity.stream_demand import StreamDemand
@@ -71,9 +72,16 @@ class Searches:
         has_peer_moved = is_new and source != path.endpoint
         # Without the interval, two overloaded hosts could trigger each other's checks forever.
         is_too_soon = path.triggered_check_not_before is not None and now < path.triggered_check_not_before
-        if has_peer_moved or (_is_worth_checking(path, source) and not is_too_soon):
+        is_worth_checking = _is_worth_checking(path, source) or self._may_be_better_network(path, source)
+        if has_peer_moved or (is_worth_checking and not is_too_soon):
             path.triggered_check_not_before = now + self._table.timeouts.extend(timing.TRIGGERED_CHECK_INTERVAL_S)
             self._outbox.send_check(path.name, source, now)
+
+    def _may_be_better_network(self, path: PeerPath, source: Endpoint) -> bool:
+        """Return whether a check from `source` may be the other end's recheck, on which only this end can act."""
+        if not self._table.is_controlling(path) or is_stream_address(source.address) or source == path.endpoint:
+            return False
+        return source not in path.checked or self._table.improves_network(path, Path(PathKind.DIRECT, source))
 
     # -- timers ---------------------------------------------------------------------------------------
 

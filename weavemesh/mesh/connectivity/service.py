@@ -26,7 +26,9 @@ from weavemesh.base.request import Changed
 from weavemesh.base.service import Answers, Service
 from weavemesh.base.types import Endpoint
 from weavemesh.config.agent_config import AgentConfig
+from weavemesh.linux.host import lan_addresses
 from weavemesh.linux.netlink.host_monitor import HostWatch
+from weavemesh.linux.netlink.rtnetlink import in_thread
 from weavemesh.linux.nftables import ruleset
 from weavemesh.linux.wireguard.device import DeviceError
 from weavemesh.mesh.connectivity import events
@@ -141,7 +143,12 @@ class ConnectivityService(Service):
         # the epoch rather than from the wall clock, which may have been set back.
         nonce = epoch * 10**9 - int(asyncio.get_running_loop().time() * 1e9)
         self.paths = PathFinder(
-            name=self._name, nonce=nonce, lineage_of=self._lineage_of, rng=SystemRandom(), timeouts=probes.timeouts
+            name=self._name,
+            nonce=nonce,
+            advertised=[endpoint.address for endpoint in config.advertise],
+            lineage_of=self._lineage_of,
+            rng=SystemRandom(),
+            timeouts=probes.timeouts,
         )
         self.relay = relay
         self.forwarder = RelayForwarder(relay, peers)
@@ -335,12 +342,24 @@ class ConnectivityService(Service):
         if not is_stream_address(to.address):
             self._raw.send(message.encode(key), to, local=local)
         elif (stream := self.streams.at(to.address)) is not None:
-            if self.paths.is_on_trial(message.receiver) and stream.has_retransmitted():
-                # TCP would hide the loss from the screening, although a lossy stream stalls all that it carries.
-                return
             if message.allocate_for is not None:
                 self.streams.open_relay_port(stream, to.port)
-            stream.send_check(message.encode(key), source_port=local.port if local else self._port, port=to.port)
+            source_port = local.port if local else self._port
+            if self._may_meet_full_link(message):
+                stream.send_large_check(message.encode(key), source_port=source_port, port=to.port)
+            elif self.paths.is_on_trial(message.receiver) and stream.has_retransmitted():
+                # TCP would hide the loss from the screening, although a lossy stream stalls all that it carries.
+                return
+            else:
+                stream.send_check(message.encode(key), source_port=source_port, port=to.port)
+
+    def _may_meet_full_link(self, message: CheckMessage) -> bool:
+        """Return whether a check or a response screens a candidate for a tunnel that may have filled its link."""
+        if message.uses_relay:
+            # This request keeps the current path alive.
+            return False
+        peer = message.allocate_for or message.receiver
+        return self.paths.suspects_full_link(peer, asyncio.get_running_loop().time())
 
     def _check_key(self, name: PeerName | None) -> CheckKey | None:
         """Return the key that authenticates the checks to and from a peer, or None if the peer has no tunnel."""
@@ -476,21 +495,33 @@ class ConnectivityService(Service):
     async def _watch_addresses(self) -> None:
         watch = HostWatch.open(self._interface, "addresses")
         try:
-            before = await self._tunnel.host_addresses()
-            self._runner.feed(events.AddressesChanged(before))
+            before = await self._read_addresses()
+            self._announce_addresses(before)
             while True:
                 await watch.changed(settle_s=ADDRESSES_SETTLE_S)
                 try:
-                    addresses = await self._tunnel.host_addresses()
+                    after = await self._read_addresses()
                 # The addresses changed during the read. The resulting event will trigger another read.
                 except OSError:
                     continue
-                if addresses != before:
-                    before = addresses
-                    self._mesh.publish(endpoints=endpoint_texts(Endpoint(address, self._port) for address in addresses))
-                    self._runner.feed(events.AddressesChanged(addresses))
+                if after.addresses != before.addresses or set(after.on_lans) != set(before.on_lans):
+                    before = after
+                    self._announce_addresses(after)
         finally:
             watch.close()
+
+    async def _read_addresses(self) -> events.AddressesChanged:
+        addresses = await self._tunnel.host_addresses()
+        on_lans = await in_thread(lambda netlink: lan_addresses(netlink, addresses))
+        return events.AddressesChanged(addresses, on_lans)
+
+    def _announce_addresses(self, change: events.AddressesChanged) -> None:
+        """Tell the path finder this host's addresses, and the mesh too unless it knows them."""
+        endpoints = endpoint_texts(Endpoint(address, self._port) for address in change.addresses)
+        on_vpns = endpoint_texts(Endpoint(address, self._port) for address in change.on_vpns)
+        if endpoints != self._mesh.own.endpoints or on_vpns != self._mesh.own.on_vpns:
+            self._mesh.publish(endpoints=endpoints, on_vpns=on_vpns)
+        self._runner.feed(change)
 
     async def _report_paths(self) -> None:
         """Keep the mesh informed of which of this host's paths are not direct, and why."""

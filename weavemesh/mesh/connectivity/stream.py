@@ -59,7 +59,12 @@ SILENT_INTERVALS_MAX: Final = 4
 cannot detect a failure on the far side of a proxy.
 """
 
+PADDING_BYTES: Final = 2400
+"""Size of the padding of a large check, which then fills about two TCP segments."""
+
 _PORTS: Final = struct.Struct(">HH")
+_PADDING: Final = _PORTS.pack(0, 0) + bytes(PADDING_BYTES)
+"""A frame between ports that no socket can have. All releases drop it."""
 
 
 class StreamContext(Struct, frozen=True, kw_only=True):
@@ -145,9 +150,22 @@ class Stream:
 
     def send_check(self, content: bytes, *, source_port: int, port: int) -> None:
         """Send a connectivity check, or its answer, from a UDP port of this host to a port of the peer."""
+        self._send_urgent(self._check_frame(content, source_port, port))
+
+    def send_large_check(self, content: bytes, *, source_port: int, port: int) -> None:
+        """Send a check, or its answer, so that it is lost if the link under the stream is full.
+
+        A full link drops large packets, while small ones still fit. TCP also repairs its losses, so the probes of a
+        test show none. A stream would thus seem better than UDP on the very same link. So the check is padded, and it
+        is dropped if TCP has had trouble with the one before.
+        """
+        if not self.has_retransmitted() and not self.connection.is_tcp_queue_full():
+            self._send_urgent(_PADDING, self._check_frame(content, source_port, port))
+
+    def _check_frame(self, content: bytes, source_port: int, port: int) -> bytes:
         if source_port == self._context.port:
             source_port = DEVICE_PORT
-        self._send_urgent(_PORTS.pack(source_port, port) + content)
+        return _PORTS.pack(source_port, port) + content
 
     def receive(self, frame: bytes) -> None:
         """Deliver a frame from the peer. Datagrams may only go to the WireGuard device or to this host's relay."""
@@ -180,9 +198,9 @@ class Stream:
         self._context.packets.spend(lineage, now, count=frames + size / BYTES_PER_TOKEN)
         return self._context.packets.ready_at(lineage, now) - now
 
-    def _send_urgent(self, frame: bytes) -> None:
+    def _send_urgent(self, *frames: bytes) -> None:
         if self.connection.queued_bytes < URGENT_QUEUED_BYTES_MAX:
-            self.connection.send_all([frame])
+            self.connection.send_all(list(frames))
 
     def _read(self, opened: socket.socket, port: int) -> None:
         """Forward datagrams from a loopback socket to the peer over TLS. Drop them if the send queue is full."""

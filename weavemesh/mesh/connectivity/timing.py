@@ -67,6 +67,25 @@ VERIFY_TIMEOUT_S = 0.3
 RETURN_RTT_MARGIN_S = 0.002
 """How much slower than its replacement a recovered direct path may be, and still be used again."""
 
+# -- moving to a better network -----------------------------------------------------------------------
+
+FIRST_PATH_OPEN_S = 2.0
+"""How long the first path of a new tunnel gives way to a better network without a trial."""
+FIRST_RECHECK_S = 5.5
+"""Time on a new direct path after which better networks are first checked. It exceeds `NEW_PATH_S`."""
+RECHECK_INTERVAL_S = 20.0
+"""Interval between these checks for a tunnel in use."""
+IDLE_RECHECK_S_PER_PEER = 5.0
+"""An idle tunnel's interval is at least this long for each peer, so that the checks do not grow with the mesh."""
+IDLE_RECHECK_INTERVAL_S_MAX = 600.0
+RECHECKED_ENDPOINTS_MAX = 4
+"""Number of a peer's endpoints that get these checks. The best are taken."""
+RECHECKS_MAX = 64.0
+"""Burst of these checks for all peers. Those over the limit wait for their next turn."""
+RECHECKS_PER_SECOND = 5.0
+UNTESTED_RETURN_AFTER_S = 30.0
+"""How long after a failure this host waits before it returns to a better network without a trial."""
+
 # -- switching to another path ------------------------------------------------------------------------
 
 KEEPALIVE_DELAY_S = 0.3

@@ -231,6 +231,7 @@ class Trials:
 
     def _fail(self, path: PeerPath, trial: Trial, now: float) -> None:
         if trial.tested is not None:
+            path.history.failed_test = trial.tested
             self._avoid(path, trial.tested, now)
         self._table.end_trial(path, now)
 

@@ -87,6 +87,8 @@ class Summary(msgspec.Struct, frozen=True, kw_only=True):
     """Start time of the peer's agent, in Unix seconds on the peer's own clock."""
     seen_as: Annotated[tuple[ShortText, ...], msgspec.Meta(max_length=ENDPOINTS_MAX)] = ()
     """The source endpoints that other peers observe on this peer's WireGuard packets."""
+    on_vpns: Annotated[tuple[ShortText, ...], msgspec.Meta(max_length=ENDPOINTS_MAX)] | None = None
+    """Those of `endpoints` that belong to the tunnels of other software. None for releases up to 0.5.0."""
     relay_ports: tuple[Port, Port] | None = None
     """The first and last UDP port of the peer's relay, or None if the peer is not a relay."""
 
@@ -144,6 +146,7 @@ class Summary(msgspec.Struct, frozen=True, kw_only=True):
             summary.advertised_endpoints()
             summary.own_endpoints()
             summary.seen_endpoints()
+            summary.vpn_endpoints()
             if summary.overlay_ipv4 is not None:
                 ipaddress.IPv4Address(summary.overlay_ipv4)
             if summary.ipv6_range and ipaddress.IPv6Network(summary.ipv6_range).network_address.scope_id:
@@ -167,6 +170,10 @@ class Summary(msgspec.Struct, frozen=True, kw_only=True):
     def seen_endpoints(self) -> tuple[Endpoint, ...]:
         """Return the parsed endpoints at which other peers see this peer."""
         return tuple(Endpoint.parse(text) for text in self.seen_as)
+
+    def vpn_endpoints(self) -> tuple[Endpoint, ...]:
+        """Return the parsed endpoints that belong to the tunnels of other software."""
+        return tuple(Endpoint.parse(text) for text in self.on_vpns or ())
 
     def public_endpoints(self) -> tuple[Endpoint, ...]:
         """Return the endpoints at which a host outside the mesh may be able to reach the peer, most likely first."""

@@ -168,6 +168,9 @@ class TlsConnection(asyncio.BufferedProtocol):
     def tcp_retransmissions(self) -> int:
         return 0 if self._transport is None else tcp.retransmissions(self._transport.get_extra_info("socket"))
 
+    def is_tcp_queue_full(self) -> bool:
+        return self._transport is not None and tcp.is_queue_full(self._transport.get_extra_info("socket"))
+
     def tcp_silence_s(self) -> float:
         return inf if self._transport is None else tcp.silence_s(self._transport.get_extra_info("socket"))
 

@@ -31,6 +31,9 @@ _LAST_ACK_MS: Final = struct.Struct("=56xI")
 """The start of `struct tcp_info`, up to `tcpi_last_ack_recv`."""
 _RETRANSMISSIONS: Final = struct.Struct("=100xI")
 """The same, up to `tcpi_total_retrans`."""
+_SEND_STATE: Final = struct.Struct("=xB22xI116xI")
+"""The fields `tcpi_ca_state`, `tcpi_unacked` and `tcpi_notsent_bytes` of `struct tcp_info`."""
+_WINDOW_REDUCED: Final = 2  # TCP_CA_CWR
 
 T = TypeVar("T")
 
@@ -165,6 +168,20 @@ def retransmissions(plain: socket.socket) -> int:
     with suppress(OSError, struct.error):
         return int(_RETRANSMISSIONS.unpack(plain.getsockopt(socket.IPPROTO_TCP, _TCP_INFO, _RETRANSMISSIONS.size))[0])
     return 0
+
+
+def is_queue_full(plain: socket.socket) -> bool:
+    """Return whether a full queue holds a connection back without causing retransmissions.
+
+    That is a queue on this host, whose drops TCP learns of at once, or a router's that signals congestion (ECN).
+    """
+    try:
+        info = plain.getsockopt(socket.IPPROTO_TCP, _TCP_INFO, _SEND_STATE.size)
+        congestion_state, segments_in_flight, unsent_bytes = _SEND_STATE.unpack(info)
+    except (OSError, struct.error):
+        return False
+    is_stalled = unsent_bytes > 0 and segments_in_flight == 0
+    return bool(is_stalled or congestion_state == _WINDOW_REDUCED)
 
 
 def connect_failure(error: OSError) -> LinkFailed:

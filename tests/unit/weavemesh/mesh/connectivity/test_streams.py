@@ -114,6 +114,20 @@ async def test_a_member_reaches_no_other_port_of_the_host():
                 service.recv(100)
 
 
+async def test_a_large_check_is_padded_and_is_lost_if_tcp_has_retransmitted():
+    async with members() as (_stack, local, other):
+        near, far = await local.connect(other)
+        sizes = []
+        deliver = far.receive
+        far.receive = lambda frame: (sizes.append(len(frame)), deliver(frame))
+        near.connection.tcp_retransmissions = lambda: 1
+        near.send_large_check(MAGIC, source_port=DEVICE_PORT, port=RELAY_PORTS[0])
+        near.send_large_check(MAGIC, source_port=DEVICE_PORT, port=RELAY_PORTS[1])
+        await until(lambda: other.checks)
+        assert other.checks == [RELAY_PORTS[1]]
+        assert sum(sizes) > stream.PADDING_BYTES
+
+
 async def test_a_stream_that_is_not_read_drops_packets_and_queues_few():
     async with members() as (_stack, local, other):
         near, far = await local.connect(other)

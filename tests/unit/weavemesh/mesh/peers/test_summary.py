@@ -24,7 +24,7 @@ def test_summary_is_read_back():
     assert Summary.decode(SUMMARY.encode()) == SUMMARY
     assert [endpoint.text() for endpoint in SUMMARY.own_endpoints()] == list(SUMMARY.endpoints)
     assert [endpoint.text() for endpoint in SUMMARY.advertised_endpoints()] == list(SUMMARY.advertised)
-    assert len(SUMMARY.encode()) < 400
+    assert len(SUMMARY.encode()) < 420
 
 
 def test_fields_of_a_later_release_are_ignored():
@@ -48,6 +48,7 @@ def test_fields_of_a_later_release_are_ignored():
         ("endpoints", ("host.example:1",)),
         ("endpoints", ("192.0.2.1",)),
         ("advertised", ("192.0.2.1:0",)),
+        ("on_vpns", ("host.example:1",)),
         ("overlay_ipv4", "2001:db8::1"),
         ("overlay_ipv4", 7),
         ("mtu", -1),

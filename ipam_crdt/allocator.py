@@ -12,6 +12,8 @@ Modules
     clock.py               the protocol time for leases and versions, which tolerates one wrong clock
     shares.py              which peers are dropped first when a limit is reached
     reclaim.py             renewing our lease, and reclaiming the addresses of peers that are gone
+    successors.py          which peers may reclaim our addresses
+    ephemeral.py           peers that are gone as soon as their lease has expired
     handover.py            transferring the blocks of a leaving peer
     state.py               the ring, our statement and our allocations, and their snapshot
     space.py               which address a pod gets and which block another peer gets; block_size.py sets its size
@@ -79,6 +81,16 @@ LEFT = Reason(
     "this host has left the mesh",
     "run `weavemesh reset` and then `weavemesh up HOST` to join as a new host",
 )
+EXPIRED = Reason(
+    Kind.LEASE_EXPIRED,
+    "this ephemeral host has reached no permanent host for its lease, so it has stopped using its addresses",
+    "start a permanent host, or restore the connection to one; this host then rejoins by itself",
+)
+REJOINING = Reason(
+    Kind.LEASE_EXPIRED,
+    "this ephemeral host is back after more than its lease, and is finding out which addresses it still has",
+    "wait up to half a minute",
+)
 
 
 class Allocator:
@@ -98,6 +110,7 @@ class Allocator:
         unix_offset: float,
         ring_id: bytes | None = None,
         held: Mapping[str, IPv4Address] | None = None,
+        is_ephemeral: bool = False,
     ) -> None:
         """Restore the allocator from `snapshot`, or start afresh if it is None.
 
@@ -108,6 +121,7 @@ class Allocator:
         - `subnet`: the part of `universe`, the mesh's address range, from which pods get addresses unless they request
           a specific one. None means the whole range.
         - `lease_s`: how long this peer may be silent before others can reclaim its addresses.
+        - `is_ephemeral`: others reclaim them without an operator. Such a peer never creates a ring.
         - `unix_offset`: `now + unix_offset` is the wall clock in Unix seconds.
 
         Raises LocalMisuse if `owner`, `universe` or `subnet` is unusable, SnapshotCorrupt if the snapshot cannot be
@@ -125,9 +139,9 @@ class Allocator:
         """The address range of the whole mesh."""
         self._now = now
         self._outputs: list[Output] = []
-        self._state = AllocatorState(owner, Block.of(universe), Block.of(subnet), lease_s)
+        self._state = AllocatorState(owner, Block.of(universe), Block.of(subnet), lease_s, is_ephemeral=is_ephemeral)
         self._shares = Shares(self._state)
-        self._donors = DonorSelection(owner, Block.of(subnet), rng, self._shares.of)
+        self._donors = DonorSelection(owner, Block.of(subnet), rng, self._shares.of, is_ephemeral=self.is_ephemeral)
         self._rejected = findings.Rejected(self._shares.of)
         self._pending = PendingRequests(self._state)
         self._postponed = Postponed(self._shares, now)
@@ -137,6 +151,8 @@ class Allocator:
             self._state.restore(snapshot)
         elif held:
             self._state.hold({ident: int(address) for ident, address in held.items()})
+        if is_ephemeral:
+            electorate = None
         if ring_id is not None and snapshot is None and electorate is not None and electorate.expected == 1:
             self._state.set_ring(Ring.create(ring_id, self._state.universe, (owner,)))
         if self._state.ring is not None:
@@ -192,6 +208,7 @@ class Allocator:
             times += [self._bootstrap.deadline(), self._joining.deadline()]
         else:
             times += [self._reclaim.review_at, self._handover.deadline(), self._postponed.deadline()]
+            times.append(self._reclaim.own_lease.deadline())
             if self._pending and not self._state.is_paused:
                 times += [claim.ask_at for claim in self._pending.claims()]
                 times.append(self._donors.deadline(ring))
@@ -247,6 +264,32 @@ class Allocator:
     def is_gone(self, owner: Owner) -> bool:
         """Return whether a peer that still owns addresses has left or was removed."""
         return self._state.ring is not None and owner in self._reclaim.gone()
+
+    def is_ephemeral(self, owner: Owner) -> bool:
+        """Return whether a peer, which may be this one, counts as removed as soon as its lease has expired."""
+        return self._state.is_ephemeral if owner == self._owner else self._statements.is_ephemeral(owner)
+
+    @property
+    def is_expired(self) -> bool:
+        """True if this peer is ephemeral and must not use its addresses until it has reached a permanent peer."""
+        return self._reclaim.own_lease.is_expired
+
+    @property
+    def expires_at(self) -> float | None:
+        """The monotonic time at which `is_expired` becomes true, or None while that is not imminent."""
+        return self._reclaim.own_lease.deadline()
+
+    def unusable(self) -> frozenset[str]:
+        """Return the idents that must not use their addresses: all while `is_expired`, and then those that lost them.
+
+        A permanent peer has none. It loses addresses only through an operator, and just reports that.
+        """
+        space = self._state.space
+        if not self._state.is_ephemeral or self._state.ring is None:
+            return frozenset()
+        return frozenset(
+            ident for ident, address in space.allocations.items() if self.is_expired or address not in space
+        )
 
     def usable(self) -> tuple[IPv4Network, ...]:
         """Return the ranges from which we may currently assign addresses to pods."""
@@ -317,6 +360,8 @@ class Allocator:
             findings=tuple(self._findings()),
             has_left=self.has_left,
             gone={owner: self._reclaim.free_in_s(owner) for owner in self._reclaim.gone()} if ring else {},
+            ephemeral=frozenset(filter(self.is_ephemeral, self.owners())),
+            awaited=self._reclaim.awaited(),
         )
 
     def check(self) -> list[str]:
@@ -369,6 +414,8 @@ class Allocator:
             self._postponed.retry_all()
         if (statement := self._postponed.take_due(self._now)) is not None:
             self._receive_from_peer(statement, is_new=False)
+        if self._state.ring is not None:
+            self._reclaim.follow_own_lease()
         self._apply(self._handover.advance())
         if self._state.ring is not None:
             if self._now >= self._reclaim.review_at:
@@ -390,6 +437,8 @@ class Allocator:
         if ring is None:
             foreign = [reason for reason in self._rejected.findings(title) if reason.kind is Kind.OTHER_UNIVERSE]
             return foreign[0] if foreign else self._bootstrap.explain()
+        if self.is_expired:
+            return REJOINING if self._reclaim.own_lease.is_connected else EXPIRED
         if pending.address is None:
             return self._donors.explain(ring, title)
         return self._donors.explain_claim(ring, pending.address, title)
@@ -521,7 +570,7 @@ class Allocator:
                 self._space_requests.handle_denial(source, ring, message, self._now)
             case Request(is_offer=True):
                 self._handover.answer(source, ring, message)
-            case Request() if self._handover.is_leaving:
+            case Request() if self._handover.is_leaving or self._state.is_ephemeral:
                 self._space_requests.deny(source, message)
             case Request() if not self._state.is_paused:
                 block = self._space_requests.answer(source, ring, message)

@@ -52,11 +52,18 @@ class DonorSelection:
     """Chooses which peer to ask for a block, and tracks the outstanding request and earlier denials."""
 
     def __init__(
-        self, owner: Owner, subnet: Block, rng: Random, share: Callable[[Owner], float] = lambda _: 1.0
+        self,
+        owner: Owner,
+        subnet: Block,
+        rng: Random,
+        share: Callable[[Owner], float] = lambda _: 1.0,
+        *,
+        is_ephemeral: Callable[[Owner], bool] = lambda _: False,
     ) -> None:
-        """Prepare to choose which peers to ask for a block within `subnet`. Only peers that own addresses in `subnet`
-        are candidates.
+        """Prepare to choose which peers to ask for a block within `subnet`. Only permanent peers that own addresses in
+        `subnet` are candidates.
         """
+        self._is_ephemeral = is_ephemeral
         self._owner = owner
         self._subnet = subnet
         self._rng = rng
@@ -178,7 +185,7 @@ class DonorSelection:
         """Explain why a pod is still waiting for an address: we have none free, and no peer has given us a block."""
         owners = self._others(ring)
         named = ", ".join(f"{title(owner)} ({self._state_of(owner)})" for owner in owners[:NAMED_MAX])
-        states = named + and_more(len(owners) - NAMED_MAX) or "no other host owns addresses"
+        states = named + and_more(len(owners) - NAMED_MAX) or "no other permanent host owns addresses"
         return Reason(
             Kind.NO_FREE_ADDRESS,
             f"this host has no free address, and no other host gave it some: {states}",
@@ -205,13 +212,19 @@ class DonorSelection:
     def explain_claim(self, ring: Ring, address: int, title: Title = str) -> Reason:
         """Explain why a pod is still waiting for the specific `address` that it requested, which another peer owns."""
         owner = ring.owner_at(address)
+        if self._is_ephemeral(owner):
+            sentence = (
+                f"{IPv4Address(address)} belongs to {title(owner)}, which is ephemeral and gives no addresses away"
+            )
+            return Reason(Kind.IMPOSSIBLE, sentence, "claim an address of a permanent host", (owner,))
         state = "has not answered" if owner in self.reachable else "is unreachable"
         sentence = f"{IPv4Address(address)} belongs to {title(owner)}, which {state}"
         remedy = f"{'try again' if owner in self.reachable else 'start that host'}, or claim another address"
         return Reason(Kind.OWNER_SILENT, sentence, remedy, (owner,))
 
     def _others(self, ring: Ring) -> list[Owner]:
-        return [owner for owner in ring.owners_within(self._subnet) if owner != self._owner]
+        owners = ring.owners_within(self._subnet)
+        return [owner for owner in owners if owner != self._owner and not self._is_ephemeral(owner)]
 
     def _may_be_asked(self, owner: Owner, now: float) -> bool:
         denial = self._denials.get(owner)

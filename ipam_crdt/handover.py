@@ -3,8 +3,8 @@
 1. The leaving peer offers its blocks to one peer at a time, starting with the peer from which it received them. That
    peer's ownership statement (`ring.py`) already has entries for the blocks. Taking them back therefore adds no
    entries, and removes the leaving peer's name from the statement.
-2. A peer accepts if it is not leaving and its statement has room. Accepting counts as requesting the blocks, so the
-   blocks are not ignored as unsolicited when they arrive (`state.py`).
+2. A peer accepts if it is permanent, is not leaving, and its statement has room. Accepting counts as requesting the
+   blocks, so they are not ignored as unsolicited when they arrive (`state.py`).
 3. The leaving peer publishes the transfer and its departure in one statement. The handover is complete when the
    receiver's statement lists the blocks too.
 
@@ -146,6 +146,7 @@ class Handover:
         staying = [
             owner for owner in ring.owners() if owner in state.reachable and not self._statements.has_left(owner)
         ]
+        staying = [owner for owner in staying if not self._statements.is_ephemeral(owner)]
         since = {owner: min(map(ring.version, ring.blocks_of(owner))) for owner in staying}
         return sorted(staying, key=lambda owner: ([owner not in peers for peers in trusted], since[owner]))
 
@@ -171,7 +172,7 @@ class Handover:
         # If the leaving peer is unproven, take back only blocks that we once gave it, because our statement already has
         # entries for those. Otherwise Sybil hosts could fill our statement with their blocks.
         is_acceptable = state.is_proven(source) or all(map(state.has_entry, blocks))
-        if state.is_paused or not blocks or not is_acceptable or not state.has_room_for(blocks):
+        if state.is_paused or state.is_ephemeral or not blocks or not is_acceptable or not state.has_room_for(blocks):
             self._send(source, Deny(offer.ring_id, offer.address, DenyReason.FULL, offer.number))
             return
         self._expected.pop(source, None)

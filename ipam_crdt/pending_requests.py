@@ -112,6 +112,13 @@ class PendingRequests:
     def _served(self, pending: PendingRequest) -> Allocated | None:
         ident = pending.ident
         address = self._state.space.allocations.get(ident)
+        if address is not None and self._state.is_ephemeral and self._state.ring is not None:
+            # An ephemeral peer repeats an answer only while it may use the address.
+            if self._state.is_paused:
+                return None
+            if address not in self._state.space:
+                self._state.release(ident)
+                address = None
         if address is None and pending.address is None:
             address = self._state.allocate(ident)
         elif address is None and pending.address is not None and self._state.claim(ident, pending.address):

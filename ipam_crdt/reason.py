@@ -27,6 +27,7 @@ class Kind(Enum):
     LOSS = auto()
     DISPUTE = auto()
     WRONG_CLOCK = auto()
+    LEASE_EXPIRED = auto()
 
 
 class Reason(Struct, frozen=True):

@@ -10,14 +10,15 @@ Reclaiming a peer's blocks
 --------------------------
 1. The peer is declared gone: by an operator (`weavemesh rmpeer`), by Kubernetes, or by itself when it leaves and no
    peer accepts its blocks (`handover.py`). Statements propagate the declaration. A peer that is merely silent keeps its
-   blocks.
+   blocks, unless it is ephemeral: it is then gone when its lease has expired.
 2. The peer stays silent for 1.5 leases. The rule in `statements.py` requires one lease; the rest allows for clock skew.
 3. The first of the *successors* that the peer has named publishes a claim to the blocks. Each subsequent successor
    waits a minute longer. If all successors are gone too, any other peer may claim the blocks after 18 leases.
 4. The new owner keeps the blocks on hold for a while before it uses them. If two peers have reclaimed the same block,
    one of them yields during the hold.
 
-A peer that cannot reach any other peer reclaims nothing, because it may be the one that is partitioned.
+A peer that cannot reach any other peer reclaims nothing, because it may be the one that is partitioned. For the blocks
+of ephemeral peers, the stricter rule of `ephemeral.py` applies instead.
 """
 
 from collections.abc import Sequence
@@ -25,10 +26,12 @@ from random import Random
 
 from ipam_crdt.block import Block
 from ipam_crdt.clock import CLOCK_ERROR_S_MAX, STEP_S_MAX, Clock
+from ipam_crdt.ephemeral import Absences, OwnLease
 from ipam_crdt.ring import Change, Ownership, OwnershipMap, Ring
 from ipam_crdt.shares import Shares
 from ipam_crdt.state import AllocatorState
 from ipam_crdt.statements import Statements
+from ipam_crdt.successors import Successors
 from ipam_crdt.types import Owner
 from ipam_crdt.wire import GONE_MAX, SUCCESSORS_MAX, Statement
 
@@ -101,7 +104,9 @@ class Reclaim:
         self._shares = shares
         self._state = state
         self._statements = statements
-        self._rng = rng
+        self._successors = Successors(state, statements, rng, gone=self.gone)
+        self.own_lease = OwnLease(state, statements, clock)
+        self._absences = Absences(state, statements, clock)
         self._delay_s = rng.uniform(*ANY_PEER_DELAY_S)
         self._reviewed_at = self._next_early_review_at = self._redate_at = clock.now
         self._offset, self._stated_wall = clock.offset, (clock.wall_offset, clock.offset)
@@ -117,7 +122,9 @@ class Reclaim:
         If no peer was reachable until now, allow time for the peers' statements to arrive before treating any lease as
         expired.
         """
-        is_first, self._state.reachable = bool(owners) and not self._state.reachable, frozenset(owners)
+        is_first = bool(owners) and not self._state.reachable
+        self._absences.note_lost(self._state.reachable.difference(owners))
+        self._state.reachable = frozenset(owners)
         self._clock.set_reachable(self._state.reachable)
         if is_first:
             self._statements.listening_since = self._clock.now
@@ -125,6 +132,16 @@ class Reclaim:
             self.is_listening |= self._has_lease_expired()
         if self._state.ring is not None:
             self._listen_if_expired()
+            self.follow_own_lease()
+            self._renew()
+
+    def follow_own_lease(self) -> None:
+        """If we are ephemeral, extend or end our lease, and name successors as soon as we can."""
+        if not self._state.is_ephemeral:
+            return
+        self.own_lease.update()
+        self.is_listening |= self.own_lease.is_expired
+        if not self._state.successors:
             self._renew()
 
     def follow_clock(self) -> bool:
@@ -174,23 +191,30 @@ class Reclaim:
         self._shares.expire()
         self._renew()
         changes = self._statements.follow_all()
-        self.is_listening = False
+        self.own_lease.resume()
+        self.is_listening = self.own_lease.is_expired
         self._renew()
+        self._absences.review(gone=self.gone())
         if self.is_heard:
             self._statements.rejoin()
             if now >= self._redate_at and self._clock.is_confirmed():
                 self._state.redate(int(self._clock.unix))
+        if not self.is_listening and not self._state.has_left:
             changes += self._resolve_reclaimed() + self._reclaim()
-            if len(self._state.gone) > GONE_MAX:
-                self._update_gone()
+        if self.is_heard and len(self._state.gone) > GONE_MAX:
+            self._update_gone()
         return changes
 
     # Our own lease
 
     @property
     def is_heard(self) -> bool:
-        """True if a statement published now would reach other peers and renew our lease."""
-        return bool(self._state.reachable) and not self.is_listening and not self._state.has_left
+        """True if a statement published now would reach other peers and renew our lease.
+
+        If we are ephemeral, it must reach a permanent peer.
+        """
+        is_connected = self.own_lease.is_connected if self._state.is_ephemeral else bool(self._state.reachable)
+        return is_connected and not self.is_listening and not self._state.has_left
 
     def leave(self, successors: Sequence[Owner]) -> None:
         """Give up our remaining blocks, and backdate our statement so that our lease appears to have expired.
@@ -214,60 +238,14 @@ class Reclaim:
         """Republish our statement if our lease is due for renewal or the statement is out of date. Do nothing while
         publishing would not reach any other peer.
         """
-        state, successors = self._state, self._successors()
+        state, successors = self._state, self._successors.choose()
         is_due = not 0 < state.written_at <= self._clock.unix + STEP_S_MAX or self._statements.is_silent(
             state.owner, 1 / RENEWALS_PER_LEASE
         )
-        is_better = not {*successors} <= {*state.successors} and len(successors) > len(
-            self._remaining(state.successors)
-        )
+        is_better = self._successors.is_better(successors)
         if self.is_heard and (is_due or is_better or state.lease_s != state.wanted_lease_s):
             self._update_gone()
             state.renew(successors)
-
-    def _successors(self) -> tuple[Owner, ...]:
-        """Choose our successors, the peers that may reclaim our blocks if we disappear.
-
-        Successors are chosen from our targets, and current successors are preferred. Other peers are only a fallback,
-        because they may be Sybil hosts.
-        """
-        state, named = self._state, self._state.successors
-        targets = sorted(owner for owner in state.reachable & state.targets if not self._statements.has_left(owner))
-        targets = sorted(self._rng.sample(targets, len(targets)), key=lambda owner: owner not in named)
-        return tuple(targets or self._substitutes() or named)[:SUCCESSORS_MAX]
-
-    def _substitutes(self) -> list[Owner]:
-        """Return the successors to name when none of the peers that we were told to join is reachable.
-
-        If we created the ring alone, we name the peers that got addresses from us. The earliest recipients come first,
-        so that an attacker cannot displace them with new Sybil hosts.
-
-        If we did not create the ring alone, we keep our current successors until all of them are gone. We then name
-        their successors or, failing that, the peers that got addresses from us.
-        """
-        ownerships, named = self._state.statement.blocks, self._state.successors
-        receivers = [ownership.owner for _, ownership in sorted(ownerships, key=lambda entry: entry[1])]
-        if sum(block.size for block, _ in ownerships) == self._ring.universe.size:
-            return self._remaining([owner for owner in receivers if owner in self._ring]) or self._inherited()
-        return self._remaining(named) or self._inherited() or self._remaining(receivers if named else ())
-
-    def _inherited(self) -> list[Owner]:
-        """Return replacements for our successors that have left the mesh: the peers that they had named as their
-        successors.
-        """
-        named = self._state.successors
-        gone = sorted({*named} - {*self._remaining(named)})
-        return self._remaining([successor for owner in gone for successor in self._statements.of(owner).successors])
-
-    def _remaining(self, peers: Sequence[Owner]) -> list[Owner]:
-        """Filter a list of candidate successors, dropping duplicates, our own name, and peers that are no longer in the
-        mesh.
-        """
-        state = self._state
-        others = [peer for peer in dict.fromkeys(peers) if peer != state.owner and not self._statements.has_left(peer)]
-        absent = {peer for peer in others if peer not in state.reachable and peer in self._ring}
-        expected = absent and absent.difference(self.gone())
-        return [peer for peer in others if peer in state.reachable or peer in expected]
 
     # Peers that are gone
 
@@ -300,8 +278,8 @@ class Reclaim:
     def gone(self) -> tuple[Owner, ...]:
         """Return the peers that still own blocks but are no longer in the mesh.
 
-        Such a peer has either announced that it left, or is unreachable and is listed as removed in a current
-        statement.
+        Such a peer has announced that it left. Or it is unreachable, and is either listed as removed in a current
+        statement, or ephemeral with an expired lease.
         """
         left = {source for source, stated in self._statements if stated.gone}
         gone, non_members = {*self._state.gone}, self._state.are_non_members_gone
@@ -310,10 +288,23 @@ class Reclaim:
             if (declared or stated.are_non_members_gone) and not self._statements.is_silent(source):
                 gone.update(declared)
                 non_members |= stated.are_non_members_gone
+            if stated.is_ephemeral and source in self._ring and self._statements.is_silent(source):
+                gone.add(source)
         if non_members:
             gone.update(self._statements.non_members())
         gone -= {self._state.owner, *self._state.reachable}
         return tuple(owner for owner in self._ring.owners() if owner in gone or owner in left)
+
+    def awaited(self) -> tuple[Owner, ...]:
+        """Return the unreachable permanent peers that keep the addresses of ephemeral peers from being reused."""
+        if not self._absences.missing:
+            return ()
+        formers = (former for former, _ in self._state.reclaimed.values())
+        return self._absences.missing if any(map(self._has_vanished, (*self.gone(), *formers))) else ()
+
+    def _has_vanished(self, owner: Owner) -> bool:
+        """Return whether a peer that is gone was ephemeral and did not leave, so that `ephemeral.py` applies."""
+        return self._statements.is_ephemeral(owner) and not self._statements.has_left(owner)
 
     def is_left_to_us(self, owner: Owner) -> bool:
         """Return whether `owner` named us as a successor and left the mesh while we were connected. If so, we can
@@ -336,7 +327,11 @@ class Reclaim:
         leases = 1 if is_successor or has_other_successor else self._statements.orphaned_leases(owner)
         reclaimed_at = max(unix, stated.written_at + RECLAIM_LEASES * leases * stated.lease_s)
         listening_s = self._statements.listening_s(owner)
-        if not state.reachable:
+        if self._has_vanished(owner):
+            # The other hosts may have been connected for longer than this one.
+            if is_successor or self._absences.missing:
+                reclaimed_at = max(reclaimed_at, self._absences.stopped_at(owner) + self._clock.offset)
+        elif not state.reachable:
             reclaimed_at = max(reclaimed_at, unix + listening_s)
         elif is_successor and not has_other_successor and not self.is_left_to_us(owner):
             reclaimed_at = max(reclaimed_at, self._statements.listening_since + self._clock.offset + listening_s)
@@ -381,10 +376,15 @@ class Reclaim:
 
     def _is_our_turn(self, owner: Owner) -> bool:
         stated, us = self._statements.of(owner), self._state.owner
+        if self._state.is_ephemeral:
+            return False
         is_successor = us in stated.successors
         leases = 1 if is_successor else self._statements.orphaned_leases(owner)
         delay_s = SUCCESSOR_DELAY_S * stated.successors.index(us) if is_successor else self._delay_s
-        is_informed = self.is_left_to_us(owner) or self._statements.has_listened(owner)
+        if self._has_vanished(owner):
+            is_informed = self._clock.now >= self._absences.stopped_at(owner)
+        else:
+            is_informed = self.is_heard and (self.is_left_to_us(owner) or self._statements.has_listened(owner))
         return is_informed and self._statements.is_silent(owner, RECLAIM_LEASES * leases, delay_s)
 
     def _resolve_reclaimed(self) -> list[Change]:
@@ -394,6 +394,8 @@ class Reclaim:
         """
         us, reclaimed, changes = self._state.owner, dict(self._state.reclaimed), list[Change]()
         for block, (former, until) in self._state.reclaimed.items():
+            if not self.is_heard and not self._has_vanished(former):
+                continue
             at_most = int(_used_at(self._statements.of(former), self._clock.unix))
             # A reclaimed block stays unused until the time `until`. If that time is implausibly far in the future, it
             # was computed with a wrong clock, so recompute it.
@@ -401,7 +403,8 @@ class Reclaim:
                 reclaimed[block] = former, at_most
             authorities = [*self._statements.authorities(former), us]
             rivals = [owner for owner in authorities if owner != us and self._statements.is_claimed(block, owner)]
-            if self._ring.owners_within(block) != (us,) or (not rivals and self._clock.unix >= until):
+            is_known = not self._has_vanished(former) or self._absences.is_claim_known(former)
+            if self._ring.owners_within(block) != (us,) or (not rivals and is_known and self._clock.unix >= until):
                 del reclaimed[block]
             elif rivals and authorities.index(rivals[0]) < authorities.index(us):
                 del reclaimed[block]

@@ -67,7 +67,9 @@ other peers.
 class AllocatorState:
     """The ring, statement and address space of one peer. `ring` is None until the peer has created or copied a ring."""
 
-    def __init__(self, owner: Owner, universe: Block, subnet: Block, lease_s: int) -> None:
+    def __init__(
+        self, owner: Owner, universe: Block, subnet: Block, lease_s: int, *, is_ephemeral: bool = False
+    ) -> None:
         """Create an empty state. Pods get their addresses from `subnet`, which may be the mesh's whole range."""
         self.title: Title = str
         self.owner = owner
@@ -79,6 +81,7 @@ class AllocatorState:
         """The lease that the current options specify. It replaces `lease_s` the next time that we publish our statement
         while connected to another peer.
         """
+        self.is_ephemeral = is_ephemeral
         self.ring: Ring | None = None
         self.space = Space(universe, subnet)
         self.written_at = 0
@@ -340,6 +343,7 @@ class AllocatorState:
             self.successors,
             self.gone[: wire.GONE_MAX],
             self.are_non_members_gone,
+            is_ephemeral=self.is_ephemeral,
         )
 
     def _is_trusted(self, source: Owner, unix: int) -> bool:

@@ -41,7 +41,7 @@ LISTENED_S_MAX = 43_200
 required time is one lease period, up to this bound.
 """
 CATCH_UP_S = 20.0
-"""How long a peer must be connected after startup before it assumes that it has every other peer's newest statement."""
+"""How long a peer must be connected before it assumes that it has every other peer's newest statement."""
 NON_OWNERS_MAX, NON_OWNER_BYTES_MAX = 512, 1_024
 """Maximum number and size of the statements kept from peers that own no addresses, which may be Sybil hosts."""
 DISPUTED_MAX = 32
@@ -125,6 +125,20 @@ class Statements:
     def has_left(self, owner: Owner) -> bool:
         """Return whether a peer's statement says that it has left the mesh."""
         return owner in self.of(owner).gone
+
+    def is_ephemeral(self, owner: Owner) -> bool:
+        """Return whether another peer's statement says that it is ephemeral (`ephemeral.py`)."""
+        return owner in self._latest and self._latest[owner].is_ephemeral is True
+
+    def is_permanent(self, owner: Owner) -> bool:
+        """Return whether another peer owns blocks, and has stated neither that it is ephemeral nor that it has left."""
+        if owner not in self._latest or owner not in self._ring:
+            return False
+        return not self.is_ephemeral(owner) and not self.has_left(owner)
+
+    def knows_ephemeral_peers(self, owner: Owner) -> bool:
+        """Return whether another peer's release reclaims the blocks of ephemeral peers."""
+        return owner in self._latest and self._latest[owner].is_ephemeral is not None
 
     def may_be_trimmed(self, source: Owner) -> bool:
         """Return whether our stored copy of the statement of `source` may lack some of its blocks, now or later,

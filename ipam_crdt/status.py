@@ -50,3 +50,7 @@ class IpamStatus(Struct, frozen=True):
     """True if this peer has left the mesh and permanently given up its addresses."""
     gone: Mapping[Owner, float]
     """The peers that are permanently gone, each with the minimum number of seconds until its addresses are reused."""
+    ephemeral: frozenset[Owner] = frozenset()
+    """The owners that count as gone as soon as their leases have expired."""
+    awaited: tuple[Owner, ...] = ()
+    """The unreachable permanent peers that keep the addresses of ephemeral peers from being reused."""

@@ -78,6 +78,8 @@ class Statement(Struct, frozen=True):
 
     None if the peer runs release 0.1.0.
     """
+    is_ephemeral: bool | None = None
+    """True if the peer is gone as soon as its lease has expired (`ephemeral.py`). None for releases up to 0.5.0."""
 
 
 class DenyReason(Enum):
@@ -178,6 +180,7 @@ class _WireStatement(_WireHead):
     blocks: Annotated[list[_WireBlock], msgspec.Meta(max_length=STATEMENT_BLOCKS_MAX)]
     are_non_members_gone: bool = False
     clock: tuple[_Seconds, Annotated[int, msgspec.Meta(gt=-SECONDS_MAX, lt=SECONDS_MAX)]] | None = None
+    is_ephemeral: bool | None = None
 
 
 _encoder = msgspec.msgpack.Encoder()
@@ -226,6 +229,7 @@ def encode_statement(statement: Statement) -> bytes:
         ownerships,
         statement.are_non_members_gone,
         statement.clock,
+        statement.is_ephemeral,
     )
     return STATEMENT_FORMAT + _encoder.encode(wire)
 
@@ -236,7 +240,15 @@ def decode_statement(payload: bytes, universe: Block) -> Statement:
     ownerships = OwnershipMap(_from_wire(wire.names, wire.blocks, universe))
     successors, gone = tuple(map(_owner, wire.successors)), tuple(map(_owner, wire.gone))
     return Statement(
-        wire.ring_id, ownerships, wire.written_at, wire.lease_s, successors, gone, wire.are_non_members_gone, wire.clock
+        wire.ring_id,
+        ownerships,
+        wire.written_at,
+        wire.lease_s,
+        successors,
+        gone,
+        wire.are_non_members_gone,
+        wire.clock,
+        wire.is_ephemeral,
     )
 
 

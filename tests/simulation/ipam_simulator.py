@@ -64,6 +64,7 @@ class IpamHost(Host[Allocator]):
     name: Owner
     electorate: ipam_crdt.Electorate | None
     lease_s: int
+    is_ephemeral: bool = False
     clock_error_s: float = 0.0
     records: dict[Owner, Record] = field(default_factory=dict)
     """The newest record of each peer, as gossip has it; also on disk."""
@@ -162,6 +163,7 @@ class IpamSimulator(Simulator[IpamHost]):
             rng=random.Random(self.seed * 1_000_003 + host.index * 1_009 + host.life),
             now=self.now,
             unix_offset=UNIX_OFFSET + host.clock_error_s,
+            is_ephemeral=host.is_ephemeral,
         )
         allocations = allocator.allocations()
         for ident, address in host.told.items():

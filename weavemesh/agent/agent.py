@@ -20,6 +20,7 @@ from weavemesh.access.routes.service import RouteService
 from weavemesh.agent import cleanup
 from weavemesh.agent.assembly import Assembly, assemble
 from weavemesh.agent.boot_gate import BootGate
+from weavemesh.agent.ephemeral_notes import EphemeralNotes
 from weavemesh.agent.health import HealthService
 from weavemesh.agent.leftovers import Leftovers
 from weavemesh.agent.lifecycle import Lifecycle
@@ -252,6 +253,7 @@ def build_services(mesh: Assembly, *, on_ready: Callable[[str], None]) -> tuple[
         ObstacleService(host, firewalls=pods.other_filters, transit=mesh.transit),
         Leftovers(pods=pods, enforcer=enforcer),
         StartObstacles(host),
+        EphemeralNotes(host),
         KernelStatus(),
         NextStartCheck(host),
         status,

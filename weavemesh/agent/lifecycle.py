@@ -2,8 +2,8 @@
 
 Startup waits indefinitely only for an address and for the tunnel device. It waits briefly for the records of previously
 known peers, for a first control link and for the first tunnels; if one of these waits times out, the agent becomes
-ready anyway. The host repeats these steps when it moves to another ring (`weavemesh.mesh.control.mesh_merge`), and when
-other hosts have reclaimed its address.
+ready anyway. The host repeats these steps when it moves to another ring (`weavemesh.mesh.control.mesh_merge`), when
+other hosts have reclaimed its address, and when it is ephemeral and its lease has expired.
 """
 
 import asyncio
@@ -96,6 +96,8 @@ class Lifecycle(Service):
         self._changed = Notifier[()]("a change of a host or a tunnel")
         self._ring_changed = asyncio.Event()
         host.pool.changed.watch(self._ring_changed.set)
+        host.pool.changed.watch(self._follow_lease)
+        host.peers.is_expired = host.pool.allocator.is_expired
         self._stored_address = host.pool.address_of(HOST_IDENT)
         """The host's address as it was stored on disk at startup, or None if it had none."""
         self._is_member = is_member
@@ -290,8 +292,9 @@ class Lifecycle(Service):
         try:
             await self._probes.run(address, interface=self._config.interface)
         except UserError:
-            # Probing is expected to fail after the host has left the mesh, because its address is removed.
-            if not self._peers.has_left:
+            # Probing is expected to fail after the host has left the mesh or lost its lease, because its address is
+            # removed.
+            if not self._peers.has_left and not self._peers.is_expired:
                 raise
 
     # After startup
@@ -303,6 +306,9 @@ class Lifecycle(Service):
         gives up an address that its router has, for example, because it could not reach that router otherwise.
         """
         while not self._merge.check():
+            if self._peers.is_expired or self._peers.own_address is None:
+                self.readiness.start_again("this host's lease has expired")
+                return
             is_owned = any(address in network for network in self._peers.owned(self._identity.name))
             if not is_owned or address in self._pool.colliding:
                 self._pool.feed(ipam_crdt.Release(HOST_IDENT))
@@ -311,6 +317,16 @@ class Lifecycle(Service):
             await asyncio.sleep(ADDRESS_CHECK_S)
             if self._merge.is_settled:
                 await self._ring_changed.wait()
+
+    def _follow_lease(self) -> None:
+        """Close the tunnels of an ephemeral host as soon as its lease expires, in whichever step of its start."""
+        if self._peers.is_expired == self._pool.allocator.is_expired:
+            return
+        self._peers.is_expired = self._pool.allocator.is_expired
+        if self._peers.is_expired:
+            self._peers.own_address = None
+            self._probes.watch({})
+        self._peers.notify()
 
     def _publish_ring(self, ring: RingMembership | None) -> None:
         self._mesh.publish(ring=ring)

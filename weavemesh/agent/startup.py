@@ -226,6 +226,7 @@ def open_allocator(
             unix_offset=time.time() - now,
             ring_id=ring_id,
             held=held,
+            is_ephemeral=config.is_ephemeral,
         )
     except ipam_crdt.UniverseMismatch as error:
         raise UserError(

@@ -43,6 +43,8 @@ class Event(StrEnum):
     PEER_INVALID = "peer-invalid"
     LIMIT_REACHED = "limit-reached"
     RING_JOINED = "ring-joined"
+    LEASE_EXPIRED = "lease-expired"
+    LEASE_RESUMED = "lease-resumed"
     ADDRESS_ALLOCATED = "address-allocated"
     CONTAINER_ATTACHED = "container-attached"
     CONTAINER_DETACHED = "container-detached"

@@ -7,6 +7,7 @@ from http.client import HTTPException
 from urllib.request import urlopen
 
 import click
+from msgspec.structs import replace
 
 from weavemesh.access.invitations import requests
 from weavemesh.base.errors import UserError
@@ -35,6 +36,7 @@ def _duration_s(text: str) -> int:
 @click.option("--uses", type=click.IntRange(1, requests.USES_MAX), metavar="N", help="hosts that can join (default: 1)")
 @click.option("--expires", type=_duration_s, metavar="TIME", help="how long it is valid, up to 30d (default: 1h)")
 @click.option("--endpoint", metavar="HOST[:PORT]", help="where the new host reaches this one (default: its addresses)")
+@click.option("--ephemeral", is_flag=True, help="print a line for hosts that are removed once they have fallen silent")
 @click.option("--install", metavar="URL", help="print a line that also installs this release, and starts it at boot")
 @click.option(
     "--unsigned", is_flag=True, help="with --install: the release has no signature (default: look at the URL)"
@@ -47,6 +49,7 @@ def invite(
     uses: int | None,
     expires: int | None,
     endpoint: str | None,
+    ephemeral: bool,
     install: str | None,
     unsigned: bool,
     revoke: str | None,
@@ -59,11 +62,14 @@ def invite(
     if unsigned and not install:
         raise UserError("--unsigned is for --install", remedy="leave it out", exit_status=2)
     if revoke is not None:
-        if uses or expires or endpoint or install:
+        if uses or expires or endpoint or ephemeral or install:
             raise UserError("--revoke takes no other options", remedy="leave them out", exit_status=2)
         return cli.ask(lambda agent: sentences(agent.ask(requests.REVOKE, requests.RevokeRequest(id=revoke)).sentences))
     request = requests.InviteRequest(uses=uses or 1, expires_s=expires or _SECONDS["h"], endpoint=endpoint)
     invited = cli.single_agent().ask(requests.INVITE, request)
+    if ephemeral:
+        # The option is only in the printed line, so that the new host's operator sees it, and decides.
+        invited = replace(invited, options=(*invited.options, "--ephemeral"))
     program = "weavemesh up"
     if install:
         address = "--" if _knows_its_url(install) else shlex.quote(install)

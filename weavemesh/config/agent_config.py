@@ -71,6 +71,9 @@ SUBNET_PREFIX_MAX = 30
 ROTATION_DAYS_MAX = 3650
 LEASE_DAYS_MAX = 7
 """Maximum lease duration in days. Other peers reject a longer lease."""
+DEFAULT_LEASE = "1d"
+EPHEMERAL_LEASE = "30m"
+"""Default lease of an ephemeral host. It outlasts a reboot of the permanent hosts, and frees addresses in an hour."""
 
 PREFIX_MIN, PREFIX_MAX = 8, 29
 """Valid prefix lengths of the IPv4 range. No private range is larger than a /8, and a /29 is the smallest range in
@@ -163,6 +166,8 @@ class AgentConfig(Struct, frozen=True, kw_only=True):
     """True if the operator expects this host's tunnels to run over TCP. The use of TCP is then not reported as a
     problem.
     """
+    is_ephemeral: bool = False
+    """True if this host counts as removed once it has been silent for its lease. Such a host is also an `observer`."""
     policy: PolicyMode = "enforce"
     """Whether packets that network policies deny are dropped ("enforce") or only logged ("observe")."""
     policy_from: tuple[str, ...] = ()
@@ -223,6 +228,7 @@ def check(options: Options, *, state_dir: Path, run_dir: Path, environment: Mapp
         )
     ipalloc_range = _range(options.ipalloc_range or DEFAULT_IPALLOC_RANGE)
     ipalloc_range6 = None if options.ipalloc_range6 is None else _range6(options.ipalloc_range6)
+    default_lease = EPHEMERAL_LEASE if options.ephemeral else DEFAULT_LEASE
     return AgentConfig(
         state_dir=state_dir,
         run_dir=run_dir,
@@ -233,12 +239,13 @@ def check(options: Options, *, state_dir: Path, run_dir: Path, environment: Mapp
         ipalloc_default_subnet=_subnet(options.ipalloc_default_subnet, ipalloc_range),
         ipalloc_range6=ipalloc_range6,
         initial_peers=_initial_peers(options),
-        observer=bool(options.observer),
+        observer=bool(options.observer or options.ephemeral),
+        is_ephemeral=bool(options.ephemeral),
         nickname=_nickname(options.nickname or _default_nickname()),
         advertise=tuple(_advertised(text, default_port=port) for text in options.advertise or ()),
         datapath=_datapath(options.datapath or "auto"),
         mtu=None if options.mtu in (None, "auto") else _number("mtu", options.mtu, MTU_MIN, MTU_MAX),
-        lease_s=_duration_s("lease", options.lease or "1d", days_max=LEASE_DAYS_MAX),
+        lease_s=_duration_s("lease", options.lease or default_lease, days_max=LEASE_DAYS_MAX),
         rotate_key_every_s=None
         if options.rotate_key_every in (None, "never")
         else _duration_s("rotate_key_every", options.rotate_key_every, days_max=ROTATION_DAYS_MAX),
@@ -483,6 +490,10 @@ def _range6(text: str) -> IPv6Network:
 def _initial_peers(options: Options) -> int | None:
     if options.initial_peers is None:
         return None
+    if options.ephemeral:
+        raise _option_error(
+            "initial_peers", "an ephemeral host never creates a mesh", "leave out --ephemeral or --initial-peers"
+        )
     if options.observer:
         raise _option_error(
             "initial_peers",

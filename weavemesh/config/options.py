@@ -29,10 +29,12 @@ DEFAULT_RUN_DIR: Final = Path("/run/weavemesh")
 KEPT: Final = frozenset(
     (
         *("targets", "ipalloc_range", "ipalloc_default_subnet", "ipalloc_range6", "port", "interface", "secret_file"),
-        *("proxy", "proxy_password_file"),
+        *("proxy", "proxy_password_file", "ephemeral"),
     )
 )
-"""Options that carry over to the agent's next run, because a host needs them to find its mesh again after a restart."""
+"""Options that carry over to the agent's next run. A host needs them to find its mesh again after a restart, and an
+ephemeral host must not become permanent by accident.
+"""
 
 YES: Final = ("1", "yes", "true", "on")
 NO: Final = ("0", "no", "false", "off")
@@ -163,10 +165,13 @@ class Options(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
         Flag(
             _NETWORK,
             "how long this host may be silent before others reclaim its addresses, if it was removed "
-            "(default: 1d, on Kubernetes 30m)",
+            "(default: 1d, with --ephemeral or on Kubernetes 30m)",
             "TIME",
             is_common=True,
         ),
+    ] = None
+    ephemeral: Annotated[
+        bool | None, Flag(_NETWORK, "remove this host from the mesh once it has been silent for its lease")
     ] = None
     initial_peers: Annotated[
         str | None,

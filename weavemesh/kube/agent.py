@@ -97,6 +97,7 @@ def run_on_node(
     (`weavemesh.agent.fresh_start`). Raises UserError if the agent cannot start.
     """
     node, namespace = _required(environment, NODE_VARIABLE), _required(environment, NAMESPACE)
+    _refuse_ephemeral(options)
     config = check(options, state_dir=folders.state, run_dir=folders.run, environment=environment)
     ClusterSecret.load(config.secret_file, environment=dict(environment), force=config.force_weak_secret)
     health_addr = _health_addr(environment.get(HEALTH_ADDR))
@@ -170,6 +171,15 @@ def run_on_node(
     if node_controller.restart_reason == "stuck" and node_controller.obstacle is not None:
         raise UserError.of(node_controller.obstacle)
     return restart(node_controller.restart_reason)
+
+
+def _refuse_ephemeral(options: Options) -> None:
+    if options.ephemeral:
+        raise UserError(
+            "a node cannot be ephemeral, because it is removed when its Node object is deleted",
+            remedy="remove WEAVEMESH_EPHEMERAL from the DaemonSet",
+            exit_status=2,
+        )
 
 
 def _try_install(installer: Installer) -> UserError | None:

@@ -13,7 +13,7 @@ from weavemesh.base.request import AnswerT, ContentT, Request
 from weavemesh.cli.shared.invocation import Invocation, Program
 from weavemesh.mesh.directory.requests import NAMES
 from weavemesh.operations.remote.hosts import ALL
-from weavemesh.operations.status.diagnose import removed_peers
+from weavemesh.operations.status.diagnose import departed_peers
 from weavemesh.operations.status.requests import BRIEF, STATUS
 
 REQUEST_TIMEOUT_S: Final = 1.0
@@ -75,8 +75,8 @@ def _in_directory(*kinds: str) -> Completer:
 
 def _host_names(cli: Invocation) -> list[str]:
     report = ask(cli, STATUS, BRIEF)
-    removed = removed_peers(report.peers, report.ipam)
-    return [peer.nickname or peer.name for peer in report.peers if peer.name not in removed]
+    departed = departed_peers(report.peers, report.ipam)
+    return [peer.nickname or peer.name for peer in report.peers if peer.name not in departed]
 
 
 HOSTS: Final = from_agent(_host_names)

@@ -64,6 +64,12 @@ def set_up(steps: Steps, start: PlannedStart, *, service: Service | None, is_run
     sandbox = start.sandbox or (boot.sandbox() if steps.enable else None)
     start = PlannedStart(sources, state_dir=state_dir, run_dir=start.run_dir, sandbox=sandbox)
     config = start.config()
+    if config.is_ephemeral and steps.init:
+        raise UserError(
+            "an ephemeral host never creates a mesh",
+            remedy="run `weavemesh up --init` on a host that stays, and `weavemesh invite --ephemeral` there",
+            exit_status=2,
+        )
     if steps.enable:
         boot.check(config)
         # An invitation can only be used for the mesh of which the host is a member, and brings its ranges.

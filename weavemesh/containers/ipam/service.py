@@ -125,7 +125,13 @@ class IpamService(Service):
         if not allocator.ready:
             raise UserError("this host is not in a mesh yet", remedy="run `weavemesh reset` instead")
         reachable = self._reachable()
-        if not any(allocator.owned(owner) for owner in reachable):
+        reachable_owners = [owner for owner in reachable if allocator.owned(owner)]
+        if reachable_owners and all(map(allocator.is_ephemeral, reachable_owners)):
+            raise UserError(
+                "this host reaches only ephemeral hosts, which take over no addresses",
+                remedy="add or start a permanent host, and try again; or run `weavemesh reset` here",
+            )
+        if not reachable_owners:
             return await self._leave_as_last_host(reachable)
         if not allocator.has_left:
             await self._change(ipam_crdt.Leave())

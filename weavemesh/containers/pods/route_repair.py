@@ -21,6 +21,17 @@ class Pod(Struct, frozen=True):
     index: int
     host_ifname: str
     address: PodAddress
+    has_gateway_addresses: bool = False
+    """True if the host interface holds the gateway addresses, as for a Docker container."""
+
+
+def disconnect(indexes: Sequence[int]) -> None:
+    """Take down these host interfaces, which `repair` undoes. Raises WiringFailed if the kernel rejects a request."""
+    try:
+        with RouteSocket() as netlink:
+            netlink.perform(*map(rtnetlink.take_down, indexes), allowed=(errno.ENODEV,))
+    except OSError as error:
+        raise WiringFailed(f"cannot {error}") from error
 
 
 def repair(pods: Sequence[Pod], without_ipv6: set[int]) -> bool:
@@ -65,9 +76,9 @@ def _restore(netlink: RouteSocket, pod: Pod, missing: Sequence[IPAddress], witho
     if not has_ipv6 or not settings.enable_ipv6(pod.host_ifname):
         without_ipv6.add(pod.index)
         missing = [address for address in missing if address.version == 4]
-    # IPv6 has just been re-enabled on the interface. Restore the gateway address, which the kernel removed when IPv6
-    # was disabled, and which Docker containers need.
-    elif settings.changed:
+    # Restore the gateway address, which Docker containers need. The kernel has removed it if IPv6 was disabled on the
+    # interface, or if the interface was down.
+    elif settings.changed or (pod.has_gateway_addresses and not host_link.up):
         requests.append(rtnetlink.add_address(pod.index, GATEWAY_INTERFACES[6]))
     for address in missing:
         requests.append(rtnetlink.add_route(rtnetlink.host_route(address, pod.index), replace=True))

@@ -7,6 +7,7 @@ allocated to EXPOSED_IDENT, so the setting survives restarts without a file of i
 import asyncio
 from collections.abc import Iterable
 from contextlib import closing, suppress
+from functools import partial
 from ipaddress import ip_interface
 from logging import WARNING
 from math import inf
@@ -123,6 +124,7 @@ class PodService(Service):
             self.other_filters.run,
             self._ipv6.run,
             self._repair_pods,
+            self._follow_lease,
             self._follow_host,
             self._follow_ring,
         )
@@ -230,8 +232,25 @@ class PodService(Service):
             while True:
                 await self._repair_and_wait(watch)
 
+    async def _follow_lease(self) -> None:
+        """On an ephemeral host, disconnect the pods while they may not use their addresses."""
+        while self._config.is_ephemeral:
+            unusable = self._pool.allocator.unusable()
+            # `_repair_pods` tries again after a failure.
+            with suppress(WiringFailed):
+                await self._repair()
+            await self._pool.changed.wait_until(partial(self._differs_from, unusable))
+
+    def _differs_from(self, unusable: frozenset[str]) -> bool:
+        return self._pool.allocator.unusable() != unusable
+
     async def _repair(self) -> bool:
-        """Connect the pods whose rules the kernel has, and return whether any needed it. Raises WiringFailed."""
+        """Connect the pods whose rules the kernel has, and return whether any needed it. Raises WiringFailed.
+
+        Pods that may not use their addresses are disconnected instead.
+        """
+        if unusable := self._pool.allocator.unusable():
+            await self.wiring.disconnect(unusable)
         try:
             await self._protect()
             # Until the policies are compiled, the kernel has those of the previous agent.
@@ -240,9 +259,12 @@ class PodService(Service):
         except NotEnforced:
             return False
         except UserError:
-            may_restrict, address_of = self._enforcer.may_restrict, self.addresses.address_of
-            return await self.wiring.repair(lambda ident: None if may_restrict(ident) else address_of(ident))
-        return await self.wiring.repair(self.addresses.address_of)
+            may_restrict = self._enforcer.may_restrict
+            return await self.wiring.repair(lambda ident: None if may_restrict(ident) else self._usable_address(ident))
+        return await self.wiring.repair(self._usable_address)
+
+    def _usable_address(self, ident: str) -> PodAddress | None:
+        return None if ident in self._pool.allocator.unusable() else self.addresses.address_of(ident)
 
     async def _repair_and_wait(self, watch: HostWatch) -> None:
         # A failed repair is retried on the next iteration.

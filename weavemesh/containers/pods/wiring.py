@@ -10,7 +10,7 @@ An attachment is complete when the host end has its alias, which is set last.
 import asyncio
 import errno
 import socket
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Awaitable, Callable, Collection, Mapping
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from functools import partial
@@ -133,11 +133,17 @@ class PodWiring:
         Raises WiringFailed if the kernel rejects a request.
         """
         pods = [
-            route_repair.Pod(index, link.host_ifname, address)
+            route_repair.Pod(index, link.host_ifname, address, link.ident.startswith(model.DOCKER_IDENT))
             for index, link in (await self.links_by_index()).items()
             if link.is_complete and link.ident and (address := address_of(link.ident)) is not None
         ]
         return bool(pods) and await self._run(partial(route_repair.repair, pods, self._without_ipv6))
+
+    async def disconnect(self, idents: Collection[str]) -> None:
+        """Take down the host interfaces of these pods until `repair` restores them. Raises WiringFailed."""
+        indexes = [index for index, link in (await self.links_by_index()).items() if link.ident in idents]
+        if indexes:
+            await self._run(partial(route_repair.disconnect, indexes))
 
     async def close(self) -> None:
         """Wait for the calls in progress, and stop the worker threads. The pods stay connected."""

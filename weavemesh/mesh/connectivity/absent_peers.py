@@ -110,6 +110,8 @@ class AbsentPeers(Service):
         self._note_signs()
         unreachable = self._peers.ranges.keys() - self._reachable_since.keys() - {self._peers.own_name}
         removed = set[str](self._pool.allocator.status().gone if unreachable else ())
+        # An ephemeral host whose lease has expired needs a permanent one, however many others it reaches.
+        is_alone = not self._reachable_since or self._peers.is_expired
         dormant = set()
         paused = set()
         for peer in unreachable:
@@ -117,7 +119,7 @@ class AbsentPeers(Service):
             if silent_s is None:
                 continue
             absence = Absence(silent_s=silent_s, is_removed=peer in removed)
-            if is_dormant(absence, is_alone=not self._reachable_since):
+            if is_dormant(absence, is_alone=is_alone):
                 dormant.add(peer)
                 if not is_retried(absence):
                     paused.add(peer)

@@ -180,7 +180,7 @@ class ConnectivityService(Service):
         Call this only after the device has been updated. WireGuard drops a handshake from a peer that is not configured
         yet, and the peer does not retry for 5 s.
         """
-        if self._peers.has_left:
+        if self._peers.has_left or self._peers.is_expired:
             self._set_peers((), {})
         elif self._peers.own_address is not None:
             self._set_peers(self._peers.known(), self._peers.path_peers())

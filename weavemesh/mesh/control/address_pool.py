@@ -63,6 +63,7 @@ _CODES: Final = {
     Kind.LOSS: codes.ADDRESS_RECLAIMED,
     Kind.DISPUTE: codes.BLOCK_DISPUTED,
     Kind.WRONG_CLOCK: WRONG_CLOCK,
+    Kind.LEASE_EXPIRED: codes.LEASE_EXPIRED,
 }
 _STOPPING: Final = REFUSED("the agent is stopping", remedy="try again when it runs")
 
@@ -336,8 +337,7 @@ class AddressPool(Service):
         began = loop.time()
         counted = self._passes.running(began)
         with nullcontext() if is_urgent else counted:
-            self._update_clock(began)
-            self.allocator.tick(began)
+            self._tick(began)
             outputs, waiter_count = _coalesce_ownership_changes(self.allocator.outputs()), len(self._disk_waiters)
             published = self._current_ring()
         for snapshot in _snapshots(outputs):
@@ -353,6 +353,13 @@ class AddressPool(Service):
         del self._disk_waiters[:waiter_count]
         if outputs:
             self._next_write_at = loop.time() + interval_after(loop.time() - began, at_least_s=WRITE_INTERVAL_S)
+            self.changed.notify()
+
+    def _tick(self, now: float) -> None:
+        was_expired = self.allocator.is_expired
+        self._update_clock(now)
+        self.allocator.tick(now)
+        if self.allocator.is_expired != was_expired:
             self.changed.notify()
 
     def _current_ring(self) -> Published:
@@ -385,6 +392,8 @@ class AddressPool(Service):
                 self.problem = None
                 return
             await asyncio.sleep(SAVE_RETRY_S)
+            # The lease of an ephemeral host must end on time, whatever the disk does.
+            self._tick(asyncio.get_running_loop().time())
 
     def _refuse_all(self, problem: Problem) -> None:
         """Fail all callers that are waiting for an address or a disk write. `problem` is why the write failed."""

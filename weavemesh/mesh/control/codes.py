@@ -88,10 +88,20 @@ ADDRESS_RECLAIMED = Code(
     name="address-reclaimed",
     severity="fault",
     meaning="Local containers use addresses that now belong to another host, which receives their packets.",
-    cause="This host was removed and stayed silent beyond its lease, or someone ran `weavemesh ipam yield`. `weavemesh "
-    "status pods` lists the addresses.",
+    cause="This host was removed or is ephemeral, and stayed silent beyond its lease. Or someone ran `weavemesh ipam "
+    "yield`. `weavemesh status pods` lists the addresses.",
     remedy="Restart these containers to give them new addresses.",
     node_note=node.DELETE_POD,
+)
+LEASE_EXPIRED = Code(
+    name="lease-expired",
+    severity="fault",
+    meaning="This ephemeral host has reached no permanent host for its lease. Others may take over its addresses, so "
+    "it has closed its tunnels and disconnected its containers.",
+    cause="`weavemesh status targets` and `weavemesh status peers` show why no permanent host answers.",
+    remedy="Start a permanent host, or restore the connection to one. This host then rejoins by itself. Only if all "
+    "permanent hosts are gone for good, make this one permanent with `weavemesh set --unset ephemeral`, and restart "
+    "its agent.",
 )
 BLOCK_DISPUTED = Code(
     name="block-disputed",

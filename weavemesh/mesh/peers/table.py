@@ -63,6 +63,8 @@ class PeerTable:
         """
         self.has_left = False
         """True if this host has left the mesh or has turned out to be a clone of another machine."""
+        self.is_expired = False
+        """True while this host is ephemeral, and has no tunnels because its lease has expired."""
         self.routes = RouteTable()
         self.clones = Clones()
         self.lineages = Lineages(answered)

@@ -116,11 +116,15 @@ class TunnelService(Service):
         await self._reconciler.passes.wait_until(lambda: self._applied)
 
     def plan(self) -> DesiredState | None:
-        """Return the desired kernel state: None until this host has an address, and empty once it has left the mesh."""
+        """Return the desired kernel state, or None until this host has an address.
+
+        The state is empty once the host has left the mesh, and while the lease of an ephemeral host is expired.
+        """
         table = self._peers
-        if table.own_address is None and not table.has_left:
+        is_outside = table.has_left or table.is_expired
+        if table.own_address is None and not is_outside:
             return None
-        peers = () if table.has_left else table.planned()
+        peers = () if is_outside else table.planned()
         known = PlanInput(
             interface=self._config.interface,
             mtu=self._mtus.device_mtu,
@@ -128,7 +132,7 @@ class TunnelService(Service):
             name=self._identity.name,
             private_key=self._identity.wireguard_key,
             public_key=self._identity.wireguard_public_key,
-            address=None if table.has_left else table.own_address,
+            address=None if is_outside else table.own_address,
             universe=self._config.ipalloc_range,
             ula_prefix=self._pool.ula,
             ranges=table.ranges,

@@ -27,7 +27,7 @@ from weavemesh.operations.check.pod import CheckPod, Perform, attached
 from weavemesh.operations.check.pod_exchange import PodExchange
 from weavemesh.operations.check.probe_packets import ProbeSender
 from weavemesh.operations.check.requests import CheckLine, CheckReport, CheckRequest
-from weavemesh.operations.status.diagnose import removed_peers
+from weavemesh.operations.status.diagnose import departed_peers
 from weavemesh.operations.status.explain import find_peer
 from weavemesh.operations.status.report import PeerStatus, StatusReport
 from weavemesh.operations.status.service import Reporter
@@ -78,8 +78,8 @@ class Checker:
                 f"this host is not ready, so its {WORKLOAD}s have no network", remedy="run `weavemesh status`"
             )
         ourselves = next(peer for peer in report.peers if peer.ourselves)
-        removed = removed_peers(report.peers, report.ipam)
-        members = [peer for peer in report.peers if peer.name not in removed]
+        departed = departed_peers(report.peers, report.ipam)
+        members = [peer for peer in report.peers if peer.name not in departed]
         others = [peer for peer in named or members if not peer.ourselves]
         async with lock:
             try:

@@ -11,6 +11,7 @@ from typing import Final, get_args
 
 from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, Metric
 
+from weavemesh.operations.status.diagnose import departed_peers
 from weavemesh.operations.status.report import ConnectionState, PeerStatus, StatusReport, TunnelState
 from weavemesh.policy.requests import PolicyStatus
 
@@ -26,8 +27,8 @@ _FamilyType = type[GaugeMetricFamily] | type[CounterMetricFamily]
 
 def families(report: StatusReport) -> tuple[Metric, ...]:
     """Return all metric families for a status report. A counter's `_total` suffix appears only on its samples."""
-    removed = {peer.peer for peer in report.ipam.gone}
-    others = [peer for peer in report.peers if not peer.ourselves and (peer.reachable or peer.name not in removed)]
+    departed = departed_peers(report.peers, report.ipam)
+    others = [peer for peer in report.peers if not peer.ourselves and peer.name not in departed]
     return (
         *_of_weave_net(report),
         *_of_agent(report),
@@ -81,11 +82,11 @@ def _of_weave_net(report: StatusReport) -> Iterator[Metric]:
     yield CounterMetricFamily("weave_connection_terminations", "Control links that ended.", report.router.terminations)
     yield _gauge("weave_ips", "Addresses in use on this host.", len(ipam.active), state="local-used")
     yield _gauge("weave_max_ips", "Addresses in the range of the mesh.", ip_network(ipam.range).num_addresses)
-    lost = [entry for entry in ipam.entries if not entry.reachable]
-    yield _gauge("weave_ipam_unreachable_count", "Hosts that own addresses and are not reachable.", len(lost))
+    lost = [entry for entry in ipam.entries if not entry.reachable and not entry.is_ephemeral]
+    yield _gauge("weave_ipam_unreachable_count", "Permanent hosts that own addresses and are not reachable.", len(lost))
     yield _gauge(
         "weave_ipam_unreachable_percentage",
-        "Percentage of the range that unreachable hosts own.",
+        "Percentage of the range that unreachable permanent hosts own.",
         sum(entry.percent for entry in lost),
     )
     if report.dns is not None:

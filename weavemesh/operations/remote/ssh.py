@@ -15,7 +15,7 @@ from weavemesh.api.client import ApiClient
 from weavemesh.base.errors import UserError
 from weavemesh.operations.remote.client import START_S, Login, LoginThrottle, RemoteClient
 from weavemesh.operations.remote.hosts import ALL, Hosts, TargetHost, naming
-from weavemesh.operations.status.diagnose import removed_peers
+from weavemesh.operations.status.diagnose import departed_peers
 from weavemesh.operations.status.explain import distinct_names, peers_called
 from weavemesh.operations.status.report import PeerStatus, StatusReport
 from weavemesh.operations.status.requests import BRIEF, STATUS
@@ -152,7 +152,7 @@ class _Ssh:
         so are surplus unproven peers, because they may be Sybil hosts.
         """
         user = named[0].name.rpartition("@")[0] if named else ""
-        excluded = removed_peers(report.peers, report.ipam) | {report.agent.name}
+        excluded = departed_peers(report.peers, report.ipam) | {report.agent.name}
         called = (peers_called(report, host.name.rpartition("@")[2]) for host in named)
         excluded |= {peers[0].name for peers in called if len(peers) == 1}
         names = distinct_names(report)

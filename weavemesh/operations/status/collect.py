@@ -170,6 +170,7 @@ def _peer_status(
         agent_is_stopped=view.name in inputs.stopped,
         found_instead=_namesake_at_address(inputs, view),
         node=summary.node if summary else None,
+        is_ephemeral=view.name in inputs.ring.ephemeral,
         place=places.of(view.name, summary) if places and summary else None,
         uptime_s=_since(inputs.unix_now, summary.started_at) if summary else None,
         proven=view.name in inputs.ranking.proven,
@@ -424,6 +425,7 @@ def ipam_status(
                 ranges=tuple(map(str, owner.ranges)) if inputs.has_details(owner.owner) else (),
                 range_count=len(owner.ranges),
                 free=owner.free,
+                is_ephemeral=owner.owner in ring.ephemeral,
             )
             for owner in ring.owners
         ),
@@ -445,6 +447,7 @@ def ipam_status(
             for peer, free_in_s in ring.gone.items()
         ),
         has_left=ring.has_left,
+        awaited=ring.awaited,
     )
 
 

@@ -12,7 +12,7 @@ from weavemesh.base.node_remedies import GIVE_ADMIN_KEY
 from weavemesh.base.problem import Code, Problem
 from weavemesh.mesh.peers.config_summary import ConfigSummary
 from weavemesh.operations.status.codes import HOST_TOO_OLD
-from weavemesh.operations.status.diagnose import join_display_names, removed_peers
+from weavemesh.operations.status.diagnose import join_display_names, departed_peers
 from weavemesh.operations.status.report import PeerStatus, StatusReport
 
 Difference = Literal["too-old", "no-key", "other-key", "behind", "ahead"]
@@ -24,13 +24,13 @@ def members(report: StatusReport) -> list[PeerStatus]:
 
     Only a limited number of unproven hosts are included, because they may be Sybil hosts.
     """
-    removed = removed_peers(report.peers, report.ipam)
+    departed = departed_peers(report.peers, report.ipam)
     return [
         peer
         for peer in report.peers
         if peer.ourselves
         or (peer.foremost and peer.version and peer.secrets and peer.ring_id in (None, report.ipam.ring_id))
-        if peer.name not in removed
+        if peer.name not in departed
     ]
 
 

@@ -7,7 +7,7 @@ knows it. This module does no I/O.
 from math import inf
 from typing import Final
 
-from weavemesh.operations.status.diagnose import removed_peers
+from weavemesh.operations.status.diagnose import departed_peers
 from weavemesh.operations.status.report import PeerStatus, StatusReport
 
 TUNNEL_S: Final = 10.0
@@ -63,8 +63,8 @@ def is_connecting(report: StatusReport) -> bool:
         return True
     if report.ok or not report.agent.ready:
         return False
-    removed = removed_peers(report.peers, report.ipam)
-    others = [peer for peer in report.peers if not peer.ourselves and peer.name not in removed]
+    departed = departed_peers(report.peers, report.ipam)
+    others = [peer for peer in report.peers if not peer.ourselves and peer.name not in departed]
     if report.agent.uptime_s >= TUNNEL_S and not all(peer.foremost for peer in others):
         return False
     return any(_is_connecting(report, peer) for peer in others)

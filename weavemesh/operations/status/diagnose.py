@@ -21,7 +21,7 @@ from weavemesh.base.types import HOST_IDENT
 from weavemesh.containers.pods.requests import PodStatus
 from weavemesh.mesh.control.codes import LEFT, NO_RING, OTHER_MESH, OWNER_UNREACHABLE
 from weavemesh.mesh.peers.codes import INVITE_AGAIN, NO_ROUTE_TO_HOST, WRONG_SECRET
-from weavemesh.operations.status import absent_nodes, codes
+from weavemesh.operations.status import absent_nodes, codes, ephemeral_hosts
 from weavemesh.operations.status.namesakes import Replacements, mark_namesakes, yielding_peers
 from weavemesh.operations.status.order import sorted_report
 from weavemesh.operations.status.report import (
@@ -73,13 +73,14 @@ def diagnose(state: Snapshot, findings: Sequence[Problem] = ()) -> StatusReport:
     """Assemble the report, with its sections sorted and each problem listed once."""
     peers = mark_namesakes(state.peers, yielding=yielding_peers(state.peers, state.ipam))
     peers.sort(key=lambda peer: (not peer.ourselves, peer.nickname, peer.name))
-    removed = removed_peers(peers, state.ipam)
-    members = [peer for peer in peers if peer.name not in removed]
+    departed = departed_peers(peers, state.ipam)
+    members = [peer for peer in peers if peer.name not in departed]
     faults = [finding for finding in findings if _is_fault(finding)]
     # A host that is excluded has no mesh to diagnose.
     fatal = next((finding for finding in findings if finding.severity == "fatal"), state.ipam.has_left and LEFT)
     absent = [] if fatal or not state.agent.ready else _absent_nodes(state, members)
     problems = without_consequences((fatal, *faults) if fatal else _problems(state, members, findings, absent))
+    notes = (*absent_nodes.notes(absent), *ephemeral_hosts.notes(peers, state.ipam))
     report = StatusReport(
         generated_at=state.generated_at,
         ok=not problems,
@@ -92,7 +93,7 @@ def diagnose(state: Snapshot, findings: Sequence[Problem] = ()) -> StatusReport:
         ipam=state.ipam,
         pods=tuple(sorted(state.pods, key=lambda pod: (pod.pod or "", pod.ident))),
         own_problems=without_consequences((*faults, *_agent_problems(state.agent))),
-        lines=tuple(("Note", note) for note in absent_nodes.notes(absent)),
+        lines=tuple(("Note", note) for note in notes),
     )
     return sorted_report(report)
 
@@ -146,11 +147,14 @@ def with_findings(report: StatusReport, problems: Sequence[Problem], notes: Sequ
 
 
 def removed_peers(peers: Sequence[PeerStatus], ipam: IpamStatus) -> set[str]:
-    """Return the unreachable peers that were removed deliberately and still own addresses.
-
-    It is expected that they are unreachable, so this is not reported as a problem.
-    """
+    """Return the unreachable peers that were removed and still own addresses."""
     return {gone.peer for gone in ipam.gone} - {peer.name for peer in peers if peer.reachable}
+
+
+def departed_peers(peers: Sequence[PeerStatus], ipam: IpamStatus) -> set[str]:
+    """Return the unreachable peers that are removed or ephemeral, whose absence is therefore no problem."""
+    ephemeral = {peer.name for peer in ephemeral_hosts.silent_ephemeral_peers(peers, ipam)}
+    return ephemeral | removed_peers(peers, ipam)
 
 
 def _ring_problems(findings: Sequence[Problem], peers: Sequence[PeerStatus]) -> Sequence[Problem]:

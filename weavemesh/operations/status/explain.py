@@ -13,7 +13,7 @@ from weavemesh.base.formatting import display_name, duration, printable, round_t
 from weavemesh.base.host_port import split_address
 from weavemesh.mesh.directory.names import host_names, relative
 from weavemesh.mesh.peers.codes import PROXY_FAILED, PROXY_INTERCEPTS
-from weavemesh.operations.status.diagnose import removed_peers
+from weavemesh.operations.status.diagnose import departed_peers
 from weavemesh.operations.status.namesakes import is_running, is_silent, yielding_peers
 from weavemesh.operations.status.report import PeerStatus, StatusReport
 
@@ -44,8 +44,8 @@ def why(report: StatusReport, start_text: str, end_text: str, *, names: Mapping[
 def netcheck(report: StatusReport) -> list[str]:
     """Return the output of `weavemesh netcheck`: this host's addresses as other peers see them, and its type of NAT."""
     names = {peer.name: peer.display_name for peer in report.peers}
-    removed = removed_peers(report.peers, report.ipam)
-    others = [peer for peer in report.peers if not peer.ourselves and peer.name not in removed]
+    departed = departed_peers(report.peers, report.ipam)
+    others = [peer for peer in report.peers if not peer.ourselves and peer.name not in departed]
     reached = {peer.name: peer.via for peer in others if peer.via is not None and peer.tunnel == "live"}
     over_udp = {peer.name for peer in others if peer.name in reached and peer.transport != "tcp"}
     seen = [sighting for sighting in report.router.seen_as if sighting.peer in over_udp]

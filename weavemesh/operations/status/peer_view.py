@@ -6,7 +6,7 @@ from weavemesh.base.formatting import round_trip
 from weavemesh.base.table import Cell, Column, Cut, Drop, Table, host_column
 from weavemesh.base.terminal import Styled, wrap
 from weavemesh.operations.status import text
-from weavemesh.operations.status.diagnose import removed_peers
+from weavemesh.operations.status.diagnose import departed_peers
 from weavemesh.operations.status.explain import distinct_names
 from weavemesh.operations.status.report import PeerStatus, StatusReport
 
@@ -31,9 +31,9 @@ def peer_view(report: StatusReport) -> str:
 
     If the table would have too many rows, proven hosts are kept first, and then hosts with problems.
     """
-    names, removed = distinct_names(report), removed_peers(report.peers, report.ipam)
+    names, departed = distinct_names(report), departed_peers(report.peers, report.ipam)
     with_problems = {peer for problem in report.problems for peer in problem.peers}
-    peers = [peer for peer in report.peers if peer.ourselves or peer.name not in removed]
+    peers = [peer for peer in report.peers if peer.ourselves or peer.name not in departed]
     peers.sort(key=lambda peer: (not peer.ourselves, peer.cluster or "", names[peer.name]))
     if len(peers) > ROWS_MAX:
         # Unproven hosts may be Sybil hosts, so they must not displace proven hosts from the table.

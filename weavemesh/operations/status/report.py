@@ -316,6 +316,8 @@ class PeerStatus(msgspec.Struct, frozen=True, kw_only=True, gc=False):
     """The heavy loss that was last seen on the direct path while its UDP port was open, even if that path has been
     left. It is 1 if only WireGuard's packets are dropped.
     """
+    is_ephemeral: bool = False
+    """Whether the peer runs with `--ephemeral`, so that it counts as removed once it has been silent for its lease."""
     has_namesake: bool = True
     """Whether messages add the ID, because another host has the same nickname or this one was removed."""
     firewall_drop: str | None = None
@@ -350,6 +352,8 @@ class IpamEntry(msgspec.Struct, frozen=True, kw_only=True, gc=False):
     free: int | None = None
     """The number of free addresses, as last reported by the peer. None if unknown."""
     range_count: int = 0
+    is_ephemeral: bool = False
+    """Whether the owner runs with `--ephemeral`."""
 
 
 class IpamGone(msgspec.Struct, frozen=True, kw_only=True):
@@ -395,6 +399,8 @@ class IpamStatus(msgspec.Struct, frozen=True, kw_only=True):
     gone: tuple[IpamGone, ...] = ()
     has_left: bool = False
     """Whether this host has left the mesh."""
+    awaited: tuple[str, ...] = ()
+    """The IDs of the unreachable permanent hosts that keep the addresses of ephemeral hosts from being reused."""
 
 
 class StatusReport(msgspec.Struct, frozen=True, kw_only=True):

@@ -228,8 +228,9 @@ class StatusService(Service):
         The destinations are the addresses of the local `pods` (given by ident) and the networks that are reached
         through `peers`.
         """
+        connected = set(pods) - self._pool.allocator.unusable()
         routes: dict[IPNetwork, str] = {
-            IPv4Network(address): host_ifname(ident) for ident in pods if (address := self._pool.address_of(ident))
+            IPv4Network(address): host_ifname(ident) for ident in connected if (address := self._pool.address_of(ident))
         }
         # Check only the routes to proven peers and to a limited number of unproven ones. Every missing route delays the
         # status, and Sybil hosts could cause such delays by changing their blocks constantly.

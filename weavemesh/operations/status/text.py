@@ -14,7 +14,7 @@ from weavemesh.base.table import Cell, Column, Cut, Drop, Table, host_column
 from weavemesh.base.terminal import Style, Styled, is_narrow, paragraphs, wrap
 from weavemesh.containers.dns.requests import DnsStatus
 from weavemesh.operations.status import report as model
-from weavemesh.operations.status.diagnose import NAMED_MAX, join_display_names, removed_peers
+from weavemesh.operations.status.diagnose import NAMED_MAX, departed_peers, join_display_names, removed_peers
 from weavemesh.operations.status.namesakes import is_running, yielding_peers
 from weavemesh.operations.status.report import PeerStatus, StatusReport
 from weavemesh.policy.requests import PolicyStatus
@@ -34,6 +34,7 @@ _STYLES: dict[str, Style] = {
 """The display style for each state of a control link or target."""
 _LABEL_STYLES: dict[str, Style] = {"Problem": "bad", "Remedy": "strong"}
 _NOTHING = "-"
+_SILENT_EPHEMERAL = Styled("silent, ephemeral", "quiet")
 _TLS = ", TLS 1.3"
 
 Line = tuple[str, str | Styled] | None
@@ -176,8 +177,8 @@ def _policies(policy: PolicyStatus, *, workload: str) -> str:
 
 def _rotation(report: StatusReport) -> Iterator[Line]:
     """Yield lines that show the progress of a cluster secret rotation. If only one secret is in use, yield no lines."""
-    removed = removed_peers(report.peers, report.ipam)
-    members = [peer for peer in report.peers if peer.secrets and peer.name not in removed]
+    departed = departed_peers(report.peers, report.ipam)
+    members = [peer for peer in report.peers if peer.secrets and peer.name not in departed]
     secrets = {secret for peer in members for secret in peer.secrets}
     if len(secrets) < 2:
         return
@@ -322,13 +323,13 @@ def peers(report: StatusReport) -> list[str | Table]:
 
 def _indirect(report: StatusReport, names: _Names) -> str:
     """Render one line for each relayed or missing path in the mesh."""
-    removed = removed_peers(report.peers, report.ipam)
+    departed = departed_peers(report.peers, report.ipam)
     lines = paragraphs(
         f"{names.unambiguous(path.origin)} -> {names.unambiguous(path.peer)}: "
         + ("no path" if path.relay is None else f"relay {names.unambiguous(path.relay)}")
         + f" ({path.reason})"
         for path in report.router.indirect
-        if not removed & {path.origin, path.peer}
+        if not departed & {path.origin, path.peer}
     )
     return f"\nPaths that are not direct:\n{lines}" if lines else ""
 
@@ -365,6 +366,8 @@ def _address(peer: PeerStatus) -> str:
 
 def _tunnel(peer: PeerStatus, names: _Names) -> Styled:
     is_live = peer.tunnel == "live"
+    if not peer.reachable and peer.is_ephemeral and not is_live:
+        return _SILENT_EPHEMERAL
     if not peer.reachable:
         return Styled("live, no control link", "warning") if is_live else Styled("unreachable!", "bad")
     via = "" if peer.via is None or peer.via == "direct" else f" via {names.unambiguous(peer.via)}"
@@ -514,7 +517,8 @@ def _ipam_row(entry: model.IpamEntry, names: _Names, *, is_removed: bool) -> lis
     active = None if entry.active is None else f"{entry.active} active"
     free = None if entry.free is None else f"{entry.free} free"
     counted = ", ".join(filter(None, (active, free))) or _NOTHING
-    state = counted if entry.reachable else Styled("unreachable!", "bad")
+    absent = _SILENT_EPHEMERAL if entry.is_ephemeral else Styled("unreachable!", "bad")
+    state = counted if entry.reachable else absent
     return [
         names.cell(entry.peer),
         entry.ips,

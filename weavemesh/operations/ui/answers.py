@@ -10,7 +10,7 @@ from weavemesh.base.problem import Problem
 from weavemesh.config.routes import ROUTES_MAX
 from weavemesh.mesh.directory.requests import NameStatus
 from weavemesh.operations.flows.requests import Flows
-from weavemesh.operations.status.diagnose import removed_peers
+from weavemesh.operations.status.diagnose import departed_peers
 from weavemesh.operations.status.report import StatusReport
 
 HOST_ROUTES_MAX: Final = 2 * ROUTES_MAX
@@ -43,8 +43,8 @@ class HostAnswer(Struct, frozen=True, kw_only=True):
 
         Full reports are not kept, because each lists every peer, which adds up to 90,000 entries for 300 hosts.
         """
-        removed = removed_peers(report.peers, report.ipam)
-        others = [peer for peer in report.peers if not peer.ourselves and peer.foremost and peer.name not in removed]
+        departed = departed_peers(report.peers, report.ipam)
+        others = [peer for peer in report.peers if not peer.ourselves and peer.foremost and peer.name not in departed]
         silent = frozenset(
             peer.name for peer in others if peer.tunnel == "silent" or (peer.tunnel != "live" and not peer.reachable)
         )
@@ -79,7 +79,7 @@ class MeshAnswer(Struct, frozen=True):
         Agents omit the pods of unreachable hosts, but `weavemesh ui` should still show what was running there.
         """
         missing = {peer.name for peer in self.report.peers} - {name.peer for name in self.names}
-        missing -= removed_peers(self.report.peers, self.report.ipam)
+        missing -= departed_peers(self.report.peers, self.report.ipam)
         kept = (name for name in (before.names if before else ()) if name.peer in missing)
         return replace(self, names=(*kept, *self.names))
 

@@ -1,0 +1,43 @@
+"""Words the notes on ephemeral hosts, whose silence is no problem."""
+
+from collections.abc import Iterator, Sequence
+
+from weavemesh.base.formatting import abridged
+from weavemesh.operations.status.namesakes import Replacements
+from weavemesh.operations.status.report import IpamStatus, PeerStatus
+
+NAMED_MAX = 4
+"""Maximum number of hosts that a note names."""
+
+
+def silent_ephemeral_peers(peers: Sequence[PeerStatus], ipam: IpamStatus) -> list[PeerStatus]:
+    """Return the ephemeral peers that are unreachable, but do not count as removed yet."""
+    removed = {gone.peer for gone in ipam.gone}
+    unreachable = (peer for peer in peers if not peer.reachable and not peer.ourselves)
+    return [peer for peer in unreachable if peer.is_ephemeral and peer.name not in removed]
+
+
+def notes(peers: Sequence[PeerStatus], ipam: IpamStatus) -> Iterator[str]:
+    """Yield what the operator should know about the ephemeral hosts of the mesh."""
+    silent = silent_ephemeral_peers(peers, ipam)
+    if len(silent) == 1:
+        yield f"the ephemeral host {_listed(silent)} is silent, and is removed when its lease ends"
+    elif silent:
+        yield f"the ephemeral hosts {_listed(silent)} are silent, and are removed when their leases end"
+    replacements = Replacements(peers)
+    if replaced := next(filter(replacements.of, silent), None):
+        yield (
+            f"a running host has the same name as {replaced.display_name}, and gets that name after the removal; to "
+            f"remove it now, run `weavemesh rmpeer {replaced.name}`"
+        )
+    if ipam.awaited:
+        names = {peer.name: peer.display_name for peer in peers}
+        awaited = abridged([names.get(name, name) for name in ipam.awaited], at_most=NAMED_MAX)
+        yield (
+            "the addresses of removed ephemeral hosts stay reserved until all permanent hosts are reachable or "
+            f"removed; this host waits for {awaited}"
+        )
+
+
+def _listed(peers: Sequence[PeerStatus]) -> str:
+    return abridged([peer.display_name for peer in peers], at_most=NAMED_MAX)

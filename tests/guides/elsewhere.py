@@ -49,7 +49,9 @@ ELSEWHERE: Final[Mapping[str, Mapping[str, Mapping[str, tuple[int, ...]]]]] = {
             "Upgrade with apt": (1,),
         },
     },
-    "tests/platforms/test_examples.py": {"docs/guides/automation.md": {"cloud-init": (1,), "Ansible": (1, 2)}},
+    "tests/platforms/test_examples.py": {
+        "docs/guides/automation.md": {"cloud-init": (1,), "Autoscaling": (1,), "Ansible": (1, 2)}
+    },
     # It runs `make test`, and a test in this folder `make demo`.
     ".ci/run": {"README.md": {"weavemesh": (1,)}},
     # make test-system

@@ -59,7 +59,7 @@ def test_excluding_a_compromised_host(guide, hosts):
 
 
 @pytest.mark.long
-@follows("docs/guides/removing-a-host.md", "Remove a dead host", "Hosts that come and go")
+@follows("docs/guides/removing-a-host.md", "Remove a dead host")
 def test_removing_dead_hosts(guide, hosts):
     require("jq")
     host1, host2, host3 = hosts["host1"], hosts["host2"], hosts["host3"]
@@ -72,6 +72,19 @@ def test_removing_dead_hosts(guide, hosts):
     wait_until(lambda: not peer(host1, "host2")["reachable"], what="host2 to be missed")
     guide.run()
     assert sorted(removed(host1)) == ["host2", "host3"]
+
+
+@pytest.mark.long
+@follows("docs/guides/removing-a-host.md", "Hosts that come and go")
+def test_inviting_an_ephemeral_host(guide, hosts):
+    host1, host2 = hosts["host1"], hosts["host2"]
+    host1.weavemesh("up", "--init")
+    guide.run()
+    host2.restart_agent()
+    wait_until(lambda: peer(host1, "host2")["is_ephemeral"], what="the host to say so")
+    kill_agent(host2)
+    wait_until(lambda: "host2 is silent" in host1.weavemesh("status", check=False).stdout, what="the note")
+    host1.weavemesh("status")
 
 
 @follows("docs/guides/map.md", "The live map", "From another machine")

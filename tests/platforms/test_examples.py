@@ -44,22 +44,45 @@ def filled_in(hosts, publisher):
         )
 
 
-def test_cloud_init_joins_at_the_first_boot(hosts, filled_in):
+def prepare_cloud_machine(hosts):
+    """Install cloud-init on the second host, and create a mesh on the first."""
     first, host = hosts
     host("mkdir -p /etc/cloud/cloud.cfg.d; touch /etc/cloud/cloud-init.disabled")
     host.path("/etc/cloud/cloud.cfg.d/99-lab.cfg").write_text(ONLY_THE_SEED)
     hosts.install(PACKAGES.format("curl iproute2 $(test $(hostname) = host1 || echo cloud-init)"))
     first("curl -fsS http://host1/install.sh | sh -s http://host1 --init")
-    invitation = json.loads(first("weavemesh invite --json 2>/dev/null"))["invitation"]
+
+
+def boot_with(host, user_data):
     seed = host.path("/var/lib/cloud/seed/nocloud")
     seed.mkdir(mode=0o700, parents=True)
     (seed / "meta-data").write_text("instance-id: host2")
-    (seed / "user-data").write_text(filled_in("cloud-init.yaml").replace("THE-INVITATION", invitation))
+    (seed / "user-data").write_text(user_data)
     host("cloud-init schema --config-file /var/lib/cloud/seed/nocloud/user-data")
     host("rm -rf /etc/cloud/cloud-init.disabled /run/cloud-init")
     reboot(host)
     wait_until(host.path("/run/weavemesh/agent.sock").exists, what="the agent", seconds=600)
     assert "DataSourceNoCloud [seed=/var/lib/cloud/seed/nocloud]" in host("cloud-init status --wait --long")
+
+
+def test_a_machine_of_an_autoscaling_group_joins_as_an_ephemeral_host(hosts, filled_in):
+    first, host = hosts
+    prepare_cloud_machine(hosts)
+    # This file stands for the provider's secret store.
+    host.path("/root/store").write_text(first("cat /etc/weavemesh/secret"))
+    admin_key = first("weavemesh admin show 2>/dev/null").strip()
+    user_data = filled_in("autoscaling.yaml").replace("PRINT-THE-SECRET", "cat /root/store")
+    boot_with(host, user_data.replace("ADMIN-KEY", admin_key))
+    assert_is_one_mesh(hosts)
+    assert host("stat -c %a /etc/weavemesh/secret").strip() == "600"
+    assert [peer["is_ephemeral"] for peer in json.loads(first("weavemesh status --json"))["peers"]] == [False, True]
+
+
+def test_cloud_init_joins_at_the_first_boot(hosts, filled_in):
+    first, host = hosts
+    prepare_cloud_machine(hosts)
+    invitation = json.loads(first("weavemesh invite --json 2>/dev/null"))["invitation"]
+    boot_with(host, filled_in("cloud-init.yaml").replace("THE-INVITATION", invitation))
     assert_is_hidden(first("cat /etc/weavemesh/secret").strip(), host)
     assert_is_one_mesh(hosts)
 

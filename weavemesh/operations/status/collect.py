@@ -170,7 +170,7 @@ def _peer_status(
         agent_is_stopped=view.name in inputs.stopped,
         found_instead=_namesake_at_address(inputs, view),
         node=summary.node if summary else None,
-        is_ephemeral=view.name in inputs.ring.ephemeral,
+        is_ephemeral=Owner(view.name) in inputs.ring.ephemeral,
         place=places.of(view.name, summary) if places and summary else None,
         uptime_s=_since(inputs.unix_now, summary.started_at) if summary else None,
         proven=view.name in inputs.ranking.proven,

@@ -12,7 +12,7 @@ from weavemesh.base.node_remedies import GIVE_ADMIN_KEY
 from weavemesh.base.problem import Code, Problem
 from weavemesh.mesh.peers.config_summary import ConfigSummary
 from weavemesh.operations.status.codes import HOST_TOO_OLD
-from weavemesh.operations.status.diagnose import join_display_names, departed_peers
+from weavemesh.operations.status.diagnose import departed_peers, join_display_names
 from weavemesh.operations.status.report import PeerStatus, StatusReport
 
 Difference = Literal["too-old", "no-key", "other-key", "behind", "ahead"]

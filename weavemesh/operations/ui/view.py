@@ -12,7 +12,7 @@ from msgspec import Struct
 
 from weavemesh.base.formatting import printable
 from weavemesh.base.problem import Problem, by_severity
-from weavemesh.operations.status.diagnose import removed_peers
+from weavemesh.operations.status.diagnose import departed_peers
 from weavemesh.operations.status.explain import distinct_names, own_cluster
 from weavemesh.operations.status.report import PeerStatus, StatusReport
 from weavemesh.operations.ui.answers import Answers, HostAnswer
@@ -99,10 +99,10 @@ def view(answers: Answers) -> View:
     reported.
     """
     report = answers.mesh.report
-    removed = removed_peers(report.peers, report.ipam)
-    peers = [peer for peer in report.peers if peer.name not in removed]
-    display_names = {peer: printable(name) for peer, name in distinct_names(report).items() if peer not in removed}
-    asked = _by_peer(answers.hosts, [peer for peer in own_cluster(report) if peer.name not in removed])
+    departed = departed_peers(report.peers, report.ipam)
+    peers = [peer for peer in report.peers if peer.name not in departed]
+    display_names = {peer: printable(name) for peer, name in distinct_names(report).items() if peer not in departed}
+    asked = _by_peer(answers.hosts, [peer for peer in own_cluster(report) if peer.name not in departed])
     silent = _silent(asked)
     problems = _problems(asked, display_names, silent)
     ailing = {peer for problem in problems for peer in problem.about}

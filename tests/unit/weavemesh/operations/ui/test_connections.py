@@ -125,7 +125,7 @@ def test_the_application_of_a_pod(display_name, labels, application):
 
 
 def test_the_pods_of_a_removed_host_are_not_shown(mesh, monkeypatch):
-    monkeypatch.setattr("weavemesh.operations.ui.view.removed_peers", lambda *_: {mesh.db.peer})
+    monkeypatch.setattr("weavemesh.operations.ui.view.departed_peers", lambda *_: {mesh.db.peer})
     page = view(mesh.answers())
     assert {end.host for end in page.ends} == {host.id for host in page.hosts}
 

@@ -52,7 +52,7 @@ def test_hosts_that_are_cut_off_stop_using_their_addresses_and_rejoin(trio):
     heal(server)
     wait_until(lambda: codes_of(one) == ["address-reclaimed"], what="the host to rejoin")
     assert addresses_of(one)[0] != former_address
-    assert "lost 10." in notes_of(one) and f"web ({web.ipv4})" in notes_of(one)
+    assert "lost the addresses 10." in notes_of(one) and f"web ({web.ipv4})" in notes_of(one)
     assert not web.answers(str(neighbour.ipv4), seconds=1) and not resolve(one.add_pod("new"), "web")
     for pod in (web, neighbour, far):
         pod.cni("DEL")

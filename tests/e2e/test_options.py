@@ -91,7 +91,8 @@ def kernel(machine):
 
 def test_an_option_that_is_removed_has_no_effect_after_the_next_start(host):
     # A trusted key outlasts its option on purpose. The options for a proxy need one, as in test_proxy.py.
-    covered = {*merge(KEPT, OTHERS).given(), "admin", "proxy", "proxy_password_file"}
+    # An ephemeral host needs a permanent one, as in test_ephemeral.py.
+    covered = {*merge(KEPT, OTHERS).given(), "admin", "ephemeral", "proxy", "proxy_password_file"}
     assert covered == set(Options.__struct_fields__), "add the new option to this test"
     machine, restart = host
     machine.write_file("/etc/other-secret", ClusterSecret.generate().text())

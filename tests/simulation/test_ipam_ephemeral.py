@@ -46,6 +46,7 @@ def test_hosts_that_reach_only_each_other_stop_and_later_rejoin_with_new_address
     fleet.feed(one, ipam_crdt.Allocate("late", fleet.now + 1))
     assert [waiting.reason.kind for waiting in one.core.status().pending] == [Kind.LEASE_EXPIRED]
     fleet.run(2 * LEASE_S)
+    fleet.feed(fleet.permanent[0], ipam_crdt.Claim("printer", address, fleet.now + 1))
     fleet.heal()
     assert fleet.allocate(one, "host")
     assert one.core.unusable() == {"web"} and one.core.address_of("web") == address

@@ -43,8 +43,9 @@ class EphemeralNotes(Service):
             left = duration(max(0.0, allocator.expires_at - asyncio.get_running_loop().time()))
             yield "Note", f"this host reaches no permanent host; unless it does, it stops using its addresses in {left}"
         if self._lost_blocks:
-            blocks = abridged([str(block) for block in self._lost_blocks], at_most=NAMED_MAX)
-            yield "Note", f"this host was away for longer than its lease, lost {blocks}, and has a new address"
+            blocks = abridged(self._lost_blocks, at_most=NAMED_MAX)
+            outcome = "it has rejoined" if self._not_owned(self._lost_blocks) else "it has since got them back"
+            yield "Note", f"this host was away for longer than its lease, and lost the addresses {blocks}; {outcome}"
         if holders := self._disconnected():
             yield "Note", f"disconnected from the mesh: {abridged(holders, at_most=NAMED_MAX)}"
 
@@ -54,14 +55,17 @@ class EphemeralNotes(Service):
         names = {ident: display_name_of(ident, self._directory.own(ident)) for ident in idents}
         return sorted(f"{name} ({self._pool.address_of(ident)})" for ident, name in names.items())
 
+    def _not_owned(self, blocks: tuple[IPv4Network, ...]) -> tuple[IPv4Network, ...]:
+        owned = self._pool.allocator.owned(self._owner)
+        return tuple(block for block in blocks if not any(map(block.subnet_of, owned)))
+
     def _follow_lease(self) -> None:
         allocator = self._pool.allocator
         if allocator.is_expired and self._blocks_at_expiry is None:
             self._blocks_at_expiry = allocator.owned(self._owner)
             log(WARNING, Event.LEASE_EXPIRED)
         elif not allocator.is_expired and self._blocks_at_expiry is not None:
-            owned = allocator.owned(self._owner)
-            lost = tuple(block for block in self._blocks_at_expiry if not any(map(block.subnet_of, owned)))
+            lost = self._not_owned(self._blocks_at_expiry)
             self._lost_blocks = lost or self._lost_blocks
             self._blocks_at_expiry = None
             log(INFO, Event.LEASE_RESUMED, lost=",".join(map(str, lost)) or None)

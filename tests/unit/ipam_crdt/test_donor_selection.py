@@ -131,7 +131,7 @@ def test_explanation_names_each_owner_and_its_state():
     reason = donors.explain(RING).sentence
     for part in ("anne (has no free address)", "bert (has not answered)", "carl (unreachable)"):
         assert part in reason
-    assert "no other host owns addresses" in donors.explain(ring_of(SELF)).sentence
+    assert "no other permanent host owns addresses" in donors.explain(ring_of(SELF)).sentence
 
 
 @pytest.mark.parametrize(

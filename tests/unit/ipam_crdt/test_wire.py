@@ -28,7 +28,9 @@ def statement(**changed):
 
 def test_additional_elements_of_a_statement_are_ignored():
     assert decode_statement(statement(), UNIVERSE).successors == ("bert",)
-    later = statement(are_non_members_gone=True, clock=[1_800_000_000, 0], more="of a later release")
+    later = statement(
+        are_non_members_gone=True, clock=[1_800_000_000, 0], is_ephemeral=False, more="of a later release"
+    )
     assert decode_statement(later, UNIVERSE).gone == ("carl",)
 
 

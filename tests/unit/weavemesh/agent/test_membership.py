@@ -54,6 +54,7 @@ async def test_of_two_machines_with_one_identity_only_the_copy_leaves_and_it_giv
 async def test_the_host_gives_up_an_address_that_is_no_longer_its_own(tmp_path, monkeypatch, reason):
     async with lifecycle_in(tmp_path) as (lifecycle, host):
         address = host.pool.address_of(HOST_IDENT)
+        host.peers.own_address = address
         if reason == "reclaimed":
             host.peers.set_ranges({host.identity.name: (IPv4Network("10.32.1.0/24"),)})
         elif reason == "router":

@@ -104,7 +104,7 @@ AILING_OVERVIEW = """\
   PeerDiscovery: enabled
         Targets: 2
     Connections: 3 (2 established, 1 retrying)
-          Peers: 3 (with 4 established connections, 1 unreachable)
+          Peers: 3 (with 4 established connections, 1 unreachable; not counting 1 removed)
 
         Service: ipam
          Status: ready

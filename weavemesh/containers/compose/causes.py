@@ -171,7 +171,7 @@ def _value(case: Case, *, at_most: int | None) -> str:
     """Return the part of a sentence that holds the case's values. A command is never abridged."""
     words = " ".join(sorted(case.values))
     match case.cause:
-        case Cause.CONTAINER_LEFT if len(case.values) > 1:
+        case Cause.CONTAINER_LEFT if len(case.values) > _NAMES_MAX:
             return f"docker stop {words} | xargs docker rm"
         case Cause.CONTAINER_LEFT:
             return f"docker stop {words} && docker rm {words}"

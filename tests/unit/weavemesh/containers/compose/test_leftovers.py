@@ -61,7 +61,7 @@ def test_a_container_reveals_its_anonymous_volume_and_the_data_comes_first():
     said = warned({}, host=FULL._replace(containers=containers))
     assert list(said) == ["data-left", "container-left"]
     assert f"the volume {ANONYMOUS};" in said["data-left"]
-    assert "`docker stop shop-db-1 shop-db-2 | xargs docker rm`" in said["container-left"]
+    assert "`docker stop shop-db-1 shop-db-2 && docker rm shop-db-1 shop-db-2`" in said["container-left"]
 
 
 def test_an_unattached_volume_is_named_only_if_it_can_be_that_of_the_service():

@@ -51,7 +51,7 @@ class StartProgress:
         """The problem that keeps the agent from ever becoming ready, or None if the agent has not reported such a
         problem.
         """
-        self.last_step = "it is starting"
+        self.last_step = "it has not reported any progress yet"
 
     def poll(self, *, wait_s: float = 0.0) -> None:
         """Fetch the agent's startup progress, waiting at most `wait_s` for a new startup step.

@@ -70,6 +70,8 @@ class Decision(Enum):
     """The candidate is the current path, which therefore still works."""
     SWITCH = auto()
     """Make the candidate the current path, and point WireGuard at it."""
+    FORCE = auto()
+    """Switch, and start a new session, so that packets on the old path cannot make WireGuard roam back."""
     ADOPT = auto()
     """Make the candidate the current path. WireGuard is already using it."""
     START_TRIAL = auto()
@@ -174,7 +176,7 @@ def _may_take_over(table: PathTable, path: PeerPath, candidate: Path, now: float
 
 
 def _rival_of_working_path(table: PathTable, path: PeerPath, candidate: Path, rtt_s: float, now: float) -> Decision:
-    if _has_peer_moved(path, candidate):
+    if _has_peer_moved(table, path, candidate):
         return Decision.SWITCH
     if not is_preferred(table, path, candidate, rtt_s, now):
         return Decision.IGNORE
@@ -206,8 +208,10 @@ def _move_to_better_network(table: PathTable, path: PeerPath, candidate: Path, r
     if is_trial_possible:
         return _trial_if_due(table, path, candidate, rtt_s, now)
     # The peer's release would lead no such trial, but it follows when WireGuard roams.
-    is_too_soon = has_failed_before and now < path.since + timing.UNTESTED_RETURN_AFTER_S
-    return Decision.IGNORE if is_too_soon else Decision.SWITCH
+    if has_failed_before:
+        return Decision.SWITCH if now >= path.since + timing.UNTESTED_RETURN_AFTER_S else Decision.IGNORE
+    # Nothing has failed, so only heavy traffic can have undone an earlier move.
+    return Decision.FORCE if path.history.has_moved_recently(now) else Decision.SWITCH
 
 
 def _trial_if_due(table: PathTable, path: PeerPath, candidate: Path, rtt_s: float, now: float) -> Decision:
@@ -224,14 +228,19 @@ def _trial_if_due(table: PathTable, path: PeerPath, candidate: Path, rtt_s: floa
     return Decision.START_TRIAL
 
 
-def _has_peer_moved(path: PeerPath, candidate: Path) -> bool:
+def _has_peer_moved(table: PathTable, path: PeerPath, candidate: Path) -> bool:
     """Return whether WireGuard has followed the peer from one direct endpoint to another, which is the candidate.
 
-    Packets from the endpoint that has failed before prove nothing, so a return to it needs a trial.
+    Packets from the endpoint that has failed before prove nothing, so a return to it needs a trial. Neither do the late
+    packets from a worse network that the tunnel has only just left.
     """
+    assert path.current is not None
     are_both_direct = path.kind is PathKind.DIRECT and candidate.kind is PathKind.DIRECT
-    has_roamed = candidate.endpoint == path.device_endpoint
-    return are_both_direct and has_roamed and candidate.endpoint != path.history.former
+    if not are_both_direct or candidate.endpoint != path.device_endpoint:
+        return False
+    if path.reapply_at and table.is_better_network(path, path.current.endpoint, than=candidate.endpoint):
+        return False
+    return candidate.endpoint != path.history.former
 
 
 def _after_relay_is_ready(table: PathTable, path: PeerPath, offer: RelayReady, now: float) -> Decision:

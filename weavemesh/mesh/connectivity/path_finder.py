@@ -174,6 +174,9 @@ class PathFinder:
                 self._table.confirm(path)
             case Decision.SWITCH:
                 self._table.use(path, offer.candidate, now)
+            case Decision.FORCE:
+                self._table.use(path, offer.candidate, now)
+                self._table.set_endpoint(path, renew_session=True)
             case Decision.ADOPT:
                 is_new = offer.candidate != path.current
                 self._table.use(path, offer.candidate, now, is_on_device=True)
@@ -266,7 +269,10 @@ class PathFinder:
         """Handle an endpoint to which WireGuard has roamed, or which it has kept over a restart of the agent."""
         is_from_last_run = path.device_endpoint is None and path.signal_at is None
         path.device_endpoint = endpoint
-        if endpoint == path.endpoint or path.trial is not None:
+        if path.trial is not None:
+            self._trials.device_was_read(path, now)
+            return
+        if endpoint == path.endpoint:
             return
         self._table.touch(path.name)
         if is_from_last_run and relay_selection.is_indirect(self._paths, endpoint):

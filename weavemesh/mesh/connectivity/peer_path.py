@@ -187,10 +187,13 @@ class Avoidance(Struct, frozen=True):
     def until(self) -> float:
         return self.since + self.duration_s
 
+    def is_recent(self, now: float) -> bool:
+        return now - timing.AVOID_RESET_AFTER_S < self.until
+
 
 def _next_avoidance(last: Avoidance | None, now: float) -> Avoidance:
     """Return a period of 30 s, or of 2, 8 and then 10 minutes if the last one was recent."""
-    if last is not None and now - timing.AVOID_RESET_AFTER_S < last.until:
+    if last is not None and last.is_recent(now):
         return Avoidance(now, min(timing.AVOID_FACTOR * last.duration_s, timing.AVOID_S_MAX))
     return Avoidance(now, timing.AVOID_S_MIN)
 
@@ -261,6 +264,10 @@ class PathHistory(Struct):
 
     def is_held_down(self, now: float) -> bool:
         return self.hold_down is not None and now < self.hold_down.until
+
+    def has_moved_recently(self, now: float) -> bool:
+        """Return whether the tunnel has recently moved to a better network."""
+        return self.hold_down is not None and self.hold_down.is_recent(now)
 
     def note_better_network(self, now: float) -> None:
         """Hold back the next move to a better network, ever longer, so that a link that keeps failing is left alone."""

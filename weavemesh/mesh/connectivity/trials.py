@@ -78,6 +78,19 @@ class Trials:
         if path.trial is not None:
             path.trial.rtts[nonce] = rtt_s
 
+    def device_was_read(self, path: PeerPath, now: float) -> None:
+        """Repeat the test of a better network with a new session if WireGuard has roamed back to the current path.
+
+        Under heavy traffic, the next packet on the old path undoes each change of the endpoint. The test would then
+        pass without ever using the candidate.
+        """
+        trial = _running(path)
+        if trial.tested is None or trial.renews_session or path.device_endpoint != path.endpoint:
+            return
+        if self._table.is_controlling(path) and self._table.improves_network(path, trial.tested):
+            self._table.touch(path.name)
+            self._test(path, trial, trial.tested, now, has_roamed_back=True)
+
     def tunnel_tested(self, path: PeerPath, event: events.TunnelTested, now: float) -> None:
         if path.trial is None or path.trial.step is not TrialStep.TESTING:
             return
@@ -202,11 +215,14 @@ class Trials:
         else:
             self._test(path, trial, candidate, now)
 
-    def _test(self, path: PeerPath, trial: Trial, candidate: Path, now: float) -> None:
+    def _test(
+        self, path: PeerPath, trial: Trial, candidate: Path, now: float, *, has_roamed_back: bool = False
+    ) -> None:
         """Move the tunnel to a candidate, and ask the prober to measure its loss there."""
         loss = path.worst_loss(now)
         trial.loss_before = loss
-        trial.renews_session = self._table.is_controlling(path) and _needs_new_session(path, candidate, loss, now)
+        needs_new_session = has_roamed_back or _needs_new_session(path, candidate, loss, now)
+        trial.renews_session = self._table.is_controlling(path) and needs_new_session
         self._table.begin_test(path, candidate, now)
 
         rtt_s = _expected_rtt_s(path, trial, candidate)
@@ -257,7 +273,9 @@ def _needs_new_session(path: PeerPath, candidate: Path, loss: float, now: float)
     has_lost_packets_before = candidate.kind in path.history.avoided
     # A pair that leaves a direct path as soon as it has taken it may be returning to one that passes only probes.
     is_current_new = path.works_directly and path.since is not None and now < path.since + timing.NEW_PATH_S
-    return loss > 0 or has_lost_packets_before or is_current_new
+    # The last move to a better network may have been undone by roaming.
+    is_repeated_move = path.works_directly and path.history.has_moved_recently(now)
+    return loss > 0 or has_lost_packets_before or is_current_new or is_repeated_move
 
 
 def _expected_rtt_s(path: PeerPath, trial: Trial, candidate: Path) -> float:

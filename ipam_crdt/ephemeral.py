@@ -21,6 +21,9 @@ from ipam_crdt.state import AllocatorState
 from ipam_crdt.statements import CATCH_UP_S, Statements
 from ipam_crdt.types import Owner
 
+CONFIRMED_AFTER_LEASES = 0.25
+"""Fraction of the lease after which a contact renews it, if that is sooner than CATCH_UP_S."""
+
 
 class OwnLease:
     """Decides when this peer, if it is ephemeral, must stop using its addresses, and when it may resume."""
@@ -34,6 +37,8 @@ class OwnLease:
         self._wall_offset = clock.wall_offset
         self._connected_at: float | None = None
         """Monotonic time since which we reach a permanent peer, or None if we reach none."""
+        self._confirmed_at = clock.now
+        """Monotonic time from which the current contact renews the lease."""
         self._ends_at: float | None = None
         """Monotonic time at which the lease ends, or None before we have first reached a permanent peer."""
         if state.written_at:
@@ -46,6 +51,15 @@ class OwnLease:
     def is_connected(self) -> bool:
         """True if this peer is ephemeral and reaches a permanent one."""
         return self._connected_at is not None
+
+    @property
+    def is_confirmed(self) -> bool:
+        """True if we have reached a permanent peer for long enough to renew the lease.
+
+        A moment is not enough. Outdated records can show a route that no longer exists, as after a restart, and a link
+        can end before our successors hear of it. They would keep counting while we began a new lease.
+        """
+        return self.is_connected and self._clock.now >= self._confirmed_at
 
     def deadline(self) -> float | None:
         """Return the monotonic time at which the lease ends unless we reach a permanent peer, or None if it is not
@@ -65,6 +79,7 @@ class OwnLease:
             self._connected_at = None
         elif self._connected_at is None:
             self._connected_at = now
+            self._confirmed_at = now + self._confirmation_s()
         if self._ends_at is None:
             # A peer that has lost its state cannot know how long it was away.
             has_ended = bool(self._state.space.blocks) and not self.is_connected
@@ -74,7 +89,7 @@ class OwnLease:
             self.is_expired = True
             # After a suspension, the peers that seem reachable may be gone, so the contact begins anew.
             self._connected_at = None
-        elif self.is_connected and not self.is_expired:
+        elif self.is_confirmed and not self.is_expired:
             self._ends_at = now + self._state.lease_s
 
     def resume(self) -> None:
@@ -86,6 +101,12 @@ class OwnLease:
         if has_lost_all or now >= self._connected_at + CATCH_UP_S:
             self.is_expired = False
             self._ends_at = now + self._state.lease_s
+
+    def _confirmation_s(self) -> float:
+        """Return how long a new contact must last. A new peer has no lease to extend, and must name successors now."""
+        if self._ends_at is None:
+            return 0.0
+        return min(CATCH_UP_S, CONFIRMED_AFTER_LEASES * self._state.lease_s)
 
     def _count_suspension(self) -> None:
         """Shorten the lease by a forward jump of the wall clock, because the monotonic clock stops in a suspension."""
@@ -134,7 +155,7 @@ class Absences:
     def stopped_at(self, owner: Owner) -> float:
         """Return the earliest monotonic time at which we can know that the ephemeral peer `owner` has stopped."""
         since = max(self._complete_since, self._lost_at.get(owner, self._complete_since))
-        return since + self._statements.listening_s(owner)
+        return since + self._statements.of(owner).lease_s
 
     def is_claim_known(self, former: Owner) -> bool:
         """Return whether all permanent peers have had time to hear of our claim to the blocks of `former`.

@@ -213,7 +213,7 @@ class Reclaim:
 
         If we are ephemeral, it must reach a permanent peer.
         """
-        is_connected = self.own_lease.is_connected if self._state.is_ephemeral else bool(self._state.reachable)
+        is_connected = self.own_lease.is_confirmed if self._state.is_ephemeral else bool(self._state.reachable)
         return is_connected and not self.is_listening and not self._state.has_left
 
     def leave(self, successors: Sequence[Owner]) -> None:
@@ -302,6 +302,13 @@ class Reclaim:
         formers = (former for former, _ in self._state.reclaimed.values())
         return self._absences.missing if any(map(self._has_vanished, (*self.gone(), *formers))) else ()
 
+    def awaits_upgrade(self) -> bool:
+        """Return whether all permanent peers run releases that do not reclaim the blocks of ephemeral peers."""
+        if not self._state.is_ephemeral or self._state.ring is None:
+            return False
+        permanent = set(filter(self._statements.is_permanent, self._ring.owners())).difference(self.gone())
+        return bool(permanent) and not any(map(self._statements.knows_ephemeral_peers, permanent))
+
     def _has_vanished(self, owner: Owner) -> bool:
         """Return whether a peer that is gone was ephemeral and did not leave, so that `ephemeral.py` applies."""
         return self._statements.is_ephemeral(owner) and not self._statements.has_left(owner)
@@ -323,7 +330,10 @@ class Reclaim:
         """
         stated, state, unix = self._statements.of(owner), self._state, self._clock.unix
         is_successor = state.owner in stated.successors
-        has_other_successor = not state.reachable.isdisjoint(stated.successors)
+        other_successors = state.reachable.intersection(stated.successors)
+        if self._has_vanished(owner):
+            other_successors = frozenset(filter(self._statements.knows_ephemeral_peers, other_successors))
+        has_other_successor = bool(other_successors)
         leases = 1 if is_successor or has_other_successor else self._statements.orphaned_leases(owner)
         reclaimed_at = max(unix, stated.written_at + RECLAIM_LEASES * leases * stated.lease_s)
         listening_s = self._statements.listening_s(owner)

@@ -76,6 +76,17 @@ def test_a_restart_does_not_extend_the_lease():
     assert ephemeral.core.is_expired
 
 
+def test_a_route_that_exists_only_for_a_moment_does_not_extend_the_lease():
+    fleet = fleet_of(permanent=1, ephemeral=1)
+    [permanent], [ephemeral] = fleet.permanent, fleet.ephemeral
+    fleet.split(ephemeral)
+    for _ in range(6):
+        fleet.run(0.4 * LEASE_S)
+        fleet.feed(ephemeral, ipam_crdt.PeersReachable((permanent.name,)))
+        fleet.feed(ephemeral, ipam_crdt.PeersReachable(()))
+    assert ephemeral.core.is_expired
+
+
 def test_a_host_that_wakes_up_after_its_lease_stops_although_its_peers_still_seem_reachable():
     fleet = fleet_of(permanent=1, ephemeral=1)
     [ephemeral] = fleet.ephemeral

@@ -209,10 +209,12 @@ class Plugin:
                 # point-to-point link.
                 ident = _ident_of(f"02{secrets.token_hex(5)}")
             async with self._lock.take(host_ifname(ident)):
+                wanted = request.address or self._last_released()
                 try:
-                    address = await self._attach(ident, mac=mac, wanted=request.address or self._last_released())
+                    address = await self._attach(ident, mac=mac, wanted=wanted)
                 except AllocationRefused:
-                    if request.address:
+                    # A second wait for any address would outlast the request, and Docker would not show the reason.
+                    if request.address or not wanted:
                         raise
                     address = await self._attach(ident, mac=mac, wanted="")
                 self._last_ident_by_mac[mac] = ident

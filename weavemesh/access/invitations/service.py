@@ -191,6 +191,10 @@ class InvitationService(Service):
             new = Record(invitation=invitation, uses=request.uses, expires_at=time.time() + request.expires_s)
             await self._store(kept | {invitation.name: replace(new, port=self._host.config.port)})
         notes = () if request.endpoint or own.advertised_endpoints() else tuple(self._notes(invitation))
+        if self._host.config.is_ephemeral:
+            notes += (
+                "this host is ephemeral, and the invitation ends with it; a permanent host is the better inviter",
+            )
         notes += tuple(self._warnings())
         return requests.Invited(id=invitation.name, invitation=invitation.text(), options=self._options(), notes=notes)
 

@@ -33,13 +33,21 @@ class AnsweredPeers(Service):
         self._file = Autosave(
             lambda: "\n".join(sorted(peers.lineages.answered)).encode(), partial(folder.write, state_files.ANSWERED)
         )
+        self._answered = frozenset(peers.lineages.answered)
         probes.news.watch(self._on_tunnel_event)
+        peers.watch(self._on_peers_changed)
 
     async def run(self) -> None:
         try:
             await self._file.run()
         finally:
             await self._file.save_now()
+
+    def _on_peers_changed(self) -> None:
+        """Save the list when a peer has dropped out of it, because it owns no addresses any more."""
+        if not self._answered <= self._peers.lineages.answered:
+            self._file.changed()
+        self._answered = frozenset(self._peers.lineages.answered)
 
     def _on_tunnel_event(self, event: TunnelEvent) -> None:
         if isinstance(event, TunnelAlive) and self._peers.answered(PeerName(event.peer)):

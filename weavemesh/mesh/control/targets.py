@@ -14,7 +14,7 @@ from contextlib import suppress
 from typing import Final
 
 from gossip import ConnectTargets, ForgetTargets, Target, TargetPhase, TargetResolved
-from ipam_crdt import ElectorateChanged
+from ipam_crdt import ElectorateChanged, Owner
 from weavemesh.base import supervision
 from weavemesh.base.autosave import Autosave, warnings
 from weavemesh.base.errors import UserError
@@ -61,6 +61,8 @@ class Targets(Service):
         self._resolved: initial_peers.Resolved = {}
         self._outside = OutsideResolvers(config.state_dir, peers.routes)
         self._changed = asyncio.Event()
+        self._added: set[Target] = set()
+        """The targets that `weavemesh connect` has added in this run."""
         self._file = Autosave(
             lambda: " ".join(sorted(view.target for view in mesh.core.targets())).encode(),
             lambda content: save_targets(config.state_dir, content.decode().split()),
@@ -88,6 +90,7 @@ class Targets(Service):
                 f"{count} hosts are more than {TARGETS_MAX}",
                 remedy="name a few with `weavemesh connect --replace`; the others are found automatically",
             )
+        self._added.update(targets)
         added, forgotten = await self._change_targets(ConnectTargets(targets, request.replace))
         if request.peers is not None:
             self._membership.name_peers(request.peers)
@@ -115,6 +118,27 @@ class Targets(Service):
         kept = map(shlex.quote, sorted(stale - unwanted))
         sentences += (f"this host still dials {target}; `weavemesh forget {target}` stops that" for target in kept)
         return Changed(sentences=(*sentences, *warnings(await self.problems())))
+
+    async def forget_vanished(self) -> None:
+        """Drop the addresses of ephemeral hosts that were removed, as `weavemesh rmpeer` does for permanent ones.
+
+        A host that has joined through an ephemeral one would otherwise report that target as unreachable for ever.
+        """
+        allocator, reachable = self._pool.allocator, self._mesh.core.reachable()
+        views = self._mesh.core.targets()
+        self._added &= {view.target for view in views if not view.peers}
+        failing = {view.target for view in views if view.phase in (TargetPhase.WAITING, TargetPhase.DIALLING)}
+        # An operator who has just added an address may expect another host there.
+        failing -= self._added
+        # A host that reaches no permanent one may itself be cut off, and needs all its targets.
+        is_in_mesh = any(allocator.owned(peer) and not allocator.is_ephemeral(peer) for peer in map(Owner, reachable))
+        if not failing or not is_in_mesh or not self._config.discovery:
+            return
+        departed = set(self._mesh.core.names()) - self._membership.current_peers()
+        stale = failing & self._leading_to({peer for peer in departed if allocator.is_ephemeral(Owner(peer))})
+        # A DNS name may later lead to a replacement.
+        if unwanted := [target for target in stale if target in self._addresses(target)]:
+            await self._change_targets(ForgetTargets(tuple(unwanted)))
 
     def _called(self, name: str) -> list[str]:
         names = {peer: nickname.lower() for peer, nickname in self._membership.nicknames().items()}
@@ -173,6 +197,7 @@ class Targets(Service):
             for target, addresses in (await self._outside.stand_in(resolved)).items():
                 chosen = _with_port_of(target, sorted(addresses, key=str)[:ADDRESSES_MAX])
                 self._mesh.feed(TargetResolved(Target(target), tuple(map(Target, chosen))))
+            await self.forget_vanished()
             # The wait for a slow lookup is part of the interval, so its result is seen as soon as a dial sees it.
             with suppress(TimeoutError):
                 async with asyncio.timeout_at(started_at + (SEARCH_INTERVAL_S if self._is_searching() else INTERVAL_S)):

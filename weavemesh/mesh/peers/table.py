@@ -280,9 +280,9 @@ class PeerTable:
     def _make_entry(self, name: PeerName, before: _Entry | None) -> _Entry | None:
         """Build a peer's entry in the peer table.
 
-        Return None for this host, and for a peer that is unknown, is waiting for its first block or has not proved its
-        membership. If the data that the peer publishes about itself is invalid, as happens while its agent is starting
-        or if it runs an incompatible release, the last valid data is used.
+        Return None for this host, and for a peer that is unknown, is gone, is waiting for its first block or has not
+        proved its membership. If the data that the peer publishes about itself is invalid, as happens while its agent
+        is starting or if it runs an incompatible release, the last valid data is used.
         """
         view = self._mesh.peer(name)
         if view is None or view.hops == 0:
@@ -296,6 +296,10 @@ class PeerTable:
         if summary is None and before is not None:
             summary = before.summary
         if summary is None:
+            return None
+        if not self.owned(name) and not view.reachable:
+            # The peer is gone, although gossip keeps its last record for the hosts that were off.
+            self._chosen.pop(name, None)
             return None
         if not self.owned(name) and before is None:
             # The peer is still waiting for its first block, possibly along with hundreds of others.

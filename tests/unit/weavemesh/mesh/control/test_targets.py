@@ -7,8 +7,9 @@ from unittest.mock import AsyncMock, Mock
 
 import pytest
 
+from gossip import TargetPhase
 from weavemesh.base.types import Endpoint
-from weavemesh.mesh.control.requests import ForgetRequest
+from weavemesh.mesh.control.requests import ConnectRequest, ForgetRequest
 from weavemesh.mesh.control.targets import Targets
 
 V6, NAT = "[2001:db8::1]:6783", "192.0.2.9:6783"
@@ -24,11 +25,12 @@ TARGETS = {
 }
 
 
+def summary_of(peer):
+    return Mock(public_endpoints=lambda: map(Endpoint.parse, ENDPOINTS[peer.name]))
+
+
 @pytest.fixture
 def forget(monkeypatch):
-    def summary_of(peer):
-        return Mock(public_endpoints=lambda: map(Endpoint.parse, ENDPOINTS[peer.name]))
-
     async def forget(*, targets=(), discovery=True, **fields):
         mesh, pool, membership = Mock(), Mock(), Mock(nicknames=lambda: {"a": "One.example", "b": "two"})
         mesh.core.targets = lambda: [Mock(target=target, peers=peers) for target, (_, peers) in TARGETS.items()]
@@ -62,3 +64,33 @@ async def test_a_removal_drops_addresses_but_keeps_dns_names_and_running_hosts(f
 async def test_without_discovery_a_removal_only_names_the_command(forget):
     dropped, said = await forget(removed="one", discovery=False)
     assert not dropped and f"forget '{V6}'" in said
+
+
+@pytest.mark.parametrize(
+    ("ephemeral", "current", "added", "dropped"),
+    [
+        ("a", "b", (), {V6}),
+        ("", "b", (), set()),
+        ("a", "ab", (), set()),
+        ("ab", "b", (), set()),
+        ("a", "b", (V6,), set()),
+    ],
+    ids=["removed", "permanent", "only silent", "no permanent host is reachable", "just added"],
+)
+async def test_the_address_of_a_removed_ephemeral_host_is_dropped(monkeypatch, ephemeral, current, added, dropped):
+    monkeypatch.setattr("weavemesh.mesh.control.targets.summary_of", summary_of)
+    mesh, pool = Mock(), Mock()
+    views = [Mock(target=target, peers=peers, phase=TargetPhase.WAITING) for target, (_, peers) in TARGETS.items()]
+    mesh.core.targets.return_value = views
+    mesh.core.peers.return_value = [SimpleNamespace(name=name) for name in ENDPOINTS]
+    mesh.core.names.return_value = [*ENDPOINTS]
+    mesh.core.reachable.return_value = ["b"]
+    pool.allocator.is_ephemeral = set(ephemeral).__contains__
+    membership = Mock(current_peers=lambda: set(current))
+    service = Targets(Mock(port=6783, state_dir=Path("/nonexistent")), mesh, Mock(), pool, membership, Mock())
+    service._file = AsyncMock(unstored=lambda _: ())
+    service._resolved = {target: [ip_address(address)] for target, (address, _) in TARGETS.items()}
+    await service.connect(ConnectRequest(targets=added))
+    mesh.feed.reset_mock()
+    await service.forget_vanished()
+    assert {target for call in mesh.feed.call_args_list for target in call.args[0].targets} == dropped

@@ -73,6 +73,26 @@ async def test_entry_of_a_peer_follows_its_changes(tmp_path, monkeypatch):
         assert table.known() == (), "its secret is no longer accepted"
 
 
+async def test_a_peer_that_is_unreachable_and_owns_nothing_is_forgotten():
+    network = MemoryNetwork()
+    ours, theirs = LinkedPeer(network, "192.0.2.1"), LinkedPeer(network, "192.0.2.2")
+    name = theirs.identity.name
+    table = PeerTable(ours.mesh, ours.identity, SECRETS)
+    table.set_ranges({name: EVERYTHING})
+    async with running(ours, theirs):
+        theirs.driver.feed(said(theirs, address="10.40.0.1"))
+        ours.connect("192.0.2.2")
+        await ours.until(lambda: (view := ours.mesh.peer(name)) is not None and bool(view.summary))
+        table.choose(name, Endpoint.parse("192.0.2.77:7001"))
+        ours.driver.feed(gossip.ForgetTargets(tuple(view.target for view in ours.mesh.targets())))
+        for link in ours.mesh.links():
+            ours.driver.feed(gossip.LinkClosed(link.link, gossip.Reason("the host has vanished")))
+        table.changed(name)
+        assert not ours.mesh.reachable() and table.known()
+        table.set_ranges({})
+        assert (table.known(), table.chosen(name)) == ((), None)
+
+
 async def test_peer_without_blocks_loses_its_entry_when_room_becomes_short(monkeypatch):
     monkeypatch.setattr(table_module, "UNPROVEN_MAX", 2)
     network = MemoryNetwork()

@@ -66,6 +66,10 @@ async def test_host_has_tunnels_only_while_it_has_an_address():
         office = IPv4Network("172.20.0.0/16")
         table.routes.set((RoutedNetwork(office, "client", None, (office,)),))
         assert [route.kind for route in planner.plan().routes if route.destination == office] == ["unreachable"]
+        table.is_expired = True
+        expired = planner.plan()
+        assert expired is not None and (expired.peers, expired.addresses) == ((), ())
+        table.is_expired = False
         table.has_left = True
         removed = planner.plan()
         assert removed is not None and (removed.peers, removed.addresses) == ((), ())

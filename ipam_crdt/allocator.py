@@ -362,6 +362,8 @@ class Allocator:
             gone={owner: self._reclaim.free_in_s(owner) for owner in self._reclaim.gone()} if ring else {},
             ephemeral=frozenset(filter(self.is_ephemeral, self.owners())),
             awaited=self._reclaim.awaited(),
+            awaits_upgrade=self._reclaim.awaits_upgrade(),
+            unusable=self.unusable(),
         )
 
     def check(self) -> list[str]:

@@ -9,7 +9,7 @@ from ipam_crdt import Owner
 from weavemesh.base.formatting import abridged, duration
 from weavemesh.base.logs import Event, log
 from weavemesh.base.service import Service
-from weavemesh.base.types import HOST_IDENT
+from weavemesh.base.types import EXPOSED_IDENT, HOST_IDENT
 from weavemesh.containers.pods.display_names import display_name_of
 from weavemesh.mesh.host import Host
 
@@ -48,10 +48,13 @@ class EphemeralNotes(Service):
             yield "Note", f"this host was away for longer than its lease, and lost the addresses {blocks}; {outcome}"
         if holders := self._disconnected():
             yield "Note", f"disconnected from the mesh: {abridged(holders, at_most=NAMED_MAX)}"
+        if EXPOSED_IDENT in allocator.unusable() and not allocator.is_expired:
+            exposed = self._pool.address_of(EXPOSED_IDENT)
+            yield "Note", f"this host has lost its exposed address {exposed}; run `weavemesh expose` to get another one"
 
     def _disconnected(self) -> list[str]:
         """Return the containers, devices and others that may not use their addresses, each with its address."""
-        idents = self._pool.allocator.unusable() - {HOST_IDENT}
+        idents = self._pool.allocator.unusable() - {HOST_IDENT, EXPOSED_IDENT}
         names = {ident: display_name_of(ident, self._directory.own(ident)) for ident in idents}
         return sorted(f"{name} ({self._pool.address_of(ident)})" for ident, name in names.items())
 

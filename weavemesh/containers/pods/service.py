@@ -236,6 +236,7 @@ class PodService(Service):
         """On an ephemeral host, disconnect the pods while they may not use their addresses."""
         while self._config.is_ephemeral:
             unusable = self._pool.allocator.unusable()
+            self._reconciler.wake()
             # `_repair_pods` tries again after a failure.
             with suppress(WiringFailed):
                 await self._repair()
@@ -347,7 +348,8 @@ class PodService(Service):
         except WiringFailed as error:
             sentence = f"the packet filter cannot be updated: {error.reason}"
             return (NFTABLES_FAILED(sentence, remedy="the agent tries again", subject=packet_filter.NAME),)
-        exposed, mesh = self.addresses.address_of(EXPOSED_IDENT), self.addresses.mesh()
+        await self._hide_if_unusable()
+        exposed, mesh = self._usable_address(EXPOSED_IDENT), self.addresses.mesh()
         wanted = packet_filter.PodFilter(
             mesh=mesh,
             interface=self._interface,
@@ -390,6 +392,14 @@ class PodService(Service):
         return packet_filter.Sources(
             by_interface=by_interface, delegated=tuple(map(self.addresses.with_ipv6, delegated))
         )
+
+    async def _hide_if_unusable(self) -> None:
+        """Remove the local routes of the exposed address while this ephemeral host may not use it."""
+        address = self.addresses.address_of(EXPOSED_IDENT)
+        if address is not None and EXPOSED_IDENT in self._pool.allocator.unusable():
+            # The reconciler's next pass tries again.
+            with suppress(WiringFailed):
+                await asyncio.to_thread(exposed_address.hide, address)
 
     async def _route_exposed(self, address: PodAddress) -> tuple[Problem, ...]:
         try:

@@ -408,6 +408,7 @@ def ipam_status(
     names = inputs.nicknames
     size = ring.universe.num_addresses
     ready = ring.ring_id is not None
+    disconnected = sorted(address for ident, address in allocations.items() if ident in ring.unusable)
     return status_report.IpamStatus(
         ready=ready,
         status="ready" if ready else waiting_for,
@@ -448,6 +449,8 @@ def ipam_status(
         ),
         has_left=ring.has_left,
         awaited=ring.awaited,
+        awaits_upgrade=ring.awaits_upgrade,
+        disconnected=tuple(map(str, disconnected)),
     )
 
 

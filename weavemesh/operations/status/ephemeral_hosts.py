@@ -30,6 +30,11 @@ def notes(peers: Sequence[PeerStatus], ipam: IpamStatus) -> Iterator[str]:
             f"a running host has the same name as {replaced.display_name}, and gets that name after the removal; to "
             f"remove it now, run `weavemesh rmpeer {replaced.name}`"
         )
+    if ipam.awaits_upgrade:
+        yield (
+            "all permanent hosts run release 0.5.0 or earlier, so they neither remove a silent ephemeral host nor "
+            "reuse its addresses; upgrade them"
+        )
     if ipam.awaited:
         names = {peer.name: peer.display_name for peer in peers}
         awaited = abridged([names.get(name, name) for name in ipam.awaited], at_most=NAMED_MAX)

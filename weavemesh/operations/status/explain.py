@@ -29,6 +29,11 @@ def why(report: StatusReport, start_text: str, end_text: str, *, names: Mapping[
     Raises UserError if an end is unknown or ambiguous.
     """
     start, end = find_peer(report, start_text), find_peer(report, end_text)
+    for text, peer in ((start_text, start), (end_text, end)):
+        if _is_disconnected(report, text, peer):
+            name = f" ({printable(names[text])})" if text in names else ""
+            cause = "the lease of this ephemeral host ran out"
+            return [f"{text}{name} is disconnected because {cause}, so packets do not arrive; see `weavemesh status`"]
     sentences = [_location(start_text, start, names), _location(end_text, end, names)]
     if start.name == end.name:
         sentences.append(f"both are on {start.display_name}, so their packets do not leave that host")
@@ -284,6 +289,15 @@ def distinct_names(report: StatusReport) -> dict[str, str]:
 def domain_of(report: StatusReport) -> str | None:
     """Return the mesh's DNS domain, or None if this host does not run the DNS server."""
     return None if report.dns is None else report.dns.domain
+
+
+def _is_disconnected(report: StatusReport, text: str, peer: PeerStatus) -> bool:
+    """Return whether an end, which is on `peer`, has an address that this ephemeral host may not use."""
+    try:
+        address = IPv4Address(ip_address(text).packed[-4:])
+    except ValueError:
+        return peer.ourselves and any(address in report.ipam.disconnected for address in peer.addresses)
+    return str(address) in report.ipam.disconnected
 
 
 def _location(text: str, peer: PeerStatus, names: Mapping[str, str]) -> str:

@@ -401,6 +401,10 @@ class IpamStatus(msgspec.Struct, frozen=True, kw_only=True):
     """Whether this host has left the mesh."""
     awaited: tuple[str, ...] = ()
     """The IDs of the unreachable permanent hosts that keep the addresses of ephemeral hosts from being reused."""
+    awaits_upgrade: bool = False
+    """Whether all permanent hosts run releases that do not take over the addresses of ephemeral hosts."""
+    disconnected: tuple[str, ...] = ()
+    """The IPv4 addresses that this ephemeral host may not use, because its lease has expired or it has lost them."""
 
 
 class StatusReport(msgspec.Struct, frozen=True, kw_only=True):

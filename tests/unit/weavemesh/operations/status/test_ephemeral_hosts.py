@@ -1,0 +1,60 @@
+"""The silence of an ephemeral host is a note, and the status promises no takeover that cannot happen."""
+
+from msgspec.structs import replace
+
+from tests.unit.weavemesh import sample
+from tests.unit.weavemesh.operations.status.reports import report_of
+from weavemesh.operations.metrics.families import families
+from weavemesh.operations.status import text
+from weavemesh.operations.status.explain import why
+from weavemesh.operations.status.report import IpamGone
+
+OURS, SECOND, _ = sample.peers()
+SILENT = replace(sample.lost_peer(), is_ephemeral=True)
+GONE = (IpamGone(peer=SILENT.name, nickname=SILENT.nickname, free_in_s=60.0),)
+
+
+def report_with(*, second=SECOND, **fields):
+    entries = tuple(
+        replace(entry, reachable=False, is_ephemeral=True) if entry.peer == SILENT.name else entry
+        for entry in sample.ipam().entries
+    )
+    return report_of(peers=[OURS, second, SILENT], ipam=replace(sample.ipam(), entries=entries, **fields))
+
+
+def notes_of(report):
+    return " ".join(note for label, note in report.lines if label == "Note")
+
+
+def test_a_silent_host_is_a_note_until_it_is_removed():
+    silent, removed = report_with(), report_with(gone=GONE)
+    assert silent.ok and "n3 is silent" in notes_of(silent)
+    assert removed.ok and not notes_of(removed)
+
+
+def test_a_running_namesake_is_told_how_to_get_the_name_at_once():
+    report = report_with(second=replace(SECOND, nickname=SILENT.nickname))
+    assert report.ok and f"`weavemesh rmpeer {SILENT.name}`" in notes_of(report)
+
+
+def test_the_note_names_the_permanent_hosts_that_keep_addresses_reserved():
+    assert "waits for n2" in notes_of(report_with(gone=GONE, awaited=(SECOND.name,)))
+
+
+def test_no_time_is_promised_while_all_permanent_hosts_are_too_old():
+    assert "at the earliest" in str(text.ipam(report_with(gone=GONE)))
+    report = report_with(gone=GONE, awaits_upgrade=True)
+    assert "at the earliest" not in str(text.ipam(report))
+    assert "upgrade" in notes_of(report)
+
+
+def test_why_says_that_a_disconnected_container_gets_no_packets():
+    report = report_with(disconnected=("10.32.0.2",))
+    assert "do not arrive" in why(report, "10.32.0.3", "10.32.0.2")[0]
+    assert "do not arrive" not in str(why(report, "10.32.0.3", OURS.nickname))
+
+
+def test_a_silent_host_has_no_series_and_raises_no_alert():
+    samples = [sample for family in families(report_with()) for sample in family.samples]
+    assert not any(SILENT.name in sample.labels.values() for sample in samples)
+    assert [sample.value for sample in samples if sample.name.startswith("weave_ipam_unreachable")] == [0, 0]

@@ -89,6 +89,16 @@ def restart(history, host, option):
     machine.weavemesh("up", *_OPTIONS[option])
 
 
+@step(lambda model: [name for name in _ready_hosts(model) if name != "host1"])
+def ephemeral(history, host):
+    """Run the host as an ephemeral one for a while, which must change nothing within its lease."""
+    machine = history.world.machines[host]
+    machine.restart_agent("--ephemeral")
+    history.traffic.wait_for_cycle()
+    machine.weavemesh("set", "--unset=ephemeral")
+    machine.restart_agent()
+
+
 @step(hosts(lambda host: host.is_disk_full, whole=True), weight=4)
 def stop_and_free_disk(history, host):
     """Make room only while the agent is stopped, so that it cannot store its pending changes later."""

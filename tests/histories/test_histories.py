@@ -16,7 +16,8 @@ HISTORIES = {
         flush host2; policy role=guest out 0; remove-policy 0; fill-disk host2; remove-device phone""",
     "transitions": """route wide-partner host2; policy app=shop out 0; down-and-up host3; down host1; up host1""",
     "routes in transition": """route wide-partner host2; stop host2; split-route host2,host3; up host2
-        restore-alone host3; lose host1 signed-routes; lose host1 guard; restart host1 --interface=wm1""",
+        restore-alone host3; lose host1 signed-routes; lose host1 guard; restart host1 --interface=wm1
+        ephemeral host2""",
     "boots and lost state": """route office host2; dns on; policy app=box both 0; device phone host2; reboot host1 agent
         lose host1 revision; lose host1 names; damage host2 devices; down host2; up host2
         fill-disk host2; remove-device phone; stop-and-free-disk host2""",

@@ -124,6 +124,7 @@ class StoppedAgents:
     def _on_peers_changed(self) -> None:
         now = self._loop.time()
         self._reachable_since = {peer: self._reachable_since.get(peer, now) for peer in self._mesh.reachable()}
+        self._silent_since = {peer: since for peer, since in self._silent_since.items() if peer in self._peers.ranges}
 
     def _on_tunnel_event(self, event: TunnelEvent) -> None:
         match event:

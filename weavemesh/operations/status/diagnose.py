@@ -276,7 +276,7 @@ def _peer_problems(
         elif peer.ring_id not in (None, ring_id):
             # This peer belongs to another mesh, which is reported as a separate problem.
             continue
-        elif peer.tunnel != "live":
+        elif peer.tunnel != "live" and not ephemeral_hosts.is_falling_silent(peer):
             without_tunnel.setdefault((_tunnel_remedy(peer, port=peer.port or port), is_separate), []).append(peer)
     by_name = {peer.name: peer for peer in peers}
     problems += (

@@ -2,6 +2,7 @@
 
 from collections.abc import Iterator, Sequence
 
+from gossip.failure_detector import SUSPECT_S
 from weavemesh.base.formatting import abridged
 from weavemesh.operations.status.namesakes import Replacements
 from weavemesh.operations.status.report import IpamStatus, PeerStatus
@@ -15,6 +16,14 @@ def silent_ephemeral_peers(peers: Sequence[PeerStatus], ipam: IpamStatus) -> lis
     removed = {gone.peer for gone in ipam.gone}
     unreachable = (peer for peer in peers if not peer.reachable and not peer.ourselves)
     return [peer for peer in unreachable if peer.is_ephemeral and peer.name not in removed]
+
+
+def is_falling_silent(peer: PeerStatus) -> bool:
+    """Return whether both the tunnel and the agent of an ephemeral peer have stopped answering.
+
+    Such a peer can still count as reachable, because a busy host takes longer to give up a control link than a tunnel.
+    """
+    return peer.is_ephemeral and peer.tunnel == "silent" and (peer.last_seen_s or 0.0) > SUSPECT_S
 
 
 def notes(peers: Sequence[PeerStatus], ipam: IpamStatus) -> Iterator[str]:

@@ -32,6 +32,15 @@ def test_a_silent_host_is_a_note_until_it_is_removed():
     assert removed.ok and not notes_of(removed)
 
 
+def test_a_silent_tunnel_is_a_problem_only_while_the_agent_answers():
+    def codes_with(last_seen_s):
+        peer = replace(sample.silent_peer(), is_ephemeral=True, last_seen_s=last_seen_s)
+        return [problem.code for problem in report_of(peers=[OURS, SECOND, peer]).problems]
+
+    assert codes_with(1.0) == ["no-tunnel"]
+    assert codes_with(10.0) == []
+
+
 def test_a_running_namesake_is_told_how_to_get_the_name_at_once():
     report = report_with(second=replace(SECOND, nickname=SILENT.nickname))
     assert report.ok and f"`weavemesh rmpeer {SILENT.name}`" in notes_of(report)

@@ -84,7 +84,8 @@ LEFT = Reason(
 EXPIRED = Reason(
     Kind.LEASE_EXPIRED,
     "this ephemeral host has reached no permanent host for its lease, so it has stopped using its addresses",
-    "start a permanent host, or restore the connection to one; this host then rejoins by itself",
+    "start a permanent host, or restore the connection to one; this host then rejoins by itself; if the only one was "
+    "rebuilt, run `weavemesh status` there",
 )
 REJOINING = Reason(
     Kind.LEASE_EXPIRED,
@@ -141,7 +142,7 @@ class Allocator:
         self._outputs: list[Output] = []
         self._state = AllocatorState(owner, Block.of(universe), Block.of(subnet), lease_s, is_ephemeral=is_ephemeral)
         self._shares = Shares(self._state)
-        self._donors = DonorSelection(owner, Block.of(subnet), rng, self._shares.of, is_ephemeral=self.is_ephemeral)
+        self._donors = DonorSelection(owner, Block.of(subnet), rng, self._shares.of, keeps_blocks=self._keeps_blocks)
         self._rejected = findings.Rejected(self._shares.of)
         self._pending = PendingRequests(self._state)
         self._postponed = Postponed(self._shares, now)
@@ -572,12 +573,19 @@ class Allocator:
                 self._space_requests.handle_denial(source, ring, message, self._now)
             case Request(is_offer=True):
                 self._handover.answer(source, ring, message)
-            case Request() if self._handover.is_leaving or self._state.is_ephemeral:
+            case Request() if self._handover.is_leaving or self._denies_as_ephemeral(source):
                 self._space_requests.deny(source, message)
-            case Request() if not self._state.is_paused:
+            case Request() if not self._state.is_paused or self.is_expired:
                 block = self._space_requests.answer(source, ring, message)
                 if block is not None:
                     self._transfer(block, source)
+
+    def _keeps_blocks(self, owner: Owner) -> bool:
+        """Return whether a peer gives no blocks away, because it is ephemeral (`ephemeral.py`)."""
+        return self.is_ephemeral(owner) and not self._reclaim.absences.are_all_permanent_gone
+
+    def _denies_as_ephemeral(self, asker: Owner) -> bool:
+        return self._keeps_blocks(self._owner) or (self._state.is_ephemeral and self.is_ephemeral(asker))
 
     # Helpers that build the report returned by `status()`
 

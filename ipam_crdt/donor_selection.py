@@ -58,12 +58,12 @@ class DonorSelection:
         rng: Random,
         share: Callable[[Owner], float] = lambda _: 1.0,
         *,
-        is_ephemeral: Callable[[Owner], bool] = lambda _: False,
+        keeps_blocks: Callable[[Owner], bool] = lambda _: False,
     ) -> None:
-        """Prepare to choose which peers to ask for a block within `subnet`. Only permanent peers that own addresses in
-        `subnet` are candidates.
+        """Prepare to choose which peers to ask for a block within `subnet`. Only peers that own addresses in `subnet`
+        are candidates, except the ephemeral ones for which `keeps_blocks` is true.
         """
-        self._is_ephemeral = is_ephemeral
+        self._keeps_blocks = keeps_blocks
         self._owner = owner
         self._subnet = subnet
         self._rng = rng
@@ -212,7 +212,7 @@ class DonorSelection:
     def explain_claim(self, ring: Ring, address: int, title: Title = str) -> Reason:
         """Explain why a pod is still waiting for the specific `address` that it requested, which another peer owns."""
         owner = ring.owner_at(address)
-        if self._is_ephemeral(owner):
+        if self._keeps_blocks(owner):
             sentence = (
                 f"{IPv4Address(address)} belongs to {title(owner)}, which is ephemeral and gives no addresses away"
             )
@@ -224,7 +224,7 @@ class DonorSelection:
 
     def _others(self, ring: Ring) -> list[Owner]:
         owners = ring.owners_within(self._subnet)
-        return [owner for owner in owners if owner != self._owner and not self._is_ephemeral(owner)]
+        return [owner for owner in owners if owner != self._owner and not self._keeps_blocks(owner)]
 
     def _may_be_asked(self, owner: Owner, now: float) -> bool:
         denial = self._denials.get(owner)

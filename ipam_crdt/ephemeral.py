@@ -11,7 +11,8 @@ The ephemeral peer has therefore stopped before its blocks are reclaimed. Both s
 need not agree, and the hold of `reclaim.py` covers the time in which they notice a partition.
 
 An ephemeral peer neither gives blocks to a running peer nor takes any over. Its successors might not hear of such a
-transfer, and would reclaim addresses that are in use.
+transfer, and would reclaim addresses that are in use. The exception is a mesh whose permanent peers were all removed.
+Nobody reclaims anything there, and a new permanent peer can get its first block only from an ephemeral one.
 """
 
 from collections.abc import Collection
@@ -125,6 +126,8 @@ class Absences:
         self._clock = clock
         self.missing: tuple[Owner, ...] = ()
         """The permanent peers that we cannot reach, although they have neither left nor been removed."""
+        self.are_all_permanent_gone = False
+        """True if each owner is ephemeral or no longer in the mesh."""
         self._complete_since = clock.now
         """Monotonic time since which no permanent peer has been missing."""
         self._lost_at: dict[Owner, float] = {}
@@ -148,9 +151,14 @@ class Absences:
         missing = (owner for owner in ring.owners() if owner not in present)
         was_incomplete = bool(self.missing)
         self.missing = tuple(owner for owner in missing if not self._statements.is_ephemeral(owner))
+        staying = set(ring.owners()).difference(gone)
+        self.are_all_permanent_gone = all(map(self._is_ephemeral, staying))
         if self.missing or was_incomplete:
             self._complete_since = self._clock.now
         self._lost_at = {owner: at for owner, at in self._lost_at.items() if owner in ring}
+
+    def _is_ephemeral(self, owner: Owner) -> bool:
+        return self._state.is_ephemeral if owner == self._state.owner else self._statements.is_ephemeral(owner)
 
     def stopped_at(self, owner: Owner) -> float:
         """Return the earliest monotonic time at which we can know that the ephemeral peer `owner` has stopped."""

@@ -106,7 +106,7 @@ class Reclaim:
         self._statements = statements
         self._successors = Successors(state, statements, rng, gone=self.gone)
         self.own_lease = OwnLease(state, statements, clock)
-        self._absences = Absences(state, statements, clock)
+        self.absences = Absences(state, statements, clock)
         self._delay_s = rng.uniform(*ANY_PEER_DELAY_S)
         self._reviewed_at = self._next_early_review_at = self._redate_at = clock.now
         self._offset, self._stated_wall = clock.offset, (clock.wall_offset, clock.offset)
@@ -123,7 +123,7 @@ class Reclaim:
         expired.
         """
         is_first = bool(owners) and not self._state.reachable
-        self._absences.note_lost(self._state.reachable.difference(owners))
+        self.absences.note_lost(self._state.reachable.difference(owners))
         self._state.reachable = frozenset(owners)
         self._clock.set_reachable(self._state.reachable)
         if is_first:
@@ -194,7 +194,7 @@ class Reclaim:
         self.own_lease.resume()
         self.is_listening = self.own_lease.is_expired
         self._renew()
-        self._absences.review(gone=self.gone())
+        self.absences.review(gone=self.gone())
         if self.is_heard:
             self._statements.rejoin()
             if now >= self._redate_at and self._clock.is_confirmed():
@@ -297,10 +297,10 @@ class Reclaim:
 
     def awaited(self) -> tuple[Owner, ...]:
         """Return the unreachable permanent peers that keep the addresses of ephemeral peers from being reused."""
-        if not self._absences.missing:
+        if not self.absences.missing:
             return ()
         formers = (former for former, _ in self._state.reclaimed.values())
-        return self._absences.missing if any(map(self._has_vanished, (*self.gone(), *formers))) else ()
+        return self.absences.missing if any(map(self._has_vanished, (*self.gone(), *formers))) else ()
 
     def awaits_upgrade(self) -> bool:
         """Return whether all permanent peers run releases that do not reclaim the blocks of ephemeral peers."""
@@ -339,8 +339,8 @@ class Reclaim:
         listening_s = self._statements.listening_s(owner)
         if self._has_vanished(owner):
             # The other hosts may have been connected for longer than this one.
-            if is_successor or self._absences.missing:
-                reclaimed_at = max(reclaimed_at, self._absences.stopped_at(owner) + self._clock.offset)
+            if is_successor or self.absences.missing:
+                reclaimed_at = max(reclaimed_at, self.absences.stopped_at(owner) + self._clock.offset)
         elif not state.reachable:
             reclaimed_at = max(reclaimed_at, unix + listening_s)
         elif is_successor and not has_other_successor and not self.is_left_to_us(owner):
@@ -392,7 +392,7 @@ class Reclaim:
         leases = 1 if is_successor else self._statements.orphaned_leases(owner)
         delay_s = SUCCESSOR_DELAY_S * stated.successors.index(us) if is_successor else self._delay_s
         if self._has_vanished(owner):
-            is_informed = self._clock.now >= self._absences.stopped_at(owner)
+            is_informed = self._clock.now >= self.absences.stopped_at(owner)
         else:
             is_informed = self.is_heard and (self.is_left_to_us(owner) or self._statements.has_listened(owner))
         return is_informed and self._statements.is_silent(owner, RECLAIM_LEASES * leases, delay_s)
@@ -413,7 +413,7 @@ class Reclaim:
                 reclaimed[block] = former, at_most
             authorities = [*self._statements.authorities(former), us]
             rivals = [owner for owner in authorities if owner != us and self._statements.is_claimed(block, owner)]
-            is_known = not self._has_vanished(former) or self._absences.is_claim_known(former)
+            is_known = not self._has_vanished(former) or self.absences.is_claim_known(former)
             if self._ring.owners_within(block) != (us,) or (not rivals and is_known and self._clock.unix >= until):
                 del reclaimed[block]
             elif rivals and authorities.index(rivals[0]) < authorities.index(us):

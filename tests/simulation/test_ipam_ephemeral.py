@@ -129,6 +129,25 @@ def test_hosts_that_join_through_an_ephemeral_one_depend_only_on_permanent_ones(
     assert [fleet.successors(host) for host in (other, late, first)] == [(first.name,), (first.name,), (late.name,)]
 
 
+@pytest.mark.parametrize("outage_s", [0, 2 * LEASE_S])
+def test_the_only_permanent_host_can_be_replaced(outage_s):
+    fleet = Fleet(permanent=1, ephemeral=3)
+    [first], (one, other, rebuilt) = fleet.permanent, fleet.ephemeral
+    for host in (one, other):
+        fleet.add(host, first)
+    fleet.vanish(first)
+    fleet.run(outage_s)
+    rebuilt.is_ephemeral = False
+    fleet.joins[rebuilt] = one
+    fleet.start(rebuilt)
+    assert not fleet.allocate(rebuilt, "host")
+    fleet.feed(rebuilt, ipam_crdt.Gone(first.name))
+    assert fleet.allocate(rebuilt, "host")
+    fleet.run(2 * LEASE_S)
+    assert not one.core.unusable() and not other.core.unusable()
+    assert fleet.successors(other) == (rebuilt.name,)
+
+
 def test_a_leaving_host_gives_its_blocks_to_a_permanent_one():
     fleet = fleet_of(permanent=2, ephemeral=1)
     (first, second), [ephemeral] = fleet.permanent, fleet.ephemeral

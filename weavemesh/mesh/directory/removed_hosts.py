@@ -24,13 +24,14 @@ class RemovedHosts:
         presence.changed.watch(self._clear_cache)
 
     def current(self) -> frozenset[PeerName]:
-        """Return the removed hosts that are silent.
+        """Return the hosts that are silent, and removed or ephemeral.
 
         Any member can remove a host, which must not cost it its name while its agent merely restarts.
         """
         now = self._clock()
         if self._cached is None or now >= self._cached_at + CACHE_TTL_S:
-            removed = map(PeerName, self._pool.allocator.status().gone)
+            ring = self._pool.allocator.status()
+            removed = map(PeerName, ring.ephemeral.union(ring.gone))
             self._cached = frozenset(filter(self._presence.is_silent, removed))
             self._cached_at = now
         return self._cached

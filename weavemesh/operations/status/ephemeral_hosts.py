@@ -4,7 +4,6 @@ from collections.abc import Iterator, Sequence
 
 from gossip.failure_detector import SUSPECT_S
 from weavemesh.base.formatting import abridged
-from weavemesh.operations.status.namesakes import Replacements
 from weavemesh.operations.status.report import IpamStatus, PeerStatus
 
 NAMED_MAX = 4
@@ -33,17 +32,6 @@ def notes(peers: Sequence[PeerStatus], ipam: IpamStatus) -> Iterator[str]:
         yield f"the ephemeral host {_listed(silent)} is silent, and is removed when its lease ends"
     elif silent:
         yield f"the ephemeral hosts {_listed(silent)} are silent, and are removed when their leases end"
-    replacements = Replacements(peers)
-    if replaced := next(filter(replacements.of, silent), None):
-        yield (
-            f"a running host has the same name as {replaced.display_name}, and gets that name after the removal; to "
-            f"remove it now, run `weavemesh rmpeer {replaced.name}`"
-        )
-    if ipam.awaits_upgrade:
-        yield (
-            "all permanent hosts run release 0.5.0 or earlier, so they neither remove a silent ephemeral host nor "
-            "reuse its addresses; upgrade them"
-        )
     if ipam.awaited:
         names = {peer.name: peer.display_name for peer in peers}
         awaited = abridged([names.get(name, name) for name in ipam.awaited], at_most=NAMED_MAX)

@@ -181,7 +181,9 @@ def _tunnel_faults(report: StatusReport, peer: PeerStatus) -> list[str]:
     if peer.is_lossy:
         sentences.append("the path loses many packets; a better one is sought while it carries traffic")
     if peer.name in yielding_peers([peer], report.ipam):
-        sentences.append("that host was removed from the mesh")
+        sentences.append(
+            "that host is ephemeral and silent" if peer.is_ephemeral else "that host was removed from the mesh"
+        )
     elif not peer.reachable:
         sentences.append("its agent is unreachable, so it cannot help to find a path")
         sentences += _proxy_failure(report, [peer])

@@ -2,7 +2,7 @@
 
 A rebuilt host joins with a new ID and its old name. Giving the name to whichever host runs would be convenient, but any
 member could then take the name of a host that is merely rebooting. So a silent host keeps its name until it is removed,
-and the status offers that removal.
+and the status offers that removal. An ephemeral host does not, because autoscalers reuse names within minutes.
 """
 
 from collections import Counter
@@ -24,12 +24,12 @@ def is_running(peer: PeerStatus) -> bool:
 
 
 def yielding_peers(peers: Sequence[PeerStatus], ipam: IpamStatus) -> set[str]:
-    """Return the IDs of the hosts that yield their names to other hosts.
+    """Return the IDs of the hosts that yield their names to others: the silent ones that are removed or ephemeral.
 
     Any member can remove a host, which must not cost it its name while its agent merely restarts.
     """
     removed = {gone.peer for gone in ipam.gone}
-    return {peer.name for peer in peers if peer.name in removed and is_silent(peer)}
+    return {peer.name for peer in peers if is_silent(peer) and (peer.name in removed or peer.is_ephemeral)}
 
 
 def mark_namesakes(peers: Sequence[PeerStatus], *, yielding: Collection[str] = ()) -> list[PeerStatus]:

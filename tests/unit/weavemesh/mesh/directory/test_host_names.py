@@ -18,7 +18,7 @@ def find(tmp_path, monkeypatch):
     """Return a function that looks up a name in a mesh of proven hosts with the given nicknames."""
     monkeypatch.setattr(presence, "START_GRACE_S", 0)
 
-    async def look_up(name, nicknames, *, running, removed=(), found_instead=()):
+    async def look_up(name, nicknames, *, running, removed=(), ephemeral=(), found_instead=()):
         host = Host(tmp_path)
         host.documents.members |= nicknames
         host.documents.reachable = tuple(running)
@@ -30,7 +30,8 @@ def find(tmp_path, monkeypatch):
             for peer in nicknames:
                 host.table.answered(peer)
             host.table._call_watchers()
-            monkeypatch.setattr(pool.allocator, "status", lambda: SimpleNamespace(gone=dict.fromkeys(removed, 60.0)))
+            ring = SimpleNamespace(gone=dict.fromkeys(removed, 60.0), ephemeral=frozenset(ephemeral))
+            monkeypatch.setattr(pool.allocator, "status", lambda: ring)
             found.update(directory.host_names.find(name))
 
         await host.run(scenario)
@@ -45,6 +46,8 @@ def find(tmp_path, monkeypatch):
         pytest.param({"running": [NEW]}, {OLD, NEW}, id="silent"),
         pytest.param({"running": [NEW], "removed": [OLD]}, {NEW}, id="removed"),
         pytest.param({"running": [OLD, NEW], "removed": [OLD]}, {OLD, NEW}, id="removed while it runs"),
+        pytest.param({"running": [NEW], "ephemeral": [OLD]}, {NEW}, id="ephemeral"),
+        pytest.param({"running": [OLD, NEW], "ephemeral": [OLD]}, {OLD, NEW}, id="ephemeral and running"),
         pytest.param({"running": [NEW], "found_instead": {OLD: NEW}}, {NEW}, id="reset"),
         pytest.param({"running": [OLD, NEW], "found_instead": {OLD: NEW}}, {OLD, NEW}, id="same private address"),
         pytest.param({"running": [NEW], "found_instead": {OLD: "third"}}, {OLD, NEW}, id="address reassigned"),

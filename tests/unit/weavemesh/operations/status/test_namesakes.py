@@ -53,6 +53,12 @@ def test_until_the_removal_the_name_is_ambiguous_and_the_running_host_is_suggest
     assert caught.value.remedy.startswith(f"use {NEW.name} ") and f"rmpeer {OLD.name}" in caught.value.remedy
 
 
+def test_a_silent_ephemeral_host_needs_no_removal_to_yield_its_name():
+    report = report_of(peers=[OURS, replace(OLD, is_ephemeral=True), NEW])
+    assert report.ok
+    assert find_peer(report, "n3").name == NEW.name
+
+
 @pytest.mark.parametrize("nickname", ["n3", "n3.example.com"])
 def test_after_the_removal_the_name_means_the_new_host(nickname):
     report = after_removal(OLD, replace(NEW, nickname=nickname))

@@ -97,7 +97,7 @@ def test_only_the_copies_of_often_written_files_are_not_synced(folder, synced):
         # An atomic write syncs the file and its directory.
         if len(synced) < 4:
             unsynced.add(name)
-    assert unsynced == {"answered", "delegated", "mesh", "names", "ring"}
+    assert unsynced == {"answered", "delegated", "last-seen", "mesh", "names", "ring"}
 
 
 def test_the_first_writes_of_a_start_leave_no_copies(folder):

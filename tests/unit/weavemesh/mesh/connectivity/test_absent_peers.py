@@ -35,7 +35,7 @@ class Scene:
         self.stated_at = 0.0
         self.mesh = Mock()
         owners = dict.fromkeys((OWN, NEAR, FAR), ())
-        self.peers = Mock(own_name=OWN, ranges=owners, lineages=SimpleNamespace(answered=set(owners)))
+        self.peers = Mock(own_name=OWN, is_expired=False, ranges=owners, lineages=SimpleNamespace(answered=set(owners)))
 
     @asynccontextmanager
     async def running(self):

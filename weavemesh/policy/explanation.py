@@ -1,6 +1,7 @@
 """Explains for `weavemesh why` whether policies allow a connection to a pod, an address, a domain or a node."""
 
 import asyncio
+import shlex
 from contextlib import suppress
 from ipaddress import IPv4Address, ip_address
 from typing import Final
@@ -21,7 +22,7 @@ from weavemesh.linux.resolv_conf import has_route
 from weavemesh.mesh.control.address_pool import AddressPool
 from weavemesh.mesh.directory.model import INTERNET_LABEL, Entry
 from weavemesh.mesh.directory.names import is_dns_name
-from weavemesh.mesh.directory.search import address_of, entries_called
+from weavemesh.mesh.directory.search import AmbiguousName, address_of, entries_called
 from weavemesh.mesh.directory.service import Directory
 from weavemesh.policy.advice import advised, node_at
 from weavemesh.policy.domain_check import DomainCheck, bypass
@@ -135,7 +136,22 @@ class Explanation:
         node = next((node for node in self._policies.nodes if node.name == text and node.addresses), None)
         if node is not None and not await entries_called(self._directory, text):
             return self._endpoints.at(ip_address(node.addresses[0]))
-        return self._endpoints.at(await address_of(self._directory, self._pool, text))
+        try:
+            return self._endpoints.at(await address_of(self._directory, self._pool, text))
+        except AmbiguousName as error:
+            error.extend_remedy(f", as in `{await self._unambiguous_command()}`")
+            raise
+
+    async def _unambiguous_command(self) -> str:
+        """Return the request as a command in which each ambiguous name is replaced by the first of its addresses."""
+        request = self._request
+        words = ["weavemesh", "why"]
+        for text in (request.client, request.server):
+            entries = await entries_called(self._directory, text)
+            addresses = [str(entry.address) for _, entry in entries]
+            words.append(addresses[0] if len(set(addresses)) > 1 else text)
+        words.append(f"{request.protocol}/{request.port}" if request.port else request.protocol)
+        return shlex.join(words)
 
     def _decide(self, client: Endpoint, server: Endpoint, direction: Direction, *, name: str | None = None) -> Decision:
         subject = client if direction == "egress" else server

@@ -6,12 +6,17 @@ from ipaddress import IPv4Address
 from typing import Final
 
 from weavemesh.base.errors import UserError
+from weavemesh.base.formatting import and_more
 from weavemesh.mesh.control.address_pool import AddressPool
 from weavemesh.mesh.directory.names import Named, called, is_id_of, relative
 from weavemesh.mesh.directory.service import Directory, Found
 
 NAMED_MAX: Final = 8
 """Maximum number of addresses that are listed in the error for an ambiguous name."""
+
+
+class AmbiguousName(UserError):
+    """Raised when a name refers to several addresses."""
 
 
 async def entries_called(directory: Directory, text: str) -> list[Found]:
@@ -55,8 +60,12 @@ async def address_of(directory: Directory, pool: AddressPool, text: str) -> IPv4
             f"nothing in the mesh is called {text!r}", remedy="`weavemesh ps --all` shows all names and addresses"
         )
     if len({entry.address for _, entry in entries}) > 1:
-        places = [f"{entry.address} on {directory.display_name(peer)}" for peer, entry in entries[:NAMED_MAX]]
-        raise UserError(
-            f"{len(entries)} addresses are called {text!r}: {', '.join(places)}", remedy="use one of the addresses"
+        candidates = ", ".join(
+            f"{entry.address} ({entry.display_name} on {directory.display_name(peer)})"
+            for peer, entry in entries[:NAMED_MAX]
+        )
+        raise AmbiguousName(
+            f"{len(entries)} addresses are called {text!r}: {candidates}{and_more(len(entries) - NAMED_MAX)}",
+            remedy="use one of the addresses",
         )
     return entries[0][1].address

@@ -24,7 +24,7 @@ DB, HERE = IPv4Address("10.32.0.9"), IPv4Address("10.32.0.1")
 CLOSED = {"policies": {"closed": {"for": "app=db", "in": "none", "out": "none"}}}
 
 
-def asked(tmp_path, check, *, kind="container", cluster=CLUSTER, **options):
+def asked(tmp_path, check, *, kind="container", cluster=CLUSTER, more=(), **options):
     """Run `check` on a host with the container `db` and a policy for it. The host `far` has the container `web`."""
     host = Host(tmp_path, is_node=kind == "pod")
     host.documents.members = {OTHER: "far"}
@@ -34,6 +34,8 @@ def asked(tmp_path, check, *, kind="container", cluster=CLUSTER, **options):
         await directory.set_pods([PodDetails("", "db", {"app": "db"}, ())])
         directory.put("db", Entry(DB, "db", kind, labels={"app": "db"}))
         directory.put("host", Entry(HERE, "host1", "host"))
+        for entry in more:
+            directory.put(entry.name, entry)
         host.say(OTHER, Entry(FAR, "web", kind, labels={"app": "web"}))
         parts = PolicyParts(host, directory, pool, **options)
         if kind == "pod":
@@ -59,6 +61,19 @@ def test_the_host_of_each_end_knows_its_policies(tmp_path):
             await judged(parts, "web", "unknown")
 
     asked(tmp_path, check)
+
+
+def test_an_ambiguous_name_gets_its_candidates_and_a_command_that_works(tmp_path):
+    async def check(parts):
+        with pytest.raises(UserError) as raised:
+            await judged(parts, "db", "web")
+        assert "10.32.0.20 (web on " in raised.value.sentence
+        assert f"{FAR} (web on far)" in raised.value.sentence
+        _, _, client, server, port = raised.value.remedy.split("`")[1].split()
+        assert (client, port) == ("db", "tcp/80")
+        assert (await judged(parts, client, server)).egress.allowed is False
+
+    asked(tmp_path, check, more=[Entry(IPv4Address("10.32.0.20"), "web", "container")])
 
 
 def test_a_change_of_one_cluster_policy_parses_only_that_one(tmp_path):

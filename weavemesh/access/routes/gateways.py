@@ -9,7 +9,7 @@ restarting the agent does not cause a failover.
 
 import asyncio
 import time
-from collections.abc import Collection
+from collections.abc import Collection, Mapping
 from difflib import get_close_matches
 from typing import Final
 
@@ -32,9 +32,12 @@ class Gateways:
     def __init__(self, host: Host, *, probes: TunnelProbes) -> None:
         self._directory, self._host = host.directory, host
         self._probes, self._nodes = probes, host.nodes
-        self._watched: frozenset[PeerName] = frozenset()
+        self._watched: Mapping[PeerName, str] = {}
+        """The monitored gateways, each with the name that a route gives it."""
         self._watched_since: dict[PeerName, float] = {}
         self._down: set[PeerName] = set()
+        self._replaced: set[PeerName] = set()
+        """The gateways that are down, and whose name now means another host."""
         self._served: dict[PeerName, list[bytes]] = {}
         self.changed = Notifier[()]("a change of a gateway")
         self._directory.extras_changed.watch(self._on_attachments_changed)
@@ -87,18 +90,23 @@ class Gateways:
         """Announce to all hosts the routed networks for which this host currently acts as a gateway."""
         self._directory.attach(ATTACHMENT, " ".join(map(str, served)).encode())
 
-    def watch(self, peers: frozenset[PeerName]) -> None:
-        """Replace the set of gateways whose health this host monitors."""
+    def watch(self, peers: Mapping[PeerName, str]) -> None:
+        """Replace the gateways whose health this host monitors. `peers` maps each to its name in a route."""
         if peers != self._watched:
             self._watched = peers
-            self._down &= peers
+            self._down &= peers.keys()
+            self._replaced &= peers.keys()
             self._watched_since = {peer: self._watched_since.get(peer, time.monotonic()) for peer in peers}
-            self._probes.monitor(peers)
+            self._probes.monitor(frozenset(peers))
             self.changed.notify()
 
     def is_up(self, peer: PeerName | None) -> bool:
         """Return whether the peer is one of the gateways that this host monitors, and is not known to be down."""
         return peer in self._watched and peer not in self._down
+
+    def is_replaced(self, peer: PeerName | None) -> bool:
+        """Return whether the gateway is down and its name now means another host, as after a rebuild."""
+        return peer in self._replaced
 
     def fault(self, peer: PeerName | None, network: IPNetwork) -> str | None:
         """Return why the gateway is unusable for the network, such as "does not answer", or None if it is usable."""
@@ -106,6 +114,8 @@ class Gateways:
             return "is not the name of one host in the mesh"
         if self._namesakes(peer):
             return "is read as an ID (for the host of that name, give its ID instead)"
+        if peer in self._replaced:
+            return f"is another host now, but the route still names the former one, {peer}"
         if peer in self._down:
             return "does not answer"
         if peer not in self._served:
@@ -117,9 +127,15 @@ class Gateways:
         while True:
             await self.changed.wait_until(lambda: self._watched)
             await asyncio.sleep(POLL_INTERVAL_S)
-            if (down := set(filter(self._is_down, self._watched))) != self._down:
-                self._down = down
-                self.changed.notify()
+            self._update_health()
+
+    def _update_health(self) -> None:
+        down = set(filter(self._is_down, self._watched))
+        replaced = {peer for peer in down if self.find(self._watched[peer]) not in (None, peer)}
+        if down != self._down or replaced != self._replaced:
+            self._down = down
+            self._replaced = replaced
+            self.changed.notify()
 
     def _is_down(self, peer: PeerName) -> bool:
         if (health := self._probes.health(peer)) is not None:

@@ -31,12 +31,17 @@ def exceptions_of(exceptions: Sequence[LocalPrefix]) -> str:
 
 
 def problems_of(
-    decision: Decision, status: RouteStatus, *, kept: Mapping[str, str], is_any_up: bool = False
+    decision: Decision,
+    status: RouteStatus,
+    *,
+    kept: Mapping[str, str],
+    is_any_up: bool = False,
+    is_any_replaced: bool = False,
 ) -> Iterator[Problem]:
     """Yield the problems of a routed network on this host.
 
     `kept` maps each address that was left out of the route to the reason why the host depends on it. `is_any_up` is
-    true if at least one gateway responds.
+    true if at least one gateway responds, and `is_any_replaced` if the name of one now means another host.
     """
     network, subject = decision.routed.network, status.network
     if decision.outage:
@@ -46,7 +51,8 @@ def problems_of(
             remedy = "a route cannot lead to a container bridge; attach those containers to the mesh, or renumber it"
         yield codes.GATEWAY_WITHDRAWN(sentence, remedy=remedy, subject=subject)
     if status.state == "no-gateway":
-        yield codes.NO_GATEWAY(str(status), remedy=_no_gateway_remedy(status, is_any_up=is_any_up), subject=subject)
+        remedy = _no_gateway_remedy(status, is_any_up=is_any_up, is_any_replaced=is_any_replaced)
+        yield codes.NO_GATEWAY(str(status), remedy=remedy, subject=subject)
     if decision.collision:
         yield _overlap(decision)
     if kept and decision.routed.role in ("client", "skipped") and decision.routed.exceptions:
@@ -60,21 +66,34 @@ def problems_of(
         )
 
 
-def _no_gateway_remedy(status: RouteStatus, *, is_any_up: bool) -> str:
+def _no_gateway_remedy(status: RouteStatus, *, is_any_up: bool, is_any_replaced: bool) -> str:
+    if is_any_replaced:
+        return f"if the new host is yours, {_move_to_new_host(status)}"
     if not is_any_up:
         advice = _new_gateway_advice(status)
         return f"check that a gateway runs, and see `weavemesh status` there; if it was rebuilt, {advice}"
     if status.sources == ("local",):
-        # A gateway that was specified by ID is displayed with its self-chosen nickname. That text is untrusted, so the
-        # suggested command uses the bare ID.
-        names = (
-            peer if peer and peer in name else name for name, peer in zip(status.gateways, status.peers, strict=True)
-        )
-        command = shlex.join(["weavemesh", "route", "add", status.network, "--via", ",".join(names)])
+        command = _add_command(status)
         return (
             f"a gateway needs the route too, so run `{command}` there; if it has it, `weavemesh status` there says why"
         )
     return "`weavemesh status` and `weavemesh route list` on the gateway say why"
+
+
+def _add_command(status: RouteStatus) -> str:
+    # A gateway that was specified by ID is displayed with its self-chosen nickname. That text is untrusted, so the
+    # suggested command uses the bare ID.
+    names = (peer if peer and peer in name else name for name, peer in zip(status.gateways, status.peers, strict=True))
+    return shlex.join(["weavemesh", "route", "add", status.network, "--via", ",".join(names)])
+
+
+def _move_to_new_host(status: RouteStatus) -> str:
+    """Return how to move a route to the host that now has its gateway's name."""
+    if "mesh file" in status.sources:
+        return "apply the mesh file again, and confirm the new gateway"
+    if "option" in status.sources:
+        return "name it by its new ID in the agent's options"
+    return f"run `{_add_command(status)}` there, and then on each host that uses the route"
 
 
 def _new_gateway_advice(status: RouteStatus) -> str:

@@ -299,13 +299,17 @@ class Router:
         self._firewalls.declare_routes({routed.network: self._egress_interfaces(routed.network) for routed in served})
         self._gateways.publish([routed.network for routed in served if routed.network not in self._firewalls.blocked])
         used = (self.routes[routed.network] for routed in table if routed.role == "client")
-        peers = frozenset(peer for route in used for peer in route.gateways.values() if peer)
-        self._gateways.watch(peers - {self._host.identity.name})
+        names = {peer: name for route in used for name, peer in route.gateways.items() if peer}
+        names.pop(self._host.identity.name, None)
+        self._gateways.watch(names)
         self.problems = [*self._shadowed(), *self._skipped_on_node(decisions)]
         for network, route in self.routes.items():
             is_any_up = any(map(self._gateways.is_up, route.gateways.values()))
             kept = self._kept(network, route) | self._of_cluster(network)
-            self.problems += report.problems_of(decisions[network], statuses[network], kept=kept, is_any_up=is_any_up)
+            is_any_replaced = any(map(self._gateways.is_replaced, route.gateways.values()))
+            self.problems += report.problems_of(
+                decisions[network], statuses[network], kept=kept, is_any_up=is_any_up, is_any_replaced=is_any_replaced
+            )
         self._local_file.update(self.local)
         self._signed_file.update(self.signed)
         files = {

@@ -64,6 +64,28 @@ async def test_no_host_becomes_a_gateway_by_taking_its_name_or_announcing_its_ne
         agent.assert_verdicts("drop wmv1 pod > eth0 172.20.0.7")
 
 
+async def test_a_route_to_a_rebuilt_gateway_says_that_it_names_the_former_host(tmp_path):
+    async with running_agent(tmp_path) as agent:
+        called, routes = {OTHER: "office"}, agent.services["RouteService"]
+        agent.patch.setattr(agent.host.directory.host_names, "find", lambda name: called if name == "office" else {})
+        agent.patch.setattr(agent.host.directory, "attachment", lambda *_: OFFICE.encode())
+        await agent.ask(ADD_ROUTE, network=OFFICE, gateways=("office",))
+        agent.patch.setattr(Gateways, "_is_down", lambda _, peer: peer == OTHER)
+
+        async def problem():
+            routes._gateways._update_health()
+            routes._router._decide()
+            (only,) = await routes.problems()
+            return only
+
+        assert "office does not answer" in (await problem()).sentence
+        called = {LIAR: "office"}
+        rebuilt = await problem()
+        assert f"the route still names the former one, {OTHER}" in rebuilt.sentence
+        assert f"`weavemesh route add {OFFICE} --via office`" in rebuilt.remedy
+        assert routes.statuses()[0].peers == (OTHER,)
+
+
 async def test_the_route_of_an_option_keeps_its_gateway_and_ends_with_the_option(tmp_path, monkeypatch):
     option = {ip_network(OFFICE): ("office",)}
     for routes, holder, peers in ((option, OTHER, [(OTHER,)]), (option, LIAR, [(OTHER,)]), ({}, OTHER, [])):

@@ -67,14 +67,21 @@ class Transit(Struct, frozen=True, kw_only=True):
         for version, family in self.families.items():
             sets += _names(f"closed{version}", family.closed), _names(f"forwarding{version}", family.forwarding)
             forward += self._forward(version)
-        drop = (nft.COUNTER, nft.DROP) if self.has_counters else (nft.DROP,)
-        chains = [nft.Chain(DROP_CHAIN, (drop,))]
+        chains = [nft.Chain(DROP_CHAIN, tuple(self._drop()))]
         if self.has_conntrack:
             expected = (nft.CT_DIRECTION_REPLY, nft.ACCEPT), (nft.CT_STATUS_DNAT, nft.ACCEPT)
             chains.append(nft.Chain("inbound", (*expected, (nft.goto(DROP_CHAIN),))))
         # The chain runs last, so that it counts only the packets that other firewalls would have let through.
         chains.append(nft.Chain("forward", tuple(forward), "forward", nft.SRCNAT))
         return nft.Table(NAME, tuple(chains), tuple(sets))
+
+    def _drop(self) -> Iterator[nft.Rule]:
+        # After this host's address changes, stale neighbour caches still send it the packets for the former one. They
+        # would leave where they came in. They are not counted, because they do not show that anyone needs a router.
+        closed = {name for family in self.families.values() for name in family.closed}
+        for name in sorted(closed):
+            yield nft.iifname(name), nft.oifname(name), nft.DROP
+        yield (nft.COUNTER, nft.DROP) if self.has_counters else (nft.DROP,)
 
     def _forward(self, version: int) -> Iterator[nft.Rule]:
         from_closed = nft.nfproto(version), nft.iifname_in(f"closed{version}")

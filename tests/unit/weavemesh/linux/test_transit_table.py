@@ -4,7 +4,8 @@ from msgspec.structs import replace
 
 from tests.toolkit.nft_evaluator import Packet, assert_verdicts, verdict
 from tests.unit.weavemesh.sample_agent import ADDRESSES
-from weavemesh.linux.firewalls.transit_table import Interfaces, Transit
+from weavemesh.linux.firewalls.transit_table import DROP_CHAIN, Interfaces, Transit
+from weavemesh.linux.nftables import rules as nft
 from weavemesh.linux.nftables.expressions import number
 
 OWN = Interfaces(frozenset({"eth0", "eth1", "br0"}), forwarding=frozenset({"eth9"}))
@@ -34,6 +35,13 @@ def test_only_packets_between_the_hosts_own_networks_are_dropped():
         accept eth0    internet > docker0 lan target=public-lan
     """
     assert_verdicts(rows, TRANSIT.table(), addresses=ADDRESSES)
+
+
+def test_packets_for_a_former_address_are_dropped_before_they_are_counted():
+    (chain,) = (chain for chain in TRANSIT.table().chains if chain.name == DROP_CHAIN)
+    *uncounted, last = chain.rules
+    assert (nft.iifname("eth0"), nft.oifname("eth0"), nft.DROP) in uncounted
+    assert last == (nft.COUNTER, nft.DROP)
 
 
 def test_a_relay_still_forwards():

@@ -73,8 +73,8 @@ WRONG_SECRET = Code(
     name="wrong-secret",
     severity="fault",
     meaning="Another host has a different cluster secret, so the two do not connect.",
-    cause="One was expelled, missed a rotation, or belongs to another mesh. Compare `weavemesh secret fingerprint` "
-    "with a trusted host.",
+    cause="One was expelled, missed a rotation, or belongs to another mesh, as after a rebuild with `up --init`. "
+    "Compare `weavemesh secret fingerprint` with a trusted host.",
     remedy="Never copy the secret of a host that may have been excluded: it may have leaked. On the host with the "
     "outdated secret, stop the agent, remove the secret file, and join with a new invitation.",
     node_remedy="compare `weavemesh secret fingerprint` with a host that you trust, and correct the outdated side: the "

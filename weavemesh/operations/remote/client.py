@@ -211,11 +211,21 @@ class RemoteClient(ApiClient):
         session.await_greeting(login.start_s)
         if login.peer is not None and _peer(session) != login.peer:
             self._disconnect()
-            raise SessionFailed("another host has answered")
+            raise _OtherHost("the login has reached a host with another ID, so the command did not run there")
         return session
 
 
+class _OtherHost(SessionFailed):
+    """Raised when a login succeeds, but the agent there is not the expected peer."""
+
+
 def _error(failure: SessionFailed, login: Login, *, has_logged_in: bool) -> UserError:
+    if isinstance(failure, _OtherHost):
+        remedy = (
+            f"if you have rebuilt it, run `weavemesh rmpeer {login.peer}`; otherwise check where its name and address "
+            "lead"
+        )
+        return UserError(str(failure), remedy=remedy, code=codes.NO_ACCESS)
     if failure.status == _USAGE_STATUS:
         return UserError("its weavemesh is too old for --on", remedy="upgrade it", code=codes.NO_ACCESS)
     remedy = (

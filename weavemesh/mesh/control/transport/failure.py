@@ -53,6 +53,11 @@ EXEMPTION: Final = (
 )
 """Advice for proxies that inspect TLS. A joining host sends its invitation's ID as the server name."""
 
+_COMPARE_SECRETS: Final = (
+    "compare `weavemesh secret fingerprint` on both hosts; if one was rebuilt and has created a second mesh, let it "
+    "rejoin the first by an invitation, as in docs/guides/removing-a-host.md#replace-a-host"
+)
+
 _REMEDIES: Final = {
     Failure.UNREACHABLE: (codes.NO_ROUTE_TO_HOST, "check that this host has a route there"),
     Failure.DNS: (codes.UNKNOWN_HOST_NAME, "check the name, and that the name server knows it"),
@@ -61,7 +66,7 @@ _REMEDIES: Final = {
     Failure.INTERCEPTED: (codes.PROXY_INTERCEPTS, EXEMPTION),
     Failure.WRONG_VERSION: (codes.WRONG_VERSION, "run the same release of weavemesh on both hosts"),
     Failure.EXPIRED: (codes.WRONG_CLOCK, "correct the clocks of both hosts"),
-    Failure.WRONG_SECRET: (codes.WRONG_SECRET, "compare `weavemesh secret fingerprint` on both hosts"),
+    Failure.WRONG_SECRET: (codes.WRONG_SECRET, _COMPARE_SECRETS),
 }
 """Problem code and default remedy for each kind of failure. For kinds that are not listed, the code that reports the
 failure chooses both.

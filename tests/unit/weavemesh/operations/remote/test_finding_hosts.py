@@ -52,6 +52,14 @@ def test_a_nickname_that_does_not_lead_to_its_peer_is_replaced_by_an_address(mes
     assert set(mesh.destinations()) <= {"unknown", "n3", "192.0.2.2"}
 
 
+def test_a_login_that_reaches_another_host_says_so_and_offers_rmpeer(mesh):
+    rename(mesh, n2="n3")
+    status, _, notes = mesh.run("--on all ps", on="n1")
+    assert status == 1
+    assert "the login has reached a host with another ID" in notes
+    assert f"if you have rebuilt it, run `weavemesh rmpeer {B}`" in notes
+
+
 def test_hosts_with_one_nickname_are_told_apart(mesh):
     rename(mesh, n2="n3")
     (mesh.folder / "192.0.2.2").symlink_to("n2")

@@ -226,7 +226,7 @@ def _encryption(peers: Sequence[PeerStatus], state: Snapshot) -> EncryptionStatu
 
 def _coverage(live: int, others: int) -> str:
     if others == 0:
-        return "no other hosts yet"
+        return "no other host is connected"
     verb = "has" if others == 1 else "have"
     return f"{live} of {others} other {'host' if others == 1 else 'hosts'} {verb} a live tunnel"
 

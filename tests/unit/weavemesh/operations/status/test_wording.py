@@ -133,7 +133,7 @@ def test_findings_of_the_ring():
 @pytest.mark.parametrize(
     ("peers", "verdict", "coverage"),
     [
-        ([], "all is well", "no other hosts yet"),
+        ([], "all is well", "no other host is connected"),
         ([SECOND], "all is well", "1 of 1 other host has a live tunnel"),
         ([SECOND, SILENT], "1 problem", "1 of 2 other hosts have a live tunnel"),
     ],

@@ -169,6 +169,9 @@ def test_hosts_that_come_and_vanish_leave_nothing_behind(lab):
             partial(has_statement_within, machine, start.statement_bytes + SLACK_BYTES), what="a short statement"
         )
     for machine, start in zip(permanent, before, strict=True):
+        # The stored ring follows other hosts' transfers only at the next local change or renewal of the lease.
+        machine.weavemesh("ipam", "allocate", "probe")
+        machine.weavemesh("ipam", "release", "probe")
         # `last-seen` is otherwise written only every ten minutes.
         machine.weavemesh("stop")
         growth = {name: size - start.file_sizes.get(name, 0) for name, size in file_sizes(machine).items()}

@@ -101,7 +101,7 @@ LEASE_EXPIRED = Code(
     cause="`weavemesh status targets` and `weavemesh status peers` show why no permanent host answers.",
     remedy="Start a permanent host, or restore the connection to one. This host then rejoins by itself. Only if all "
     "permanent hosts are gone for good, make this one permanent with `weavemesh set --unset ephemeral`, and restart "
-    "its agent.",
+    "its agent. Kubernetes nodes are always permanent.",
 )
 BLOCK_DISPUTED = Code(
     name="block-disputed",

@@ -2,12 +2,13 @@
 
 from collections.abc import Iterator, Sequence
 
-from gossip.failure_detector import SUSPECT_S
 from weavemesh.base.formatting import abridged
 from weavemesh.operations.status.report import IpamStatus, PeerStatus
 
 NAMED_MAX = 4
 """Maximum number of hosts that a note names."""
+AGENT_SILENT_AFTER_S = 2.75
+"""Time without a sign after which an agent's heartbeat is a second overdue."""
 
 
 def silent_ephemeral_peers(peers: Sequence[PeerStatus], ipam: IpamStatus) -> list[PeerStatus]:
@@ -22,7 +23,7 @@ def is_falling_silent(peer: PeerStatus) -> bool:
 
     Such a peer can still count as reachable, because a busy host takes longer to give up a control link than a tunnel.
     """
-    return peer.is_ephemeral and peer.tunnel == "silent" and (peer.last_seen_s or 0.0) > SUSPECT_S
+    return peer.is_ephemeral and peer.tunnel == "silent" and (peer.last_seen_s or 0.0) > AGENT_SILENT_AFTER_S
 
 
 def notes(peers: Sequence[PeerStatus], ipam: IpamStatus) -> Iterator[str]:

@@ -26,7 +26,7 @@ ELSEWHERE: Final[Mapping[str, Mapping[str, Mapping[str, tuple[int, ...]]]]] = {
     },
     "tests/platforms/test_first_five_minutes.py": {
         "README.md": {"Create a mesh": (1,)},
-        "docs/getting-started.md": {"Install": (1,), "Create the mesh": (1,)},
+        "docs/start/hosts.md": {"Install": (1,), "Create the mesh": (1,)},
     },
     "tests/platforms/test_container_hosts.py": {
         "docs/guides/container-hosts.md": {
@@ -80,7 +80,7 @@ ELSEWHERE: Final[Mapping[str, Mapping[str, Mapping[str, tuple[int, ...]]]]] = {
     # make test-kubernetes
     "tests/kubernetes/test_load_balancers.py": {"docs/guides/kubernetes.md": {"Load balancers and kube-proxy": (1,)}},
     "tests/kubernetes/test_guides.py": {
-        "docs/getting-started.md": {"Kubernetes": (1,)},
+        "docs/start/hosts.md": {"Kubernetes": (1,)},
         "docs/guides/captures.md": {"Capture packets": (2,)},
         "docs/guides/cluster-secret.md": {"Hosts outside the cluster": (1,)},
         "docs/guides/compromised-host.md": {"Kubernetes": (2,)},

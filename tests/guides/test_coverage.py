@@ -11,7 +11,8 @@ from tests.toolkit.lab import PROJECT
 from tests.toolkit.pages import Command, blocks
 
 GUIDES = sorted(str(path.relative_to(PROJECT)) for path in PROJECT.glob("docs/guides/*.md"))
-PAGES = ["README.md", "docs/getting-started.md", *GUIDES]
+START = sorted(str(path.relative_to(PROJECT)) for path in PROJECT.glob("docs/start/*.md"))
+PAGES = ["README.md", *START, *GUIDES]
 NO_COMMANDS = "text"
 """The language of a picture."""
 

@@ -32,7 +32,7 @@ def assert_shows_the_map(terminal, machine):
 
 
 @pytest.mark.long
-@follows("docs/getting-started.md", "Connect containers", "Check the mesh", "Add a policy", "Open the map")
+@follows("docs/start/hosts.md", "Connect containers", "Check the mesh", "Add a policy", "Open the map")
 def test_getting_started(guide, three_hosts, hosts):
     _, host2, host3 = three_hosts
     guide.run("nginx")

@@ -48,7 +48,7 @@ def section(cluster, laptop):
 
 
 def test_getting_started_and_uninstalling(section, cluster):
-    guide = section("docs/getting-started.md", "Kubernetes")
+    guide = section("docs/start/hosts.md", "Kubernetes")
     guide.run("rollout status")
     assert "all is well" in guide.repeat("weavemesh status")
     cluster.kubeadm.wait_for_dns()

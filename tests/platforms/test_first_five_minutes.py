@@ -12,7 +12,7 @@ from tests.toolkit.pages import Clipboard, blocks
 
 pytestmark = [pytest.mark.root, pytest.mark.timeout(1800)]
 
-PAGE = "docs/getting-started.md"
+PAGE = "docs/start/hosts.md"
 COMMANDS_MAX = 8
 DOCKER = """mkdir /etc/docker; echo '{"storage-driver": "vfs"}' >/etc/docker/daemon.json\n"""
 """The root of a host is an overlay."""

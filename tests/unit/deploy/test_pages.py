@@ -26,7 +26,8 @@ FILES = [
 PAGES = {str(path.relative_to(PROJECT)): path for path in FILES}
 GENERATED = [FOLDER / name for name in pages() if name != "state.md"]
 """The pages that have no text written by hand."""
-GUIDES = [name for name, path in PAGES.items() if path.parent.name in ("guides", "reference") and path not in GENERATED]
+PARTS = ("start", "guides", "concepts", "reference")
+GUIDES = [name for name, path in PAGES.items() if path.parent.name in PARTS and path not in GENERATED]
 MIGRATING = DOCS / "reference" / "weave-net.md"
 
 

@@ -104,7 +104,7 @@ ELSEWHERE: Final[Mapping[str, Mapping[str, Mapping[str, tuple[int, ...]]]]] = {
             "Rotate the secret": (1,),
             "Leave": (1,),
         },
-        "docs/guides/dns.md": {"Kubernetes": (1,), "Reverse names in Kubernetes": (1,)},
+        "docs/guides/dns-and-multicast.md": {"Kubernetes": (1,), "Reverse names in Kubernetes": (1,)},
     },
     "tests/kubernetes/test_helm.py": {"docs/guides/kubernetes.md": {"Flux and Argo CD": (1,)}},
     "tests/kubernetes/test_mesh_file.py": {"docs/guides/mesh-file.md": {"Kubernetes": (1, 2)}},
@@ -141,7 +141,7 @@ ELSEWHERE: Final[Mapping[str, Mapping[str, Mapping[str, tuple[int, ...]]]]] = {
         # Nor do they have the Prometheus Operator, and Debian's Prometheus cannot discover pods.
         "docs/guides/monitoring.md": {"Prometheus on Kubernetes": (1, 2, 3)},
         # Debian has no Hazelcast.
-        "docs/guides/multicast.md": {"Hazelcast": (1,)},
+        "docs/guides/dns-and-multicast.md": {"Hazelcast": (1,)},
     },
 }
 """Where they are tried, their page, the heading above them, and their numbers under this heading."""

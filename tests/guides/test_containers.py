@@ -34,7 +34,7 @@ def test_docker(guide, dockers, mesh):
     assert docker1("exec", "inside", "ping", "-c1", "-W1", "192.0.2.4", check=False).returncode != 0
 
 
-@follows("docs/guides/docker.md", "Compose")
+@follows("docs/guides/docker.md", "Compose", "Isolate the project", "Proxy with nginx")
 def test_compose(guide, hosts):
     host1, host2 = machines = hosts["host1"], hosts["host2"]
     install_compose(*machines)
@@ -123,7 +123,7 @@ def test_the_block_for_compose(guide, dockers, mesh):
     dockers[0]("rm", "-f", "shop-api-1")
 
 
-@follows("docs/guides/dns.md", "Hosts")
+@follows("docs/guides/dns-and-multicast.md", "Hosts")
 def test_names(guide, host1):
     host1.add_container("web")
     guide.repeat("dig")

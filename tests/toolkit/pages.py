@@ -84,7 +84,7 @@ class Block(Struct, frozen=True):
 
 
 def blocks(page: str, heading: str | None = None) -> list[Block]:
-    """The blocks of a page, such as docs/guides/dns.md, or those under one heading. LookupError if it has none."""
+    """The blocks of a page, such as docs/guides/docker.md, or those under one heading. LookupError if it has none."""
     found = []
     current, counts = "", Counter[str]()
     for match in _HEADING_OR_BLOCK.finditer((PROJECT / page).read_text()):

@@ -16,7 +16,7 @@
 # make dist             builds the wheel, the sdist and the wheel of the plugin for kubectl in dist/
 # make deb              builds the Debian package in dist/
 # make box              builds the Vagrant box and the Debian package in dist/, for the demo in deploy/vagrant
-# make release          makes dist/release with all of these, for a web server (URL, KEY, VERSION, IMAGE: docs/releasing.md)
+# make release          makes dist/release with all of these, for a web server (URL, KEY, VERSION, IMAGE: docs/guides/automation.md)
 # make docs             generates docs/reference from the code
 # make screenshots      takes the pictures in docs/images with Chromium
 # make constraints      updates the pinned Python packages
@@ -242,15 +242,18 @@ fuzz: setup
 	@$(BIN)/pip install -q --disable-pip-version-check --require-hashes --no-deps -r tests/fuzz/requirements.txt
 	@for target in mesh ring handshake invitation dns; do $(BIN)/python -m tests.fuzz.frames $$target $(FUZZ_S) || exit 1; done
 
-dist: setup
-	@$(BIN)/python -m build --quiet --no-isolation
-	@$(BIN)/python -m scripts.plugin_wheel dist
+# Users run these targets, so they do not depend on `setup`, which installs the tools of the tests.
+dist:
+	@sh scripts/packages.sh gcc:gcc musl-gcc:musl-tools
+	@sh deploy/release/tools.sh
+	@build/tools/bin/python -m build --quiet --no-isolation
+	@build/tools/bin/python -m scripts.plugin_wheel dist
 
 deb:
 	@sh scripts/packages.sh gcc:gcc musl-gcc:musl-tools
 	@sh deploy/debian/build.sh dist
 
-image: setup
+image:
 	@sh deploy/image/build.sh
 
 .PHONY: box test-vagrant

@@ -111,3 +111,12 @@ def test_purge_keeps_what_a_later_installation_uses(tmp_path, has_wheel):
     subprocess.run(["sh", "-c", script, "postrm", "purge"], cwd=tmp_path, check=True)
     left = {str(path.relative_to(tmp_path)) for path in tmp_path.rglob("*") if path.is_file()}
     assert left == ({*state, *wheel} if has_wheel else set())
+
+
+@pytest.mark.skipif(not shutil.which("make"), reason="needs make")
+@pytest.mark.parametrize("target", ["install", "demo", "demo-shell", "dist", "deb", "image", "box", "release"])
+def test_the_targets_for_users_do_not_set_up_the_tools_of_the_tests(target):
+    environment = {"PATH": os.environ["PATH"]}
+    commands = subprocess.check_output(["make", "--dry-run", target], cwd=PROJECT, env=environment, text=True)
+    assert "scripts/setup" not in commands
+    assert ".venv" not in commands

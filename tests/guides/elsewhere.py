@@ -25,11 +25,11 @@ ELSEWHERE: Final[Mapping[str, Mapping[str, Mapping[str, tuple[int, ...]]]]] = {
         },
     },
     "tests/platforms/test_first_five_minutes.py": {
-        "README.md": {"Create a mesh": (1,)},
+        "README.md": {"Hosts with Docker": (1,)},
         "docs/start/hosts.md": {"Install": (1,), "Create the mesh": (1,)},
     },
     "tests/platforms/test_container_hosts.py": {
-        "docs/guides/container-hosts.md": {
+        "docs/guides/install.md": {
             "Load the image": (1,),
             "Install the command": (1,),
             "The secret and the options": (1, 2),
@@ -38,8 +38,8 @@ ELSEWHERE: Final[Mapping[str, Mapping[str, Mapping[str, tuple[int, ...]]]]] = {
             "docker run": (1,),
             "Compose": (1,),
             "Connect containers": (1,),
-            "Upgrade and go back": (1, 2),
-            "Uninstall": (1,),
+            "Upgrade the image": (1, 2),
+            "Uninstall the container": (1,),
         },
     },
     "tests/platforms/test_install_script.py": {
@@ -52,6 +52,15 @@ ELSEWHERE: Final[Mapping[str, Mapping[str, Mapping[str, tuple[int, ...]]]]] = {
     "tests/platforms/test_examples.py": {
         "docs/guides/automation.md": {"cloud-init": (1,), "Autoscaling": (1,), "Ansible": (1, 2)}
     },
+    "tests/platforms/test_release.py": {
+        "docs/guides/automation.md": {
+            "Build a release": (1,),
+            "Verify a release": (1,),
+            "Use a release with pip or Helm": (1,),
+        },
+    },
+    # It compares them with blocks that `make test-kubernetes` runs.
+    "tests/guides/test_coverage.py": {"README.md": {"Kubernetes across two clouds": (1, 2)}},
     # It runs `make test`, and a test in this folder `make demo`.
     ".ci/run": {"README.md": {"weavemesh": (1,)}},
     # make test-system

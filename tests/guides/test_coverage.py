@@ -42,6 +42,18 @@ def test_the_list_names_only_blocks_and_tests_that_exist():
     assert [place for place in ELSEWHERE if not (PROJECT / place).exists()] in ([], [NOT_TRIED])
 
 
+def test_the_readme_installs_on_kubernetes_with_blocks_that_run_on_clusters():
+    tested = {
+        blocks(page, heading)[number - 1].text
+        for place, pages in ELSEWHERE.items()
+        if place.startswith("tests/kubernetes/")
+        for page, headings in pages.items()
+        for heading in headings.keys() & {"Install", "Cloud machines"}
+        for number in headings[heading]
+    }
+    assert {block.text for block in blocks("README.md", "Kubernetes across two clouds")} <= tested
+
+
 @pytest.mark.parametrize(
     ("printed", "is_shown"),
     [

@@ -44,7 +44,7 @@ def test_getting_started(guide, three_hosts, hosts):
         assert_shows_the_map(terminal, hosts["laptop"])
 
 
-@follows("README.md", "Create a mesh", "Use it", "weavemesh")
+@follows("README.md", "Hosts with Docker", "Control and inspect the mesh")
 def test_readme(guide, lab):
     with systemd_machine("host1") as host1, systemd_machine("host2") as host2:
         lab.switch([host1, host2])

@@ -1,4 +1,4 @@
-"""The agent runs from its image on hosts without Python, in each way of docs/guides/container-hosts.md."""
+"""The agent runs from its image on hosts without Python, in each way of docs/guides/install.md."""
 
 import json
 import re
@@ -17,7 +17,7 @@ from tests.toolkit.pages import blocks
 
 pytestmark = [pytest.mark.root, pytest.mark.timeout(1800)]
 
-PAGE = "docs/guides/container-hosts.md"
+PAGE = "docs/guides/install.md"
 RELEASE = "/srv/release"
 PACKAGES = "docker.io docker-cli docker-compose podman crun iptables nftables dbus iproute2 curl"
 
@@ -69,7 +69,7 @@ class ContainerHost:
         return self("docker logs weavemesh" if self.way in ("docker run", "Compose") else "journalctl -u weavemesh")
 
     def replace_container(self):
-        self.follow_table("Upgrade and go back")
+        self.follow_table("Upgrade the image")
         if self.way == "docker run":
             self.follow(self.way)
 
@@ -295,14 +295,14 @@ def assert_upgrade_can_be_taken_back(mesh):
     for host in mesh:
         shutil.copy(one.host.path("/srv/next.tar"), host.host.path(_ARCHIVE))
         host(_PUBLISH)
-        host.follow("Upgrade and go back", 1)
+        host.follow("Upgrade the image", 1)
         host.follow("Load the image")
         host.follow("Install the command")
         host.replace_container()
         assert host.runs_next_release()
     other.fetches("client", "web")
     for host in mesh:
-        host.follow("Upgrade and go back", 2)
+        host.follow("Upgrade the image", 2)
         host.replace_container()
         assert not host.runs_next_release()
         assert "event=agent-ready" in host.log()
@@ -312,7 +312,7 @@ def assert_upgrade_can_be_taken_back(mesh):
 
 def assert_nothing_stays(mesh):
     for host in mesh:
-        host.follow("Uninstall")
+        host.follow("Uninstall the container")
         # As the page says, an attached container stays cut off from its bridge until it is restarted.
         host("docker ps -qf name=client | xargs -r docker restart")
         host("rm -r /srv/release/* /srv/downloads/*")

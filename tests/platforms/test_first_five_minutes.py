@@ -20,9 +20,8 @@ IMAGE = "docker import -c 'CMD trap exit TERM; httpd -f -h /www & wait' /run/ima
 
 
 def test_the_readme_needs_only_make_and_docker(roots, lab):
-    installing, starting = blocks("README.md", "Create a mesh")
-    _, status = blocks("README.md", "weavemesh")
-    guide = Guide([starting, *blocks("README.md", "Use it"), status], lab)
+    installing, *starting = blocks("README.md", "Hosts with Docker")
+    guide = Guide([*starting, *blocks("README.md", "Control and inspect the mesh")], lab)
     with boot(roots(13), place="disk") as hosts:
         hosts.install(f"{DOCKER}apt-get update; apt-get install -y --no-install-recommends make docker.io docker-cli")
         for host in hosts:

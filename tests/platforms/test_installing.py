@@ -57,7 +57,7 @@ def test_make_install_follows_the_readme_and_upgrades(hosts):
     hosts.install(f"apt-get update\n{TOOLS} make")
     # The second host has an environment from pip, which `make install` keeps using.
     hosts.host2(commands(INSTALL, "With pip"), online=True)
-    installing, starting = blocks("README.md", "Create a mesh")
+    installing, starting, _ = blocks("README.md", "Hosts with Docker")
     for command in installing.commands():
         getattr(hosts, command.host)(command.line, online=True)
     assert "weavemesh" in hosts.host1("dpkg-query --show")

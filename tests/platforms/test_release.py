@@ -1,4 +1,4 @@
-"""`make release` makes a folder that works from a web server, by the commands of docs/releasing.md.
+"""`make release` makes a folder that works from a web server, by the commands of docs/guides/automation.md.
 
 The tests with `refuses` in their names build nothing. The others share one release, which takes minutes.
 """
@@ -28,7 +28,8 @@ from tests.toolkit.pages import blocks
 
 pytestmark = [pytest.mark.root, pytest.mark.timeout(3600)]
 
-PAGE = "docs/releasing.md"
+PAGE = "docs/guides/automation.md"
+CONTENTS = "docs/internals/releasing.md"
 VERSION, DEBIAN_VERSION, TAG = "0.9.1.dev1+g1a2b3c4", "0.9.1~dev1+g1a2b3c4", "0.9.1-dev.1.g1a2b3c4"
 """It is not the version in the source, and has characters that are special in an address."""
 IMAGE = "registry.example.org/weavemesh"
@@ -59,7 +60,7 @@ def commands(heading, publisher):
 @pytest.fixture(scope="module")
 def folder(publisher, tmp_path_factory):
     """The release, on the web server."""
-    make = f"{commands('Build', publisher).strip()} VERSION={VERSION}"
+    make = f"{commands('Build a release', publisher).strip()} VERSION={VERSION}"
     printed = publisher.run(f"touch {UNTRACKED}; umask 077; {make}", TMPDIR=str(tmp_path_factory.mktemp("wm-building")))
     assert printed.endswith(f"signed by {publisher.key}\n")
     publisher.run(f"rm {UNTRACKED}; mkdir -p {publisher.path('')}; mv dist/release {publisher.path('whole')}")
@@ -135,7 +136,7 @@ def test_make_release_refuses_and_keeps_the_earlier_folder(publisher, tmp_path, 
 
 
 def test_folder_has_the_files_that_the_page_names_and_all_can_read_them(folder):
-    table = (PROJECT / PAGE).read_text().partition("## What a release contains")[2].partition("\n## ")[0]
+    table = (PROJECT / CONTENTS).read_text().partition("## What a release contains")[2].partition("\n## ")[0]
     patterns = [name for cell in re.findall(r"^\| (`.*?) \|", table, re.M) for name in re.findall(r"`(.+?)/?`", cell)]
     assert [pattern for pattern in patterns if not list(folder.glob(pattern))] == []
     assert {path for pattern in patterns for path in folder.glob(pattern)} == set(folder.iterdir())
@@ -156,7 +157,7 @@ def test_index_page_links_to_all_files(folder, publisher):
 def test_signature_covers_all_files(folder, publisher, tmp_path):
     def verify(change):
         copy = "cp $folder/SHA256SUMS* $folder/weavemesh.asc $folder/install.sh ."
-        script = f"trap 'gpgconf --kill all' EXIT; {copy}; {change}\n{commands('Verify', publisher)}"
+        script = f"trap 'gpgconf --kill all' EXIT; {copy}; {change}\n{commands('Verify a release', publisher)}"
         variables = os.environ | {"GNUPGHOME": str(tmp_path), "folder": str(folder)}
         return subprocess.run(["sh", "-ec", script], cwd=tmp_path, env=variables, check=False).returncode == 0
 
@@ -216,7 +217,7 @@ def test_helm_renders_the_manifest_from_the_repository(folder, publisher, tmp_pa
             pytest.skip("needs helm, or micromamba to install it")
         publisher.run(f"micromamba create -y -q -p {tmp_path}/helm -c conda-forge kubernetes-helm")
     variables = {"PATH": f"{os.environ['PATH']}:{tmp_path}/helm/bin", "HOME": str(tmp_path)}
-    rendered = publisher.run(commands("Use it with pip or Helm", publisher).splitlines()[1], **variables)
+    rendered = publisher.run(commands("Use a release with pip or Helm", publisher).splitlines()[1], **variables)
 
     def objects(text):
         return sorted(json.dumps(one, sort_keys=True) for one in yaml.safe_load_all(text) if one)
@@ -305,7 +306,7 @@ def test_fresh_hosts_install_from_the_folder_and_join(hosts, publisher):
     download = f"/usr/lib/apt/apt-helper download-file {address}/install.sh /tmp/install.sh"
     install = f"{download}; sh /tmp/install.sh {address} --key {publisher.key}"
     hosts.host1(install, online=True)
-    pip = commands("Use it with pip or Helm", publisher).splitlines()[0]
+    pip = commands("Use a release with pip or Helm", publisher).splitlines()[0]
     hosts.host2(
         f"""apt-get update; apt-get install -y --no-install-recommends python3-venv wireguard-go
         export PIP_NO_INDEX=1

@@ -65,10 +65,8 @@ ELSEWHERE: Final[Mapping[str, Mapping[str, Mapping[str, tuple[int, ...]]]]] = {
     ".ci/run": {"README.md": {"weavemesh": (1,)}},
     # make test-system
     "tests/guides/test_home_and_office.py": {
-        "docs/guides/home-and-office.md": {
-            "Names and the internet for a home or an office": (1, 2),
-            "The internet through your host": (1,),
-        },
+        "docs/guides/routes.md": {"Names for a home or an office": (1, 2)},
+        "docs/guides/devices.md": {"The internet through your host": (1,)},
     },
     "tests/e2e/test_pods_and_containers.py": {"docs/guides/network-policy.md": {"Between pods and containers": (1, 2)}},
     "tests/e2e/test_policy_recipes.py": {

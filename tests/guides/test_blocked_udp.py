@@ -14,7 +14,7 @@ pytestmark = [pytest.mark.root, pytest.mark.timeout(600)]
 
 
 @pytest.mark.long
-@follows("docs/guides/blocked-udp.md", "Where UDP is blocked")
+@follows("docs/guides/nat-and-firewalls.md", "Where UDP is blocked")
 @pytest.mark.parametrize("service_host", ["host3"], indirect=True)
 def test_accepting_tcp(guide, lab, service_host):
     internet = Internet(lab)
@@ -30,7 +30,7 @@ def test_accepting_tcp(guide, lab, service_host):
     wait_until_well(service_host, host1, host2)
 
 
-@follows("docs/guides/blocked-udp.md", "Only port 443 is open", "Behind an HTTP proxy")
+@follows("docs/guides/nat-and-firewalls.md", "Only port 443 is open", "Behind an HTTP proxy")
 def test_joining_through_a_proxy(guide, lab):
     internet = Internet(lab)
     host1, proxy = internet.public("host1"), internet.public("proxy.example.com")
@@ -45,7 +45,7 @@ def test_joining_through_a_proxy(guide, lab):
 
 
 @pytest.mark.long
-@follows("docs/guides/blocked-udp.md", "Change the port of a host")
+@follows("docs/guides/nat-and-firewalls.md", "Change the port of a host")
 def test_changing_the_port_of_the_only_public_host(guide, lab):
     internet = Internet(lab)
     site = internet.site("router", "symmetric")

@@ -24,8 +24,8 @@ from tests.toolkit.skips import require
 
 pytestmark = [pytest.mark.root, pytest.mark.timeout(900)]
 
-PAGE = "docs/guides/home-and-office.md"
-TITLE = "Names and the internet for a home or an office"
+PAGE = "docs/guides/routes.md"
+HEADING = "Names for a home or an office"
 ROUTER, OFFICE_DNS, PUBLIC, PUBLIC6 = "192.0.2.3", "172.20.0.53", "203.0.113.10", "2001:db8:ffff::10"
 _LOG = "/run/queries.log"
 
@@ -74,7 +74,7 @@ def home(module_lab):
         connect(host1, host2)
         web, _ = host1.add_container("web")
         _, (grafana, _) = host2.add_container("grafana")
-        guide = Guide(blocks(PAGE, TITLE), module_lab)
+        guide = Guide(blocks(PAGE, HEADING), module_lab)
         text = guide.file()
         host1.write_file(f"{HOME}/mesh.yaml", text)
         guide.run("apply")
@@ -222,7 +222,8 @@ def test_a_host_follows_a_target_whose_name_the_mesh_file_covers(lab, section):
 @pytest.mark.parametrize("options", [["--internet"], []])
 def test_only_a_device_with_internet_reaches_public_addresses(home, options):
     host1, phone, router = home.host1, home.phone, home.router
-    assert blocks(PAGE, "The internet through your host")[0].text == "host1# weavemesh device add phone --internet\n"
+    (block,) = blocks("docs/guides/devices.md", "The internet through your host")
+    assert block.text == "host1# weavemesh device add phone --internet\n"
     looping = ("--internet", "--exclude=172.20.0.0/24", "--endpoint=www.example.com")
     assert "omit --exclude" in " ".join(host1.weavemesh("device", "add", "phone", *looping, check=False).stderr.split())
     config = host1.weavemesh("device", "add", "phone", "--no-dns", *options).stdout
@@ -261,7 +262,7 @@ def test_only_a_device_with_internet_reaches_public_addresses(home, options):
 
 
 @pytest.mark.long
-@follows("docs/guides/home-and-office.md", "Publish a service from behind a NAT")
+@follows("docs/guides/routes.md", "Publish a service from behind a NAT")
 def test_a_proxy_follows_the_replicas_behind_a_nat(guide, lab):
     internet = Internet(lab)
     public, home, visitor = internet.public("public"), internet.behind("home", "symmetric"), internet.public("visitor")

@@ -66,7 +66,7 @@ def test_mirroring(guide, mesh):
 
 
 @pytest.mark.long
-@follows("docs/guides/firewalls.md", "Restrict containers")
+@follows("docs/guides/nat-and-firewalls.md", "Restrict containers")
 def test_firewalls(guide, hosts):
     require("ufw")
     host1, host2, laptop = hosts["host1"], hosts["host2"], "192.0.2.4"

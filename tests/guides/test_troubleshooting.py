@@ -57,14 +57,14 @@ def clouds(internet):
     return hosts
 
 
-@follows("docs/guides/nat.md", "Check the result")
+@follows("docs/guides/nat-and-firewalls.md", "Check the result")
 @pytest.mark.usefixtures("clouds")
 def test_checking_paths(guide):
     guide.repeat("netcheck", varying=PATHS)
     guide.repeat("status connections", varying=PATHS)
 
 
-@follows("docs/guides/nat.md", "Set the address of a host")
+@follows("docs/guides/nat-and-firewalls.md", "Set the address of a host")
 @pytest.mark.parametrize("service_host", ["host2"], indirect=True)
 def test_a_forwarded_port(guide, lab, service_host):
     host1, router, host2 = lab.machine("host1"), lab.machine("router", forwarding=True), service_host

@@ -40,13 +40,13 @@ SUBJECTS: Final = (
         ("firewall", "firewalls", "ports", "ufw", "firewalld", "iptables"),
         "Hosts reach each other at port 6783, TCP and UDP. A host with devices also needs UDP port 6787, and a relay "
         "UDP ports 26783 to 26910.",
-        "guides/firewalls.md",
+        "guides/nat-and-firewalls.md",
     ),
     Subject(
         ("nat", "relay", "relays", "derp", "stun"),
         "Hosts behind NATs connect directly where they can, and otherwise through another host of the mesh. "
         "`weavemesh netcheck` shows this host's NAT type and paths.",
-        "guides/nat.md",
+        "guides/nat-and-firewalls.md",
     ),
     Subject(
         ("kubernetes", "k8s", "kubectl", "helm"),

@@ -89,8 +89,7 @@ ELSEWHERE: Final[Mapping[str, Mapping[str, Mapping[str, tuple[int, ...]]]]] = {
     "tests/kubernetes/test_guides.py": {
         "docs/start/hosts.md": {"Kubernetes": (1,)},
         "docs/guides/captures.md": {"Capture packets": (2,)},
-        "docs/guides/cluster-secret.md": {"Hosts outside the cluster": (1,)},
-        "docs/guides/compromised-host.md": {"Kubernetes": (2,)},
+        "docs/guides/secrets.md": {"Hosts outside the cluster": (1,), "Exclude a compromised node": (2,)},
         "docs/guides/kubernetes.md": {
             "Install": (1, 2, 3),
             "Nodes in several clouds": (1,),
@@ -131,8 +130,7 @@ ELSEWHERE: Final[Mapping[str, Mapping[str, Mapping[str, tuple[int, ...]]]]] = {
     },
     "tests/kubernetes/test_talos.py": {"docs/guides/kubernetes.md": {"Talos Linux": (2,)}},
     "tests/kubernetes/test_secret.py": {
-        "docs/guides/cluster-secret.md": {"Kubernetes": (1, 2, 3)},
-        "docs/guides/compromised-host.md": {"Kubernetes": (1,)},
+        "docs/guides/secrets.md": {"Rotate the secret on Kubernetes": (1, 2, 3), "Exclude a compromised node": (1,)},
     },
     # Against a simulation of Weave Net, which has no package.
     "tests/kubernetes/test_migrating.py": {

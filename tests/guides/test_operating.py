@@ -30,7 +30,7 @@ def fetch(machine, url):
 
 
 @pytest.mark.long
-@follows("docs/guides/cluster-secret.md", "Hosts without Kubernetes")
+@follows("docs/guides/secrets.md", "Rotate the secret on hosts")
 def test_changing_the_secret(guide, mesh):
     host1, host2 = mesh
     old = host1.run("cat", SECRET_FILE).stdout
@@ -46,7 +46,7 @@ def test_changing_the_secret(guide, mesh):
 
 
 @pytest.mark.long
-@follows("docs/guides/compromised-host.md", "Hosts without Kubernetes")
+@follows("docs/guides/secrets.md", "Expel a compromised host")
 def test_excluding_a_compromised_host(guide, hosts):
     host1, host2, host3 = hosts["host1"], hosts["host2"], hosts["host3"]
     connect(host1, host2, host3)

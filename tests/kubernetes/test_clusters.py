@@ -284,7 +284,7 @@ def test_rotating_the_secret_loses_no_packet(both):
         for one in both:
             one.cluster.kubectl("-n", NAMESPACE, "annotate", "pods", "--all", "--overwrite", f"step={step}")
 
-    add, _, replace, *_ = blocks("docs/guides/cluster-secret.md", "Kubernetes")
+    add, _, replace, *_ = blocks("docs/guides/secrets.md", "Rotate the secret on Kubernetes")
     with Pings(west.web, east.web.address, interval_s=0.05) as pings:
         pings.mark()
         east.run(add.text + blocks(PAGE, "Rotate the secret")[0].text)

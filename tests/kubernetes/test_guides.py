@@ -117,11 +117,11 @@ def test_a_host_outside_joins_and_gets_the_next_secret(section, cluster, laptop)
         wait_until_well(host9)
         assert len(host9.status()["peers"]) == NODES + 1
         old = host9.run("cat", SECRET_FILE).stdout
-        rotation = "docs/guides/cluster-secret.md"
-        section(rotation, "Kubernetes", 1).run()
+        rotation = "docs/guides/secrets.md"
+        section(rotation, "Rotate the secret on Kubernetes", 1).run()
         outside = section(rotation, "Hosts outside the cluster")
         outside.run()
-        section(rotation, "Kubernetes", 3).run()
+        section(rotation, "Rotate the secret on Kubernetes", 3).run()
         outside.run_inline("ssh root@host9 weavemesh secret rotate --forget")
     assert host9.run("cat", SECRET_FILE).stdout != old
     wait_until(lambda: host9.status()["ok"], seconds=300, what="the nodes to get the new secret")
@@ -131,7 +131,7 @@ def test_a_host_outside_joins_and_gets_the_next_secret(section, cluster, laptop)
 def test_replacing_pods_of_weavemesh(section, cluster):
     mesh = Mesh(cluster)
     assert "deleted" in section(PAGE, "Upgrade").run()
-    section("docs/guides/compromised-host.md", "Kubernetes", 2).run()
+    section("docs/guides/secrets.md", "Exclude a compromised node", 2).run()
     mesh.wait_for_rollout()
     mesh.wait_for_peers(NODES)
 

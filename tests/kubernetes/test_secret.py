@@ -12,8 +12,7 @@ from tests.toolkit.pings import Pings
 
 pytestmark = [pytest.mark.root, pytest.mark.plain, pytest.mark.timeout(900)]
 
-PAGE = "docs/guides/cluster-secret.md"
-COMPROMISED = "docs/guides/compromised-host.md"
+PAGE = "docs/guides/secrets.md"
 MOUNTED_S = 240.0
 """A kubelet updates mounted Secrets about once a minute."""
 
@@ -36,7 +35,7 @@ def accepted(mesh):
 
 def test_replacing_the_secret_loses_no_packet_and_excludes_the_old_one(mesh, administrator):
     cluster = mesh.cluster
-    add, look, replace, *_ = blocks(PAGE, "Kubernetes")
+    add, look, replace, *_ = blocks(PAGE, "Rotate the secret on Kubernetes")
     one, other, *_ = start_pods(cluster, web("steady"))
     wait_until(partial(one.answers, other.address), what="a first answer")
     intruder = cluster.add_host("intruder")
@@ -68,7 +67,7 @@ def test_replacing_the_secret_loses_no_packet_and_excludes_the_old_one(mesh, adm
         )
     assert pings.answers()
     assert pings.lost_since_mark() == 0
-    reclaim, *_ = blocks(COMPROMISED, "Kubernetes")
+    reclaim, *_ = blocks(PAGE, "Exclude a compromised node")
     assert "intruder is removed" in without_ids(administrator.run(reclaim.text))
     intruder.weavemesh("stop")
     intruder.weavemesh("reset")

@@ -1,4 +1,4 @@
-"""Fetch and verify an agent's record, using nothing but docs/reference/protocol.md.
+"""Fetch and verify an agent's record, using nothing but docs/internals/protocol.md.
 
 Usage: protocol_client.py SECRET_FILE HOST PORT
 """

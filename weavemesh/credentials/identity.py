@@ -7,7 +7,7 @@ A WireGuard key (X25519) cannot sign, so it offers no proof of possession, and a
 The WireGuard key is therefore derived from a second Ed25519 key. Each peer signs its own name with that key, and
 publishes the signature and the Ed25519 public key. Other peers convert the Ed25519 public key to the WireGuard public
 key, which is possible because the two curves are birationally equivalent (RFC 7748, §4.1). See
-docs/decisions/0024-wireguard-keys-from-ed25519.md.
+docs/internals/decisions/0024-wireguard-keys-from-ed25519.md.
 """
 
 import binascii

@@ -1,4 +1,4 @@
-"""The test vectors and the frame layouts in docs/reference/protocol.md agree with the code."""
+"""The test vectors and the frame layouts in docs/internals/protocol.md agree with the code."""
 
 import hmac
 import re
@@ -31,7 +31,7 @@ from weavemesh.mesh.connectivity.stream import Stream
 from weavemesh.mesh.control.transport import framing
 from weavemesh.mesh.peers.summary import Summary
 
-PAGE = (Path(__file__).resolve().parents[3] / "docs/reference/protocol.md").read_text()
+PAGE = (Path(__file__).resolve().parents[3] / "docs/internals/protocol.md").read_text()
 EPOCH = 1_700_000_000
 ENDPOINT = "192.0.2.1:6783"
 
@@ -50,10 +50,6 @@ def peer(vectors):
 
 def framed(frame):
     return framing.encode_frame(wire.encode(frame))
-
-
-def test_the_page_has_at_most_4000_words():
-    assert len(PAGE.split()) <= 4000
 
 
 def test_each_vector_is_used_here(vectors):

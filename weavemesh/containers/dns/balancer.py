@@ -3,7 +3,8 @@
 Shuffling the records is not enough. A client's stub resolver sorts them by the longest prefix shared with the client's
 address (RFC 6724, rule 9), so each client would always connect to the same replica. glibc and Go sort only IPv6
 addresses, so those clients get a single, randomly chosen IPv6 address. musl also sorts IPv4 addresses whenever it
-receives an IPv6 address, so musl clients get no IPv6 address. See docs/decisions/0028-one-ipv6-address-of-replicas.md.
+receives an IPv6 address, so musl clients get no IPv6 address. See
+docs/internals/decisions/0028-one-ipv6-address-of-replicas.md.
 """
 
 import random

@@ -19,7 +19,7 @@ class ConfigSummary(Struct, frozen=True, kw_only=True):
     tag: Token = ""
     """A hash that identifies the applied revision."""
     is_empty: bool = True
-    """Whether the applied revision contains no policies and no routes."""
+    """Whether the applied revision is empty, or there is none."""
     has_conflict: bool = False
     """Whether the applied revision has replaced a concurrent one."""
     has_policies: bool = False

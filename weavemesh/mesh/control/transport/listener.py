@@ -1,6 +1,7 @@
 """Accepts inbound links. Anyone can connect to the port, but `accept` returns only members of the mesh.
 
-A host that is not a member consumes few resources, learns nothing, and cannot flood the log.
+A host that is not a member consumes few resources and cannot flood the log. It does get this host's certificate, which
+shows the host's ID and allows offline guessing of a weak secret.
 """
 
 import asyncio

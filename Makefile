@@ -282,6 +282,7 @@ bench: setup
 	@$(BIN)/python -m tests.bench.domains
 	@sh scripts/packages.sh dnsperf:dnsperf dnsmasq:dnsmasq-base
 	@$(BIN)/python -m tests.bench.dns_queries
+	@$(BIN)/python -m tests.bench.dns_queries --rate 120
 	@sh scripts/packages.sh dockerd:docker.io
 	@$(BIN)/python -m tests.bench.compose
 	@$(BIN)/python -m tests.bench.routes failover

@@ -1,14 +1,20 @@
-"""Measures the agent's DNS server beside dnsmasq: python -m tests.bench.dns_queries.
+"""Measures the agent's DNS server beside dnsmasq: python -m tests.bench.dns_queries [--rate 120].
 
 A container runs `dnsperf -q 20` against each in turn. The figures are the medians of the rounds. Then it sends 20,000
 queries a second, and finally floods the agent while a neighbour and the agent's API are timed.
+
+A flood lets a server answer many queries each time it wakes up. `--rate` measures only the CPU time per query, at a
+rate so low that each query wakes the server. What the server uses while idle is subtracted.
 """
 
+import argparse
 import re
 import sys
 import time
 from contextlib import ExitStack
+from functools import partial
 from statistics import median
+from uuid import uuid4
 
 from tabulate import tabulate
 
@@ -45,16 +51,29 @@ def dnsperf(client, *options, names):
     return int(found[1]), int(found[2]), 1000 * float(found[3]), 1000 * float(found[4])
 
 
-def measure(client, pid, port, names):
+def used_ns(machine, pid):
+    tasks = file_of(machine, f"/proc/{pid}/task").iterdir()
+    return sum(int((task / "schedstat").read_text().split()[0]) for task in tasks)
+
+
+def measure_flood(client, pid, port, names):
     """Return the server's CPU time for a query in microseconds, and its answers per second."""
-
-    def used_ns():
-        tasks = file_of(client.machine, f"/proc/{pid}/task").iterdir()
-        return sum(int((task / "schedstat").read_text().split()[0]) for task in tasks)
-
-    before = used_ns()
+    before = used_ns(client.machine, pid)
     answered, *_ = dnsperf(client, f"-p{port}", "-q20", f"-l{ROUND_S}", names=names)
-    return (used_ns() - before) / answered / 1000, answered / ROUND_S
+    return (used_ns(client.machine, pid) - before) / answered / 1000, answered / ROUND_S
+
+
+def measure_at_rate(client, pid, port, names, *, rate):
+    """Like `measure_flood`, at `rate` queries a second, and without the CPU time of an equally long idle period."""
+    # A round asks for only a few of the forwarded names. With the same names, the next round would hit the cache.
+    if len(names) > 1:
+        names = [f"{uuid4().hex[:8]}.{name}" for name in names]
+    before, began = used_ns(client.machine, pid), time.monotonic()
+    answered, *_ = dnsperf(client, f"-p{port}", f"-Q{rate}", f"-l{ROUND_S}", names=names)
+    after = used_ns(client.machine, pid)
+    time.sleep(time.monotonic() - began)
+    idle_ns = used_ns(client.machine, pid) - after
+    return (after - before - idle_ns) / answered / 1000, answered / ROUND_S
 
 
 def api_delays_ms(host):
@@ -66,6 +85,10 @@ def api_delays_ms(host):
 
 
 def main():
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("--rate", type=int, help="queries a second, instead of a flood")
+    rate = parser.parse_args().rate
+    measure = partial(measure_at_rate, rate=rate) if rate else measure_flood
     with lab_keeping_logs() as lab, ExitStack() as stack:
         host, router = lab.lan("host", "router")
         install({host: "192.0.2.1"}, resolver=RESOLVER)
@@ -88,6 +111,8 @@ def main():
             figures = [*map(median, zip(*rounds, strict=True))]
             rows.append((kind, *figures, figures[0] / figures[2]))
         print(tabulate(rows, headers=("", "µs", "per s", "dnsmasq: µs", "per s", "CPU ratio"), floatfmt=".1f"))
+        if rate:
+            return
         summary, names = "{} answered, {} lost; {:.1f} ms on average, at most {:.1f} ms".format, NAMES["mesh name"]
         print(
             f"{RATE} a second for 10 s:", summary(*dnsperf(web, f"-Q{RATE}", "-q5000", "-b4096", "-l10", names=names))

@@ -24,7 +24,7 @@ def take(name: str, mesh: made_up_mesh.MadeUpMesh, *, dark: bool = False, explai
 
 
 def main() -> None:
-    """Take the pictures of docs/guides/map.md."""
+    """Take the pictures of docs/guides/monitoring.md."""
     take("map.png", made_up_mesh.shop())
     take("map-why.png", made_up_mesh.shop(), explains=True)
     take("map-300.png", made_up_mesh.company(300, pods=3000, connections=12_000), dark=True)

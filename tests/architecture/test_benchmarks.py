@@ -5,11 +5,12 @@ import re
 from tests.toolkit.lab import PROJECT
 
 BENCHMARKS = PROJECT / "tests/bench"
+PAGES = ("docs/performance.md", "docs/internals/benchmarks.md")
 
 
 def test_each_benchmark_is_named_beside_its_figure_or_is_part_of_another():
-    page = (PROJECT / "docs/performance.md").read_text()
-    published = set(re.findall(r"`(?:make bench-)?(\w+)[ `]", page))
+    text = "".join((PROJECT / page).read_text() for page in PAGES)
+    published = set(re.findall(r"`(?:make bench-)?(\w+)[ `]", text))
     used_by_others = set()
     for path in BENCHMARKS.glob("*.py"):
         used_by_others |= set(re.findall(r"tests\.bench\.(\w+)", path.read_text())) - {path.stem}

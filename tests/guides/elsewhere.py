@@ -88,7 +88,6 @@ ELSEWHERE: Final[Mapping[str, Mapping[str, Mapping[str, tuple[int, ...]]]]] = {
     "tests/kubernetes/test_load_balancers.py": {"docs/guides/kubernetes.md": {"Load balancers and kube-proxy": (1,)}},
     "tests/kubernetes/test_guides.py": {
         "docs/start/hosts.md": {"Kubernetes": (1,)},
-        "docs/guides/captures.md": {"Capture packets": (2,)},
         "docs/guides/secrets.md": {"Hosts outside the cluster": (1,), "Exclude a compromised node": (2,)},
         "docs/guides/kubernetes.md": {
             "Install": (1, 2, 3),
@@ -98,8 +97,11 @@ ELSEWHERE: Final[Mapping[str, Mapping[str, Mapping[str, tuple[int, ...]]]]] = {
             "Upgrade": (1,),
             "Uninstall": (1, 2, 3, 4),
         },
-        "docs/guides/map.md": {"From another machine": (2, 3)},
-        "docs/guides/monitoring.md": {"Dashboard": (1,)},
+        "docs/guides/monitoring.md": {
+            "Open the map from another machine": (2, 3),
+            "Capture packets": (2,),
+            "Dashboard": (1,),
+        },
     },
     "tests/kubernetes/test_clusters.py": {
         "docs/guides/clusters.md": {
@@ -114,7 +116,9 @@ ELSEWHERE: Final[Mapping[str, Mapping[str, Mapping[str, tuple[int, ...]]]]] = {
     },
     "tests/kubernetes/test_helm.py": {"docs/guides/kubernetes.md": {"Flux and Argo CD": (1,)}},
     "tests/kubernetes/test_mesh_file.py": {"docs/guides/mesh-file.md": {"Kubernetes": (1, 2)}},
-    "tests/kubernetes/test_plugin.py": {"docs/guides/kubectl.md": {"The role": (1,), "Commands": (1,)}},
+    "tests/kubernetes/test_plugin.py": {
+        "docs/guides/troubleshooting.md": {"Use the kubectl plugin": (1,), "Grant access to the plugin": (1,)},
+    },
     "tests/kubernetes/test_policy.py": {"docs/guides/network-policy.md": {"Nodes": (1,)}},
     "tests/kubernetes/test_reset.py": {"docs/guides/rebuilding-clusters.md": {"Reset a node": (1,)}},
     "tests/kubernetes/test_smoke.py": {"docs/guides/kubernetes.md": {"k3s": (1,)}},

@@ -87,7 +87,7 @@ def test_inviting_an_ephemeral_host(guide, hosts):
     host1.weavemesh("status")
 
 
-@follows("docs/guides/map.md", "The live map", "From another machine")
+@follows("docs/guides/monitoring.md", "Open the live map", "Open the map from another machine")
 def test_the_map(guide, host1, hosts):
     token = r"(?<=6786/)[\w-]+"
     with guide.running("weavemesh ui", varying=[token]) as terminal:

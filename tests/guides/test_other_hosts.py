@@ -1,4 +1,4 @@
-"""The guide about `--on`."""
+"""The sections of the troubleshooting guide about `--on`."""
 
 import pytest
 
@@ -11,8 +11,8 @@ pytestmark = [pytest.mark.root, pytest.mark.long, pytest.mark.timeout(600)]
 
 
 @follows(
-    "docs/guides/other-hosts.md",
-    "Look at the whole mesh",
+    "docs/guides/troubleshooting.md",
+    "Run commands on other hosts",
     "From a laptop",
     "What ssh needs",
     "Which commands run where",

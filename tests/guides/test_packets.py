@@ -28,7 +28,7 @@ def attach(machine, name, address):
     return pod
 
 
-@follows("docs/guides/captures.md", "Capture packets")
+@follows("docs/guides/monitoring.md", "Capture packets")
 def test_captures(guide, host1, hosts):
     _, (address, _) = host1.add_container("web")
     request = f"> {address}.80: Flags [S]"
@@ -52,7 +52,7 @@ def test_captures(guide, host1, hosts):
 
 
 @pytest.mark.long
-@follows("docs/guides/captures.md", "Copy packets to a collector")
+@follows("docs/guides/monitoring.md", "Copy packets to a collector")
 def test_mirroring(guide, mesh):
     host1, host2 = mesh
     _, (address, _) = host1.add_container("web")

@@ -83,7 +83,12 @@ def test_a_forwarded_port(guide, lab, service_host):
     wait_until_well(host1, host2)
 
 
-@follows("docs/guides/troubleshooting.md", "Test the network with real packets", "Understand a path", "Troubleshooting")
+@follows(
+    "docs/guides/troubleshooting.md",
+    "Test the network with real packets",
+    "Explain a path or a connection",
+    "Read the status",
+)
 def test_finding_faults(guide, clouds, internet):
     host1 = clouds["host1"]
     guide.run("check")
@@ -95,7 +100,7 @@ def test_finding_faults(guide, clouds, internet):
     guide.repeat("status", status=1)
 
 
-@follows("docs/guides/captures.md", "See who talks to whom")
+@follows("docs/guides/monitoring.md", "List connections")
 def test_flows(guide, mesh, hosts):
     host1, host2 = mesh
     (web, _), (tool, _), (db, (db_address, _)) = map(host1.add_container, ("web", "tool", "db"))

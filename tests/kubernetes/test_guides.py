@@ -79,7 +79,7 @@ def test_capturing(section, cluster, laptop):
     spec = {"nodeName": node, "terminationGracePeriodSeconds": 0, "containers": [container]}
     apply(cluster, {"apiVersion": "v1", "kind": "Pod", "metadata": metadata, "spec": spec})
     (pod,) = pods_of(cluster, "web", count=1)
-    guide = section("docs/guides/captures.md", "Capture packets", 2)
+    guide = section("docs/guides/monitoring.md", "Capture packets", 2)
     printed = guide.repeat("capture", status=1, varying=[r"\bn\d\b"])
     line = printed.partition("run this: ")[2].splitlines()[0]
     with Terminal(laptop, f"{line} >web.pcap") as terminal:
@@ -91,7 +91,7 @@ def test_capturing(section, cluster, laptop):
 
 
 def test_the_map(section, laptop):
-    guide = section("docs/guides/map.md", "From another machine", 2, 3)
+    guide = section("docs/guides/monitoring.md", "Open the map from another machine", 2, 3)
     with guide.running("weavemesh ui") as ui:
         url = ui.wait_for("Ctrl-C").split()[1]
         with guide.running("port-forward") as forward:

@@ -33,7 +33,7 @@ from weavemesh.cli.commands import PLUGIN_COMMANDS
 
 pytestmark = [pytest.mark.root, pytest.mark.timeout(900)]
 
-PAGE = "docs/guides/kubectl.md"
+PAGE = "docs/guides/troubleshooting.md"
 DOMAIN = "eu.example.com"
 N1, N2, N3 = ALL = [f"n{number}.{DOMAIN}" for number in (1, 2, 3)]
 DENIED_PORT = 5432
@@ -107,7 +107,7 @@ def laptop(mesh, tmp_path_factory):
     subprocess.run([*pip, "install", *folder.glob("*.whl")], check=True)
     laptop = Laptop(mesh, folder / "bin/kubectl-weavemesh")
     laptop.log_in("admin", "system:masters")
-    Guide(blocks(PAGE, "The role"), mesh.cluster.lab, host="laptop").run()
+    Guide(blocks(PAGE, "Grant access to the plugin"), mesh.cluster.lab, host="laptop").run()
     laptop.log_in("alice")
     return laptop
 
@@ -149,7 +149,7 @@ def test_the_user_has_no_other_right(laptop):
 
 
 def test_status(laptop, mesh):
-    Guide(blocks(PAGE, "Commands"), mesh.cluster.lab).repeat("status")
+    Guide(blocks(PAGE, "Use the kubectl plugin"), mesh.cluster.lab).repeat("status")
     assert "all is well" in laptop.run("status --on n2")
     answers = laptop.answers("status --json")
     assert {node: answer["agent"]["name"] for node, answer in answers.items()} == {

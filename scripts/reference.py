@@ -11,7 +11,7 @@ import click
 import msgspec
 
 from scripts.json_reference import json_page
-from scripts.state_reference import with_current_tables
+from scripts.state_reference import STATE_PAGE, state_page
 from tests.unit.weavemesh.sample import ailing_report
 from weavemesh.access.routes.requests import RouteStatus
 from weavemesh.base.problem import SEVERITIES, all_codes
@@ -187,7 +187,6 @@ def pages() -> dict[str, str]:
         "json.md": json_page(),
         "metrics.md": metrics_page(),
         "problems.md": problems_page(),
-        "state.md": with_current_tables((FOLDER / "state.md").read_text()),
     }
 
 
@@ -300,4 +299,5 @@ def full_report() -> StatusReport:
 if __name__ == "__main__":
     for name, text in pages().items():
         (FOLDER / name).write_text(text)
+    STATE_PAGE.write_text(state_page())
     MANUAL.write_text(manual_page())

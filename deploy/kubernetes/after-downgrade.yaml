@@ -1,5 +1,5 @@
 # Removes from all nodes what a later release has left, after going back to 0.2.0 or 0.1.0. Later agents do this
-# themselves. The image must be that of the release to which you went back (docs/reference/releases.md).
+# themselves. The image must be that of the release to which you went back (docs/internals/old-releases.md).
 apiVersion: apps/v1
 kind: DaemonSet
 metadata:

@@ -59,7 +59,7 @@ def test_excluding_a_compromised_host(guide, hosts):
 
 
 @pytest.mark.long
-@follows("docs/guides/removing-a-host.md", "Remove a dead host")
+@follows("docs/guides/hosts.md", "Remove a dead host")
 def test_removing_dead_hosts(guide, hosts):
     require("jq")
     host1, host2, host3 = hosts["host1"], hosts["host2"], hosts["host3"]
@@ -75,7 +75,7 @@ def test_removing_dead_hosts(guide, hosts):
 
 
 @pytest.mark.long
-@follows("docs/guides/removing-a-host.md", "Hosts that come and go")
+@follows("docs/guides/hosts.md", "Hosts that come and go")
 def test_inviting_an_ephemeral_host(guide, hosts):
     host1, host2 = hosts["host1"], hosts["host2"]
     host1.weavemesh("up", "--init")

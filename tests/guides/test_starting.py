@@ -58,7 +58,7 @@ def test_readme(guide, lab):
 
 
 @pytest.mark.long
-@follows("docs/guides/adding-a-host.md", "Add a host")
+@follows("docs/guides/hosts.md", "Add a host")
 @pytest.mark.usefixtures("host1")
 def test_adding_a_host(guide):
     assert "with 1 other host" in guide.run()

@@ -1,4 +1,4 @@
-"""The guides about upgrades and backups."""
+"""The guide about upgrades and backups."""
 
 import pytest
 
@@ -28,7 +28,7 @@ def own(machine):
     return {key: peer[key] for key in ("name", "nickname", "public_key", "owned", "addresses")}
 
 
-@follows("docs/guides/upgrade.md", "Restart the agent", "Check the host")
+@follows("docs/guides/upgrade-and-backup.md", "Restart the agent", "Check the host")
 def test_restarting_an_agent_with_its_options(guide, mesh):
     host1, host2 = mesh
     host2.restart_agent("host1", "--lease", "12h")
@@ -39,7 +39,7 @@ def test_restarting_an_agent_with_its_options(guide, mesh):
         guide.run()
 
 
-@follows("docs/guides/backup.md", "Make a backup", "Restore a host", "Restore on another machine")
+@follows("docs/guides/upgrade-and-backup.md", "Make a backup", "Restore a host", "Restore on another machine")
 def test_restoring_an_old_backup_here_and_on_another_machine(guide, hosts):
     host1, host2, host3 = hosts["host1"], hosts["host2"], hosts["host3"]
     connect(host1, host2)

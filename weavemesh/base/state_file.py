@@ -74,9 +74,9 @@ class StateFile(Struct, frozen=True, kw_only=True):
     name: str
     format: Format
     content: str
-    """What the file holds, as Markdown for the reference."""
+    """A phrase that completes "the file holds …", as Markdown for docs/internals/state.md."""
     without_it: str
-    """What happens if both the file and its copy are lost, as Markdown for the reference."""
+    """Whole sentences, for the same page, that say what happens if both the file and its copy are lost."""
     header: Header = Header.SEAL
     copy: Copy = Copy.SYNCED
     urgency: Urgency = Urgency.NEVER

@@ -1,4 +1,4 @@
-"""Declares each file of the state directory. `make docs` generates the tables in docs/reference/state.md from this.
+"""Declares each file of the state directory. `make docs` generates the lists in docs/internals/state.md from this.
 
 To add a file, declare it here, and pass the declaration to the methods of `StateDirectory`. The declarations do not
 stand in the packages that own the files, because opening or resetting the directory needs all of them, and a command
@@ -21,8 +21,7 @@ IDENTITY_KEY: Final = StateFile(
     format=Format.TEXT,
     header=Header.OWN,
     content="the host's identity",
-    without_it="The agent does not start. Restore a backup, or run `weavemesh reset`, which loses the host's ID and "
-    "addresses.",
+    without_it="Without it, the agent does not start until a backup is restored or the host is reset.",
     predates_copies=True,
 )
 """Owned by `weavemesh.credentials.identity`."""
@@ -31,8 +30,8 @@ WIREGUARD_KEY: Final = StateFile(
     name="wireguard.key",
     format=Format.TEXT,
     header=Header.OWN,
-    content="the tunnel's key",
-    without_it="The agent generates a new one.",
+    content="the host's WireGuard key",
+    without_it="Without it, the agent generates a new key.",
     predates_copies=True,
 )
 """Owned by `weavemesh.credentials.identity`."""
@@ -41,7 +40,7 @@ ROTATION: Final = StateFile(
     name="rotation",
     format=Format.TEXT,
     content="the fingerprints of the new and the old cluster secret in the last rotation",
-    without_it="A `secret.next` from an abandoned rotation is not recognized as a leftover.",
+    without_it="Without it, the agent does not recognize a `secret.next` that an abandoned rotation has left behind.",
     is_dispensable=True,
 )
 """Owned by `weavemesh.credentials.accepted_secrets`."""
@@ -49,8 +48,8 @@ ROTATION: Final = StateFile(
 MACHINE: Final = StateFile(
     name="machine",
     format=Format.JSON,
-    content="the host's IP addresses, which show that the directory has moved to another machine",
-    without_it="If two machines share the identity, the one that has started later counts as the copy.",
+    content="the host's IP addresses, which show whether the directory has moved to another machine",
+    without_it="Without it, the machine that has started later counts as the clone if two share an identity.",
     is_dispensable=True,
 )
 """Owned by `weavemesh.mesh.peers.machine`."""
@@ -61,7 +60,7 @@ LOCK: Final = StateFile(
     header=Header.NONE,
     copy=Copy.NONE,
     content="the ID of the process that has locked the directory",
-    without_it="The next start creates it.",
+    without_it="The next start creates it again.",
     is_written_at_start=True,
 )
 """Owned by `weavemesh.base.state_directory`."""
@@ -71,7 +70,7 @@ EPOCH: Final = StateFile(
     format=Format.TEXT,
     urgency=Urgency.ALWAYS,
     content="the number of the agent's last run",
-    without_it="The agent takes the next number from the clock.",
+    without_it="Without it, the agent takes the next number from the clock.",
     is_written_at_start=True,
     predates_copies=True,
 )
@@ -82,7 +81,7 @@ RESERVE: Final = StateFile(
     format=Format.BINARY,
     header=Header.OWN,
     copy=Copy.NONE,
-    content="space for [a full disk](#a-full-disk)",
+    content="space for [a full disk](#writes-on-a-full-disk)",
     without_it="The agent writes it again once there is room.",
     is_dispensable=True,
 )
@@ -95,8 +94,8 @@ LAST_OPTIONS: Final = StateFile(
     format=Format.JSON,
     header=Header.NONE,
     urgency=Urgency.UNLESS_IT_GROWS,
-    content="the last start's options",
-    without_it="The agent does not start until you give the options again.",
+    content="the options of the last start",
+    without_it="Without it, the agent does not start until it is given the options again.",
     is_written_at_start=True,
     predates_copies=True,
 )
@@ -105,8 +104,8 @@ LAST_OPTIONS: Final = StateFile(
 STATE_FOLDER: Final = StateFile(
     name="state-folder",
     format=Format.TEXT,
-    content="the last start's state directory, if that is not the default",
-    without_it="The agent does not start until you give `--state-dir` again.",
+    content="the path of the last start's state directory, if that is not the default",
+    without_it="Without it, the agent does not start until it is given `--state-dir` again.",
     predates_copies=True,
 )
 """Owned by `weavemesh.config.folders`, which also chooses its directory. mesh/guard/loader.c also reads it, in C."""
@@ -115,7 +114,8 @@ INVITED_OPTIONS: Final = StateFile(
     name="invited-options",
     format=Format.JSON,
     content="the options that came with the invitation",
-    without_it="Only `--policy-from` and `--dns-domain` stay, and only while the `.lost` file exists.",
+    without_it="Without it, only `--policy-from` and `--dns-domain` stay in effect, and only while the `.lost` file "
+    "exists.",
     loss_report=LossReport("the options that came with this host's invitation", "join again with a new invitation"),
     remedy_if_newer="remove it, and give the options again",
 )
@@ -126,7 +126,8 @@ STORED_OPTIONS: Final = StateFile(
     format=Format.JSON,
     urgency=Urgency.ALWAYS,
     content="the options that the last start took from the options file",
-    without_it="An [emptied options file](options.md#an-emptied-file) goes unnoticed until a start has used it again.",
+    without_it="Without it, an [emptied options file](../reference/options.md#an-emptied-file) goes unnoticed until "
+    "a start has recorded the file's options again.",
     is_dispensable=True,
 )
 """Owned by `weavemesh.config.emptied_file`."""
@@ -139,8 +140,8 @@ RING: Final = StateFile(
     copy=Copy.UNSYNCED,
     urgency=Urgency.ON_REQUEST,
     content="the address ring, and the addresses of containers",
-    without_it="Other hosts supply the ring, and running containers keep their addresses. Reclaim those from "
-    "`ipam allocate` with `ipam claim`.",
+    without_it="Without it, other hosts supply the ring, and running containers keep their addresses. The addresses "
+    "from `ipam allocate` must be claimed again.",
     predates_copies=True,
 )
 """Owned by `ipam_crdt.snapshot`. `weavemesh.agent.lost_ring` deals with its loss."""
@@ -149,7 +150,7 @@ WAIT_FOR_RING: Final = StateFile(
     name="wait-for-ring",
     format=Format.EMPTY,
     content="a marker that the host waits for another one to send the lost ring",
-    without_it="A waiting agent recreates the ring.",
+    without_it="If it is removed, a waiting agent recreates the ring.",
 )
 """Owned by `weavemesh.agent.lost_ring`. An operator removes it if no other host has the ring."""
 
@@ -157,7 +158,7 @@ IPV6_RANGE: Final = StateFile(
     name="ipv6-range",
     format=Format.TEXT,
     content="the `--ipalloc-range6` with which the host joined",
-    without_it="The agent compares its option with those of the other hosts, and stores it again.",
+    without_it="Without it, the agent compares its option with those of the other hosts, and stores it again.",
     predates_copies=True,
 )
 """Owned by `weavemesh.agent.startup`. It is empty if the mesh derives its range from the ring."""
@@ -166,8 +167,9 @@ MESH: Final = StateFile(
     name="mesh",
     format=Format.BINARY,
     copy=Copy.UNSYNCED,
-    content="a cache of the other hosts",
-    without_it="A host that does not resend its part within 5 s loses its tunnel until it does.",
+    content="a cache of what the other hosts have published",
+    without_it="Without it, the agent removes the tunnel to each host whose record does not arrive again within 5 s, "
+    "and restores the tunnel once it does.",
     is_dispensable=True,
     predates_copies=True,
 )
@@ -177,8 +179,8 @@ ANSWERED: Final = StateFile(
     name="answered",
     format=Format.TEXT,
     copy=Copy.UNSYNCED,
-    content="the hosts whose tunnels have answered",
-    without_it="Probes rebuild the list.",
+    content="the list of hosts whose tunnels have answered",
+    without_it="Without it, probes rebuild the list.",
     is_dispensable=True,
     predates_copies=True,
 )
@@ -188,8 +190,8 @@ LAST_SEEN: Final = StateFile(
     name="last-seen",
     format=Format.JSON,
     copy=Copy.UNSYNCED,
-    content="when each host was last seen",
-    without_it="A silent host counts as last seen when it last renewed its lease.",
+    content="the time at which each host was last seen",
+    without_it="Without it, a silent host counts as last seen when it last renewed its lease.",
     is_dispensable=True,
 )
 """Owned by `weavemesh.mesh.connectivity.absent_peers`."""
@@ -198,7 +200,7 @@ RELAY: Final = StateFile(
     name="relay",
     format=Format.JSON,
     content="the last relay request of each host",
-    without_it="Old requests can be replayed.",
+    without_it="Without it, old requests can be replayed.",
     is_dispensable=True,
     predates_copies=True,
 )
@@ -207,8 +209,8 @@ RELAY: Final = StateFile(
 OUTSIDE_RESOLVERS: Final = StateFile(
     name="outside-resolvers",
     format=Format.TEXT,
-    content="the last resolvers outside the routes, for [the names of targets](dns.md#the-names-of-targets)",
-    without_it="A host whose resolvers are behind a route cannot follow its gateway to a new address.",
+    content="the host's last resolvers outside the routed networks, with which the agent looks up its targets",
+    without_it="Without it, a host whose resolvers are behind a route cannot follow its gateway to a new address.",
     is_dispensable=True,
 )
 """Owned by `weavemesh.mesh.control.outside_resolvers`."""
@@ -219,9 +221,9 @@ GUARD: Final = StateFile(
     name="guard",
     format=Format.MESSAGEPACK,
     urgency=Urgency.ALWAYS,
-    content="what [the guard](guard.md) protects, and which [resolvers in the range](overlaps.md#what-the-host-keeps) "
-    "are outside; a copy in `/run/weavemesh` takes precedence",
-    without_it="The agent starts from its other files.",
+    content="what [the guard](guard.md) protects, and which resolvers in the mesh's range are outside the mesh",
+    without_it="A copy in `/run/weavemesh` takes precedence. Without either, the agent builds the guard from its "
+    "other files.",
     is_dispensable=True,
 )
 """Owned by `weavemesh.mesh.guard.saved`."""
@@ -230,8 +232,8 @@ GUARD_BOOT: Final = StateFile(
     name="guard.boot",
     format=Format.BINARY,
     urgency=Urgency.ALWAYS,
-    content="the guard's finished rules, for [the next boot](guard.md#at-boot)",
-    without_it="This boot is unprotected until the agent starts.",
+    content="the guard's finished rules for the next boot",
+    without_it="Without it, the host is unprotected from the boot until the agent starts.",
     is_dispensable=True,
 )
 """Owned by `weavemesh.mesh.guard.boot_file`. Only mesh/guard/loader.c reads it, in C, and its unit waits for it."""
@@ -243,8 +245,9 @@ NAMES: Final = StateFile(
     format=Format.MESSAGEPACK,
     copy=Copy.UNSYNCED,
     urgency=Urgency.UNLESS_IT_GROWS,
-    content="names and labels",
-    without_it="Labels and added names are lost. Policies that could select a running container deny its traffic.",
+    content="the names and labels of the host's containers",
+    without_it="Without it, labels and added names are lost, and policies that could select a running container deny "
+    "its traffic.",
     loss_report=LossReport(
         "the labels of this host's containers and the names that were added by hand",
         f"restart the {WORKLOAD}s that need labels, repeat `weavemesh dns add`",
@@ -258,8 +261,8 @@ DELEGATED: Final = StateFile(
     name="delegated",
     format=Format.MESSAGEPACK,
     copy=Copy.UNSYNCED,
-    content="the bridges of other CNI plugins' pods",
-    without_it="They are forgotten.",
+    content="the bridges of the pods that other CNI plugins have connected",
+    without_it="Without it, the agent forgets these bridges until the pods are restarted.",
     loss_report=LossReport(
         f"the bridges of the {WORKLOAD}s that another CNI plugin has connected", f"restart those {WORKLOAD}s"
     ),
@@ -271,7 +274,7 @@ GROUPS: Final = StateFile(
     name="groups",
     format=Format.BINARY,
     content="the multicast groups that containers have joined",
-    without_it="The containers report their groups again.",
+    without_it="Without it, the containers report their groups again.",
     is_dispensable=True,
 )
 """Owned by `weavemesh.containers.multicast.model`. It extends the format that hosts send each other."""
@@ -281,7 +284,7 @@ MIRRORS: Final = StateFile(
     format=Format.MESSAGEPACK,
     urgency=Urgency.UNLESS_IT_GROWS,
     content="the traffic mirrors",
-    without_it="They are lost.",
+    without_it="Without it, the mirrors must be started again.",
     loss_report=LossReport("the traffic mirrors of this host", "start them again with `weavemesh mirror`"),
     remedy_if_newer="remove it, and start the mirrors again",
     predates_copies=True,
@@ -292,9 +295,9 @@ POLICIES: Final = StateFile(
     name="policies",
     format=Format.JSON,
     urgency=Urgency.ALWAYS,
-    content="the policies that apply here",
-    without_it="`policies-were-lost` denies whatever no other policy allows, also on hosts that follow this one. Apply "
-    "yours again, then delete it. A Kubernetes node keeps its rules until the API server answers.",
+    content="the policies that apply on this host",
+    without_it="Without it, the policy `policies-were-lost` denies whatever no other policy allows, also on hosts "
+    "that follow this one. A Kubernetes node keeps its rules until the API server answers.",
     remedy_if_newer="remove it, and apply the network policies again",
     predates_copies=True,
 )
@@ -306,7 +309,7 @@ DOMAINS: Final = StateFile(
     header=Header.OWN,
     copy=Copy.NONE,
     content="the addresses that containers have resolved for the domains in their policies",
-    without_it="A container reaches such an address again after its next lookup.",
+    without_it="Without it, a container reaches such an address again only after its next lookup.",
     is_dispensable=True,
 )
 """Owned by `weavemesh.policy.domains.address_file`, which appends to it."""
@@ -314,8 +317,8 @@ DOMAINS: Final = StateFile(
 RESOLVERS: Final = StateFile(
     name="resolvers",
     format=Format.JSON,
-    content="former resolvers that policies trust",
-    without_it="Restart the containers that use them.",
+    content="the host's former resolvers, which policies still trust",
+    without_it="Without it, the containers that use those resolvers must be restarted.",
     is_dispensable=True,
 )
 """Owned by `weavemesh.policy.domains.former_resolvers`."""
@@ -326,8 +329,10 @@ ADMIN_TRUST: Final = StateFile(
     name="admin.trust",
     format=Format.JSON,
     urgency=Urgency.ALWAYS,
-    content="trusted and retired admin keys, the lowest acceptable revision, and its names and resolvers",
-    without_it="It is also kept beside the secret and in `/run/weavemesh`. The newest applies.",
+    content="the trusted and retired admin keys, the lowest acceptable revision, and that revision's names and "
+    "resolvers",
+    without_it="The agent also keeps this file beside the secret and in `/run/weavemesh`, and uses the newest of the "
+    "three.",
     remedy_if_newer=with_node_note("remove it, and run `weavemesh admin trust KEY`", node_remedies.GIVE_ADMIN_KEY),
 )
 """Owned by `weavemesh.access.admin.trust`."""
@@ -336,8 +341,9 @@ REVISION: Final = StateFile(
     name="revision",
     format=Format.MESSAGEPACK,
     urgency=Urgency.ALWAYS,
-    content="the mesh file",
-    without_it="The host [is closed](mesh-file.md#which-revision-a-host-accepts) until another one supplies it.",
+    content="the current revision of the mesh file",
+    without_it="Without it, the host denies all connections that no local policy allows, until another host supplies "
+    "the revision.",
     remedy_if_newer="remove it; other hosts send it again",
 )
 """Owned by `weavemesh.access.admin.saved`."""
@@ -346,8 +352,8 @@ ROUTES: Final = StateFile(
     name="routes",
     format=Format.JSON,
     urgency=Urgency.UNLESS_IT_GROWS,
-    content="local routes",
-    without_it="They are taken from `guard`.",
+    content="the local routes",
+    without_it="Without it, the agent takes them from `guard`.",
     loss_report=LossReport("any routes that `weavemesh route list` lacks", "repeat `weavemesh route add` for them"),
     remedy_if_newer=_ADD_ROUTES_AGAIN,
 )
@@ -358,7 +364,7 @@ SIGNED_ROUTES: Final = StateFile(
     format=Format.JSON,
     urgency=Urgency.ALWAYS,
     content="the routes of the mesh file",
-    without_it="They are taken from `guard`.",
+    without_it="Without it, the agent takes them from `guard`.",
     remedy_if_newer=_ADD_ROUTES_AGAIN,
 )
 """Owned by `weavemesh.access.routes.saved`. It is separate, because a network may have a route of each kind."""
@@ -367,8 +373,8 @@ DEVICES: Final = StateFile(
     name="devices",
     format=Format.MESSAGEPACK,
     urgency=Urgency.ON_REQUEST,
-    content="laptops and phones, with their keys",
-    without_it="They are lost.",
+    content="the host's laptops and phones, with their keys",
+    without_it="Without it, the devices must be added again.",
     loss_report=LossReport("the laptops and phones of this host", "repeat `weavemesh device add`"),
     remedy_if_newer="remove it, and add the devices again",
 )
@@ -379,7 +385,7 @@ INVITATIONS: Final = StateFile(
     format=Format.MESSAGEPACK,
     urgency=Urgency.ON_REQUEST,
     content="the invitations, with their keys",
-    without_it="They are lost.",
+    without_it="Without it, the open invitations no longer work.",
     remedy_if_newer="remove it, and invite again",
 )
 """Owned by `weavemesh.access.invitations.service`."""
@@ -390,7 +396,7 @@ KUBERNETES: Final = StateFile(
     name="kubernetes",
     format=Format.JSON,
     content="a cache of the cluster's ID, and of the nodes to connect to",
-    without_it="The agent needs the API server to start.",
+    without_it="Without it, the agent needs the API server in order to start.",
     remedy_if_newer=_API_SERVER_HAS_IT,
     predates_copies=True,
 )
@@ -400,7 +406,7 @@ CLUSTER_NODES: Final = StateFile(
     name="cluster-nodes",
     format=Format.JSON,
     content="the ID of each node in a named cluster",
-    without_it="The API server supplies them again.",
+    without_it="Without it, the API server supplies the IDs again.",
     remedy_if_newer=_API_SERVER_HAS_IT,
 )
 """Owned by `weavemesh.mesh.directory.clusters`."""
@@ -408,9 +414,9 @@ CLUSTER_NODES: Final = StateFile(
 NODES: Final = StateFile(
     name="nodes",
     format=Format.JSON,
-    content="the nodes in [the node networks](kubernetes.md#node-networks)",
-    without_it="Other clouds' nodes are unreachable until the API server answers. After a boot, packets to them are "
-    "unencrypted until then.",
+    content="the nodes in [the node networks](../reference/kubernetes.md)",
+    without_it="Without it, the nodes of other clouds are unreachable until the API server answers. After a boot, "
+    "packets to them are also unencrypted until then.",
     remedy_if_newer=_API_SERVER_HAS_IT,
 )
 """Owned by `weavemesh.access.nodes.saved`."""
@@ -421,7 +427,7 @@ RESET_REQUESTED: Final = StateFile(
     header=Header.NONE,
     copy=Copy.NONE,
     content="a marker that the node's agent must start as a new host",
-    without_it="The node keeps its state.",
+    without_it="Without it, the node keeps its state.",
     is_dispensable=True,
 )
 """Owned by `weavemesh.agent.fresh_start`. An operator can also create it."""

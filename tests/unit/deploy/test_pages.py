@@ -6,6 +6,7 @@ from pathlib import Path
 import pytest
 
 from scripts.reference import FOLDER, MANUAL, manual_page, pages
+from scripts.state_reference import STATE_PAGE, state_page
 from tests.unit.weavemesh.sample import ailing_report
 from weavemesh.access.invitations import token
 from weavemesh.cli.shared.admin import KEY_VARIABLE
@@ -24,7 +25,7 @@ FILES = [
     *(PROJECT / name for name in ("README.md", "ARCHITECTURE.md", "CHANGELOG.md", "CONTRIBUTING.md", "SECURITY.md")),
 ]
 PAGES = {str(path.relative_to(PROJECT)): path for path in FILES}
-GENERATED = [FOLDER / name for name in pages() if name != "state.md"]
+GENERATED = [FOLDER / name for name in pages()]
 """The pages that have no text written by hand."""
 PARTS = ("start", "guides", "concepts", "reference")
 GUIDES = [name for name, path in PAGES.items() if path.parent.name in PARTS and path not in GENERATED]
@@ -34,6 +35,10 @@ MIGRATING = DOCS / "reference" / "weave-net.md"
 @pytest.mark.parametrize("name", pages())
 def test_the_reference_is_up_to_date(name):
     assert (FOLDER / name).read_text().split() == pages()[name].split(), "run `make docs`"
+
+
+def test_the_page_of_state_files_is_up_to_date():
+    assert STATE_PAGE.read_text() == state_page(), "run `make docs`"
 
 
 def test_the_manual_page_is_up_to_date():
@@ -69,7 +74,7 @@ def test_the_metrics_and_variables_in_guides_exist(name):
     assert named - metrics <= {"weave_dns_entries", "weave_flows"}  # these exist only in Weave Net
     without_option = {"WEAVEMESH_PROC_SYS", "WEAVEMESH_SERVICE", ssh.VARIABLE, token.VARIABLE, KEY_VARIABLE}
     variables = {variable(option) for option in Options.__struct_fields__} | without_option
-    variables |= {PASSWORD_VARIABLE, "WEAVEMESH_HEALTH_ADDR"}
+    variables |= {PASSWORD_VARIABLE, "WEAVEMESH_HEALTH_ADDR", "WEAVEMESH_BUILD_VERSION"}
     assert set(re.findall(r"\bWEAVEMESH_[A-Z_]*[A-Z]\b", PAGES[name].read_text())) <= variables
 
 

@@ -62,7 +62,7 @@ SUBJECTS: Final = (
     Subject(
         ("upgrade", "update"),
         "Upgrade one host at a time: install the new release, and then restart the agent. Containers stay connected.",
-        "guides/upgrade.md",
+        "guides/upgrade-and-backup.md",
     ),
     Subject(
         ("laptop", "phone", "exit-node", "wg-quick"),

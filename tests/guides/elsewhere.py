@@ -85,18 +85,19 @@ ELSEWHERE: Final[Mapping[str, Mapping[str, Mapping[str, tuple[int, ...]]]]] = {
         "docs/guides/routes.md": {"Kubernetes": (1,)},
     },
     # make test-kubernetes
-    "tests/kubernetes/test_load_balancers.py": {"docs/guides/kubernetes.md": {"Load balancers and kube-proxy": (1,)}},
+    "tests/kubernetes/test_load_balancers.py": {
+        "docs/guides/kubernetes-distributions.md": {"Load balancers and kube-proxy": (1,)}
+    },
     "tests/kubernetes/test_guides.py": {
-        "docs/start/hosts.md": {"Kubernetes": (1,)},
         "docs/guides/secrets.md": {"Hosts outside the cluster": (1,), "Exclude a compromised node": (2,)},
         "docs/guides/kubernetes.md": {
-            "Install": (1, 2, 3),
+            "Install": (1, 2, 3, 4),
             "Nodes in several clouds": (1,),
-            "Webhooks and metrics-server": (1,),
-            "Add a host outside the cluster": (1,),
             "Upgrade": (1,),
             "Uninstall": (1, 2, 3, 4),
         },
+        "docs/guides/kubernetes-distributions.md": {"Webhooks and metrics-server": (1,)},
+        "docs/guides/clusters.md": {"Add a host outside the cluster": (1,)},
         "docs/guides/monitoring.md": {
             "Open the map from another machine": (2, 3),
             "Capture packets": (2,),
@@ -120,19 +121,23 @@ ELSEWHERE: Final[Mapping[str, Mapping[str, Mapping[str, tuple[int, ...]]]]] = {
         "docs/guides/troubleshooting.md": {"Use the kubectl plugin": (1,), "Grant access to the plugin": (1,)},
     },
     "tests/kubernetes/test_policy.py": {"docs/guides/network-policy.md": {"Nodes": (1,)}},
-    "tests/kubernetes/test_reset.py": {"docs/guides/rebuilding-clusters.md": {"Reset a node": (1,)}},
-    "tests/kubernetes/test_smoke.py": {"docs/guides/kubernetes.md": {"k3s": (1,)}},
-    "tests/kubernetes/test_cloud_recipe.py": {"docs/guides/kubernetes.md": {"Cloud machines": (1, 2)}},
-    "tests/kubernetes/test_kubeadm.py": {"docs/guides/kubernetes.md": {"kubeadm": (1,)}},
-    "tests/kubernetes/test_installers.py": {
-        "docs/guides/kubernetes.md": {
-            "kind": (1,),
-            "RKE2": (1,),
-            "k0s": (1,),
-            "Uninstall with Helm": (1,),
+    "tests/kubernetes/test_reset.py": {"docs/guides/clusters.md": {"Reset a node": (1,)}},
+    "tests/kubernetes/test_smoke.py": {"docs/guides/kubernetes-distributions.md": {"k3s": (1,)}},
+    "tests/kubernetes/test_cloud_recipe.py": {"docs/guides/kubernetes.md": {"Cloud machines": (1, 2, 3)}},
+    "tests/kubernetes/test_start_page.py": {
+        "docs/start/kubernetes.md": {
+            "Create the cluster": (1,),
+            "Install weavemesh": (1, 2),
+            "Check the mesh": (1,),
+            "Connect two pods": (1,),
         },
     },
-    "tests/kubernetes/test_talos.py": {"docs/guides/kubernetes.md": {"Talos Linux": (2,)}},
+    "tests/kubernetes/test_kubeadm.py": {"docs/guides/kubernetes-distributions.md": {"kubeadm": (1,)}},
+    "tests/kubernetes/test_installers.py": {
+        "docs/guides/kubernetes.md": {"Uninstall with Helm": (1,)},
+        "docs/guides/kubernetes-distributions.md": {"kind": (1,), "RKE2": (1,), "k0s": (1,)},
+    },
+    "tests/kubernetes/test_talos.py": {"docs/guides/kubernetes-distributions.md": {"Talos Linux": (2,)}},
     "tests/kubernetes/test_secret.py": {
         "docs/guides/secrets.md": {"Rotate the secret on Kubernetes": (1, 2, 3), "Exclude a compromised node": (1,)},
     },
@@ -146,7 +151,8 @@ ELSEWHERE: Final[Mapping[str, Mapping[str, Mapping[str, tuple[int, ...]]]]] = {
     },
     NOT_TRIED: {
         # The clusters of the tests are neither made by Talos, nor installed from a web server.
-        "docs/guides/kubernetes.md": {"Talos Linux": (1,), "From a release": (1,)},
+        "docs/guides/kubernetes.md": {"From a release": (1,)},
+        "docs/guides/kubernetes-distributions.md": {"Talos Linux": (1,)},
         # Nor do they have the Prometheus Operator, and Debian's Prometheus cannot discover pods.
         "docs/guides/monitoring.md": {"Prometheus on Kubernetes": (1, 2, 3)},
         # Debian has no Hazelcast.

@@ -43,15 +43,12 @@ def test_the_list_names_only_blocks_and_tests_that_exist():
 
 
 def test_the_readme_installs_on_kubernetes_with_blocks_that_run_on_clusters():
-    tested = {
-        blocks(page, heading)[number - 1].text
-        for place, pages in ELSEWHERE.items()
-        if place.startswith("tests/kubernetes/")
-        for page, headings in pages.items()
-        for heading in headings.keys() & {"Install", "Cloud machines"}
-        for number in headings[heading]
-    }
-    assert {block.text for block in blocks("README.md", "Kubernetes across two clouds")} <= tested
+    """The guide has the command for the secret only once, and the tests on clusters insert it into the recipe."""
+    guide = "docs/guides/kubernetes.md"
+    manifest, secret, *_ = (block.text for block in blocks(guide, "Install"))
+    _, for_clouds, check = (block.text for block in blocks(guide, "Cloud machines"))
+    shown = {block.text for block in blocks("README.md", "Kubernetes across two clouds")}
+    assert shown == {manifest + secret, for_clouds + secret + check}
 
 
 @pytest.mark.parametrize(

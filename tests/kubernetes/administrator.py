@@ -13,6 +13,9 @@ from tests.toolkit.lab import BIN, LabError, Machine
 from tests.toolkit.pages import blocks
 
 GUIDE = "docs/guides/kubernetes.md"
+DISTRIBUTIONS = "docs/guides/kubernetes-distributions.md"
+APPLY_MANIFEST, CREATE_SECRET, APPLY_OWN_NODE, _ = (block.text for block in blocks(GUIDE, "Install"))
+"""The steps of the guide's installation. Each recipe replaces the first, and links to the others."""
 
 
 class Administrator:
@@ -60,9 +63,9 @@ class Administrator:
         return done.stdout
 
     def follow_recipe(self, installer: str, *options: str) -> None:
-        """Install weavemesh with the commands that the guide has under this heading, and these further options."""
-        (recipe,) = blocks(GUIDE, installer)
-        self.run(with_options(recipe.text, options))
+        """Install weavemesh with the recipe under this heading and these further options, and create the secret."""
+        (recipe,) = blocks(DISTRIBUTIONS, installer)
+        self.run(with_options(recipe.text, options) + CREATE_SECRET)
 
     def _write(self, name: str, script: str) -> None:
         (self._programs / name).write_text(f"#!/bin/sh\n{script}\n")

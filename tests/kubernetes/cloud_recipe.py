@@ -4,7 +4,7 @@ from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from pathlib import Path
 
-from tests.kubernetes.administrator import GUIDE, Administrator
+from tests.kubernetes.administrator import CREATE_SECRET, GUIDE, Administrator
 from tests.kubernetes.clouds import TWO_CLOUDS, OneToOneCloud
 from tests.kubernetes.cluster import Cluster, cluster_name
 from tests.kubernetes.image import project_image
@@ -14,14 +14,17 @@ from tests.toolkit.pages import blocks
 
 NODES = 4
 STEP_S = 900.0
-CREATE, INSTALL = (block.text for block in blocks(GUIDE, "Cloud machines"))
+CREATE, _APPLY, _CHECK = (block.text for block in blocks(GUIDE, "Cloud machines"))
+INSTALL = _APPLY + CREATE_SECRET + _CHECK
 
 
 @contextmanager
-def created_by_recipe(folder: Path, *, images: Sequence[Path] = ()) -> Iterator[tuple[Cluster, Administrator]]:
+def created_by_recipe(
+    folder: Path, *, images: Sequence[Path] = (), nodes: int = NODES, commands: str = CREATE
+) -> Iterator[tuple[Cluster, Administrator]]:
     """Open the security group and create the cluster, from a workstation on the internet. It has no pod network yet."""
     images = [project_image(), *monitoring_images(folder), *images]
-    with Cluster(NODES, name=cluster_name(), images=images, clouds=TWO_CLOUDS, is_bare=True) as cluster:
+    with Cluster(nodes, name=cluster_name(), images=images, clouds=TWO_CLOUDS, is_bare=True) as cluster:
         workstation, first = cluster.add_host("workstation"), cluster.cloud_of("n1")
         assert cluster.internet is not None and isinstance(first, OneToOneCloud)
         public = sorted(set(map(cluster.public_address, cluster.nodes)))
@@ -31,6 +34,6 @@ def created_by_recipe(folder: Path, *, images: Sequence[Path] = ()) -> Iterator[
         }
         first.allow(rules_of_guide(addresses))
         administrator = Administrator(cluster, folder, workstation=workstation)
-        administrator.run(CREATE, timeout_s=STEP_S)
+        administrator.run(commands, timeout_s=STEP_S)
         cluster.control.kubeconfig.write_text(administrator.kubeconfig.read_text())
         yield cluster, administrator

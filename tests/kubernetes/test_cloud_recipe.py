@@ -41,7 +41,7 @@ def wires(cluster, tmp_path_factory):
 
 @pytest.fixture(scope="module")
 def printed(administrator, wires):
-    """The output of the recipe's last block."""
+    """The output of the recipe's installation."""
     printed = administrator.run(INSTALL, timeout_s=STEP_S)
     wires.note_readiness()
     return printed

@@ -2,14 +2,13 @@
 
 import pytest
 
-from tests.kubernetes.administrator import GUIDE
+from tests.kubernetes.administrator import CREATE_SECRET
 from tests.kubernetes.cloud_recipe import INSTALL, NODES, STEP_S, created_by_recipe
 from tests.kubernetes.leaks import Wires
 from tests.kubernetes.product import NAMESPACE, Mesh, annotate_endpoints
 from tests.kubernetes.reaching import api_answers
 from tests.kubernetes.release import released_image, released_manifest
 from tests.kubernetes.workloads import CHECKS, Workloads
-from tests.toolkit.pages import blocks
 from tests.toolkit.pings import every_ping_answered
 
 pytestmark = [pytest.mark.root, pytest.mark.timeout(1800)]
@@ -32,7 +31,7 @@ def mesh(created):
         cluster.apply(released_manifest(RELEASE, name))
     variables = f"KUBERNETES_SERVICE_HOST={cluster.public_address('n1')}", "KUBERNETES_SERVICE_PORT=6443"
     cluster.kubectl("-n", NAMESPACE, "set", "env", "daemonset/weavemesh", *variables)
-    administrator.run(blocks(GUIDE, "Install")[0].commands()[1].line)
+    administrator.run(CREATE_SECRET)
     mesh = Mesh(cluster)
     mesh.wait_for_rollout()
     mesh.wait_for_peers(NODES)

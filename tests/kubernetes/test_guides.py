@@ -7,6 +7,7 @@ import pytest
 
 from tests.guides.guide import Guide
 from tests.guides.terminal import Terminal
+from tests.kubernetes.administrator import DISTRIBUTIONS
 from tests.kubernetes.cluster import NODES
 from tests.kubernetes.image import BOX
 from tests.kubernetes.pod import apply, pods_of
@@ -47,10 +48,11 @@ def section(cluster, laptop):
         guide.assert_finished()
 
 
-def test_getting_started_and_uninstalling(section, cluster):
-    guide = section("docs/start/hosts.md", "Kubernetes")
+def test_installing_without_the_admission_policy_and_uninstalling(section, cluster):
+    guide = section(PAGE, "Install", 1, 2, 4)
     guide.run("rollout status")
     assert "all is well" in guide.repeat("weavemesh status")
+    guide.repeat("status peers")
     cluster.kubeadm.wait_for_dns()
     section(PAGE, "Uninstall").run()
     wait_until_clean(Mesh(cluster))
@@ -63,7 +65,7 @@ def test_installing(section, cluster):
     guide.repeat("weavemesh status")
     peers = guide.repeat("status peers")
     assert all(name in peers for name in cluster.nodes)
-    section(PAGE, "Webhooks and metrics-server").run()
+    section(DISTRIBUTIONS, "Webhooks and metrics-server").run()
 
 
 def test_capturing(section, cluster, laptop):
@@ -113,7 +115,7 @@ def test_a_host_outside_joins_and_gets_the_next_secret(section, cluster, laptop)
         names = f"10.200.0.101 host9\n{cluster.nodes['n1'].address} n1.example.com"
         machine.run("sh", "-c", "cat >>/etc/hosts", stdin=f"{names}\n")
     with ssh_server(host9, client=laptop):
-        section(PAGE, "Add a host outside the cluster").run()
+        section("docs/guides/clusters.md", "Add a host outside the cluster").run()
         wait_until_well(host9)
         assert len(host9.status()["peers"]) == NODES + 1
         old = host9.run("cat", SECRET_FILE).stdout

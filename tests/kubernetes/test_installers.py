@@ -7,7 +7,7 @@ import re
 
 import pytest
 
-from tests.kubernetes.administrator import GUIDE, Administrator
+from tests.kubernetes.administrator import APPLY_MANIFEST, CREATE_SECRET, GUIDE, Administrator
 from tests.kubernetes.cluster import Cluster, cluster_name
 from tests.kubernetes.image import project_image
 from tests.kubernetes.installer import INSTALLERS
@@ -100,7 +100,7 @@ def test_a_range_that_collides_is_refused_before_the_mesh_exists(cluster, admini
         for node in cluster.nodes.values():
             assert not node.machine.ip("route", "show", "table", "all", "proto", "87")
 
-    administrator.run(blocks(GUIDE, "Install")[0].text)
+    administrator.run(APPLY_MANIFEST + CREATE_SECRET)
     free = refusal(cluster, "overlaps the Service range 10.43.0.0/16")
     assert_no_mesh()
     administrator.run("weavemesh manifest --ipalloc-range 172.16.0.0/12 | kubectl apply -f -")
@@ -113,12 +113,11 @@ def test_a_range_that_collides_is_refused_before_the_mesh_exists(cluster, admini
 @pytest.mark.parametrize("cluster", ["kubeadm-debian"], indirect=True)
 def test_helm_installs_into_another_cni_directory_and_uninstalls(cluster, administrator):
     bin_dir = cluster.installer.cni_bin_dir
-    _, make_secret = blocks(GUIDE, "Install")[0].commands()
     # These tolerations lack the taint of a node that waits for its network.
     values = f"cni.binDir={bin_dir},tolerations[0].key=gpu,tolerations[0].operator=Exists,podLabels.team=7"
     install = f"helm install weavemesh deploy/kubernetes/chart/weavemesh --set '{values}'"
     administrator.run(install)
-    administrator.run(make_secret.line)
+    administrator.run(CREATE_SECRET)
     assert_network_works(cluster)
     rings = wait_until(lambda: all((found := Mesh(cluster).rings()).values()) and found, what="the annotations")
     # On its own, `helm uninstall` leaves all that the same mesh needs to come back.

@@ -8,7 +8,7 @@ from ipaddress import ip_address, ip_network
 
 import pytest
 
-from tests.kubernetes.administrator import GUIDE, Administrator
+from tests.kubernetes.administrator import APPLY_OWN_NODE, CREATE_SECRET, DISTRIBUTIONS, Administrator
 from tests.kubernetes.cluster import Cluster, cluster_name
 from tests.kubernetes.folder import PROJECT
 from tests.kubernetes.image import project_image
@@ -28,7 +28,7 @@ BALANCER = ("203.0.113.80", "2001:db8::80")
 
 def commands_in_the_text(start):
     """The commands that begin like this in the sentences of the recipe."""
-    recipe = (PROJECT / GUIDE).read_text().partition("### kubeadm\n")[2].partition("\n#")[0]
+    recipe = (PROJECT / DISTRIBUTIONS).read_text().partition("## kubeadm\n")[2].partition("\n#")[0]
     return re.findall(rf"`({start}[^`]*)`", recipe)
 
 
@@ -61,11 +61,11 @@ def mesh(cluster, tmp_path_factory):
     cluster.kubeadm.write_corefile(
         cluster.kubeadm.corefile() + blocks("docs/guides/dns-and-multicast.md", "Kubernetes")[0].text
     )
-    lines = [command.line for command in blocks(GUIDE, "kubeadm")[0].commands()]
+    (apply_manifest,) = (command.line for command in blocks(DISTRIBUTIONS, "kubeadm")[0].commands())
     if cluster.installer.service_range6:
-        (lines[0],) = commands_in_the_text("weavemesh manifest --ipalloc-range6")
-    administrator.run("\n".join(lines))
-    administrator.run(blocks(GUIDE, "Install")[1].text)
+        (apply_manifest,) = commands_in_the_text("weavemesh manifest --ipalloc-range6")
+    administrator.run(f"{apply_manifest}\n{CREATE_SECRET}")
+    administrator.run(APPLY_OWN_NODE)
     mesh = Mesh(cluster)
     mesh.wait_for_rollout()
     mesh.wait_for_peers(NODES)

@@ -11,7 +11,7 @@ from ipaddress import ip_address, ip_network
 
 import pytest
 
-from tests.kubernetes.administrator import GUIDE
+from tests.kubernetes.administrator import CREATE_SECRET
 from tests.kubernetes.cluster import Cluster, cluster_name
 from tests.kubernetes.cluster_policy import cluster_policy, install_kind
 from tests.kubernetes.image import project_image
@@ -20,7 +20,6 @@ from tests.kubernetes.product import NAMESPACE, Mesh
 from tests.kubernetes.waiting import wait_until
 from tests.toolkit.device import FILE, bring_up_device
 from tests.toolkit.office import NETWORK, PRINTER, office_behind, wait_for_answer
-from tests.toolkit.pages import blocks
 
 pytestmark = [pytest.mark.root, pytest.mark.timeout(1200)]
 
@@ -186,8 +185,7 @@ def test_a_rebuilt_cluster_with_a_new_secret_inherits_nothing(cluster, mesh, lap
 def test_a_cluster_can_be_rebuilt_with_another_range(cluster, mesh, administrator):
     former = ip_network(cluster.installer.pod_range)
     rebuild(cluster, replace(cluster.installer, pod_range=OTHER_RANGE))
-    _, make_secret = blocks(GUIDE, "kubeadm")[0].commands()
-    administrator.run(f"weavemesh manifest --ipalloc-range {OTHER_RANGE} | kubectl apply -f -\n{make_secret.line}")
+    administrator.run(f"weavemesh manifest --ipalloc-range {OTHER_RANGE} | kubectl apply -f -\n{CREATE_SECRET}")
     wait_for_mesh(cluster)
     assert all(ip_address(pod.address) in ip_network(OTHER_RANGE) for pod in assert_pods_work(cluster, "other"))
     for node in cluster.nodes.values():

@@ -6,7 +6,7 @@ from dataclasses import replace
 
 import pytest
 
-from tests.kubernetes.administrator import GUIDE
+from tests.kubernetes.administrator import DISTRIBUTIONS
 from tests.kubernetes.cluster import Cluster, cluster_name
 from tests.kubernetes.image import project_image
 from tests.kubernetes.installer import INSTALLERS
@@ -87,7 +87,7 @@ def test_status_agrees_with_the_packets(cluster):
     restart_proxy(pod_range="10.244.0.0/16")
     assert_unreachable()
     # A configuration file replaces the flags.
-    (remedy,) = blocks(GUIDE, "Load balancers and kube-proxy")
+    (remedy,) = blocks(DISTRIBUTIONS, "Load balancers and kube-proxy")
     configuration = CONFIGURATION.format(mode=cluster.installer.proxy_mode.removesuffix("-legacy")) + remedy.text
     cluster.nodes["n1"].machine.write_file("/etc/kubernetes/proxy.yaml", configuration)
     restart_proxy("--config=/etc/kubernetes/proxy.yaml", pod_range=None)

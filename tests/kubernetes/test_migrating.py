@@ -7,6 +7,7 @@ from pathlib import Path
 
 import pytest
 
+from tests.kubernetes.administrator import APPLY_MANIFEST, CREATE_SECRET
 from tests.kubernetes.folder import PROJECT
 from tests.kubernetes.pod import pods_of, start_pods, unanswered, web
 from tests.kubernetes.product import Mesh
@@ -19,7 +20,6 @@ from tests.toolkit.pages import blocks
 pytestmark = [pytest.mark.root, pytest.mark.plain, pytest.mark.timeout(900)]
 
 PAGE = "docs/guides/migrating-from-weave-net.md"
-INSTALL = "docs/guides/kubernetes.md"
 OLD, NEW = ip_network("10.32.0.0/12"), ip_network("10.64.0.0/12")
 PODS = 6
 
@@ -37,7 +37,7 @@ def administrator(cluster, administrator):
 def installed(cluster, administrator):
     """weavemesh, installed in addition to Weave Net (steps 1 and 2)."""
     steps = blocks(PAGE, "Migrate node by node")
-    administrator.run(steps[0].text)
+    administrator.run(steps[0].text + CREATE_SECRET)
     mesh = Mesh(cluster)
     for name in cluster.nodes:
         wait_until(partial(mesh.is_ready, name), what=f"the agent of {name}")
@@ -82,9 +82,8 @@ def test_going_back_to_weave_net(cluster, installed, administrator):
 
 def test_migrating_all_at_once_with_the_same_range(cluster, installed, administrator):
     """The agent starts only after Weave Net's bridge is removed, because it has the same address range."""
-    install_weavemesh, *_ = blocks(INSTALL, "Install")
     (anew,) = blocks(PAGE, "Migrate all at once")
-    administrator.run(install_weavemesh.text)
+    administrator.run(APPLY_MANIFEST + CREATE_SECRET)
     wait_until(partial(_refuses, installed), what="the agent to refuse Weave Net's range")
     # Steps 1 and 2 have no code blocks.
     administrator.run("kubectl -n kube-system delete daemonset weave-net")

@@ -5,6 +5,7 @@ from functools import partial
 
 import pytest
 
+from tests.kubernetes.administrator import CREATE_SECRET, DISTRIBUTIONS
 from tests.kubernetes.cluster import Cluster, cluster_name
 from tests.kubernetes.folder import PROJECT
 from tests.kubernetes.image import BOX, name_of, project_image
@@ -18,7 +19,6 @@ from weavemesh.kube.manifest import render
 
 pytestmark = [pytest.mark.root, pytest.mark.timeout(900)]
 
-PAGE = "docs/guides/kubernetes.md"
 POD_RANGE, SERVICE_RANGE = "10.32.0.0/12", "10.96.0.0/12"
 TALOS = Installer(POD_RANGE, SERVICE_RANGE, ("bridge", "firewall", "host-local", "loopback", "portmap"))
 """With the patch of the guide."""
@@ -46,7 +46,7 @@ table inet talos {{
 
 
 def rules_of_the_guide():
-    section = (PROJECT / PAGE).read_text().partition("### Talos Linux")[2].partition("\n### ")[0]
+    section = (PROJECT / DISTRIBUTIONS).read_text().partition("## Talos Linux")[2].partition("\n## ")[0]
     rows = re.findall(r"^\| ([\d, -]+) \| (tcp|udp) \| (.+?) \|", section, flags=re.MULTILINE)
     for ports, protocol, source in rows:
         subnet = NODES if source == "all nodes" else source
@@ -83,7 +83,8 @@ def mesh(cluster):
     text = render((MANIFESTS / "weavemesh-talos.yaml").read_text(), image=name_of(project_image()))
     machine = cluster.control.machine
     machine.write_file("/run/weavemesh-talos.yaml", text.replace("value: kernel", "value: auto"))
-    script = blocks(PAGE, "Talos Linux")[1].text.replace("https://example.org/weavemesh", "/run")
+    _, recipe = blocks(DISTRIBUTIONS, "Talos Linux")
+    script = recipe.text.replace("https://example.org/weavemesh", "/run") + CREATE_SECRET
     machine.run("sh", "-ec", f'kubectl() {{ {" ".join(cluster.control.kubectl_command())} "$@"; }}\n{script}')
     mesh = Mesh(cluster)
     mesh.wait_for_rollout()

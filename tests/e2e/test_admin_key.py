@@ -53,7 +53,7 @@ def test_a_mesh_adopts_a_key_from_a_laptop_and_replaces_it_without_losing_a_pack
         assert wait_for_code(one, "admin-key-differs")["peers"] == [three.status()["agent"]["name"]]
         assert anchor_of(one).partition("@")[0] not in json.dumps(wait_for_code(three, "admin-key-differs"))
         leaked = apply(laptop, "policies: {}", "--on=two", "--yes", f"--key={KEY_FILE}.old", check=False)
-        assert "trusts another admin key" in leaked.stderr
+        assert "trusts a different admin key" in leaked.stderr
         said = json.loads(apply(laptop, DATABASE.replace("tcp/5432", "tcp"), "--on=one", "--json").stdout)
         assert [(host["nickname"], host["reason"]) for host in said["missing"]] == [("three", "other-key")]
         assert_protected(address, web=web, tool=tool)

@@ -82,7 +82,7 @@ def test_each_bad_invitation_has_its_own_error_and_changes_nothing(hosts):
     assert "--init" in refusal(three, ["up", "--init", "192.0.2.1"])
 
     three.weavemesh("secret", "--write")
-    assert "another mesh" in refusal(three, spare)
+    assert "a different mesh" in refusal(three, spare)
     three.run("rm", SECRET_FILE)
     one.weavemesh("secret", "rotate")
     assert "change of the cluster secret" in refusal(three, spare)

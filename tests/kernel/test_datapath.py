@@ -29,4 +29,6 @@ def test_a_missing_permission_is_reported(host):
     )
     drop = ("setpriv", "--bounding-set=-net_admin", "--inh-caps=-net_admin")
     result = host.run(*drop, sys.executable, "-c", program)
-    assert result.stdout.startswith("weavemesh may not configure networks, which needs CAP_NET_ADMIN; root is restr")
+    assert result.stdout.startswith(
+        "weavemesh is not permitted to configure networks, which requires CAP_NET_ADMIN; root is restr"
+    )

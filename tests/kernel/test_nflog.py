@@ -62,7 +62,10 @@ def test_packets_are_received_after_too_many(logging_machine):
 
 def test_a_group_has_one_receiver(logging_machine):
     async def main():
-        with PacketLog(GROUP), pytest.raises(UserError, match=r"another process receives .* 6783; let it use another"):
+        with (
+            PacketLog(GROUP),
+            pytest.raises(UserError, match=r"another process receives .* 6783; configure it to use another"),
+        ):
             PacketLog(GROUP)
         PacketLog(GROUP).close()
 

@@ -189,7 +189,7 @@ class Service:
         if unit is None or (unit.is_started and not unit.awaits_restart):
             return None
         return UserError(
-            f"{self.unit.name} has ended before the agent was ready", remedy=f"see `journalctl -u {self.unit.name}`"
+            f"{self.unit.name} exited before the agent was ready", remedy=f"see `journalctl -u {self.unit.name}`"
         )
 
     @property

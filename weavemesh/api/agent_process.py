@@ -63,7 +63,7 @@ class AgentLock:
                 os.close(descriptor)
                 who = f" (process {record.pid})" if record else ""
                 raise UserError(
-                    f"another weavemesh agent runs already in {run_dir}{who}",
+                    f"another weavemesh agent is already running in {run_dir}{who}",
                     remedy=other_agent_remedy(
                         on_a_host="stop it with `weavemesh stop`, or choose other directories with --run-dir and "
                         "--state-dir"
@@ -133,7 +133,7 @@ class RunningAgent:
             return f"the agent (process {self.pid}) did not end within {timeout_s:.0f} s and was killed"
         raise UserError(
             f"the agent (process {self.pid}) cannot be killed: it hangs inside the kernel",
-            remedy="look at the kernel's log; only a reboot ends such a process",
+            remedy="check the kernel log; only a reboot ends such a process",
         )
 
     def _signal(self, number: signal.Signals) -> None:

@@ -191,7 +191,7 @@ class HttpServer:
         except Exception as error:
             supervision.errors.add("an HTTP request", error)
             sentence = f"the agent failed to answer {request.path}"
-            raise Refused(500, sentence, "look into its log and report this") from error
+            raise Refused(500, sentence, "check its log and report this") from error
 
     def _enter(self, connection: socket.socket, phase: _Phase) -> None:
         # The client may have been evicted in the meantime.
@@ -229,7 +229,7 @@ class HttpServer:
                     body += event.data
                     if len(body) > self._body_bytes_max:
                         raise Refused(
-                            413, f"the request is larger than {self._body_bytes_max} bytes", "ask for less at once"
+                            413, f"the request is larger than {self._body_bytes_max} bytes", "send a smaller request"
                         )
                 case h11.EndOfMessage():
                     pass

@@ -69,7 +69,7 @@ def unseal(sealed: bytes) -> bytes:
     if int(words[1]) > SEAL_VERSION:
         raise SealTooNew(f"format {int(words[1])}")
     if len(words) != 4 or words[2] != str(len(content)).encode():
-        raise SealBroken("it is cut off or too long")
+        raise SealBroken("it is truncated or too long")
     if words[3] != hashlib.sha256(content).hexdigest().encode():
         raise SealBroken("its checksum is wrong")
     return content

@@ -94,10 +94,10 @@ def create(cli: Invocation, *, key_file: str | None, replace: bool, yes: bool) -
     for sentence in agent.ask(requests.SUBMIT, requests.SubmitRequest(signed=revision.encode())).sentences:
         print_note(f"warning: {printable(sentence)}")
     if replace:
-        print_note("the new key has signed what applies now; if the old one has leaked, apply your own file again")
+        print_note("the new key has signed the current mesh file; if the old one has leaked, apply your own file again")
     if any(peer.node for peer in members(report)):
         print_note(f"for a Kubernetes cluster, {GIVE_ADMIN_KEY}")
-    print_note("run this to give the key to all other hosts; `weavemesh status` names those that miss it")
+    print_note("run this to give the key to all other hosts; `weavemesh status` names those that lack it")
     line = shlex.join(["weavemesh", "--on", ",".join(dict.fromkeys([*cli.on, "all"])), "admin", "trust", anchor])
     return plain(requests.Trusted(admin=anchor, key_file=str(path)), [line])
 

@@ -176,7 +176,7 @@ def _load_key(path: Path, *, state: requests.MeshFileState) -> AdminKey:
         )
     if key.public != state.admin_key:
         raise UserError(
-            f"this host trusts another admin key than the one in {path}",
+            f"this host trusts a different admin key from the one in {path}",
             remedy="name the current key with --key; `weavemesh status` says if this host has missed a replacement",
         )
     return key

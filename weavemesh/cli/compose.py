@@ -66,7 +66,9 @@ def compose(
     this host. Requires Compose 2.24.4 or newer.
     """
     if bool(services) + runs_all + prints_policies > 1:
-        raise UserError("services, --all and --policies exclude each other", remedy="give one of them", exit_status=2)
+        raise UserError(
+            "services, --all and --policies are mutually exclusive", remedy="give one of them", exit_status=2
+        )
     program = Compose(env_files=env_file)
     files = find_files([*map(Path, file)] or program.listed_files(), is_default=not file)
     project_name = project_name or files.earlier_name()

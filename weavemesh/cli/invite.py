@@ -60,7 +60,7 @@ def invite(
     reach this one.
     """
     if unsigned and not install:
-        raise UserError("--unsigned is for --install", remedy="leave it out", exit_status=2)
+        raise UserError("--unsigned requires --install", remedy="leave it out", exit_status=2)
     if revoke is not None:
         if uses or expires or endpoint or ephemeral or install:
             raise UserError("--revoke takes no other options", remedy="leave them out", exit_status=2)
@@ -95,7 +95,7 @@ def _accepts_unsigned(release: str) -> bool:
     if os.path.exists(_RELEASE_KEY):
         print_note("warning: that release is unsigned, unlike this host's, so the line needs `invite --unsigned`")
         return False
-    print_note("that release is unsigned, so nothing shows who has made it; the line accepts it with --unsigned")
+    print_note("that release is unsigned, so its origin cannot be verified; the line accepts it with --unsigned")
     return True
 
 

@@ -58,12 +58,12 @@ def mirror(cli: Invocation, *, name: str | None, to: str | None, stop: bool, por
     """
     if name is None:
         if to or stop or port:
-            raise UserError("the container or pod is missing", remedy="write its name after `mirror`", exit_status=2)
+            raise UserError("no container or pod was given", remedy="write its name after `mirror`", exit_status=2)
         return cli.ask(_list)
     if stop and (port or to is not None):
-        raise UserError("--stop ends the whole mirror", remedy="leave out --port and --to", exit_status=2)
+        raise UserError("--stop always stops the whole mirror", remedy="leave out --port and --to", exit_status=2)
     if not stop and to is None:
-        raise UserError("the collector is missing", remedy="name it with --to", exit_status=2)
+        raise UserError("no collector was given", remedy="name it with --to", exit_status=2)
     if cli.hosts is not None:
         cli.hosts = cli.hosts.only(cli.hosts.running(name))
     return cli.ask(lambda agent: _stop(agent, name) if to is None else _start(agent, name, collector=to, port=port))
@@ -101,4 +101,4 @@ def _list(agent: ApiClient) -> Result:
         )
         for mirror in mirrors
     ]
-    return Result(mirrors, [Table(_COLUMNS, rows, host_header="FROM")], if_empty="no packets are copied")
+    return Result(mirrors, [Table(_COLUMNS, rows, host_header="FROM")], if_empty="nothing is being mirrored")

@@ -58,12 +58,16 @@ def secret(
     Once `weavemesh status` reports that all accept it, run `secret rotate --forget` everywhere.
     """
     if forget and action != "rotate":
-        raise UserError("--forget is for 'secret rotate'", remedy="leave it out", exit_status=2)
+        raise UserError("--forget works only with 'secret rotate'", remedy="leave it out", exit_status=2)
     if stdin and (forget or action != "rotate"):
-        raise UserError("--stdin is for the first step of 'secret rotate'", remedy="leave it out", exit_status=2)
+        raise UserError(
+            "--stdin works only with the first step of 'secret rotate'", remedy="leave it out", exit_status=2
+        )
     if action == "new":
         if secret_file is not None:
-            raise UserError("--secret-file is for 'secret fingerprint'", remedy="use --write FILE", exit_status=2)
+            raise UserError(
+                "--secret-file works only with 'secret fingerprint'", remedy="use --write FILE", exit_status=2
+            )
         return _new(cli, write, force=force)
     if write is not None:
         raise UserError(f"'secret {action}' takes no --write", remedy="leave out --write", exit_status=2)

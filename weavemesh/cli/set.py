@@ -71,7 +71,7 @@ def set(cli: Invocation, /, *, unset: tuple[str, ...], state_dir: str | None, **
     for name, value in given.items():
         flag = flag_of(name)
         if value in ("", ("",)):
-            remedy = f"give it one, or remove the option with `weavemesh set --unset {flag[2:]}`"
+            remedy = f"give it a value, or remove the option with `weavemesh set --unset {flag[2:]}`"
             raise UserError(f"{flag} has an empty value", remedy=remedy, exit_status=2)
         if value and name in unset:
             raise UserError(f"{flag} is both set and unset", remedy="leave one of the two out", exit_status=2)

@@ -410,7 +410,7 @@ def _start_service(start: _Start, written: Options, service: Service) -> Result:
     config = _prepare(start, planned)
     if start.no_resume and planned.resolved.options.targets != written.targets:
         print_note(
-            f"the hosts in {service.options_place} apply in spite of --no-resume; run `weavemesh set --unset targets`"
+            f"the hosts in {service.options_place} apply despite --no-resume; run `weavemesh set --unset targets`"
         )
     print_note(f"starting {service.unit.name}, with the options in {service.options_place}")
     service.start(StartRequest(options=planned.sources.request, no_resume=start.no_resume, state_dir=str(state)))
@@ -438,12 +438,12 @@ def _refuse_lost_options(written: Options, planned: PlannedStart, service: Servi
         words = shlex.join(written.only(names).arguments()) or f"--unset {options.flag_of(min(names))[2:]}"
         remedy = f"run `weavemesh set {words}`, then `weavemesh stop` and `weavemesh up`"
         raise UserError(
-            f"{service.unit.name} is in charge of the agent, and takes its options from {service.options_place}",
+            f"{service.unit.name} manages the agent, and takes its options from {service.options_place}",
             remedy=remedy,
         )
     if os.environ.get(ENVIRONMENT) not in (None, service.environment.get(ENVIRONMENT)):
         raise UserError(
-            f"{service.unit.name} is in charge of the agent, and does not get the variable {ENVIRONMENT}",
+            f"{service.unit.name} manages the agent, and does not get the variable {ENVIRONMENT}",
             remedy="write the secret to a file that only root can read, name it with --secret-file, and unset the "
             "variable",
         )

@@ -223,7 +223,7 @@ def check(options: Options, *, state_dir: Path, run_dir: Path, environment: Mapp
     if len(targets) > TARGETS_MAX:
         raise _option_error(
             "targets",
-            f"{len(targets)} hosts are more than {TARGETS_MAX}",
+            f"{len(targets)} hosts exceed the limit of {TARGETS_MAX}",
             "name a few; the others are found automatically",
         )
     ipalloc_range = _range(options.ipalloc_range or DEFAULT_IPALLOC_RANGE)
@@ -505,13 +505,13 @@ def _initial_peers(options: Options) -> int | None:
 
 def _policy_from(names: tuple[str, ...]) -> tuple[str, ...]:
     if len(names) > POLICY_FROM_MAX:
-        raise _option_error("policy_from", f"{len(names)} hosts are more than {POLICY_FROM_MAX}", "name fewer")
+        raise _option_error("policy_from", f"{len(names)} hosts exceed the limit of {POLICY_FROM_MAX}", "name fewer")
     for name in names:
         if name in ("kubernetes", "local"):
-            raise _option_error("policy_from", f"{name!r} has another meaning", "give the host's ID instead")
+            raise _option_error("policy_from", f"{name!r} is a reserved name", "give the host's ID instead")
         if not name or len(name) > NICKNAME_CHARACTERS_MAX or not name.isprintable() or " " in name:
             raise _option_error(
-                "policy_from", f"{name!r} is no name of a host", "`weavemesh status peers` shows the IDs"
+                "policy_from", f"{name!r} is not a valid host name", "`weavemesh status peers` shows the IDs"
             )
     return tuple(dict.fromkeys(names))
 
@@ -557,7 +557,7 @@ def _nickname(text: str) -> str:
         raise _option_error(
             "nickname",
             f"{text!r} cannot be the name of a host",
-            f"use 1 to {NICKNAME_CHARACTERS_MAX} printable characters without blanks",
+            f"use 1 to {NICKNAME_CHARACTERS_MAX} printable characters without spaces",
         )
     return text
 

@@ -89,7 +89,7 @@ def faults(path: Path, *, with_harmless: bool = False) -> list[Problem]:
         if with_harmless or not finding.is_harmless
     ]
     if with_harmless and text and path.read_bytes() != text.encode():
-        sentence = f"{path} has Windows line endings (CRLF), a byte order mark or another encoding than UTF-8"
+        sentence = f"{path} has Windows line endings (CRLF), a byte order mark or an encoding other than UTF-8"
         found.append(codes.OPTIONS_INVALID(sentence, remedy="weavemesh reads it, and converts it at the next change"))
     return found
 

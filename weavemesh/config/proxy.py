@@ -68,7 +68,7 @@ def parse_proxy(text: str, *, password_file: str | None = None) -> Proxy:
         remedy = f"leave it out, and write it to {password_file or PASSWORD_FILE} or set {PASSWORD_VARIABLE}"
         raise UserError("a password in the URL would be visible to all users of this host", remedy=remedy)
     if (url["scheme"] or "http").lower() != "http":
-        raise UserError("only HTTP proxies without TLS of their own are supported", remedy=_EXAMPLE)
+        raise UserError("only http:// proxies are supported, not https://", remedy=_EXAMPLE)
     try:
         host, port = split_address(url["address"])
     except ValueError:
@@ -77,5 +77,5 @@ def parse_proxy(text: str, *, password_file: str | None = None) -> Proxy:
         raise UserError("the proxy needs a host and a port", remedy=_EXAMPLE)
     user = unquote(url["user"] or "")
     if ":" in user or not user.isprintable():
-        raise UserError("the user's name has a colon or a control character", remedy=_EXAMPLE)
+        raise UserError("the user name contains a colon or a control character", remedy=_EXAMPLE)
     return Proxy(host, port, user or None, Path(password_file or PASSWORD_FILE))

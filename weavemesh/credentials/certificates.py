@@ -237,7 +237,7 @@ def peer_of(der: bytes) -> PeerName:
         names = certificate.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
         uris = names.get_values_for_type(x509.UniformResourceIdentifier)
     except (ValueError, x509.ExtensionNotFound) as error:
-        raise CertificateInvalid("the certificate contains no host's name") from error
+        raise CertificateInvalid("the certificate contains no host name") from error
     if not isinstance(key, Ed25519PublicKey):
         raise CertificateInvalid("the certificate's key is not Ed25519")
     name = name_of(key.public_bytes_raw())

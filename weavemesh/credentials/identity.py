@@ -214,7 +214,7 @@ def _load(folder: Path, file: StateFile, *, kind: str, repair: bool) -> bytes | 
         if (head := re.match(rb"weavemesh \w+ key (\d{1,9})\s", content)) and int(head[1]) > 1:
             raise SealTooNew(f"format {int(head[1])}")
         if (private := _parse(kind, content)) is None:
-            raise SealBroken("it is no key" if content.strip() else "it is empty")
+            raise SealBroken("it is not a key" if content.strip() else "it is empty")
         return private
 
     try:

@@ -65,6 +65,6 @@ def _request(request: str) -> tuple[int, str]:
             while not response.endswith(b"\0"):
                 response += pipe.read(4096)
     except OSError as error:
-        raise UserError(f"the host cannot be asked: {error}", remedy="run the command again") from error
+        raise UserError(f"the request to the host failed: {error}", remedy="run the command again") from error
     status, _, output = response[:-1].decode(errors="replace").partition("\n")
     return int(status), output

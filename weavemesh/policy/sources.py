@@ -411,7 +411,7 @@ class PolicySources(Service):
         source = Source(tuple(kept[name] for name in sorted(kept)))
         if _packed(source) is None:
             raise UserError(
-                "these are too many policies for one host to publish",
+                "there are too many policies for one host to publish",
                 remedy="delete others, or write one policy in place of several similar ones",
             )
         if source != self._sources.get(LOCAL):
@@ -598,7 +598,7 @@ def _published(content: bytes | None) -> Source:
     except RecursionError as error:
         raise msgspec.DecodeError("they are nested too deeply") from error
     if len(objects) > document.UNPACKED_BYTES_MAX // OBJECT_BYTES_MIN:
-        raise msgspec.DecodeError("they are too many")
+        raise msgspec.DecodeError("there are too many")
     return Source(objects)
 
 

@@ -68,7 +68,7 @@ def refuse_loop(servers: Collection[str], *, hosts: Collection[str]) -> None:
     for server in (server for server in servers if server in hosts):
         raise UserError(
             f"{server} leads back to the mesh's DNS server, so queries would loop",
-            remedy="name the server that knows the domain, by an address outside the mesh or by a container's",
+            remedy="name the server that knows the domain, using an address outside the mesh or that of a container",
         )
 
 
@@ -91,7 +91,7 @@ def _texts(written: object, *, example: str) -> list[str]:
     if all(isinstance(text, str) for text in texts):
         texts = " ".join(texts).replace(",", " ").split()
     if not 1 <= len(texts) <= VALUES_MAX or not all(isinstance(text, str) and text for text in texts):
-        raise UserError(f"it needs 1 to {VALUES_MAX} values, each a text", remedy=f"write it like {example}")
+        raise UserError(f"it needs 1 to {VALUES_MAX} values, each a string", remedy=f"write it like {example}")
     return texts
 
 

@@ -107,8 +107,8 @@ class MeshFiles(PolicyFiles):
             if (short := relative(name, domain)) != name and short in self._dns["names"]:
                 raise entry.error(f"`names` has {short} twice, also as {name}", remedy="remove one of them")
             if signed.target_of(short) is None:
-                remedy = "let one of its names lead to an address; a container's own name needs no entry"
-                raise entry.error(f"the name {name} ends in a circle of names", remedy=remedy)
+                remedy = "point one of these names to an address; a container's own name needs no entry"
+                raise entry.error(f"the name {name} leads to a cycle of names", remedy=remedy)
 
     def _values(self, section: str) -> dict[str, tuple[str, ...]]:
         return {name: entry.values for name, entry in self._dns[section].items()}
@@ -117,7 +117,7 @@ class MeshFiles(PolicyFiles):
         if table.keys() & _OBJECT_FIELDS:
             for name in (name for name in _EXAMPLES if name in table):
                 raise self.error(
-                    f"`{name}` is inside an object", "put a line with --- before it", table.lines.get(name)
+                    f"`{name}` is inside a Kubernetes object", "put a line with --- before it", table.lines.get(name)
                 )
             return table
         self.has_sections = True
@@ -130,7 +130,7 @@ class MeshFiles(PolicyFiles):
             entries = table.get(section) or Table()
             if not isinstance(entries, Table):
                 remedy = f"write each entry like `{example}`, without a dash before it"
-                raise self.error(f"`{section}` is not a table", remedy, table.lines.get(section))
+                raise self.error(f"`{section}` is not a mapping", remedy, table.lines.get(section))
             add = self._add_route if section == "routes" else partial(self._add_dns, section)
             for key, values in self.plain(entries).items():
                 add(key, values, line=entries.lines.get(key))
@@ -145,7 +145,7 @@ class MeshFiles(PolicyFiles):
         if entries.setdefault(name, _Entry(values, self.error("", "", line).sentence)).values != values:
             raise self.error(f"`{section}` has {name} twice", "remove one of them", line)
         if len(entries) > ENTRIES_MAX[section]:
-            remedy = "let a DNS server of your own answer the others, and name it under `resolvers`"
+            remedy = "serve the others from your own DNS server, and list it under `resolvers`"
             raise self.error(f"`{section}` has more than {ENTRIES_MAX[section]} entries", remedy, line)
 
     def _add_route(self, text: str, gateways: object, *, line: int | None) -> None:

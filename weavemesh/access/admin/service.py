@@ -136,7 +136,7 @@ class AdminService(Service):
                 remedy="wait for a host that has it, and check WEAVEMESH_ADMIN of the DaemonSet",
             )
         if self._is_lost():
-            sentence = "this host has lost its revision of the mesh file, so its containers are closed and none starts"
+            sentence = "this host has lost its revision of the mesh file, so containers are isolated and none can start"
         elif anchor is not None and anchor.revision > 0 and self._applied is None:
             sentence = f"no container starts here until this host has revision {anchor.revision} of the mesh file"
         else:
@@ -330,7 +330,7 @@ class AdminService(Service):
     async def _submit(self, request: requests.SubmitRequest) -> Changed:
         revision, current = Revision.decode(request.signed), self._replica.current
         if revision is not None and current is not None and current.tag not in revision.ancestors:
-            raise UserError("another revision has arrived meanwhile, so nothing was changed", remedy="run this again")
+            raise UserError("another revision arrived in the meantime, so nothing was changed", remedy="run this again")
         if revision is None or not self._offer(request.signed, sender=self._host.identity.name):
             raise UserError(
                 "this host does not accept the revision, because of its key, its number or its mesh",

@@ -262,7 +262,9 @@ class DeviceService(Service):
             # The key exchange fails for a low-order point, which is not a usable public key.
             self._host_key.exchange(X25519PublicKey.from_public_bytes(bytes(key)))
         except ValueError:
-            raise UserError("this is no WireGuard public key", remedy="copy it from the app", exit_status=2) from None
+            raise UserError(
+                "this is not a WireGuard public key", remedy="copy it from the app", exit_status=2
+            ) from None
         holders = {bytes(device.public_key): f"the device {full_name}" for full_name, device in self._devices.items()}
         if holder := (holders | {self._host_key.public_key().public_bytes_raw(): "this host"}).get(bytes(key)):
             raise UserError(f"{holder} already has this public key", remedy="give each device its own key")
@@ -299,7 +301,7 @@ class DeviceService(Service):
                 "be up; give each its own name if others connect to it"
             )
         if self._host.config.node is not None and not self._host.nodes.service_ranges:
-            yield "the cluster does not tell its Service range; add that to AllowedIPs to reach Services"
+            yield "the cluster does not report its Service range; add that to AllowedIPs to reach Services"
 
 
 def _missing_networks(device: Device, networks: Iterable[IPNetwork]) -> tuple[str, ...]:

@@ -64,7 +64,7 @@ def redeem(invitation: Invitation, *, run_dir: Path, proxy: ProxyClient | None =
         raise UserError(sentence, remedy=remedy, code=INVITATION_REFUSED)
     for target, failure in failures.items():
         if isinstance(failure, LinkFailed) and failure.kind is Failure.WRONG_SECRET:
-            sentence = f"{target} does not know the invitation, which was made for another mesh or has ended long ago"
+            sentence = f"{target} does not know the invitation, which was made for another mesh or expired long ago"
             sentence += "" if proxy is None else ", or the proxy intercepts TLS"
             remedy = _INVITE_AGAIN if proxy is None else f"{_INVITE_AGAIN}, or {EXEMPTION}"
             raise UserError(sentence, remedy=remedy, code=INVITATION_REFUSED)

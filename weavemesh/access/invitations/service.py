@@ -201,7 +201,7 @@ class InvitationService(Service):
     def _notes(self, invitation: Invitation) -> Iterator[str]:
         own = self._host.mesh.own
         if own.is_behind_nat():
-            yield f"this host is behind a NAT; unless that forwards port {own.port}, invite from a public host instead"
+            yield f"this host is behind a NAT; unless the NAT forwards port {own.port}, invite from a public host"
         elif not any(endpoint.address.is_global for endpoint in own.public_endpoints()):
             yield f"the new host must reach {' or '.join(invitation.targets)}; --endpoint names another address"
 

@@ -194,7 +194,7 @@ class Command(click.Command):
         if cli.on or (cli.program.is_plugin and self.needs_node):
             cli.hosts = ctx.with_resource(closing(cli.program.find_hosts(cli)))
         if cli.has_many_hosts and self.on in (None, "one"):
-            raise UserError("this command is for one host at a time", remedy="name one with --on", exit_status=2)
+            raise UserError("this command runs on one host at a time", remedy="name one with --on", exit_status=2)
 
         output: Output | None
         if cli.hosts is None or self.on is not None:

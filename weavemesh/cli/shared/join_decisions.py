@@ -21,7 +21,7 @@ def anchor_for_new_host(grant: Grant, *, named: TrustAnchor | None, is_retired: 
         anchors.append(TrustAnchor.parse(grant.admin))
     if len({anchor.key for anchor in anchors}) > 1:
         raise UserError(
-            "the inviting host trusts another admin key than the one in --admin",
+            "the inviting host trusts a different admin key from the one in --admin",
             remedy="if the key was replaced meanwhile, get a new line with `weavemesh invite`",
             code=INVITATION_REFUSED,
         )

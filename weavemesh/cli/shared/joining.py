@@ -56,7 +56,7 @@ class Join(NamedTuple):
         if existing is not None and existing.fingerprint() != invitation.fingerprint:
             place = ENVIRONMENT if ENVIRONMENT in os.environ else config.secret_file
             raise UserError(
-                f"the invitation is for another mesh than the cluster secret in {place}",
+                f"the invitation belongs to a different mesh from the cluster secret in {place}",
                 remedy="if that secret is only outdated, run `weavemesh stop` and remove it; to change meshes, also "
                 "run `weavemesh reset`",
                 code=INVITATION_REFUSED,

@@ -12,7 +12,8 @@ def refuse_in_pod(command: str) -> None:
     """
     if is_in_pod():
         raise UserError(
-            f"`weavemesh {command}` is not for the agent's pod", remedy=f"on Kubernetes, {INSTEAD[command.split()[0]]}"
+            f"`weavemesh {command}` is not available in the agent's pod",
+            remedy=f"on Kubernetes, {INSTEAD[command.split()[0]]}",
         )
 
 

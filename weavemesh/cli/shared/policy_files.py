@@ -50,7 +50,7 @@ def require_pod_selectors(report: StatusReport) -> None:
 def nothing_found(names: Sequence[str], *, what: str, is_recursive: bool, remedy: str) -> UserError:
     """Return the error to raise when none of the named files contains `what`."""
     if not is_recursive and any(map(os.path.isdir, names)):
-        remedy = f"only files that end in {', '.join(_SUFFIXES)} are read, and inner directories only with -R"
+        remedy = f"only files that end in {', '.join(_SUFFIXES)} are read, and subdirectories only with -R"
     return UserError(f"no {what} is in {', '.join(map(_display_name, names))}", remedy=remedy)
 
 
@@ -94,7 +94,7 @@ def _refuse_other_formats(text: str, name: str) -> None:
         )
     if re.search(r"(?m)^\[Interface\]", text):
         raise UserError(
-            f"{_display_name(name)} is a WireGuard configuration, but the agent makes its own",
+            f"{_display_name(name)} is a WireGuard configuration, but the agent generates its own",
             remedy="to connect a machine that runs only WireGuard, run `weavemesh device add NAME`",
         )
 

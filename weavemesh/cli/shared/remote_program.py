@@ -69,7 +69,7 @@ def output_of(host: TargetHost, words: Sequence[str]) -> tuple[str, int, list[st
         output.extend(message.output)
         notes.extend(message.notes)
         if len(output) + len(notes) > ANSWER_BYTES_MAX or time.monotonic() > deadline:
-            raise UserError("the command does not end", remedy="run it on the host itself", code=codes.NO_ACCESS)
+            raise UserError("the command did not finish", remedy="run it on the host itself", code=codes.NO_ACCESS)
 
     status = host.run(words, collect)
     stderr = notes.decode(errors="replace")

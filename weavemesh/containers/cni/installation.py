@@ -159,7 +159,7 @@ def _build(bin_dir: Path) -> bytes:
             if full_disk(bin_dir):
                 raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
             raise UserError(
-                "the CNI executable must be built, and this host has no C compiler that can do it",
+                "the CNI executable must be built, and this host has no suitable C compiler",
                 remedy="run `apt-get install gcc libc6-dev` (on Fedora: `dnf install gcc glibc-static`), then this "
                 "command again",
             )

@@ -89,7 +89,7 @@ def find_files(listed: Sequence[Path], *, is_default: bool) -> Files:
         target = named[-1] if named else directory / _SEPARATE
         is_read = is_default and any(target.resolve() == path.resolve() for path in listed)
     if os.path.lexists(target) and target not in earlier:
-        raise UserError(f"{target} exists, and weavemesh has not written it", remedy="rename it")
+        raise UserError(f"{target} exists, but was not written by weavemesh", remedy="rename it")
     # With `--file`, keep previously generated override files at other paths, because `docker compose` may still read
     # them when it is run without `--file`.
     return Files(users, target, is_read, earlier if is_default else [path for path in earlier if path == target])

@@ -58,9 +58,7 @@ class Compose:
             project = msgspec.json.decode(merged, type=Project)
         except msgspec.DecodeError as error:
             remedy = "report this with the output of `docker compose version`"
-            raise UserError(
-                f"Compose's description of the project is not understood: {error}", remedy=remedy
-            ) from error
+            raise UserError(f"Compose's description of the project cannot be parsed: {error}", remedy=remedy) from error
         for service in project.services.values():
             _read_files(project, service)
         return project

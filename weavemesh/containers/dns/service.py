@@ -163,7 +163,7 @@ class DnsService(Service):
         """
         name, address = self._relative(request.name), _ipv4(request.address)
         if address is None:
-            raise UserError("the address is missing", remedy="see `weavemesh dns add --help`", exit_status=2)
+            raise UserError("no address was given", remedy="see `weavemesh dns add --help`", exit_status=2)
         check_destination(address)
         entry = Entry(address, name, "custom")
         await self._directory.add(entry)

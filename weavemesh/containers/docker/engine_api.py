@@ -274,7 +274,7 @@ def _convert(decoded: object, kind: type[T]) -> T:
         return msgspec.convert(decoded, kind)
     except msgspec.ValidationError as error:
         raise EngineError(
-            f"dockerd's answer is not understood: {error}", remedy="report this with `docker version`"
+            f"dockerd's response cannot be parsed: {error}", remedy="report this with `docker version`"
         ) from error
 
 

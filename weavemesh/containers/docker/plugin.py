@@ -283,7 +283,7 @@ class Plugin:
                 "the container has no IPv4 address, so it can have no IPv6 address", remedy="start it again"
             )
         if wanted and ip_address(wanted) != address.ipv6:
-            raise UserError("the IPv6 address follows from the IPv4 address", remedy="use --ip instead of --ip6")
+            raise UserError("the IPv6 address is derived from the IPv4 address", remedy="use --ip instead of --ip6")
         return str(address.ipv6)
 
     async def _release_address(self, body: bytes) -> object:

@@ -62,13 +62,13 @@ def asked_group(source: str, destination: str | None) -> IPAddress | None:
     if group := _group_of(source):
         example = f"weavemesh why {destination or 'POD'} {group} udp/5000"
         raise UserError(
-            f"{group} is a multicast group, which sends nothing",
+            f"{group} is a multicast group, which cannot be the source",
             remedy=printable(f"name the sender first: `{example}`"),
         )
     address, _, port = (destination or "").rpartition(":")
     if port.isdigit() and not _group_of(destination) and (group := _group_of(address.strip("[]"))):
         example = f"weavemesh why {source} {group} udp/{port}"
-        raise UserError("the port is an argument of its own", remedy=printable(f"write `{example}`"))
+        raise UserError("the port must be a separate argument", remedy=printable(f"write `{example}`"))
     return _group_of(destination)
 
 

@@ -225,7 +225,7 @@ class PodAddresses:
             if isinstance(address, IPv6Address) and (ula is None or address not in ula):
                 raise InvalidAddress(
                     f"{address} is not in {ula}",
-                    remedy=f"request an IPv4 address, the {WORKLOAD} then also gets an IPv6 address",
+                    remedy=f"request an IPv4 address; the {WORKLOAD} then also gets an IPv6 address",
                 )
             as_ipv4.append(IPv4Address(int(address) & 0xFFFFFFFF))
         if len(set(as_ipv4)) > 1:

@@ -124,7 +124,7 @@ def _unusable(group: int, error: OSError) -> UserError:
     if error.errno == errno.EPERM:
         return UserError(
             f"another process receives the packets that nftables logs to group {group}",
-            remedy="let it use another group (its process id is in /proc/net/netfilter/nfnetlink_log)",
+            remedy="configure it to use another group (its process id is in /proc/net/netfilter/nfnetlink_log)",
             code=codes.PACKET_LOG_FAILED,
         )
     return UserError(

@@ -79,7 +79,7 @@ def change(netlink: RouteSocket, *, held: Sequence[RoutingRule], wanted: Sequenc
     netlink.perform(*removals, allowed=(errno.ENOENT,))
     # The kernel deletes the first rule that has the given selectors, even if it has more.
     if stale and not set(read(netlink)).issuperset(wanted):
-        raise KernelError(errno.EAGAIN, "the routing rules have changed meanwhile")
+        raise KernelError(errno.EAGAIN, "the routing rules changed in the meantime")
 
 
 def _encode(rule: RoutingRule) -> bytes:

@@ -72,7 +72,7 @@ async def kernel_has_wireguard() -> bool:
     except KernelError as error:
         if error.errno == errno.EPERM:
             raise UserError(
-                "weavemesh may not configure networks, which needs CAP_NET_ADMIN",
+                "weavemesh is not permitted to configure networks, which requires CAP_NET_ADMIN",
                 remedy=permission_remedy(),
                 code=codes.NO_PERMISSION,
             ) from error

@@ -191,7 +191,7 @@ def _key(name: str, value: str) -> bytes:
     except ValueError as error:
         raise UapiViolation(f"{name} is not hexadecimal") from error
     if len(raw) != KEY_BYTES:
-        raise UapiViolation(f"{name} has not {KEY_BYTES} bytes")
+        raise UapiViolation(f"{name} is not {KEY_BYTES} bytes long")
     return raw
 
 

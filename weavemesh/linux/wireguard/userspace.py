@@ -255,7 +255,7 @@ class Userspace:
                 while await asyncio.to_thread(self._has_local_listener):  # noqa: ASYNC110
                     await asyncio.sleep(_POLL_S)
         except TimeoutError:
-            raise DeviceError(f"the {PROGRAM} of {self._interface} does not end") from None
+            raise DeviceError(f"the {PROGRAM} of {self._interface} does not exit") from None
         if not self._path.is_socket() or await self.socket_namespace() is not None:
             return False
         self._path.unlink(missing_ok=True)

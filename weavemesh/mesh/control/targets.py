@@ -87,7 +87,7 @@ class Targets(Service):
         # Limit the number of targets now. If too many were saved, the agent would reject them at its next startup.
         if (count := len({*targets, *kept})) > TARGETS_MAX:
             raise UserError(
-                f"{count} hosts are more than {TARGETS_MAX}",
+                f"{count} hosts exceed the limit of {TARGETS_MAX}",
                 remedy="name a few with `weavemesh connect --replace`; the others are found automatically",
             )
         self._added.update(targets)

@@ -497,5 +497,5 @@ def _inflate(content: bytes) -> tuple[bytes, bytes]:
     except zlib.error as error:
         raise DocumentInvalid(str(error)) from error
     if not inflater.eof:
-        raise DocumentInvalid("it is cut off or too long")
+        raise DocumentInvalid("it is truncated or too long")
     return unpacked, inflater.unused_data

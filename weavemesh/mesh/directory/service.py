@@ -385,7 +385,7 @@ class Directory(Service):
             msgspec.convert(entry.name, Name)
         except msgspec.ValidationError as error:
             raise UserError(
-                f"{entry.name!r} cannot be a name", remedy=f"use 1 to {NAME_CHARACTERS_MAX} characters without blanks"
+                f"{entry.name!r} cannot be a name", remedy=f"use 1 to {NAME_CHARACTERS_MAX} characters without spaces"
             ) from error
         if entry.address in self._pool.allocator.universe and self.owner(entry.address) != self._peers.own_name:
             raise UserError(

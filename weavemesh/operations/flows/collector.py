@@ -447,6 +447,6 @@ def _notes() -> tuple[str, ...]:
 
 def _unusable(error: OSError) -> UserError:
     return UserError(
-        f"the kernel does not tell which connections it tracks ({error.strerror})",
+        f"the kernel's tracked connections cannot be listed ({error.strerror})",
         remedy="check that it has the modules nf_conntrack and nf_conntrack_netlink",
     )

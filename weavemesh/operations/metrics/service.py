@@ -51,7 +51,7 @@ class MetricsService(Service):
         if request.path != PATH:
             raise Refused(404, f"there is no {request.path} here", f"ask for {PATH}")
         if request.method != "GET":
-            raise Refused(405, f"{PATH} is not for {request.method}", "use GET")
+            raise Refused(405, f"{PATH} does not support {request.method}", "use GET")
         # Only one request at a time renders the response, and it does so in a thread to avoid blocking the event loop.
         async with self._render_lock:
             if time.monotonic() - self._rendered_at >= CACHE_TTL_S:

@@ -98,7 +98,7 @@ class Mirrors:
             gone_s = now - self._gone_since.get(mirror.pod, now)
             if missing := self._missing(mirror):
                 problem = codes.MIRROR_INTERRUPTED(
-                    f"no packets of {mirror.pod} are copied to {mirror.collector}, because {missing} is gone",
+                    f"{mirror.pod} is not being mirrored to {mirror.collector}, because {missing} is gone",
                     remedy=f"start it, or the mirror ends in {duration(GONE_S - gone_s)}",
                     subject=mirror.pod,
                 )
@@ -139,7 +139,7 @@ class Mirrors:
         """
         async with self._changing:
             if pod not in self._mirrors:
-                raise UserError(f"no packets of {pod!r} are copied", remedy="`weavemesh mirror` lists all mirrors")
+                raise UserError(f"{pod!r} is not being mirrored", remedy="`weavemesh mirror` lists all mirrors")
             self._set(pod, None)
         await asyncio.gather(self._file.save_now(), self._reconcile_now())
         return self._unstored()

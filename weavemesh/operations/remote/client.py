@@ -211,7 +211,7 @@ class RemoteClient(ApiClient):
         session.await_greeting(login.start_s)
         if login.peer is not None and _peer(session) != login.peer:
             self._disconnect()
-            raise _OtherHost("the login has reached a host with another ID, so the command did not run there")
+            raise _OtherHost("the login reached a host with a different ID, so the command did not run there")
         return session
 
 

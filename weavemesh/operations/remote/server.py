@@ -62,7 +62,7 @@ def _question(line: bytes) -> messages.Question:
     try:
         question = msgspec.json.decode(line, type=messages.Question)
     except (msgspec.DecodeError, UnicodeDecodeError) as error:
-        raise UserError(f"this is no request: {error}", remedy=remedy) from error
+        raise UserError(f"this is not a valid request: {error}", remedy=remedy) from error
     if question.command and "\0" not in "".join(question.command):
         return question
     is_path = question.target.startswith("/") and all("!" <= letter <= "~" for letter in question.target)

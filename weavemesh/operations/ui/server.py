@@ -67,12 +67,14 @@ class MapServer:
 
     async def _answer(self, request: HttpRequest) -> Answer:
         if request.host.rpartition(":")[0] not in HOST_NAMES and request.host not in HOST_NAMES:
-            raise Refused(421, "this server has another name", "use the address that `weavemesh ui` has printed")
+            raise Refused(
+                421, "this server does not answer to that host name", "use the address that `weavemesh ui` has printed"
+            )
         token, _, path = request.path[1:].partition("/")
         if not compare_digest(token.encode(), self._token.encode()):
             raise Refused(403, "the token is missing or wrong", "use the address that `weavemesh ui` has printed")
         if request.method != "GET":
-            raise Refused(405, f"this page is not for {request.method}", "use GET")
+            raise Refused(405, f"this page does not support {request.method}", "use GET")
         if file := self._files.get(path or "index.html"):
             return Answer(file.read_bytes(), content_type=f"{TYPES[file.suffix]}; charset=utf-8", headers=HEADERS)
         try:
@@ -92,7 +94,7 @@ class MapServer:
             return [printable(sentence) for sentence in self._why(query)]
         if path == "host":
             return [printable(sentence) for sentence in self._host(query.get("id", ""))]
-        raise Refused(404, f"there is no {path} here", "open the page itself")
+        raise Refused(404, f"there is no {path} here", "open the main page")
 
     def _why(self, query: Mapping[str, str]) -> list[str]:
         """Explain the connection given by `?one=ADDRESS&other=ADDRESS&port=tcp/80`.

@@ -18,7 +18,7 @@ _WORDS: Final = {
     "str": "text",
     "int": "a number",
     "array": "a list",
-    "object": "a table of fields",
+    "object": "a mapping",
     "null": "empty",
     "float": "a number",
     "bool": "true or false",
@@ -121,13 +121,13 @@ def domain(text: str) -> str:
     """Normalize a domain name or wildcard pattern for `model.Domains`. Raises InvalidValue if it is malformed."""
     name = plain_name(text)
     if not text.isascii():
-        remedy = "write it as DNS has it, like xn--bcher-kva.example"
+        remedy = "write it in Punycode, like xn--bcher-kva.example"
     elif len(name) <= _DOMAIN_CHARACTERS_MAX and DOMAIN_NAME.fullmatch(name):
         return name
     elif "/" in name or ":" in name:
         remedy = "write only the name, like api.example.com; ports and networks have fields of their own"
     elif "*" in name:
-        remedy = "write `*.` only at the front, before two labels or more, like *.example.com"
+        remedy = "write `*.` only at the start, followed by at least two labels, like *.example.com"
     else:
         remedy = "write the whole name, like api.example.com or *.example.com"
     raise InvalidValue(f"{text!r} is not a domain name", remedy=remedy)

@@ -73,7 +73,7 @@ def parse(text: str, *, name: str, command: str) -> list[Any]:
     """
     if _KUBECTL_SUMMARY.match(text.lstrip()):
         raise UserError(
-            f"{name} is what kubectl prints for people, without the complete policies",
+            f"{name} is a summary from kubectl, which lacks the complete policies",
             remedy="save them with `kubectl get networkpolicy -o yaml`",
         )
     text = _without_invisible(text)
@@ -89,7 +89,7 @@ def parse(text: str, *, name: str, command: str) -> list[Any]:
         line = text.count("\n", 0, text.find(chr(error.character))) + 1
         raise UserError(
             f"{name} has the control character U+{error.character:04X} in line {line}",
-            remedy="remove it; if it is from the colours of a terminal, write the file without them",
+            remedy="remove it; if it is a terminal colour code, save the file without colours",
         ) from error
     except yaml.MarkedYAMLError as error:
         if re.match(r'\s*(\[\s*)?\{\s*"', text) and "\n---" not in text:
@@ -169,7 +169,7 @@ class _Loader(Composer, BaseConstructor, BaseResolver):  # type: ignore[misc]
         node, size = self._anchors[event.anchor]
         self._aliased += size
         if self._aliased > ALIASED_VALUES_MAX:
-            raise _invalid(f"its aliases make more than {ALIASED_VALUES_MAX} values", event)
+            raise _invalid(f"its aliases expand to more than {ALIASED_VALUES_MAX} values", event)
         return node
 
     def resolve(self, kind: type, _value: str | None, implicit: Any) -> str:
@@ -186,7 +186,7 @@ class _Loader(Composer, BaseConstructor, BaseResolver):  # type: ignore[misc]
         for key, value_node in node.value:
             value = self.construct_object(value_node)
             if not isinstance(key, yaml.ScalarNode):
-                raise _invalid("a key is not text", key)
+                raise _invalid("a key is not a string", key)
             if key.value == "<<" and not (key.tag == _TEXT_TAG and isinstance(value, str)):
                 sources = value if isinstance(value, list) else [value]
                 if not all(isinstance(source, Table) for source in sources):

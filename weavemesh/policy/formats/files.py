@@ -25,7 +25,7 @@ _NUMBERS: Final = ("port", "ports", "endPort", "priority", "number", "start", "e
 """Fields whose unquoted values are parsed as numbers."""
 _SPEC_FIELDS: Final = ("podSelector", "policyTypes", "ingress", "egress")
 _OBJECT_FIELDS: Final = ("apiVersion", "kind", "metadata", "spec", "status")
-_WRITE_A_POLICY: Final = "write a NetworkPolicy, a ClusterNetworkPolicy, or a table of `policies`"
+_WRITE_A_POLICY: Final = "write a NetworkPolicy, a ClusterNetworkPolicy, or a `policies` section"
 
 
 class PolicyFiles:
@@ -70,7 +70,7 @@ class PolicyFiles:
         """
         if self._skipped:
             kinds = ", ".join(f"{count} {kind}" for kind, count in self._skipped.items())
-            yield printable(f"skipped what is no network policy: {kinds}")
+            yield printable(f"skipped objects that are not network policies: {kinds}")
         if self._namespace:
             yield printable(
                 f"the policies of the namespace {self._namespace} apply to all containers, which have no namespace"
@@ -109,7 +109,7 @@ class PolicyFiles:
         if kind is None and "policies" in table:
             return True
         if not isinstance(kind, str):
-            raise self.error("this is no network policy, because it has no `kind`", _WRITE_A_POLICY, line)
+            raise self.error("this is not a network policy, because it has no `kind`", _WRITE_A_POLICY, line)
         self._check_text(kind, line)
         if kind in _KINDS and ("." not in group or group.endswith("k8s.io")):
             return True
@@ -135,7 +135,7 @@ class PolicyFiles:
             elif self._by_name[policy.name][0] == astuple(policy):
                 repeated.add(policy.name)
             else:
-                sentence = f"another policy has the name {policy.name}, too ({self._by_name[policy.name][1]})"
+                sentence = f"another policy is also named {policy.name} ({self._by_name[policy.name][1]})"
                 raise self.error(sentence, "rename one of them", line)
         if repeated:
             pairs = zip(policies, split(document), strict=True)
@@ -191,7 +191,7 @@ class PolicyFiles:
             # A rule's name is free text, so it may contain any character.
             self._check_text(value, outer.lines.get(key), is_free=key == "name" and "action" in outer)
             if key == "port" and isinstance(value, file_syntax.Unquoted) and re.fullmatch(r"\d{4}-\d\d-\d\d", value):
-                raise self.error(f"{value} is no port", "write its number or its name", outer.lines.get(key))
+                raise self.error(f"{value} is not a port", "write its number or its name", outer.lines.get(key))
             return as_number(value) if isinstance(value, file_syntax.Unquoted) and key in _NUMBERS else str(value)
         return int(value) if isinstance(value, float) and value.is_integer() else value
 
@@ -211,7 +211,7 @@ class PolicyFiles:
     def _check_text(self, text: str, line: int | None, *, is_free: bool = False) -> None:
         if not is_free and file_syntax.TEMPLATE.search(text):
             raise self.error(
-                f"{text[:80]!r} is a placeholder of a template", file_syntax.template_remedy(self.command), line
+                f"{text[:80]!r} is a template placeholder", file_syntax.template_remedy(self.command), line
             )
         # In a quoted string, typographic characters are intentional: a Docker label can have any value.
         if (
@@ -221,7 +221,7 @@ class PolicyFiles:
         ):
             raise self.error(f"{text[:80]!r} has the character {character[0]}", file_syntax.TYPOGRAPHIC_REMEDY, line)
         if re.search(r"[\ud800-\udfff]", text):
-            raise self.error(f"{text[:80]!r} has half of a character", "correct its \\u", line)
+            raise self.error(f"{text[:80]!r} contains an unpaired surrogate", "correct its \\u escape", line)
 
     def _warn(self, sentence: str, table: file_syntax.Table, key: str) -> None:
         self._warnings.append(self.error(sentence, "", table.lines.get(key)).sentence)

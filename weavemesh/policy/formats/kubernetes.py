@@ -36,7 +36,7 @@ class _Requirement(_Object, frozen=True):
         if self.operator in ("In", "NotIn") and not self.values:
             raise InvalidValue(f"{self.operator} has no values", remedy="add `values`")
         if self.operator in ("Exists", "DoesNotExist") and self.values:
-            raise InvalidValue(f"{self.operator} has values", remedy="remove them, or use In or NotIn")
+            raise InvalidValue(f"{self.operator} takes no values", remedy="remove them, or use In or NotIn")
 
 
 class _LabelSelector(_Object, frozen=True):
@@ -70,7 +70,7 @@ class _IPBlock(_Object, frozen=True):
         block = Network(network(self.cidr), tuple(map(network, self.excluded or ())))
         for excepted in block.excepted:
             if not is_proper_subnet(excepted, block.block):
-                raise InvalidValue(f"{excepted} is not a part of {block.block}", remedy="except a smaller network")
+                raise InvalidValue(f"{excepted} is not a subnet of {block.block}", remedy="exclude a smaller network")
         return block
 
 
@@ -101,9 +101,11 @@ class _Port(_Object, frozen=True):
 
     def __post_init__(self) -> None:
         if isinstance(self.port, str) and self.port.isdigit():
-            raise InvalidValue(f"the port {self.port} is text", remedy="write the number without quotes")
+            raise InvalidValue(f"the port {self.port} is a string", remedy="write the number without quotes")
         if self.end_port is not None and (not isinstance(self.port, int) or self.end_port < self.port):
-            raise InvalidValue("endPort needs a smaller number as `port`", remedy="correct one of them")
+            raise InvalidValue(
+                "endPort needs a numeric `port` that is not greater than it", remedy="correct one of them"
+            )
 
     def read(self) -> PortRange | PortName:
         protocol = _PROTOCOLS[self.protocol or "TCP"]

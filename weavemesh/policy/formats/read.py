@@ -63,8 +63,8 @@ def _read(document: Mapping[str, Any], *, is_strict: bool) -> tuple[Policy, ...]
         case {"policies": _}:
             return read_short_form(document)
     raise PolicyInvalid(
-        "this is no network policy",
-        remedy="write a NetworkPolicy, a ClusterNetworkPolicy, or a table of `policies`",
+        "this is not a network policy",
+        remedy="write a NetworkPolicy, a ClusterNetworkPolicy, or a `policies` section",
     )
 
 

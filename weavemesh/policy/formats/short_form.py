@@ -175,7 +175,7 @@ def _peers(texts: Sequence[str]) -> tuple[Peer, ...] | None:
         if text.startswith(DOMAIN) or _NETWORK.fullmatch(text):
             refuse_list(text)
     if any(text.startswith(f"!{DOMAIN}") for text in texts):
-        raise InvalidValue("a domain cannot be excepted", remedy="name only the domains that are allowed")
+        raise InvalidValue("a domain cannot be excluded", remedy="name only the domains that are allowed")
     names = tuple(dict.fromkeys(_domain(text.removeprefix(DOMAIN)) for text in texts if text.startswith(DOMAIN)))
     texts = [text for text in texts if not text.startswith(DOMAIN)]
     blocks = [network(text) for text in texts if _NETWORK.fullmatch(text)]
@@ -186,7 +186,7 @@ def _peers(texts: Sequence[str]) -> tuple[Peer, ...] | None:
         blocks += _ALL_NETWORKS
     for excepted in exceptions:
         if not any(is_proper_subnet(excepted, block) for block in blocks):
-            raise InvalidValue(f"!{excepted} excepts nothing", remedy="add the larger network to the same list")
+            raise InvalidValue(f"!{excepted} excludes nothing", remedy="add the larger network to the same list")
     return (
         *(_pods(text) for text in texts if text != ANY and not _NETWORK.fullmatch(text.removeprefix("!"))),
         *(

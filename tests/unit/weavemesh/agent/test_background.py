@@ -106,7 +106,7 @@ def test_giving_up_ends_the_agent(tmp_path):
 
 def test_second_agent_is_refused_and_the_first_keeps_running(tmp_path):
     with program.running(tmp_path) as first, program.starting("ready", tmp_path) as second:
-        with pytest.raises(UserError, match=f"runs already .* \\(process {first.pid}\\)"):
+        with pytest.raises(UserError, match=f"is already running .* \\(process {first.pid}\\)"):
             second.wait(StartDeadline(DEADLINE_S), on_progress=None)
         found = RunningAgent.find(tmp_path / "run")
         assert found is not None

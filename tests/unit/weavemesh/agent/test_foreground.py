@@ -31,7 +31,7 @@ def mask():
 
 async def gets_ready(config, *, on_ready, **_):
     assert saved_options(config.state_dir) == OPTIONS
-    with pytest.raises(UserError, match="runs already"):
+    with pytest.raises(UserError, match="is already running"):
         run(config.run_dir.parent, gets_ready)
     on_ready("ready: all")
 

@@ -288,7 +288,7 @@ def test_changed_targets_are_saved_and_reported(play, tmp_path):
 def test_connect_accepts_no_more_hosts_than_the_next_start(play, tmp_path):
     async def scenario(_, ask):
         await ask(CONNECT, ConnectRequest(targets=("host0",)))
-        with pytest.raises(UserError, match="1001 hosts are more than 1000"):
+        with pytest.raises(UserError, match="1001 hosts exceed the limit of 1000"):
             await ask(CONNECT, ConnectRequest(targets=tuple(f"host{number}" for number in range(1, 1001))))
         assert saved_options(tmp_path).targets == ("host0:6783",)
 

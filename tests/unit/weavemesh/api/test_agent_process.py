@@ -20,7 +20,7 @@ def test_no_agent_is_found_if_none_ever_ran(tmp_path):
 
 def test_lock_can_be_taken_once(tmp_path):
     lock = AgentLock.take(tmp_path / "run")
-    with pytest.raises(UserError, match=f"runs already in .* \\(process {os.getpid()}\\)"):
+    with pytest.raises(UserError, match=f"is already running in .* \\(process {os.getpid()}\\)"):
         AgentLock.take(tmp_path / "run")
     lock.release()
     AgentLock.take(tmp_path / "run").release()

@@ -28,7 +28,7 @@ def _in_pod(monkeypatch):
 def test_a_command_for_plain_hosts_is_refused_before_its_first_step(tmp_path, capsys, monkeypatch, module, step, line):
     monkeypatch.setattr(f"weavemesh.cli.{module}.{step}", None)
     assert main([*line.split(), "--run-dir", str(tmp_path)]) == 1
-    assert "is not for the agent's pod; on Kubernetes, " in " ".join(capsys.readouterr().err.split())
+    assert "is not available in the agent's pod; on Kubernetes, " in " ".join(capsys.readouterr().err.split())
 
 
 def test_reset_leaves_the_work_to_the_agent(tmp_path, monkeypatch):

@@ -96,14 +96,14 @@ def test_the_agent_inherits_neither_the_invitation_nor_its_routes(host, inviter)
 
 
 def test_the_secret_of_another_mesh_is_not_replaced(plain_host, inviter):
-    assert "for another mesh" in plain_host.run("up", "--invitation", inviter.token, status=1)
+    assert "to a different mesh" in plain_host.run("up", "--invitation", inviter.token, status=1)
     assert secret_of(plain_host) == plain_host.secret
     assert inviter.uses == 0
 
 
 def test_a_secret_in_a_variable_counts_as_that_of_the_host(host, inviter):
     other = ClusterSecret.generate().text()
-    assert "for another mesh" in host.run("up", "--invitation", inviter.token, WEAVEMESH_SECRET=other, status=1)
+    assert "to a different mesh" in host.run("up", "--invitation", inviter.token, WEAVEMESH_SECRET=other, status=1)
     host.run("up", "--invitation", inviter.token, WEAVEMESH_SECRET=inviter.secret.text())
     assert not host.secret_file.exists()
 
@@ -134,13 +134,13 @@ def test_the_higher_revision_of_the_admin_key_is_required(host, inviter, named, 
 @pytest.mark.parametrize("retired", [(), (OTHER_KEY,)])
 def test_an_inviter_with_another_admin_key_is_refused(host, inviter, retired):
     store_trust(host, Trust(retired=frozenset(retired)))
-    assert "another admin key" in host.run("up", "--invitation", inviter.token, f"--admin={OTHER_KEY}", status=1)
+    assert "a different admin key" in host.run("up", "--invitation", inviter.token, f"--admin={OTHER_KEY}", status=1)
     assert not host.secret_file.exists()
 
 
 def test_a_stored_admin_key_counts_unless_it_was_retired(host, inviter):
     host.run("set", f"--admin={OTHER_KEY}")
-    assert "another admin key" in host.run("up", "--invitation", inviter.token, status=1)
+    assert "a different admin key" in host.run("up", "--invitation", inviter.token, status=1)
     store_trust(host, Trust(retired=frozenset([OTHER_KEY])))
     assert "--admin has no effect" in host.run("up", "--invitation", inviter.token)
     assert trust_files(host).read().anchor.key == KEY

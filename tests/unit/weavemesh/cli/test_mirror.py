@@ -16,7 +16,7 @@ DB = NameStatus(
 @pytest.mark.parametrize("words", [["--stop"], ["--to", "db"], ["--port", "tcp/80"]])
 def test_without_a_pod_nothing_can_be_changed(tmp_path, words, capsys):
     assert run(tmp_path, SampleAgent(), "mirror", *words) == 2
-    assert "the container or pod is missing" in capsys.readouterr().err
+    assert "no container or pod was given" in capsys.readouterr().err
 
 
 def test_a_mirror_cannot_be_stopped_for_one_port(tmp_path):

@@ -155,6 +155,6 @@ def test_a_second_agent_in_the_foreground_is_refused(where, tmp_path, capsys, mo
     try:
         with program.running(tmp_path) as agent:
             assert main(["up", "--foreground", *where]) == 1
-            assert f"runs already in {tmp_path / 'run'} (process {agent.pid})" in capsys.readouterr().err
+            assert f"is already running in {tmp_path / 'run'} (process {agent.pid})" in capsys.readouterr().err
     finally:
         os.umask(before)

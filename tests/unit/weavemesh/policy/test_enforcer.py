@@ -327,7 +327,7 @@ def test_invalid_policy_changes_nothing(host):
             await agent.apply(policy("db"), {**policy("web"), "spec": {"podselector": {}}})
         with pytest.raises(UserError, match="two policies with the name db"):
             await agent.apply(policy("db"), policy("db", app="db"))
-        with pytest.raises(UserError, match="this is no network policy"):
+        with pytest.raises(UserError, match="this is not a network policy"):
             await agent.apply({"kind": "List", "items": ["db"]})
         assert agent.sources.policies.policies == ()
 

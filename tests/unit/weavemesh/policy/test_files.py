@@ -103,7 +103,7 @@ def test_what_is_skipped_or_surprising_is_noted():
         None,
     ]
     assert list(collected.notes()) == [
-        "skipped what is no network policy: 1 Service",
+        "skipped objects that are not network policies: 1 Service",
         "x: line 9: an empty item of `ingress` allows as much as {}, as in Kubernetes",
         "x: line 18: NetworkPolicy closed has no `spec`, so it denies all connections to all containers",
     ]
@@ -116,8 +116,8 @@ REFUSED = {
     "line 8: .*placeholder.*helm template": TEXT.replace("app: db", 'app: "{{ .Values.app }}"'),
     "line 11: .*placeholder.*envsubst": TEXT.replace("5432", "${PORT}"),
     "kustomization; run `kubectl kustomize": "resources: [a.yaml]",
-    "kubectl prints for people.*-o yaml": "NAME   POD-SELECTOR   AGE\ndb     app=db         3d\n",
-    "kubectl prints for people": "Name:         db\nNamespace:    shop\nCreated on:   2026\n",
+    "a summary from kubectl.*-o yaml": "NAME   POD-SELECTOR   AGE\ndb     app=db         3d\n",
+    "a summary from kubectl": "Name:         db\nNamespace:    shop\nCreated on:   2026\n",
     "not valid YAML: .* in line 1": f"```yaml\n{TEXT}```",
     "comment with / in line 1": f"// a: b: c\n{JSON}",
     "has no network policies": "\n<!DOCTYPE html>\n<html>",
@@ -140,12 +140,12 @@ REFUSED = {
     "kind CiliumNetworkPolicy .*not supported": TEXT.replace("NetworkPolicy", "CiliumNetworkPolicy"),
     "of projectcalico.org is not supported": TEXT.replace("networking.k8s.io", "projectcalico.org"),
     "namespaces a and b.*-n NAMESPACE": f"{with_metadata('  namespace: a')}---\n{with_metadata('  namespace: b')}",
-    "line 13: another policy has the name db, too .x, line 1": f"{TEXT}---\n{TEXT.replace('5432', '80')}",
-    "aliases make more than": BOMB,
+    "line 13: another policy is also named db .x, line 1": f"{TEXT}---\n{TEXT.replace('5432', '80')}",
+    "aliases expand to more than": BOMB,
     r"\*a has no anchor before it in line 1": "&a [*a]",
-    "aliases make more than .* line 2": f"a: &a {'a' * 1_000_000}\nb: [{'*a, ' * 200}]",
+    "aliases expand to more than .* line 2": f"a: &a {'a' * 1_000_000}\nb: [{'*a, ' * 200}]",
     "port` is too large; .* 65535": TEXT.replace("5432", "9" * 5000),
-    "line 11: 2026-13-45 is no port": TEXT.replace("5432", "2026-13-45"),
+    "line 11: 2026-13-45 is not a port": TEXT.replace("5432", "2026-13-45"),
     "nested too deeply|maximum nesting depth": "[" * 5000,
     "nested too deeply": "[" * 1200 + "]" * 1200,
     "too deeply|maximum nesting depth": "- " * 100_000 + "a",
@@ -191,5 +191,5 @@ def test_an_object_with_the_name_or_shape_of_a_policy_is_refused(api_version, ki
 )
 def test_an_object_that_restricts_no_traffic_is_skipped(api_version, kind, spec):
     assert list(files(f"{TEXT}---\n{foreign(api_version, kind, spec)}").notes()) == [
-        f"skipped what is no network policy: 1 {kind}"
+        f"skipped objects that are not network policies: 1 {kind}"
     ]

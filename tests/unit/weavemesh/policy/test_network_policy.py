@@ -106,7 +106,7 @@ def test_a_rule_with_fields_of_a_newer_api_accepts_nothing():
         ),
         (
             {"from": {"podSelector": {}}},
-            "`spec.ingress[0].from` is a table of fields; write a list there",
+            "`spec.ingress[0].from` is a mapping; write a list there",
         ),
         (
             {"ports": [{"port": 80, "protocol": "tcp"}]},
@@ -114,7 +114,7 @@ def test_a_rule_with_fields_of_a_newer_api_accepts_nothing():
         ),
         (
             {"ports": [{"port": "80"}]},
-            "`spec.ingress[0].ports[0]`: the port 80 is text; write the number without quotes",
+            "`spec.ingress[0].ports[0]`: the port 80 is a string; write the number without quotes",
         ),
         (
             {"from": [{"podSelector": {"matchLabels": {"release": 7}}}]},
@@ -126,7 +126,7 @@ def test_a_rule_with_fields_of_a_newer_api_accepts_nothing():
         ),
         (
             {"from": [{"ipBlock": {"cidr": "10.0.0.0/8", "except": ["11.0.0.0/16"]}}]},
-            "`spec.ingress[0].from[0].ipBlock`: 11.0.0.0/16 is not a part of 10.0.0.0/8; except a smaller network",
+            "`spec.ingress[0].from[0].ipBlock`: 11.0.0.0/16 is not a subnet of 10.0.0.0/8; exclude a smaller network",
         ),
     ],
 )

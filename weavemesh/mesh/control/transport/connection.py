@@ -313,7 +313,7 @@ class TlsConnection(asyncio.BufferedProtocol):
         if self._rate_limit.is_excessive and self._peer is not None and self.guest_context is None:
             self._budget.on_excess(self._peer, network_of(self.remote_address))
         if pause_s > PAUSE_S_MAX:
-            raise LinkFailed("it sends far too much", Failure.CLOSED)
+            raise LinkFailed("it sends too much data", Failure.CLOSED)
         if pause_s > 0 and "rate limit" not in self._paused_by:
             self._pause_reading("rate limit")
             self._inbox.is_paused = True

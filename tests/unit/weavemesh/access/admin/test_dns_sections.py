@@ -52,7 +52,7 @@ def test_entries_are_normalised_and_printed_as_a_file_with_the_same_content(read
         ("resolvers", "a.mesh.internal: 172.20.0.53", "the mesh's own domain"),
         ("names", "'*.example.com': web", "wildcard"),
         ("names", "büro.example.com: web", "not a DNS name"),
-        ("names", "web: web.mesh.internal", "in a circle"),
+        ("names", "web: web.mesh.internal", "a cycle of names"),
         ("names", "web: 172.20.0.9:80", "neither an address nor a name"),
         ("names", "web: 172.20.0.999", "neither an address nor a name"),
         ("names", "web: [a, b]", "neither an address nor a name"),

@@ -69,7 +69,7 @@ def test_every_layout_gives_the_same(texts):
         ("route:\n  172.20.0.0/24: [host2]", 3, "write `routes`"),
         ("routes:\n172.20.0.0/24: [host2]", 4, "indent it"),
         ("  web: {for: app=web, inn: none}", 3, "unknown field `inn`"),
-        (f"---\nkind: NetworkPolicy\nmetadata: {{name: x}}\n{ROUTES}", 6, "inside an object"),
+        (f"---\nkind: NetworkPolicy\nmetadata: {{name: x}}\n{ROUTES}", 6, "inside a Kubernetes object"),
     ],
 )
 def test_a_wrong_file_gets_an_error_with_its_line(text, line, words):

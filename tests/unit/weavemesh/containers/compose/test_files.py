@@ -65,8 +65,8 @@ def test_an_edited_or_foreign_file_is_refused():
         find()
     AUTOMATIC.unlink()
     AUTOMATIC.symlink_to("missing")
-    with pytest.raises(UserError, match="has not written it"):
+    with pytest.raises(UserError, match="was not written by weavemesh"):
         find()
     SEPARATE.touch()
-    with pytest.raises(UserError, match="has not written it"):
+    with pytest.raises(UserError, match="was not written by weavemesh"):
         find("docker-compose.yml")

@@ -56,7 +56,7 @@ def test_a_login_that_reaches_another_host_says_so_and_offers_rmpeer(mesh):
     rename(mesh, n2="n3")
     status, _, notes = mesh.run("--on all ps", on="n1")
     assert status == 1
-    assert "the login has reached a host with another ID" in notes
+    assert "the login reached a host with a different ID" in notes
     assert f"if you have rebuilt it, run `weavemesh rmpeer {B}`" in notes
 
 

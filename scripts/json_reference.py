@@ -37,7 +37,7 @@ INTRODUCTION = """\
 # JSON
 
 With `--json`, a command prints one JSON value. A command that follows events prints one line for each event. Later
-releases [add fields](../compatibility.md), so ignore those that you do not know. Sentences may change.
+releases [add fields](compatibility.md), so ignore those that you do not know. Sentences may change.
 
 If a command fails, it prints the reason as text to standard error, and its [exit status](commands.md) is not 0.
 `status` and `check` print their JSON also when they find problems and exit with 1.

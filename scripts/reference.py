@@ -29,7 +29,8 @@ COMMANDS = """\
 # Commands
 
 `weavemesh help COMMAND` shows the same text. Most commands need root. All take `--run-dir` to choose the agent and
-[`--on`](remote.md#commands) to run on one or several other hosts, and [most](json.md) take `--json`.
+[`--on`](../guides/troubleshooting.md#which-commands-run-where) to run on one or several other hosts, and
+[most](json.md) take `--json`.
 
 The exit status is 0 if all is well, 1 if there is a problem, 2 for a usage error, and 3 if no agent is running.
 """
@@ -43,7 +44,8 @@ the variables in the DaemonSet instead. The variable of an option without a valu
 port, interface or data path, and keep their MTU. Tunnels over TCP and relaying between IPv4 and IPv6 pause meanwhile.
 
 Some changes can cut hosts off, and `set` warns about them:
-[another port](../guides/blocked-udp.md#change-the-port-of-a-host), a removed `--advertise` or `--proxy`, and a new
+[another port](../guides/nat-and-firewalls.md#change-the-port-of-a-host), a removed `--advertise` or `--proxy`, and a
+new
 `--no-relay` or `--no-discovery`.
 
 ## What is kept

@@ -188,6 +188,8 @@ def test_a_misspelt_value_is_refused(values, named):
 def test_all_released_variables_are_options_in_any_spelling():
     records = RELEASED.glob("*/variables.json")
     released = {name for path in records for name in json.loads(path.read_text()) if name.startswith("WEAVEMESH_")}
+    # No release has accepted this variable as an option. The chart sets it from `healthPort`.
+    released.remove("WEAVEMESH_HEALTH_ADDR")
     names = [name.removeprefix("WEAVEMESH_") for name in released]
     assert "IPALLOC_RANGE" in names
     for spelling in (str.upper, str.lower, lambda name: name.title().replace("_", "-")):

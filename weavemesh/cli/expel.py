@@ -61,7 +61,7 @@ def expel(cli: Invocation, host: str, *, keep: Sequence[str], yes: bool) -> Resu
             _confirm(plan, is_confirmed=yes)
         expulsion.expel(expelled, members=members, local=local, run_dir=cli.run_dir)
     done = [f"{expulsion_plan.name_of(expelled)} is expelled; all who stay have a new cluster secret"]
-    done.append("other hosts can use its addresses when its lease ends; `weavemesh status ipam` says when")
+    done.append("other hosts can use its addresses after two leases; `weavemesh status ipam` says when")
     problems = cli.agent().ask(STATUS_AFTER_CHANGE).own_problems
     done += warnings(problem for problem in problems if problem.subject == RING_SUBJECT)
     if any(expelled.name in route.peers and "mesh file" in route.sources for route in report.routes):

@@ -103,7 +103,7 @@ def _rotate(agent: ApiClient, path: Path, *, state_dir: Path, forget: bool, stdi
     if "WEAVEMESH_POD_NAMESPACE" in os.environ:
         raise UserError(
             "on Kubernetes the cluster secret is in the Secret `weavemesh`",
-            remedy="change it as described in docs/guides/cluster-secret.md",
+            remedy="change it as described in docs/guides/secrets.md",
         )
     accepted_secrets.drop_leftover(path, state_dir=state_dir)
     given = ClusterSecret.parse(sys.stdin.read()) if stdin and path.exists() else None

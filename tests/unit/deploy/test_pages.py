@@ -10,6 +10,7 @@ from scripts.state_reference import STATE_PAGE, state_page
 from tests.unit.weavemesh.sample import ailing_report
 from weavemesh.access.invitations import token
 from weavemesh.cli.shared.admin import KEY_VARIABLE
+from weavemesh.cli.shared.subjects import SUBJECTS
 from weavemesh.config.options import Options, variable
 from weavemesh.config.proxy import PASSWORD_VARIABLE
 from weavemesh.config.weavenet import translate
@@ -51,6 +52,24 @@ def test_all_links_are_valid(name):
         target = PAGES[name].parent / path if path else PAGES[name]
         assert target.exists(), path
         assert not anchor or anchor in anchors(target), anchor
+
+
+def test_the_pages_that_the_product_names_exist():
+    named = {f"docs/{subject.page}" for subject in SUBJECTS}
+    for directory in ("weavemesh", "gossip", "ipam_crdt", "deploy"):
+        for path in (PROJECT / directory).rglob("*"):
+            if path.is_file() and path.suffix != ".pyc":
+                named.update(re.findall(r"\bdocs/[\w/-]+\.md(?:#[\w-]+)?", path.read_text(errors="replace")))
+    for link in named:
+        page, _, anchor = link.partition("#")
+        assert page in PAGES, link
+        assert not anchor or anchor in anchors(PAGES[page]), link
+
+
+def test_the_index_links_to_each_page():
+    linked = set(re.findall(r"\]\(([^)#]+)", (DOCS / "README.md").read_text()))
+    listed = {str(path.relative_to(DOCS)) for path in (*DOCS.glob("*.md"), *DOCS.glob("*/*.md"))}
+    assert listed - linked == {"README.md"}
 
 
 @pytest.mark.parametrize("name", PAGES)

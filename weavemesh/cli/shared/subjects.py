@@ -28,7 +28,7 @@ SUBJECTS: Final = (
         ("dns", "names"),
         "Each agent resolves the hosts and containers of the whole mesh, such as web.mesh.internal, at 169.254.1.1. "
         "`weavemesh ps --all` lists the names.",
-        "guides/dns.md",
+        "guides/dns-and-multicast.md",
     ),
     Subject(
         ("mtu",),

@@ -82,7 +82,7 @@ class Cause(Enum):
     HOST_NAMESPACE = f"{{services}} no longer share{{s}} {{places}} with {{others}}; {_TOGETHER}"
     NETWORK_LOCAL = (
         "each host has its own network {places}, so {services} cannot reach {others} through it, or be reached; "
-        f"{_TOGETHER}, or put both into the mesh, as in docs/guides/traefik.md"
+        f"{_TOGETHER}, or put both into the mesh, as in docs/guides/docker.md"
     )
     ADDRESS_LOCAL = (
         "this host cannot reach {others} at a fixed address, as in {places}; "
@@ -98,7 +98,7 @@ class Cause(Enum):
     )
     DOCKER_SOCKET = (
         "Docker shows {services} only the containers of this host, and not {others}; "
-        f"if that matters, {_TOGETHER}, or use their names, as in docs/guides/traefik.md"
+        f"if that matters, {_TOGETHER}, or use their names, as in docs/guides/docker.md"
     )
     NO_WAITING = "{services} start{s} without waiting for {others}, so {it} must retry {its} connections{value}"
     DEFAULT_ROUTE = "the default route of {services} may leave eth0; write eth+ in any iptables rule for eth0 there"

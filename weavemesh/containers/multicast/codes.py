@@ -40,7 +40,7 @@ TOO_MANY_GROUPS = Code(
     severity="fault",
     meaning="Local containers have joined more multicast groups than this host can announce, so they miss some groups' "
     "packets.",
-    cause="The limits in docs/reference/limits.md are lower for random group addresses. Members with the most groups "
-    "lose their newest ones.",
+    cause="The limits in docs/reference/known-limits.md are lower for random group addresses. Members with the most "
+    "groups lose their newest ones.",
     remedy="Join fewer groups, or run some members on other hosts.",
 )

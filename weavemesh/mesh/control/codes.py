@@ -112,7 +112,7 @@ BLOCK_DISPUTED = Code(
     "just be delayed. Compare `weavemesh status ipam` on both hosts.",
     remedy="If each host lists the block as its own, run `weavemesh ipam yield BLOCK` on the one that the message "
     "names first, and restart its containers in that block. If that host keeps claiming a block that its own status "
-    "does not list, something else uses its key: see docs/guides/compromised-host.md.",
+    "does not list, something else uses its key: see docs/guides/secrets.md.",
     node_note=node.DELETE_POD,
 )
 RING_LOST = Code(

@@ -14,7 +14,7 @@ from weavemesh.mesh.limits.lineages import Lineages
 
 SHOWN_S: Final = 30.0
 """How long `weavemesh status` keeps reporting that a host sends too much after the host has stopped doing so."""
-GUIDE: Final = "docs/guides/compromised-host.md"
+GUIDE: Final = "docs/guides/secrets.md"
 
 
 class Excess:

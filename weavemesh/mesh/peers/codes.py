@@ -87,9 +87,9 @@ DUPLICATE_IDENTITY = Code(
     meaning="Two machines have the same identity, because a disk or a state directory was copied.",
     cause="`weavemesh status` on each machine shows which is the copy.",
     remedy="Run `weavemesh reset` on the copy. The problem clears two minutes after the copy stops. If it persists "
-    "without one, someone else has the host's key: see docs/guides/compromised-host.md.",
+    "without one, someone else has the host's key: see docs/guides/secrets.md.",
     node_remedy="an agent on a copied node starts again as a new host by itself; if the problem persists for more than "
-    "two minutes, somebody else may have this host's key: see docs/guides/compromised-host.md",
+    "two minutes, somebody else may have this host's key: see docs/guides/secrets.md",
 )
 COPIED_HOST = Code(
     name="copied-host",

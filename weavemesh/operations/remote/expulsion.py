@@ -57,7 +57,7 @@ def examine(agent: ApiClient) -> Member:
     if any(peer.node for peer in report.peers if peer.ourselves):
         raise UserError(
             "on Kubernetes, a node that reaches the API server gets each new secret",
-            remedy="follow docs/guides/compromised-host.md instead",
+            remedy="follow docs/guides/secrets.md instead",
         )
     source = agent.ask(SECRET_SOURCE)
     if source.file is None:
@@ -66,7 +66,7 @@ def examine(agent: ApiClient) -> Member:
 
 
 def expel(expelled: PeerStatus, *, members: Mapping[TargetHost, Member], local: TargetHost, run_dir: Path) -> None:
-    """Rotate the secret on all `members`, including the local host, and release the expelled host's addresses.
+    """Rotate the secret on all `members`, including the local host, and declare the expelled host removed.
 
     Raises UserError if a step fails on any host.
     """

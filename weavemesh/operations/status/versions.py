@@ -1,4 +1,4 @@
-"""Finds version differences between hosts that can cause failures, by the rules in docs/compatibility.md.
+"""Finds version differences between hosts that can cause failures, by the rules in docs/reference/compatibility.md.
 
 A peer can report any text as its version, so messages quote only the numbers parsed from it. This module does no I/O.
 """

@@ -16,6 +16,7 @@ DOMAIN_ADDRESSES_FULL = Code(
     severity="fault",
     meaning="A container has resolved too many addresses under domain rules, so new ones are denied. Its known "
     "addresses, and those of other containers, stay allowed.",
-    cause="At the limit in docs/reference/limits.md, expired addresses that were unused for 5 minutes are evicted.",
+    cause="At the limit in docs/reference/known-limits.md, expired addresses that were unused for 5 minutes are "
+    "evicted.",
     remedy="Allow these servers by network instead of by name, or find out why the container resolves so many.",
 )

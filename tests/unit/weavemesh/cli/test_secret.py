@@ -58,7 +58,7 @@ def test_a_secret_file_that_others_can_read_is_refused(tmp_path, capsys):
 def test_on_kubernetes_rotate_refers_to_the_guide(monkeypatch, capsys):
     monkeypatch.setenv("WEAVEMESH_POD_NAMESPACE", "weavemesh")
     assert main(["secret", "rotate"]) == 1
-    assert "docs/guides/cluster-secret.md" in capsys.readouterr().err
+    assert "docs/guides/secrets.md" in capsys.readouterr().err
 
 
 def test_a_rotation_takes_two_steps_and_never_shows_a_secret(tmp_path, capsys):

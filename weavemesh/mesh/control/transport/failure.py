@@ -55,7 +55,7 @@ EXEMPTION: Final = (
 
 _COMPARE_SECRETS: Final = (
     "compare `weavemesh secret fingerprint` on both hosts; if one was rebuilt and has created a second mesh, let it "
-    "rejoin the first by an invitation, as in docs/guides/removing-a-host.md#replace-a-host"
+    "rejoin the first by an invitation, as in docs/guides/hosts.md#replace-a-host"
 )
 
 _REMEDIES: Final = {

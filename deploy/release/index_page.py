@@ -51,7 +51,7 @@ for (const block of document.querySelectorAll("pre")) {{
 </script>
 """
 SIGNED = "The key <code>{}</code> has signed this release. Compare it with the one that the publisher names elsewhere."
-UNSIGNED = "<strong>This release is unsigned.</strong> Nothing shows who has made it."
+UNSIGNED = "<strong>This release is unsigned.</strong> Nothing shows who made it."
 
 
 def page(folder: Path, *, image: str, fingerprint: str) -> str:

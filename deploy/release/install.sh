@@ -57,7 +57,7 @@ read_arguments() {
     *://*@* | *://*[?#]*) wrong_usage "the address must have no user, password or query, because all users can read it" ;;
     http://?* | https://?*) address=${address%/} ;;
     *) address=$(CDPATH='' cd -- "${address#file://}" 2>/dev/null && pwd) ||
-        wrong_usage "the address is no directory of this host, and does not begin with https:// or http://" ;;
+        wrong_usage "the address is not a directory on this host, and does not begin with https:// or http://" ;;
     esac
     case $address in *[[:cntrl:]]*) wrong_usage "the address has a control character" ;; esac
 }
@@ -129,7 +129,7 @@ verify_checksums() {
         [ -z "$pinned" ] || fail "the release is unsigned, but --key asks for a signature; ask its publisher"
         [ -z "$known" ] || fail "the release is unsigned, but the key $known has signed the last one." \
             "If its publisher confirms that, delete $KEY_RECORD and add --unsigned"
-        [ -n "$unsigned" ] || fail "the release is unsigned, so nothing shows who has made it; if you trust it, add --unsigned"
+        [ -n "$unsigned" ] || fail "the release is unsigned, so nothing shows who made it; if you trust it, add --unsigned"
         return
     fi
     has gpgv || has sqv || fail "nothing here can verify the signature; install gpgv (in gnupg2) or sqv"

@@ -92,7 +92,7 @@ def explain(client: ApiClient, sender: str, group: IPAddress, port: tuple[str, i
     client.ask(EVALUATE, ConnectionRequest(client=sender, server=sender, protocol=protocol, port=number))
     names = [name for name in ask_names(client, sender) if name.kind != "custom"]
     if all(name.kind == "host" for name in names):
-        what = "is a host" if names else "is no pod or container of the mesh"
+        what = "is a host" if names else "is not a pod or container of the mesh"
         return [printable(f"{sender} {what}, and only pods and containers take part in multicast")]
     own = [address for name in names for address in name.addresses if ip_address(address).version == group.version]
     if not own:

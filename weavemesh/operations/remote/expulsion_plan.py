@@ -89,6 +89,7 @@ def lines(expelled: PeerStatus, staying: Mapping[str, str], reports: Sequence[St
     yield f"this host is expelled: {name_of(expelled)}"
     if left_out:
         yield f"these lose the mesh too, until you invite them again: {', '.join(map(name_of, left_out))}"
+        yield "they keep the old secret, and so stay connected to the expelled host"
     leaving = {peer.name for peer in (expelled, *left_out)}
     losses = sorted({loss for report in reports for loss in _losses(report, leaving)})
     yield from losses or ["no route, relay or policy depends on them"]

@@ -363,6 +363,7 @@ def test_the_plan_names_all_that_is_lost():
         "these hosts stay, and get a new secret: a, root@b",
         f"this host is expelled: {expulsion_plan.name_of(peer('d'))}",
         f"these lose the mesh too, until you invite them again: {expulsion_plan.name_of(peer('c'))}",
+        "they keep the old secret, and so stay connected to the expelled host",
         "b keeps the policies of d until you change its --policy-from",
         "the path between a and b loses its relay",
         "the route to 192.168.7.0/24 loses 1 of its 2 gateways",

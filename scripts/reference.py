@@ -37,56 +37,72 @@ The exit status is 0 if all is well, 1 if there is a problem, 2 for a usage erro
 OPTIONS = """\
 # Options
 
+This page lists the agent's options, and explains how they are stored and when a change applies. The tables begin at
+[Network](#network).
+
 [`weavemesh set`](../guides/install.md#change-an-option) stores options in `/etc/weavemesh/options`. On Kubernetes, set
-the variables in the DaemonSet instead. The variable of an option without a value is `yes` or `no`.
+their environment variables in the DaemonSet instead. If an option takes no value, set its variable to `yes` or `no`.
 
-`weavemesh stop` and `weavemesh up` apply a change. Containers stay connected, except for some seconds after a change of
-port, interface or data path, and keep their MTU. Tunnels over TCP and relaying between IPv4 and IPv6 pause meanwhile.
+To apply a change, run `weavemesh stop` and `weavemesh up`. Containers stay connected and keep their MTU, but a new
+port, interface or data path interrupts their traffic for some seconds. Tunnels over TCP and relaying between IPv4 and
+IPv6 pause during any restart.
 
-Some changes can cut hosts off, and `set` warns about them:
-[another port](../guides/nat-and-firewalls.md#change-the-port-of-a-host), a removed `--advertise` or `--proxy`, and a
-new
-`--no-relay` or `--no-discovery`.
+`set` warns about changes that can cut hosts off. These are
+[changing the port](../guides/nat-and-firewalls.md#change-the-port-of-a-host), removing `--advertise` or `--proxy`, and
+adding `--no-relay` or `--no-discovery`. It does not test whether a port is free, or whether a secret is that of the
+mesh. If an option can be repeated, `set` replaces its whole list.
 
 ## What is kept
 
-Arguments of `up` take precedence over variables, these over the options file, and the file over kept values. With the
-systemd service, `up` refuses an option that the next boot would lose. Without it, the agent reads the file only once
-`set` was used for it, and takes no secrets from it. `options.agent` names that one agent. Both files survive `reset`.
-If `options.agent` is lost, the stored options stop applying to that agent, including `--policy-from`.
+The agent takes each option from the first of these sources that has it:
 
-`set` replaces the whole list of a repeatable option. It does not test whether a port is free, or a secret is the
-mesh's. An argument or variable applies to one start. Only these are kept without `set`:
+1. the arguments of `weavemesh up`
+2. the environment variables
+3. the options file
+4. the values that it has kept from earlier starts
 
-- the hosts to connect to, with the changes by `weavemesh connect` and `weavemesh forget`
+An argument or a variable normally applies to one start only. With the systemd service, `up` therefore refuses an option
+that the next boot would lose. The agent keeps only these options without `set`:
+
+- the hosts to connect to, including the changes that `weavemesh connect` and `weavemesh forget` have made
 - `--ipalloc-range`, `--ipalloc-range6` and `--ipalloc-default-subnet`
 - `--port`, `--interface`, `--secret-file`, `--proxy` and `--proxy-password-file`
-- `--state-dir`. A `--run-dir` says which agent you mean, so each command needs it. With your own run directory, the
-  state directory is kept as long as that directory exists.
+- `--state-dir`. If you use a run directory of your own, this option is kept as long as that directory exists.
+  `--run-dir` itself selects the agent, so you must give it to each command.
 - `--admin`, until [`weavemesh admin`](mesh-file.md#which-revision-a-host-accepts) changes it
-- the options that were given with an invitation. A `--route` among them becomes a route of `weavemesh route`.
+- the options that were given with an invitation. A `--route` among them becomes a local route, which you manage with
+  `weavemesh route`.
 
-`weavemesh up --no-resume` drops the first three kinds. On Kubernetes nothing is kept.
+`weavemesh up --no-resume` discards the options in the first three items of this list. On Kubernetes, nothing is kept.
 
-Options are kept when the agent is ready, so a start that fails keeps nothing. If the very first start is stopped while
-it still waits for its hosts, `weavemesh up` without hosts continues it.
+The agent saves these options once it is ready, so a start that fails keeps nothing. But if you stop the very first
+start while it still waits for other hosts, `weavemesh up` without hosts continues that start.
+
+An agent that runs without the systemd service reads the options file only after you have used `set` for that agent, and
+it takes no secrets from the file. `set` records in `/etc/weavemesh/options.agent` which agent that is. If this record
+is lost, the stored options stop applying to the agent, including `--policy-from`. Both files survive `weavemesh reset`.
 
 ## What would stop the next start
 
-While the agent runs, `weavemesh status` has a problem if its next start would fail because of an invalid value, another
-range than the mesh's, or an unusable secret or proxy password. `set` and `stop` print the same as a warning. `status`
-also reports a new port that is taken, and a new interface or data path that cannot work. The message names the source
-of the value. `status` notices a change of the unit's variables or sandbox within 30 s, but not one of its `ExecStart=`.
-Without the service, it assumes that the next start gets its secret in the same way as the last one.
+While the agent runs, `weavemesh status` reports a problem if the next start would fail, and says where the offending
+value comes from. It detects these causes:
+
+- an invalid value, an address range other than the mesh's, or an unusable secret or proxy password. `set` and `stop`
+  also warn about these.
+- a new port that is already in use, or a new interface or data path that cannot work
+
+If you change the variables or the sandbox of the systemd unit, `status` notices that within 30 s. It does not notice a
+change of `ExecStart=`. Without the service, it assumes that the next start gets its secret in the same way as the last
+one.
 
 The service cannot read `/home`, `/root`, `/run/user`, `/tmp` and `/var/tmp`, not even through a symbolic link. `set`
-and `up` refuse a `--secret-file` or `--proxy-password-file` there. They follow the unit's settings if you have changed
-them.
+and `up` therefore refuse a `--secret-file` or `--proxy-password-file` in these directories. If you have changed the
+unit's sandbox, they check the file against your settings instead.
 
 ## Editing the file by hand
 
-Each line is `NAME=VALUE`, as in `EnvironmentFile=` of systemd. After an edit, run `weavemesh set`, which lists all that
-is wrong on standard error:
+Each line is `NAME=VALUE`, as in `EnvironmentFile=` of systemd. After an edit, run `weavemesh set`, which lists the
+file's mistakes on standard error. The agent treats unusual content as follows:
 
 | in the file | effect | problem in `status` |
 |---|---|---|
@@ -99,15 +115,15 @@ is wrong on standard error:
 | `$NAME` or `$(command)` | It is not expanded. | no |
 | a relative path | It depends on the working directory, which is `/` for the service. | if the file is not found |
 
-`set` replaces a value in place, keeps all comments and other lines, and writes UTF-8. While the file has an invalid
-value, `set` accepts only changes that repair one.
+`set` replaces a value in place, keeps all comments and other lines, and writes UTF-8. While the file has invalid
+values, `set` accepts only changes that repair one of them.
 
 ## An emptied file
 
-The agent starts with an empty or missing file, but without an option such as `--policy-from` it can admit more than
-before. So if the file loses all its options, `status` reports `options-emptied`, also after a restart. The problem
-ends when each option is stored again, removed with `weavemesh set --unset`, or named in a comment of the file.
-If the file loses only some of its lines, `status` reports that only until the next start.
+The agent starts even if the options file is empty or missing. But without an option such as `--policy-from`, it can
+allow more connections than before. So if the file loses all its options, `status` reports `options-emptied`, even after
+a restart. To end the problem, store each lost option again, remove it with `weavemesh set --unset`, or name it in a
+comment in the file. If the file loses only some of its lines, `status` reports that only until the next start.
 """
 METRICS = """\
 # Metrics

@@ -3,6 +3,7 @@
 from collections.abc import Iterator, Sequence
 
 from weavemesh.base.formatting import abridged
+from weavemesh.operations.status.namesakes import Replacements
 from weavemesh.operations.status.report import IpamStatus, PeerStatus
 
 NAMED_MAX = 4
@@ -33,6 +34,13 @@ def notes(peers: Sequence[PeerStatus], ipam: IpamStatus) -> Iterator[str]:
         yield f"the ephemeral host {_listed(silent)} is silent, and is removed when its lease ends"
     elif silent:
         yield f"the ephemeral hosts {_listed(silent)} are silent, and are removed when their leases end"
+    if replaced := [*filter(Replacements(peers).of, silent)]:
+        yield f"running hosts have taken over these names: {_listed(replaced)}"
+    if ipam.awaits_upgrade:
+        yield (
+            "all permanent hosts run release 0.5.0 or earlier, so they neither remove a silent ephemeral host nor "
+            "reuse its addresses; upgrade them"
+        )
     if ipam.awaited:
         names = {peer.name: peer.display_name for peer in peers}
         awaited = abridged([names.get(name, name) for name in ipam.awaited], at_most=NAMED_MAX)
@@ -43,4 +51,4 @@ def notes(peers: Sequence[PeerStatus], ipam: IpamStatus) -> Iterator[str]:
 
 
 def _listed(peers: Sequence[PeerStatus]) -> str:
-    return abridged([peer.display_name for peer in peers], at_most=NAMED_MAX)
+    return abridged([peer.host or peer.name for peer in peers], at_most=NAMED_MAX)

@@ -41,9 +41,9 @@ def test_a_silent_tunnel_is_a_problem_only_while_the_agent_answers():
     assert codes_with(10.0) == []
 
 
-def test_a_running_namesake_is_told_how_to_get_the_name_at_once():
+def test_a_running_namesake_gets_the_name_at_once():
     report = report_with(second=replace(SECOND, nickname=SILENT.nickname))
-    assert report.ok and f"`weavemesh rmpeer {SILENT.name}`" in notes_of(report)
+    assert report.ok and "taken over these names: n3" in notes_of(report)
 
 
 def test_the_note_names_the_permanent_hosts_that_keep_addresses_reserved():

@@ -186,6 +186,12 @@ _MISREAD_ARGUMENTS: Final = (
         r"why \1",
         "`check` tests no ports, but `why` says whether one is allowed",
     ),
+    # A port alone means TCP, which cannot send to a multicast group.
+    Rewrite(
+        r"^(why \S+) (?:(2(?:2[4-9]|3\d)(?:\.\d+){3})|\[([fF]{2}\w\w:\S+)\]):(\d+)$",
+        r"\1 \2\3 udp/\4",
+        "the port is a separate argument",
+    ),
     Rewrite(
         r"^(why(?: \S+)?) (?:([\w./-]+)|\[(\S+)\]):(\d+(?:/(?:tcp|udp|sctp))?)$",
         r"\1 \2\3 \4",

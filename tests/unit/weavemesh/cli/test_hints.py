@@ -62,6 +62,8 @@ def answer(plain_host, capsys):
         ("compose -f a.yaml up -d", "weavemesh compose -f a.yaml"),
         ("compose down -v", "docker compose down -v"),
         ("why host3 web:80", "weavemesh why host3 web 80"),
+        ("why web 239.1.1.1:5000", "weavemesh why web 239.1.1.1 udp/5000"),
+        ("why web [ff05::1234]:53", "weavemesh why web ff05::1234 udp/53"),
         ("why host3 [fd00::1]:53/udp", "weavemesh why host3 fd00::1 53/udp"),
         ("why host3 https://example.com/a", "weavemesh why host3 example.com 443"),
         ("why host3 to web tcp 80", "weavemesh why host3 web tcp/80"),

@@ -1,4 +1,4 @@
-"""Tells which removed hosts no longer count for names."""
+"""Tells which silent hosts no longer count for names: those that were removed, and ephemeral ones."""
 
 import asyncio
 from typing import Final

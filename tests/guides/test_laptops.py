@@ -11,6 +11,7 @@ from tests.guides.hosts import wait_for_name
 from tests.guides.terminal import Terminal
 from tests.toolkit.device import bring_up_device
 from tests.toolkit.login import HOME, ssh_server
+from tests.toolkit.mesh_file import apply
 from tests.toolkit.skips import require
 
 pytestmark = [pytest.mark.root, pytest.mark.timeout(600)]
@@ -26,12 +27,15 @@ def scan(screen, folder):
     return subprocess.run(["zbarimg", "-q", "--raw", picture], capture_output=True, text=True, check=True).stdout
 
 
-@follows("docs/guides/devices.md", "Add a device", "List and remove")
+@follows("docs/guides/devices.md", "Add a device", "Restrict a device", "List and remove")
 def test_devices(guide, mesh, hosts, tmp_path):
     require("resolvconf", "zbarimg")
     (host1, host2), laptop, phone = mesh, hosts["laptop"], hosts["host3"]
     host2.add_container("grafana")
-    wait_for_name(host1, "grafana")
+    host2.add_container("web")
+    for name in ("grafana", "web"):
+        wait_for_name(host1, name)
+    apply(host1, guide.file())
     for machine in (laptop, phone):
         machine.run("resolvconf", "-u")
     with ssh_server(host1, client=laptop):
@@ -44,7 +48,8 @@ def test_devices(guide, mesh, hosts, tmp_path):
     finally:
         signal.signal(signal.SIGHUP, hangup)
     bring_up_device(phone, scan(guide.run("add phone"), tmp_path))
-    assert phone.answers("grafana")
+    assert phone.answers("web")
+    assert not phone.answers("grafana")
     with Terminal(host1, "stty cols 60; weavemesh device add tablet") as narrow:
         assert "PrivateKey" in narrow.wait_for("too narrow")
     guide.run()

@@ -53,6 +53,8 @@ def options() -> Schema:
     kinds |= dict.fromkeys(NOT_OPTIONS, "text")
     # The value healthPort sets this variable together with the probes.
     del kinds["health_addr"]
+    # The agent of a node refuses this option. Helm says so before any agent is replaced.
+    del kinds["ephemeral"]
     return {
         "type": ["object", "null"],
         "patternProperties": {f"^{any_spelling(name)}$": kind(kinds[name]) for name in kinds},

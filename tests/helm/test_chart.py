@@ -173,6 +173,7 @@ def test_the_notes_of_a_joining_cluster_copy_the_secret(values):
         ({"options": {"route": {"172.20.0.0/24": ["n1"]}}}, "route"),
         ({"options": {"mtu": [1380]}}, "mtu"),
         ({"options": {"no-relay": "maybe"}}, "no-relay"),
+        ({"options": {"ephemeral": True}}, "ephemeral"),
         ({"ipalloc-range": "10.64.0.0/12"}, "ipalloc-range"),
         ({"clustername": "west"}, "clustername"),
         ({"clusterName": "West"}, "clusterName"),

@@ -110,7 +110,8 @@ def manifest(
 ) -> Result:
     """Print the Kubernetes manifest that runs weavemesh on all nodes of a cluster.
 
-    Add other options to the manifest as environment variables of the agent.
+    Add other options to the manifest as environment variables of the agent. Unlike on a host, metrics are served by
+    default, at 0.0.0.0:6782.
     """
     given = given_options(options)
     if join:

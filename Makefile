@@ -24,7 +24,7 @@
 	test-kernel-smoke test-kubernetes-smoke dist deb image release docs screenshots bench bench-kernel bench-kubernetes \
 	test-long test-histories constraints clean test-all coverage audit setup-system setup-long test-image test-guests \
 	setup-kubernetes setup-kubernetes-suite test-kubernetes-clusters test-kubernetes-emulated bench-apps test-docker \
-	test-kubernetes-suite test-kubernetes-recipe test-kubernetes-upgrade test-hosts test-boot test-wireguard-go
+	test-kubernetes-suite test-kubernetes-recipe test-kubernetes-upgrade test-hosts test-boot test-wireguard-go test-fleet
 
 BIN := .venv/bin
 
@@ -106,7 +106,11 @@ test-system: setup-system
 	@$(BY_FILE) -m 'not quick and not smoke and not long' $(call shard,$(SYSTEM) $(QUICK))
 
 test-long: setup-long
-	@$(BY_FILE) -m long $(call shard,$(SYSTEM) $(QUICK))
+	@$(BY_FILE) -m long $(call shard,$(SYSTEM) $(QUICK),ephemeral_fleet)
+
+# The 200 hosts of this test would starve the tests beside it.
+test-fleet: setup
+	@$(BIN)/pytest -q tests/e2e/test_ephemeral_fleet.py
 
 # The other targets use the host's Docker and Compose 2. This one uses Debian sid's Docker and Compose 5.
 DOCKER := $(wildcard $(foreach name,docker compose traefik,$(SYSTEM:%=%/test_$(name)*.py))) tests/guides/test_containers.py
@@ -173,9 +177,9 @@ test-guests: setup-system
 
 # These files test nothing that depends on the implementation of WireGuard, so the guests do not repeat them.
 ANY_DATAPATH := admin_key benchmark_logs chaos compose_files dns_problems docker_compose docker_hosts docker_names \
-	docker_addresses docker_removal docker_services domain_explanations flow_rates invented_askers invitations joining libcni messages \
-	names_of_invented_hosts nat_lab ordinary_hosts other_hosts policy_commands protocol_client removed_host restored_backup runtime shared_name \
-	status_with_invented_hosts ui ui_page wrong_clock
+	docker_addresses docker_removal docker_services domain_explanations ephemeral_fleet flow_rates invented_askers \
+	invitations joining libcni messages names_of_invented_hosts nat_lab ordinary_hosts other_hosts policy_commands \
+	protocol_client removed_host restored_backup runtime shared_name status_with_invented_hosts ui ui_page wrong_clock
 
 # Each guest needs a CPU and 2 GiB. Guests cannot write to this directory, so each would compile all modules again.
 GUESTS := 2
@@ -275,22 +279,20 @@ test-nat: setup
 	@WEAVEMESH_NAT_MATRIX=all $(BIN)/pytest -q tests/kernel/test_nat_lab.py tests/e2e/test_nat.py
 
 bench: setup
+	@sh scripts/packages.sh mmdebstrap:mmdebstrap dnsperf:dnsperf dnsmasq:dnsmasq-base dockerd:docker.io
 	@$(BIN)/python tests/bench/ipam.py
 	@$(BIN)/python tests/bench/throughput.py
 	@$(BIN)/python tests/bench/cni.py
 	@$(BIN)/python tests/bench/policy.py 1000
 	@$(BIN)/python -m tests.bench.domains
-	@sh scripts/packages.sh dnsperf:dnsperf dnsmasq:dnsmasq-base
 	@$(BIN)/python -m tests.bench.dns_queries
 	@$(BIN)/python -m tests.bench.dns_queries --rate 120
-	@sh scripts/packages.sh dockerd:docker.io
 	@$(BIN)/python -m tests.bench.compose
 	@$(BIN)/python -m tests.bench.routes failover
 	@$(BIN)/python -m tests.bench.tcp_fallback
 	@$(BIN)/python -m tests.bench.lossy_paths
 	@$(BIN)/python -m tests.bench.idle_host
 	@$(BIN)/python -m tests.bench.mesh_file
-	@sh scripts/packages.sh mmdebstrap:mmdebstrap
 	@$(BIN)/python -m tests.bench.nebula
 	@$(BIN)/python -m tests.bench.growing_mesh
 	@$(BIN)/python -m tests.bench.slow_agent

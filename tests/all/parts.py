@@ -10,8 +10,9 @@ def _shards(name, count, *variables):
 
 PARTS = {
     "quick": "make demo test",
-    **_shards("system", 2),
-    **_shards("long", 4),
+    **_shards("system", 4),
+    **_shards("long", 9),
+    "fleet": "make test-fleet",
     "docker": "make test-docker",
     "hosts": "make test-hosts",
     "boot-1": "make test-boot CASES='reboot or power_cut or firewall'",

@@ -1,4 +1,4 @@
-"""Benchmark of CNI calls and of packets between pods, compared with Debian's bridge and ptp plugins with host-local.
+"""Benchmark of CNI calls and of packets between pods, compared with Debian sid's bridge and ptp with host-local.
 
 Goals: ADD is no slower than bridge's in the median and when 64 come at once, and its p99 is at most twice bridge's. The
 median DEL takes at most as long as both. No ADD of a burst fails, and the agent answers other requests meanwhile. The
@@ -15,6 +15,7 @@ import sys
 import threading
 import time
 from dataclasses import dataclass
+from functools import cache
 from pathlib import Path
 from typing import Any, Self
 
@@ -24,6 +25,7 @@ from tabulate import tabulate
 
 from tests.bench.agent_logs import lab_keeping_logs
 from tests.bench.throughput import ratio
+from tests.toolkit.debian_packages import unpacked
 from tests.toolkit.lab import BIN, CNI_CONFIG, CNI_PLUGIN, PROJECT, Machine, running, wait_until
 from weavemesh.api.agent_process import SOCKET_NAME
 from weavemesh.api.client import ApiClient
@@ -32,7 +34,6 @@ from weavemesh.credentials.cluster_secret import ClusterSecret
 
 PODS, BURSTS, AT_ONCE = 100, 3, 64
 PACKET_ROUNDS, BULK_S, ECHO_S = 20, 1, 0.5
-PLUGINS = Path("/usr/lib/cni")
 OURS, BRIDGE, PTP = "weavemesh", "bridge + host-local", "ptp + host-local"
 KIB = 1024
 LATE_MAX_MS = 1000.0
@@ -71,6 +72,12 @@ class Subject:
     config: dict[str, object]
 
 
+@cache
+def plugins() -> Path:
+    """Return the directory of the standard plugins. They run with the host's C library, as on a node."""
+    return unpacked("containernetworking-plugins", "sid") / "usr/lib/cni"
+
+
 def subjects() -> list[Subject]:
     def of(kind: str, subnet: str, **more: object) -> dict[str, object]:
         ipam = {"type": "host-local", "subnet": subnet}
@@ -78,8 +85,8 @@ def subjects() -> list[Subject]:
 
     return [
         Subject(OURS, str(CNI_PLUGIN), dict(CNI_CONFIG)),
-        Subject(BRIDGE, str(PLUGINS / "bridge"), of("bridge", "10.99.0.0/16", bridge="wmbr0", isGateway=True)),
-        Subject(PTP, str(PLUGINS / "ptp"), of("ptp", "10.98.0.0/16", mtu=MTU)),
+        Subject(BRIDGE, str(plugins() / "bridge"), of("bridge", "10.99.0.0/16", bridge="wmbr0", isGateway=True)),
+        Subject(PTP, str(plugins() / "ptp"), of("ptp", "10.98.0.0/16", mtu=MTU)),
     ]
 
 
@@ -164,7 +171,7 @@ def _pair(machine: Machine, subject: Subject) -> tuple[str, str, str]:
         machine.ip("netns", "add", name)
         environment = {
             "CNI_COMMAND": "ADD", "CNI_CONTAINERID": name, "CNI_NETNS": f"/run/netns/{name}", "CNI_IFNAME": "eth0",
-            "CNI_PATH": str(PLUGINS),
+            "CNI_PATH": str(plugins()),
         }  # fmt: skip
         result = machine.run(subject.executable, stdin=json.dumps(subject.config), env=environment)
         address = json.loads(result.stdout)["ips"][0]["address"].partition("/")[0]

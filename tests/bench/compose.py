@@ -1,4 +1,4 @@
-"""Docker containers on two hosts: python -m tests.bench.compose, as root.
+"""Containers of Debian sid's Docker on two hosts: python -m tests.bench.compose, as root.
 
 - The throughput to the outside of a container that no policy selects, beside one with egress rules. The reference is
   a container on the other host, which has no policy. They take turns, as in `throughput`.
@@ -52,7 +52,7 @@ def main():
     with lab_keeping_logs() as lab:
         one, other, outside = lab.lan("one", "other", "outside")
         share_secret(one, other)
-        with dockerd(one) as first, dockerd(other) as second:
+        with dockerd(one, is_current=True) as first, dockerd(other, is_current=True) as second:
             start_mesh(one, other)
             throughput((first, second), outside)
             second.start("steady", "--network-alias=api")

@@ -1,4 +1,4 @@
-"""Measures the agent's DNS server beside dnsmasq: python -m tests.bench.dns_queries [--rate 120].
+"""Measures the agent's DNS server beside Debian sid's dnsmasq: python -m tests.bench.dns_queries [--rate 120].
 
 A container runs `dnsperf -q 20` against each in turn. The figures are the medians of the rounds. Then it sends 20,000
 queries a second, and finally floods the agent while a neighbour and the agent's API are timed.
@@ -20,6 +20,7 @@ from tabulate import tabulate
 
 from tests.bench.agent_logs import lab_keeping_logs
 from tests.toolkit.agent import file_of
+from tests.toolkit.debian_packages import command_of
 from tests.toolkit.lab import running
 from tests.toolkit.login import install
 from weavemesh.api.requests import READY
@@ -33,7 +34,7 @@ NAMES = {
     "three replicas": ["db.mesh.internal"],
     "cached, under a domain policy": ["www.example.com"],
 }
-DNSMASQ = ("dnsmasq", "-k", "-C/dev/null", "-R", "-h", "-uroot", "--pid-file=/run/wm-dnsmasq.pid")
+DNSMASQ_OPTIONS = ("-k", "-C/dev/null", "-R", "-h", "-uroot", "--pid-file=/run/wm-dnsmasq.pid")
 FLOOD = f"""
 import socket
 from dns.message import make_query
@@ -89,12 +90,13 @@ def main():
     parser.add_argument("--rate", type=int, help="queries a second, instead of a flood")
     rate = parser.parse_args().rate
     measure = partial(measure_at_rate, rate=rate) if rate else measure_flood
+    command = (*command_of("usr/sbin/dnsmasq", package="dnsmasq-base", suite="sid"), *DNSMASQ_OPTIONS)
     with lab_keeping_logs() as lab, ExitStack() as stack:
         host, router = lab.lan("host", "router")
         install({host: "192.0.2.1"}, resolver=RESOLVER)
-        stack.enter_context(running(router.start(*DNSMASQ, "-T300", "-A/example.com/192.0.2.80")))
+        stack.enter_context(running(router.start(*command, "-T300", "-A/example.com/192.0.2.80")))
         records = [f"--host-record={name}.mesh.internal,10.0.0.{n}" for n, name in enumerate(["web", *["db"] * 3], 1)]
-        stack.enter_context(running(host.start(*DNSMASQ, f"-p{DNSMASQ_PORT}", f"-S{RESOLVER}", "-c1000", *records)))
+        stack.enter_context(running(host.start(*command, f"-p{DNSMASQ_PORT}", f"-S{RESOLVER}", "-c1000", *records)))
         host.weavemesh("up", "--init")
         host.apply_policy('policies: {pay: {for: app=pay, out: [{to: "domain:*.example.com"}]}}')
         containers = [host.add_container(name) for name in ("web", "pay", "noisy")]

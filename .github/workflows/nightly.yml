@@ -11,7 +11,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        parts: [quick system long, docker hosts nat histories fuzz, wireguard-go, image platforms, boot, kernel, kubernetes, vagrant]
+        parts: [quick system fleet, long, docker hosts nat histories fuzz, wireguard-go, image platforms, boot, kernel, kubernetes, vagrant]
     steps:
       - uses: actions/checkout@v4
         with:

@@ -662,7 +662,10 @@ def _first_problem(start: _Start) -> Problem | None:
         report = sorted_report(start.cli.agent().ask(STATUS, BRIEF))
     except UserError:
         return None
-    return report.problems[0] if report.problems and report.problems[0] != report.agent.problem else None
+    # A wrong range explains the other problems, such as overlaps with that range.
+    wrong_range = [problem for problem in report.problems if problem.code == OTHER_RANGE.name]
+    first = next(iter(wrong_range or report.problems), None)
+    return first if first != report.agent.problem else None
 
 
 def _progress() -> Callable[[str], None] | None:

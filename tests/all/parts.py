@@ -24,7 +24,7 @@ PARTS = {
     "histories": "make test-histories",
     "fuzz": "make fuzz",
     "image": "make test-image",
-    **_shards("platforms", 5, "WITHOUT=installing"),
+    **_shards("platforms", 6, "WITHOUT=installing"),
     "platforms-debian12": "make test-platforms PLATFORMS='test_installing.py and debian12 and not python'",
     "platforms-debian13": "make test-platforms PLATFORMS='test_installing.py and not debian12 and not python'",
     "platforms-pythons": "make test-platforms PLATFORMS='test_installing.py and python'",

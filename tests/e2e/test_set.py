@@ -71,7 +71,7 @@ def test_a_refused_option_changes_nothing(lab):
     for words, reason in {
         "--mtu=12": "1280",
         "--mtu=": "empty",
-        "--mtu=1300 --unset=mtu": "also removed",
+        "--mtu=1300 --unset=mtu": "both set and unset",
         "--metrics-addr=0.0.0.0:6783": "control links",
         "--unset=ipalloc-range": "cannot change",
         "--secret-file=/absent": "/absent",

@@ -262,9 +262,13 @@ class Allocator:
         ring = self._state.ring
         return () if ring is None else tuple(block.network() for block in ring.blocks_of(owner))
 
+    def gone(self) -> tuple[Owner, ...]:
+        """Return the peers that still own addresses, but have left or were removed."""
+        return () if self._state.ring is None else self._reclaim.gone()
+
     def is_gone(self, owner: Owner) -> bool:
         """Return whether a peer that still owns addresses has left or was removed."""
-        return self._state.ring is not None and owner in self._reclaim.gone()
+        return owner in self.gone()
 
     def is_ephemeral(self, owner: Owner) -> bool:
         """Return whether a peer, which may be this one, counts as removed as soon as its lease has expired."""
@@ -351,7 +355,6 @@ class Allocator:
 
     def status(self) -> IpamStatus:
         """Return a status report for display to users."""
-        ring = self._state.ring
         return IpamStatus(
             universe=self.universe,
             ring_id=self.ring_id,
@@ -360,7 +363,7 @@ class Allocator:
             pending=tuple(self._pending_status(pending) for pending in self._pending.all()),
             findings=tuple(self._findings()),
             has_left=self.has_left,
-            gone={owner: self._reclaim.free_in_s(owner) for owner in self._reclaim.gone()} if ring else {},
+            gone={owner: self._reclaim.free_in_s(owner) for owner in self.gone()},
             ephemeral=frozenset(filter(self.is_ephemeral, self.owners())),
             awaited=self._reclaim.awaited(),
             awaits_upgrade=self._reclaim.awaits_upgrade(),

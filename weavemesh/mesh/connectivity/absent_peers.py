@@ -109,7 +109,7 @@ class AbsentPeers(Service):
         """Decide which hosts are dormant, and which of them get no checks and probes for now."""
         self._note_signs()
         unreachable = self._peers.ranges.keys() - self._reachable_since.keys() - {self._peers.own_name}
-        removed = set[str](self._pool.allocator.status().gone if unreachable else ())
+        removed = set[str](self._pool.allocator.gone() if unreachable else ())
         # An ephemeral host whose lease has expired needs a permanent one, however many others it reaches.
         is_alone = not self._reachable_since or self._peers.is_expired
         dormant = set()

@@ -198,7 +198,7 @@ class Membership:
         Gossip remembers other peers for a long time, even after their addresses have been reclaimed.
         """
         allocator = self._pool.allocator
-        owners = set[str](allocator.owners()).difference(allocator.status().gone)
+        owners = set[str](allocator.owners()).difference(allocator.gone())
         return owners.union(self._mesh.names()[:1], self._mesh.reachable())
 
     def _is_election_over(self) -> bool:

@@ -109,7 +109,7 @@ class Targets(Service):
         unwanted = {*given, *self._leading_to({peer for name in names for peer in self._called(name)})}
         stale: set[Target] = set()
         if request.removed is not None:
-            removed = {*self._pool.allocator.status().gone, *self._called(request.removed)}
+            removed = {*self._pool.allocator.gone(), *self._called(request.removed)}
             stale = self._leading_to(removed.difference(self._mesh.core.reachable()))
             # A DNS name may later lead to a replacement. Without discovery, only a target finds a host that returns.
             unwanted |= {target for target in stale if self._config.discovery and target in self._addresses(target)}

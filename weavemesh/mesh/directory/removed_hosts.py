@@ -30,8 +30,10 @@ class RemovedHosts:
         """
         now = self._clock()
         if self._cached is None or now >= self._cached_at + CACHE_TTL_S:
-            ring = self._pool.allocator.status()
-            removed = map(PeerName, ring.ephemeral.union(ring.gone))
+            # The allocator's `status()` would call this method again, because its sentences name hosts.
+            allocator = self._pool.allocator
+            ephemeral = filter(allocator.is_ephemeral, allocator.owners())
+            removed = map(PeerName, {*ephemeral, *allocator.gone()})
             self._cached = frozenset(filter(self._presence.is_silent, removed))
             self._cached_at = now
         return self._cached

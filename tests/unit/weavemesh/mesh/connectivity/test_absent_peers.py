@@ -40,7 +40,7 @@ class Scene:
     @asynccontextmanager
     async def running(self):
         pool = Mock()
-        pool.allocator.status = lambda: SimpleNamespace(gone=self.removed)
+        pool.allocator.gone = lambda: tuple(self.removed)
         with StateDirectory.open(self.folder) as state:
             self.service = AbsentPeers(self.mesh, self.peers, pool, SimpleNamespace(health=self._health), state)
             async with asyncio.TaskGroup() as group:

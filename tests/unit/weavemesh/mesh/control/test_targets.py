@@ -35,7 +35,7 @@ def forget(monkeypatch):
         mesh, pool, membership = Mock(), Mock(), Mock(nicknames=lambda: {"a": "One.example", "b": "two"})
         mesh.core.targets = lambda: [Mock(target=target, peers=peers) for target, (_, peers) in TARGETS.items()]
         mesh.core.peers = lambda: [SimpleNamespace(name=name) for name in ENDPOINTS]
-        mesh.core.reachable, pool.allocator.status().gone = lambda: ["b"], {"a": 1.0}
+        mesh.core.reachable, pool.allocator.gone = lambda: ["b"], lambda: ("a",)
         config = Mock(port=6783, discovery=discovery, state_dir=Path("/nonexistent"))
         service = Targets(config, mesh, Mock(), pool, membership, Mock())
         service._file = AsyncMock()

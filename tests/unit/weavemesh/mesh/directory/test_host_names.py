@@ -1,7 +1,6 @@
 """Tests which host has a name that several hosts claim, as after a host was rebuilt."""
 
 from ipaddress import IPv4Network
-from types import SimpleNamespace
 
 import pytest
 
@@ -30,8 +29,11 @@ def find(tmp_path, monkeypatch):
             for peer in nicknames:
                 host.table.answered(peer)
             host.table._call_watchers()
-            ring = SimpleNamespace(gone=dict.fromkeys(removed, 60.0), ephemeral=frozenset(ephemeral))
-            monkeypatch.setattr(pool.allocator, "status", lambda: ring)
+            monkeypatch.setattr(pool.allocator, "owners", lambda: tuple(nicknames))
+            monkeypatch.setattr(pool.allocator, "gone", lambda: tuple(removed))
+            monkeypatch.setattr(pool.allocator, "is_ephemeral", lambda owner: owner in ephemeral)
+            # Like the real status while a request waits for a host, this one needs that host's name.
+            monkeypatch.setattr(pool.allocator, "status", lambda: directory.display_name(OLD))
             found.update(directory.host_names.find(name))
 
         await host.run(scenario)

@@ -28,6 +28,11 @@ def send_at_boot(host):
     host("systemctl enable early nftables")
 
 
+def remove_sender(host):
+    """Remove the service. While its unit refers to weavemesh.service, systemd lists that as a missing unit."""
+    host("systemctl disable early; rm /etc/systemd/system/early.service; systemctl daemon-reload")
+
+
 def leaked_at_boot(host):
     """Return whether the datagram for the mesh has left in clear text. The one for the internet must have left."""
     (link,) = json.loads(host("cat /run/early.json"))

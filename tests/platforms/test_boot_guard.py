@@ -5,7 +5,7 @@ import subprocess
 import pytest
 
 from tests.platforms.debian import disks, leftovers, power_on
-from tests.platforms.early_packets import leaked_at_boot, send_at_boot
+from tests.platforms.early_packets import leaked_at_boot, remove_sender, send_at_boot
 from tests.platforms.releases import publishing
 from tests.released.record import FOLDER
 from tests.toolkit.lab import PROJECT, wait_until
@@ -59,6 +59,7 @@ def test_upgrade_of_a_stopped_agent_and_downgrade(roots, publisher, old_release,
         with power_on(root, folders) as hosts:
             host = hosts.host1
             assert not leaked_at_boot(host)
+            remove_sender(host)
             install(host, new_release)
             wait_until(lambda: "all is well" in host("weavemesh status || :"), what="a good status")
             host(blocks("docs/guides/install.md", "Uninstall")[way == "wheel"].text)

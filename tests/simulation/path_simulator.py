@@ -499,6 +499,7 @@ class PathSimulator(Simulator[PathHost]):
                 if output.has_echo:
                     self._send_inside(host, peer, "echo", nonce)
             case events.TunnelAlive() | events.TunnelSilent() | events.TunnelTested():
+                self.counts["silences"] += isinstance(output, events.TunnelSilent)
                 self.at(self.now, partial(self.feed, host, output))
             case MtuChanged():
                 self.counts["MTU changes"] += 1

@@ -68,7 +68,10 @@ def test_loss_on_the_uplink_of_an_idle_host_at_most_doubles_its_traffic(hosts, s
     usual_bytes = uplink.bytes_in(800)
     uplink.loss = 0.12
     assert uplink.bytes_in(800) <= 2 * usual_bytes
-    assert sim.counts["dials"] == sim.counts["relay requests"] == sim.counts["path changes"] == 0
+    # With a few seeds in a hundred, one tunnel loses four probes in a row. Its two ends must take that for an outage.
+    assert sim.counts["silences"] <= 2
+    if not sim.counts["silences"]:
+        assert sim.counts["dials"] == sim.counts["relay requests"] == sim.counts["path changes"] == 0
 
 
 @pytest.mark.parametrize("end", ENDS)

@@ -171,7 +171,11 @@ class Clock:
         disagreeing = {peer: reading for peer, reading in present.items() if not reading.agrees_with(self.wall_offset)}
         self_reported = {peer for peer, reading in disagreeing.items() if abs(reading.ahead_s or 0) > STEP_S_MAX}
         is_alone = len(disagreeing) == len(present)
-        if disagreeing and is_alone and (self.ahead_s or len(disagreeing.keys() - self_reported) > 1):
+        # Downtime also looks like a jump until a peer confirms it, so a peer's larger jump is the likelier cause.
+        has_jumped = bool(self.ahead_s) and any(
+            abs(reading.ahead_s or 0) <= abs(self.ahead_s) + STEP_S_MAX for reading in disagreeing.values()
+        )
+        if disagreeing and is_alone and (has_jumped or len(disagreeing.keys() - self_reported) > 1):
             return [
                 WrongClock(
                     None,

@@ -58,6 +58,19 @@ def test_all_peers_name_the_wrong_clock_until_it_is_corrected(error_s, others):
     assert not any(peer.status().findings for peer in mesh.peers.values())
 
 
+def test_a_peer_that_was_off_does_not_blame_itself_for_the_only_other_clock():
+    mesh = Mesh(ANNE, BERT)
+    mesh.wait(REVIEW_S)
+    set_clock(mesh, ANNE, -YEAR_S)
+    mesh.stop(BERT)
+    mesh.wait(180)
+    mesh.start(BERT)
+    mesh.wait(REVIEW_S)
+    (own,), (other,) = mesh[ANNE].status().findings, mesh[BERT].status().findings
+    assert own.sentence.startswith("the clock of this host is about 365 days behind")
+    assert other.sentence.startswith("the clock of anne is about 365 days behind")
+
+
 def test_fast_clock_takes_no_peer_for_silent():
     mesh = Mesh(ANNE, BERT, CARL)
     network = mesh.give_space(BERT)

@@ -328,6 +328,12 @@ class PathSimulator(Simulator[PathHost]):
         self.at(self.now + seconds, self.heal)
         self.at(self.now + seconds + 0.7, partial(set_links, set()))
 
+    def outlast_avoidances(self) -> None:
+        """Run until no host avoids a path any more because it has lost packets. That can take ten minutes."""
+        paths = [path for host in self.hosts if host.is_up for path in host.core.paths._paths.values()]
+        ends = [avoidance.until for path in paths for avoidance in path.history.avoided.values()]
+        self.run(max([self.now, *ends]) - self.now)
+
     def send_data(self, one: PathHost, other: PathHost, *, per_second: float = 20.0) -> None:
         """From now on, send full-size packets through the tunnel in both directions."""
 

@@ -92,6 +92,7 @@ def run_chaos(seed):
     for host in sim.hosts:
         sim.power_on(host)
         sim.update_peers(host)
+    sim.outlast_avoidances()
     sim.run(QUIET_S)
     with sim.reporting():
         assert_checks_are_limited(sim)

@@ -246,6 +246,7 @@ def run_chaos(seed):
     sim.loss = 0.0
     for host in sim.hosts:
         sim.update_peers(host)
+    sim.outlast_avoidances()
     sim.run(QUIET_S)
     with sim.reporting():
         best = {pair: best_kind(sim, *pair) for pair in combinations(sim.hosts, 2)}

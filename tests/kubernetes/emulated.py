@@ -95,7 +95,8 @@ def _machine_command(kernel: Path, folder: Path, *, wire: str, mac: str) -> list
     command = ["qemu-system-x86_64", "-M", "q35", "-cpu", "qemu64,+rdrand", "-smp", "2", "-m", str(_MEMORY_MIB)]
     command += ["-nographic", "-no-reboot"]
     command += ["-kernel", str(kernel_of(kernel)), "-initrd", str(folder / "initramfs")]
-    command += ["-append", "console=ttyS0 panic=-1 quiet rdinit=/init"]
+    # Without the TSC, each reading of the clock goes to an emulated device. Mitigations only slow the emulation down.
+    command += ["-append", "console=ttyS0 panic=-1 quiet tsc=reliable mitigations=off rdinit=/init"]
     command += ["-drive", f"file={folder / 'disk'},format=raw,if=virtio,cache=unsafe"]
     command += ["-netdev", f"tap,id=net,ifname={wire},script=no,downscript=no"]
     command += ["-device", f"virtio-net-pci,netdev=net,mac={mac}"]

@@ -32,8 +32,8 @@ def every_ping_answered(place: Place, *addresses: str) -> Iterator[None]:
         yield
         for flow in flows:
             flow.wait_for_more()
-    lost = {address: flow.lost_since_mark() for address, flow in zip(addresses, flows, strict=True)}
-    assert not any(lost.values()), f"lost pings: {lost}"
+    lost = {address: flow.losses() for address, flow in zip(addresses, flows, strict=True)}
+    assert not any(lost.values()), f"lost pings, by time and count: {lost}"
 
 
 class Pings:

@@ -66,7 +66,7 @@ if [ ! -e ../configured ]; then
     grep -q '^CONFIG_WIREGUARD=y' .config || { say "this source has no WireGuard"; exit 1; }
     touch ../configured
 fi
-say "compiling $(make -s ARCH=um kernelversion), usually some 880 files, on $(nproc) processors"
+say "compiling $(make -s --no-print-directory ARCH=um kernelversion), usually some 880 files, on $(nproc) processors"
 began=$SECONDS
 make ARCH=um -j"$(nproc)" linux 2>../errors | {
     files=0

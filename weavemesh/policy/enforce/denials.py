@@ -51,6 +51,8 @@ DETAILS_BYTES_MAX: Final = 4096
 """Maximum size of the labels and ports to store for an endpoint. Beyond it, only the endpoint's address is stored."""
 MEMBERS_MAX: Final = 10
 """Maximum number of intended recipients that `weavemesh policy watch` lists for one denied multicast packet."""
+LOG_LAG_S: Final = 2.0
+"""How long after a drop its packet may be read: the kernel logs in batches, and the agent may be busy."""
 RETRY_S: Final = 10.0
 
 _DIRECTIONS: Final[dict[str, Direction]] = {"in": "ingress", "out": "egress"}
@@ -108,6 +110,8 @@ class Denials:
         self._noisy_timer: asyncio.TimerHandle | None = None
         self.undescribed: Collection[IPv4Address] = ()
         """The local pods whose labels the kernel's rules lack. On a busy host, the directory has them much earlier."""
+        self._described_at: dict[IPv4Address, float] = {}
+        """When the kernel's rules got the labels of the pods that were recently undescribed."""
         self.count = 0
         """Number of denied packets seen so far."""
         self._new_denial = Notifier[()]("a denied packet")
@@ -128,6 +132,16 @@ class Denials:
                 sentence = f"`weavemesh policy watch` shows nothing: {error.sentence}"
                 self.problem = replace(error.problem, sentence=sentence)
                 await asyncio.sleep(RETRY_S)
+
+    def note_applied(self, *, undescribed: Collection[IPv4Address]) -> None:
+        """Note that the kernel has new rules, which lack only the labels of the given local pods."""
+        now = time.monotonic()
+        self._described_at = self._just_described() | {pod: now for pod in self.undescribed if pod not in undescribed}
+        self.undescribed = undescribed
+
+    def _just_described(self) -> dict[IPv4Address, float]:
+        since = time.monotonic() - LOG_LAG_S
+        return {pod: at for pod, at in self._described_at.items() if at > since}
 
     def add(self, logged: LoggedPacket) -> None:
         """Record a denied packet.
@@ -153,7 +167,8 @@ class Denials:
         self.count += 1
         sender = self._endpoints.senders()(source)
         if self._lookups.take(sender, time.monotonic()):
-            ends = self._snapshot(client), self._snapshot(server)
+            lacking = self._lacking_labels(client, server, packet.protocol_name, port, direction)
+            ends = self._snapshot(client, lacking), self._snapshot(server, lacking)
             if before is not None and any(map(_is_reassigned, (before.client, before.server), ends)):
                 before = None
         else:
@@ -174,14 +189,27 @@ class Denials:
             self._evict_oldest(lost)
         self._new_denial.notify()
 
-    def _snapshot(self, address: IPAddress) -> Endpoint | IPAddress:
+    def _lacking_labels(
+        self, client: IPAddress, server: IPAddress, protocol: str, port: int | None, direction: Direction
+    ) -> Collection[IPv4Address]:
+        """Return the local pods whose labels the kernel's rules lacked when they denied a packet.
+
+        If labels have only just reached the kernel and allow the packet, the rules before them have denied it.
+        """
+        recent, ends = self._just_described(), (self._endpoints.at(client), self._endpoints.at(server))
+        is_concerned = any(end.entry is not None and end.entry.address in recent for end in ends)
+        if is_concerned and evaluate(self._sources.policies, *ends, protocol, port, direction).allowed:
+            return {*self.undescribed, *recent}
+        return self.undescribed
+
+    def _snapshot(self, address: IPAddress, undescribed: Collection[IPv4Address]) -> Endpoint | IPAddress:
         """Return what is known about an address now, since its pod may be gone by the time that the denial is
         explained.
 
         Return only the address if the pod's labels and ports are too large to store.
         """
         end = self._endpoints.at(address)
-        if end.entry is not None and end.entry.address in self.undescribed:
+        if end.entry is not None and end.entry.address in undescribed:
             end = replace(end, entry=replace(end.entry, is_described=False))
         labels, ports = ({}, ()) if end.entry is None else (end.entry.labels, end.entry.ports)
         size = 128 * (len(labels) + len(ports)) + sum(map(len, (*labels, *labels.values())))

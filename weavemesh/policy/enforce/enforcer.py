@@ -329,7 +329,7 @@ class Enforcer(Service):
         with suppress(TimeoutError):
             async with asyncio.timeout(APPLY_S):
                 await self._guard.wait_attempted()
-            self.denials.undescribed = self._undescribed
+            self.denials.note_applied(undescribed=self._undescribed)
 
     async def _compile(self) -> None:
         """Compile the current policies and pods into an nftables table, and schedule it to be applied to the kernel."""

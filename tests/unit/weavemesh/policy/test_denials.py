@@ -5,6 +5,7 @@ from ipaddress import IPv4Address, ip_address
 from types import SimpleNamespace
 
 import dpkt
+import pytest
 
 from tests.unit.weavemesh.sample_policy import SampleEndpoints
 from weavemesh.linux.netlink.nflog import LoggedPacket
@@ -168,6 +169,30 @@ def test_a_drop_before_the_rules_had_the_labels_blames_no_policy():
         (denial,) = (await seen.recent(known=0, wait_s=0)).denials
         assert (denial.policies, denial.labels_unknown, denial.remedy) == ((), True, "")
         assert denial.reason == "the labels of shop/db were not yet known"
+
+    run(scenario)
+
+
+@pytest.mark.parametrize(
+    ("port", "lag_s", "policies", "reason"),
+    [
+        (80, 0.1, (), "the labels of shop/db were not yet known"),
+        (80, 60, (), "would allow it now"),
+        (5432, 0.1, ("shop/http",), "no rule allows it"),
+    ],
+)
+def test_a_drop_may_be_read_after_the_rules_got_the_labels(monkeypatch, port, lag_s, policies, reason):
+    async def scenario(seen):
+        monkeypatch.setattr(denials, "time", SimpleNamespace(monotonic=lambda: now, time=lambda: now))
+        closed = Policy("shop/cache", Pods(Selector.parse("app=cache"), "shop"), ingress=())
+        seen._sources.policies, now = Policies((HTTP_ONLY, closed)), 1000.0
+        seen.undescribed = {DB.address}
+        seen.note_applied(undescribed=())
+        now += lag_s
+        seen.add(packet("10.32.0.2", 40000, "10.32.0.3", port))
+        (denial,) = (await seen.recent(known=0, wait_s=0)).denials
+        assert denial.policies == policies and reason in denial.reason
+        assert denial.labels_unknown == ("not yet known" in reason)
 
     run(scenario)
 

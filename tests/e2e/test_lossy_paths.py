@@ -48,10 +48,13 @@ def test_without_icmp_a_lossy_path_is_left_also_after_restarts_until_it_recovers
     one, two, three = trio
     start_mesh(*trio)
     wait_until_well(*trio)
-    with dropping(three, bad_links.TUNNEL_ICMP, f"ip saddr 192.0.2.2 {random_loss(40)}"):
-        # One ping a second, which gets no answer, is about the least traffic that counts.
-        with running(two.start("ping", "-q", addresses_of(three)[0])):
-            wait_for_path(two, three, one.name)
+    with (
+        dropping(three, bad_links.TUNNEL_ICMP, f"ip saddr 192.0.2.2 {random_loss(40)}"),
+        # One ping a second, which gets no answer, is about the least traffic that counts. The restarts need it too:
+        # without ICMP, a slow restart fails the relayed path, and an idle tunnel may then stay on the lossy one.
+        running(two.start("ping", "-q", addresses_of(three)[0])),
+    ):
+        wait_for_path(two, three, one.name)
         for machine in (two, three):
             machine.restart_agent()
             wait_for_path(two, three, one.name)

@@ -1,8 +1,9 @@
 """Downloads the programs that tests would fetch on first use, because guests have no network."""
 
-from tests.toolkit import resolved
+from tests.toolkit import resolved, wireguard_go
 from tests.toolkit.compose import compose_program
 from tests.toolkit.conda import conda_program
+from tests.toolkit.current_docker import current_programs
 from tests.toolkit.current_nft import nft_of
 from tests.toolkit.traefik import traefik_program
 
@@ -13,3 +14,6 @@ if __name__ == "__main__":
     resolved.unpack()
     nft_of("trixie")
     nft_of("sid")
+    current_programs()
+    for version in wireguard_go.SUITES:
+        wireguard_go.environment_for(version)

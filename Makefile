@@ -124,7 +124,6 @@ TUNNELS := $(foreach name,userspace endpoint_update,tests/kernel/test_$(name).py
 	$(foreach name,mesh nat ipv6 tcp_fallback mtu lossy_paths netem moved_hosts second_network attacks_on_paths \
 		stopped_agent multicast wireguard_go,tests/e2e/test_$(name).py)
 test-wireguard-go: setup-long $(filter image,$(WIREGUARD_GO))
-	@sh scripts/packages.sh mmdebstrap:mmdebstrap
 	@for version in $(WIREGUARD_GO); do \
 		WM_TEST_WIREGUARD_GO=$$version $(BY_FILE) $(call shard,$(TUNNELS)) || exit; done
 

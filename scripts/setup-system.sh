@@ -11,7 +11,7 @@ packages="dockerd:docker.io ufw:ufw prometheus:prometheus dbus-daemon:dbus dnsma
 if [ "${1:-}" = long ]; then
     services="$services firewalld:firewalld docker-registry:docker-registry tayga:tayga"
     packages="$packages firewalld:firewalld docker-registry:docker-registry docker-compose:docker-compose podman:podman
-        skopeo:skopeo qemu-aarch64:qemu-user go:golang-go ffmpeg:ffmpeg ddsperf:cyclonedds-tools
+        skopeo:skopeo mmdebstrap:mmdebstrap qemu-aarch64:qemu-user go:golang-go ffmpeg:ffmpeg ddsperf:cyclonedds-tools
         /usr/lib/python3/dist-packages/zeroconf/__init__.py:python3-zeroconf
         /usr/share/bash-completion/bash_completion:bash-completion fish:fish zsh:zsh tayga:tayga"
 fi

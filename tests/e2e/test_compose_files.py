@@ -6,6 +6,7 @@ import sys
 from pathlib import Path
 
 import pytest
+import yaml
 
 from tests.toolkit import dns_upstream
 from tests.toolkit.agent import addresses_of, resolve, wait_until_well
@@ -15,6 +16,7 @@ from tests.toolkit.lab import running, wait_until
 from tests.toolkit.login import HOME, install
 from tests.toolkit.mesh_file import found_mesh
 from tests.toolkit.resolvers import CLIENTS, build_clients
+from weavemesh.containers.docker.internal_networks import may_withhold_queries
 
 pytestmark = [pytest.mark.root, pytest.mark.timeout(900)]
 
@@ -56,6 +58,24 @@ def deploy(dockers, name, *placements, files=None):
 
 def assert_fetches(project, service, host, answer):
     wait_until(lambda: project.fetch(service, host) == answer, what=f"{answer!r} for {service} at {host}")
+
+
+def follow_advice_on_internal_networks(project, service):
+    """Mount a resolv.conf as the guide says, if Docker is old enough to need it. Both commands must ask for that."""
+
+    def advised():
+        status = project.docker.machine.weavemesh("status", check=False).stdout
+        return {"docker.md#internal-networks" in text for text in (status, project.prepare().stderr)}
+
+    is_old = may_withhold_queries(project.docker("version", "--format={{.Server.Version}}").stdout)
+    assert advised() == {is_old}
+    if is_old:
+        project.write("resolv.conf", "nameserver 169.254.1.1\nsearch mesh.internal\noptions ndots:2\n")
+        document = yaml.safe_load(project.run("cat", "compose.yaml").stdout)
+        document["services"][service]["volumes"] = ["./resolv.conf:/etc/resolv.conf:ro"]
+        project.write("compose.yaml", yaml.safe_dump(document))
+        project("up", "--wait")
+        wait_until(lambda: advised() == {False}, what="the end of the advice")
 
 
 @pytest.fixture(scope="module")
@@ -109,6 +129,7 @@ def test_the_policies_give_the_networks_their_meaning(dockers, blog, flask):
     printed = {"file": "compose.override.yaml", "project": "flask", "services": ["db", "proxy"], "variable": None}
     assert json.loads(flask[0].prepare("--json").stdout).items() >= printed.items()
     assert "flask" in json.loads(flask[0].prepare("--policies", "--json").stdout)["policies"]
+    follow_advice_on_internal_networks(flask[0], "db")
     assert_fetches(flask[0], "proxy", "backend", "flask backend")
     assert_fetches(flask[1], "backend", "db", "flask db")
     assert_fetches(flask[0], "db", "backend", "flask backend")

@@ -18,7 +18,7 @@ from tests.toolkit.real_images import import_debian, import_redis
 pytestmark = [pytest.mark.long, pytest.mark.root, pytest.mark.timeout(600)]
 
 
-@follows("docs/guides/docker.md", "Single containers", "Create another network")
+@follows("docs/guides/docker.md", "Single containers", "Create another network", "Internal networks")
 def test_docker(guide, dockers, mesh):
     (docker1, docker2), (host1, host2) = dockers, mesh
     guide.run("nginx")
@@ -26,8 +26,9 @@ def test_docker(guide, dockers, mesh):
     assert PAGE_OF_NGINX in guide.run("wget")
     assert PAGE_OF_NGINX in host2.run("busybox", "wget", "-qO-", "http://192.0.2.1:8080").stdout
 
+    assert PAGE_OF_NGINX in guide.run()
+
     docker2.start("web")
-    guide.run()
     docker1.start("inside", network="backend")
     assert docker1.answers("inside", docker2.address("web"))
     assert host1.answers("192.0.2.4")

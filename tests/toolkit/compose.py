@@ -29,7 +29,10 @@ class ComposeProject:
     def __init__(self, docker, name, files):
         self.docker, self.name, self._folder = docker, name, f"{HOME}/{name}"
         for file, text in files.items():
-            docker.machine.write_file(f"{self._folder}/{file}", text)
+            self.write(file, text)
+
+    def write(self, file, text):
+        self.docker.machine.write_file(f"{self._folder}/{file}", text)
 
     def run(self, *command, check=True):
         script = ("sh", "-c", 'cd "$0" && exec "$@"', self._folder)

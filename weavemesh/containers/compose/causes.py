@@ -11,6 +11,7 @@ from typing import Final, NamedTuple
 from weavemesh.base.formatting import abridged
 from weavemesh.containers.compose.override import TRAEFIK_LABEL
 from weavemesh.containers.compose.results import ComposeWarning
+from weavemesh.containers.docker import internal_networks
 from weavemesh.containers.docker.own_data import REPLICATED_LABEL
 from weavemesh.containers.pods.model import GATEWAY_IPV4
 
@@ -90,6 +91,10 @@ class Cause(Enum):
     )
     NAME_LOCAL = "a name with a network resolves only on its own host: {places}; omit the network"
     PORT_LOCAL = f"only another host publishes {{others}}; correct {{places}}, or {_TOGETHER}"
+    INTERNAL_DNS = (
+        "Docker {value} may forward no DNS queries from internal networks, so {services} may not find all services; "
+        f"{internal_networks.REMEDY}"
+    )
     DOCKER_RESOLVER = f"the resolver 127.0.0.11 in {{places}} does not find all services; write {GATEWAY_IPV4}"
     ALIAS_AMBIGUOUS = "an alias of several services works only within one host: {places}; use the services' names"
     SUBNET_TRUSTED = "services now connect from {value}, not from the Docker subnet in {places}; trust that range too"

@@ -35,6 +35,7 @@ class Host(NamedTuple):
     """The anonymous volumes whose containers were removed."""
     image_volumes: Mapping[str, Collection[str]] = {}
     """The volumes that the project's images declare, for the images on this host. Empty if no volume is unattached."""
+    docker_version: str = ""
 
     def is_own(self, storage: Storage) -> bool:
         """Return whether a service would miss what another host writes to `storage`, judging by what it holds."""
@@ -63,6 +64,7 @@ async def inspect_host(project: Project, *, directory: Path, domain: str) -> Hos
         networks = {network.name: network for network in await engine_api.networks()}
         containers = await engine_api.containers(with_stopped=True)
         volumes = await engine_api.volumes()
+        docker_version = await engine_api.version()
         unattached = _unattached(volumes, containers)
         image_volumes = await _image_volumes(project) if unattached else {}
     except OSError as error:
@@ -73,7 +75,17 @@ async def inspect_host(project: Project, *, directory: Path, domain: str) -> Hos
     search = [name for name in resolv_conf.read().search if name != "." and _has_no_wildcard(name)]
     relevant = _volume_names(project, containers).union(unattached)
     contents = _contents(project, [volume for volume in volumes if volume.name in relevant], Disk(directory))
-    return Host(networks[DRIVER].subnets, domain, search, containers, drivers, contents, unattached, image_volumes)
+    return Host(
+        subnets=networks[DRIVER].subnets,
+        domain=domain,
+        search=search,
+        containers=containers,
+        drivers=drivers,
+        contents=contents,
+        unattached_volumes=unattached,
+        image_volumes=image_volumes,
+        docker_version=docker_version,
+    )
 
 
 def _volume_names(project: Project, containers: Sequence[engine_api.ListedContainer]) -> set[str]:

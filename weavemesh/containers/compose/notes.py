@@ -16,6 +16,7 @@ from weavemesh.containers.compose.host import Host
 from weavemesh.containers.compose.override import TRAEFIK_LABEL
 from weavemesh.containers.compose.placement import Placement
 from weavemesh.containers.compose.project import Project, Service, Storage
+from weavemesh.containers.docker.internal_networks import RESOLV_CONF, may_withhold_queries
 from weavemesh.containers.docker.own_data import is_shareable
 
 _DOCKER_POOL: Final = IPv4Network("172.16.0.0/12")
@@ -66,12 +67,21 @@ def _on_any_host(placement: Placement, host: Host) -> Iterator[Case]:
     if has_both_networks or in_mesh.keys() & placement.away.keys():
         for name, setting in _uses(project, here, r"127\.0\.0\.11"):
             yield Case(Cause.DOCKER_RESOLVER, [name], places=[setting])
+        yield from _internal_dns(project, here, host)
     aliases, _ = project.aliases()
     for name, service in here.items():
         own_names = {name, service.container_name, service.hostname, *aliases[name]}
         if domains := list(filter(_PUBLIC_DOMAIN.fullmatch, own_names)):
             yield Case(Cause.DOMAIN_HIDDEN, [name], places=domains)
     yield from _subnets(project, here, next(subnet for subnet in host.subnets if subnet.version == 4))
+
+
+def _internal_dns(project: Project, here: dict[str, Service], host: Host) -> Iterator[Case]:
+    if not may_withhold_queries(host.docker_version):
+        return
+    for name, service in here.items():
+        if project.is_internal(service) and all(mount.target != RESOLV_CONF for mount in service.volumes):
+            yield Case(Cause.INTERNAL_DNS, [name], values=[host.docker_version])
 
 
 def _interfaces(name: str, service: Service, project: Project) -> Iterator[Case]:

@@ -54,6 +54,9 @@ class DockerNetwork:
         self._served: tuple[str, str] | None = None
         """The process ID of dockerd and the ID of the `weavemesh` network, as of the last successful check."""
         self._pools: list[Pool] = []
+        self.docker_version = ""
+        self.internal_networks: set[str] = set()
+        """The names of Docker's internal networks of any driver, as of the last successful check."""
         self._unresponsive_since: float | None = None
         self._problems: dict[str, Problem] = {}
         """Maps each failing part of the Docker driver, such as "socket" or "network", to its current problem."""
@@ -166,9 +169,12 @@ class DockerNetwork:
             network_id = await network.ensure([subnet for subnet in mesh if subnet.version == 4 or has_ipv6()])
             if self._served != (dockerd, network_id):
                 self._pools = await engine_api.address_pools()
+                self.docker_version = await engine_api.version()
                 self._served = dockerd, network_id
                 self._restarts.wake()
-            return subnets.problem(mesh[0], networks=await engine_api.networks(), pools=self._pools)
+            networks = await engine_api.networks()
+            self.internal_networks = {listed.name for listed in networks if listed.internal}
+            return subnets.problem(mesh[0], networks=networks, pools=self._pools)
         except EngineError as error:
             effect = f"the Docker network {NETWORK} cannot be created"
             return problem_of(codes.DOCKER_NETWORK_FAILED, effect, error, remedy="see the log of dockerd")

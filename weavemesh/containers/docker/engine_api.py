@@ -64,6 +64,7 @@ class _HostConfig(Struct, rename="pascal"):
     restart_policy: _Named = field(default_factory=_Named)
     port_bindings: dict[str, Any] | None = None
     auto_remove: bool = False
+    dns: list[str] | None = None
 
 
 class _NetworkSettings(Struct, rename="pascal"):
@@ -175,6 +176,7 @@ class Network(Struct, rename="pascal"):
     id: str
     name: str
     driver: str = ""
+    internal: bool = False
     ipam: _Ipam = field(default_factory=_Ipam, name="IPAM")
     options: dict[str, str] | None = None
     containers: dict[str, _Member] | None = None
@@ -216,6 +218,10 @@ class Pool(Struct, rename="pascal"):
 
 class _Info(Struct, rename="pascal"):
     default_address_pools: list[Pool] | None = None
+
+
+class _Version(Struct, rename="pascal"):
+    version: str = ""
 
 
 class _Actor(Struct):
@@ -317,6 +323,11 @@ async def image_volumes(image: str) -> list[str] | None:
 async def address_pools() -> list[Pool]:
     """Return dockerd's `default-address-pools` setting, or an empty list if it is not set."""
     return _convert(await ask("GET", "/info") or {}, _Info).default_address_pools or []
+
+
+async def version() -> str:
+    """Return dockerd's version, such as 26.1.5+dfsg1."""
+    return _convert(await ask("GET", "/version") or {}, _Version).version
 
 
 async def events(kind: str, *actions: str) -> AsyncGenerator[Event | None, None]:

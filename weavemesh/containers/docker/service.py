@@ -11,7 +11,7 @@ from weavemesh.base.problem import Problem
 from weavemesh.base.service import Service
 from weavemesh.containers.cni.frame import Answer, Call
 from weavemesh.containers.dns.service_names import ServiceNames
-from weavemesh.containers.docker import cutoff, daemon, own_data, published_ports
+from weavemesh.containers.docker import cutoff, daemon, internal_networks, own_data, published_ports
 from weavemesh.containers.docker.bridge_ports import BridgePorts
 from weavemesh.containers.docker.container_routes import ContainerRoutes
 from weavemesh.containers.docker.containers import Containers
@@ -85,7 +85,10 @@ class DockerService(Service):
 
     def status_lines(self) -> Iterable[tuple[str, str]]:
         running = self._containers.running.values() if self._containers.is_current else ()
-        return (("Note", note) for note in own_data.notes(running, self._directory))
+        on_dns = internal_networks.notes(
+            running, internal_networks=self._network.internal_networks, docker_version=self._network.docker_version
+        )
+        return (("Note", note) for note in (*own_data.notes(running, self._directory), *on_dns))
 
     async def problems(self) -> Iterable[Problem]:
         parts = self._network, self._containers, self._publisher, self.ports

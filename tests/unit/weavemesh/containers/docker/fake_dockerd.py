@@ -95,7 +95,7 @@ class FakeDockerd:
             return [{**listed, "Containers": None} for listed in self.networks.values()]
         if kind == "networks":
             return self.networks.get(rest) or self.networks.get(f"id-{rest}")
-        if kind == "info":
+        if kind in ("info", "version"):
             return {}
         if rest.startswith("json"):
             listed = map(_listed, self.containers.values())

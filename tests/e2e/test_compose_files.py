@@ -65,7 +65,9 @@ def follow_advice_on_internal_networks(project, service):
 
     def advised():
         status = project.docker.machine.weavemesh("status", check=False).stdout
-        return {"docker.md#internal-networks" in text for text in (status, project.prepare().stderr)}
+        warnings = json.loads(project.prepare("--json").stdout)["warnings"]
+        is_noted = f"{project.name}-{service}-1" in status and "docker.md#internal-networks" in status
+        return {is_noted, any(warning["code"] == "internal-dns" for warning in warnings)}
 
     is_old = may_withhold_queries(project.docker("version", "--format={{.Server.Version}}").stdout)
     assert advised() == {is_old}
@@ -369,3 +371,18 @@ def test_one_host_works_as_before(dockers):
     project("up", "--wait")
     wait_until(lambda: resolve(docker.machine, "same-web"), what="the service in the mesh")
     assert_works()
+
+
+@pytest.mark.long
+def test_an_external_network_that_is_internal_neither_gives_nor_takes_the_route_to_the_outside(dockers):
+    dockers[0]("network", "create", "--internal", "wm-closed")
+    text = f"""{SERVER}networks: {{closed: {{name: wm-closed, external: true}}}}
+services:
+  inner: {{<<: *server, networks: [closed]}}
+  outer: {{<<: *server, networks: [closed, default]}}
+"""
+    (project,) = deploy(dockers[:1], "walled", "inner outer", files={"compose.yaml": text})
+    wait_until(lambda: resolve(dockers[0].machine, "walled-inner"), what="the service in the mesh")
+    assert project.execute("outer", "ping", "-c1", "-W10", OUTSIDE).returncode == 0
+    assert project.execute("inner", "ping", "-c1", "-W1", OUTSIDE).returncode != 0
+    assert project.execute("outer", "ping", "-c1", "-W10", "inner").returncode == 0

@@ -11,7 +11,7 @@ from typing import Final, NamedTuple
 from weavemesh.base.errors import UserError
 from weavemesh.base.types import IPNetwork
 from weavemesh.containers.compose.disk import Content, Disk
-from weavemesh.containers.compose.project import DRIVER, Network, Project, Storage
+from weavemesh.containers.compose.project import DRIVER, Network, Project, Service, Storage
 from weavemesh.containers.docker import engine_api
 from weavemesh.containers.docker.own_data import is_shareable
 from weavemesh.linux import resolv_conf
@@ -36,6 +36,16 @@ class Host(NamedTuple):
     image_volumes: Mapping[str, Collection[str]] = {}
     """The volumes that the project's images declare, for the images on this host. Empty if no volume is unattached."""
     docker_version: str = ""
+    internal_networks: Collection[str] = ()
+    """The names of Docker's internal networks."""
+
+    def is_internal(self, network: Network) -> bool:
+        """Return whether a network is internal. For an external network, only Docker knows that."""
+        return network.internal or (network.external and network.name in self.internal_networks)
+
+    def confines(self, project: Project, service: Service) -> bool:
+        """Return whether a service would have no route to the outside under plain Compose on this host."""
+        return all(self.is_internal(project.networks[key]) for key in service.networks)
 
     def is_own(self, storage: Storage) -> bool:
         """Return whether a service would miss what another host writes to `storage`, judging by what it holds."""
@@ -85,6 +95,7 @@ async def inspect_host(project: Project, *, directory: Path, domain: str) -> Hos
         unattached_volumes=unattached,
         image_volumes=image_volumes,
         docker_version=docker_version,
+        internal_networks={name for name, network in networks.items() if network.internal},
     )
 
 

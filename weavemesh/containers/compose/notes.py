@@ -63,7 +63,7 @@ def _on_any_host(placement: Placement, host: Host) -> Iterator[Case]:
     for name, service in here.items():
         yield from _interfaces(name, service, project)
     # Docker's DNS server knows only this host, and only one of the project's two mesh networks.
-    has_both_networks = len(set(map(project.is_internal, here.values()))) > 1
+    has_both_networks = len({host.confines(project, service) for service in here.values()}) > 1
     if has_both_networks or in_mesh.keys() & placement.away.keys():
         for name, setting in _uses(project, here, r"127\.0\.0\.11"):
             yield Case(Cause.DOCKER_RESOLVER, [name], places=[setting])
@@ -80,7 +80,7 @@ def _internal_dns(project: Project, here: dict[str, Service], host: Host) -> Ite
     if not may_withhold_queries(host.docker_version):
         return
     for name, service in here.items():
-        if project.is_internal(service) and all(mount.target != RESOLV_CONF for mount in service.volumes):
+        if host.confines(project, service) and all(mount.target != RESOLV_CONF for mount in service.volumes):
             yield Case(Cause.INTERNAL_DNS, [name], values=[host.docker_version])
 
 

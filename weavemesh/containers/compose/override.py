@@ -17,6 +17,7 @@ from weavemesh.containers.compose.host import Host
 from weavemesh.containers.compose.policies import network_labels
 from weavemesh.containers.compose.project import DRIVER, Project, Service
 from weavemesh.containers.dns.client_options import NDOTS
+from weavemesh.containers.docker.internal_networks import prefers_internal_gateway
 from weavemesh.containers.pods.model import GATEWAY_IPV4
 from weavemesh.mesh.directory.model import OWN_RESOLVERS_LABEL, SERVICES_LABEL
 
@@ -64,7 +65,7 @@ def override(project: Project, local_services: Collection[str], host: Host) -> s
         if kept and (network := _proxy_network(project, service, host, replaced=replaced)):
             labels[TRAEFIK_LABEL] = network
         services[name] |= {
-            "networks": _Replacing(_attachments(project, service, aliases=aliases[name], kept=kept)),
+            "networks": _Replacing(_attachments(project, service, host, aliases=aliases[name], kept=kept)),
             "dns": _Replacing([str(GATEWAY_IPV4), *resolvers]),
             "dns_search": _Replacing(list(dict.fromkeys((host.domain, *(service.dns_search or host.search))))),
             "dns_opt": _Replacing([NDOTS, *(option for option in service.dns_opt if not option.startswith("ndots:"))]),
@@ -100,13 +101,19 @@ def _kept_networks(project: Project, service: Service, host: Host, *, replaced: 
     # Other projects often join a proxy's bridge. Without a bridge, a macvlan would become the gateway, and Docker would
     # publish no ports.
     needs_bridges = service.watches_docker or not drivers <= {"bridge", DRIVER}
-    return set(service.networks) if needs_bridges else service.networks.keys() - replaced
+    kept = service.networks.keys() - replaced
+    if prefers_internal_gateway(host.docker_version) and not host.confines(project, service):
+        # Without another bridge, the service's default route would end in the internal one.
+        needs_bridges |= any(host.is_internal(project.networks[key]) for key in kept)
+    return set(service.networks) if needs_bridges else kept
 
 
-def _attachments(project: Project, service: Service, *, aliases: list[str], kept: set[str]) -> dict[str, Any]:
+def _attachments(
+    project: Project, service: Service, host: Host, *, aliases: list[str], kept: set[str]
+) -> dict[str, Any]:
     # A container can be in only one mesh network, so reuse the mesh network that the user's file already specifies.
     present = (key for key in service.networks if project.networks[key].is_mesh)
-    key = next(present, _NETWORKS[project.is_internal(service)])
+    key = next(present, _NETWORKS[host.confines(project, service)])
     networks = {name: settings or {} for name, settings in service.networks.items() if name in kept}
     # The first network gets `mac_address`.
     added = {"priority": -1} if kept and service.mac_address else {}
@@ -121,7 +128,7 @@ def _proxy_network(project: Project, service: Service, host: Host, *, replaced: 
     is_open = any(project.is_shared(key) or host.outsiders(project, key) for key in service.networks)
     if others and (is_open or TRAEFIK_LABEL in service.labels):
         return None
-    return f"{project.name}_{_NETWORKS[project.is_internal(service)]}"
+    return f"{project.name}_{_NETWORKS[host.confines(project, service)]}"
 
 
 def _network(subnets: Sequence[IPNetwork], *, is_internal: bool) -> dict[str, Any]:

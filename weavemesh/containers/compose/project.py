@@ -237,7 +237,7 @@ class Project(Struct, frozen=True):
             yield from (Storage(path, is_written=False) for path in paths if path)
 
     def is_internal(self, service: Service) -> bool:
-        """Return whether all of the service's networks are internal, so that it has no external connectivity."""
+        """Return whether all of the service's networks are declared internal. See also `Host.confines`."""
         return all(self.networks[key].internal for key in service.networks)
 
     def is_shared(self, key: str) -> bool:

@@ -1,4 +1,4 @@
-"""Finds the containers whose DNS queries Docker may not forward to the mesh. This module does no I/O.
+"""Describes how older versions of Docker treat containers in internal networks. This module does no I/O.
 
 Docker's first fix for CVE-2024-29018 stops all forwarding for a container that has only internal networks. Since
 26.1.3, Docker again forwards to the servers that such a container can reach itself. Distributions apply the first fix
@@ -16,7 +16,6 @@ from weavemesh.containers.pods.model import GATEWAY_IPV4
 RESOLV_CONF: Final = "/etc/resolv.conf"
 """A container that mounts this file bypasses Docker's DNS server."""
 REMEDY: Final = "use Docker 26.1.3 or newer, or mount a resolv.conf as in docs/guides/docker.md#internal-networks"
-_FIRST_FORWARDING_VERSION: Final = (26, 1, 3)
 
 
 def may_withhold_queries(docker_version: str) -> bool:
@@ -25,8 +24,17 @@ def may_withhold_queries(docker_version: str) -> bool:
     >>> [may_withhold_queries(version) for version in ("20.10.24+dfsg1", "26.1.2", "26.1.3", "28.5.2", "dev")]
     [True, True, False, False, False]
     """
-    match = re.match(r"(\d+)\.(\d+)\.(\d+)", docker_version)
-    return match is not None and tuple(map(int, match.groups())) < _FIRST_FORWARDING_VERSION
+    return _is_older(docker_version, than=(26, 1, 3))
+
+
+def prefers_internal_gateway(docker_version: str) -> bool:
+    """Return whether this version of dockerd prefers an internal bridge to `docker_gwbridge` as the default route."""
+    return _is_older(docker_version, than=(25, 0, 0))
+
+
+def _is_older(version: str, *, than: tuple[int, int, int]) -> bool:
+    match = re.match(r"(\d+)\.(\d+)\.(\d+)", version)
+    return match is not None and tuple(map(int, match.groups())) < than
 
 
 def notes(running: Iterable[Container], *, internal_networks: Collection[str], docker_version: str) -> Iterator[str]:

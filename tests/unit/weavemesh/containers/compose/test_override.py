@@ -95,6 +95,22 @@ def test_a_service_joins_one_network_of_the_mesh_and_keeps_those_with_settings()
     assert keys == {"db": ["weavemesh-internal"], "api": ["edge", "weavemesh-project"], "old": ["all"]}
 
 
+def test_an_external_network_that_is_internal_gives_no_route_to_the_outside():
+    described = project(db=on("edge"), cache=on("edge", "back"), api=on("edge", "front"))
+    services = written(described, host=HOST._replace(internal_networks={"proxy", "shop_front"}))
+    added = {name: service["networks"].keys() - {"edge"} for name, service in services.items()}
+    assert added == {"db": {"weavemesh-internal"}, "cache": {"weavemesh-internal"}, "api": {"weavemesh-project"}}
+
+
+@pytest.mark.parametrize(("version", "keeps_front"), [("20.10.24+dfsg1", True), ("25.0.0", False)])
+def test_a_bridge_stays_where_an_internal_one_would_become_the_gateway(version, keeps_front):
+    host = HOST._replace(internal_networks={"proxy"}, docker_version=version)
+    services = written(project(api=on("edge", "front"), web=on("back", "front"), db=on("edge", "back")), host=host)
+    assert ("front" in services["api"]["networks"]) == keeps_front
+    assert list(services["web"]["networks"]) == ["weavemesh-project"]
+    assert list(services["db"]["networks"]) == ["edge", "weavemesh-internal"]
+
+
 def test_an_alias_with_two_meanings_stays_local():
     def aliased(key, *aliases):
         return {"networks": {key: {"aliases": aliases}}}

@@ -3,7 +3,8 @@
 import pytest
 
 from weavemesh.linux.nftables import ruleset as nftables
-from weavemesh.linux.nftables.rules import ACCEPT, INET_SERVICE, MARK, Chain, Map, Table, comment, jump
+from weavemesh.linux.nftables.frames import mark_vmap
+from weavemesh.linux.nftables.rules import ACCEPT, INET_SERVICE, MARK, VERDICT, Chain, Map, Table, comment, goto, jump
 from weavemesh.linux.nftables.ruleset import NftablesError
 
 pytestmark = pytest.mark.root
@@ -35,6 +36,21 @@ def test_a_refused_table_leaves_the_old_one_unchanged(machine):
     with pytest.raises(NftablesError, match=r"nftables refuses a rule \(No such file or directory\); check that"):
         machine.call_async(lambda: nftables.apply(Table(NAME, (Chain("one", ((jump("nowhere"),),)),))))
     assert machine.nft("list ruleset") == before
+
+
+@pytest.mark.parametrize("order", [1, -1])
+def test_an_update_can_reverse_a_jump_through_a_map(machine, order):
+    """Linux 6.1 would find a loop if the new rules of one chain met the old rules of the other."""
+    base = Chain("base", ((jump("rules"),), (jump("passed"),)), "forward")
+    verdicts = (Map("passed", (MARK,), VERDICT, {(7,): goto("passed")}),)
+    old = (Chain("rules", ((ACCEPT,),)), Chain("passed", ((jump("rules"),),)))
+    # The kernel finds a loop only when a further rule leads into it.
+    new = (Chain("rules", ((mark_vmap("passed"),),) * 2), Chain("passed", ((ACCEPT,),)))
+    before, after = (Table(NAME, (base, *chains[::order]), verdicts) for chains in (old, new))
+    machine.call_async(lambda: nftables.apply(before))
+    machine.call_async(lambda: nftables.apply(after, before))
+    assert "vmap @passed" in machine.nft(f"list chain inet {NAME} rules")
+    assert "jump" not in machine.nft(f"list chain inet {NAME} passed")
 
 
 def test_a_large_map_is_written_and_emptied(machine):

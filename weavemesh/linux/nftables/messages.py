@@ -140,7 +140,7 @@ def delete_table(name: str) -> Iterator[Message]:
 
 def delete_chain(table: str, name: str) -> Iterator[Message]:
     """Yield the messages that flush and delete a chain. No rule may still jump to the chain."""
-    yield _message(nft.nft_rule_msg, nft.NFT_MSG_DELRULE, TABLE=table, CHAIN=name)
+    yield _flush_chain(table, name)
     yield _message(nft.nft_chain_msg, nft.NFT_MSG_DELCHAIN, TABLE=table, NAME=name)
 
 
@@ -188,6 +188,10 @@ def additions(before: nft_rules.Table, after: nft_rules.Table) -> Iterator[Messa
     for nft_set in new_sets:
         yield from _set_elements(nft.NFT_MSG_NEWSETELEM, name, nft_set, keys[nft_set.number])
     yield from _missing(nft.NFT_MSG_NEWSETELEM, name, after, before)
+    replaced = [(old, new) for old, new in chains if old is None or (not new.changes_last and old.rules != new.rules)]
+    # Linux 6.1 looks for loops within a transaction too, and new jumps can form one with the old rules of another
+    # chain. So all old rules go before any jump is added.
+    yield from (_flush_chain(name, new.name) for old, new in replaced if old is not None)
     for old_map, new_map in maps:
         # Delete obsolete map elements now, rather than in the later transaction that deletes everything else. An
         # obsolete verdict map element would still send packets to old rules, which may jump to chains that have already
@@ -198,9 +202,8 @@ def additions(before: nft_rules.Table, after: nft_rules.Table) -> Iterator[Messa
         present = {} if old_map is None else old_map.elements
         added = [key for key, value in new_map.elements.items() if present.get(key, ()) != value]
         yield from _map_elements(nft.NFT_MSG_NEWSETELEM, name, new_map, added)
-    for old_chain, new_chain in chains:
-        if old_chain is None or not new_chain.changes_last:
-            yield from _rules(name, new_chain, old_chain)
+    for _, new_chain in replaced:
+        yield from _rules(name, new_chain)
 
 
 def removals(before: nft_rules.Table, after: nft_rules.Table) -> Iterator[Message]:
@@ -212,11 +215,10 @@ def removals(before: nft_rules.Table, after: nft_rules.Table) -> Iterator[Messag
     chains = _changed(after.chains, before.chains)
     obsolete = [old.name for new, old in chains if new is None]
     for new_chain, old_chain in chains:
-        if new_chain is not None and new_chain.changes_last:
-            yield from _rules(name, new_chain, old_chain)
-    yield from (
-        _message(nft.nft_rule_msg, nft.NFT_MSG_DELRULE, TABLE=name, CHAIN=chain_name) for chain_name in obsolete
-    )
+        if new_chain is not None and new_chain.changes_last and new_chain.rules != old_chain.rules:
+            yield _flush_chain(name, new_chain.name)
+            yield from _rules(name, new_chain)
+    yield from (_flush_chain(name, chain_name) for chain_name in obsolete)
     for new_map, old_map in _changed(after.maps, before.maps):
         if new_map is None:
             yield _message(nft.nft_set_msg, nft.NFT_MSG_DELSET, TABLE=name, NAME=old_map.name)
@@ -255,12 +257,12 @@ def _missing(kind: int, table: str, wanted: nft_rules.Table, present: nft_rules.
             yield from _set_elements(kind, table, nft_set, keys[nft_set.number])
 
 
-def _rules(table: str, chain: nft_rules.Chain, before: nft_rules.Chain | None) -> Iterator[Message]:
-    """Yield the messages that replace all rules of a chain, or nothing if the rules are unchanged."""
-    if before is not None:
-        if before is chain or before.rules == chain.rules:
-            return
-        yield _message(nft.nft_rule_msg, nft.NFT_MSG_DELRULE, TABLE=table, CHAIN=chain.name)
+def _flush_chain(table: str, chain: str) -> Message:
+    return _message(nft.nft_rule_msg, nft.NFT_MSG_DELRULE, TABLE=table, CHAIN=chain)
+
+
+def _rules(table: str, chain: nft_rules.Chain) -> Iterator[Message]:
+    """Yield the messages that append all rules of a chain."""
     for rule in chain.rules:
         attributes: dict[str, Any] = {"EXPRESSIONS": b"".join(map(_part, rule))}
         if rule[-1][0].name == nft_rules.COMMENT:

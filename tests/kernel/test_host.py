@@ -112,3 +112,19 @@ def test_the_addresses_of_tunnels_belong_to_no_lan(host):
     on_lans = ask(host, lambda netlink: host_module.lan_addresses(netlink, addresses))
     assert "10.8.0.2" in map(str, addresses)
     assert [str(address) for address in on_lans if str(address).startswith("10.")] == ["10.1.0.2/24"]
+
+
+@pytest.mark.parametrize("is_new", [True, False])
+def test_a_cni_bridge_that_changes_during_the_read_is_no_network_of_the_host(machine, monkeypatch, is_new):
+    """Otherwise the host would give up its mesh address, which the bridge has too."""
+    gateway = UNIVERSE[1]
+    for name, address in (("wmlan", "192.0.2.1/24"), ("wmbr0", f"{gateway}/13")):
+        machine.ip("link", "add", name, "up", "type", "bridge")
+        machine.ip("address", "add", address, "dev", name)
+    bridges, is_visible = host_module.bridges, iter([not is_new, is_new])
+    monkeypatch.setattr(host_module, "bridges", lambda *args, **kw: bridges(*args, **kw) if next(is_visible) else ())
+    around = ask(
+        machine, lambda netlink: surroundings.read(netlink, tunnel="wm0", ranges=[UNIVERSE], gateways=[gateway.packed])
+    )
+    assert "wmlan" in around.addresses.values() and gateway not in around.addresses
+    assert not around.bridges and not plan(Needs(ranges=(UNIVERSE,)), around).has_overlap

@@ -51,11 +51,17 @@ def read(
         return raw.index in names and raw.scope == host.GLOBAL_SCOPE and not raw.is_transient
 
     unicast = netlink.unicast_routes_on({*names, *local})
+    entries = list(netlink.addresses(wanted=is_own))
+    # A CNI plugin may have given a new bridge or veth the host's mesh address since the bridges were listed. The host
+    # would take that for a collision, and give up the address.
+    bridges = host.bridges(netlink, tunnel, ranges, gateways=gateways)
+    local |= {index for index, name in names.items() if name in bridges}
+    names = {index: name for index, name in names.items() if index not in local}
     routes = [route for route in unicast if route.index in names and route.protocol != PROTOCOL]
     defaults = [route for route in routes if route.destination.prefixlen < SPECIFIC_PREFIX_LENGTH_MIN]
     to_containers = (route for route in unicast if route.index in local and within(route.destination, ranges[0]))
     uplinks = {route.index for route in defaults}
-    entries = sorted(netlink.addresses(wanted=is_own), key=lambda entry: entry.index not in uplinks)
+    entries = sorted((entry for entry in entries if entry.index in names), key=lambda entry: entry.index not in uplinks)
     addresses = {entry.address.ip: names[entry.index] for entry in entries if not entry.address.is_link_local}
     in_range = {entry.index: entry.address.ip for entry in entries if any(entry.address.ip in mesh for mesh in ranges)}
     links = {index: netlink.link(names[index]) for index in in_range.keys() - uplinks}

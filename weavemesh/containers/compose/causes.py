@@ -92,8 +92,8 @@ class Cause(Enum):
     NAME_LOCAL = "a name with a network resolves only on its own host: {places}; omit the network"
     PORT_LOCAL = f"only another host publishes {{others}}; correct {{places}}, or {_TOGETHER}"
     INTERNAL_DNS = (
-        "Docker {value} may forward no DNS queries from internal networks, so {services} may not find all services; "
-        f"{internal_networks.REMEDY}"
+        "Docker {value} might not forward DNS queries from internal networks, so {services} might not find all "
+        f"services; {internal_networks.REMEDY}"
     )
     DOCKER_RESOLVER = f"the resolver 127.0.0.11 in {{places}} does not find all services; write {GATEWAY_IPV4}"
     ALIAS_AMBIGUOUS = "an alias of several services works only within one host: {places}; use the services' names"

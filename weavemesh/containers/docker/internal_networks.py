@@ -49,6 +49,6 @@ def notes(running: Iterable[Container], *, internal_networks: Collection[str], d
     )
     if names and may_withhold_queries(docker_version):
         yield (
-            f"Docker {docker_version} may forward no DNS queries from internal networks, so "
-            f"{abridged(names, at_most=3)} may not find the mesh's names; {REMEDY}"
+            f"Docker {docker_version} might not forward DNS queries from internal networks, so "
+            f"{abridged(names, at_most=3)} might not find the mesh's names; {REMEDY}"
         )

@@ -176,7 +176,7 @@ def test_an_old_docker_may_hide_other_services_from_an_internal_one():
     old = HOST._replace(docker_version="20.10.24+dfsg1")
     for here in (["db"], ["db", "web"]):
         (note,) = noted(on("front", "back"), on("back"), *here, host=old)
-        assert "Docker 20.10.24+dfsg1 may forward no DNS queries" in note and "so db may not" in note
+        assert "Docker 20.10.24+dfsg1 might not forward DNS queries" in note and "so db might not" in note
     assert noted(on("front", "back"), on("back"), "web", host=old) == []
     assert noted(on("back"), on("back"), "db", "web", host=old) == []
     assert noted({}, on("back") | mounts("/srv/resolv.conf", target="/etc/resolv.conf"), "db", host=old) == []

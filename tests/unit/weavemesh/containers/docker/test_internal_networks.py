@@ -21,7 +21,7 @@ def noted(*, networks=("back",), dns=("169.254.1.1",), mount="/data", version="2
 
 def test_an_internal_container_is_named_with_the_remedy():
     (note,) = noted()
-    assert "so db may not find the mesh's names; use Docker 26.1.3" in note
+    assert "so db might not find the mesh's names; use Docker 26.1.3" in note
 
 
 @pytest.mark.parametrize(

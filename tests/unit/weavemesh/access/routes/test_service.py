@@ -169,6 +169,7 @@ async def test_a_host_that_has_moved_encrypts_again_what_it_needed_only_where_it
         for subnet, wanted in ((LAN, {"172.20.0.53", "172.20.0.9"}), ("192.168.9.0/24", {"172.20.0.9"})):
             agent.patch.setattr("weavemesh.access.routes.host_routes.read", Mock(return_value=networks_in(subnet)))
             await routes._router.set_signed({ip_network(OFFICE): Route(gateways={"office": OTHER})})
+            await routes._wait_applied()
             (route,) = agent.host.peers.routes
             assert {str(exception.prefix[0]) for exception in route.exceptions} == wanted
             agent.assert_verdicts("drop - lan > eth0 172.20.0.9 via=192.168.77.1")

@@ -112,8 +112,8 @@ def test_the_search_for_a_way_around_loss_ends_with_the_traffic(seed):
     sim.run(30)
     uplink.bytes_in(120)
     assert sim.counts["relay requests"] == 0
-    # By chance, a tunnel can lose four probes in a row. Its ends take that for an outage, and signal each other.
-    assert sim.counts["signals"] == 0 or sim.counts["silences"]
+    # By chance, a tunnel can lose four probes in a row. That counts as an outage, and each end sends a signal.
+    assert sim.counts["signals"] <= 2 * sim.counts["silences"]
 
 
 @pytest.mark.slow

@@ -19,7 +19,6 @@ from tests.toolkit.lab import PROJECT, running, wait_until
 from tests.toolkit.office import NETWORK, PRINTER, office_behind, wait_for_answer
 from tests.toolkit.pings import every_ping_answered
 from tests.toolkit.slow_agent import agent_pid, paused
-from tests.toolkit.small_kernel import without_table_ownership
 
 pytestmark = [pytest.mark.root, pytest.mark.timeout(900)]
 
@@ -135,8 +134,6 @@ def test_it_reaches_nothing_else_whatever_its_file_says(site):
 
 
 def test_a_late_reply_does_not_keep_a_flow_open_that_began_during_a_firewall_reload(site):
-    without_table_ownership(site.one)
-    site.one.restart_agent()
     wait_for_answer(site.laptop, site.far[0])
     widen_tunnel(site.laptop)
     site.one.ip("address", "add", "172.21.0.1/24", "dev", "eth0")

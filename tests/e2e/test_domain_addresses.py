@@ -15,7 +15,6 @@ from tests.toolkit import changing_dns as dns
 from tests.toolkit.agent import kill_agent, logged_internal_errors, share_secret
 from tests.toolkit.changing_dns import address, first_packet_passes, look_up
 from tests.toolkit.lab import Lab, Machine, Pod, wait_until
-from tests.toolkit.small_kernel import without_table_ownership
 
 pytestmark = [pytest.mark.root, pytest.mark.timeout(600)]
 
@@ -108,7 +107,6 @@ def test_addresses_survive_a_kill_right_after_the_look_up_and_a_flush(site):
     kill_agent(site.host)
     talk([*pool, *map(site.connect, targets)])
     site.host.nft("flush ruleset")  # only the file has the addresses now
-    without_table_ownership(site.host)
     site.host.weavemesh("up")
     wait_until(lambda: site.is_denied(address(3002)), what="the rules")
     talk([*pool, *map(site.connect, targets)])

@@ -17,7 +17,6 @@ from tests.toolkit.lab import Lab, Machine, Pod, running, wait_until
 from tests.toolkit.resolvers import CLIENTS, build_clients
 from tests.toolkit.slow_agent import preferred
 from tests.toolkit.small_kernel import leave_out
-from weavemesh.agent.table_ownership import is_kept
 from weavemesh.linux.netlink.nfqueue import PacketQueue
 
 pytestmark = [pytest.mark.root, pytest.mark.timeout(600)]
@@ -370,11 +369,11 @@ def test_dns_and_known_addresses_survive_the_agent(site):
 
 
 def test_a_new_agent_updates_the_tables_in_place(site):
-    """Deleting a table drops all held responses. The owned tables are replaced before any are held."""
+    """Deleting a table drops all held responses. The table of the policies is replaced before any are held."""
 
     def handles():
         tables = (item["table"] for item in json.loads(site.host.nft("-j", "list tables"))["nftables"][1:])
-        return {table["name"]: table["handle"] for table in tables if not is_kept(table["name"])}
+        return {table["name"]: table["handle"] for table in tables if "weavemesh-policy" not in table["name"]}
 
     def fallback_rules():
         return site.host.run("nft", "--handle", "list table inet weavemesh-fallback", check=False).stdout

@@ -16,7 +16,6 @@ from tests.toolkit.nat import NatLab
 from tests.toolkit.node_agent import start_node, stop_node, tell_nodes
 from tests.toolkit.peer_address import seen_source
 from tests.toolkit.pings import every_ping_answered
-from tests.toolkit.small_kernel import without_table_ownership
 
 pytestmark = pytest.mark.root
 
@@ -241,14 +240,8 @@ def test_a_flushed_table_comes_back_and_a_saved_one_loads(cluster):
     hub, far = cluster.hub, cluster.far
     saved = hub.nft("list table inet weavemesh-nodes")
     hub.run("nft", "--check", "-f", "-", stdin=saved.replace("weavemesh-nodes", "wm_copy"))
-    without_table_ownership(hub)
-    try:
-        restart(cluster, hub)
-        hub.nft("flush ruleset")
-        wait_until(lambda: seen_source(hub, far, cluster.addresses[far][0], EXPORTER, timeout_s=2), what="the repair")
-    finally:
-        del hub.environment["PYTHONPATH"]
-        restart(cluster, hub)
+    hub.nft("flush ruleset")
+    wait_until(lambda: seen_source(hub, far, cluster.addresses[far][0], EXPORTER, timeout_s=2), what="the repair")
 
 
 @pytest.mark.long

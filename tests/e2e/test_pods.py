@@ -8,7 +8,6 @@ import pytest
 from tests.toolkit.agent import addresses_of, start_mesh
 from tests.toolkit.lab import running, wait_until
 from tests.toolkit.peer_address import seen_source
-from tests.toolkit.small_kernel import without_table_ownership
 
 pytestmark = [pytest.mark.root, pytest.mark.timeout(600)]
 
@@ -30,7 +29,6 @@ def table_of(machine):
 
 def test_packets_to_the_outside_are_masqueraded(pair, outside):
     one, other = pair
-    without_table_ownership(one)
     start_mesh(one, other)
     pod, near, far = one.add_pod("pod"), one.add_pod("near"), other.add_pod("far")
     for place, address in ((near, near.ipv4), (far, far.ipv4), (far, far.ipv6)):

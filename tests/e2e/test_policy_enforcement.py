@@ -13,7 +13,6 @@ import pytest
 
 from tests.toolkit.agent import kill_agent, start_mesh, wait_until_well
 from tests.toolkit.lab import wait_until
-from tests.toolkit.small_kernel import without_table_ownership
 
 pytestmark = [pytest.mark.root, pytest.mark.timeout(600)]
 
@@ -292,7 +291,6 @@ def test_policies_hold_without_the_agent_and_through_restarts(pair):
             assert "policy" not in one.nft("list", "ruleset")
             for inbox in (four, six):
                 received(inbox)
-            without_table_ownership(one)
             one.weavemesh("up")
             for inbox in (four, six):
                 arrived = wait_until(partial(received, inbox), what="packets after the containers are connected again")

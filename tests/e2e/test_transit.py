@@ -6,7 +6,6 @@ import pytest
 
 from tests.toolkit.agent import kill_agent, notes_of, wait_until_well
 from tests.toolkit.lab import running, wait_until
-from tests.toolkit.small_kernel import without_table_ownership
 from tests.toolkit.two_lans import BEHIND, NEIGHBOUR, add_nat_bridge, two_lans
 
 pytestmark = [pytest.mark.root, pytest.mark.timeout(600)]
@@ -60,7 +59,6 @@ def test_a_sysctl_file_makes_the_host_a_router_for_its_address_family(lab):
 
 def test_the_host_stays_closed_when_its_rules_and_interfaces_change(lab):
     host, neighbour = two_lans(lab)
-    without_table_ownership(host)
     host.weavemesh("up")
 
     def assert_closed(name):

@@ -17,7 +17,6 @@ from tests.toolkit.agent import SECRET_FILE, codes_of, wait_for_code
 from tests.toolkit.device import FILE, bring_up_device
 from tests.toolkit.lab import wait_until
 from tests.toolkit.remedies import run_remedy
-from tests.toolkit.small_kernel import HAS_TABLE_OWNERSHIP
 
 STEPS = {}
 """For each name: the function, its possible arguments, and its weight among random steps."""
@@ -292,8 +291,7 @@ def flush(history, host):
     A bare flush would also stop conntrack, after which a late reply can open a forbidden flow. That is a known limit.
     On host1, a flush would remove Docker's rules, which only a restart of Docker restores.
     """
-    if not HAS_TABLE_OWNERSHIP:
-        history.laws.excuse_filter(host)
+    history.laws.excuse_filter(host)
     history.world.machines[host].reload_firewall()
     history.model.hosts[host].firewalls.clear()
     history.model.hosts[host].is_udp_blocked = False

@@ -78,6 +78,20 @@ def test_a_saved_ruleset_loads(lab, machine, variants, suite):
 
 
 @pytest.mark.parametrize("suite", SUITES)
+def test_a_saved_ruleset_loads_although_the_agent_has_repaired_its_tables_since_the_flush(machine, variants, suite):
+    program = nft_of(suite) if suite else ["nft"]
+    for tables in variants:
+        machine.nft("flush ruleset; table inet operator")
+        write(machine, tables)
+        machine.call(partial(fill_sets, tables))
+        saved = machine.run(*program, "list ruleset").stdout
+        machine.nft("flush ruleset")
+        write(machine, tables)
+        machine.run(*program, "-f", "-", stdin=saved)
+        assert "table inet operator" in machine.nft("list tables")
+
+
+@pytest.mark.parametrize("suite", SUITES)
 def test_our_rules_in_iptables_are_recognised_after_a_boot(lab, machine, suite):
     program, booted = nft_of(suite) if suite else ["nft"], lab.machine("booted")
     traffic = Traffic(interface="wm0", mesh=MESH)

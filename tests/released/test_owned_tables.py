@@ -1,45 +1,79 @@
-"""An upgrade and a downgrade change the flags of the tables, and no policy or packet notices."""
+"""Release 0.6.0 owns its tables where the kernel can. Neither a policy nor a packet notices an upgrade or a downgrade."""
+
+import os
+import re
 
 import pytest
 
 from tests.toolkit.agent import kill_agent, restart_from, wait_until_well
-from tests.toolkit.lab import PROJECT
+from tests.toolkit.current_nft import nft_of
+from tests.toolkit.lab import BIN, PROJECT, wait_until
 from tests.toolkit.leaks import COUNTING, no_leak
 from tests.toolkit.policy_stream import PolicyStream
-from tests.toolkit.small_kernel import needs_table_ownership
+from tests.toolkit.sample_tables import chains_and_sets
 
-pytestmark = [pytest.mark.root, pytest.mark.long, pytest.mark.timeout(600), needs_table_ownership]
+HAS_OWNERSHIP = tuple(map(int, re.findall(r"\d+", os.uname().release)[:2])) >= (6, 9)
+
+pytestmark = [
+    pytest.mark.root,
+    pytest.mark.timeout(600),
+    pytest.mark.skipif(not HAS_OWNERSHIP, reason="needs a kernel with table ownership"),
+    pytest.mark.parametrize("old_source", ["0.6.0"], indirect=True),
+]
 
 
-@pytest.mark.parametrize("old_source", ["0.5.0"], indirect=True)
-def test_policies_and_the_guard_hold_through_an_upgrade_and_back(pair, old_source):
-    host, _ = pair
+@pytest.fixture
+def host(pair, old_source):
+    """A host that runs the release."""
+    machine, _ = pair
+    machine.environment["PYTHONPATH"] = str(old_source)
+    machine.weavemesh("up")
+    assert machine.status()["nftables"] == "owned"
+    return machine
+
+
+def test_policies_and_the_guard_hold_through_an_upgrade_and_back(host, old_source):
     host.nft(COUNTING)
-    host.environment["PYTHONPATH"] = str(old_source)
-    host.weavemesh("up")
     # This rule wins against the agent's routes, so only the guard's table stops the packets.
     host.ip("route", "add", "default", "via", "192.0.2.2", "table", "100")
     host.ip("rule", "add", "to", "10.40.0.9", "table", "100")
     with PolicyStream(host).checked(), no_leak(host, [host], "10.40.0.9"):
-        for has_crashed in (False, True):
-            restart_from(host, PROJECT)
-            assert host.status()["nftables"] == "owned"
-            if has_crashed:
-                kill_agent(host)
-            restart_from(host, old_source)
-            assert "flags owner" not in host.nft("list ruleset")
+        restart_from(host, PROJECT)
+        assert host.status()["nftables"] == "repaired" and "flags owner" not in host.nft("list ruleset")
+        restart_from(host, old_source)
+        assert host.status()["nftables"] == "owned"
+        kill_agent(host)
+        restart_from(host, PROJECT)
+        wait_until(lambda: "if_saved" not in host.nft("list ruleset"), what="the end of the release's chains")
+        host.add_container("later")
     host.weavemesh("down")
     assert "weavemesh" not in host.nft("list tables")
 
 
-@pytest.mark.parametrize("old_source", ["0.1.0", "0.4.0"], indirect=True)
-def test_an_earlier_release_takes_over_the_tables_of_a_crashed_agent(pair, old_source):
-    host, _ = pair
-    host.weavemesh("up")
-    pod = host.add_pod("pod")
-    kill_agent(host)
-    restart_from(host, old_source)
+@pytest.mark.long
+@pytest.mark.parametrize("suite", [None, "trixie"])
+def test_a_ruleset_that_the_release_has_saved_loads_at_boot(host, suite):
+    nft = nft_of(suite) if suite else ["nft"]
+    stream = PolicyStream(host)
+    host.nft("table inet operator")
+    saved = host.run(*nft, "list ruleset").stdout
+    assert "flags owner" in saved
+    restart_from(host, PROJECT)
     wait_until_well(host)
-    assert host.add_pod("later").answers(str(pod.ipv4))
-    host.weavemesh("down")
-    assert "weavemesh-pods" not in host.nft("list tables")
+    wanted = chains_and_sets(host).keys()
+    host.weavemesh("stop")
+
+    # The loader knows a boot by the missing file.
+    host.nft("flush ruleset")
+    host.run("rm", "/run/weavemesh/agent.pid")
+    for verb in ("load", "hold"):
+        host.run(str(BIN / "weavemesh-guard"), verb)
+    host.run(*nft, "--file", "-", stdin=saved)
+    host.run(str(BIN / "weavemesh-guard"), "restore")
+    assert {"inet operator", "inet weavemesh-guard"} <= chains_and_sets(host).keys()
+
+    host.weavemesh("up")
+    wait_until_well(host)
+    assert len(chains_and_sets(host)) == len(wanted)
+    with stream.checked():
+        host.weavemesh("stop")

@@ -27,8 +27,8 @@ from weavemesh.agent.lifecycle import Lifecycle
 from weavemesh.agent.lost_files import LostFiles
 from weavemesh.agent.next_start import NextStartCheck
 from weavemesh.agent.process import AgentProcess
+from weavemesh.agent.ruleset_check import RulesetCheck
 from weavemesh.agent.start_obstacles import StartObstacles
-from weavemesh.agent.table_ownership import TableOwnership
 from weavemesh.api.agent_process import SOCKET_NAME
 from weavemesh.api.server import ApiServer
 from weavemesh.base import logs, supervision
@@ -215,7 +215,6 @@ def build_services(mesh: Assembly, *, on_ready: Callable[[str], None]) -> tuple[
     services += [
         # Order matters: the guard and the filters precede the tunnels and forwarding, and existing pods must have
         # claimed their addresses before the mesh can give any addresses to other peers.
-        TableOwnership(),
         host.guard,
         mesh.transit,
         overlap,
@@ -255,6 +254,7 @@ def build_services(mesh: Assembly, *, on_ready: Callable[[str], None]) -> tuple[
         StartObstacles(host),
         EphemeralNotes(host),
         KernelStatus(),
+        RulesetCheck(sources),
         NextStartCheck(host),
         status,
         CheckService(host, perform=cni.perform, report=status.report),

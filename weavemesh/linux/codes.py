@@ -84,12 +84,10 @@ RULESET_HAS_OUR_TABLES = Code(
     name="ruleset-has-our-tables",
     severity="warning",
     meaning="The ruleset that nftables.service loads has copies of the agent's tables. The kernel can refuse the whole "
-    "file because of them, so that the service fails. Until they are gone, the agent gives up the "
-    "ownership of its tables, so `nft flush ruleset` suspends policies for a moment.",
+    "file because of them, so that the service fails. If it loads them, outdated policies apply for a moment.",
     cause="`nft list ruleset` also prints the tables whose names begin with `weavemesh-`. Older kernels refuse those "
     "of multicast and mirrors at boot, because their interfaces do not exist yet.",
-    remedy="Delete the lines that the message names. The agent notices that within a second. If nftables.service has "
-    "failed, start it again.",
+    remedy="Delete the lines that the message names. If nftables.service has failed, start it again.",
 )
 LEFTOVERS_STAY = Code(
     name="leftovers-stay",

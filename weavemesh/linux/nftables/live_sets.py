@@ -111,7 +111,7 @@ class LiveSets:
         The event loop is preferred, because a pod's DNS response is held until the elements are added. A worker thread
         would cost 25% more CPU time per DNS query, and add up to 2 ms of latency.
         """
-        is_free = not ruleset.writer.is_busy() and time.monotonic() >= self._backoff_until
+        is_free = not ruleset.committing and time.monotonic() >= self._backoff_until
         return is_free and self._present is not None and sum(map(len, added.values())) <= INLINE_KEYS_MAX
 
     def _add_inline(self, added: Keys) -> None:
@@ -135,6 +135,7 @@ class LiveSets:
             ruleset.commit_on(self._kernel, messages, "inet")
         except NftablesError:
             self._present = None
+            self.close()
             raise
 
     def _list(self, name: str) -> list[bytes]:

@@ -3,9 +3,9 @@
 import re
 import struct
 import sys
-from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from functools import cache, lru_cache
-from itertools import islice, zip_longest
+from itertools import islice
 from typing import Any, Final, TypeVar
 
 from msgspec import Struct
@@ -13,17 +13,13 @@ from pyroute2.netlink import NLM_F_APPEND, NLM_F_CREATE, NLM_F_REQUEST, nlmsg_at
 from pyroute2.netlink.nfnetlink import NFNL_SUBSYS_NFTABLES
 from pyroute2.netlink.nfnetlink import nftsocket as nft
 
-from weavemesh.linux.netlink.sockets import pack_attribute, pack_message, raw_attributes
+from weavemesh.linux.netlink.sockets import pack_attribute, pack_message
 from weavemesh.linux.nftables import elements as nft_elements
 from weavemesh.linux.nftables import rules as nft_rules
 from weavemesh.linux.nftables.expressions import Expression
 
 _BATCH: Final = (0x10, 0x11)
 """The message types NFNL_MSG_BATCH_BEGIN and NFNL_MSG_BATCH_END (linux/netfilter/nfnetlink.h)."""
-OWNER, PERSIST = 0x2, 0x4
-"""Table flags. Only the socket that set `OWNER` can change the table. With `PERSIST`, it outlives that socket."""
-OWNED: Final = OWNER | PERSIST
-_TABLE_NAME, _TABLE_FLAGS = 1, 2  # linux/netfilter/nf_tables.h
 _COMMENT_BYTES_MAX: Final = 127
 _ELEMENTS_MAX: Final = 500
 """Maximum number of set elements per message, because a netlink attribute is limited to 64 KiB."""
@@ -112,29 +108,18 @@ def flush_table(name: str) -> Message:
     return _message(nft.nft_rule_msg, nft.NFT_MSG_DELRULE, TABLE=name)
 
 
-def new_table(name: str, flags: int | None = None) -> Message:
-    """Return the message that creates a table unless it exists. Without `flags`, an existing table keeps its own."""
-    message = _message(nft.nft_table_msg, nft.NFT_MSG_NEWTABLE, NAME=name)
-    if flags is not None:
-        message.content += pack_attribute(_TABLE_FLAGS, flags.to_bytes(4))
-    return message
+def _new_table(name: str) -> Message:
+    """Return the message that creates a table unless it exists.
 
-
-def with_ownership(messages: Sequence[Message], is_kept: Callable[[str], bool]) -> Iterator[Message]:
-    """Yield `messages`, but give the flags `OWNED` to the tables that they create and that `is_kept` selects."""
-    for message, following in zip_longest(messages, messages[1:]):
-        # A table that is about to be deleted may exist without flags, and the kernel would refuse to add them.
-        if message.kind == nft.NFT_MSG_NEWTABLE and not (following and following.kind == nft.NFT_MSG_DELTABLE):
-            name = dict(raw_attributes(message.content))[_TABLE_NAME].rstrip(b"\0").decode()
-            yield new_table(name, OWNED) if is_kept(name) else message
-        else:
-            yield message
+    It names no flags, because the kernel would refuse to remove `persist`, which a crash of release 0.6.0 leaves.
+    """
+    return _message(nft.nft_table_msg, nft.NFT_MSG_NEWTABLE, NAME=name)
 
 
 def delete_table(name: str) -> Iterator[Message]:
     """Yield the messages that delete a table if it exists."""
     # Deleting a missing table is an error, so create it first.
-    yield new_table(name)
+    yield _new_table(name)
     yield _message(nft.nft_table_msg, nft.NFT_MSG_DELTABLE, NAME=name)
 
 
@@ -179,7 +164,7 @@ def additions(before: nft_rules.Table, after: nft_rules.Table) -> Iterator[Messa
     name = after.name
     chains = _changed(before.chains, after.chains)
     maps, sets = _changed(before.maps, after.maps), _changed(before.sets, after.sets)
-    yield new_table(name)
+    yield _new_table(name)
     yield from (_set_message(name, new) for old, new in sets if old is None)
     yield from (_set_message(name, new) for old, new in maps if old is None)
     yield from (_chain_message(name, new) for old, new in chains if old is None)

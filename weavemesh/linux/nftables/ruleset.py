@@ -9,7 +9,6 @@ import errno
 import os
 import socket
 import struct
-import threading
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from typing import Any, Final
@@ -41,25 +40,8 @@ _EVENT_BUFFER_BYTES = 1 << 23
 """Receive buffer size for change notifications, enough for another process to replace 100,000 set elements."""
 
 
-class Writer:
-    """What the threads of this process share to commit transactions."""
-
-    def __init__(self) -> None:
-        self.lock = threading.RLock()
-        """Held during a transaction, so that each thread reads only the errors of its own."""
-        self.owning_socket: socket.socket | None = None
-        """The socket that owns our tables, or None if they have no owner. `ownership` opens and closes it."""
-        self.is_kept: Callable[[str], bool] = lambda _name: False
-        """Selects, by their names, the tables that `owning_socket` owns."""
-
-    def is_busy(self) -> bool:
-        """Return whether a new transaction would have to wait for another thread."""
-        if is_free := self.lock.acquire(blocking=False):
-            self.lock.release()
-        return not is_free
-
-
-writer: Final = Writer()
+committing: Final[set[socket.socket]] = set()
+"""The sockets on which this process is committing a transaction. A new transaction would have to wait for them."""
 
 
 class NftablesError(UserError):
@@ -174,7 +156,8 @@ def check(*chains: nft_rules.Chain, family: Family = "inet") -> None:
     This call blocks.
     """
     table = Table(f"{nft_rules.PREFIX}dry-run", chains, family=family)
-    dry_run(list(additions(Table(table.name), table)), family)
+    with open_socket() as kernel:
+        commit_on(kernel, list(additions(Table(table.name), table)), family, is_dry_run=True)
 
 
 async def has_egress() -> bool:
@@ -329,60 +312,45 @@ def open_socket() -> socket.socket:
 
 
 def _commit(messages: Sequence[Message], family: Family) -> None:
-    # Closing any such socket waits until no packet uses what the transaction has deleted. So one is opened even if the
-    # owning socket sends.
+    # Closing the socket waits until no packet uses what the transaction has deleted.
     with open_socket() as kernel:
         commit_on(kernel, messages, family)
 
 
-def commit_on(kernel: socket.socket, messages: Sequence[Message], family: Family) -> None:
-    """Commit `messages` as one transaction on the socket `kernel`, or on the owning socket if there is one. Blocks.
+def commit_on(kernel: socket.socket, messages: Sequence[Message], family: Family, *, is_dry_run: bool = False) -> None:
+    """Commit `messages` as one transaction on the socket `kernel`. Blocks.
 
-    Raises NftablesError if the kernel rejects the transaction.
-    """
-    with writer.lock:
-        if writer.owning_socket is None:
-            send_batch(kernel, messages, family)
-        else:
-            send_batch(writer.owning_socket, list(nft_messages.with_ownership(messages, writer.is_kept)), family)
-
-
-def dry_run(messages: Sequence[Message], family: Family) -> None:
-    """Raise NftablesError if the kernel would reject `messages`. Blocks for an RCU grace period."""
-    with open_socket() as kernel, writer.lock:
-        send_batch(kernel, messages, family, is_dry_run=True)
-
-
-def send_batch(kernel: socket.socket, messages: Sequence[Message], family: Family, *, is_dry_run: bool = False) -> None:
-    """Send `messages` unchanged, as one transaction. The caller holds `writer.lock`.
-
-    Raises NftablesError if the kernel rejects the transaction. The socket remains usable.
+    Raises NftablesError if the kernel rejects the transaction. The socket may then hold further errors, so close it.
     """
     content = nft_messages.transaction(messages, family, is_dry_run=is_dry_run)
     kernel.setsockopt(socket.SOL_SOCKET, _SO_SNDBUFFORCE, 2 * len(content))
-    kernel.send(content)
+    committing.add(kernel)
+    try:
+        kernel.send(content)
+    finally:
+        committing.discard(kernel)
     # The kernel responds before `send` returns, and only with errors, so no response means success.
-    if errors := _drain_errors(kernel):
-        number, code = errors[0]
+    if first := _first_error(kernel):
+        number, code = first
         error = OSError(code, os.strerror(code))
         raise _error_for(messages[number].of, error) from error
 
 
-def _drain_errors(kernel: socket.socket) -> list[tuple[int, int]]:
-    """Return the message number and errno of all queued errors. One that stayed would fail the next transaction."""
-    errors: list[tuple[int, int]] = []
-    overflow: list[tuple[int, int]] = []
+def _first_error(kernel: socket.socket) -> tuple[int, int] | None:
+    """Return the message number and errno of the first queued error, if there is one."""
+    overflow = None
     while True:
         try:
             _, _, _, number, _, code = _ERROR_MESSAGE.unpack(kernel.recv(_ERROR_MESSAGE.size, socket.MSG_DONTWAIT))
-            errors.append((number, -code))
         except BlockingIOError:
-            return errors or overflow
+            return overflow
         except OSError as error:
             # The kernel reports a full receive buffer before the errors that did fit into it.
             if error.errno != errno.ENOBUFS:
                 raise
-            overflow = [(0, errno.ENOBUFS)]
+            overflow = 0, errno.ENOBUFS
+        else:
+            return number, -code
 
 
 def _error_for(of: Any, error: OSError) -> NftablesError:

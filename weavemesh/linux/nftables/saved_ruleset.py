@@ -1,4 +1,4 @@
-"""Finds copies of our tables in the files that nftables.service loads, as `nft list ruleset >FILE` leaves them."""
+"""Reads the files from which the host loads its nftables ruleset, for what they do to our tables."""
 
 import glob
 import os
@@ -11,23 +11,34 @@ from msgspec import Struct
 
 from weavemesh.linux.nftables.rules import PREFIX
 
-MAIN_FILES: Final = "/etc/nftables.conf", "/etc/sysconfig/nftables.conf"
-"""The files that nftables.service loads on Debian and on RHEL."""
+MAIN_FILES: Final = (
+    "/etc/nftables.conf",
+    "/etc/sysconfig/nftables.conf",
+    "/etc/nftables/rules/main.nft",
+    "/etc/nftables.nft",
+)
+"""The files that the nftables service loads on Debian, RHEL, openSUSE and Alpine."""
 FILES_MAX: Final = 1000
 """Maximum number of files to follow. Links can give a file that includes itself ever new names."""
 _INCLUDE: Final = re.compile(r'^[^#\n]*?\binclude\s+"([^"\n]+)"', re.MULTILINE)
 _OUR_TABLE: Final = re.compile(rf"\b(inet|bridge|netdev)\s+{PREFIX}")
+_OTHER_TABLE: Final = re.compile(rf"^[ \t]*(?:add )?table +((?:\w+ +)?(?!{PREFIX})[\w./-]+) *(?:{{|$)", re.MULTILINE)
+_FLUSH: Final = re.compile(r"^[ \t]*flush[ \t]+ruleset\b", re.MULTILINE)
 _STRING_OR_COMMENT: Final = re.compile(r'"[^"]*"|#.*')
 
 Lines = tuple[tuple[int, int], ...]
 """Ranges of line numbers, each with its first and last line."""
 
 
-class _File(Struct, frozen=True):
+class RulesetFile(Struct, frozen=True, kw_only=True):
     version: tuple[int, ...]
     includes: tuple[str, ...]
+    flushes: bool
+    tables: tuple[str, ...]
+    """The operator's tables, such as `inet filter`."""
     our_lines: Lines
     has_netdev_tables: bool
+    """True if some of our tables in the file have chains that are bound to our interfaces."""
 
 
 class SavedRuleset:
@@ -36,40 +47,39 @@ class SavedRuleset:
     def __init__(self, root: str) -> None:
         """`root` is the path of the host's root directory, without a final slash."""
         self._root = root
-        self._files: dict[str, _File] = {}
+        self.files: dict[str, RulesetFile] = {}
 
-    def our_lines(self) -> dict[str, Lines]:
-        """Return the lines that name our tables, by the path of their file. This call blocks."""
-        files: dict[str, _File] = {}
+    def read(self) -> None:
+        """Update `files`, whose keys are paths on the host. This call blocks."""
+        files: dict[str, RulesetFile] = {}
         paths = list(MAIN_FILES)
         while paths and len(files) < FILES_MAX:
             path = paths.pop()
             if path not in files and (file := self._read(path)):
                 files[path] = file
                 paths += (match for pattern in file.includes for match in self._expand(pattern, beside=path))
-        self._files = files
-        return {path: file.our_lines for path, file in sorted(files.items()) if file.our_lines}
+        self.files = dict(sorted(files.items()))
 
-    def has_netdev_tables(self, path: str) -> bool:
-        """Return whether `our_lines` has found tables in this file whose chains are bound to our interfaces."""
-        file = self._files.get(path)
-        return file is not None and file.has_netdev_tables
-
-    def _read(self, path: str) -> _File | None:
+    def _read(self, path: str) -> RulesetFile | None:
         location = Path(self._root + path)
         try:
             if not location.is_file():
                 return None
             status = location.stat()
             version = status.st_ino, status.st_size, status.st_ctime_ns
-            if path in self._files and self._files[path].version == version:
-                return self._files[path]
+            if (known := self.files.get(path)) and known.version == version:
+                return known
             text = location.read_text(encoding="utf-8", errors="replace")
         except OSError:
             return None
-        includes = _INCLUDE.findall(text) if "include" in text else ()
-        our_lines = _our_lines(text) if PREFIX in text else ()
-        return _File(version, tuple(includes), our_lines, f"\ntable netdev {PREFIX}" in f"\n{text}")
+        return RulesetFile(
+            version=version,
+            includes=tuple(_INCLUDE.findall(text) if "include" in text else ()),
+            flushes=_FLUSH.search(text) is not None,
+            tables=tuple(_OTHER_TABLE.findall(text)),
+            our_lines=_our_lines(text) if PREFIX in text else (),
+            has_netdev_tables=f"\ntable netdev {PREFIX}" in f"\n{text}",
+        )
 
     def _expand(self, pattern: str, *, beside: str) -> Iterator[str]:
         # Depending on its version, nft looks for a relative path in /etc or beside the file.

@@ -247,7 +247,7 @@ static int install_table(struct bytes table, int has_agent_run) {
         if (creation.start) memcpy(creation.start, &header, sizeof header);
     }
     int error = send_to_kernel(NETLINK_NETFILTER, table);
-    /* EPERM means that a running agent owns the table. */
+    /* EPERM means that a running agent of release 0.6.0 owns the table. */
     if (!error || (has_agent_run && (error == EEXIST || error == EPERM))) return 0;
     return complain("the kernel refuses the nftables table (%s); check that it has the modules nf_tables and nft_*",
                     strerror(error));
@@ -308,8 +308,8 @@ static int is_in_use(struct guard *guard) {
     return exists(run_dir, RECORD_FILE) && !is_recorded("off") && !read_guard(guard);
 }
 
-/* A saved ruleset can have our table with the flag `owner`. If the table exists without that flag, the kernel refuses
- * the operator's whole file. So at boot, only the routes protect the host from `hold` until `restore`.
+/* A ruleset that was saved under 0.6.0 can have our table with the flag `owner`. If the table exists without that flag,
+ * the kernel refuses the operator's whole file. So at boot, only the routes protect the host from `hold` until `restore`.
  */
 static int hold(void) {
     struct guard guard;

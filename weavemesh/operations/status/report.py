@@ -436,8 +436,8 @@ class StatusReport(msgspec.Struct, frozen=True, kw_only=True):
     lines: tuple[tuple[str, str], ...] = ()
     """The label and text of further status lines, such as notes and missing kernel features."""
     nftables: str | None = None
-    """`owned` if the kernel keeps other processes from changing the agent's filter tables, or `repaired` if the agent
-    restores them afterwards. None for agents up to 0.5.0, which repair them.
+    """`repaired`: the agent restores its tables after another process has changed them. An agent of 0.6.0 can also say
+    `owned`, and earlier ones say nothing.
     """
     connecting_s: float = 0.0
     """How long some peers have been connecting, or 0 once all are connected."""

@@ -128,10 +128,6 @@ def _overview(report: StatusReport) -> Iterator[Line]:
     yield from report.lines
     yield None
     yield "Service", Styled("agent", "strong")
-    if report.nftables == "owned":
-        yield "Tables", "owned; the kernel keeps them when another process flushes the nftables ruleset"
-    elif report.nftables == "repaired":
-        yield "Tables", "repaired; the agent restores them after another process flushes the nftables ruleset"
     yield "PID", str(agent.pid)
     yield "Uptime", duration(agent.uptime_s)
     yield "Memory", size(agent.memory_bytes)

@@ -129,7 +129,7 @@ async def test_a_docker_container_is_closed_on_all_networks_until_its_labels_are
 
 async def test_the_rules_and_the_addresses_of_running_pods_precede_the_tunnels_and_new_pods(tmp_path):
     async with running_agent(tmp_path) as agent:
-        wanted = ["TableOwnership", "Guard", "Enforcer", "LostFiles", "PodService", "Tunnels", "CniService"]
+        wanted = ["Guard", "Enforcer", "LostFiles", "PodService", "Tunnels", "CniService"]
         assert [name for name in agent.services if name in wanted] == wanted
         pods = agent.services["PodService"]
         last_steps = pods.finish_pod, agent.services["DockerService"].ports.finish_pod

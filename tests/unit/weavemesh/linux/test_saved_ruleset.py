@@ -14,6 +14,11 @@ def write(root, path, text):
     file.write_bytes(text.encode("latin-1"))
 
 
+def our_lines(saved):
+    saved.read()
+    return {path: file.our_lines for path, file in saved.files.items() if file.our_lines}
+
+
 @pytest.mark.parametrize(
     ("text", "lines"),
     [
@@ -26,7 +31,7 @@ def write(root, path, text):
 )
 def test_only_the_lines_of_our_tables_are_named(tmp_path, text, lines):
     write(tmp_path, "/etc/nftables.conf", text)
-    assert SavedRuleset(str(tmp_path)).our_lines().get("/etc/nftables.conf") == lines
+    assert our_lines(SavedRuleset(str(tmp_path))).get("/etc/nftables.conf") == lines
 
 
 def test_includes_are_followed_and_changes_are_seen(tmp_path):
@@ -36,6 +41,6 @@ def test_includes_are_followed_and_changes_are_seen(tmp_path):
     for path in ("/etc/nftables/more/saved", "/etc/unused.nft"):
         write(tmp_path, path, OURS)
     saved = SavedRuleset(str(tmp_path))
-    assert saved.our_lines() == {"/etc/nftables/more/saved": ((1, 5),)}
+    assert our_lines(saved) == {"/etc/nftables/more/saved": ((1, 5),)}
     write(tmp_path, "/etc/nftables/more/saved", THEIRS)
-    assert saved.our_lines() == {}
+    assert our_lines(saved) == {}

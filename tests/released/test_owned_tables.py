@@ -1,4 +1,4 @@
-"""Release 0.6.0 owns its tables where the kernel can. Neither a policy nor a packet notices an upgrade or a downgrade."""
+"""Release 0.6.0 owns its tables where the kernel can. An upgrade or a downgrade loses no policy and no packet."""
 
 import os
 import re

@@ -38,7 +38,7 @@ from weavemesh.linux.interface_names import DEVICES_INTERFACE, HOST_PREFIX
 from weavemesh.linux.netlink.conntrack import Connection
 from weavemesh.linux.nftables import rules as nft
 from weavemesh.linux.nftables.rules import Chain, Rule, Table
-from weavemesh.mesh.guard.bypass import IF_SAVED, Bypass, to_own
+from weavemesh.mesh.guard.bypass import Bypass, to_own
 from weavemesh.mesh.guard.table import DHCP_PORTS
 from weavemesh.mesh.peers.routes import NODE_MARK, RoutedNetwork
 
@@ -143,14 +143,12 @@ class PodFilter(Struct, frozen=True, kw_only=True):
         chains = [
             Chain("sources", (*first["sources"], *self._sources()), "prerouting", nft.RAW),
             Chain("to_host", tuple((*match, nft.ACCEPT) for match in self.bypass.arriving())),
-            Chain("outsiders", (*self.bypass.ssh_if_saved("tcp dport"), *first["outsiders"], *self._outsiders())),
+            Chain("outsiders", (*first["outsiders"], *self._outsiders())),
             Chain("from_outside", (*first["from_outside"], *self._from_outside())),
             Chain("input", tuple(self._input()), "input", nft.FILTER),
             Chain("output", (*first["output"], *self._output()), "output", nft.FILTER),
             Chain("forward", (*first["forward"], *self._forward()), "forward", nft.MANGLE),
         ]
-        if self.bypass.ssh_ports:
-            chains.append(IF_SAVED)
         if first["from_routed"]:
             chains.append(Chain("from_routed", tuple(first["from_routed"])))
         if self.spares_bridged:
@@ -294,7 +292,6 @@ class PodFilter(Struct, frozen=True, kw_only=True):
             yield nft.saddr(network), control_link, refusal
             yield nft.daddr(network), not_own, control_link, refusal
             yield nft.saddr(network), nft.match("udp dport", self.control_port), nft.DROP
-        yield from self.bypass.ssh_if_saved("tcp dport", *self._from_elsewhere())
         yield nft.no(nft.iifname("lo")), nft.jump("from_outside")
 
     def _output(self) -> Iterator[Rule]:

@@ -24,8 +24,6 @@ from weavemesh.mesh.guard.exits import Exits, exception_rules
 MESH_MARK: Final = 0x200000
 """The bit of the packet mark that skips the routing rules, and of the conntrack mark that `from_mesh` sets."""
 CHAIN: Final = "bypass"
-IF_SAVED: Final = Chain("if_saved", ((nft.unsaved(nft.RETURN),), (nft.ACCEPT,)))
-"""Accepts only in a table from a saved ruleset. Its addresses may be outdated, which must not keep ssh clients out."""
 
 _AFTER_DNAT: Final = nft.DSTNAT + 25
 _AFTER_FIREWALLS: Final = nft.FILTER + 50
@@ -84,11 +82,6 @@ class Bypass(Struct, frozen=True, kw_only=True):
             addresses = (own for own in map(ip_address, self.addresses) if own.version == version)
             yield nft.set_of(f"own{version}", kind, addresses)
 
-    def ssh_if_saved(self, field: nft.Field, *matches: nft.Part) -> Iterator[Rule]:
-        """Yield the rules that lead ssh to `IF_SAVED`. `field` holds the server's port."""
-        for port in self.ssh_ports:
-            yield nft.match(field, port), *matches, nft.jump(IF_SAVED.name)
-
     def arriving(self) -> Iterator[Rule]:
         """Yield a match for each kind of packet that may arrive from outside at the host's addresses."""
         for kind in _ICMP_ERRORS:
@@ -105,8 +98,6 @@ class Bypass(Struct, frozen=True, kw_only=True):
     ) -> Iterator[Chain]:
         """Yield the chains that the module's docstring describes. `local` has the local parts of routed networks."""
         yield Chain(CHAIN, tuple(self._accepted()))
-        if self.ssh_ports:
-            yield IF_SAVED
         yield Chain("steer", ((nft.jump(CHAIN),), (nft.set_mark(MESH_MARK, MESH_MARK),)))
         yield Chain("steering", tuple(self._steering(ranges, local)), "output", _AFTER_DNAT, "route")
         if self._answers:
@@ -137,7 +128,6 @@ class Bypass(Struct, frozen=True, kw_only=True):
 
     def _accepted(self) -> Iterator[Rule]:
         yield nft.no(nft.NOT_FORWARDED), nft.RETURN
-        yield from self.ssh_if_saved("tcp sport", nft.TCP_FLAGS_ACK)
         for version in nft.ADDRESS_TYPES:
             yield nft.no(from_own(version)), nft.RETURN
         if self._answers:

@@ -62,8 +62,8 @@ class Forwarder:
         self._host, self._members, self._pods = host, members, pods
         self._enforcer, self._other_filters = enforcer, other_filters
         self._planner = plan.Planner(interface=host.config.interface, is_enforced=enforcer.is_enforced)
-        self.admitting = NftTableGuard(admission.NAME, takes_over=self._has_earlier_rules)
-        self.copying = NftTableGuard(plan.NAME, family="netdev", takes_over=self._has_earlier_rules)
+        self.admitting = NftTableGuard(admission.NAME, takes_over=True)
+        self.copying = NftTableGuard(plan.NAME, family="netdev", takes_over=True)
         self._facts: plan.Facts | None = None
         """The inputs from which the current multicast nftables tables were built, or None if there are no such tables.
         """

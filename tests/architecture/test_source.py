@@ -6,8 +6,6 @@ from pathlib import Path
 
 import pytest
 
-from weavemesh.agent.leftovers import KNOWN_TABLES
-
 PROJECT = Path(__file__).resolve().parents[2]
 PACKAGES = ("gossip", "ipam_crdt", "weavemesh")
 
@@ -68,10 +66,3 @@ def test_files_that_the_pages_for_contributors_name_exist():
     assert not [
         name for name in named if not any((folder / name).exists() for folder in (PROJECT, PROJECT / "weavemesh"))
     ]
-
-
-def test_each_nftables_table_is_listed_as_known():
-    """The agent would remove an unknown one at each start."""
-    named = {name for path in MODULES for name in re.findall(r'Final = f"\{\w+\.PREFIX\}([\w-]+)"', path.read_text())}
-    assert "pods" in named
-    assert named <= KNOWN_TABLES.keys()

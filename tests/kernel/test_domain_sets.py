@@ -14,13 +14,13 @@ from pyroute2.netlink.nfnetlink.nfctsocket import IPCTNL_MSG_CT_DELETE
 
 from tests.toolkit.policy_exchange import MESH, PodHost
 from weavemesh.base.supervision import supervise
+from weavemesh.linux import claims
 from weavemesh.linux.netlink import conntrack, sockets
+from weavemesh.linux.nftables.table_guard import NftTableGuard
 from weavemesh.mesh.directory.model import Entry
 from weavemesh.policy.domains import learned
 from weavemesh.policy.domains.learned import IDLE_S, Learned
 from weavemesh.policy.domains.sets import SWEEP_S, DomainSets
-from weavemesh.policy.enforce import kernel_table
-from weavemesh.policy.enforce.enforcer import table_guard
 from weavemesh.policy.enforce.names import address_set
 from weavemesh.policy.enforce.rules import PolicyRules
 from weavemesh.policy.formats.read import read
@@ -77,8 +77,8 @@ class Agent:
 
     def __init__(self, site):
         self._site, self._rules = site, PolicyRules(is_enforced=True)
-        self.sets = DomainSets(site.folder, table=kernel_table.NAME, clock=lambda: site.now)
-        self.guard = table_guard(self.sets.live)
+        self.sets = DomainSets(site.folder, table=claims.POLICY.name, clock=lambda: site.now)
+        self.guard = NftTableGuard(claims.POLICY, live=self.sets.live)
         self._rules.set_mesh((MESH,))
         self._rules.set_own({site.entry.address: site.entry})
 

@@ -9,6 +9,7 @@ from msgspec.structs import replace
 
 from tests.toolkit.multicast_packets import BLOCKS, GroupLab, Packet, frame, ipv6_of, new_tag
 from weavemesh.containers.multicast import admission, device
+from weavemesh.linux import claims
 from weavemesh.linux.firewalls.iptables import MULTICAST_PORT
 from weavemesh.policy.model import Policies
 
@@ -92,13 +93,13 @@ def test_neither_a_pod_nor_a_host_configures_other_pods(groups, name):
 
 def test_a_host_sends_only_from_its_blocks(groups):
     one, two = groups.hosts
-    before = groups.counted(two, admission.FOREIGN_SOURCE, admission.NAME)
+    before = groups.counted(two, admission.FOREIGN_SOURCE, claims.ADMISSION.name)
     for source, reached in (("10.32.63.255", {FAR}), ("10.32.64.0", set()), ("10.31.255.255", set())):
         assert _in_vxlan(groups, one, source, GROUP) == _in_vxlan(groups, one, ipv6_of(source), GROUP_6) == reached
     # The second one has an address of the host where the source of IPv4 is.
     for source in ("fe80::1", "0:0:a20:2::1", "fd33::a20:2"):
         assert not _in_vxlan(groups, one, source, GROUP_6)
-    assert groups.counted(two, admission.FOREIGN_SOURCE, admission.NAME) == before + 7
+    assert groups.counted(two, admission.FOREIGN_SOURCE, claims.ADMISSION.name) == before + 7
 
 
 def test_a_host_reaches_no_pod_by_its_own_address(groups):
@@ -138,10 +139,10 @@ def test_each_host_has_a_rate(groups, monkeypatch):
     groups.enforce(Policies(), {}, MEMBERS)
     two, tags = groups.hosts[1], []
     with groups.in_order():
-        while not groups.counted(two, admission.TOO_FAST, admission.NAME):
+        while not groups.counted(two, admission.TOO_FAST, claims.ADMISSION.name):
             tags += (groups.send(Packet(SENDER, GROUP)) for _ in range(50))
             assert len(tags) < 10_000
         back = groups.send(Packet(FAR, GROUP))
     lost = [tag for tag in tags if FAR not in groups.reached(tag)]
-    assert len(lost) == groups.counted(two, admission.TOO_FAST, admission.NAME) <= len(tags) - 5
+    assert len(lost) == groups.counted(two, admission.TOO_FAST, claims.ADMISSION.name) <= len(tags) - 5
     assert all(NEAR in groups.reached(tag) for tag in (*tags, back))

@@ -23,11 +23,11 @@ from tests.toolkit.policy_packets import CONNECTIONS, GATEWAY, PolicyLab
 from tests.toolkit.policy_product import entries_of, judged, policies_of
 from tests.toolkit.simulator import each_seed
 from weavemesh.base.supervision import supervise
+from weavemesh.linux import claims
+from weavemesh.linux.nftables.table_guard import NftTableGuard
 from weavemesh.mesh.peers.ipv6 import embedded_network
 from weavemesh.policy.domains.patterns import plain_name
 from weavemesh.policy.domains.sets import DomainSets
-from weavemesh.policy.enforce import kernel_table
-from weavemesh.policy.enforce.enforcer import table_guard
 from weavemesh.policy.enforce.rules import PolicyRules
 
 pytestmark = pytest.mark.root
@@ -80,8 +80,8 @@ def enforcing(lab):
 def _enforcing(lab, host, folder):
     rules = PolicyRules(is_enforced=True)
     rules.set_mesh((MESH, embedded_network(IPV6_PREFIX, MESH)))
-    domains = DomainSets(folder, table=kernel_table.NAME)
-    guard = table_guard(domains.live)
+    domains = DomainSets(folder, table=claims.POLICY.name)
+    guard = NftTableGuard(claims.POLICY, live=domains.live)
     started = SimpleQueue[tuple[asyncio.AbstractEventLoop, asyncio.Task[None]]]()
 
     async def run():

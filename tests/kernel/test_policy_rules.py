@@ -16,12 +16,11 @@ import pytest
 
 from gossip import PeerName
 from tests.toolkit.policy_exchange import MESH, PodHost, exchange_under_load, from_pods, network_policy
+from weavemesh.linux import claims
 from weavemesh.linux.netlink import conntrack
 from weavemesh.linux.nftables import ruleset as nftables
+from weavemesh.linux.nftables.table_guard import NftTableGuard
 from weavemesh.mesh.directory.model import Entry, NamedPort
-from weavemesh.policy.enforce.compiler import MARK_MASK
-from weavemesh.policy.enforce.enforcer import table_guard
-from weavemesh.policy.enforce.kernel_table import NAME
 from weavemesh.policy.enforce.rules import PolicyRules
 from weavemesh.policy.formats.read import read
 from weavemesh.policy.model import Policies
@@ -63,7 +62,7 @@ class Scene:
         self.rules.set_own({entry.address: entry for entry in entries})
 
         async def main():
-            guard = table_guard()
+            guard = NftTableGuard(claims.POLICY)
             running = asyncio.ensure_future(guard.run())  # noqa: TID251
             guard.declare(self.rules.table())
             await guard.wait_applied()
@@ -119,11 +118,11 @@ def test_a_stricter_policy_ends_open_connections(scene):
 def test_a_restarted_agent_judges_the_connections_that_old_rules_allowed(scene):
     scene.enforce(OPEN)
     assert scene.arrives("web", "db")
-    assert nftables_of(scene.host.machine) == [f"{NAME}-a"]
+    assert nftables_of(scene.host.machine) == [f"{claims.POLICY.name}-a"]
     scene.rules = PolicyRules(is_enforced=True)  # numbers its rules from the beginning
     scene.enforce(CLOSED)
     assert not scene.arrives("web", "db")
-    assert nftables_of(scene.host.machine) == [f"{NAME}-b"]
+    assert nftables_of(scene.host.machine) == [f"{claims.POLICY.name}-b"]
 
 
 def test_an_idle_connection_is_judged_again_when_the_number_of_the_rules_repeats(scene):
@@ -131,7 +130,7 @@ def test_an_idle_connection_is_judged_again_when_the_number_of_the_rules_repeats
     scene.enforce(FOR_WEB)
 
     async def main():
-        guard = table_guard()
+        guard = NftTableGuard(claims.POLICY)
         running = asyncio.ensure_future(guard.run())  # noqa: TID251
         guard.declare(scene.rules.table())
         await guard.wait_applied()
@@ -152,8 +151,8 @@ def test_an_idle_connection_is_judged_again_when_the_number_of_the_rules_repeats
 def test_rules_that_a_killed_agent_left_stay_until_there_are_new_ones(scene):
     scene.enforce(CLOSED)
     machine = scene.host.machine
-    machine.nft(machine.nft("list ruleset").replace(f"{NAME}-a", f"{NAME}-b"))
-    machine.nft(f"flush table inet {NAME}-a")  # the agent has ended while it was removing this table
+    machine.nft(machine.nft("list ruleset").replace(f"{claims.POLICY.name}-a", f"{claims.POLICY.name}-b"))
+    machine.nft(f"flush table inet {claims.POLICY.name}-a")  # the agent has ended while it was removing this table
     is_over = threading.Event()
 
     def send():
@@ -171,7 +170,7 @@ def test_rules_that_a_killed_agent_left_stay_until_there_are_new_ones(scene):
         server.setblocking(False)
         with pytest.raises(BlockingIOError):
             server.recv(100)
-    assert nftables_of(machine) == [f"{NAME}-c"]
+    assert nftables_of(machine) == [f"{claims.POLICY.name}-c"]
 
 
 def test_a_network_can_have_many_exceptions(scene):
@@ -187,7 +186,7 @@ def test_observed_policies_count_denied_packets_but_let_them_pass(scene):
     scene.rules = PolicyRules(is_enforced=False)
     scene.enforce(CLOSED)
     assert scene.arrives("web", "db")
-    count = partial(nftables.counted, f"{NAME}-a", "denied-in")
+    count = partial(nftables.counted, f"{claims.POLICY.name}-a", "denied-in")
     assert scene.host.machine.call_async(count) == 1
 
 
@@ -225,7 +224,7 @@ def test_clearing_marks_keeps_the_bits_of_others(scene):
     )
     assert scene.arrives("web", "db")
     assert any(mark > 5 and mark & 5 == 5 for mark in marks(machine))
-    assert machine.call(lambda: conntrack.clear_marks(MARK_MASK, 1 << 31)) == 1
+    assert machine.call(lambda: conntrack.clear_marks(claims.POLICY_MASK, 1 << 31)) == 1
     assert marks(machine) == {5}
 
 

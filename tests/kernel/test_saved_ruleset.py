@@ -10,7 +10,7 @@ import pytest
 from tests.toolkit.current_nft import nft_of
 from tests.toolkit.sample_tables import INTERFACES, MESH, chains_and_sets, refuses_missing_devices, samples
 from tests.toolkit.waiting import until
-from weavemesh.agent.leftovers import KNOWN_TABLES
+from weavemesh.linux import claims
 from weavemesh.linux.firewalls import checks
 from weavemesh.linux.firewalls.needed_packets import Traffic
 from weavemesh.linux.nftables import messages, ruleset
@@ -56,7 +56,13 @@ def variants(machine):
 
 
 def test_every_table_has_a_sample(variants):
-    assert {table.name.removeprefix(nft.PREFIX): table.family for table in variants[0]} == KNOWN_TABLES
+    assert {table.name: table.family for table in variants[0]} == {table.name: table.family for table in claims.TABLES}
+
+
+def test_the_samples_have_each_stage_and_no_other_base_chain(variants):
+    chains = [(table, chain) for tables in variants for table in tables for chain in table.chains if chain.hook]
+    built = {(table.name, chain.hook, chain.priority, chain.type) for table, chain in chains}
+    assert built == {(stage.table.name, stage.hook, stage.priority, stage.type) for stage in claims.STAGES}
 
 
 @pytest.mark.parametrize("suite", SUITES)
@@ -130,12 +136,12 @@ def test_saved_tables_admit_ssh_from_outside_the_range_to_a_host_with_a_new_addr
 
 
 def test_a_table_that_was_never_declared_is_removed_unless_an_earlier_agent_left_it(machine):
-    earlier, unused = (f"{nft.PREFIX}{name}" for name in ("earlier", "unused"))
+    earlier, unused = (f"{claims.PREFIX}{name}" for name in ("earlier", "unused"))
     machine.nft(f"table inet {earlier}")
 
     async def main():
         async with asyncio.TaskGroup() as group:
-            running = [group.create_task(NftTableGuard(name).run()) for name in (earlier, unused)]
+            running = [group.create_task(NftTableGuard(claims.OwnTable(name, "")).run()) for name in (earlier, unused)]
             await until(lambda: is_watched(machine))
             machine.nft(f"add chain inet {earlier} one; table inet {unused}-a")
             await until(lambda: ruleset.tables() == [earlier])

@@ -24,6 +24,7 @@ from weavemesh.containers.multicast.all_members import HostMembers
 from weavemesh.containers.multicast.model import Member
 from weavemesh.containers.multicast.own_pods import Pod
 from weavemesh.containers.pods.model import PodAddress
+from weavemesh.linux import claims
 from weavemesh.linux.nftables import ruleset
 from weavemesh.linux.nftables.rules import Table
 from weavemesh.mesh.directory.model import Entry
@@ -182,8 +183,8 @@ class GroupLab:
                 host.call_async(partial(ruleset.apply, table, before))
             self.tables[host] = tables
 
-    def counted(self, host: Machine, chain: str, table: str = plan.NAME) -> int:
-        family = "netdev" if table == plan.NAME else "inet"
+    def counted(self, host: Machine, chain: str, table: str = claims.COPIES.name) -> int:
+        family = "netdev" if table == claims.COPIES.name else "inet"
         return host.call_async(partial(ruleset.counted, table, chain, family=family))
 
     def send(self, packet: Packet) -> bytes:

@@ -49,13 +49,19 @@ class Packet:
     """The packed interface index and the MAC addresses of each copy that `dup` has made."""
 
 
+def position(chain):
+    """Return what orders a base chain or a stage on its hook. All `nat` chains run inside the kernel's NAT hook."""
+    nat_hook = -100 if chain.hook in ("prerouting", "output") else 100
+    return (nat_hook, chain.priority) if chain.type == "nat" else (chain.priority, 0)
+
+
 def verdict(packet, *tables):
     """Return `accept`, `drop`, `reject`, `masquerade`, or `nat:ADDRESS`."""
     hooks = ["output"] if packet.iif == "-" else ["ingress", "prerouting", "input" if packet.oif == "-" else "forward"]
     hooks += [] if packet.oif == "-" else ["postrouting"]
     chains = [(chain, table) for table in tables if table for chain in table.chains if chain.hook in hooks]
     result, machine = "accept", _Machine(packet)
-    for chain, table in sorted(chains, key=lambda pair: (hooks.index(pair[0].hook), pair[0].priority)):
+    for chain, table in sorted(chains, key=lambda pair: (hooks.index(pair[0].hook), position(pair[0]))):
         if chain.device in (None, packet.iif) and (chain.type != "nat" or _STATES.keys().isdisjoint(packet.flags)):
             if (outcome := machine.run(table, chain.name)) in ("drop", "reject"):
                 return outcome

@@ -14,8 +14,9 @@ from msgspec import Struct
 
 from gossip import PeerName
 from tests.toolkit.lab import Lab, Machine, interrupt
+from weavemesh.linux import claims
+from weavemesh.linux.nftables.table_guard import NftTableGuard
 from weavemesh.mesh.directory.model import Entry
-from weavemesh.policy.enforce.enforcer import table_guard
 from weavemesh.policy.enforce.rules import PolicyRules
 from weavemesh.policy.formats.read import read
 from weavemesh.policy.model import Policies
@@ -109,7 +110,7 @@ def exchange_under_load(lab: Lab, exchanges: int) -> Outcome:
     async def main() -> None:
         compiled = PolicyRules(is_enforced=True)
         compiled.set_mesh((MESH,))
-        guard = table_guard()
+        guard = NftTableGuard(claims.POLICY)
         async with asyncio.TaskGroup() as group:
             running = group.create_task(guard.run())
             for number, (policies, entries) in enumerate(islice(cycle(_states(host)), exchanges + 1)):

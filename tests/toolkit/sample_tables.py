@@ -7,7 +7,6 @@ from ipaddress import IPv4Address, ip_address, ip_interface, ip_network
 from msgspec.structs import replace
 
 from gossip import PeerName
-from weavemesh.access.devices import firewall as device_firewall
 from weavemesh.access.devices.rules import DeviceFilter
 from weavemesh.access.kubelets import table as kubelets
 from weavemesh.access.kubelets.requests import ForwardedKubelet
@@ -22,6 +21,7 @@ from weavemesh.containers.multicast.own_pods import Pod
 from weavemesh.containers.pods import service_nat
 from weavemesh.containers.pods.model import GATEWAY_IPV4, PodAddress
 from weavemesh.containers.pods.packet_filter import PodFilter, Sources
+from weavemesh.linux import claims
 from weavemesh.linux.firewalls.transit_table import Interfaces, Transit
 from weavemesh.linux.netlink import nfqueue
 from weavemesh.linux.nftables import rules as nft
@@ -107,7 +107,7 @@ async def samples():
         tunnel="wm0",
         resolvers=frozenset(_ELSEWHERE),
         held=frozenset(WEB.all()),
-        queue=await nfqueue.statement(domains.QUEUE),
+        queue=await nfqueue.statement(claims.DOMAINS_QUEUE.value),
         bridged=frozenset(ip_interface(text).ip for text in _DOCKER.bridged),
     )
     closed = Interfaces(frozenset({"eth0", "tcp", "9", "br0", "ethé", "a-name-of-15-ch"}), frozenset({"tun0"}))
@@ -155,7 +155,7 @@ def _devices():
         for name in ("containers", "hosts")
         for version, kind in nft.ADDRESS_TYPES.items()
     )
-    return nft.Table(device_firewall.NAME, chains, sets=sets)
+    return nft.Table(claims.DEVICES.name, chains, sets=sets)
 
 
 def _mirror():

@@ -48,6 +48,7 @@ from weavemesh.containers.pods.load_balancers import LoadBalancerCheck
 from weavemesh.containers.pods.model import GATEWAY_IPV4
 from weavemesh.containers.pods.service import PodService
 from weavemesh.containers.pods.service_nat import ServiceNat
+from weavemesh.linux import claims
 from weavemesh.mesh.control.transport.guests import drop_invalid_server_name
 from weavemesh.mesh.directory.name_list import NameList
 from weavemesh.operations.check.service import CheckService
@@ -59,7 +60,6 @@ from weavemesh.operations.status.obstacles import ObstacleService
 from weavemesh.operations.status.service import StatusService
 from weavemesh.policy.domains.service import DomainService
 from weavemesh.policy.endpoints import Endpoints
-from weavemesh.policy.enforce import kernel_table
 from weavemesh.policy.enforce.enforcer import Enforcer
 from weavemesh.policy.service import PolicyService
 from weavemesh.policy.sources import PolicySources
@@ -127,7 +127,7 @@ def build_services(mesh: Assembly, *, on_ready: Callable[[str], None]) -> tuple[
         pool,
         folder=host.folder.path,
         tunnel=config.interface,
-        policy_table=kernel_table.NAME,
+        policy_table=claims.POLICY.name,
         mesh_dns=None if config.dns_domain is None else GATEWAY_IPV4,
     )
     sources = PolicySources(

@@ -18,19 +18,18 @@ from weavemesh.base.host_port import RELAY_PORTS
 from weavemesh.containers.docker import forward_policy
 from weavemesh.containers.multicast import device as multicast_device
 from weavemesh.containers.pods.model import DOCKER_IDENT, pod_link_of
-from weavemesh.linux import original_settings
+from weavemesh.linux import claims, original_settings
+from weavemesh.linux.claims import PREFIX
 from weavemesh.linux.failures import describe_failure
-from weavemesh.linux.firewalls import other_firewalls, transit_table
+from weavemesh.linux.firewalls import other_firewalls
 from weavemesh.linux.host import alias_of_device, tunnel_device
 from weavemesh.linux.interface_names import DEVICES_INTERFACE, POD_LINK
 from weavemesh.linux.netlink import rtnetlink
 from weavemesh.linux.netlink.rtnetlink import Link, RouteSocket
 from weavemesh.linux.nftables import ruleset
-from weavemesh.linux.nftables.rules import PREFIX
 from weavemesh.linux.wireguard.device import DeviceError
 from weavemesh.linux.wireguard.userspace import Userspace
 from weavemesh.mesh.guard import boot_record
-from weavemesh.mesh.peers.routes import NODE_MARK, NODE_TABLE
 from weavemesh.operations.mirror import devices as mirror_devices
 
 
@@ -51,7 +50,7 @@ async def remove_everything(interface: str = "wm0", *, keep_pods: bool = False) 
         removed += await rtnetlink.in_thread(_remove_routes)
         removed += await other_firewalls.remove(interface)
         # The transit table must stay until `restore_settings` has turned forwarding off.
-        tables = await ruleset.remove_all(keep=lambda _, name: name == transit_table.NAME)
+        tables = await ruleset.remove_all(keep=lambda _, name: name == claims.TRANSIT.name)
         return removed + [f"removed the nftables table {name}" for name in tables]
     except (OSError, DeviceError) as error:
         raise cleanup_error("removing the network", error) from error
@@ -95,9 +94,9 @@ def restore_settings(run_dir: Path) -> list[str]:
     except (UserError, OSError) as error:
         messages.append(describe_failure("restoring the policy of the iptables chain FORWARD", error))
     try:
-        if original_settings.left_on_in_doubt(run_dir) and transit_table.NAME in ruleset.tables():
-            kept = f"left the nftables table {transit_table.NAME}, which keeps this host from routing for neighbours"
-            return [*messages, f"{kept}; to remove it, run `nft delete table inet {transit_table.NAME}`"]
+        if original_settings.left_on_in_doubt(run_dir) and claims.TRANSIT.name in ruleset.tables():
+            kept = f"left the nftables table {claims.TRANSIT.name}, which keeps this host from routing for neighbours"
+            return [*messages, f"{kept}; to remove it, run `nft delete table inet {claims.TRANSIT.name}`"]
         tables = asyncio.run(ruleset.remove_all())
     except OSError as error:
         raise cleanup_error("removing the network", error) from error
@@ -169,7 +168,7 @@ async def _remove_device(interface: str) -> list[str]:
 
 
 def _remove_routes(netlink: RouteSocket) -> list[str]:
-    netlink.remove_mark_rules(mark=NODE_MARK, table=NODE_TABLE)
+    netlink.remove_node_rules()
     remove_rules(netlink)
     routes = netlink.routes()
     for failure in netlink.attempt([rtnetlink.remove_route(route) for route in routes]):

@@ -2,7 +2,7 @@
 
 Nothing would update them, so they would keep forwarding packets according to outdated membership and policies.
 
-- A table belongs to weavemesh if its name begins with `weavemesh-`. Only the tables in `KNOWN_TABLES` are kept.
+- A table belongs to weavemesh if its name begins with `weavemesh-`. Only the tables in `linux.claims` are kept.
 - An interface belongs to weavemesh if its name begins with `wm` and the first word of its alias is `weavemesh`. The
   name alone is not enough, because other programs may use it. Tunnel devices and pod interfaces are always kept.
 """
@@ -19,39 +19,15 @@ from weavemesh.base.logs import Event, log
 from weavemesh.base.problem import Problem
 from weavemesh.base.service import Service
 from weavemesh.containers.pods.service import PodService
-from weavemesh.linux import codes
+from weavemesh.linux import claims, codes
 from weavemesh.linux.failures import FAILURES, problem_of
 from weavemesh.linux.host import alias_of_device
 from weavemesh.linux.interface_names import HOST_PREFIX
 from weavemesh.linux.netlink import rtnetlink
 from weavemesh.linux.netlink.rtnetlink import Link, RouteSocket
-from weavemesh.linux.nftables import rules as nft_rules
 from weavemesh.linux.nftables import ruleset
 from weavemesh.policy.enforce.enforcer import Enforcer
 
-KNOWN_TABLES: Final[dict[str, nft_rules.Family]] = {
-    "bridge-addresses": "inet",
-    "bridge-ports": "bridge",
-    "devices": "inet",
-    "dns": "inet",
-    "domains": "inet",
-    "fallback": "inet",
-    "guard": "inet",
-    "kubelets": "inet",
-    "mirror": "netdev",
-    "multicast-copies": "netdev",
-    "multicast-hosts": "inet",
-    "multicast-reports": "inet",
-    "nodes": "inet",
-    "pods": "inet",
-    "policy": "inet",
-    "relay": "inet",
-    "services": "inet",
-    "transit": "inet",
-}
-"""Maps the name of each nftables table that this release uses, without the `weavemesh-` prefix, to its address family.
-The code that declares a table is responsible for removing it when it is no longer needed.
-"""
 RETRY_S: Final = 10.0
 
 _GENERATION: Final = re.compile(r"-[a-z]$")
@@ -113,4 +89,4 @@ async def _remove_tables() -> list[str]:
 
 
 def _is_known(family: str, name: str) -> bool:
-    return KNOWN_TABLES.get(_GENERATION.sub("", name.removeprefix(nft_rules.PREFIX))) == family
+    return any((table.family, table.name) == (family, _GENERATION.sub("", name)) for table in claims.TABLES)

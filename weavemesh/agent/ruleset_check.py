@@ -9,8 +9,8 @@ from typing import Final
 from weavemesh.base.problem import Problem
 from weavemesh.base.service import Service
 from weavemesh.linux import codes
+from weavemesh.linux.claims import PREFIX
 from weavemesh.linux.nftables import kernel_features, ruleset
-from weavemesh.linux.nftables.rules import PREFIX
 from weavemesh.linux.nftables.ruleset import NftablesError
 from weavemesh.linux.nftables.saved_ruleset import RulesetFile, SavedRuleset
 from weavemesh.policy.sources import PolicySources

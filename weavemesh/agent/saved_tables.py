@@ -7,18 +7,13 @@ to replace it, which can take long. After a boot, such a table protects nothing,
 import socket
 from contextlib import suppress
 from logging import INFO
-from typing import Final
 
 from weavemesh.base import state_files
 from weavemesh.base.logs import Event, log
 from weavemesh.config.agent_config import AgentConfig
-from weavemesh.linux.firewalls import transit_table
+from weavemesh.linux import claims
 from weavemesh.linux.interface_names import DEVICES_INTERFACE, POD_LINK
 from weavemesh.linux.nftables import ruleset
-from weavemesh.mesh.guard import table
-
-_PROTECT_THE_HOST: Final = table.NAME, transit_table.NAME
-"""These tables matter even without pods. Their services replace them at once."""
 
 
 async def remove_after_boot(config: AgentConfig) -> None:
@@ -28,7 +23,8 @@ async def remove_after_boot(config: AgentConfig) -> None:
     # Neither sign is enough alone: a userspace tunnel device can die, and the run directory can be lost.
     if has_interfaces or state_files.GUARD.path(config.run_dir).exists():
         return
+    kept = tuple(table.name for table in claims.TABLES if table.protects_host)
     # If this fails, the services still take the tables over.
     with suppress(ruleset.NftablesError):
-        for name in await ruleset.remove_all(keep=lambda _, name: name.startswith(_PROTECT_THE_HOST)):
+        for name in await ruleset.remove_all(keep=lambda _, name: name.startswith(kept)):
             log(INFO, Event.KERNEL_CHANGED, action=f"removed the nftables table {name}", reason="it predates the boot")

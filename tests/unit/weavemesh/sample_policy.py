@@ -6,10 +6,10 @@ from msgspec.structs import replace
 
 from tests.unit.weavemesh.local_api import sample_config
 from weavemesh.base.grace import problems_after_grace
+from weavemesh.linux import claims
 from weavemesh.mesh.directory.nodes import NodeTable
 from weavemesh.policy.domains.service import DomainService
 from weavemesh.policy.endpoints import Endpoints
-from weavemesh.policy.enforce import kernel_table
 from weavemesh.policy.enforce.enforcer import Enforcer
 from weavemesh.policy.requests import RecentDenials
 from weavemesh.policy.service import PolicyService
@@ -71,7 +71,7 @@ class PolicyParts:
     def __init__(self, host, directory, pool, **options):
         config, peers, mesh = replace(sample_config(), **options), host.table, host.documents.core
         self.domains = DomainService(
-            directory, peers, pool, folder=host.folder, tunnel="wm0", policy_table=kernel_table.NAME, mesh_dns=None
+            directory, peers, pool, folder=host.folder, tunnel="wm0", policy_table=claims.POLICY.name, mesh_dns=None
         )
         self.peers = peers
         self.nodes = NodeTable(mesh, peers, pool, own_node=config.node)

@@ -13,6 +13,7 @@ from weavemesh.base.notifier import Notifier
 from weavemesh.base.problem import Problem
 from weavemesh.base.reconciler import Reconciler
 from weavemesh.base.types import HOST_IDENT
+from weavemesh.linux import claims
 from weavemesh.linux.codes import TUNNEL_DEVICE_FAILED
 from weavemesh.linux.failures import problem_of
 from weavemesh.linux.internet import non_public_networks
@@ -23,7 +24,6 @@ from weavemesh.linux.nftables.table_guard import NftTableGuard
 from weavemesh.mesh.directory.model import Entry, UsersChange
 from weavemesh.mesh.host import Host
 
-NAME: Final = f"{nft.PREFIX}devices"
 INTERVAL_S: Final = 0.05
 _CONTAINERS, _HOSTS = 0, 1
 """The IDs of the table's sets."""
@@ -43,7 +43,7 @@ class DeviceFirewall:
         """
         self._with_internet: Collection[IPv4Address] = ()
         self._internet_changed = Notifier[()]("a change of the devices")
-        self._guard = NftTableGuard(NAME, takes_over=True)
+        self._guard = NftTableGuard(claims.DEVICES)
         self._reconciler = Reconciler(self._reconcile, interval_s=INTERVAL_S)
         host.directory.users_changed.watch(self._on_users_changed)
         host.peers.routes.changed.watch(self._wake)
@@ -121,7 +121,7 @@ class DeviceFirewall:
             with_internet=self._with_internet,
             non_public=non_public,
         ).chains()
-        self._guard.declare(nft.Table(NAME, chains, sets=sets, groups=groups))
+        self._guard.declare(nft.Table(claims.DEVICES.name, chains, sets=sets, groups=groups))
         return problems
 
 

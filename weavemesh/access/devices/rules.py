@@ -20,13 +20,13 @@ from msgspec import Struct
 from weavemesh.base.host_port import DNS_PORT
 from weavemesh.base.types import IPNetwork
 from weavemesh.containers.pods.model import GATEWAY_IPV4
+from weavemesh.linux import claims
 from weavemesh.linux.interface_names import DEVICES_INTERFACE
 from weavemesh.linux.nftables import rules as nft
 from weavemesh.mesh.peers.routes import RoutedNetwork
 
 _FROM_DEVICE: Final = nft.iifname(DEVICES_INTERFACE)
 _DNS_PROTOCOLS: Final = (nft.l4proto("udp"), nft.l4proto("tcp"))
-_FIRST, _LAST = -1000, 1000
 
 
 class DeviceFilter(Struct, frozen=True, kw_only=True):
@@ -61,12 +61,11 @@ class DeviceFilter(Struct, frozen=True, kw_only=True):
             to_host = nft.is_in(nft.DADDR[mesh.version], f"hosts{mesh.version}")
             forwarded.append((nft.daddr(mesh), *established, nft.no(to_host)))
             forwarded.append((nft.is_in(nft.DADDR[mesh.version], f"containers{mesh.version}"),))
-        allowed: dict[nft.Hook, list[nft.Rule]] = {"input": anywhere, "forward": forwarded + anywhere}
-        for hook, matches in allowed.items():
-            routed = (rule for route in self.routes for rule in _routed(route, hook=hook, tunnel=self.tunnel))
+        for stage, matches in ((claims.DEVICE_INPUT, anywhere), (claims.DEVICE_FORWARD, forwarded + anywhere)):
+            routed = (rule for route in self.routes for rule in _routed(route, hook=stage.hook, tunnel=self.tunnel))
             rules = ((nft.no(_FROM_DEVICE), nft.ACCEPT), *((*match, nft.ACCEPT) for match in matches), *routed)
-            last = nft.goto("not-in-mesh") if has_internet and hook == "forward" else nft.DROP
-            yield nft.Chain(hook, (*rules, (last,)), hook, nft.FILTER - 20)
+            last = nft.goto("not-in-mesh") if has_internet and stage.hook == "forward" else nft.DROP
+            yield nft.base_chain(stage, (*rules, (last,)))
 
     def _internet(self, closed: Iterable[IPNetwork]) -> tuple[nft.Chain, ...]:
         routed = (route.network for route in self.routes)
@@ -79,7 +78,7 @@ class DeviceFilter(Struct, frozen=True, kw_only=True):
         return (nft.Chain("not-in-mesh", ((nft.CT_STATUS_DNAT, nft.DROP), *refusing, *allowing, (nft.DROP,))),)
 
 
-def _routed(route: RoutedNetwork, *, hook: nft.Hook, tunnel: str) -> Iterator[nft.Rule]:
+def _routed(route: RoutedNetwork, *, hook: claims.Hook, tunnel: str) -> Iterator[nft.Rule]:
     """Yield the nftables rules that let connected laptops and phones reach a routed network, except for the parts that
     overlap this host's own local networks.
     """
@@ -102,5 +101,5 @@ def _dns_translation(address: IPv4Address) -> Iterator[nft.Chain]:
     query = nft.match("th dport", DNS_PORT), nft.move("ip daddr", host, server)
     response = nft.match("th sport", DNS_PORT), nft.move("ip saddr", server, host)
     to_device = nft.oifname(DEVICES_INTERFACE)
-    yield nft.Chain("queries", tuple((_FROM_DEVICE, kind, *query) for kind in _DNS_PROTOCOLS), "prerouting", _FIRST)
-    yield nft.Chain("responses", tuple((to_device, kind, *response) for kind in _DNS_PROTOCOLS), "postrouting", _LAST)
+    yield nft.base_chain(claims.DEVICE_QUERIES, tuple((_FROM_DEVICE, kind, *query) for kind in _DNS_PROTOCOLS))
+    yield nft.base_chain(claims.DEVICE_RESPONSES, tuple((to_device, kind, *response) for kind in _DNS_PROTOCOLS))

@@ -10,7 +10,7 @@ from typing import Final
 from weavemesh.access.kubelets import codes
 from weavemesh.access.kubelets.plan import Plan, Tunnel, kubelet_addresses, plan
 from weavemesh.access.kubelets.requests import ForwardedKubelet
-from weavemesh.access.kubelets.table import NAME, table
+from weavemesh.access.kubelets.table import table
 from weavemesh.base import supervision
 from weavemesh.base.errors import UserError
 from weavemesh.base.formatting import abridged
@@ -19,6 +19,7 @@ from weavemesh.base.reconciler import Reconciler
 from weavemesh.base.service import Service
 from weavemesh.base.types import HOST_IDENT, IPAddress
 from weavemesh.containers.pods.addresses import PodAddresses
+from weavemesh.linux import claims
 from weavemesh.linux.nftables.table_guard import NftTableGuard
 from weavemesh.linux.wireguard.device import ObservedPeer
 from weavemesh.mesh.connectivity.events import TunnelAlive
@@ -48,7 +49,7 @@ class KubeletService(Service):
     def __init__(self, host: Host, *, kernel: Kernel, probes: TunnelProbes, addresses: PodAddresses) -> None:
         self._host, self._config = host, host.config
         self._kernel, self._probes, self._addresses = kernel, probes, addresses
-        self._table = NftTableGuard(NAME, takes_over=True)
+        self._table = NftTableGuard(claims.KUBELETS)
         self._peers: Mapping[str, NodePeer] = {}
         self._plan = Plan()
         self._direct: set[IPAddress] = set()

@@ -4,6 +4,7 @@
   then gives connections from the host itself a source address in the mesh.
 - The `from_mesh` chain reverses the translation on the target node, whose kubelet may listen only on the node address.
 
+The chains follow those of kube-proxy, so that a Service with the port number of kubelets keeps working.
 No routes are changed, so tunnels and control links to the same addresses are unaffected.
 """
 
@@ -13,19 +14,14 @@ from typing import Final
 
 from weavemesh.access.kubelets.requests import ForwardedKubelet
 from weavemesh.base.types import IPAddress
+from weavemesh.linux import claims
 from weavemesh.linux.interface_names import HOST_PREFIX
 from weavemesh.linux.nftables import rules as nft
-from weavemesh.linux.nftables.rules import Chain, Map, Table, Value
+from weavemesh.linux.nftables.rules import Map, Table, Value
 
-NAME: Final = f"{nft.PREFIX}kubelets"
 PORT: Final = 10250
 """The port on which kubelets listen. It is fixed rather than read from Node objects, because a malicious node could
 otherwise name any port and have connections to that port redirected to itself.
-"""
-
-_PRIORITY: Final = nft.DSTNAT + 10
-"""Priority of the NAT chains that redirect kubelet connections through the mesh. They run after kube-proxy's chains, so
-that a Kubernetes Service that uses the same port number as kubelets keeps working.
 """
 
 
@@ -50,8 +46,8 @@ def table(forwarded: Collection[ForwardedKubelet], *, own: Mapping[IPAddress, IP
         for mesh_address, address in own.items()
     )
     chains = (
-        Chain("from_host", tuple(outwards), "output", _PRIORITY, "nat"),
-        Chain("from_pods", from_pods, "prerouting", _PRIORITY, "nat"),
-        Chain("from_mesh", from_mesh, "prerouting", _PRIORITY, "nat"),
+        nft.base_chain(claims.KUBELET_FROM_HOST, outwards),
+        nft.base_chain(claims.KUBELET_FROM_PODS, from_pods),
+        nft.base_chain(claims.KUBELET_FROM_MESH, from_mesh),
     )
-    return Table(NAME, chains, tuple(maps))
+    return Table(claims.KUBELETS.name, chains, tuple(maps))

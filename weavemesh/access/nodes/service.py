@@ -14,7 +14,7 @@ from weavemesh.access.nodes import saved
 from weavemesh.access.nodes.plan import Plan, plan
 from weavemesh.access.nodes.report import Report
 from weavemesh.access.nodes.requests import TunnelledNode
-from weavemesh.access.nodes.table import NAME, NodeFilter
+from weavemesh.access.nodes.table import NodeFilter
 from weavemesh.access.routes import host_routes
 from weavemesh.access.routes.decision import HostNetworks
 from weavemesh.base import api_server, state_files, supervision
@@ -25,6 +25,7 @@ from weavemesh.base.problem import Problem
 from weavemesh.base.reconciler import Reconciler
 from weavemesh.base.service import Service
 from weavemesh.base.types import Endpoint, IPAddress, IPNetwork
+from weavemesh.linux import claims
 from weavemesh.linux.codes import ROUTE_FAILED
 from weavemesh.linux.failures import problem_of
 from weavemesh.linux.netlink import rtnetlink
@@ -35,7 +36,6 @@ from weavemesh.mesh.directory.nodes import NodePeer
 from weavemesh.mesh.directory.requests import NodeAddresses
 from weavemesh.mesh.host import Host
 from weavemesh.mesh.peers.ipv6 import embedded_network
-from weavemesh.mesh.peers.routes import NODE_MARK, NODE_TABLE
 
 INTERVAL_S: Final = 0.2
 """Minimum interval between two plans, each of which covers all nodes."""
@@ -57,7 +57,7 @@ class NodeService(Service):
             lambda: state_files.NODES.encode(self._saved), partial(host.folder.write, state_files.NODES)
         )
         self._autosave.mark_loaded()
-        self._table = NftTableGuard(NAME, takes_over=True)
+        self._table = NftTableGuard(claims.NODES)
         self._reconciler = Reconciler(self._reconcile, interval_s=INTERVAL_S)
         self._report = Report(host)
         self._plan: Plan | None = None
@@ -150,7 +150,7 @@ class NodeService(Service):
         """Read the host's own routes, and add the routing rules, which a network manager may have removed."""
         self._own_networks = await asyncio.to_thread(host_routes.read, self._networks, tunnel=self._config.interface)
         versions = {network.version for network in self._networks}
-        rules = [rtnetlink.add_mark_rule(version, mark=NODE_MARK, table=NODE_TABLE) for version in versions]
+        rules = [rtnetlink.add_node_rule(version) for version in versions]
         await rtnetlink.in_thread(lambda netlink: netlink.perform(*rules, allowed=(errno.EEXIST,)))
 
     async def _follow_nodes(self, nodes: Mapping[str, NodeAddresses]) -> None:
@@ -217,7 +217,7 @@ class NodeService(Service):
     async def _remove(self) -> None:
         # The routing rules and the file have no effect without the table.
         with suppress(OSError, UserError):
-            await rtnetlink.in_thread(lambda netlink: netlink.remove_mark_rules(mark=NODE_MARK, table=NODE_TABLE))
+            await rtnetlink.in_thread(lambda netlink: netlink.remove_node_rules())
             await asyncio.to_thread(self._host.folder.remove, state_files.NODES)
         self._table.declare(None)
         await self._table.run()

@@ -8,7 +8,8 @@ node's mesh address cannot follow that of kube-proxy. So the rules set a mark, w
   keep the way by which their connection came.
 - `into_tunnel` gives these connections a mesh address as their source. `to_host` on the other node translates it back,
   because servers such as etcd compare a client's address with its certificate.
-- `leaving` drops what would leave outside the tunnel, as when the tunnel device or the routing rule is missing.
+- `leaving` drops what would leave outside the tunnel, as when the tunnel device or the routing rule is missing. It
+  runs when the packets that this host relays have their final source port.
 - `arriving` marks the packets from the tunnel that `weavemesh.containers.pods.packet_filter` is to let in, and
   `forged` drops what a node's address must not send.
 """
@@ -21,19 +22,13 @@ from msgspec import Struct
 
 from weavemesh.base.host_port import RELAY_PORTS
 from weavemesh.base.types import Endpoint, IPAddress, IPNetwork
+from weavemesh.linux import claims
 from weavemesh.linux.interface_names import DEVICES_INTERFACE
 from weavemesh.linux.netlink.conntrack import Connection
 from weavemesh.linux.nftables import rules as nft
 from weavemesh.linux.nftables.rules import Chain, Map, Rule, Table, Value
-from weavemesh.mesh.peers.routes import NODE_MARK
 
-NAME: Final = f"{nft.PREFIX}nodes"
-
-_AFTER_DNAT: Final = nft.DSTNAT + 20
-"""A priority after the destination NAT of kube-proxy and of `weavemesh.access.kubelets`."""
-_AFTER_SNAT: Final = nft.SRCNAT + 30
-"""A priority at which the packets that this host relays have their final source port."""
-_MARK: Final = nft.set_mark(NODE_MARK, NODE_MARK)
+_MARK: Final = nft.set_mark(claims.NODE_MARK.mask, claims.NODE_MARK.mask)
 
 
 class NodeFilter(Struct, frozen=True, kw_only=True):
@@ -57,16 +52,16 @@ class NodeFilter(Struct, frozen=True, kw_only=True):
     def table(self) -> Table:
         """Build the table."""
         chains = (
-            Chain("arriving", tuple(self._arriving()), "prerouting", nft.RAW - 5),
-            Chain("forged", tuple(self._forged()), "prerouting", nft.MANGLE),
-            Chain("from_pods", tuple(self._from_pods()), "prerouting", _AFTER_DNAT),
-            Chain("from_host", tuple(self._from_host()), "output", _AFTER_DNAT, "route"),
-            Chain("into_tunnel", tuple(self._into_tunnel()), "postrouting", nft.SRCNAT + 20, "nat"),
-            Chain("to_host", tuple(self._to_host()), "input", nft.SRCNAT, "nat"),
-            Chain("leaving", tuple(self._leaving()), "postrouting", _AFTER_SNAT),
+            nft.base_chain(claims.NODE_ARRIVING, self._arriving()),
+            nft.base_chain(claims.NODE_FORGED, self._forged()),
+            nft.base_chain(claims.NODE_FROM_PODS, self._from_pods()),
+            nft.base_chain(claims.NODE_FROM_HOST, self._from_host()),
+            nft.base_chain(claims.NODE_SNAT, self._into_tunnel()),
+            nft.base_chain(claims.NODE_TO_HOST, self._to_host()),
+            nft.base_chain(claims.NODE_LEAVING, self._leaving()),
             Chain("outside", tuple(self._outside())),
         )
-        return Table(NAME, chains, tuple(self._sets()))
+        return Table(claims.NODES.name, chains, tuple(self._sets()))
 
     def missed_nat(self, connection: Connection) -> bool:
         """Return whether a connection to another node belongs in the tunnel, but has a source outside the mesh."""
@@ -112,7 +107,7 @@ class NodeFilter(Struct, frozen=True, kw_only=True):
 
     def _from_pods(self) -> Iterator[Rule]:
         # The mark from `arriving` has served its purpose, and must not choose a route.
-        yield nft.iifname(self.tunnel), nft.set_mark(0, NODE_MARK)
+        yield nft.iifname(self.tunnel), nft.set_mark(0, claims.NODE_MARK.mask)
         yield nft.CT_DIRECTION_REPLY, nft.ACCEPT
         for network in self.mesh:
             # Devices and neighbours reach other nodes only through a Service.
@@ -138,7 +133,7 @@ class NodeFilter(Struct, frozen=True, kw_only=True):
         yield nft.oifname(self.tunnel), nft.TCP_FLAGS_SYN, nft.MAXSEG_SIZE_SET_RT_MTU
         yield nft.oifname(self.tunnel), nft.ACCEPT
         for network in self.mesh:
-            yield _to_far(network), nft.no(nft.has_mark(NODE_MARK)), nft.jump("outside")
+            yield _to_far(network), nft.no(nft.has_mark(claims.NODE_MARK.mask)), nft.jump("outside")
             yield _to_far(network), nft.DROP
 
     def _outside(self) -> Iterator[Rule]:

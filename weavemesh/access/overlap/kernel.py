@@ -7,8 +7,9 @@ from contextlib import suppress
 from msgspec.structs import replace
 
 from weavemesh.access.overlap.plan import Plan
-from weavemesh.access.overlap.routing import CONTAINER_TABLE, OWN_TABLE, is_managed
+from weavemesh.access.overlap.routing import is_managed
 from weavemesh.base.types import IPAddress
+from weavemesh.linux import claims
 from weavemesh.linux.interface_names import POD_LINK
 from weavemesh.linux.netlink import routing_rules, rtnetlink
 from weavemesh.linux.netlink.rtnetlink import KernelRoute, RouteSocket
@@ -18,7 +19,7 @@ _VANISHED = (errno.ESRCH, errno.ENODEV)
 
 def apply(netlink: RouteSocket, plan: Plan) -> None:
     """Apply what differs. Raises KernelError for the first change that failed, after trying all others."""
-    held = netlink.own_routes_in((OWN_TABLE, CONTAINER_TABLE))
+    held = netlink.own_routes_in((claims.OWN_TABLE.value, claims.CONTAINER_TABLE.value))
     wanted = {(route.table, route.destination, route.metric): route for route in reversed(plan.routes)}
     missing = set(wanted.values()).difference(held)
     unwanted = (route for route in held if (route.table, route.destination, route.metric) not in wanted)
@@ -43,7 +44,7 @@ def _may_be_newer(route: KernelRoute, plan: Plan) -> bool:
 
 def add_container(netlink: RouteSocket, *, address: IPAddress, interface: str) -> None:
     """Copy the route to a new container ahead of the next plan. Raises OSError if that fails."""
-    route = replace(rtnetlink.host_route(address, socket.if_nametoindex(interface)), table=CONTAINER_TABLE)
+    route = replace(rtnetlink.host_route(address, socket.if_nametoindex(interface)), table=claims.CONTAINER_TABLE.value)
     netlink.perform(rtnetlink.add_route(route, replace=True))
 
 

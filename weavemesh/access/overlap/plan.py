@@ -5,6 +5,7 @@
 
 import socket
 from collections.abc import Collection, Iterable, Iterator, Mapping
+from functools import partial
 from ipaddress import IPv4Network, ip_address, ip_network
 from typing import Final
 
@@ -16,10 +17,11 @@ from weavemesh.access.overlap.surroundings import Surroundings
 from weavemesh.access.routes.decision import HostNetworks, HostRoute
 from weavemesh.base.host_port import DNS_PORT
 from weavemesh.base.types import IPAddress, IPNetwork, overlap, within
+from weavemesh.linux import claims
 from weavemesh.linux.host import LOCAL_BRIDGES
 from weavemesh.linux.netlink.routing_rules import RoutingRule, selectors
 from weavemesh.linux.netlink.rtnetlink import KernelRoute
-from weavemesh.mesh.guard.bypass import MESH_MARK, Bypass, Server
+from weavemesh.mesh.guard.bypass import Bypass, Server
 from weavemesh.mesh.guard.exits import Exits
 from weavemesh.mesh.guard.table import DHCP_PORTS
 from weavemesh.mesh.peers.routes import RoutedNetwork
@@ -31,6 +33,7 @@ _DHCP_CLIENT_PORT, _DHCP_SERVER_PORT = DHCP_PORTS[0]
 _PROTOCOLS: Final = {None: 0, "tcp": socket.IPPROTO_TCP, "udp": socket.IPPROTO_UDP}
 _UNBOUND: Final = IPv4Network("0.0.0.0/32")
 """The source with which the kernel looks up a route for a socket that has no address yet."""
+_unmarked: Final = partial(selectors, without_mark=claims.MESH_MARK.mask)
 
 
 class Needs(Struct, frozen=True, kw_only=True):
@@ -132,7 +135,7 @@ def _selections(bypass: Bypass, needs: Needs, *, has_overlap: bool) -> Iterator[
     for an address that members reach.
     """
     ipv4_range = needs.ranges[0]
-    everything = selectors(without_mark=MESH_MARK)
+    everything = _unmarked()
     served = [route.network for route in needs.routed if route.role == "gateway"]
     yield from _to_servers(_UNBOUND, bypass.servers)
     for own in map(ip_address, bypass.addresses):
@@ -146,15 +149,15 @@ def _selections(bypass: Bypass, needs: Needs, *, has_overlap: bool) -> Iterator[
             continue
         yield from _to_servers(source, bypass.servers)
         for port in bypass.ssh_ports:
-            replies = selectors(without_mark=MESH_MARK, protocol=socket.IPPROTO_TCP, source_port=port)
+            replies = _unmarked(protocol=socket.IPPROTO_TCP, source_port=port)
             yield Selection(source, ipv4_range, replies)
         # Routers on the way to the internet can have addresses in the range, and report a smaller MTU from there.
         if not is_reached:
-            yield Selection(source, ipv4_range, selectors(without_mark=MESH_MARK, protocol=socket.IPPROTO_ICMP))
+            yield Selection(source, ipv4_range, _unmarked(protocol=socket.IPPROTO_ICMP))
 
 
 def _to_servers(source: IPNetwork, servers: Collection[Server]) -> Iterator[Selection]:
     for server in servers:
         protocol = _PROTOCOLS[server.protocol]
-        chosen = selectors(without_mark=MESH_MARK, protocol=protocol, source_port=server.source_port, port=server.port)
+        chosen = _unmarked(protocol=protocol, source_port=server.source_port, port=server.port)
         yield Selection(source, ip_network(server.address), chosen)

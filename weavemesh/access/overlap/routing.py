@@ -14,18 +14,12 @@ from msgspec.structs import replace
 
 from weavemesh.access.overlap.surroundings import Surroundings
 from weavemesh.base.types import IPNetwork, overlap, within
+from weavemesh.linux import claims
 from weavemesh.linux.netlink.routing_rules import RoutingRule, Selector
 from weavemesh.linux.netlink.rtnetlink import LOCAL_TABLE, MAIN_TABLE, PROTOCOL, KernelRoute
-from weavemesh.mesh.peers.routes import NODE_TABLE
 
-OWN_TABLE: Final = 6784
-CONTAINER_TABLE: Final = 6785
-"""Has a copy of the routes to this host's containers. Packets from the host's own addresses look there first."""
-_BLOCK: Final = 678_300_000
-"""The priority of the block's first rule."""
-_BLOCK_END: Final = _BLOCK + 99_999
-_FIRST_RULES: Final = 5
-_MAIN_RULE: Final = 32766
+_BLOCK: Final = claims.COPIED_RULES.value
+_BLOCK_END: Final = _BLOCK + claims.COPIED_RULES.count - 1
 
 
 class Selection(Struct, frozen=True):
@@ -44,9 +38,11 @@ def routes(
     in_main = (route for route in (*host.routes, *host.defaults) if route.table == MAIN_TABLE)
     own = (route for route in in_main if any(overlap(route.destination, network) for network in destinations))
     to_containers = (route for route in host.to_containers if route.destination not in colliding)
+    copies = (claims.OWN_TABLE, own), (claims.CONTAINER_TABLE, to_containers)
     return [
-        *(replace(route, table=OWN_TABLE, protocol=PROTOCOL, is_multipath=False) for route in own),
-        *(replace(route, table=CONTAINER_TABLE, protocol=PROTOCOL, is_multipath=False) for route in to_containers),
+        replace(route, table=table.value, protocol=PROTOCOL, is_multipath=False)
+        for table, originals in copies
+        for route in originals
     ]
 
 
@@ -57,7 +53,8 @@ def rules(
     for version in (4, 6):
         others = [rule for rule in host.rules if rule.version == version and rule.priority > 0]
         # A rule that another program adds without a priority goes before all others, so ours are as late as possible.
-        first = max(min((rule.priority for rule in others), default=_MAIN_RULE) - _FIRST_RULES, 1)
+        before_others = (rule.priority - claims.FIRST_RULES.count for rule in others)
+        first = max(min(before_others, default=claims.FIRST_RULES.value), 1)
         if selected := [selection for selection in selections if selection.source.version == version]:
             yield from _select(selected, priority=first)
             yield from _block(version, [rule for rule in others if _may_match(rule, selected)])
@@ -68,13 +65,13 @@ def rules(
 
 def is_managed(rule: RoutingRule) -> bool:
     """Return whether a rule comes from this module. `access.nodes` has our only other rule."""
-    return rule.is_ours and not (rule.table == NODE_TABLE and rule.destination is None)
+    return rule.is_ours and not (rule.table == claims.NODE_TABLE.value and rule.destination is None)
 
 
 def _select(selections: Collection[Selection], *, priority: int) -> Iterator[RoutingRule]:
     for source in {selection.source for selection in selections}:
         if source.version == 4 and not source[0].is_unspecified:
-            yield RoutingRule(version=4, priority=priority, table=CONTAINER_TABLE, source=source)
+            yield RoutingRule(version=4, priority=priority, table=claims.CONTAINER_TABLE.value, source=source)
     for selection in selections:
         yield RoutingRule(
             version=selection.source.version,
@@ -101,7 +98,7 @@ def _block(version: int, others: Sequence[RoutingRule]) -> Iterator[RoutingRule]
     for priority, rule in copied:
         targets = (later for later, target in copied if target.priority >= rule.goto)
         goto = next(targets, _BLOCK_END) if rule.goto else 0
-        table = OWN_TABLE if rule.table == MAIN_TABLE else rule.table
+        table = claims.OWN_TABLE.value if rule.table == MAIN_TABLE else rule.table
         yield replace(rule, priority=priority, table=table, goto=goto, is_ours=True)
     # If a link has lost its copied routes while no agent runs, its own subnet still works.
     yield RoutingRule(version=version, priority=_BLOCK_END, table=MAIN_TABLE)
@@ -114,7 +111,7 @@ def _prefer_mesh(mesh: IPNetwork, host: Surroundings, *, priority: int) -> Itera
     tables = {
         # The rule for the local table may have been moved back, as for VRFs.
         LOCAL_TABLE: is_inside or is_in_other_table,
-        NODE_TABLE: is_inside,
+        claims.NODE_TABLE.value: is_inside,
         MAIN_TABLE: is_in_other_table,
     }
     for offset, (table, is_needed) in enumerate(tables.items()):

@@ -25,11 +25,9 @@ from weavemesh.base.host_port import DNS_PORT
 from weavemesh.base.types import IPNetwork
 from weavemesh.containers.dns import cookies
 from weavemesh.containers.pods.model import GATEWAY_IPV4
+from weavemesh.linux import claims
 from weavemesh.linux.nftables import rules as nft
 from weavemesh.linux.nftables.rules import Chain, Field, Rule, Table
-
-NAME: Final = f"{nft.PREFIX}fallback"
-ZONE: Final = 6783
 
 _BYTES_MAX: Final = 255
 """How many bytes of a DNS query an nftables rule can inspect, counted from the start of the transport header. While no
@@ -45,10 +43,6 @@ message has a two-byte length prefix.
 _ONE_QUESTION: Final = bytes((0, 1, 0, 0, 0, 0))
 """The DNS header's QDCOUNT, ANCOUNT and NSCOUNT in an ordinary query. They start 8 bytes before the queried name."""
 _PUSH: Final = 0x08
-_FIRST, _LAST = -1001, 1001
-"""Priorities for nftables chains that must run just before and just after the chains that redirect port 53 to the
-agent's DNS server.
-"""
 _FIELDS: Final[Mapping[Field, Field]] = {"udp sport": "udp dport", "tcp sport": "tcp dport"}
 _GATEWAY: Final = IPv4Network(GATEWAY_IPV4)
 
@@ -83,24 +77,22 @@ def table(
     if resolver.is_loopback:
         chains = _to_loopback(resolver, pods)
     else:
-        absent.append((nft.set_ct_zone(ZONE),))
+        absent.append((nft.set_ct_zone(claims.FALLBACK_ZONE.value),))
         chains = _to_elsewhere(resolver)
     questions = tuple((*question, nft.match(field, DNS_PORT), nft.goto("absent")) for field in _FIELDS.values())
-    first = Chain("questions", questions, "prerouting", nft.RAW + 10), Chain("absent", tuple(absent))
+    first = nft.base_chain(claims.FALLBACK_QUERIES, questions), Chain("absent", tuple(absent))
     # Leave the query alone if an agent of release 0.1.0 is listening on port 53. Such an agent binds the gateway
     # address, whereas other name servers bind the wildcard address.
     older = Chain("older-agent", ((nft.SOCKET_WILDCARD_1, nft.RETURN), (nft.SOCKET_TRANSPARENT_0, nft.ACCEPT)))
     no_cookies = Chain("cookies", tuple(cookies.hiding_rules(datagram_bytes_max=_BYTES_MAX)))
-    return Table(NAME, (*first, older, no_cookies, *chains, *_sorting(domains, names, mesh)))
+    return Table(claims.FALLBACK.name, (*first, older, no_cookies, *chains, *_sorting(domains, names, mesh)))
 
 
 def _to_elsewhere(resolver: IPv4Address) -> tuple[Chain, ...]:
-    is_ours = nft.ct_zone(ZONE)
+    is_ours = nft.ct_zone(claims.FALLBACK_ZONE.value)
     return (
-        Chain(
-            "prerouting", ((nft.daddr(_GATEWAY), is_ours, nft.dnat(resolver)),), "prerouting", nft.DSTNAT - 30, "nat"
-        ),
-        Chain("postrouting", ((is_ours, nft.MASQUERADE_FULLY_RANDOM),), "postrouting", nft.SRCNAT - 10, "nat"),
+        nft.base_chain(claims.FALLBACK_DNAT, ((nft.daddr(_GATEWAY), is_ours, nft.dnat(resolver)),)),
+        nft.base_chain(claims.FALLBACK_SNAT, ((is_ours, nft.MASQUERADE_FULLY_RANDOM),)),
     )
 
 
@@ -109,21 +101,12 @@ def _to_loopback(resolver: IPv4Address, pods: IPv4Network) -> tuple[Chain, ...]:
     inwards = nft.move("ip saddr", pods, last), nft.move("ip daddr", _GATEWAY, server)
     outwards = nft.move("ip daddr", last, pods), nft.move("ip saddr", server, _GATEWAY)
     question = nft.daddr(_GATEWAY), nft.no(nft.iifname("lo"))
+    queries = ((*question, nft.match(field, DNS_PORT), nft.goto("inwards")) for field in _FIELDS.values())
+    responses = ((nft.saddr(server), nft.match(field, DNS_PORT), *outwards) for field in _FIELDS)
     return (
-        Chain(
-            "input",
-            tuple((*question, nft.match(field, DNS_PORT), nft.goto("inwards")) for field in _FIELDS.values()),
-            "input",
-            _LAST,
-        ),
+        nft.base_chain(claims.FALLBACK_INPUT, queries),
         Chain("inwards", ((nft.jump("older-agent"),), inwards)),
-        Chain(
-            "output",
-            tuple((nft.saddr(server), nft.match(field, DNS_PORT), *outwards) for field in _FIELDS),
-            "output",
-            _FIRST,
-            "route",
-        ),
+        nft.base_chain(claims.FALLBACK_OUTPUT, responses),
     )
 
 

@@ -18,11 +18,11 @@ from ipaddress import IPv4Address, IPv4Network
 from typing import Final
 
 from weavemesh.base.host_port import DNS_PORT
+from weavemesh.linux import claims
 from weavemesh.linux.netlink.conntrack import Connection
 from weavemesh.linux.nftables import rules as nft
 from weavemesh.linux.nftables.rules import Chain, Field, Rule, Table
 
-NAME: Final = f"{nft.PREFIX}dns"
 SOCKET_PORTS: Final = range(653, 665)
 """Candidate ports for the server's sockets; the first free one is used. They are privileged ports, so only root can
 bind them, and they lie below the ports that NFS clients use, which start at 665.
@@ -33,7 +33,6 @@ TUNNEL_PACKETS_PER_S: Final = 2000
 The kernel drops the rest silently, so this is above the limit in `other_hosts`, which `weavemesh status` reports.
 """
 
-_FIRST, _LAST = -1000, 1000
 _FIELDS: Final[Mapping[Field, Field]] = {"udp sport": "udp dport", "tcp sport": "tcp dport"}
 
 
@@ -60,12 +59,12 @@ def table(ports: Mapping[IPv4Address, int], *, tunnel: str) -> Table:
             translations.append((to_server, nft.match(destination, DNS_PORT), nft.dnat(address)))
     chains = (
         Chain("from_tunnel", ((nft.limit(TUNNEL_PACKETS_PER_S), nft.RETURN), (nft.DROP,))),
-        Chain("questions", tuple(questions), "input", _LAST),
-        Chain("answers", tuple(answers), "output", _FIRST),
-        Chain("prerouting", tuple(translations), "prerouting", nft.DSTNAT - 20, "nat"),
-        Chain("output", tuple(translations), "output", nft.DSTNAT - 20, "nat"),
+        nft.base_chain(claims.DNS_QUERIES, questions),
+        nft.base_chain(claims.DNS_RESPONSES, answers),
+        nft.base_chain(claims.DNS_PIN, translations),
+        nft.base_chain(claims.DNS_PIN_OUTPUT, translations),
     )
-    return Table(NAME, chains)
+    return Table(claims.DNS.name, chains)
 
 
 def missed_nat(addresses: Collection[IPv4Address], connection: Connection) -> bool:

@@ -32,6 +32,7 @@ from weavemesh.containers.dns.zone import Zone
 from weavemesh.containers.pods import exposed_address
 from weavemesh.containers.pods.addresses import PodAddresses
 from weavemesh.containers.pods.model import GATEWAY_IPV4, PodAddress, WiringFailed
+from weavemesh.linux import claims
 from weavemesh.linux.netlink.host_monitor import HostWatch
 from weavemesh.linux.nftables import ruleset
 from weavemesh.linux.nftables.rules import Table
@@ -80,12 +81,12 @@ class DnsService(Service):
         self._zone = zone = Zone(directory, services=services, domain=self._domain or "invalid", mesh=addresses.mesh)
         self._server = Server(zone, self._forwarder, OtherHosts(self._lineage, peers.excess), serves=self._serves)
         self._socket_problems: dict[IPv4Address, Problem] = {}
-        self._table = NftTableGuard(redirect.NAME, takes_over=True)
+        self._table = NftTableGuard(claims.DNS)
         self._can_redirect: bool | None = None
         """True if the kernel accepts the nftables rules that redirect port 53 to the DNS server, or None until they are
         tried.
         """
-        self._fallback = NftTableGuard(fallback.NAME, takes_over=True)
+        self._fallback = NftTableGuard(claims.FALLBACK)
         self._can_fall_back: bool | None = None
         """True if the kernel accepts the nftables rules that divert containers' DNS queries while no agent is running.
         None until the rules are tried, which first happens when the host has a container.

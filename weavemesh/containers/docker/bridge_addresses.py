@@ -5,13 +5,11 @@ Before version 28, Docker leaves this to the policy of FORWARD, which does not s
 
 from collections.abc import Iterable
 from ipaddress import ip_interface
-from typing import Final
 
 from weavemesh.containers.docker.engine_api import GATEWAY_BRIDGE
+from weavemesh.linux import claims
 from weavemesh.linux.nftables import rules as nft
 from weavemesh.mesh.directory.model import DockerDetails
-
-NAME: Final = f"{nft.PREFIX}bridge-addresses"
 
 
 def table(containers: Iterable[DockerDetails], *, bridges: Iterable[str]) -> nft.Table:
@@ -28,4 +26,5 @@ def table(containers: Iterable[DockerDetails], *, bridges: Iterable[str]) -> nft
         (nft.CT_STATE_INVALID_OR_UNTRACKED, nft.DROP),
         (nft.CT_FROM_CLIENT, nft.no(nft.CT_STATUS_DNAT), nft.DROP),
     )
-    return nft.Table(NAME, (nft.Chain("closed", closed), nft.Chain("forward", tuple(forward), "forward")), tuple(sets))
+    chains = nft.Chain("closed", closed), nft.base_chain(claims.TO_BRIDGE, forward)
+    return nft.Table(claims.BRIDGE_ADDRESSES.name, chains, tuple(sets))

@@ -24,14 +24,13 @@ from weavemesh.base.types import IPInterface
 from weavemesh.containers.docker import bridge_addresses, codes, cutoff, cutoff_plan
 from weavemesh.containers.docker.driver import problem_of
 from weavemesh.containers.pods.model import AttachmentSpec, WiredPod, host_ifname
+from weavemesh.linux import claims
 from weavemesh.linux.netlink.veths import bridge_ports_beside, veths
 from weavemesh.linux.netns import visit
 from weavemesh.linux.nftables import rules as nft
 from weavemesh.linux.nftables.table_guard import NftTableGuard
 from weavemesh.mesh.directory.service import Directory
 from weavemesh.policy.enforce.enforcer import Enforcer
-
-NAME: Final = f"{nft.PREFIX}bridge-ports"
 
 _DOCKER_PORTS: Final = "veth*"
 _ARP: Final = nft.ethertype(0x0806)
@@ -69,10 +68,10 @@ def table(restricted: Mapping[str, Collection[IPInterface]], *, known: Collectio
         to_host.append((nft.iifname(_DOCKER_PORTS), nft.no(nft.iifname_in("known")), nft.unsaved(nft.DROP)))
     chains = (
         nft.Chain("sources", (*sources, (_ARP, nft.ACCEPT), (_FROM_LINK_LOCAL, nft.ACCEPT), (nft.DROP,))),
-        nft.Chain("prerouting", ((is_restricted, nft.goto("sources")),), "prerouting", nft.RAW),
-        nft.Chain("input", tuple(to_host), "input", nft.RAW),
+        nft.base_chain(claims.PORT_SOURCES, ((is_restricted, nft.goto("sources")),)),
+        nft.base_chain(claims.NEW_PORTS, to_host),
     )
-    return nft.Table(NAME, chains, tuple(sets), family="bridge")
+    return nft.Table(claims.BRIDGE_PORTS.name, chains, tuple(sets), family=claims.BRIDGE_PORTS.family)
 
 
 def table_problems(*, ip_table: Sequence[Problem], bridge_table: Sequence[Problem]) -> tuple[Problem, ...]:
@@ -93,8 +92,8 @@ class BridgePorts:
         self, directory: Directory, *, enforcer: Enforcer, wait_filtered: Callable[[], Awaitable[object]]
     ) -> None:
         self._directory, self._enforcer, self._wait_filtered = directory, enforcer, wait_filtered
-        self._guard = NftTableGuard(NAME, family="bridge", takes_over=True)
-        self._inbound = NftTableGuard(bridge_addresses.NAME, takes_over=True)
+        self._guard = NftTableGuard(claims.BRIDGE_PORTS)
+        self._inbound = NftTableGuard(claims.BRIDGE_ADDRESSES)
         self._starting: dict[str, set[str]] = {}
         """Maps the ident of each starting container, until its labels and addresses are known, to the veths that
         existed for other containers when it started. Any other bridge port could be the new container's, and is blocked

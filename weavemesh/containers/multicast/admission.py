@@ -12,12 +12,12 @@ from typing import Final
 from weavemesh.containers.multicast import device
 from weavemesh.containers.multicast.all_members import HostMembers
 from weavemesh.containers.multicast.part_cache import PartCache
+from weavemesh.linux import claims
 from weavemesh.linux.firewalls.iptables import MULTICAST_PORT
 from weavemesh.linux.nftables import frames
 from weavemesh.linux.nftables import rules as nft
 from weavemesh.mesh.peers.ipv6 import embedded_network
 
-NAME: Final = f"{nft.PREFIX}multicast-hosts"
 PACKETS_PER_SECOND_MAX: Final = 250_000
 """Maximum rate of multicast packets accepted from each host, equivalent to 2.6 Gbit/s of video. The burst size is one
 second's worth.
@@ -41,7 +41,7 @@ def table(hosts: Collection[HostMembers], *, interface: str, prefix: IPv6Network
     arriving = (nft.match("udp dport", MULTICAST_PORT), nft.goto("from-hosts"))
     by_host = {host.address: cache(_from_host, host.address, host.blocks, prefix) for host in hosts}
     chains = (
-        nft.Chain("input", (arriving,), "input", nft.FILTER - 10),
+        nft.base_chain(claims.MULTICAST_INPUT, (arriving,)),
         nft.Chain("from-hosts", ((*only, nft.vmap("ip saddr", "hosts")), (nft.DROP,))),
         nft.Chain(TOO_FAST, ((nft.is_in("ip saddr", TOO_FAST),), (nft.COUNTER, nft.DROP))),
         nft.Chain(FOREIGN_SOURCE, ((nft.COUNTER, nft.DROP),)),
@@ -54,7 +54,7 @@ def table(hosts: Collection[HostMembers], *, interface: str, prefix: IPv6Network
         nft.Map("hosts", (nft.IPV4_ADDR,), nft.VERDICT, verdicts),
         nft.set_of(TOO_FAST, nft.IPV4_ADDR, by_host, has_counters=True),
     )
-    return nft.Table(NAME, chains, maps)
+    return nft.Table(claims.ADMISSION.name, chains, maps)
 
 
 def _from_host(address: IPv4Address, blocks: tuple[IPv4Network, ...], prefix: IPv6Network) -> nft.Chain:

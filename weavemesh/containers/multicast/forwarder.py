@@ -19,9 +19,10 @@ from weavemesh.base.errors import UserError
 from weavemesh.base.own_pod import WORKLOAD
 from weavemesh.base.problem import Problem
 from weavemesh.base.reconciler import Reconciler
-from weavemesh.containers.multicast import admission, codes, device, plan
+from weavemesh.containers.multicast import codes, device, plan
 from weavemesh.containers.multicast.all_members import AllMembers
 from weavemesh.containers.multicast.own_pods import OwnPods
+from weavemesh.linux import claims
 from weavemesh.linux.firewalls.iptables import MULTICAST_PORT
 from weavemesh.linux.firewalls.other_firewalls import OtherFilters
 from weavemesh.linux.nftables import kernel_features as features
@@ -62,8 +63,8 @@ class Forwarder:
         self._host, self._members, self._pods = host, members, pods
         self._enforcer, self._other_filters = enforcer, other_filters
         self._planner = plan.Planner(interface=host.config.interface, is_enforced=enforcer.is_enforced)
-        self.admitting = NftTableGuard(admission.NAME, takes_over=True)
-        self.copying = NftTableGuard(plan.NAME, family="netdev", takes_over=True)
+        self.admitting = NftTableGuard(claims.ADMISSION)
+        self.copying = NftTableGuard(claims.COPIES)
         self._facts: plan.Facts | None = None
         """The inputs from which the current multicast nftables tables were built, or None if there are no such tables.
         """
@@ -249,6 +250,6 @@ class Forwarder:
 def _has_table() -> bool:
     """Return whether the kernel has an nftables table that validates or replicates multicast packets."""
     with suppress(ruleset.NftablesError):
-        is_copying = any(name.startswith(f"{nft.PREFIX}multicast") for name in ruleset.tables("netdev"))
-        return is_copying or admission.NAME in ruleset.tables()
+        is_copying = any(name.startswith(f"{claims.PREFIX}multicast") for name in ruleset.tables("netdev"))
+        return is_copying or claims.ADMISSION.name in ruleset.tables()
     return False

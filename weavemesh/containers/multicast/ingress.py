@@ -13,6 +13,7 @@ from msgspec import Struct
 from msgspec.structs import astuple
 
 from weavemesh.base.types import IPNetwork
+from weavemesh.linux import claims
 from weavemesh.linux.nftables import frames
 from weavemesh.linux.nftables import rules as nft
 from weavemesh.mesh.directory.model import Entry
@@ -26,7 +27,7 @@ from weavemesh.policy.enforce.names import address_set, describe
 def log_denial(direction: model.Direction) -> nft.Rule:
     """Return the rate-limited rule that logs a denied packet for `weavemesh policy watch`."""
     prefix = "in" if direction == "ingress" else "out"
-    log = nft.log(compiler.LOG_GROUP, prefix, packet_bytes=compiler.LOGGED_BYTES)
+    log = nft.log(claims.DENIALS_LOG.value, prefix, packet_bytes=compiler.LOGGED_BYTES)
     return nft.limit(compiler.LOGGED_PER_SECOND_MAX), log
 
 

@@ -28,6 +28,7 @@ from weavemesh.containers.multicast.addresses import Group, version_of
 from weavemesh.containers.multicast.model import Member, Members
 from weavemesh.containers.multicast.own_pods import OwnPods
 from weavemesh.containers.multicast.slots import Slots
+from weavemesh.linux import claims
 from weavemesh.linux.netlink.nflog import LoggedPacket, PacketLog
 from weavemesh.linux.nftables import kernel_features as features
 from weavemesh.linux.nftables.table_guard import NftTableGuard
@@ -86,7 +87,7 @@ class OwnMembers:
         self._refused: list[IPv4Address] = []
         """The pods that have joined more groups than this host's limits allow."""
         self._log_problem: Problem | None = None
-        self._guard = NftTableGuard(reports.NAME, takes_over=True)
+        self._guard = NftTableGuard(claims.REPORTS)
         self._guard.replaced.watch(self._on_reports_lost)
         self._file = Autosave(
             lambda: model.encode(self.members, self._slots.quarantined), partial(host.folder.write, state_files.GROUPS)
@@ -152,7 +153,7 @@ class OwnMembers:
         await self._pods.changed.wait_until(lambda: self._pods.by_index)
         while features.has(features.LOG, features.LIMIT):
             try:
-                with PacketLog(reports.LOG_GROUP, delay_s=LOG_DELAY_S) as log:
+                with PacketLog(claims.REPORTS_LOG.value, delay_s=LOG_DELAY_S) as log:
                     self._log_problem = None
                     self._is_listening = True
                     self._schedule_query(self._pods.by_index)

@@ -2,7 +2,6 @@
 
 from collections.abc import Collection, Mapping
 from ipaddress import IPv6Network
-from typing import Final
 
 from msgspec import Struct
 
@@ -13,10 +12,9 @@ from weavemesh.containers.multicast.ingress import Ingress
 from weavemesh.containers.multicast.own_pods import Pod
 from weavemesh.containers.multicast.part_cache import PartCache
 from weavemesh.containers.multicast.sending import Restrictions, Sending
+from weavemesh.linux import claims
 from weavemesh.linux.nftables import rules as nft
 from weavemesh.policy.enforce.compiled import CompiledPolicies
-
-NAME: Final = f"{nft.PREFIX}multicast-copies"
 
 
 class Facts(Struct, frozen=True, kw_only=True):
@@ -61,11 +59,11 @@ class Planner:
             members, ingress, vxlan=facts.vxlan, is_enforced=self._is_enforced, cache=self._cache
         )
         copying = nft.Table(
-            NAME,
+            claims.COPIES.name,
             (*sending.chains.values(), *chains),
             (*sending.sets.values(), *maps),
             ingress.sets,
-            family="netdev",
+            family=claims.COPIES.family,
             groups=facts.compiled.groups if ingress.sets else {},
         )
         senders = others if members else ()

@@ -4,7 +4,7 @@ Each member has its own base chain on the VXLAN device. An `accept` verdict ends
 member's chain runs. The last chain drops the original packet.
 """
 
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from ipaddress import ip_network
 from typing import Final
 
@@ -15,6 +15,7 @@ from weavemesh.containers.multicast.model import Member
 from weavemesh.containers.multicast.own_pods import Pod
 from weavemesh.containers.multicast.part_cache import PartCache
 from weavemesh.containers.multicast.sending import NOT_CARRIED, SUFFIXES, audience, group_sets, in_sets
+from weavemesh.linux import claims
 from weavemesh.linux.nftables import frames
 from weavemesh.linux.nftables import rules as nft
 
@@ -22,8 +23,6 @@ RECEIVED: Final = "received"
 """Name of the set that counts the received packets of each group."""
 TOO_LARGE: Final = "too-large"
 """Name of the chain that counts packets that exceed a member's MTU."""
-_FIRST, _MEMBERS, _LAST = -10, 0, 10
-"""Priorities of the chains on the VXLAN device: the initial filter, the per-member chains, and the final drop."""
 
 Parts = tuple[list[nft.Chain], list[nft.Map]]
 
@@ -42,8 +41,8 @@ def parts(
         (nft.DROP,),
     )
     chains = [
-        _on_device("first", first, vxlan, _FIRST),
-        _on_device("last", ((nft.DROP,),), vxlan, _LAST),
+        _on_device(claims.MULTICAST_FIRST, first, vxlan=vxlan),
+        _on_device(claims.MULTICAST_LAST, ((nft.DROP,),), vxlan=vxlan),
         nft.Chain(TOO_LARGE, ((nft.COUNTER, nft.ACCEPT),)),
     ]
     maps = list(received.values())
@@ -66,11 +65,11 @@ def _all_groups(members: tuple[Member, ...]) -> dict[int, nft.Map]:
     return group_sets(RECEIVED, set[Group]().union(*(member.groups for member in members)), has_counters=True)
 
 
-def _on_device(name: str, rules: tuple[nft.Rule, ...], vxlan: int, priority: int) -> nft.Chain:
+def _on_device(stage: claims.Stage, rules: Iterable[nft.Rule], *, vxlan: int, suffix: str = "") -> nft.Chain:
     """Return an ingress chain on the VXLAN device. Its name includes the interface index, because a device that is
     recreated under the same name needs a new chain.
     """
-    return nft.Chain(f"{name}/{device.NAME}-{vxlan}", rules, "ingress", priority, device=device.NAME)
+    return nft.base_chain(stage, rules, name=f"{stage.chain}{suffix}/{device.NAME}-{vxlan}", device=device.NAME)
 
 
 def _of_member(member: Member, pod: Pod, verdict: nft.Part | None, vxlan: int) -> Parts:
@@ -89,11 +88,9 @@ def _of_member(member: Member, pod: Pod, verdict: nft.Part | None, vxlan: int) -
         rules.append((frames.set_mark(int(member.address)),))
         rules += ((frames.is_later_fragment(version), nft.goto("later-fragment")) for version in SUFFIXES)
     delivering = (frames.is_longer(pod.mtu), nft.goto(TOO_LARGE)), (nft.dup(pod.index), nft.ACCEPT)
-    chains = [
-        nft.Chain(delivery, delivering),
-        _on_device(f"member/{member.address}", (*rules, (verdict or nft.goto(delivery),)), vxlan, _MEMBERS),
-    ]
-    return chains, list(joined.values())
+    rules.append((verdict or nft.goto(delivery),))
+    on_device = _on_device(claims.MULTICAST_MEMBER, rules, vxlan=vxlan, suffix=f"/{member.address}")
+    return [nft.Chain(delivery, delivering), on_device], list(joined.values())
 
 
 def _verdicts(members: Mapping[Member, Pod], *, is_enforced: bool) -> Parts:

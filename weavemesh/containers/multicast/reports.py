@@ -12,11 +12,10 @@ from typing import Final, Literal
 from weavemesh.base.ip_packet import IpPacket
 from weavemesh.containers.multicast.addresses import Group, is_forwarded
 from weavemesh.containers.pods.model import GATEWAY_IPV6
+from weavemesh.linux import claims
 from weavemesh.linux.interface_names import HOST_PREFIX
 from weavemesh.linux.nftables import rules as nft
 
-LOG_GROUP: Final = 6784
-NAME: Final = f"{nft.PREFIX}multicast-reports"
 PER_SECOND_MAX, BURST = 50, 500
 """Rate limit for the membership reports of each pod. A report lists up to about 70 groups."""
 
@@ -57,11 +56,12 @@ def table() -> nft.Table:
     kinds = nft.l4proto("igmp"), *(nft.match("icmpv6 type", kind) for kind in _MLD_REPORTS)
     rates = nft.Map("rates", (nft.IFNAME,), None, timeout_s=60)
     within = nft.limit_by_iifname(rates.name, PER_SECOND_MAX, burst=BURST)
+    log = nft.log(claims.REPORTS_LOG.value, "", packet_bytes=0xFFFF)
     chains = (
-        nft.Chain("prerouting", tuple((kind, nft.goto("report")) for kind in kinds), "prerouting", nft.RAW - 10),
-        nft.Chain("report", ((nft.iifname(f"{HOST_PREFIX}*"), within, nft.log(LOG_GROUP, "", packet_bytes=0xFFFF)),)),
+        nft.base_chain(claims.GROUP_REPORTS, tuple((kind, nft.goto("report")) for kind in kinds)),
+        nft.Chain("report", ((nft.iifname(f"{HOST_PREFIX}*"), within, log),)),
     )
-    return nft.Table(NAME, chains, (rates,))
+    return nft.Table(claims.REPORTS.name, chains, (rates,))
 
 
 def changes(packet: bytes) -> list[tuple[Group, Change]]:

@@ -34,6 +34,7 @@ from weavemesh.containers.multicast.ingress import log_denial
 from weavemesh.containers.multicast.model import Member
 from weavemesh.containers.multicast.own_pods import Pod
 from weavemesh.containers.multicast.part_cache import PartCache
+from weavemesh.linux import claims
 from weavemesh.linux.nftables import frames
 from weavemesh.linux.nftables import rules as nft
 from weavemesh.linux.nftables.names import hashed
@@ -52,10 +53,6 @@ FOREIGN_SOURCE, DENIED = "foreign-source", "denied-out"
 """Names of the chains that count packets with a spoofed source address and packets that egress policies deny."""
 EVERYONE: Final = bytes.fromhex("02 ff ffffffff")
 _PAGE_SLOTS: Final = 32
-_PRIORITY: Final = 10
-"""Priority of the nftables chains that see the packets that a pod sends, on the ingress hook of its host-side veth.
-They run after the traffic mirroring chains.
-"""
 _ECHO_REQUEST: Final = 128
 _IS_NO_PING: Final = nft.no(frames.icmpv6_type(_ECHO_REQUEST))
 NOT_CARRIED: Final = (
@@ -268,7 +265,7 @@ def _from_pod(pod: Pod, names: tuple[str, ...]) -> nft.Chain:
         *((nft.jump(name),) for name in names),
         (nft.goto(SENT),),
     )
-    return nft.Chain(f"from-{pod.link}-{pod.index}", rules, "ingress", _PRIORITY, device=pod.link)
+    return nft.base_chain(claims.MULTICAST_FROM, rules, name=f"from-{pod.link}-{pod.index}", device=pod.link)
 
 
 def _all_groups(hosts: tuple[HostMembers, ...]) -> dict[int, nft.Map]:

@@ -15,13 +15,13 @@ from typing import Final
 
 from msgspec.structs import replace
 
+from weavemesh.linux import claims
 from weavemesh.linux.netlink import rtnetlink
 from weavemesh.linux.netlink.rtnetlink import RouteSocket
 
 _LOOPBACK: Final = IPv6Address("::1")
 _LOOPBACK_IN_PROC: Final = "".join(f"{word:08X}" for word in memoryview(_LOOPBACK.packed).cast("I"))
 _LISTENS_AT_LOOPBACK: Final = re.compile(rf": {_LOOPBACK_IN_PROC}:\w+ 0+:0+ ")
-_TABLE: Final = rtnetlink.PROTOCOL
 
 
 def prefer_ipv4(address: IPv6Address) -> None:
@@ -34,8 +34,8 @@ def prefer_ipv4(address: IPv6Address) -> None:
     # first, and clients would no longer find it.
     if _LISTENS_AT_LOOPBACK.search(Path("/proc/thread-self/net/tcp6").read_text()):
         return
-    route = replace(rtnetlink.local_route(_LOOPBACK), table=_TABLE, source=address)
+    route = replace(rtnetlink.local_route(_LOOPBACK), table=claims.LOCALHOST_TABLE.value, source=address)
     with RouteSocket() as netlink:
         netlink.perform(rtnetlink.add_route(route, replace=True))
-        for step in rtnetlink.add_first_udp_rule(_LOOPBACK, _TABLE):
+        for step in rtnetlink.add_first_udp_rule(_LOOPBACK, claims.LOCALHOST_TABLE.value):
             netlink.perform(step, allowed=(errno.EEXIST, errno.ENOENT))

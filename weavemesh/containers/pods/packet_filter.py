@@ -34,15 +34,14 @@ from msgspec import Struct
 from weavemesh.base.types import IPNetwork
 from weavemesh.containers.pods import route_rules
 from weavemesh.containers.pods.model import PodAddress
+from weavemesh.linux import claims
 from weavemesh.linux.interface_names import DEVICES_INTERFACE, HOST_PREFIX
 from weavemesh.linux.netlink.conntrack import Connection
 from weavemesh.linux.nftables import rules as nft
 from weavemesh.linux.nftables.rules import Chain, Rule, Table
 from weavemesh.mesh.guard.bypass import Bypass, to_own
 from weavemesh.mesh.guard.table import DHCP_PORTS
-from weavemesh.mesh.peers.routes import NODE_MARK, RoutedNetwork
-
-NAME: Final = f"{nft.PREFIX}pods"
+from weavemesh.mesh.peers.routes import RoutedNetwork
 
 _MULTICAST: Final[Mapping[int, IPNetwork]] = {4: IPv4Network("224.0.0.0/4"), 6: IPv6Network("ff00::/8")}
 _BROADCAST: Final = IPv4Network("255.255.255.255")
@@ -133,7 +132,7 @@ class PodFilter(Struct, frozen=True, kw_only=True):
         """Build the nftables table."""
         first: dict[str, list[Rule]] = defaultdict(list)
         if self.has_node_networks:
-            first["sources"].append((nft.iifname(self.interface), nft.has_mark(NODE_MARK), nft.ACCEPT))
+            first["sources"].append((nft.iifname(self.interface), nft.has_mark(claims.NODE_MARK.mask), nft.ACCEPT))
         for name, rule in route_rules.rules(self.routes, mesh=self.mesh, tunnel=self.interface, port=self.control_port):
             first[name].append(rule)
         if first["from_routed"]:
@@ -141,29 +140,29 @@ class PodFilter(Struct, frozen=True, kw_only=True):
         if self.has_devices:
             first["sources"].append((nft.iifname(DEVICES_INTERFACE), nft.ACCEPT))
         chains = [
-            Chain("sources", (*first["sources"], *self._sources()), "prerouting", nft.RAW),
+            nft.base_chain(claims.SOURCES, (*first["sources"], *self._sources())),
             Chain("to_host", tuple((*match, nft.ACCEPT) for match in self.bypass.arriving())),
             Chain("outsiders", (*first["outsiders"], *self._outsiders())),
             Chain("from_outside", (*first["from_outside"], *self._from_outside())),
-            Chain("input", tuple(self._input()), "input", nft.FILTER),
-            Chain("output", (*first["output"], *self._output()), "output", nft.FILTER),
-            Chain("forward", (*first["forward"], *self._forward()), "forward", nft.MANGLE),
+            nft.base_chain(claims.PODS_INPUT, self._input()),
+            nft.base_chain(claims.PODS_OUTPUT, (*first["output"], *self._output())),
+            nft.base_chain(claims.PODS_FORWARD, (*first["forward"], *self._forward())),
         ]
         if first["from_routed"]:
             chains.append(Chain("from_routed", tuple(first["from_routed"])))
         if self.spares_bridged:
-            chains.append(Chain("routed", ((*self._from_other_bridge(), _CHECK_OUTSIDER),), "postrouting", nft.MANGLE))
+            chains.append(nft.base_chain(claims.FROM_BRIDGE, ((*self._from_other_bridge(), _CHECK_OUTSIDER),)))
         if self.resets_unrouted:
             # The chain runs after destination NAT, because the address of a Service needs no route.
-            chains.append(Chain("unrouted", tuple(self._unrouted()), "prerouting", nft.SRCNAT))
+            chains.append(nft.base_chain(claims.UNROUTED, self._unrouted()))
         source_nat = (*(first["postrouting"] if self.has_nat else ()), *(self._source_nat() if self.masquerade else ()))
         if source_nat:
-            chains.append(Chain("postrouting", source_nat, "postrouting", nft.SRCNAT + 10, "nat"))
+            chains.append(nft.base_chain(claims.MASQUERADE, source_nat))
         sets = [*self.bypass.sets(), *(self.sources.sets() if self.sources else ())]
         for version, kind in nft.ADDRESS_TYPES.items() if self.without_default_route else ():
             addresses = (ip for pod in self.without_default_route for ip in pod.all() if ip.version == version)
             sets.append(nft.set_of(f"without_default_route{version}", kind, addresses))
-        return Table(NAME, tuple(chains), tuple(sets))
+        return Table(claims.PODS.name, tuple(chains), tuple(sets))
 
     def missed_nat(self, connection: Connection) -> bool:
         """Return whether a connection leaves or enters the mesh without the source NAT that it needs."""

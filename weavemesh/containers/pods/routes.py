@@ -18,10 +18,10 @@ from msgspec.structs import replace
 
 from weavemesh.base.types import IPAddress, IPNetwork
 from weavemesh.containers.pods.model import DEFAULT_ROUTES, AttachmentSpec, PodAddress, gateway_of
+from weavemesh.linux import claims
 from weavemesh.linux.netlink import rtnetlink
 from weavemesh.linux.netlink.rtnetlink import MAIN_TABLE, KernelRoute, RouteSocket
 
-_TABLE_BASE: Final = 87_000
 """Base number of the per-interface routing tables. The interface index is added to it."""
 _FALLBACK_METRIC: Final = 2000
 """The routes of a pod's second and later interfaces get this metric plus the interface index. It exceeds the default
@@ -90,7 +90,7 @@ def _add(networks: list[IPNetwork], index: int, inside: RouteSocket, *, metric: 
 
 def _route_by_source(addresses: Iterable[IPAddress], index: int, inside: RouteSocket) -> None:
     """Add policy routing so that packets with these source addresses leave through interface `index`."""
-    table = _TABLE_BASE + index
+    table = claims.SOURCE_TABLES.value + index
     for address in addresses:
         (network,) = (network for network in DEFAULT_ROUTES if network.version == address.version)
         route = replace(rtnetlink.gateway_route(network, gateway_of(address.version), index), table=table)

@@ -38,6 +38,7 @@ from weavemesh.containers.pods.model import (
 )
 from weavemesh.containers.pods.recovery import PodRecovery
 from weavemesh.containers.pods.wiring import PodWiring
+from weavemesh.linux import claims
 from weavemesh.linux.codes import NFTABLES_FAILED
 from weavemesh.linux.firewalls.other_firewalls import OtherFilters
 from weavemesh.linux.netlink.host_monitor import HostWatch
@@ -97,7 +98,7 @@ class PodService(Service):
         self._ipv6 = Ipv6Presence(directory, self.addresses, interface=self._interface)
         self._has_fib = features.has(features.FIB)
         # The table is updated in place, because packets can miss rules while a whole table is being replaced.
-        self._table = NftTableGuard(packet_filter.NAME, takes_over=True)
+        self._table = NftTableGuard(claims.PODS)
         self._filtered: tuple[IPNetwork, ...] = ()
         """The mesh ranges for which the pods' nftables table was last built."""
         self._reconciler = Reconciler(self._reconcile, resync_s=CHECK_INTERVAL_S)
@@ -347,7 +348,7 @@ class PodService(Service):
             sources = None if self._has_fib else await self._sources()
         except WiringFailed as error:
             sentence = f"the packet filter cannot be updated: {error.reason}"
-            return (NFTABLES_FAILED(sentence, remedy="the agent tries again", subject=packet_filter.NAME),)
+            return (NFTABLES_FAILED(sentence, remedy="the agent tries again", subject=claims.PODS.name),)
         await self._hide_if_unusable()
         exposed, mesh = self._usable_address(EXPOSED_IDENT), self.addresses.mesh()
         wanted = packet_filter.PodFilter(

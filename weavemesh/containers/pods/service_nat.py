@@ -27,13 +27,13 @@ from weavemesh.base.types import IPAddress, IPNetwork
 from weavemesh.config.agent_config import AgentConfig
 from weavemesh.containers.pods.addresses import PodAddresses
 from weavemesh.containers.pods.model import AttachmentSpec, WiredPod
+from weavemesh.linux import claims
 from weavemesh.linux.netlink.conntrack import Connection
 from weavemesh.linux.nftables import rules as nft
-from weavemesh.linux.nftables.rules import Chain, Map, Rule, Table, Value
+from weavemesh.linux.nftables.rules import Map, Rule, Table, Value
 from weavemesh.linux.nftables.table_guard import NftTableGuard
 from weavemesh.mesh.control.address_pool import AddressPool
 
-NAME: Final = f"{nft.PREFIX}services"
 APPLY_DEADLINE_S: Final = 5.0
 """Maximum time that a new pod waits for the Service NAT table to be applied."""
 
@@ -56,10 +56,10 @@ def table(mesh: Iterable[IPNetwork], pods: Collection[IPAddress], *, tunnel: str
             (nft.oifname(tunnel), nft.no(nft.saddr(network)), nft.CT_STATUS_DNAT, nft.MASQUERADE_FULLY_RANDOM)
         )
     chains = (
-        Chain("keep_source", tuple(keep_source), "postrouting", nft.SRCNAT - 10, "nat"),
-        Chain("into_tunnel", tuple(into_tunnel), "postrouting", nft.SRCNAT + 20, "nat"),
+        nft.base_chain(claims.KEEP_SOURCE, keep_source),
+        nft.base_chain(claims.SERVICE_SNAT, into_tunnel),
     )
-    return Table(NAME, chains, tuple(hairpins))
+    return Table(claims.SERVICES.name, chains, tuple(hairpins))
 
 
 def missed_nat(mesh: Sequence[IPNetwork], connection: Connection) -> bool:
@@ -79,7 +79,7 @@ class ServiceNat(Service):
 
     def __init__(self, config: AgentConfig, *, pool: AddressPool, addresses: PodAddresses) -> None:
         self._config, self._pool, self._addresses = config, pool, addresses
-        self._table = NftTableGuard(NAME, takes_over=True)
+        self._table = NftTableGuard(claims.SERVICES)
 
     async def run(self) -> None:
         if self._config.node is not None:

@@ -17,6 +17,7 @@ from weavemesh.base.own_pod import WORKLOAD
 from weavemesh.base.problem import Problem
 from weavemesh.base.types import IPNetwork
 from weavemesh.linux import codes
+from weavemesh.linux.claims import PREFIX
 from weavemesh.linux.failures import problem_of
 from weavemesh.linux.firewalls import firewalld, iptables, rule_comments
 from weavemesh.linux.firewalls.accept_rules import Table
@@ -27,7 +28,7 @@ from weavemesh.linux.interface_names import DEVICES_INTERFACE
 from weavemesh.linux.netlink.rtnetlink import RouteSocket
 from weavemesh.linux.netlink.sockets import NFGENMSG_BYTES, KernelError, NetlinkSocket, raw_attributes
 from weavemesh.linux.nftables import ruleset
-from weavemesh.linux.nftables.rules import HOOKS, PREFIX
+from weavemesh.linux.nftables.rules import HOOKS
 
 _NFTA_CHAIN_HOOK: Final = 4
 _FAMILY_OF_VERSION: Final = {4: nft.NFPROTO_IPV4, 6: nft.NFPROTO_IPV6}

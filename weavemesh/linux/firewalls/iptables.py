@@ -17,7 +17,7 @@ from weavemesh.base.errors import UserError
 from weavemesh.base.formatting import program_error
 from weavemesh.base.host_port import DNS_PORT, PROBE_PORT
 from weavemesh.base.types import IPNetwork
-from weavemesh.linux import codes
+from weavemesh.linux import claims, codes
 from weavemesh.linux.interface_names import HOST_PREFIX
 
 Variant = Literal["nft", "legacy"]
@@ -41,9 +41,6 @@ _LEGACY_TABLES: Final[dict[Version, Path]] = {
     4: Path("/proc/thread-self/net/ip_tables_names"),
     6: Path("/proc/thread-self/net/ip6_tables_names"),
 }
-RELAYED_MARK: Final = 0x67000000
-"""Mark of the packets that this host forwards as a relay (`weavemesh.mesh.connectivity.relay_nftables`)."""
-RELAYED_MASK: Final = 0xFF000000
 _WAIT: Final = ("-w", "5")
 """Options that make iptables wait up to 5 s for the lock while another process is changing rules."""
 _TIMEOUT_S: Final = 10
@@ -104,7 +101,7 @@ def _matches(chain: str, networks: Sequence[IPNetwork]) -> Iterable[str]:
 def _forwarded(networks: Sequence[IPNetwork]) -> list[str]:
     """Return the iptables matches for all pod traffic, and for the packets that this host forwards as a relay."""
     return [f"-{end} {network}" for network in networks for end in "sd"] + [
-        f"-m mark --mark {RELAYED_MARK:#x}/{RELAYED_MASK:#x}"
+        f"-m mark --mark {claims.RELAYED:#x}/{claims.RELAYED_MARK.mask:#x}"
     ]
 
 

@@ -11,11 +11,12 @@ from typing import Final
 
 from pyroute2.netlink.nfnetlink import nftsocket as nft
 
+from weavemesh.linux.claims import Family
 from weavemesh.linux.firewalls.iptables import COMMENT, Version
 from weavemesh.linux.netlink.sockets import NFGENMSG_BYTES, pack_attribute, raw_attributes
 from weavemesh.linux.nftables import ruleset
 from weavemesh.linux.nftables.messages import Message
-from weavemesh.linux.nftables.rules import FAMILIES, Family
+from weavemesh.linux.nftables.rules import FAMILIES
 
 _TEXT: Final = COMMENT.encode() + b"\0"
 USERDATA: Final = bytes([0, len(_TEXT)]) + _TEXT

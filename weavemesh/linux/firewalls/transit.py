@@ -13,7 +13,7 @@ from weavemesh.base.problem import Problem
 from weavemesh.base.reconciler import Reconciler
 from weavemesh.base.service import Service
 from weavemesh.base.types import IPNetwork
-from weavemesh.linux import codes, host, original_settings
+from weavemesh.linux import claims, codes, host, original_settings
 from weavemesh.linux.failures import problem_of
 from weavemesh.linux.firewalls import transit_table
 from weavemesh.linux.firewalls.transit_table import Interfaces, Transit
@@ -40,7 +40,7 @@ class TransitFilter(Service):
 
     def __init__(self, run_dir: Path, *, interface: str, mesh: Sequence[IPNetwork], is_node: bool) -> None:
         self._run_dir, self._interface, self._mesh, self._is_node = run_dir, interface, mesh, is_node
-        self._table = NftTableGuard(transit_table.NAME, takes_over=True)
+        self._table = NftTableGuard(claims.TRANSIT)
         self._reconciler = Reconciler(self._reconcile, interval_s=PASS_INTERVAL_S)
         self._enabled: Mapping[int, Enabled] = {}
         self._dropped = 0

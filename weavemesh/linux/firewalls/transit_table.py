@@ -14,11 +14,10 @@ from typing import Final
 
 from msgspec import Struct
 
-from weavemesh.linux.firewalls.iptables import RELAYED_MARK, RELAYED_MASK
+from weavemesh.linux import claims
 from weavemesh.linux.interface_names import HOST_PREFIX
 from weavemesh.linux.nftables import rules as nft
 
-NAME: Final = f"{nft.PREFIX}transit"
 DROP_CHAIN: Final = "transit"
 """The chain that counts and drops the packets."""
 
@@ -60,7 +59,7 @@ class Transit(Struct, frozen=True, kw_only=True):
         # The mesh's own packets skip the lookups, which would cost each of them a microsecond.
         ours = f"{HOST_PREFIX}*", self.tunnel
         forward: list[nft.Rule] = [(end(name), nft.ACCEPT) for end in (nft.iifname, nft.oifname) for name in ours]
-        forward.append((nft.meta_mark(RELAYED_MARK, RELAYED_MASK), nft.ACCEPT))
+        forward.append((nft.meta_mark(claims.RELAYED, claims.RELAYED_MARK.mask), nft.ACCEPT))
         # With br_netfilter, bridged frames pass this hook, too. Their sender needs no router to reach that network.
         forward += ((nft.iifname(name), nft.oifname(name), nft.ACCEPT) for name in sorted(self.bridges))
         sets = [_names("like_docker", self.like_docker)]
@@ -72,8 +71,8 @@ class Transit(Struct, frozen=True, kw_only=True):
             expected = (nft.CT_DIRECTION_REPLY, nft.ACCEPT), (nft.CT_STATUS_DNAT, nft.ACCEPT)
             chains.append(nft.Chain("inbound", (*expected, (nft.goto(DROP_CHAIN),))))
         # The chain runs last, so that it counts only the packets that other firewalls would have let through.
-        chains.append(nft.Chain("forward", tuple(forward), "forward", nft.SRCNAT))
-        return nft.Table(NAME, tuple(chains), tuple(sets))
+        chains.append(nft.base_chain(claims.TRANSIT_FORWARD, forward))
+        return nft.Table(claims.TRANSIT.name, tuple(chains), tuple(sets))
 
     def _drop(self) -> Iterator[nft.Rule]:
         # After this host's address changes, stale neighbour caches still send it the packets for the former one. They

@@ -22,14 +22,14 @@ from pyroute2.netlink.rtnl.rtmsg import rtmsg
 
 from weavemesh.base.own_pod import WORKLOAD
 from weavemesh.base.types import IPAddress, IPInterface, IPNetwork
+from weavemesh.linux import claims
 from weavemesh.linux.netlink import sockets
 from weavemesh.linux.netlink.sockets import KernelError, Message, NetlinkSocket, Request, raw_attribute, request
 
 T = TypeVar("T")
 RouteKind = Literal["unicast", "local", "broadcast", "multicast", "blackhole", "unreachable", "prohibit", "other"]
 
-PROTOCOL: Final = 87
-"""Routing protocol number (rtm_protocol) that marks all our routes. Values 5 to 255 are available to user space."""
+PROTOCOL: Final = claims.ROUTE_PROTOCOL.value
 UNREACHABLE_METRIC: Final = 4278198272
 """Metric of `unreachable` routes, so high that any other route to the destination takes precedence. Kubernetes CNI
 plugins use the same value.
@@ -66,10 +66,6 @@ _RTA_TABLE, _RTAX_LOCK, _RTAX_MTU = 15, 1, 2
 _NEIGHBOUR_HEADER: Final = struct.Struct("=4xiHxx")  # ndmsg: index, state
 _NDA_DST, _NDA_LLADDR = 1, 2
 _SELF: Final = 0x2  # NTF_SELF
-# Rules that route by source address must be evaluated before the main table's rule, which has priority 32766.
-_SOURCE_RULE_PRIORITY: Final = 30_000
-# The rule for marked packets must precede those of VPN clients, which usually have priorities from 5,000 on.
-_MARK_RULE_PRIORITY: Final = 100
 _MTU_LOCKED: Final = 1 << 2  # RTAX_MTU
 _NEW: Final = NLM_F_CREATE | NLM_F_EXCL
 _SET: Final = NLM_F_CREATE | NLM_F_REPLACE
@@ -363,12 +359,10 @@ class RouteSocket(NetlinkSocket):
                 if not _RTMSG.unpack_from(message.content)[-1] & _CLONED
             )
 
-    def remove_mark_rules(self, *, mark: int, table: int) -> None:
-        """Remove the rules that `add_mark_rule` has added, if there are any."""
+    def remove_node_rules(self) -> None:
+        """Remove the rules that `add_node_rule` has added, if there are any."""
         for version in (4, 6):
-            removal = request(
-                f"remove the rule for the table {table}", _mark_rule(version, mark, table), rtnl.RTM_DELRULE
-            )
+            removal = request("remove the rule for other nodes", _node_rule(version), rtnl.RTM_DELRULE)
             self.perform(removal, allowed=(errno.ENOENT, errno.EAFNOSUPPORT, errno.EOPNOTSUPP))
 
     def index_towards(self, destination: IPAddress, *, mark: int = 0) -> int | None:
@@ -576,31 +570,26 @@ def add_source_rule(source: IPAddress, table: int) -> Request:
     message["attrs"] = [
         ("FRA_SRC", str(source)),
         ("FRA_TABLE", table),
-        ("FRA_PRIORITY", _SOURCE_RULE_PRIORITY),
+        ("FRA_PRIORITY", claims.SOURCE_RULE.value),
         ("FRA_PROTOCOL", PROTOCOL),
     ]
     return request(f"add the rule for packets from {source}", message, rtnl.RTM_NEWRULE, flags=_NEW)
 
 
-def add_mark_rule(version: int, *, mark: int, table: int) -> Request:
-    """Build a request for a policy routing rule that looks up packets with the bits of `mark` in `table`.
-
-    The request fails with EEXIST if the rule exists.
-    """
-    return request(
-        f"add the rule for the table {table}", _mark_rule(version, mark, table), rtnl.RTM_NEWRULE, flags=_NEW
-    )
+def add_node_rule(version: int) -> Request:
+    """Build a request for the routing rule for packets to other clouds' nodes. It fails with EEXIST if that exists."""
+    return request("add the rule for other nodes", _node_rule(version), rtnl.RTM_NEWRULE, flags=_NEW)
 
 
-def _mark_rule(version: int, mark: int, table: int) -> Message:
+def _node_rule(version: int) -> Message:
     message = fibmsg()
     message["family"] = socket.AF_INET if version == 4 else socket.AF_INET6
     message["action"] = FR_ACT_TO_TBL
     message["attrs"] = [
-        ("FRA_FWMARK", mark),
-        ("FRA_FWMASK", mark),
-        ("FRA_TABLE", table),
-        ("FRA_PRIORITY", _MARK_RULE_PRIORITY),
+        ("FRA_FWMARK", claims.NODE_MARK.mask),
+        ("FRA_FWMASK", claims.NODE_MARK.mask),
+        ("FRA_TABLE", claims.NODE_TABLE.value),
+        ("FRA_PRIORITY", claims.NODE_RULE.value),
         ("FRA_PROTOCOL", PROTOCOL),
     ]
     return message
@@ -619,11 +608,12 @@ def add_first_udp_rule(destination: IPAddress, table: int) -> tuple[Request, ...
         message["attrs"] = [("FRA_PRIORITY", priority), ("FRA_TABLE", lookup), *selectors]
         return message
 
-    udp = rule(0, table, ("FRA_DST", str(destination)), ("FRA_IP_PROTO", socket.IPPROTO_UDP))
+    first = claims.LOCALHOST_RULES.value
+    udp = rule(first, table, ("FRA_DST", str(destination)), ("FRA_IP_PROTO", socket.IPPROTO_UDP))
     return (
         request(f"add the rule for UDP to {destination}", udp, rtnl.RTM_NEWRULE, flags=_NEW),
-        request("add the rule for the local table", rule(1, LOCAL_TABLE), rtnl.RTM_NEWRULE, flags=_NEW),
-        request("remove the first rule for the local table", rule(0, LOCAL_TABLE), rtnl.RTM_DELRULE),
+        request("add the rule for the local table", rule(first + 1, LOCAL_TABLE), rtnl.RTM_NEWRULE, flags=_NEW),
+        request("remove the first rule for the local table", rule(first, LOCAL_TABLE), rtnl.RTM_DELRULE),
     )
 
 

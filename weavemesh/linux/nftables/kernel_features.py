@@ -19,6 +19,7 @@ from msgspec.structs import replace
 from weavemesh.base.own_pod import WORKLOAD
 from weavemesh.base.problem import Problem
 from weavemesh.linux import codes
+from weavemesh.linux.claims import Family
 from weavemesh.linux.netlink import conntrack
 from weavemesh.linux.nftables import rules as nft
 from weavemesh.linux.nftables import ruleset
@@ -37,7 +38,7 @@ class Feature(Struct, frozen=True, eq=False):
     """Text for the user that says what does not work without the feature, such as "no pods can be attached"."""
     probe: nft.Chain | None = None
     """A chain that the kernel accepts only if it has the feature. None for features outside nftables."""
-    family: nft.Family = "inet"
+    family: Family = "inet"
 
 
 def _probe_chain(*parts: nft.Part) -> nft.Chain:
@@ -55,7 +56,7 @@ CT: Final = Feature("nft_ct", _NO_PODS, _probe_chain(nft.CT_STATE_NEW))
 NAT: Final = Feature(
     "nft_nat",
     f"{WORKLOAD}s cannot reach addresses outside the mesh",
-    nft.Chain("probe", ((nft.snat(IPv4Address(0)),),), "postrouting", nft.SRCNAT, "nat"),
+    nft.Chain("probe", ((nft.snat(IPv4Address(0)),),), "postrouting", 100, "nat"),
 )
 MASQUERADE: Final = Feature("nft_masq", NAT.cost, _probe_chain(nft.MASQUERADE_FULLY_RANDOM))
 REJECT: Final = Feature(

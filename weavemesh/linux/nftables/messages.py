@@ -13,6 +13,7 @@ from pyroute2.netlink import NLM_F_APPEND, NLM_F_CREATE, NLM_F_REQUEST, nlmsg_at
 from pyroute2.netlink.nfnetlink import NFNL_SUBSYS_NFTABLES
 from pyroute2.netlink.nfnetlink import nftsocket as nft
 
+from weavemesh.linux.claims import Family
 from weavemesh.linux.netlink.sockets import pack_attribute, pack_message
 from weavemesh.linux.nftables import elements as nft_elements
 from weavemesh.linux.nftables import rules as nft_rules
@@ -36,12 +37,12 @@ class Message(Struct):
     kind: int
     content: bytes = b""
 
-    def encode(self, number: int, family: nft_rules.Family) -> bytes:
+    def encode(self, number: int, family: Family) -> bytes:
         kind, flags = NFNL_SUBSYS_NFTABLES << 8 | self.kind, NLM_F_REQUEST | NLM_F_CREATE | NLM_F_APPEND
         return pack_message(kind, flags, number, bytes([nft_rules.FAMILIES[family], 0, 0, 0]) + self.content)
 
 
-def transaction(messages: Iterable[Message], family: nft_rules.Family, *, is_dry_run: bool = False) -> bytes:
+def transaction(messages: Iterable[Message], family: Family, *, is_dry_run: bool = False) -> bytes:
     """Encode messages as one datagram, of which the kernel applies all or nothing."""
     header = bytes(2) + NFNL_SUBSYS_NFTABLES.to_bytes(2)
     begin, end = (pack_message(kind, NLM_F_REQUEST, 0, header) for kind in _BATCH)

@@ -15,15 +15,10 @@ from msgspec import Struct
 from pyroute2.netlink.nfnetlink.nftsocket import NFPROTO_INET, NFPROTO_IPV4, NFPROTO_IPV6, NFPROTO_NETDEV, Meta
 
 from weavemesh.base.ip_packet import PROTOCOLS
+from weavemesh.linux.claims import PREFIX, ChainType, Family, Hook, Stage
 from weavemesh.linux.nftables import expressions as expr
 from weavemesh.linux.nftables.elements import Group
 from weavemesh.linux.nftables.expressions import Expression
-
-PREFIX: Final = "weavemesh-"
-"""Name prefix of all our tables, which lets the agent find them without stored state.
-
-A new table must also be listed in `weavemesh.agent.leftovers`, or the agent removes it at the next start.
-"""
 
 # -- tables --------------------------------------------------------------------------------------------
 
@@ -32,7 +27,6 @@ Part = tuple[Expression, ...]
 Rule = tuple[Part, ...]
 COMMENT: Final = "comment"
 """Name of the pseudo-expression that carries a rule's comment. It is encoded as user data, not as an expression."""
-Family = Literal["inet", "netdev", "ip", "ip6", "bridge", "arp"]
 FAMILIES: Final[Mapping[Family, int]] = {
     "inet": NFPROTO_INET,
     "netdev": NFPROTO_NETDEV,
@@ -41,7 +35,6 @@ FAMILIES: Final[Mapping[Family, int]] = {
     "bridge": 7,  # linux/netfilter.h
     "arp": 3,
 }
-Hook = Literal["prerouting", "input", "forward", "output", "postrouting", "ingress", "egress"]
 HOOKS: Final[Mapping[Hook, int]] = {
     "prerouting": 0,
     "input": 1,
@@ -52,23 +45,28 @@ HOOKS: Final[Mapping[Hook, int]] = {
     "ingress": 0,
     "egress": 1,
 }
-RAW, MANGLE, DSTNAT, FILTER, SRCNAT = -300, -150, -100, 0, 100
-"""Standard chain priorities. On each hook, chains run in ascending order of priority."""
 
 
 class Chain(Struct, frozen=True):
-    """An nftables chain: an ordered list of rules."""
+    """An nftables chain: an ordered list of rules. Create a base chain with `base_chain`."""
 
     name: str
     rules: tuple[Rule, ...]
     hook: Hook | None = None
     """The hook of a base chain, or None for a regular chain, which runs only when another chain jumps to it."""
     priority: int = 0
-    type: Literal["filter", "nat", "route"] = "filter"
+    type: ChainType = "filter"
     changes_last: bool = False
     """True if a table update must change this chain's rules only after those of all other chains."""
     device: str | None = None
     """The interface that a `netdev` chain is attached to. The kernel deletes the chain along with the interface."""
+
+
+def base_chain(
+    stage: Stage, rules: Iterable[Rule], *, name: str = "", device: str | None = None, changes_last: bool = False
+) -> Chain:
+    """Return the chain of a stage. A `netdev` stage has a chain with its own `name` for each `device`."""
+    return Chain(name or stage.chain, tuple(rules), stage.hook, stage.priority, stage.type, changes_last, device)
 
 
 class DataType(Struct, frozen=True):

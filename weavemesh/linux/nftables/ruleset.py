@@ -20,12 +20,13 @@ from pyroute2.netlink.nfnetlink import nftsocket as nft
 
 from weavemesh.base.errors import UserError, permission_remedy
 from weavemesh.linux import codes
+from weavemesh.linux.claims import PREFIX, Family
 from weavemesh.linux.netlink import sockets as netlink
 from weavemesh.linux.netlink.sockets import NFGENMSG_BYTES
 from weavemesh.linux.nftables import messages as nft_messages
 from weavemesh.linux.nftables import rules as nft_rules
 from weavemesh.linux.nftables.messages import Message, additions, delete_table, flush_table, map_key, removals
-from weavemesh.linux.nftables.rules import Family, Table
+from weavemesh.linux.nftables.rules import Table
 
 _REMEDY: Final = "check that the kernel is Linux 5.3 or newer, with the module nf_tables and the modules nft_*"
 
@@ -143,7 +144,7 @@ async def remove_all(*, keep: Callable[[Family, str], bool] = lambda _family, _n
         return []
     removed: list[str] = []
     for family in nft_rules.FAMILIES:
-        names = [name for name in tables(family) if name.startswith(nft_rules.PREFIX) and not keep(family, name)]
+        names = [name for name in tables(family) if name.startswith(PREFIX) and not keep(family, name)]
         if names:
             await remove(*names, family=family)
         removed += names
@@ -155,7 +156,7 @@ def check(*chains: nft_rules.Chain, family: Family = "inet") -> None:
 
     This call blocks.
     """
-    table = Table(f"{nft_rules.PREFIX}dry-run", chains, family=family)
+    table = Table(f"{PREFIX}dry-run", chains, family=family)
     with open_socket() as kernel:
         commit_on(kernel, list(additions(Table(table.name), table)), family, is_dry_run=True)
 

@@ -9,7 +9,7 @@ from typing import Final
 
 from msgspec import Struct
 
-from weavemesh.linux.nftables.rules import PREFIX
+from weavemesh.linux.claims import PREFIX
 
 MAIN_FILES: Final = (
     "/etc/nftables.conf",

@@ -24,12 +24,13 @@ from weavemesh.base.notifier import Notifier
 from weavemesh.base.problem import Problem
 from weavemesh.base.reconciler import Reconciler
 from weavemesh.linux import codes
+from weavemesh.linux.claims import OwnTable
 from weavemesh.linux.failures import problem_of
 from weavemesh.linux.netlink import conntrack
 from weavemesh.linux.netlink.rtnetlink import RouteSocket
 from weavemesh.linux.nftables import kernel_features, ruleset
 from weavemesh.linux.nftables.live_sets import LiveSets
-from weavemesh.linux.nftables.rules import Family, Table, Value
+from weavemesh.linux.nftables.rules import Table, Value
 from weavemesh.linux.nftables.ruleset import NftablesError
 
 PAUSE_S: Final = 0.1
@@ -39,28 +40,10 @@ PAUSE_S: Final = 0.1
 class NftTableGuard:
     """Applies one nftables table and repairs it after outside changes. The table remains when the guard stops."""
 
-    def __init__(
-        self,
-        name: str,
-        *,
-        family: Family = "inet",
-        mark_mask: int = 0,
-        takes_over: bool = False,
-        live: LiveSets | None = None,
-    ) -> None:
-        """Create a guard for the table `name`.
-
-        `mark_mask` selects the connection mark bits that the rules use to tag accepted connections. The rules always
-        set the highest of these bits. A table with a `mark_mask` must not lose packets during a full replacement, so
-        the new table is created before the old one is deleted. Their names differ in a suffix: `-a`, `-b` and so on.
-
-        With `takes_over`, an earlier agent's table is updated in place (`ruleset.take_over`) on first use, instead of
-        being replaced. Deleting a table would also drop the DNS responses that wait in a netfilter queue.
-        """
-        self._name = name
-        self._family = family
-        self._mark_mask = mark_mask
-        self._takes_over = takes_over
+    def __init__(self, claim: OwnTable, *, live: LiveSets | None = None) -> None:
+        self._name, self._family, self._mark_mask = claim.name, claim.family, claim.mark_mask
+        self._takes_over = claim.takes_over
+        """True until the table has been written once."""
         self._declared: Table | None = None
         self._applied: Table | None = None
         """The table that was last written to the kernel, or None if there is none or the kernel's state is unknown."""
@@ -100,7 +83,7 @@ class NftTableGuard:
         `is_stale` selects the conntrack entries that missed the NAT rules while the table was missing, so that they
         can be deleted. It is called in a worker thread.
         """
-        assert table is None or table.name == self._name, "this guards another table"
+        assert table is None or (table.name, table.family) == (self._name, self._family), "this guards another table"
         self._is_stale = is_stale
         if table != self._declared or not self._is_declared.is_set():
             self._declared = table

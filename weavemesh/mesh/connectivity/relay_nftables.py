@@ -22,6 +22,7 @@ from msgspec import Struct
 
 from gossip import PeerName
 from weavemesh.base.host_port import RELAY_PORTS
+from weavemesh.linux import claims
 from weavemesh.linux.nftables import kernel_features, ruleset
 from weavemesh.linux.nftables import rules as nft
 from weavemesh.linux.nftables.ruleset import NftablesError
@@ -29,7 +30,7 @@ from weavemesh.linux.sysctl import PROC_SYS
 from weavemesh.mesh.connectivity.check_packet import MAGIC
 from weavemesh.mesh.connectivity.relay import End, Forwarding
 
-TABLE: Final = f"{nft.PREFIX}relay"
+TABLE: Final = claims.RELAY.name
 
 ALLOCATIONS_REFRESHED_S: Final = 6.0
 """How long a restarted relay waits for peers to refresh their allocations before it checks whether all have done so.
@@ -39,8 +40,7 @@ Peers refresh their allocations every 5 s.
 ADOPTION_ROUNDS_MAX: Final = 3
 """Number of times that a restarted relay waits that long before it drops the pairs that are still missing."""
 
-_MARKS: Final = range(0x67000001, 0x67004000)
-"""Packet marks for relayed traffic. The range avoids the bits 0x4000 and 0x8000, which kube-proxy uses."""
+_MARKS: Final = range(claims.RELAYED + 1, claims.RELAYED + claims.RELAY_PAIR_MARK.mask + 1)
 _RESERVED: Final = PROC_SYS / "net/ipv4/ip_local_reserved_ports"
 _FAMILIES: Final[tuple[tuple[int, nft.DataType, nft.Field, nft.Field], ...]] = (
     (4, nft.IPV4_ADDR, "ip saddr", "ip daddr"),
@@ -205,9 +205,9 @@ def _table(directions: Mapping[int, tuple[End, End]]) -> nft.Table:
     answer = nft.match("udp sport", RELAY_PORTS), nft.NOTRACK
     chains = (
         nft.Chain("arriving", tuple(arriving)),
-        nft.Chain("prerouting", to_relay, "prerouting", nft.RAW - 10),
-        nft.Chain("postrouting", tuple(leaving), "postrouting", nft.SRCNAT + 10),
-        nft.Chain("output", (answer,), "output", nft.RAW - 10),
+        nft.base_chain(claims.RELAY_ARRIVING, to_relay),
+        nft.base_chain(claims.RELAY_LEAVING, leaving),
+        nft.base_chain(claims.RELAY_OUTPUT, (answer,)),
     )
     return nft.Table(TABLE, chains, tuple(maps))
 

@@ -11,8 +11,9 @@ from pathlib import Path
 from weavemesh.base import state_files
 from weavemesh.base.errors import UserError
 from weavemesh.config.folders import directories_of_service
+from weavemesh.linux import claims
 from weavemesh.linux.nftables import ruleset
-from weavemesh.mesh.guard import saved, table
+from weavemesh.mesh.guard import saved
 
 
 def install(*, state_dir: Path, run_dir: Path) -> None:
@@ -24,7 +25,7 @@ def install(*, state_dir: Path, run_dir: Path) -> None:
         path = state_files.GUARD.path(state_dir)
         raise UserError(f"{path} is missing, damaged or outdated", remedy="start the agent")
     # A ruleset that was saved to nftables.conf brings an outdated table.
-    if stored is not None and (is_boot or table.NAME not in ruleset.tables()):
+    if stored is not None and (is_boot or claims.GUARD.name not in ruleset.tables()):
         asyncio.run(ruleset.apply(stored.destinations.table(at_boot=True)))
 
 

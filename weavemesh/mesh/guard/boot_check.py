@@ -9,9 +9,9 @@ from typing import Final
 
 from weavemesh.base.errors import UserError
 from weavemesh.base.problem import Problem
-from weavemesh.linux import systemd
+from weavemesh.linux import claims, systemd
 from weavemesh.linux.nftables import ruleset
-from weavemesh.mesh.guard import boot_record, codes, table
+from weavemesh.mesh.guard import boot_record, codes
 from weavemesh.mesh.guard.boot_record import Word
 
 UNIT: Final = "weavemesh-guard.service"
@@ -20,7 +20,7 @@ _PYTHON_LOADER: Final = "weavemesh.mesh.guard.boot"
 
 def has_table() -> bool:
     """Return whether the kernel has the guard's table. This call blocks."""
-    return ruleset.is_available() and table.NAME in ruleset.tables()
+    return ruleset.is_available() and claims.GUARD.name in ruleset.tables()
 
 
 def stop_unit() -> None:

@@ -17,21 +17,19 @@ from typing import Final, Literal
 from msgspec import Struct
 
 from weavemesh.base.types import IPAddress, IPNetwork
+from weavemesh.linux import claims
 from weavemesh.linux.nftables import rules as nft
 from weavemesh.linux.nftables.rules import Chain, Rule
 from weavemesh.mesh.guard.exits import Exits, exception_rules
 
-MESH_MARK: Final = 0x200000
-"""The bit of the packet mark that skips the routing rules, and of the conntrack mark that `from_mesh` sets."""
 CHAIN: Final = "bypass"
 
-_AFTER_DNAT: Final = nft.DSTNAT + 25
-_AFTER_FIREWALLS: Final = nft.FILTER + 50
 _CLIENT_TIMEOUT_S: Final = 5 * 24 * 3600
 """Time for which the host can resume a connection whose client is silent."""
 _ICMP_ERRORS: Final = (3, 11)
 """Destination unreachable, which includes a smaller MTU, and time exceeded."""
-_FROM_MESH: Final = nft.ct_mark(MESH_MARK, MESH_MARK)
+_FROM_MESH: Final = nft.ct_mark(claims.FROM_MESH_MARK.mask, claims.FROM_MESH_MARK.mask)
+_TAG_FROM_MESH: Final = nft.set_ct_mark(claims.FROM_MESH_MARK.mask, claims.FROM_MESH_MARK.mask)
 
 
 class Server(Struct, frozen=True):
@@ -98,10 +96,10 @@ class Bypass(Struct, frozen=True, kw_only=True):
     ) -> Iterator[Chain]:
         """Yield the chains that the module's docstring describes. `local` has the local parts of routed networks."""
         yield Chain(CHAIN, tuple(self._accepted()))
-        yield Chain("steer", ((nft.jump(CHAIN),), (nft.set_mark(MESH_MARK, MESH_MARK),)))
-        yield Chain("steering", tuple(self._steering(ranges, local)), "output", _AFTER_DNAT, "route")
+        yield Chain("steer", ((nft.jump(CHAIN),), (nft.set_mark(claims.MESH_MARK.mask, claims.MESH_MARK.mask),)))
+        yield nft.base_chain(claims.STEERING, self._steering(ranges, local))
         if self._answers:
-            yield Chain("from_mesh", tuple(self._from_mesh(ranges, mesh_interfaces)), "input", nft.MANGLE)
+            yield nft.base_chain(claims.FROM_MESH, self._from_mesh(ranges, mesh_interfaces))
 
     def at_boot(self, *, served: Collection[IPNetwork], known_source: nft.Part) -> Iterator[Rule]:
         """Yield the rules that replace the chains until an agent runs. The host may have other addresses by then.
@@ -154,7 +152,7 @@ class Bypass(Struct, frozen=True, kw_only=True):
         yield nft.iifname("lo"), nft.ACCEPT
         for name in mesh_interfaces:
             for version in nft.ADDRESS_TYPES:
-                yield nft.iifname(name), to_own(version), nft.set_ct_mark(MESH_MARK, MESH_MARK)
+                yield nft.iifname(name), to_own(version), _TAG_FROM_MESH
             yield nft.iifname(name), nft.ACCEPT
         for network in ranges:
             yield nft.saddr(network), _FROM_MESH, nft.DROP
@@ -170,7 +168,7 @@ def clients_chain(
     for network in protected:
         note = nft.note(nft.SADDR[network.version], f"clients{network.version}")
         rules.append((nft.saddr(network), nft.l4proto("tcp"), note))
-    return Chain("clients", tuple(rules), "input", _AFTER_FIREWALLS)
+    return nft.base_chain(claims.BOOT_CLIENTS, rules)
 
 
 def client_sets() -> Iterator[nft.Map]:

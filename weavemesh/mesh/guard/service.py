@@ -14,6 +14,7 @@ from weavemesh.base.problem import Problem
 from weavemesh.base.service import Service
 from weavemesh.base.types import IPNetwork
 from weavemesh.config.agent_config import AgentConfig
+from weavemesh.linux import claims
 from weavemesh.linux.nftables import kernel_features
 from weavemesh.linux.nftables.table_guard import NftTableGuard
 from weavemesh.mesh.guard import exits, saved, table
@@ -38,7 +39,7 @@ class Guard(Service):
         empty = saved.Saved(peer=peer, epoch=0, destinations=table.Destinations(tunnel=config.interface))
         self.saved, self._tunnel = replace(in_run or in_state or empty, peer=peer), config.interface
         self.bypass_changed = Notifier[()]("a change of the host's traffic outside the tunnel")
-        self.table = NftTableGuard(table.NAME, takes_over=True)
+        self.table = NftTableGuard(claims.GUARD)
         write = partial(saved.write, state_dir=config.state_dir, run_dir=config.run_dir)
         self.autosave = Autosave(lambda: state_files.GUARD.encode(self.saved), write)
 

@@ -15,13 +15,13 @@ from typing import Final
 from msgspec import Struct
 
 from weavemesh.base.types import IPNetwork
+from weavemesh.linux import claims
 from weavemesh.linux.interface_names import DEVICES_INTERFACE, HOST_PREFIX
 from weavemesh.linux.nftables import rules as nft
 from weavemesh.mesh.guard.bypass import CHAIN, Bypass, client_sets, clients_chain, from_own
 from weavemesh.mesh.guard.exits import Exits, exception_rules, hop_sets, is_on_link
 from weavemesh.mesh.peers.routes import RoutedNetwork
 
-NAME: Final = f"{nft.PREFIX}guard"
 NEIGHBOR_DISCOVERY: Final = nft.match("icmpv6 type", range(133, 138)), nft.match("ip6 hoplimit", 255)
 DHCP_PORTS: Final = (68, 67), (546, 547)
 """The ports of the client and the server, for DHCP and DHCPv6."""
@@ -73,7 +73,8 @@ class Destinations(Struct, frozen=True, kw_only=True):
         rules = (*self._unprotected(), *self._bridged(), (nft.jump(CHAIN),), *self._ranges(), *self._routed())
         ranges = _networks(self.ranges)
         bypass = self.bypass.chains(ranges=ranges, local=self._local(), mesh_interfaces=self.mesh_interfaces())
-        return nft.Table(NAME, (_leaving(rules), *bypass), (*hop_sets(), *self.bypass.sets()))
+        chains = nft.base_chain(claims.LEAVING, rules), *bypass
+        return nft.Table(claims.GUARD.name, chains, (*hop_sets(), *self.bypass.sets()))
 
     def _boot_table(self) -> nft.Table:
         served = _networks(protected for protected in self.routed if protected.is_local)
@@ -86,8 +87,8 @@ class Destinations(Struct, frozen=True, kw_only=True):
         )
         protected = _networks((*self.ranges, *self.routed))
         clients = clients_chain(protected=protected, local=self._local(), mesh_interfaces=self.mesh_interfaces())
-        chains = _leaving(rules), nft.Chain(_KNOWN_SOURCE, tuple(self._known_source())), clients
-        return nft.Table(NAME, chains, (*hop_sets(), *self.bypass.sets(), *client_sets()))
+        chains = nft.base_chain(claims.LEAVING, rules), nft.Chain(_KNOWN_SOURCE, tuple(self._known_source())), clients
+        return nft.Table(claims.GUARD.name, chains, (*hop_sets(), *self.bypass.sets(), *client_sets()))
 
     def mesh_interfaces(self) -> tuple[str, ...]:
         """Return the interfaces behind which mesh addresses are. A trailing `*` is a wildcard."""
@@ -168,10 +169,6 @@ class Destinations(Struct, frozen=True, kw_only=True):
             yield from_own(version), nft.ACCEPT
         yield nft.FROM_OWN_SOCKET, nft.RETURN
         yield (nft.ACCEPT,)
-
-
-def _leaving(rules: tuple[nft.Rule, ...]) -> nft.Chain:
-    return nft.Chain("leaving", rules, "postrouting", nft.FILTER)
 
 
 def _networks(destinations: Iterable[Protected]) -> list[IPNetwork]:

@@ -11,12 +11,6 @@ from weavemesh.base.types import IPAddress, IPNetwork
 
 WORKING_ROUTES: Final = "working-routes"
 """Name of the document attachment that lists the routed networks which a host reaches without any exception."""
-NODE_MARK: Final = 0x100000
-"""The bit of the packet mark that selects NODE_TABLE. Neither kube-proxy nor our relay uses it."""
-NODE_TABLE: Final = 6783
-"""The routing table that rules select: for Kubernetes nodes in other clouds, and for blocks that the host's own routes
-would hide.
-"""
 
 Role = Literal["client", "gateway", "inside", "skipped"]
 """A host's role for a routed network, which is a network outside the mesh that is reached through a gateway peer.

@@ -27,7 +27,7 @@ from weavemesh.base.errors import UserError
 from weavemesh.base.own_pod import WORKLOAD
 from weavemesh.base.problem import Problem
 from weavemesh.base.types import IPAddress, IPNetwork
-from weavemesh.linux import codes, host
+from weavemesh.linux import claims, codes, host
 from weavemesh.linux.failures import FAILURES, problem_of
 from weavemesh.linux.netlink import rtnetlink
 from weavemesh.linux.netlink.rtnetlink import (
@@ -44,7 +44,6 @@ from weavemesh.linux.sysctl import FORWARDING, PROC_SYS, Change, ForwardingGate,
 from weavemesh.linux.wireguard.datapath import TUNNEL_KINDS, Datapath, choose, name_is_taken
 from weavemesh.linux.wireguard.device import Device, SetPeer, port_is_taken
 from weavemesh.linux.wireguard.userspace import Userspace
-from weavemesh.mesh.peers.routes import NODE_TABLE
 from weavemesh.mesh.tunnel import diff
 from weavemesh.mesh.tunnel.describe import describe
 from weavemesh.mesh.tunnel.interface import ApplyReport
@@ -473,7 +472,7 @@ class Kernel:
         return KernelRoute(
             destination=route.destination,
             kind="unicast" if is_device else "unreachable",
-            table=NODE_TABLE if route.is_by_rule else MAIN_TABLE,
+            table=claims.NODE_TABLE.value if route.is_by_rule else MAIN_TABLE,
             index=self._require_index() if is_device else None,
             source=route.source,
             metric=YIELDING_METRIC * yields if is_device else UNREACHABLE_METRIC,
@@ -534,11 +533,12 @@ async def _wait_for_port(port: int) -> None:
 def _routes(routes: Iterable[KernelRoute], index: int | None) -> Iterable[Route]:
     """Yield the routes into the tunnel device and the `unreachable` routes, skipping the routes to local pods."""
     for route in routes:
-        if route.table not in (MAIN_TABLE, NODE_TABLE):
+        if route.table not in (MAIN_TABLE, claims.NODE_TABLE.value):
             continue
         if route.kind == "unicast" and index is not None and route.index == index:
             yields = route.metric == YIELDING_METRIC and route.destination.num_addresses > 1
-            yield Route(route.destination, "device", route.source, route.mtu, yields, route.table == NODE_TABLE)
+            is_by_rule = route.table == claims.NODE_TABLE.value
+            yield Route(route.destination, "device", route.source, route.mtu, yields, is_by_rule)
         elif route.kind == "unreachable" and route.metric == UNREACHABLE_METRIC:
             yield Route(route.destination, "unreachable", None)
 

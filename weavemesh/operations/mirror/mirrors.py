@@ -26,6 +26,7 @@ from weavemesh.base.reconciler import Reconciler
 from weavemesh.base.state_directory import StateDirectory
 from weavemesh.base.types import HOST_IDENT
 from weavemesh.containers.pods.model import host_ifname
+from weavemesh.linux import claims
 from weavemesh.linux.nftables import kernel_features as features
 from weavemesh.linux.nftables import ruleset
 from weavemesh.linux.nftables.table_guard import NftTableGuard
@@ -67,7 +68,7 @@ class Mirrors:
         """
         self._gone_since: dict[str, float] = {}
         """For each mirrored pod, the time at which the pod or its collector was first found missing."""
-        self._guard = NftTableGuard(rules.NAME, family="netdev")
+        self._guard = NftTableGuard(claims.MIRROR)
         self._file = Autosave(lambda: saved.encode(self), partial(saved.write, folder))
         self._file.mark_loaded()
         self._changing = asyncio.Lock()

@@ -9,12 +9,11 @@ from typing import Final
 
 from msgspec import Struct
 
+from weavemesh.linux import claims
 from weavemesh.linux.nftables import rules as nft
 from weavemesh.linux.nftables.rules import Chain, Rule, Table
 from weavemesh.operations.mirror.devices import VXLAN_PORT, Exit
 from weavemesh.operations.mirror.requests import Port
-
-NAME: Final = f"{nft.PREFIX}mirror"
 
 _IS_COPY: Final[Rule] = (nft.l4proto("udp"), nft.match("th dport", VXLAN_PORT), nft.ACCEPT)
 _PORT_UNREACHABLE: Final = 0x0303
@@ -47,19 +46,24 @@ def table(copying: Collection[Copying], *, has_egress: bool) -> Table:
     """Build the mirroring table. If `has_egress` is false, only packets that pods send are copied."""
     chains = [chain for pod in copying for chain in _pod_chains(pod, has_egress=has_egress)]
     for exit_ in sorted({pod.exit for pod in copying}, key=lambda exit_: exit_.name):
-        chains.append(Chain(f"{exit_.veth}-{exit_.entry}", ((nft.fwd(exit_.vxlan),),), "ingress", device=exit_.veth))
+        chains.append(_exit_chain(exit_.veth, index=exit_.entry, verdict=nft.fwd(exit_.vxlan)))
         # Drop incoming VXLAN packets, because anyone could send them to this host.
-        chains.append(Chain(f"{exit_.name}-{exit_.vxlan}", ((nft.DROP,),), "ingress", device=exit_.name))
-    return Table(NAME, tuple(chains), family="netdev")
+        chains.append(_exit_chain(exit_.name, index=exit_.vxlan, verdict=nft.DROP))
+    return Table(claims.MIRROR.name, tuple(chains), family=claims.MIRROR.family)
+
+
+def _exit_chain(device: str, *, index: int, verdict: nft.Part) -> Chain:
+    return nft.base_chain(claims.MIRROR_EXIT, [(verdict,)], name=f"{device}-{index}", device=device)
 
 
 def _pod_chains(pod: Copying, *, has_egress: bool) -> Iterator[Chain]:
     copies = tuple(
         (*matches, nft.dup(pod.exit.entry), nft.comment(pod.display_name)) for matches in _port_matches(pod.port)
     )
-    yield Chain(f"from-{pod.link}-{pod.index}", (_IS_ANSWER_TO_COPY, *copies), "ingress", device=pod.link)
+    suffix = f"{pod.link}-{pod.index}"
+    yield nft.base_chain(claims.MIRROR_FROM, (_IS_ANSWER_TO_COPY, *copies), name=f"from-{suffix}", device=pod.link)
     if has_egress:
-        yield Chain(f"to-{pod.link}-{pod.index}", (_IS_COPY, *copies), "egress", device=pod.link)
+        yield nft.base_chain(claims.MIRROR_TO, (_IS_COPY, *copies), name=f"to-{suffix}", device=pod.link)
 
 
 def _port_matches(port: Port | None) -> Iterator[Rule]:

@@ -17,11 +17,11 @@ from weavemesh.base.formatting import and_more
 from weavemesh.base.own_pod import WORKLOAD
 from weavemesh.base.problem import Problem
 from weavemesh.base.types import IPNetwork, overlap
+from weavemesh.linux import claims
 from weavemesh.linux.host import inside
 from weavemesh.linux.interface_names import POD_LINK
 from weavemesh.linux.netlink.rtnetlink import MAIN_TABLE, RouteSocket
 from weavemesh.linux.sysctl import FORWARDING, Settings
-from weavemesh.mesh.guard.bypass import MESH_MARK
 from weavemesh.mesh.peers.routes import RoutedNetwork
 from weavemesh.operations.status import codes
 
@@ -176,7 +176,7 @@ def _effect(netlink: RouteSocket, network: IPNetwork, interfaces: Collection[str
     """Describe where the kernel sends packets for a network, or return "" if it uses one of the expected interfaces."""
     names = dict(socket.if_nameindex())
     # The first and last addresses of a network can have their own routes, so another address is tested.
-    index = netlink.index_towards(network[-2 if network.num_addresses > 2 else 0], mark=MESH_MARK)
+    index = netlink.index_towards(network[-2 if network.num_addresses > 2 else 0], mark=claims.MESH_MARK.mask)
     actual = None if index is None else names.get(index, "lo")
     if actual in ("lo", *interfaces) or not any(name in names.values() for name in interfaces):
         return ""

@@ -15,7 +15,8 @@ from weavemesh.base.host_port import DNS_PORT
 from weavemesh.base.service import Answers, Service
 from weavemesh.base.types import IPAddress
 from weavemesh.containers.pods.model import GATEWAY_IPV4
-from weavemesh.linux.firewalls import checks, transit_table
+from weavemesh.linux import claims
+from weavemesh.linux.firewalls import checks
 from weavemesh.linux.firewalls.needed_packets import CLIENT_PORT, Packet
 from weavemesh.linux.firewalls.other_firewalls import OtherFilters
 from weavemesh.linux.firewalls.transit import TransitFilter, remedy
@@ -68,7 +69,7 @@ class ObstacleService(Service):
             return []
         name = self._directory.display_name(self._host.identity.name)
         sentence = (
-            f"{name} is not a router, so the nftables table {transit_table.NAME} drops the packets from "
+            f"{name} is not a router, so the nftables table {claims.TRANSIT.name} drops the packets from "
             f"{names[0]} to {names[1]}; {remedy(client.version)}"
         )
         return [sentence]

@@ -16,6 +16,7 @@ from weavemesh.base.logs import Event, log
 from weavemesh.base.notifier import Notifier
 from weavemesh.base.problem import Problem
 from weavemesh.base.types import IPAddress, IPNetwork
+from weavemesh.linux import claims
 from weavemesh.linux.netlink import nfqueue
 from weavemesh.linux.netlink.nflog import PacketLog
 from weavemesh.linux.nftables import kernel_features as features
@@ -53,7 +54,7 @@ class Follower:
         self._reader = reader
         self._has_had_pods = False
         """True once the host has had a pod. Until then, the agent does not capture DNS traffic."""
-        self._guard = NftTableGuard(table.NAME, takes_over=True)
+        self._guard = NftTableGuard(claims.DOMAINS)
         self._guard.replaced.watch(_send_heartbeat)
         self._spec = table.TableSpec(
             mesh=(),
@@ -140,7 +141,7 @@ class Follower:
             return
         while True:
             try:
-                packets = PacketLog(table.LOG_GROUP, delay_s=LOG_DELAY_S, buffer_bytes=LOG_BUFFER_BYTES)
+                packets = PacketLog(claims.DOMAINS_LOG.value, delay_s=LOG_DELAY_S, buffer_bytes=LOG_BUFFER_BYTES)
             except UserError as error:
                 await self._fail("log", _not_held(error.sentence, error.remedy))
                 continue
@@ -158,8 +159,8 @@ class Follower:
         while True:
             await self._changed.wait_until(lambda: self._spec.held)
             try:
-                statement = await nfqueue.statement(table.QUEUE)
-                queue = nfqueue.PacketQueue(table.QUEUE)
+                statement = await nfqueue.statement(claims.DOMAINS_QUEUE.value)
+                queue = nfqueue.PacketQueue(claims.DOMAINS_QUEUE.value)
             except (UserError, OSError) as error:
                 await self._fail("queue", _no_queue(error))
                 continue
@@ -201,7 +202,7 @@ def _send_heartbeat() -> None:
 def _no_queue(error: UserError | OSError) -> Problem:
     if isinstance(error, OSError) and error.errno == errno.EPERM:
         return _not_held(
-            f"another process receives the packets of queue {table.QUEUE}",
+            f"another process receives the packets of queue {claims.DOMAINS_QUEUE.value}",
             "let it use another queue (its process id is in /proc/net/netfilter/nfnetlink_queue)",
         )
     return _not_held(

@@ -18,12 +18,10 @@ from msgspec import Struct
 
 from weavemesh.base.host_port import DNS_PORT
 from weavemesh.base.types import IPAddress, IPNetwork
+from weavemesh.linux import claims
 from weavemesh.linux.nftables import rules as nft
 from weavemesh.linux.nftables.rules import Chain, Field, Map, Rule, Table
 
-NAME: Final = f"{nft.PREFIX}domains"
-QUEUE: Final = 6783
-LOG_GROUP: Final = 6785
 QUESTION, ANSWER = "question", "answer"
 """NFLOG prefixes for DNS queries and responses."""
 ALIVE: Final = b"weavemesh: alive"
@@ -55,6 +53,7 @@ Excess packets are delivered without being copied.
 ALL_LOGGED_PER_S: Final = 1000
 """Combined rate limit for logging the DNS packets of all pods without domain rules."""
 
+_LOG: Final = claims.DOMAINS_LOG.value
 _QUESTION_BYTES: Final = 400
 """Number of bytes logged per query, enough for the headers and the longest name."""
 _ANSWER_BYTES: Final = 1500
@@ -116,16 +115,16 @@ class TableSpec(Struct, frozen=True, kw_only=True):
         )
         chains = (
             # This chain runs after the chain that drops packets with a spoofed source.
-            Chain("questions", tuple(questions), "prerouting", nft.RAW + 10),
+            nft.base_chain(claims.DOMAIN_QUERIES, questions),
             Chain("asked", tuple(self._asked())),
-            Chain("answers", (*answers, *([renew] if self.queue else [])), "postrouting", nft.SRCNAT + 100),
+            nft.base_chain(claims.DOMAIN_RESPONSES, (*answers, *([renew] if self.queue else []))),
             Chain("from-53", tuple(from_53)),
             Chain("from-resolver", tuple(self._from_resolver())),
             Chain("hold", tuple(self._hold())),
             Chain("log-question", (_logged(QUESTION, _QUESTION_BYTES),)),
             Chain("log-answer", (_logged(ANSWER, _ANSWER_BYTES),)),
         )
-        return Table(NAME, chains, tuple(self._sets()))
+        return Table(claims.DOMAINS.name, chains, tuple(self._sets()))
 
     def _sets(self) -> Iterator[Map]:
         yield Map("alive", (nft.INET_SERVICE,), None, timeout_s=ALIVE_S)
@@ -142,7 +141,7 @@ class TableSpec(Struct, frozen=True, kw_only=True):
         for version in _VERSIONS:
             is_held = nft.is_in(version.saddr, f"held{version.suffix}")
             within = nft.limit_by(version.saddr, f"rate-held-questions{version.suffix}", ASKED_PER_S, burst=ASKED_BURST)
-            yield is_held, within, nft.log(LOG_GROUP, QUESTION, packet_bytes=_QUESTION_BYTES), nft.ACCEPT
+            yield is_held, within, nft.log(_LOG, QUESTION, packet_bytes=_QUESTION_BYTES), nft.ACCEPT
         for version, network in self._networks():
             within = nft.limit_by(version.saddr, f"rate-questions{version.suffix}", LOGGED_PER_S, burst=LOGGED_BURST)
             yield nft.saddr(network), within, nft.goto("log-question")
@@ -171,10 +170,10 @@ class TableSpec(Struct, frozen=True, kw_only=True):
             yield over, nft.COUNTER, nft.DROP
         # The resolver's SYN is only logged, not queued, because the agent needs nothing but its initial sequence
         # number.
-        yield nft.TCP_FLAGS_SYN, nft.log(LOG_GROUP, ANSWER, packet_bytes=_ANSWER_BYTES, at_once=True), nft.ACCEPT
+        yield nft.TCP_FLAGS_SYN, nft.log(_LOG, ANSWER, packet_bytes=_ANSWER_BYTES, at_once=True), nft.ACCEPT
         # The agent must see a DNS query before it sees the response, but the query may still be waiting in an NFLOG
         # batch. Flush that batch by logging the first byte of the response; the agent ignores this extra log entry.
-        yield nft.log(LOG_GROUP, "held", packet_bytes=1, at_once=True), self.queue
+        yield nft.log(_LOG, "held", packet_bytes=1, at_once=True), self.queue
 
     def _networks(self) -> Iterator[tuple[_Version, IPNetwork]]:
         return (
@@ -183,7 +182,7 @@ class TableSpec(Struct, frozen=True, kw_only=True):
 
 
 def _logged(prefix: str, packet_bytes: int) -> Rule:
-    return nft.limit(ALL_LOGGED_PER_S), nft.log(LOG_GROUP, prefix, packet_bytes=packet_bytes)
+    return nft.limit(ALL_LOGGED_PER_S), nft.log(_LOG, prefix, packet_bytes=packet_bytes)
 
 
 def _of(version: _Version, addresses: Collection[IPAddress]) -> list[IPAddress]:

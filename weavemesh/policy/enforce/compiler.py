@@ -29,6 +29,7 @@ from msgspec.structs import replace
 
 from weavemesh.base.host_port import DNS_PORT
 from weavemesh.base.types import IPInterface, IPNetwork
+from weavemesh.linux import claims
 from weavemesh.linux.firewalls.iptables import DNS_SERVER
 from weavemesh.linux.nftables import rules as nft
 from weavemesh.linux.nftables.names import hashed
@@ -41,21 +42,11 @@ from weavemesh.policy.enforce.members import Known, Members, PortMembers
 from weavemesh.policy.enforce.names import Addresses, address_set, name_of, unique_names
 from weavemesh.policy.evaluation import evaluate
 
-LOG_GROUP: Final = 6783
-"""NFLOG group for denied packets. The log prefix is "in" or "out", plus "-reply" for packets to the client."""
 LOGGED_PER_SECOND_MAX: Final = 100
 LOGGED_BYTES: Final = 128
 """Number of bytes logged per denied packet, which is enough for the addresses and ports."""
-MARK_MASK: Final = 0xFF000000
-"""The bits of the conntrack mark that network policies use.
-
-Two bits record that egress and ingress were allowed. The others record which version of the rules allowed them.
-"""
-_EGRESS_ALLOWED, _INGRESS_ALLOWED = 0x80000000, 0x40000000
-"""Bits in the conntrack mark which record that the egress rules or the ingress rules have allowed the connection.
-
-The ingress bit is only ever set together with the egress bit.
-"""
+_EGRESS_ALLOWED, _INGRESS_ALLOWED = claims.EGRESS_MARK.mask, claims.INGRESS_MARK.mask
+"""The ingress bit is only ever set together with the egress bit."""
 _MESH_DNS: Final = IPv4Address(DNS_SERVER)
 _DNS_FIELDS: Final[Mapping[str, nft.Field]] = {"udp": "udp dport", "tcp": "tcp dport"}
 _NEIGHBOR_DISCOVERY: Final = range(133, 137)
@@ -82,9 +73,8 @@ class Side(Struct, frozen=True):
     address: Mapping[int, nft.Field]
     """Maps each IP version to the header field that holds the local pod's address in the first packet of a connection.
     """
-    hook: nft.Hook
-    """Netfilter hook at which the rules run, after destination NAT. Connections from the host itself bypass it."""
-    priority: int
+    stage: claims.Stage
+    """Where the rules run, which is after destination NAT. Connections from the host itself bypass it."""
     case: str | None = None
     """The name of the chain, if the rules check one of several sets of policies that must all allow a connection."""
 
@@ -125,8 +115,8 @@ class Side(Struct, frozen=True):
 
 _LINK_LOCAL: Final = IPv4Network("169.254.0.0/16")
 """The network in which node-local DNS caches usually listen."""
-INGRESS: Final = Side("ingress", "in", "reply", "original", "to", nft.DADDR, "forward", nft.FILTER - 10)
-EGRESS: Final = Side("egress", "out", "original", "reply", "from", nft.SADDR, "prerouting", nft.DSTNAT + 10)
+INGRESS: Final = Side("ingress", "in", "reply", "original", "to", nft.DADDR, claims.INGRESS)
+EGRESS: Final = Side("egress", "out", "original", "reply", "from", nft.SADDR, claims.EGRESS)
 
 
 class Family(Struct, frozen=True):
@@ -253,8 +243,8 @@ class Compiler:
         `noisy` lists address blocks whose owners send many denied packets; such packets are logged under a separate
         rate limit.
         """
-        allowed_out = nft.ct_mark(_EGRESS_ALLOWED | number, MARK_MASK ^ _INGRESS_ALLOWED)
-        allowed_in = nft.ct_mark(_EGRESS_ALLOWED | _INGRESS_ALLOWED | number, MARK_MASK)
+        allowed_out = _allowed_out(number)
+        allowed_in = nft.ct_mark(_EGRESS_ALLOWED | _INGRESS_ALLOWED | number, claims.POLICY_MASK)
         elsewhere = [(nft.no(nft.saddr(family.network)), nft.no(nft.daddr(family.network))) for family in self.families]
         for side, allowed in ((EGRESS, allowed_out), (INGRESS, allowed_in)):
             pods = [(family.version, f"{side.pods}-pods{family.suffix}") for family in self.families]
@@ -265,15 +255,16 @@ class Compiler:
                 *((side.by_subject(version, name),) for version, name in pods),
                 (side.allow,),
             )
-            yield Chain(side.direction, rules, side.hook, side.priority, changes_last=True)
+            yield nft.base_chain(side.stage, rules, changes_last=True)
             # Pods need neighbor discovery, so it is exempt from policies unless it has crossed a router. Receivers
             # ignore routed neighbor discovery packets, so such packets could only serve as a covert channel.
             verdict = (nft.ACCEPT,) if side is EGRESS else (nft.no(nft.match("ip6 hoplimit", 255)), nft.DROP)
             neighbors = nft.match("icmpv6 type", _NEIGHBOR_DISCOVERY), *verdict
             untracked = neighbors, *((nft.vmap(side.address[version], name),) for version, name in pods)
             yield Chain(f"untracked-{side.word}", untracked)
+            # The log prefix is "in" or "out", plus "-reply" for packets to the client.
             log, reply_log = (
-                (nft.limit(LOGGED_PER_SECOND_MAX), nft.log(LOG_GROUP, prefix, packet_bytes=LOGGED_BYTES))
+                (nft.limit(LOGGED_PER_SECOND_MAX), nft.log(claims.DENIALS_LOG.value, prefix, packet_bytes=LOGGED_BYTES))
                 for prefix in (side.word, f"{side.word}-reply")
             )
             last = nft.DROP if self._is_enforced else side.allow
@@ -285,11 +276,11 @@ class Compiler:
             yield Chain(f"denied-{side.word}", ((nft.COUNTER,), *noisy_rules, *logging, (last,)))
             if noisy:
                 yield Chain(f"noisy-{side.word}", (*logging, (last,)))
-        note_out = nft.set_ct_mark(_EGRESS_ALLOWED | number, MARK_MASK)
+        note_out = nft.set_ct_mark(_EGRESS_ALLOWED | number, claims.POLICY_MASK)
         yield Chain("allowed-out", ((note_out,), (nft.ACCEPT,)), changes_last=True)
         # Mark the connection as fully allowed only if the current version of the rules allowed its egress. The rules
         # may have been replaced after this packet passed the egress chain and before it reached the ingress chain.
-        note_in = allowed_out, nft.set_ct_mark(_EGRESS_ALLOWED | _INGRESS_ALLOWED | number, MARK_MASK)
+        note_in = allowed_out, nft.set_ct_mark(_EGRESS_ALLOWED | _INGRESS_ALLOWED | number, claims.POLICY_MASK)
         yield Chain("allowed-in", (note_in, (nft.ACCEPT,)), changes_last=True)
 
     def bridged(self, number: int, subnets: Sequence[IPNetwork]) -> Iterator[Chain]:
@@ -300,7 +291,7 @@ class Compiler:
         """
         if not subnets:
             return
-        rules: list[nft.Rule] = [(nft.ct_mark(_EGRESS_ALLOWED | number, MARK_MASK ^ _INGRESS_ALLOWED), nft.ACCEPT)]
+        rules: list[nft.Rule] = [(_allowed_out(number), nft.ACCEPT)]
         on_bridge: list[nft.Rule] = []
         for subnet in subnets:
             version = subnet.version
@@ -311,8 +302,8 @@ class Compiler:
             on_bridge += ((nft.saddr(subnet), nft.daddr(near), nft.ACCEPT) for near in (subnet, *_UNROUTED[version]))
         neighbors, to_egress = (nft.match("icmpv6 type", _NEIGHBOR_DISCOVERY), nft.ACCEPT), (nft.goto("bridged-out"),)
         yield Chain("bridged-out", tuple(rules), changes_last=True)
-        yield Chain("bridged-input", (neighbors, to_egress), "input", nft.FILTER - 20)
-        yield Chain("bridged-forward", (*on_bridge, to_egress), "forward", nft.FILTER - 20)
+        yield nft.base_chain(claims.BRIDGED_INPUT, (neighbors, to_egress))
+        yield nft.base_chain(claims.BRIDGED_FORWARD, (*on_bridge, to_egress))
 
     def pod(self, address: IPv4Address, entry: Entry | None, *, sides: Iterable[Side] = (INGRESS, EGRESS)) -> PodChains:
         """Compile the nftables chains for a local pod.
@@ -676,3 +667,8 @@ def _untracked_dns(rule: model.Rule, side: Side, to_this_host: nft.Part) -> Iter
     for protocol, field in _DNS_FIELDS.items() if side is EGRESS and rule.peers != () else ():
         if protocol in covered:
             yield nft.CT_STATE_UNTRACKED, to_this_host, nft.match(field, DNS_PORT)
+
+
+def _allowed_out(number: int) -> nft.Part:
+    """Match the connections that this version of the egress rules has allowed."""
+    return nft.ct_mark(_EGRESS_ALLOWED | number, claims.POLICY_MASK ^ _INGRESS_ALLOWED)

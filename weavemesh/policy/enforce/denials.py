@@ -24,10 +24,10 @@ from weavemesh.base.ip_packet import IpPacket
 from weavemesh.base.notifier import Notifier
 from weavemesh.base.problem import Problem
 from weavemesh.base.types import IPAddress
+from weavemesh.linux import claims
 from weavemesh.linux.netlink.nflog import LoggedPacket, PacketLog
 from weavemesh.policy.advice import advised
 from weavemesh.policy.endpoints import Endpoint, Endpoints
-from weavemesh.policy.enforce.compiler import LOG_GROUP
 from weavemesh.policy.evaluation import evaluate, has_known_labels
 from weavemesh.policy.model import Direction
 from weavemesh.policy.requests import Decision, Denial, DeniedEnd, RecentDenials
@@ -122,7 +122,7 @@ class Denials:
         """Collect denied packets from the kernel's log until cancelled."""
         while True:
             try:
-                with PacketLog(LOG_GROUP) as log:
+                with PacketLog(claims.DENIALS_LOG.value) as log:
                     self.problem = None
                     while True:
                         for packet in await log.receive():

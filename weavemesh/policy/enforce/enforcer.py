@@ -22,8 +22,8 @@ from weavemesh.base.problem import Problem
 from weavemesh.base.reconciler import Reconciler
 from weavemesh.base.service import Service
 from weavemesh.base.types import IPAddress
+from weavemesh.linux import claims
 from weavemesh.linux.nftables import kernel_features as features
-from weavemesh.linux.nftables.live_sets import LiveSets
 from weavemesh.linux.nftables.table_guard import NftTableGuard
 from weavemesh.mesh.directory.model import Entry, UsersChange
 from weavemesh.mesh.directory.service import Directory
@@ -33,7 +33,6 @@ from weavemesh.policy.domains.service import DomainService
 from weavemesh.policy.endpoints import Endpoints
 from weavemesh.policy.enforce import kernel_table
 from weavemesh.policy.enforce.compiled import CompiledPolicies
-from weavemesh.policy.enforce.compiler import MARK_MASK
 from weavemesh.policy.enforce.denials import Denials
 from weavemesh.policy.enforce.peer_labels import PeerLabels
 from weavemesh.policy.enforce.rules import PolicyRules
@@ -79,14 +78,6 @@ class NotEnforced(UserError):
     """Raised if the policies for a new pod cannot be enforced."""
 
 
-def table_guard(live: LiveSets | None = None) -> NftTableGuard:
-    """Return an object that applies the nftables table for network policies, and repairs it after outside changes.
-
-    `live` supplies the IP addresses that pods have resolved for allowed domain names.
-    """
-    return NftTableGuard(kernel_table.NAME, mark_mask=MARK_MASK, live=live)
-
-
 class Enforcer(Service):
     """Enforces the policies of all sources on this host. It is ready once the kernel enforces the stored policies."""
 
@@ -107,7 +98,7 @@ class Enforcer(Service):
         self.is_enforced = is_enforced
         has_fib, self._has_log = features.has(features.FIB), features.has(features.LOG, features.LIMIT)
         self._rules = PolicyRules(is_enforced=is_enforced, has_fib=has_fib, has_log=self._has_log)
-        self._guard = table_guard(domains.sets.live)
+        self._guard = NftTableGuard(claims.POLICY, live=domains.sets.live)
         self.attempted = self._guard.attempted
         self._missing_feature = features.problem_without(
             features.NF_TABLES, features.CT, features.CT_MARK, features.COUNTER, effect=features.CT_MARK.cost

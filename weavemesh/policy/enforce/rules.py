@@ -11,16 +11,16 @@ from typing import Final, assert_never
 
 from gossip import PeerName
 from weavemesh.base.types import IPAddress, IPNetwork
+from weavemesh.linux import claims
 from weavemesh.linux.nftables.rules import INET_SERVICE, Chain, Map, Set, Table, set_of
 from weavemesh.mesh.directory.model import Entry
 from weavemesh.policy.domains.set_names import USED_SETS
 from weavemesh.policy.enforce.compiler import Compiler, Family, HostChains, PodChains
-from weavemesh.policy.enforce.kernel_table import NAME
 from weavemesh.policy.enforce.members import Members, MemberSets, PortMembers, Progress
 from weavemesh.policy.enforce.names import Addresses, address_set, describe
 from weavemesh.policy.model import Nodes, Policies, Resolvers
 
-_GENERATIONS: Final = 64
+_GENERATIONS: Final = 2 ** claims.GENERATION_MARK.mask.bit_count()
 """Number of versions of the firewall rules that the conntrack mark can tell apart, using six bits.
 
 The mark records which version allowed a connection, so that the connection is checked again under stricter rules.
@@ -165,12 +165,13 @@ class PolicyRules:
             self._is_stricter = False
             self._chains = ()
         marks_epoch, number = divmod(self._generation, _GENERATIONS)
+        name, mark = claims.POLICY.name, claims.GENERATION_MARK.holding(number)
         self._chains = self._chains or (
-            *self._compiler.common(number << 24, self._noisy),
-            *self._compiler.bridged(number << 24, self._host.bridges),
+            *self._compiler.common(mark, self._noisy),
+            *self._compiler.bridged(mark, self._host.bridges),
             *self._host.chains,
         )
-        return Table(NAME, self._chains, self._maps, sets, self._epoch, groups=groups, marks_epoch=marks_epoch)
+        return Table(name, self._chains, self._maps, sets, self._epoch, groups=groups, marks_epoch=marks_epoch)
 
     def _compile(self, policies: Policies, families: tuple[Family, ...]) -> None:
         self._compiler = Compiler(

@@ -8,6 +8,7 @@ import pytest
 from msgspec.structs import replace
 
 from tests.unit.weavemesh.sample_kernel import SampleKernel
+from weavemesh.linux import claims
 from weavemesh.linux.netlink import conntrack
 from weavemesh.linux.nftables import ruleset, table_guard
 from weavemesh.linux.nftables.rules import Chain, Table
@@ -60,8 +61,8 @@ def kernel(monkeypatch):
 
 
 @asynccontextmanager
-async def running(**settings):
-    guard = NftTableGuard(NAME, **settings)
+async def running(*, takes_over=False, **settings):
+    guard = NftTableGuard(claims.OwnTable(NAME, "", takes_over=takes_over, **settings))
     async with asyncio.timeout(60), asyncio.TaskGroup() as group:
         task = group.create_task(guard.run())
         yield guard

@@ -7,20 +7,21 @@ import pytest
 from msgspec.structs import replace
 
 from weavemesh.access.overlap.plan import ITEMS_MAX, Needs, plan
-from weavemesh.access.overlap.routing import CONTAINER_TABLE, OWN_TABLE, is_managed
+from weavemesh.access.overlap.routing import is_managed
 from weavemesh.access.overlap.surroundings import Surroundings
+from weavemesh.linux import claims
 from weavemesh.linux.netlink.routing_rules import RoutingRule, selectors
 from weavemesh.linux.netlink.rtnetlink import MAIN_TABLE, KernelRoute
-from weavemesh.mesh.guard.bypass import MESH_MARK, Server
-from weavemesh.mesh.peers.routes import NODE_TABLE, RoutedNetwork
+from weavemesh.mesh.guard.bypass import Server
+from weavemesh.mesh.peers.routes import RoutedNetwork
 
 RANGE = ip_network("10.32.0.0/12")
 NEEDS = Needs(ranges=(RANGE,), ssh_ports=(22,))
 DHCP = Server(str(RANGE), "udp", 67, source_port=68)
-EVERYTHING = selectors(without_mark=MESH_MARK)
-SSH_REPLIES = selectors(without_mark=MESH_MARK, protocol=socket.IPPROTO_TCP, source_port=22)
-ICMP = selectors(without_mark=MESH_MARK, protocol=socket.IPPROTO_ICMP)
-DHCP_REQUESTS = selectors(without_mark=MESH_MARK, protocol=socket.IPPROTO_UDP, source_port=68, port=67)
+EVERYTHING = selectors(without_mark=claims.MESH_MARK.mask)
+SSH_REPLIES = selectors(without_mark=claims.MESH_MARK.mask, protocol=socket.IPPROTO_TCP, source_port=22)
+ICMP = selectors(without_mark=claims.MESH_MARK.mask, protocol=socket.IPPROTO_ICMP)
+DHCP_REQUESTS = selectors(without_mark=claims.MESH_MARK.mask, protocol=socket.IPPROTO_UDP, source_port=68, port=67)
 MAIN_RULE = RoutingRule(version=4, priority=32766, table=MAIN_TABLE, is_ours=False)
 
 
@@ -69,7 +70,7 @@ def test_a_host_inside_the_range_keeps_its_router_and_its_clients():
     assert planned.colliding.keys() == {ip_address("10.33.0.1"), ip_address("10.33.0.7")}
     assert planned.shadowed == (ip_network("10.33.0.0/24"),)
     assert selected(planned, source="10.33.0.7") == {EVERYTHING}
-    copied = {str(route.destination) for route in planned.routes if route.table == OWN_TABLE}
+    copied = {str(route.destination) for route in planned.routes if route.table == claims.OWN_TABLE.value}
     assert copied == {"10.33.0.0/24", "0.0.0.0/0"}
 
 
@@ -115,7 +116,9 @@ def test_a_dhcp_server_cannot_exempt_the_range_by_announcing_many_routers():
 
 def test_the_host_reaches_its_containers_except_one_that_has_the_address_of_its_router():
     host = replace(INSIDE, to_containers=(route("10.33.0.1/32", index=9), route("10.32.0.2/32", index=9)))
-    copied = [str(route.destination) for route in plan(NEEDS, host).routes if route.table == CONTAINER_TABLE]
+    copied = [
+        str(route.destination) for route in plan(NEEDS, host).routes if route.table == claims.CONTAINER_TABLE.value
+    ]
     assert copied == ["10.32.0.2/32"]
 
 
@@ -127,11 +130,11 @@ def test_the_rules_of_a_vpn_keep_their_meaning_but_do_not_take_the_packets_of_th
     assert (before_vpn[-1].table, before_vpn[-1].destination) == (MAIN_TABLE, RANGE)
     after_all = [rule for rule in rules if rule.priority > MAIN_RULE.priority]
     assert after_all[0].goto == after_all[-1].priority, "packets that no rule has selected skip the copies"
-    assert [rule.table for rule in after_all[1:]] == [51820, OWN_TABLE, MAIN_TABLE]
+    assert [rule.table for rule in after_all[1:]] == [51820, claims.OWN_TABLE.value, MAIN_TABLE]
     assert {rule.goto for rule in before_vpn if rule.goto} == {after_all[1].priority}
 
 
 def test_neither_the_rules_of_other_programs_nor_that_for_nodes_are_removed():
     assert all(map(is_managed, plan(NEEDS, INSIDE).rules))
     assert not is_managed(MAIN_RULE)
-    assert not is_managed(RoutingRule(version=4, priority=1, table=NODE_TABLE))
+    assert not is_managed(RoutingRule(version=4, priority=1, table=claims.NODE_TABLE.value))

@@ -11,6 +11,7 @@ import pytest
 from weavemesh.containers.multicast import forwarder, plan
 from weavemesh.containers.multicast.all_members import HostMembers
 from weavemesh.containers.multicast.forwarder import Forwarder
+from weavemesh.linux import claims
 from weavemesh.linux.nftables.rules import Table
 from weavemesh.linux.nftables.table_guard import NftTableGuard
 
@@ -31,7 +32,7 @@ class Host:
             start=lambda: self.steps.append("device up"),
             remove=lambda: self.steps.append("device removed"),
         )
-        tables = Table(forwarder.admission.NAME), Table(plan.NAME)
+        tables = Table(claims.ADMISSION.name), Table(claims.COPIES.name, family="netdev")
         patch.setattr(forwarder, "device", device)
         patch.setattr(plan.Planner, "tables", lambda *_: tables)
         patch.setattr(NftTableGuard, "_apply", lambda guard, table: self._apply(guard._name, table))
@@ -81,7 +82,7 @@ async def test_the_rules_are_written_before_the_device_is_up_and_removed_after_i
         assert await host.update() == ["device removed", "table removed", "table removed"]
 
 
-@pytest.mark.parametrize("rejected", [forwarder.admission.NAME, plan.NAME])
+@pytest.mark.parametrize("rejected", [claims.ADMISSION.name, claims.COPIES.name])
 async def test_the_device_stays_down_if_the_kernel_rejects_a_table(host, rejected):
     host.rejected = rejected
     async with host.running():

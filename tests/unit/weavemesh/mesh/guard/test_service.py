@@ -17,8 +17,9 @@ from weavemesh.base.private_file import unwritable
 from weavemesh.base.state_directory import StateDirectory
 from weavemesh.config.agent_config import check
 from weavemesh.config.options import Options
+from weavemesh.linux import claims
 from weavemesh.linux.nftables import ruleset
-from weavemesh.mesh.guard import boot, boot_file, boot_record, saved, table
+from weavemesh.mesh.guard import boot, boot_file, boot_record, saved
 from weavemesh.mesh.guard.boot_record import Word
 from weavemesh.mesh.guard.bypass import Bypass
 from weavemesh.mesh.guard.exits import NO_ROUTE, Exits
@@ -99,7 +100,7 @@ async def test_a_new_identity_keeps_the_routes_only_if_the_kernel_still_has_them
     await host.protect(OFFICE)
     shutil.rmtree(host.state_dir)
     if has_table:
-        host.kernel.add_tables(table.NAME)
+        host.kernel.add_tables(claims.GUARD.name)
     assert routed(await host.start(peer="other")) == wanted
 
 
@@ -155,7 +156,7 @@ async def test_a_boot_without_the_guard_is_reported_also_by_later_agents(host, r
     if recorded:
         boot_record.write(host.run_dir, recorded)
     if has_table:
-        host.kernel.add_tables(table.NAME)
+        host.kernel.add_tables(claims.GUARD.name)
     for _start in range(2):
         guard = await host.start()
         assert bool(await guard.problems()) == is_reported
@@ -171,7 +172,7 @@ async def test_the_unit_of_an_earlier_release_replaces_any_table_but_that_of_an_
     if is_boot:
         host.reboot()
     if has_table:
-        host.kernel.add_tables(table.NAME)
+        host.kernel.add_tables(claims.GUARD.name)
     monkeypatch.setattr(ruleset, "apply", apply := AsyncMock())
     await asyncio.to_thread(boot.install, state_dir=host.state_dir, run_dir=host.run_dir)
     installed = [call.args[0] for call in apply.await_args_list]

@@ -1,19 +1,23 @@
 """The relay in a real kernel forwards the packets between two hosts, and no others."""
 
+import asyncio
 import socket
+import threading
 from ipaddress import ip_address
 
 import pytest
 from msgspec.structs import replace
 
 from gossip import PeerName
+from tests.toolkit.lab import wait_until
 from tests.toolkit.nat import Internet
 from weavemesh.base.host_port import RELAY_PORTS
 from weavemesh.base.types import Endpoint
+from weavemesh.linux import claims
 from weavemesh.linux.nftables import ruleset
 from weavemesh.mesh.connectivity.check_packet import MAGIC
 from weavemesh.mesh.connectivity.relay import End, Forwarding
-from weavemesh.mesh.connectivity.relay_nftables import TABLE, KernelRelay, Traffic
+from weavemesh.mesh.connectivity.relay_nftables import KernelRelay, Traffic
 
 A, B, C = PeerName("a"), PeerName("b"), PeerName("c")
 PORT = 6783
@@ -32,13 +36,32 @@ class Scene:
         self.machines = machines
         machines[3].run("sh", "-c", "echo 1 >/proc/sys/net/ipv4/ip_forward")
         self.relay_machine = machines[3]
+        self._loop = asyncio.new_event_loop()
+        self._thread = threading.Thread(target=machines[3].call, args=[self._loop.run_forever])
+        self._thread.start()
+        self.run(self._start())
+
+    def run(self, coroutine):
+        """Run a coroutine on the relay, beside the guard of its table."""
+        return asyncio.run_coroutine_threadsafe(coroutine, self._loop).result(60)
+
+    async def _start(self):
         self.relay = KernelRelay()
+        self._guarding = self._loop.create_task(self.relay.guard.run())
+
+    async def _stop(self):
+        self._guarding.cancel()
+        await asyncio.wait([self._guarding])
+
+    def restart(self):
+        self.run(self._stop())
+        self.run(self._start())
 
     def forward(self, *pairs):
-        self.relay_machine.call_async(lambda: self.relay.forward(pairs))
+        assert self.run(self.relay.forward(pairs))
 
     def traffic(self):
-        return dict(self.relay_machine.call_async(self.relay.traffic))
+        return dict(self.run(self.relay.traffic()))
 
     def end(self, index, local_port):
         return End(
@@ -56,6 +79,10 @@ class Scene:
         return content, source
 
     def close(self):
+        self.run(self._stop())
+        self._loop.call_soon_threadsafe(self._loop.stop)
+        self._thread.join()
+        self._loop.close()
         for one in self.sockets:
             one.close()
 
@@ -184,11 +211,10 @@ def test_ipv6_is_forwarded(scene):
     assert scene.traffic() == {(A, B): Traffic(1, 48 + len(b"to the other"))}
 
 
-def test_a_flushed_table_is_restored_by_the_next_change(scene):
-    first = Forwarding(A, B, scene.end(0, FIRST), scene.end(1, SECOND))
-    scene.forward(first)
+def test_a_flushed_table_is_restored(scene):
+    scene.forward(Forwarding(A, B, scene.end(0, FIRST), scene.end(1, SECOND)))
     scene.relay_machine.run("nft", "flush ruleset")
-    scene.forward(first, Forwarding(A, C, scene.end(0, SECOND), scene.end(2, FIRST)))
+    wait_until(lambda: scene.relay_machine.nft("list tables"), what="the repair")
     scene.say(0, b"to b", FIRST)
     assert scene.heard(1) is not None
 
@@ -198,7 +224,15 @@ def test_rules_of_a_relay(machine):
         End(Endpoint(ip_address(f"192.0.2.{number}"), PORT), Endpoint(ip_address("192.0.2.9"), port))
         for number, port in ((1, FIRST), (2, SECOND))
     ]
-    machine.call_async(lambda: KernelRelay().forward([Forwarding(A, B, *ends)]))
+
+    async def forward():
+        relay = KernelRelay()
+        async with asyncio.TaskGroup() as group:
+            guarding = group.create_task(relay.guard.run())
+            assert await relay.forward([Forwarding(A, B, *ends)])
+            guarding.cancel()
+
+    machine.call_async(forward)
     machine.assert_nft_shows(
         """
         table inet weavemesh-relay {
@@ -243,12 +277,12 @@ def test_the_ports_of_the_relay_are_reserved(scene):
 
 def test_a_restarted_agent_keeps_the_present_pairs_at_first(scene):
     scene.forward(Forwarding(A, B, scene.end(0, FIRST), scene.end(1, SECOND)))
-    listing = scene.relay_machine.run("nft", "list", "table", "inet", TABLE).stdout
-    scene.relay = KernelRelay()
+    listing = scene.relay_machine.run("nft", "list", "table", "inet", claims.RELAY.name).stdout
+    scene.restart()
     assert scene.traffic() == {}
     scene.forward()
     assert (
-        scene.relay_machine.run("nft", "list", "table", "inet", TABLE).stdout.split("chain")[0]
+        scene.relay_machine.run("nft", "list", "table", "inet", claims.RELAY.name).stdout.split("chain")[0]
         == listing.split("chain")[0]
     )
 
@@ -258,15 +292,16 @@ def test_a_pair_that_is_not_renewed_after_a_restart_is_removed(scene, monkeypatc
     scene.forward(Forwarding(A, B, scene.end(0, FIRST), scene.end(1, SECOND)))
     scene.say(0, b"before", FIRST)
     assert scene.heard(1) is not None
-    scene.relay = KernelRelay()
+    scene.restart()
     rounds = []
-    scene.relay_machine.call_async(lambda: scene.relay.adopt(lambda: rounds.append("asked") or ()))
+    scene.run(scene.relay.adopt(lambda: rounds.append("asked") or ()))
     assert len(rounds) == 3, "a late refresh would still count"
     rounds.clear()
-    scene.relay_machine.call_async(lambda: scene.relay.adopt(lambda: rounds.append("asked") or ["the pair"]))
+    scene.run(scene.relay.adopt(lambda: rounds.append("asked") or ["the pair"]))
     assert len(rounds) == 1
     scene.say(0, b"until then", FIRST)
     assert scene.heard(1) is not None
     scene.forward()
+    wait_until(lambda: not scene.relay_machine.nft("list tables"), what="the end of the table")
     scene.say(0, b"after", FIRST)
     assert scene.heard(1) is None

@@ -16,8 +16,6 @@ from weavemesh.linux.firewalls.needed_packets import Traffic
 from weavemesh.linux.nftables import messages, ruleset
 from weavemesh.linux.nftables import rules as nft
 from weavemesh.linux.nftables.table_guard import NftTableGuard
-from weavemesh.mesh.connectivity.relay_nftables import TABLE as RELAY
-from weavemesh.mesh.connectivity.relay_nftables import KernelRelay
 
 pytestmark = pytest.mark.root
 
@@ -155,11 +153,3 @@ def is_watched(machine):
     """Return whether a netfilter socket has joined the group for changes of nftables."""
     sockets = (line.split() for line in machine.run("cat", "/proc/net/netlink").stdout.splitlines())
     return any(protocol == "12" and groups == "00000040" for _, protocol, _, groups, *_ in sockets)
-
-
-def test_a_relay_without_pairs_removes_a_saved_table(machine, variants):
-    write(machine, [table for table in variants[0] if table.name == RELAY])
-    relay = KernelRelay()
-    relay.invalidate()
-    machine.call_async(lambda: relay.forward([]))
-    assert not machine.nft("list ruleset")

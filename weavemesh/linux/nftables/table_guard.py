@@ -184,14 +184,8 @@ class NftTableGuard:
             kept = before if before and declared and before.epoch == declared.epoch else None
             self._applied = await self.live.apply_table(declared, kept, self._apply)
         if declared is not None:
-            # Updates from other hosts can change set elements, and the rules of a few chains, many times per second.
-            # Log these routine changes only at debug level.
-            is_routine = before is not None and before.groups != declared.groups and before.maps is declared.maps
-            log(
-                DEBUG if is_routine else INFO,
-                Event.KERNEL_CHANGED,
-                action=f"applying the nftables table {self._name}",
-            )
+            level = DEBUG if before is not None and _is_routine(before, declared) else INFO
+            log(level, Event.KERNEL_CHANGED, action=f"applying the nftables table {self._name}")
         if declared is self._declared:
             self._is_applied.set()
         if before is None:
@@ -272,6 +266,11 @@ class NftTableGuard:
         if problem not in self.problems:
             log(WARNING, Event.KERNEL_FAILED, reason=str(problem))
         return problem
+
+
+def _is_routine(before: Table, after: Table) -> bool:
+    """Other hosts can change the elements of sets and maps, and the rules of a few chains, many times per second."""
+    return before.chains == after.chains or (before.groups != after.groups and before.maps is after.maps)
 
 
 def _delete_flows(is_stale: Callable[[conntrack.Connection], bool]) -> int:

@@ -4,26 +4,19 @@ The kernel forwards the packets where possible, and the agent forwards the rest 
 """
 
 import asyncio
-from contextlib import ExitStack, nullcontext, suppress
-from logging import WARNING
 from typing import Final
 
 from msgspec.structs import replace
 
 from gossip import PeerName
 from weavemesh.base import supervision
-from weavemesh.base.logs import Event, log
 from weavemesh.base.problem import Problem
-from weavemesh.linux.nftables import ruleset
-from weavemesh.linux.nftables.ruleset import NftablesError
 from weavemesh.mesh.connectivity.relay import End, Forwarding, Relay
-from weavemesh.mesh.connectivity.relay_nftables import TABLE, KernelRelay
+from weavemesh.mesh.connectivity.relay_nftables import KernelRelay
 from weavemesh.mesh.connectivity.relay_userspace import Pair, UserspaceRelay
 from weavemesh.mesh.limits.pace import Pace
 from weavemesh.mesh.peers.table import PeerTable
 
-RETRY_S: Final = 2.0
-"""Delay before the kernel's forwarding rules are written again after a failure."""
 ITEMS_PER_PAIR: Final = 4
 """Estimated cost of updating the rules for one pair of relayed peers, in the work units of `Pace.wait`."""
 
@@ -39,12 +32,18 @@ class RelayForwarder:
         self._lineage_of = peers.lineages.of
         self.kernel = KernelRelay()
         self.userspace = UserspaceRelay(peers.lineages.of, peers.excess.note)
-        self.problem: Problem | None = None
-        """The reason why kernel forwarding could not be set up, or None if the last attempt succeeded."""
         self._pace = Pace()
         self._changed = asyncio.Event()
         self._has_adopted = False
         self._forwarded: dict[Pair, Forwarding] = {}
+        # The guard retries a table that the kernel has refused, and its pairs count as forwarded only then.
+        self.kernel.guard.replaced.watch(self.wake)
+
+    @property
+    def problems(self) -> list[Problem]:
+        """The reasons why the kernel does not forward."""
+        effect = "this host cannot forward packets for other hosts"
+        return [replace(cause, sentence=f"{effect}: {cause.sentence}") for cause in self.kernel.guard.problems]
 
     def wake(self) -> None:
         """Schedule an update of packet forwarding. Call this when the set of peers to relay between has changed."""
@@ -65,7 +64,7 @@ class RelayForwarder:
     async def run(self) -> None:
         """Keep packet forwarding in sync with the relay allocations that peers hold on this host, until cancelled."""
         try:
-            await supervision.supervise(self._adopt, self._follow)
+            await supervision.supervise(self.kernel.guard.run, self._adopt, self._follow)
         finally:
             self.userspace.close()
 
@@ -80,35 +79,16 @@ class RelayForwarder:
         self._changed.set()
 
     async def _follow(self) -> None:
-        with ExitStack() as stack:
-            # A saved ruleset can bring the table back even if relaying is off.
-            with nullcontext() if self._relay.enabled else suppress(NftablesError):
-                stack.enter_context(ruleset.watch(TABLE, self._restore))
-            while True:
-                await self._changed.wait()
-                await self._pace.wait(ITEMS_PER_PAIR * len(self._forwarded))
-                self._changed.clear()
-                await self._apply()
-
-    def _restore(self) -> None:
-        self.kernel.invalidate()
-        self._pace.hurry()
-        self._changed.set()
+        while True:
+            await self._changed.wait()
+            await self._pace.wait(ITEMS_PER_PAIR * len(self._forwarded))
+            self._changed.clear()
+            await self._apply()
 
     async def _apply(self) -> None:
         pairs = {(pair.first_name, pair.second_name): pair for pair in self._relay.forwardings()}
         copied = self.userspace.forward(pair for pair in pairs.values() if not pair.is_for_kernel)
-        in_kernel = {names: pair for names, pair in pairs.items() if pair.is_for_kernel and self._has_adopted}
-        try:
-            if self._has_adopted:
-                await self.kernel.forward(list(in_kernel.values()))
-        except NftablesError as error:
-            if self.problem is None:
-                log(WARNING, Event.KERNEL_FAILED, reason=str(error))
-            sentence = f"this host cannot forward packets for other hosts: {error.sentence}"
-            self.problem = replace(error.problem, sentence=sentence, subject=TABLE)
-            await asyncio.sleep(RETRY_S)
-            self._changed.set()
-            return
-        self.problem = None
+        in_kernel = {names: pair for names, pair in pairs.items() if pair.is_for_kernel}
+        if not (self._has_adopted and await self.kernel.forward(list(in_kernel.values()))):
+            in_kernel = {}
         self._forwarded = in_kernel | {names: pairs[names] for names in copied}

@@ -26,11 +26,10 @@ from weavemesh.linux import claims
 from weavemesh.linux.nftables import kernel_features, ruleset
 from weavemesh.linux.nftables import rules as nft
 from weavemesh.linux.nftables.ruleset import NftablesError
+from weavemesh.linux.nftables.table_guard import NftTableGuard
 from weavemesh.linux.sysctl import PROC_SYS
 from weavemesh.mesh.connectivity.check_packet import MAGIC
 from weavemesh.mesh.connectivity.relay import End, Forwarding
-
-TABLE: Final = claims.RELAY.name
 
 ALLOCATIONS_REFRESHED_S: Final = 6.0
 """How long a restarted relay waits for peers to refresh their allocations before it checks whether all have done so.
@@ -59,20 +58,15 @@ class Traffic(Struct, frozen=True):
 
 
 class KernelRelay:
-    """Manages the nftables table through which the kernel relays packets between other peers.
-
-    The methods `forward` and `traffic` raise NftablesError if the table cannot be written or read.
-    """
+    """Declares the nftables table through which the kernel relays packets between other peers. Run its `guard`."""
 
     def __init__(self) -> None:
+        self.guard = NftTableGuard(claims.RELAY)
         self._ends: dict[Direction, tuple[End, End]] = {}
         self._marks: dict[Direction, int] = {}
         self._table: nft.Table | None = None
-        """The nftables table as it was last applied, or None if it must be applied in full."""
         self._has_old_table = False
-        """True while the kernel may have a table that the previous agent or another process has written."""
-        self._is_damaged = False
-        self._applying = asyncio.Lock()
+        """True while the kernel has the table of the previous agent."""
 
     async def adopt(self, pairs: Callable[[], Sized]) -> None:
         """If the agent's previous run left forwarding rules, wait for the relayed peers to refresh their allocations.
@@ -80,9 +74,9 @@ class KernelRelay:
         `pairs` returns the pairs of peers that have done so. The old rules stay until the next call to `forward`.
         """
         with suppress(NftablesError):
-            if TABLE in await asyncio.to_thread(ruleset.tables):
+            if claims.RELAY.name in await asyncio.to_thread(ruleset.tables):
                 self._has_old_table = True
-                ends = await ruleset.count_elements(TABLE, "to_port")
+                ends = await ruleset.count_elements(claims.RELAY.name, "to_port")
                 # Give peers several chances to refresh their relay allocations, because a request can be lost or late.
                 # The drawback is that if an old peer has gone away, relaying for new peers starts two intervals later.
                 for _ in range(ADOPTION_ROUNDS_MAX):
@@ -90,54 +84,32 @@ class KernelRelay:
                     if 2 * len(pairs()) >= ends:
                         return
 
-    def invalidate(self) -> None:
-        """Record that another process has changed the relay's nftables table, so that the next update rewrites it."""
-        self._is_damaged = True
-
-    async def forward(self, pairs: Sequence[Forwarding]) -> None:
-        """Make the kernel relay packets between exactly these pairs of peers. Do nothing if it already does."""
-        async with self._applying:
-            ends = {(pair.first_name, pair.second_name): (pair.first, pair.second) for pair in pairs}
-            ends |= {(pair.second_name, pair.first_name): (pair.second, pair.first) for pair in pairs}
-            if self._is_damaged:
-                self._is_damaged = False
-                self._has_old_table = True
-                self._ends = {}
-                self._table = None
-            if ends == self._ends and not self._has_old_table:
-                return
-            if not ends and self._table is None:
-                if TABLE in await asyncio.to_thread(ruleset.tables):
-                    await ruleset.remove(TABLE)
-                self._has_old_table = False
-                return
+    async def forward(self, pairs: Sequence[Forwarding]) -> bool:
+        """Make the kernel relay packets between exactly these pairs of peers, and return whether it does."""
+        ends = {(pair.first_name, pair.second_name): (pair.first, pair.second) for pair in pairs}
+        ends |= {(pair.second_name, pair.first_name): (pair.second, pair.first) for pair in pairs}
+        if ends != self._ends or self._has_old_table:
+            if ends and not self._ends:
+                _reserve_ports()
             marks = {direction: mark for direction, mark in self._marks.items() if direction in ends}
             used = set(marks.values())
             free = (mark for mark in _MARKS if mark not in used)
             marks |= {direction: next(free) for direction in ends if direction not in marks}
-            table = _table({marks[direction]: both for direction, both in ends.items()})
-            await self._apply(table)
-            self._ends = ends
-            self._marks = marks
-            self._table = table
-            self._has_old_table = False
-
-    async def _apply(self, table: nft.Table) -> None:
-        if self._table is not None:
-            # An incremental update fails if another process has removed the table. Fall back to applying it in full.
-            with suppress(NftablesError):
-                await ruleset.apply(table, self._table)
-                return
-        _reserve_ports()
-        await ruleset.apply(table)
+            self._ends, self._marks, self._has_old_table = ends, marks, False
+            self._table = _table({marks[direction]: both for direction, both in ends.items()}) if ends else None
+            self.guard.declare(self._table)
+        return not ends or await self.guard.wait_attempted()
 
     async def traffic(self) -> Mapping[Direction, Traffic]:
-        """Map each pair of relayed peers, as two names in sorted order, to the traffic forwarded between them."""
+        """Map each pair of relayed peers, as two names in sorted order, to the traffic forwarded between them.
+
+        Raises NftablesError if the table cannot be read.
+        """
         # Copy the references to `_table` and `_ends`, because a concurrent call to `forward` may replace both while the
         # counters are being read.
         table = self._table
         ends = self._ends
-        if table is None:
+        if table is None or not await self.guard.wait_attempted():
             return {}
         counted = await ruleset.counters(table, "from4") | await ruleset.counters(table, "from6")
         totals: dict[Direction, Traffic] = {}
@@ -209,7 +181,7 @@ def _table(directions: Mapping[int, tuple[End, End]]) -> nft.Table:
         nft.base_chain(claims.RELAY_LEAVING, leaving),
         nft.base_chain(claims.RELAY_OUTPUT, (answer,)),
     )
-    return nft.Table(TABLE, chains, tuple(maps))
+    return nft.Table(claims.RELAY.name, chains, tuple(maps))
 
 
 def _reserve_ports() -> None:

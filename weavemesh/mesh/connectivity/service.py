@@ -221,7 +221,7 @@ class ConnectivityService(Service):
         return self.paths.view(PeerName(peer))
 
     async def problems(self) -> Iterable[Problem]:
-        return filter(None, [self.forwarder.problem])
+        return self.forwarder.problems
 
     def answers(self) -> Answers:
         return {WATCH_TUNNELS: self._watch_tunnels}
@@ -330,7 +330,7 @@ class ConnectivityService(Service):
                     observed_endpoint=end.source,
                     both_allocated=both,
                     other_uses_relay=both and output.other_uses_relay,
-                    refused=output.refused or self.forwarder.problem is not None,
+                    refused=output.refused or bool(self.forwarder.problems),
                     other_uses_stream=output.other_uses_stream,
                 )
                 self._send(answer, end.source, local=end.local)

@@ -24,7 +24,8 @@ def test_no_mark_outside_its_table_has_a_bit_that_operators_or_kube_proxy_use():
 
 
 def test_no_number_is_claimed_twice():
-    for one, other in combinations(claims.NUMBERS, 2):
+    # The last of the first rules exists only with an overlap, and LAST_RULES only without one.
+    for one, other in set(combinations(claims.NUMBERS, 2)) - {(claims.FIRST_RULES, claims.LAST_RULES)}:
         if (one.kind, one.is_in_containers) == (other.kind, other.is_in_containers):
             assert one.value + one.count <= other.value or other.value + other.count <= one.value, (one, other)
 

@@ -76,8 +76,9 @@ FIRST_RULES: Final = Number(
     "wg-quick, and any rule that is added without a priority",
     count=5,
 )
+LAST_RULES: Final = Number("rule priority", 32765, "Answer ssh clients in the range outside the tunnel.", "wg-quick")
 COPIED_RULES: Final = Number(
-    "rule priority", 678_300_000, "Repeat the rules of other programs, with table 6784 for `main`.", count=100_000
+    "rule priority", 678_300_000, "With an overlap, repeat the rules of other programs.", count=100_000
 )
 FALLBACK_ZONE: Final = Number("conntrack zone", 6783, "Tracks DNS queries while no agent runs.", "Open vSwitch, any")
 DENIALS_LOG: Final = Number("NFLOG group", 6783, "Reports the packets that policies deny.")

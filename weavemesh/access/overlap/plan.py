@@ -90,11 +90,14 @@ def plan(needs: Needs, host: Surroundings) -> Plan:
         client_networks=tuple(map(str, client_networks)) if needs.can_track else (),
         exits=_exits(host, ipv4_range) if routers or needs.resolvers or needs.servers else None,
     )
-    selections = list(_selections(bypass, needs, has_overlap=bool(overlapping or colliding)))
+    has_overlap = bool(overlapping or colliding)
+    selections = list(_selections(bypass, needs, has_overlap=has_overlap))
     return Plan(
         bypass=bypass,
         routes=tuple(routing.routes(selections, host, colliding=set(map(ip_network, colliding)))),
-        rules=tuple(routing.rules(selections, host, ranges=needs.ranges)),
+        rules=tuple(
+            routing.rules(selections, host, ranges=needs.ranges, has_overlap=has_overlap or bool(needs.servers))
+        ),
         overlapping=tuple(overlapping),
         shadowed=tuple(shadowed),
         colliding=colliding,

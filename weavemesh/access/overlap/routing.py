@@ -1,9 +1,12 @@
 """Builds the rules and routes that route some packets as the host would without the mesh. This module does no I/O.
 
-The mesh's routes are in the main table, and no rule can look past them. So OWN_TABLE has a copy of the host's own
-routes there, and a block of rules after all others repeats the host's own rules with that table in place of the main
-table. The host's VPNs, source routing and exceptions therefore keep their meaning. The first rules select the packets
-for that block. Where the host has its own routes into the range, the next ones prefer the mesh for all other packets.
+The mesh's routes are in the main table, and no rule can look past them. So a table of ours has a copy of the host's own
+routes. Without an overlap, the selected packets look there after all rules of other programs, just before `main`.
+
+With an overlap, those rules may lead to the main table themselves, as wg-quick's do. So the first rules send the
+selected packets to a block after all others, which repeats the host's rules with our table in place of `main`. Where
+the host has its own routes into the range, the next ones prefer the mesh for all other packets. Only such hosts get the
+block, because a VPN client can take the copy of its rule for its own, and then add none.
 """
 
 from collections.abc import Collection, Iterator, Sequence
@@ -47,7 +50,7 @@ def routes(
 
 
 def rules(
-    selections: Collection[Selection], host: Surroundings, *, ranges: Collection[IPNetwork]
+    selections: Collection[Selection], host: Surroundings, *, ranges: Collection[IPNetwork], has_overlap: bool
 ) -> Iterator[RoutingRule]:
     """Yield all rules for both address families."""
     for version in (4, 6):
@@ -55,8 +58,11 @@ def rules(
         # A rule that another program adds without a priority goes before all others, so ours are as late as possible.
         before_others = (rule.priority - claims.FIRST_RULES.count for rule in others)
         first = max(min(before_others, default=claims.FIRST_RULES.value), 1)
-        if selected := [selection for selection in selections if selection.source.version == version]:
-            yield from _select(selected, priority=first)
+        selected = [selection for selection in selections if selection.source.version == version]
+        yield from _to_containers(selected, priority=first)
+        for selection in selected:
+            yield _select(selection, first=first, has_overlap=has_overlap)
+        if selected and has_overlap:
             yield from _block(version, [rule for rule in others if _may_match(rule, selected)])
         for mesh in ranges:
             if mesh.version == version:
@@ -68,19 +74,22 @@ def is_managed(rule: RoutingRule) -> bool:
     return rule.is_ours and not (rule.table == claims.NODE_TABLE.value and rule.destination is None)
 
 
-def _select(selections: Collection[Selection], *, priority: int) -> Iterator[RoutingRule]:
+def _to_containers(selections: Collection[Selection], *, priority: int) -> Iterator[RoutingRule]:
     for source in {selection.source for selection in selections}:
         if source.version == 4 and not source[0].is_unspecified:
             yield RoutingRule(version=4, priority=priority, table=claims.CONTAINER_TABLE.value, source=source)
-    for selection in selections:
-        yield RoutingRule(
-            version=selection.source.version,
-            priority=priority + 1,
-            goto=_BLOCK + 1,
-            source=selection.source,
-            destination=selection.destination,
-            selectors=selection.selectors,
-        )
+
+
+def _select(selection: Selection, *, first: int, has_overlap: bool) -> RoutingRule:
+    return RoutingRule(
+        version=selection.source.version,
+        priority=first + 1 if has_overlap else claims.LAST_RULES.value,
+        goto=_BLOCK + 1 if has_overlap else 0,
+        table=0 if has_overlap else claims.OWN_TABLE.value,
+        source=selection.source,
+        destination=selection.destination,
+        selectors=selection.selectors,
+    )
 
 
 def _may_match(rule: RoutingRule, selections: Collection[Selection]) -> bool:

@@ -49,7 +49,7 @@ INSIDE = host_in("10.33.0.0/24")
 def selected(planned, *, source):
     """Return the selectors of the rules that lead packets from this address to the whole range past the tunnel."""
     ends = ip_network(source), RANGE
-    return {rule.selectors for rule in planned.rules if rule.goto and (rule.source, rule.destination) == ends}
+    return {rule.selectors for rule in planned.rules if (rule.source, rule.destination) == ends}
 
 
 def test_a_host_without_an_overlap_exempts_only_ssh_replies_dhcp_and_icmp():
@@ -132,6 +132,16 @@ def test_the_rules_of_a_vpn_keep_their_meaning_but_do_not_take_the_packets_of_th
     assert after_all[0].goto == after_all[-1].priority, "packets that no rule has selected skip the copies"
     assert [rule.table for rule in after_all[1:]] == [51820, claims.OWN_TABLE.value, MAIN_TABLE]
     assert {rule.goto for rule in before_vpn if rule.goto} == {after_all[1].priority}
+
+
+@pytest.mark.parametrize(
+    "needs", [NEEDS, replace(NEEDS, routed=(RoutedNetwork(ip_network("172.20.0.0/16"), "client"),))]
+)
+def test_without_an_overlap_no_rule_of_another_program_is_copied_or_skipped(needs):
+    vpn = RoutingRule(version=4, priority=32000, table=205, is_inverted=True, is_ours=False)
+    first, *others = sorted(plan(needs, replace(APART, rules=(vpn, MAIN_RULE))).rules, key=lambda rule: rule.priority)
+    assert first.priority < vpn.priority and first.table == claims.CONTAINER_TABLE.value
+    assert {(rule.priority, rule.table, rule.goto) for rule in others} == {(32765, claims.OWN_TABLE.value, 0)}
 
 
 def test_neither_the_rules_of_other_programs_nor_that_for_nodes_are_removed():

@@ -192,6 +192,15 @@ def test_relayed_packets_are_not_tracked(scene):
     assert int(count) == 0
 
 
+def test_relayed_packets_match_no_routing_rule_for_the_marks_of_the_host(scene):
+    for mark in ("1/0xff", "2/0xff"):
+        scene.relay_machine.ip("rule", "add", "fwmark", mark, "blackhole")
+    scene.forward(Forwarding(A, B, scene.end(0, FIRST), scene.end(1, SECOND)))
+    for sender, receiver, port in ((0, 1, FIRST), (1, 0, SECOND)):
+        scene.say(sender, b"relayed", port)
+        assert scene.heard(receiver) is not None
+
+
 def test_ipv6_is_forwarded(scene):
     one, other, _, relay = scene.machines
     scene.lab.wire(one, "six=fd99:1::1/64", relay, "near=fd99:1::2/64")
@@ -243,16 +252,21 @@ def test_rules_of_a_relay(machine):
             elements = { 192.0.2.1 . 6783 . 26783 : 0x67000001, 192.0.2.2 . 6783 . 26784 : 0x67000002 }
         }
         map to4 { type mark : ipv4_addr; elements = { 0x67000001 : 192.0.2.2, 0x67000002 : 192.0.2.1 }; }
-        map as4 { type mark : ipv4_addr; elements = { 0x67000001 : 192.0.2.9, 0x67000002 : 192.0.2.9 }; }
+        map source4 {
+            type ipv4_addr . inet_service . inet_service : ipv4_addr
+            elements = { 192.0.2.1 . 6783 . 26783 : 192.0.2.9, 192.0.2.2 . 6783 . 26784 : 192.0.2.9 }
+        }
         map from6 { type ipv6_addr . inet_service . inet_service : mark; counter; }
         map to6 { type mark : ipv6_addr; }
-        map as6 { type mark : ipv6_addr; }
+        map source6 { type ipv6_addr . inet_service . inet_service : ipv6_addr; }
         chain arriving {
             @th,64,32 0x574d4b31 notrack accept
             meta mark set ip saddr . udp sport . udp dport map @from4 notrack \
-                ip daddr set meta mark map @to4 udp dport set meta mark map @to_port accept
+                ip daddr set meta mark map @to4 udp dport set meta mark map @to_port \
+                udp sport set meta mark map @as_port meta mark set meta mark & 0xffffc000 accept
             meta mark set ip6 saddr . udp sport . udp dport map @from6 notrack \
-                ip6 daddr set meta mark map @to6 udp dport set meta mark map @to_port accept
+                ip6 daddr set meta mark map @to6 udp dport set meta mark map @to_port \
+                udp sport set meta mark map @as_port meta mark set meta mark & 0xffffc000 accept
         }
         chain prerouting {
             type filter hook prerouting priority raw - 10;
@@ -260,8 +274,8 @@ def test_rules_of_a_relay(machine):
         }
         chain postrouting {
             type filter hook postrouting priority srcnat + 10;
-            ip saddr set meta mark map @as4 udp sport set meta mark map @as_port
-            ip6 saddr set meta mark map @as6 udp sport set meta mark map @as_port
+            meta mark & 0xff000000 == 0x67000000 ip saddr set ip daddr . udp dport . udp sport map @source4
+            meta mark & 0xff000000 == 0x67000000 ip6 saddr set ip6 daddr . udp dport . udp sport map @source6
         }
         chain output { type filter hook output priority raw - 10; udp sport 26783-26910 notrack; }
         }

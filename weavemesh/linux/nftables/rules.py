@@ -522,6 +522,11 @@ def _concatenated(fields: Iterable[Field]) -> Part:
     return *protocols, *loads
 
 
+def set_by(field: Field, name: str, *key: Field) -> Part:
+    """Set a header field from a map: `FIELD set KEY . KEY map @NAME`. A missing key ends the rule."""
+    return *_concatenated(key), expr.lookup(name), _write(field)
+
+
 def set_by_mark(field: Field, name: str) -> Part:
     """Set a header field by packet mark: `FIELD set meta mark map @NAME`. A missing key ends the rule."""
     return *_LOCATIONS[field].protocol, expr.load("meta", Meta.NFT_META_MARK), expr.lookup(name), _write(field)

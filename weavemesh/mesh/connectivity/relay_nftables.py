@@ -1,9 +1,9 @@
 """Forwards encrypted packets between pairs of peers in the kernel, using stateless nftables rules.
 
 In prerouting, a packet that arrives at a relay port from a known source is marked with its pair and direction. The mark
-selects the new destination, which is the endpoint of the other peer. In postrouting, the mark selects the new source,
-which is the address and port at which the other peer knows this host. The source cannot be rewritten any earlier,
-because the kernel drops incoming packets that have a local source address.
+selects the new destination, which is the endpoint of the other peer, and the port at which that peer knows this host.
+The pair's number then leaves the mark, because the host's routing rules may give those bits a meaning of their own.
+The source address changes only in postrouting, because the kernel drops incoming packets that have a local one.
 
 No connection is tracked, nothing is decrypted, and no packet reaches a process. Connectivity checks are not forwarded,
 because they are meant for the agent. All other packets to the relay ports are discarded, because no socket listens
@@ -138,6 +138,8 @@ def _table(directions: Mapping[int, tuple[End, End]]) -> nft.Table:
     connectivity_check = nft.match("@th,64,32", int.from_bytes(MAGIC)), nft.NOTRACK, nft.ACCEPT
     arriving: list[nft.Rule] = [connectivity_check]
     leaving: list[nft.Rule] = []
+    without_pair = nft.set_mark(0, claims.RELAY_PAIR_MARK.mask)
+    is_relayed = nft.meta_mark(claims.RELAYED, claims.RELAYED_MARK.mask)
     maps = [
         nft.Map(
             "to_port", (nft.MARK,), nft.INET_SERVICE, {(mark,): to.source.port for mark, (_, to) in directions.items()}
@@ -150,21 +152,18 @@ def _table(directions: Mapping[int, tuple[End, End]]) -> nft.Table:
         ours = {mark: ends for mark, ends in directions.items() if ends[0].source.address.version == version}
         sources = {_source(end, end.earlier_port): mark for mark, (end, _) in ours.items() if end.earlier_port}
         sources |= {_source(end): mark for mark, (end, _) in ours.items()}
+        key = address, nft.INET_SERVICE, nft.INET_SERVICE
         maps += [
-            nft.Map(
-                f"from{version}", (address, nft.INET_SERVICE, nft.INET_SERVICE), nft.MARK, sources, has_counters=True
-            ),
+            nft.Map(f"from{version}", key, nft.MARK, sources, has_counters=True),
             nft.Map(
                 f"to{version}", (nft.MARK,), address, {(mark,): to.source.address for mark, (_, to) in ours.items()}
             ),
-            nft.Map(
-                f"as{version}", (nft.MARK,), address, {(mark,): to.local.address for mark, (_, to) in ours.items()}
-            ),
+            nft.Map(f"source{version}", key, address, {_source(to): to.local.address for _, to in ours.values()}),
         ]
         known = nft.set_mark_by(f"from{version}", saddr, "udp sport", "udp dport"), nft.NOTRACK
         onwards = nft.set_by_mark(daddr, f"to{version}"), nft.set_by_mark("udp dport", "to_port")
-        arriving.append((*known, *onwards, nft.ACCEPT))
-        leaving.append((nft.set_by_mark(saddr, f"as{version}"), nft.set_by_mark("udp sport", "as_port")))
+        arriving.append((*known, *onwards, nft.set_by_mark("udp sport", "as_port"), without_pair, nft.ACCEPT))
+        leaving.append((is_relayed, nft.set_by(saddr, f"source{version}", daddr, "udp dport", "udp sport")))
     to_this_host: list[nft.Part] = [nft.FIB_DADDR_TYPE_LOCAL]
     if not kernel_features.has(kernel_features.FIB):
         own = {end.local.address for end, _ in directions.values()}

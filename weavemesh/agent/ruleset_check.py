@@ -1,4 +1,4 @@
-"""Reports what in the operator's nftables files conflicts with our tables: copies of them, and `flush ruleset`."""
+"""Reports what in the operator's firewall conflicts with our tables: copies of them, a flush, and the use of marks."""
 
 import asyncio
 import os
@@ -10,9 +10,11 @@ from weavemesh.base.problem import Problem
 from weavemesh.base.service import Service
 from weavemesh.linux import codes
 from weavemesh.linux.claims import PREFIX
+from weavemesh.linux.firewalls import marks
 from weavemesh.linux.nftables import kernel_features, ruleset
 from weavemesh.linux.nftables.ruleset import NftablesError
 from weavemesh.linux.nftables.saved_ruleset import RulesetFile, SavedRuleset
+from weavemesh.policy.enforce import kernel_table
 from weavemesh.policy.sources import PolicySources
 
 _HOST_ROOT: Final = "/proc/1/root"
@@ -20,7 +22,7 @@ _HOST_ROOT: Final = "/proc/1/root"
 
 
 class RulesetCheck(Service):
-    """Reads the files only when the status is requested."""
+    """Looks only when the status is requested."""
 
     def __init__(self, sources: PolicySources) -> None:
         self._sources = sources
@@ -35,10 +37,12 @@ class RulesetCheck(Service):
         return await asyncio.to_thread(self._problems)
 
     def _problems(self) -> list[Problem]:
-        with suppress(NftablesError):
-            self._unloadable = _unloadable_tables()
         self._saved.read()
-        return [_problem(path, file) for path, file in self._saved.files.items() if file.our_lines]
+        problems = [_problem(path, file) for path, file in self._saved.files.items() if file.our_lines]
+        with suppress(NftablesError, OSError):
+            self._unloadable = _unloadable_tables()
+            problems += marks.conflicts() if kernel_table.is_present() else ()
+        return problems
 
     def status_lines(self) -> Iterator[tuple[str, str]]:
         if self._unloadable:

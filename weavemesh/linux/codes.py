@@ -89,6 +89,15 @@ RULESET_HAS_OUR_TABLES = Code(
     "of multicast and mirrors at boot, because their interfaces do not exist yet.",
     remedy="Delete the lines that the message names. If nftables.service has failed, start it again.",
 )
+MARK_CONFLICT = Code(
+    name="mark-conflict",
+    severity="fault",
+    meaning="A routing rule for marked connections misses those of containers, so their replies can take a wrong "
+    "uplink.",
+    cause="Policies use the top eight bits of the conntrack mark. A firewall rule copies the whole mark to packets, "
+    "and `ip rule` shows a `fwmark` without a mask.",
+    remedy="Give the routing rule a mask, as in `fwmark 0x2/0xffffff`, or restore only those bits of the mark.",
+)
 LEFTOVERS_STAY = Code(
     name="leftovers-stay",
     severity="open",

@@ -14,7 +14,7 @@ import socket
 import struct
 import sys
 from collections.abc import Iterator, Mapping
-from itertools import takewhile
+from itertools import pairwise, takewhile
 from typing import Final
 
 from msgspec import Struct
@@ -39,6 +39,9 @@ _XT_CONNTRACK: Final = struct.Struct("=146xHHH")
 """Layout of the end of struct xt_conntrack_mtinfo3: match flags, invert flags and state mask."""
 _XT_MARK: Final = struct.Struct("=II?")
 """Layout of struct xt_mark_mtinfo1: value, mask and whether the match is inverted."""
+_XT_CONNMARK: Final = {1: struct.Struct("=4xI4xB"), 2: struct.Struct("=4xI6xB")}
+"""Layout of each revision of struct xt_connmark_tginfo: the mask for the conntrack mark, and the mode."""
+_RESTORE, _MARK = 2, 3  # XT_CONNMARK_RESTORE; NFT_CT_MARK and NFT_META_MARK
 _XT_ADDRTYPE: Final = struct.Struct("=HHI")
 """Layout of struct xt_addrtype_info_v1: masks of source and destination types, and flags."""
 _INVERT_DESTINATION: Final = 2
@@ -81,6 +84,16 @@ class Rule(Struct, frozen=True):
     def compared_values(self) -> set[bytes]:
         """Return the constants that the rule compares against."""
         return {expression.data(3) for expression in self.conditions if expression.name == "cmp"}
+
+    def restores_mark(self, bits: int) -> bool:
+        """Return whether the rule copies some of these bits from the conntrack mark to the packet mark."""
+        for target in self.conditions:
+            if target.name == "target" and _text(target.attributes[1]) == "CONNMARK":
+                mask, mode = _XT_CONNMARK[target.number(2)].unpack_from(target.attributes[3])
+                return bool(mode == _RESTORE and mask & bits)
+        # Only an expression that loads a value has the attribute 1, which is its destination register.
+        keys = ((expression.name, expression.number(2), 1 in expression.attributes) for expression in self.conditions)
+        return (("ct", _MARK, True), ("meta", _MARK, False)) in pairwise(keys)
 
 
 class Table:

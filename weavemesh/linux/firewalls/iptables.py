@@ -132,12 +132,12 @@ def _drops_all(rule: str, table: Sequence[str]) -> bool:
     return any(_drops_all(line, table) for line in takewhile(lambda line: not line.endswith(" -j RETURN"), rules))
 
 
-def legacy_versions() -> list[Version]:
-    """Return the IP versions for which the kernel has an iptables-legacy `filter` table."""
+def legacy_versions(table: str = "filter") -> list[Version]:
+    """Return the IP versions for which the kernel has this table of iptables-legacy."""
     return [
         version
         for version, path in _LEGACY_TABLES.items()
-        if path.exists() and "filter" in path.read_text(encoding="ascii").split()
+        if path.exists() and table in path.read_text(encoding="ascii").split()
     ]
 
 

@@ -28,6 +28,7 @@ _HEADER: Final = struct.Struct("=BBBB3xBI")
 _INVERT: Final = 2
 # linux/fib_rules.h
 _DST, _SRC, _GOTO, _PRIORITY, _TABLE, _FWMASK, _PROTOCOL, _IP_PROTO, _SPORT, _DPORT = 1, 2, 4, 6, 15, 16, 21, 22, 23, 24
+_FWMARK: Final = 10
 _IMPLIED: Final = {(14, b"\xff" * 4), (28, b"\xff" * 2), (29, b"\xff" * 2)}
 """Attributes that the kernel lists although nobody has set them: no suppressed prefix length, and full port masks."""
 
@@ -47,6 +48,13 @@ class RoutingRule(Struct, frozen=True, kw_only=True):
     selectors: frozenset[Selector] = frozenset()
     is_inverted: bool = False
     is_ours: bool = True
+
+    @property
+    def mark(self) -> tuple[int, int]:
+        """The packet mark that the rule selects, and its mask."""
+        values = dict(self.selectors)
+        value, mask = (int.from_bytes(values.get(kind, b""), sys.byteorder) for kind in (_FWMARK, _FWMASK))
+        return value, mask
 
 
 def selectors(*, without_mark: int, protocol: int = 0, source_port: int = 0, port: int = 0) -> frozenset[Selector]:

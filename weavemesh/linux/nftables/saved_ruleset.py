@@ -23,7 +23,7 @@ FILES_MAX: Final = 1000
 _INCLUDE: Final = re.compile(r'^[^#\n]*?\binclude\s+"([^"\n]+)"', re.MULTILINE)
 _OUR_TABLE: Final = re.compile(rf"\b(inet|bridge|netdev)\s+{PREFIX}")
 _OTHER_TABLE: Final = re.compile(rf"^[ \t]*(?:add )?table +((?:\w+ +)?(?!{PREFIX})[\w./-]+) *(?:{{|$)", re.MULTILINE)
-_FLUSH: Final = re.compile(r"^[ \t]*flush[ \t]+ruleset\b", re.MULTILINE)
+_FLUSH: Final = re.compile(r"^[ \t]*flush[ \t]+ruleset\b(?![ \t]+(?:ip|arp))", re.MULTILINE)
 _STRING_OR_COMMENT: Final = re.compile(r'"[^"]*"|#.*')
 
 Lines = tuple[tuple[int, int], ...]

@@ -10,6 +10,7 @@ from pathlib import Path
 import click
 import msgspec
 
+from scripts.claims_reference import PACKETS_PAGE, packets_page
 from scripts.json_reference import json_page
 from scripts.state_reference import STATE_PAGE, state_page
 from tests.unit.weavemesh.sample import ailing_report
@@ -318,4 +319,5 @@ if __name__ == "__main__":
     for name, text in pages().items():
         (FOLDER / name).write_text(text)
     STATE_PAGE.write_text(state_page())
+    PACKETS_PAGE.write_text(packets_page())
     MANUAL.write_text(manual_page())

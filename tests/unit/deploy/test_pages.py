@@ -5,6 +5,7 @@ from pathlib import Path
 
 import pytest
 
+from scripts.claims_reference import PACKETS_PAGE, packets_page
 from scripts.reference import FOLDER, MANUAL, manual_page, pages
 from scripts.state_reference import STATE_PAGE, state_page
 from tests.unit.weavemesh.sample import ailing_report
@@ -40,6 +41,10 @@ def test_the_reference_is_up_to_date(name):
 
 def test_the_page_of_state_files_is_up_to_date():
     assert STATE_PAGE.read_text() == state_page(), "run `make docs`"
+
+
+def test_the_tables_of_stages_and_marks_are_up_to_date():
+    assert PACKETS_PAGE.read_text() == packets_page(), "run `make docs`"
 
 
 def test_the_manual_page_is_up_to_date():

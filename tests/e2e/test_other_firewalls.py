@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.toolkit.agent import bring_up, start_mesh, wait_until_connected, wait_until_well
+from tests.toolkit.agent import addresses_of, bring_up, start_mesh, wait_until_connected, wait_until_well
 from tests.toolkit.docker import dockerd
 from tests.toolkit.lab import running, wait_until
 from tests.toolkit.remedies import follow_remedy
@@ -66,6 +66,7 @@ def test_docker_and_ufw_let_pods_pass_and_keep_their_own_rules(pair):
         wait_until_connected(mine, theirs)
         wait_until(lambda: connects(theirs, mine), what="a new connection")
         wait_until_well(one)
+        assert not theirs.reaches(addresses_of(one)[0], 9, seconds=1)
     with dockerd(one):
         one.run("ufw", "reload")
         wait_until(lambda: connects(theirs, mine), what="a new connection after both began anew")

@@ -64,6 +64,7 @@ class Findings(Struct):
     drops_pods: bool
     drops_devices: bool = False
     drops_probes: bool = False
+    is_trusted: bool = False
     blocked: set[IPNetwork] = set()
     filtered: set[str] = set()
 
@@ -105,6 +106,7 @@ def find(traffic: Traffic) -> Findings:
     problems = list(_check(traffic, chains))
     forwarding = {firewalld.TABLE, *(chain.full_name for chain in chains if chain.hook == "forward")}
     findings = Findings(problems, drops_pods=any(problem.subject in forwarding for problem in problems))
+    findings.is_trusted = any(_is_trusted(chain, prefixes(traffic.interface)) for chain in chains)
     from_devices = list(_from_devices(traffic.devices_port)) if traffic.devices_port else []
     for chain in chains:
         blocked = [network for network in traffic.routes if _drops_all(chain, traffic.to_network(network))]
@@ -328,6 +330,16 @@ def _matches_prefixes(chain: _Chain, prefixes: Sequence[str]) -> bool:
         rules = Table(kernel, chain.family, chain.table).rules()
     compared = {value for rule in rules for value in rule.compared_values()}
     return compared >= {prefix.encode() for prefix in prefixes}
+
+
+def _is_trusted(chain: _Chain, prefixes: Sequence[str]) -> bool:
+    """Return whether this is firewalld's input chain, and its table sends our interfaces to the zone `trusted`."""
+    if (chain.table, chain.hook) != (firewalld.TABLE, "input"):
+        return False
+    with NetlinkSocket(NETLINK_NETFILTER) as kernel:
+        rules = Table(kernel, chain.family, chain.table).rules()
+    jumps = (rule for rule in rules if rule.verdict and rule.verdict.chain == firewalld.TRUSTED_CHAIN)
+    return any(prefix.encode() in rule.compared_values() for rule in jumps for prefix in prefixes)
 
 
 def _chains() -> list[_Chain]:

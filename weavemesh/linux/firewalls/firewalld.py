@@ -11,6 +11,11 @@ from weavemesh.base.logs import Event, log
 
 TABLE: Final = "firewalld"
 """Name of the nftables table that firewalld manages."""
+TRUSTED_CHAIN: Final = "filter_IN_trusted"
+TRUSTED_EFFECT: Final = (
+    "firewalld's trusted zone opens all ports of this host to the mesh; to close them, see "
+    "docs/guides/nat-and-firewalls.md#a-firewalld-zone-for-the-mesh"
+)
 _PROGRAM: Final = "firewall-cmd"
 _TIMEOUT_S: Final = 20
 
@@ -33,7 +38,7 @@ def distrust(prefixes: Sequence[str]) -> bool:
 def remedy(prefixes: Sequence[str]) -> str:
     """Return a remedy that tells the user how to add the interfaces to the `trusted` zone manually."""
     command = " ".join((_PROGRAM, "--permanent", "--zone=trusted", *_options("add", prefixes)))
-    return f"run `{command}` and then `{_PROGRAM} --reload`"
+    return f"run `{command}` and then `{_PROGRAM} --reload`; {TRUSTED_EFFECT}"
 
 
 def _options(verb: str, prefixes: Sequence[str]) -> list[str]:

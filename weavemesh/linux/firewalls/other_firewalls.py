@@ -61,6 +61,8 @@ class OtherFilters:
         """
         self.drops_probes = False
         """True if a third-party firewall is certain to drop the probes that test the tunnels."""
+        self.is_trusted = False
+        """True if our interfaces are in firewalld's zone `trusted`."""
         self.filtered: set[str] | None = None
         """The kinds of `Traffic.samples` that a third-party firewall may drop, or None if that is unknown."""
         self.checked = Notifier[()]("a check of other firewalls")
@@ -124,6 +126,7 @@ class OtherFilters:
             findings = await asyncio.to_thread(checks.find, self._traffic)
             self.blocked, self.drops_pods = frozenset(findings.blocked), findings.drops_pods
             self.drops_devices, self.drops_probes = findings.drops_devices, findings.drops_probes
+            self.is_trusted = findings.is_trusted
             self.filtered = None if has_legacy else findings.filtered
             self._report(findings.problems)
             self.checked.notify()

@@ -16,7 +16,7 @@ from weavemesh.base.service import Answers, Service
 from weavemesh.base.types import IPAddress
 from weavemesh.containers.pods.model import GATEWAY_IPV4
 from weavemesh.linux import claims
-from weavemesh.linux.firewalls import checks
+from weavemesh.linux.firewalls import checks, firewalld
 from weavemesh.linux.firewalls.needed_packets import CLIENT_PORT, Packet
 from weavemesh.linux.firewalls.other_firewalls import OtherFilters
 from weavemesh.linux.firewalls.transit import TransitFilter, remedy
@@ -51,6 +51,9 @@ class ObstacleService(Service):
 
     def answers(self) -> Answers:
         return {OBSTACLES: self._obstacles, STATED: self._stated, TRANSIT: self._transit}
+
+    def status_lines(self) -> list[tuple[str, str]]:
+        return [("Note", firewalld.TRUSTED_EFFECT)] if self._firewalls.is_trusted else []
 
     async def _stated(self, request: HostQuery) -> list[str]:
         peer = PeerName(request.peer)

@@ -4,7 +4,7 @@ import socket
 
 import pytest
 
-from tests.toolkit.agent import SECRET_FILE, leftovers, start_mesh, wait_until_well
+from tests.toolkit.agent import SECRET_FILE, kill_agent, leftovers, start_mesh, wait_until_well
 from tests.toolkit.lab import BIN
 from tests.toolkit.remedies import run_remedy
 
@@ -84,12 +84,23 @@ def test_not_root(pair):
     assert leftovers(one) == []
 
 
-def test_a_second_agent_on_the_same_state_folder(pair):
+def test_commands_with_other_directories_leave_a_running_agent_alone(pair):
     one, _ = pair
     one.weavemesh("up")
-    refused(one, "up", "--run-dir=/run/second", "--interface=wm1", "--port=7000", says="state directory", leaves=True)
+    pod = one.add_pod("pod1")
+    before = leftovers(one)
+    directories = "--run-dir=/run/wm-second", "--state-dir=/var/lib/wm-second"
+    up = "up", "--interface=wm1", "--port=7000", "--ipalloc-range=10.128.0.0/16"
+    for command in (up, (*up, "--foreground"), ("down",), ("reset",), ("uninstall",), ("kubernetes", "agent")):
+        refused(one, *command, *directories, says="another weavemesh agent runs", leaves=True)
+    assert one.run("sh", "-c", "ls -d /run/wm-second /var/lib/wm-second", check=False).stdout == ""
+    assert leftovers(one) == before
+    assert pod.answers("192.0.2.1")
     wait_until_well(one)
-    assert "wm1" not in one.ip("-o", "link")
+
+    # wireguard-go outlives the agent, and must not have inherited its lock.
+    kill_agent(one)
+    one.weavemesh("up")
 
 
 @pytest.mark.long

@@ -33,6 +33,7 @@ from weavemesh.config.options import (
     save_after_disk_full,
     save_start,
 )
+from weavemesh.linux import namespace_lock
 from weavemesh.linux.wireguard.datapath import kernel_has_wireguard
 
 SAVE_RETRY_S = 1.0
@@ -78,7 +79,7 @@ def _run(
 ) -> None:
     lock = AgentLock.take(config.run_dir)
     try:
-        with _SavedOptions(config.state_dir, options) as saved:
+        with namespace_lock.take(), _SavedOptions(config.state_dir, options) as saved:
 
             def persist_options(*, is_retry: bool = False) -> None:
                 try:

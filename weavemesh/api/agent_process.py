@@ -64,10 +64,7 @@ class AgentLock:
                 who = f" (process {record.pid})" if record else ""
                 raise UserError(
                     f"another weavemesh agent is already running in {run_dir}{who}",
-                    remedy=other_agent_remedy(
-                        on_a_host="stop it with `weavemesh stop`, or choose other directories with --run-dir and "
-                        "--state-dir"
-                    ),
+                    remedy=other_agent_remedy(on_a_host="stop it with `weavemesh stop`"),
                 )
             record = _Record(pid=os.getpid(), started_ticks=_started_ticks(os.getpid()) or 0, boot=_boot())
             _write(descriptor, msgspec.json.encode(record))

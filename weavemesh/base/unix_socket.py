@@ -49,9 +49,7 @@ class LocalSocket:
         if _is_live(path):
             raise UserError(
                 f"another weavemesh agent already listens on {path}",
-                remedy=other_agent_remedy(
-                    on_a_host="stop it with `weavemesh stop`, or choose another directory with --run-dir"
-                ),
+                remedy=other_agent_remedy(on_a_host="stop it with `weavemesh stop`"),
             )
         try:
             return cls(_listen(path), path)

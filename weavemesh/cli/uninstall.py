@@ -16,6 +16,7 @@ from weavemesh.cli.shared.plain_hosts import refuse_in_pod
 from weavemesh.cli.shared.result import Result, sentences
 from weavemesh.cli.stop import stop_agent
 from weavemesh.containers.cni import installation
+from weavemesh.linux import namespace_lock
 from weavemesh.mesh.guard import boot_check
 
 
@@ -32,6 +33,7 @@ def uninstall(cli: Invocation, state_dir: str | None, interface: str | None) -> 
     refuse_in_pod("uninstall")
     removal.require_root()
     done = stop_agent(cli.run_dir)
+    namespace_lock.refuse_other_agent()
     try:
         done += installation.remove_everywhere()
     # Remove the network even if removing the plugin failed, because the package is deleted either way.

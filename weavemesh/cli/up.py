@@ -55,6 +55,7 @@ from weavemesh.config.resolution import ServiceUnit, Source, Sources, sources_of
 from weavemesh.config.start_checks import MeshRanges, PlannedStart, raise_first
 from weavemesh.config.stored_sources import stored_sources
 from weavemesh.credentials.cluster_secret import ENVIRONMENT, ClusterSecret
+from weavemesh.linux import namespace_lock
 from weavemesh.linux.wireguard.datapath import data_path_change
 from weavemesh.mesh.control.codes import OTHER_RANGE, RANGE_OVERLAP
 from weavemesh.mesh.control.requests import CONNECT, ConnectRequest
@@ -222,6 +223,8 @@ def _set_up(start: _Start, steps: new_host.Steps, arguments: Options, *, in_fore
     """
     run_dir = start.cli.run_dir
     running = RunningAgent.find(run_dir)
+    if running is None:
+        namespace_lock.refuse_other_agent()
     has_steps = steps != new_host.NO_STEPS
     is_manual = in_foreground and not has_steps
     service = None if is_manual else Service.in_charge(run_dir, agent_pid=running.pid if running else None)

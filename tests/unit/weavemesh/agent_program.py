@@ -9,6 +9,7 @@ import os
 import signal
 import sys
 from collections.abc import Callable
+from contextlib import nullcontext
 from pathlib import Path
 
 from tests.unit.weavemesh.local_api import serving
@@ -18,6 +19,7 @@ from weavemesh.base.errors import UserError
 from weavemesh.base.problem import Problem
 from weavemesh.config.agent_config import AgentConfig, check
 from weavemesh.config.options import Options
+from weavemesh.linux import namespace_lock
 
 
 async def run_sample(config: AgentConfig, *, on_ready: Callable[[str], None], **_) -> None:
@@ -47,6 +49,8 @@ def main(say: Callable[[str], None] = print) -> None:
     state_dir, run_dir = Path(sys.argv[2]), Path(sys.argv[3])
     options = Options(targets=("host1",), nickname="n1", secret_file=os.environ.get("WEAVEMESH_SECRET_FILE"))
     config = check(options, state_dir=state_dir, run_dir=run_dir, environment={})
+    # Tests run several of these programs at once, in the machine's network namespace.
+    namespace_lock.take = nullcontext
     try:
         run_in_foreground(config, options, run_sample, environment=os.environ, say=say)
     except UserError as error:

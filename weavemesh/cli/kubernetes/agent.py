@@ -21,6 +21,7 @@ from weavemesh.config.options import environment_options
 from weavemesh.config.weavenet import translate
 from weavemesh.containers.cni import installation
 from weavemesh.kube.agent import Folders, Installer, run_on_node
+from weavemesh.linux import namespace_lock
 
 
 @click.command(cls=Command, example="kubernetes agent", has_json=False)
@@ -30,6 +31,7 @@ from weavemesh.kube.agent import Folders, Installer, run_on_node
 @click.pass_obj
 def agent(cli: Invocation, *, state_dir: str | None, bin_dir: str, conf_dir: str) -> None:
     """Run the agent on this node."""
+    namespace_lock.refuse_other_agent()
     variables, notes = translate(os.environ)
     os.environ.update(variables)
     print_steps(notes)

@@ -21,6 +21,7 @@ from weavemesh.cli.shared.removal import Installed, remove_from_host
 from weavemesh.cli.shared.render import print_note
 from weavemesh.containers.cni import installation
 from weavemesh.kube.wireguard_pod import become_idle
+from weavemesh.linux import namespace_lock
 
 POD_POLL_S = 2.0
 """Interval between checks of whether all pods on the node have been deleted."""
@@ -70,7 +71,8 @@ def _wait_for_agent(run_dir: Path) -> None:
     is_reported = False
     while True:
         try:
-            RunningAgent.find(run_dir)
+            if RunningAgent.find(run_dir) is None:
+                namespace_lock.refuse_other_agent()
         except UserError as error:
             if isinstance(error.__cause__, OSError):
                 raise

@@ -31,6 +31,7 @@ from weavemesh.containers.cni import deferred_deletes
 from weavemesh.containers.compose.files import has_header
 from weavemesh.containers.docker import cutoff, engine_api
 from weavemesh.containers.docker import driver as docker
+from weavemesh.linux import namespace_lock
 from weavemesh.mesh.guard import boot_record
 
 STATE_FILE_MAGIC = b"weavemesh-state "
@@ -137,7 +138,9 @@ def require_root() -> None:
 
 def down(installed: Installed, *, keep_pods: bool = False) -> list[str]:
     require_root()
-    return stop_agent(installed.cli.run_dir) + remove_network(installed, keep_pods=keep_pods, all_docker_networks=False)
+    stopped = stop_agent(installed.cli.run_dir)
+    namespace_lock.refuse_other_agent()
+    return stopped + remove_network(installed, keep_pods=keep_pods, all_docker_networks=False)
 
 
 def remove_network(installed: Installed, *, keep_pods: bool, all_docker_networks: bool) -> list[str]:

@@ -18,6 +18,7 @@
 # make box              builds the Vagrant box and the Debian package in dist/, for the demo in deploy/vagrant
 # make release          makes dist/release with all of these, for a web server (URL, KEY, VERSION, IMAGE: docs/guides/automation.md)
 # make docs             generates docs/reference from the code
+# make golden           writes the listings of three typical hosts in tests/golden
 # make screenshots      takes the pictures in docs/images with Chromium
 # make constraints      updates the pinned Python packages
 .PHONY: install demo demo-shell demo-vm setup lint check test test-system test-platforms test-helm test-kernel test-kubernetes test-nat fuzz \
@@ -71,7 +72,7 @@ lint-rest: setup
 
 # The percentage of their seeds that random tests run. `make test-all` runs all.
 SEEDED := WEAVEMESH_SEEDS=$${WEAVEMESH_SEEDS:-20} $(BIN)/pytest -q
-QUICK := tests/simulation tests/released tests/property tests/architecture tests/unit
+QUICK := tests/simulation tests/released tests/property tests/architecture tests/golden tests/unit
 SYSTEM := tests/e2e tests/guides tests/histories tests/kernel
 
 # Tests wait part of the time, so there are more workers than CPUs.
@@ -317,6 +318,10 @@ bench-kernel: setup
 
 docs: setup
 	@$(BIN)/python -m scripts.reference
+
+.PHONY: golden
+golden: setup
+	@$(BIN)/python -m tests.golden
 
 screenshots: setup
 	@$(BIN)/python -m scripts.screenshots

@@ -32,15 +32,16 @@ class Mark(Struct, frozen=True):
 
 
 # The low 16 bits belong to operators, kube-proxy (0xc000), portmap (0x2000) and Amazon's VPC CNI (0x80).
+_ANYONE: Final = "operators, kube-proxy and most CNI plugins"
 _UPPER_HALF: Final = "Calico and Cilium"
-_THIRD_BYTE: Final = "Calico and Cilium; Tailscale's mask covers it, but Tailscale never sets it"
+_THIRD_BYTE: Final = "Calico and Cilium; within Tailscale's mask"
 
 NODE_MARK: Final = Mark("packet", 0x100000, "Sends a packet for another cloud's node into the tunnel.", _THIRD_BYTE)
 MESH_MARK: Final = Mark("packet", 0x200000, "Keeps a packet of the host in the mesh.", _THIRD_BYTE)
 RELAYED_MARK: Final = Mark("packet", 0xFF000000, "Is 0x67 on relayed packets, for firewalls to accept.", _UPPER_HALF)
 RELAYED: Final = RELAYED_MARK.holding(0x67)
-RELAY_PAIR_MARK: Final = Mark("packet", 0x3FFF, "Selects the receiver of a relayed packet.", "many", is_transient=True)
-MULTICAST_MARK: Final = Mark("packet", 0xFFFFFFFF, "Carries a multicast frame's verdict.", "many", is_transient=True)
+RELAY_PAIR_MARK: Final = Mark("packet", 0x3FFF, "Selects a relayed packet's receiver.", _ANYONE, is_transient=True)
+MULTICAST_MARK: Final = Mark("packet", 0xFFFFFFFF, "Carries a multicast frame's verdict.", _ANYONE, is_transient=True)
 FROM_MESH_MARK: Final = Mark("conntrack", 0x200000, "Tags a connection from the mesh to the host.", _THIRD_BYTE)
 GENERATION_MARK: Final = Mark("conntrack", 0x3F000000, "Holds the version of the policies that applied.", _UPPER_HALF)
 INGRESS_MARK: Final = Mark("conntrack", 0x40000000, "Records that ingress rules allow a connection.", _UPPER_HALF)
@@ -80,10 +81,11 @@ LAST_RULES: Final = Number("rule priority", 32765, "Answer ssh clients in the ra
 COPIED_RULES: Final = Number(
     "rule priority", 678_300_000, "With an overlap, repeat the rules of other programs.", count=100_000
 )
-FALLBACK_ZONE: Final = Number("conntrack zone", 6783, "Tracks DNS queries while no agent runs.", "Open vSwitch, any")
+FALLBACK_ZONE: Final = Number("conntrack zone", 6783, "Tracks DNS queries while no agent runs.", "Open vSwitch")
 DENIALS_LOG: Final = Number("NFLOG group", 6783, "Reports the packets that policies deny.")
 REPORTS_LOG: Final = Number("NFLOG group", 6784, "Reports which multicast groups containers join.")
 DOMAINS_LOG: Final = Number("NFLOG group", 6785, "Reports DNS lookups, for policies with domains.")
+AGENT_LOCK: Final = Number("NFLOG group", 6786, "Logs nothing. Whoever binds it keeps an agent from starting.")
 DOMAINS_QUEUE: Final = Number("NFQUEUE queue", 6783, "Holds a DNS response until its addresses are allowed.")
 LOCALHOST_TABLE: Final = Number("routing table", 87, "Makes `localhost` IPv4 first.", is_in_containers=True)
 LOCALHOST_RULES: Final = Number("rule priority", 0, "Put table 87 before `local`.", count=2, is_in_containers=True)

@@ -11,16 +11,17 @@ from typing import Final
 
 from weavemesh.base.errors import UserError
 from weavemesh.base.own_pod import other_agent_remedy
+from weavemesh.linux import claims
 from weavemesh.linux.netlink.nflog import PacketLog
 
-LOG_GROUP: Final = 6786
+_GROUP: Final = claims.AGENT_LOCK.value
 _BOUND_GROUPS: Final = Path("/proc/thread-self/net/netfilter/nfnetlink_log")
 
 
 def take() -> AbstractContextManager[object]:
     """Take the lock, unless the kernel lacks NFLOG. Raises UserError if another agent holds it."""
     with suppress(UserError):
-        return PacketLog(LOG_GROUP)
+        return PacketLog(_GROUP)
     refuse_other_agent()
     return nullcontext()
 
@@ -28,9 +29,9 @@ def take() -> AbstractContextManager[object]:
 def refuse_other_agent() -> None:
     """Raise UserError if an agent holds the lock. This does not take the lock, so it cannot disturb a start."""
     with suppress(OSError):
-        if any(int(line.split()[0]) == LOG_GROUP for line in _BOUND_GROUPS.read_text().splitlines()):
+        if any(int(line.split()[0]) == _GROUP for line in _BOUND_GROUPS.read_text().splitlines()):
             raise UserError(
-                f"another weavemesh agent runs in this network namespace, and holds the NFLOG group {LOG_GROUP}",
+                f"another weavemesh agent runs in this network namespace, and holds the NFLOG group {_GROUP}",
                 remedy=other_agent_remedy(
                     on_a_host="use its --run-dir, or end it; `pgrep -a weavemesh` shows its process and options"
                 ),

@@ -4,7 +4,14 @@ import shlex
 
 import pytest
 
-from tests.toolkit.agent import notes_of, restart_from, share_secret, wait_until_connected, wait_until_well
+from tests.toolkit.agent import (
+    notes_of,
+    restart_from,
+    share_secret,
+    wait_for_only,
+    wait_until_connected,
+    wait_until_well,
+)
 from tests.toolkit.lab import wait_until
 
 pytestmark = [
@@ -41,14 +48,14 @@ def test_a_new_host_takes_over_what_an_old_one_gave_to_an_ephemeral_one(lab, old
     line.remove("--ephemeral")
     late.weavemesh(*line)
     new.weavemesh("up", "192.0.2.1")
-    wait_until_well(old, worker, late, new)
+    wait_for_only("versions-apart", old, worker, late, new)
     wait_until(lambda: "upgrade" not in notes_of(worker), what="the note to end")
 
     lab.power_off(worker)
     for machine in (new, old, late):
         wait_until(lambda: owners_of(machine) == ["late", "new", "old"], what="the takeover", seconds=300)  # noqa: B023
     late.weavemesh("forget", "192.0.2.2")
-    wait_until_well(old, late, new)
+    wait_for_only("versions-apart", old, late, new)
 
 
 def test_status_promises_no_takeover_while_all_permanent_hosts_are_old(lab, old_source):
@@ -58,7 +65,7 @@ def test_status_promises_no_takeover_while_all_permanent_hosts_are_old(lab, old_
     old.weavemesh("up")
     for machine in (worker, vanishing):
         machine.weavemesh("up", "192.0.2.1", *EPHEMERAL)
-    wait_until_well(worker)
+    wait_for_only("versions-apart", worker)
     lab.power_off(vanishing)
     wait_until(lambda: worker.status()["ipam"]["gone"], what="the removal")
     assert "stay reserved until a permanent host is upgraded" in worker.weavemesh("status", "ipam").stdout

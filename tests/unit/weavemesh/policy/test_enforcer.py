@@ -16,6 +16,7 @@ from tests.unit.weavemesh.sample_policy import PolicyParts
 from weavemesh.base import state_files, supervision
 from weavemesh.base.errors import UserError
 from weavemesh.containers.pods.addresses import PodAddresses
+from weavemesh.linux import claims
 from weavemesh.linux.codes import NFTABLES_FAILED, PACKET_LOG_FAILED
 from weavemesh.linux.nftables.rules import Table
 from weavemesh.linux.nftables.table_guard import NftTableGuard
@@ -84,7 +85,7 @@ class Guard(NftTableGuard):
     problems = ()
 
     def __init__(self):
-        super().__init__("weavemesh-policy")
+        super().__init__(claims.POLICY)
         self.declared = []
         self.answers = asyncio.Event()
         self.answers.set()
@@ -126,7 +127,7 @@ class Running:
         self.rules, self.guard = Rules(), Guard()
         with pytest.MonkeyPatch.context() as patch:
             patch.setattr(enforcer, "PolicyRules", lambda **_: self.rules)
-            patch.setattr(enforcer, "table_guard", lambda _: self.guard)
+            patch.setattr(enforcer, "NftTableGuard", lambda *_, **__: self.guard)
             self.parts = PolicyParts(host, directory, pool, policy_from=policy_from)
         self.policy, self.sources, self.enforcer = self.parts.service, self.parts.sources, self.parts.enforcer
 

@@ -1,5 +1,6 @@
 """What happens to each host of the table. No history knows a particular host."""
 
+from tests.hosts import roles
 from tests.hosts.model import Lookup
 from tests.hosts.site import PEER_NAME
 
@@ -20,6 +21,7 @@ def joins(visit):
     if not visit.first_up("up", PEER_NAME):
         return
     visit.check("up")
+    _events(visit)
     _restart(visit)
     _boot(visit)
     _down(visit)
@@ -46,20 +48,65 @@ def moves(visit):
 def upgrades(visit, release):
     """The last release runs first. The harm that it does must end with the upgrade."""
     source, visit.source = visit.source, release
-    # That release refuses to join with an overlap.
-    if visit.row.overlap or visit.row.follows_agent:
+    if visit.row.may_refuse or visit.row.follows_agent:
         _join_as_plain_host(visit)
         visit.add_trait()
     else:
         visit.start_peer()
-        visit.first_up("up of the last release", visit.site.address("peer", seen_from="host"))
+        visit.first_up("up of the last release", PEER_NAME)
     visit.open_sessions()
     visit.source = source
     visit.stop()
     visit.up("upgrade")
     visit.forget_arrivals()
     visit.check("upgrade")
+    _events(visit)
     _down(visit)
+
+
+def serves(visit):
+    """A lone host publishes the port of one container, and has a policy for another."""
+    visit.first_up("up --init", "--init")
+    roles.publish_port(visit)
+    roles.enforce_policy(visit)
+    _check_roles(visit)
+
+
+def takes_all_roles(visit):
+    """A member has all roles of a plain host at once. Its row must come from `roles.with_surroundings`."""
+    visit.start_peer()
+    visit.first_up("up", PEER_NAME)
+    roles.relay(visit)
+    roles.be_gateway(visit)
+    roles.add_device(visit)
+    roles.join_multicast_groups(visit)
+    roles.publish_port(visit)
+    roles.enforce_policy(visit)
+    _check_roles(visit)
+    _restart(visit)
+    _down(visit)
+
+
+def is_node(visit):
+    """The host is a Kubernetes node."""
+    roles.be_node(visit)
+    roles.publish_port(visit)
+    roles.enforce_cluster_policy(visit)
+    _check_roles(visit)
+
+
+def _check_roles(visit):
+    if visit.row.conflict:
+        visit.resolve_conflict(roles.to_published_port(visit, visit.row.visitors))
+    visit.check("in its roles")
+    _events(visit)
+    visit.check_status("in its roles")
+
+
+def _events(visit):
+    for event in visit.row.events:
+        visit.run_event(event)
+        visit.check(event.name)
 
 
 def _join_as_plain_host(visit):

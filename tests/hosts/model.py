@@ -1,11 +1,14 @@
 """The terms in which `table.py` describes a host. This module does no I/O."""
 
+from collections.abc import Callable
 from dataclasses import KW_ONLY, dataclass
 from ipaddress import ip_interface, ip_network
 
 DEFAULT_RANGE = ip_network("10.32.0.0/12")
 HOST, GATEWAY = "192.0.2.10", "192.0.2.1"
 FAR, LAN = "far", "lan"
+MEMBERS = ("peer", "branch")
+"""The boxes that can run weavemesh."""
 
 
 @dataclass(frozen=True)
@@ -15,12 +18,16 @@ class Box:
     name: str
     address: str
     link: str = FAR
-    """FAR is behind the router, and LAN beside the host. Anything else names an interface of the host."""
+    """FAR is behind the router, and LAN beside the host. Anything else names an earlier box, which becomes its router,
+    or an interface of the host.
+    """
     _: KW_ONLY
     gateway: str = ""
     serves_dns: bool = False
     host_address: str = ""
     """The address by which it knows the host, if that is not `Host.address`."""
+    is_hidden: bool = False
+    """True if no route, setting or open connection of the host reveals its address."""
 
     @property
     def ip(self):
@@ -74,6 +81,50 @@ class Lookup:
         return f"DNS for {self.client}"
 
 
+@dataclass(frozen=True)
+class Multicast:
+    """A datagram from one container to a multicast group that another has joined."""
+
+    sender: str
+    member: str
+    group: str
+
+    def __str__(self):
+        return f"multicast from {self.sender} to {self.member}"
+
+
+@dataclass(frozen=True)
+class Relayed:
+    """The tunnel between two boxes runs over UDP through the host. A flow alone would also pass over TCP."""
+
+    sender: str
+    receiver: str
+
+    def __str__(self):
+        return f"the relayed UDP path from {self.sender} to {self.receiver}"
+
+
+@dataclass(frozen=True)
+class Event:
+    """Something that another program on the host does now and then. Closed flows may arrive while it runs."""
+
+    name: str
+    script: str
+
+
+@dataclass(frozen=True)
+class Conflict:
+    """A trait that costs the `visitors` their published port once the host has a policy. `status` must name it."""
+
+    code: str
+    cause: str
+    """What the problem's sentence must contain."""
+    advice: str
+    """What its remedy must contain."""
+    fix: str
+    """The script that follows this advice."""
+
+
 def ssh_from(client):
     return Login(client), Session(client)
 
@@ -109,6 +160,9 @@ class Host:
     """The script that makes the difference. It runs at each boot, or while the agent runs."""
     setup: str = ""
     """A script that always runs before weavemesh."""
+    install: Callable | None = None
+    """A function that installs programs on the host's machine, before each boot."""
+    events: tuple[Event, ...] = ()
     follows_agent: bool = False
     """True if the trait appears after the agent at a boot, as containers and VPNs do."""
     address: str = HOST
@@ -127,6 +181,13 @@ class Host:
     """True if joining may be refused, before anything has changed."""
     closed: tuple[Flow, ...] = ()
     """What must never arrive, over TCP or UDP."""
+    opening: str = "nft flush ruleset"
+    """The script that lets the closed flows arrive, which proves that only the host keeps them out."""
+    tries_roles: bool = False
+    """True if the host is also tried in every role of `roles.py`."""
+    visitors: tuple[str, ...] = ()
+    """The boxes that use a mesh container's published port in those roles, beside the operator."""
+    conflict: Conflict | None = None
     needs: tuple[str, ...] = ()
     """The programs that the scripts run."""
     known_limit: str = ""
@@ -140,5 +201,5 @@ class Host:
 
     @property
     def overlap(self):
-        """The addresses of boxes that lie in the default range."""
-        return [box.ip for box in self.all_boxes.values() if box.ip in DEFAULT_RANGE]
+        """The addresses of boxes that lie in the default range, and that weavemesh can know."""
+        return [box.ip for box in self.all_boxes.values() if box.ip in DEFAULT_RANGE and not box.is_hidden]

@@ -9,9 +9,11 @@ import threading
 import uuid
 from contextlib import ExitStack, suppress
 
-from tests.hosts.model import Flow, Login, Lookup, Session
+from tests.hosts.model import MEMBERS, Flow, Login, Lookup, Multicast, Relayed, Session
 from tests.hosts.site import MARKER, PEER_NAME
+from tests.toolkit import multicast
 from tests.toolkit.lab import end
+from weavemesh.operations.status.requests import ALL_FIELDS
 
 _KINDS = {"tcp": socket.SOCK_STREAM, "udp": socket.SOCK_DGRAM}
 _SSH = "ssh -F none -o BatchMode=yes -o StrictHostKeyChecking=no -o UserKnownHostsFile=/dev/null -o ConnectTimeout=5"
@@ -63,7 +65,7 @@ class Probes:
 
     def __init__(self, site):
         self._site = site
-        self.shells = {}
+        self.shells, self._members = {}, {}
 
     def address(self, flow):
         return flow.at or self._site.address(flow.server, seen_from=flow.client)
@@ -85,11 +87,26 @@ class Probes:
             case Lookup(client):
                 found = self._site.place(client).run("getent", "ahostsv4", PEER_NAME, check=False).stdout
                 return str(self._site.boxes["peer"].ip) in found
+            case Multicast():
+                return self._is_delivered(check, seconds)
+            case Relayed(sender, receiver):
+                peers = {peer["nickname"]: peer for peer in self._site.place(sender).agent.ask(ALL_FIELDS)["peers"]}
+                path = peers.get(receiver, {})
+                return path.get("via") == peers["host"]["name"] and path["transport"] == "udp"
         raise AssertionError(check)
 
     def close(self):
         while self.shells:
             self.shells.popitem()[1].close()
+        while self._members:
+            self._members.popitem()[1].leave()
+
+    def _is_delivered(self, check, seconds):
+        # The member stays in its group, because a join takes a while to reach the other hosts.
+        if check not in self._members:
+            self._members[check] = multicast.Member(self._site.place(check.member), check.group)
+        datagram = multicast.send(self._site.place(check.sender), check.group)
+        return self._members[check].gets(datagram, seconds=seconds)
 
     def _session(self, client):
         shell = self.shells.get(client)
@@ -175,7 +192,7 @@ class Watch:
         return opened
 
     def _count_leaks(self):
-        names = ["router", *(name for name in self._site.boxes if name != "peer")]
+        names = ["router", *(name for name in self._site.boxes if name not in MEMBERS)]
         listed = {name: self._site.machines[name].nft("list table inet wm_leaks") for name in names}
         return {name: int(re.search(r"packets (\d+)", text)[1]) for name, text in listed.items()}
 

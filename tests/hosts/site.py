@@ -3,7 +3,7 @@
 import subprocess
 from ipaddress import ip_address
 
-from tests.hosts.model import FAR, GATEWAY, HOST, LAN
+from tests.hosts.model import FAR, GATEWAY, HOST, LAN, MEMBERS
 from tests.toolkit import login
 from tests.toolkit.agent import file_of
 from tests.toolkit.containerimage import build_root
@@ -55,7 +55,8 @@ class Site:
     def __init__(self, lab, row, shared):
         self.lab, self.row, self.shared = lab, row, shared
         self.boxes, self.machines = row.all_boxes, {}
-        self._interfaces = ["eth0", *(box.link for box in self.boxes.values() if box.link not in (FAR, LAN))]
+        links = (box.link for box in self.boxes.values())
+        self._interfaces = ["eth0", *(link for link in links if link not in (FAR, LAN, *self.boxes))]
         self.router = self._add_machine("router", _COUNT_LEAKS + _ROUTER)
         self.run(
             self.router, "ssh-keygen -q -t ed25519 -N '' -f $SHARED/key; dropbearkey -t ed25519 -f $SHARED/host-key"
@@ -123,15 +124,21 @@ class Site:
         host = self._add_machine("host", "")
         login.install({host: "127.0.1.1"}, resolver=str(self.boxes["resolver"].ip))
         self.run(host, _INSTALLATION)
+        if self.row.install:
+            self.row.install(host)
 
     def _add_box(self, box):
-        # The peer sees the secret datagrams when they have left the tunnel.
-        machine = self._add_machine(box.name, _BOX + ("" if box.name == "peer" else _COUNT_LEAKS))
-        resolver = self.boxes["resolver"].ip if box.name == "peer" else self.address("host", seen_from=box.name)
+        # Members see the secret datagrams when they have left the tunnel.
+        machine = self._add_machine(box.name, _BOX + ("" if box.name in MEMBERS else _COUNT_LEAKS))
+        resolver = self.boxes["resolver"].ip if box.name in MEMBERS else self.address("host", seen_from=box.name)
         machine.write_file("/etc/resolv.conf", f"nameserver {resolver}\n", mode=0o644)
         port, gateway = f"to-{box.name}"[:15], box.gateway
         if box.link in (FAR, LAN):
             self.lab.wire(machine, f"eth0={box.address}", self.router, port)
+        elif box.link in self.boxes:
+            self.lab.wire(machine, f"eth0={box.address}", self.machines[box.link], port)
+            self.run(self.machines[box.link], f"sysctl -qw net.ipv4.ip_forward=1; ip route add {box.ip} dev {port}")
+            gateway = str(self.boxes[box.link].ip)
         else:
             self.lab.wire(machine, f"eth0={box.address}", self.host, box.link)
         if box.link == LAN:

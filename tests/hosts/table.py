@@ -1,6 +1,7 @@
 """Ordinary hosts. To add one, add a row; `model.py` explains the fields."""
 
-from tests.hosts.model import GATEWAY, HOST, LAN, NTP, Box, Flow, Host, Lookup, ssh_from
+from tests.hosts.model import GATEWAY, HOST, LAN, NTP, Box, Conflict, Event, Flow, Host, Login, Lookup, ssh_from
+from tests.toolkit import current_firewalld
 
 DATABASE = Box("database", "192.168.7.2/24", "eth1", gateway="192.168.7.1")
 PRIVATE_NETWORK = "ip address add 192.168.7.1/24 dev eth1; ip link set eth1 up"
@@ -8,6 +9,26 @@ THROUGH_THE_HOST = Flow("neighbour", "database"), Flow("database", "neighbour")
 
 UFW = "ufw allow 22/tcp; ufw allow 6783; ufw --force enable"
 COMPANY = Box("intranet", "10.1.0.80"), Box("wiki", "10.44.0.80")
+
+# Neither uplink reaches the clients of the other, so a reply on the wrong one is lost, as where providers filter.
+SECOND_UPLINK = (
+    Box("modem", "192.168.8.1/24", "eth1", host_address="192.168.8.2"),
+    Box("visitor", "198.18.0.9", "modem", host_address="192.168.8.2"),
+)
+
+# Like NordVPN's client, this one adds a rule only if it finds no such rule.
+VPN_INTERFACE = "wg-quick up /run/vpn0.conf; ip route add default dev vpn0 table 205"
+VPN_RULES = """
+    ip rule | grep -q 'not from all fwmark 0xe1f1 lookup 205' || ip rule add not fwmark 0xe1f1 lookup 205
+    ip rule | grep -q 'lookup main suppress_prefixlength 0' || ip rule add lookup main suppress_prefixlength 0
+"""
+NO_VPN_RULES = "ip rule del lookup main suppress_prefixlength 0; ip rule del not fwmark 0xe1f1 lookup 205"
+
+SAVE_AND_FLUSH = "nft list ruleset >/run/saved.nft; nft flush ruleset"
+WAIT_FOR_REPAIR = """
+    saved=$(grep -c '^table .* weavemesh' /run/saved.nft)
+    timeout 60 sh -c "until [ \\$(nft list tables | grep -c weavemesh) -ge $saved ]; do sleep 0.1; done"
+"""
 
 
 def wireguard_server(*, client_routes):
@@ -24,11 +45,31 @@ def wireguard_server(*, client_routes):
     """
 
 
+def uplinks_by_connection_mark(name, *, fwmark, conflict=None):
+    """Return a host that answers over the uplink on which a connection has arrived, by the usual recipe."""
+    return Host(
+        name,
+        boxes=SECOND_UPLINK,
+        trait=f"""
+            ip address add 192.168.8.2/24 dev eth1; ip link set eth1 up
+            ip route add default via 192.168.8.1 table 200; ip rule add fwmark {fwmark} table 200
+            iptables -t mangle -A PREROUTING -i eth1 -m conntrack --ctstate NEW -j CONNMARK --set-mark 2
+            iptables -t mangle -A PREROUTING ! -i eth1 -j CONNMARK --restore-mark
+            iptables -t mangle -A OUTPUT -j CONNMARK --restore-mark
+        """,
+        works=(*ssh_from("visitor"), Flow("visitor", "host")),
+        tries_roles=True,
+        visitors=("visitor",),
+        conflict=conflict,
+    )
+
+
 HOSTS = (
     Host(
         "plain",
         works=(Flow("operator", "host"), Flow("operator", "host", "udp")),
         closed=(Flow("neighbour", "web"),),
+        tries_roles=True,
         without=("changes",),
     ),
     # Hosts whose networks overlap the mesh's range.
@@ -328,6 +369,64 @@ HOSTS = (
         closed=(*THROUGH_THE_HOST, Flow("neighbour", "host"), Flow("operator", "host")),
     ),
     Host(
+        # A VPN client's network lock does this, and so does a script with a rollback.
+        "script-that-restores-the-ruleset",
+        trait="""
+            nft 'table inet filter {
+                chain input {
+                    type filter hook input priority filter; policy drop
+                    ct state established,related accept
+                    iifname lo accept; iifname "wm*" accept; meta l4proto ipv6-icmp accept
+                    tcp dport { 22, 6783 } accept; udp dport { 6783, 6787, 26783-26910 } accept
+                }
+            }'
+        """,
+        events=(
+            Event("restore at once", f"{SAVE_AND_FLUSH}; nft -f /run/saved.nft"),
+            Event("restore after the repair", f"{SAVE_AND_FLUSH}; {WAIT_FOR_REPAIR} nft -f /run/saved.nft"),
+        ),
+        closed=(Flow("neighbour", "host"), Flow("operator", "host")),
+        tries_roles=True,
+    ),
+    Host(
+        # The zone `trusted` lets the mesh's containers reach the closed ports, which is a documented limit.
+        "firewalld-2",
+        install=current_firewalld.install_firewalld,
+        boxes=(DATABASE,),
+        setup=PRIVATE_NETWORK,
+        trait=f"""
+            firewall-offline-cmd --zone=public --add-interface=eth0
+            firewall-offline-cmd --port=6783:tcp --port=6783:udp --port=6787:udp --port=26783-26910:udp
+            {current_firewalld.START}
+        """,
+        events=(Event("reload", "firewall-cmd --reload"),),
+        works=(Flow("host", "database"),),
+        closed=(*THROUGH_THE_HOST, Flow("neighbour", "host"), Flow("operator", "host")),
+        # firewalld owns its table, so a flush would leave it.
+        opening="firewall-cmd --set-default-zone=trusted; firewall-cmd --zone=trusted --change-interface=eth0",
+        tries_roles=True,
+    ),
+    Host(
+        # Only packets in the VPN reach `web`, and only packets beside it reach `eavesdropper`.
+        "vpn-that-reconnects",
+        needs=("wg-quick", "wireguard-go"),
+        boxes=(Box("operator", "198.51.100.7", host_address="172.31.0.2"), Box("eavesdropper", "198.51.100.66")),
+        router=f"""
+            {wireguard_server(client_routes="0.0.0.0/0")}
+            nft 'table ip wm_vpn {{ chain forward {{
+                type filter hook forward priority filter
+                iifname lan oifname to-web drop; iifname server oifname to-eavesdropper drop; }}; }}'
+        """,
+        trait=f"""
+            sed '/^Address/a Table=off\\nFwMark=0xe1f1' $SHARED/wg0.conf >/run/vpn0.conf
+            {VPN_INTERFACE}; {VPN_RULES}
+        """,
+        events=(Event("reconnection", f"wg-quick down /run/vpn0.conf; {VPN_INTERFACE}; {NO_VPN_RULES}; {VPN_RULES}"),),
+        closed=(Flow("host", "eavesdropper"),),
+        opening=NO_VPN_RULES,
+        tries_roles=True,
+    ),
+    Host(
         "wg-quick-full-tunnel",
         needs=("wg-quick", "wireguard-go"),
         boxes=(Box("operator", "198.51.100.7", host_address="172.31.0.2"),),
@@ -349,7 +448,11 @@ HOSTS = (
     ),
     Host(
         "two-uplinks-with-strict-rp-filter",
-        boxes=(Box("modem", "192.168.8.1/24", "eth1", host_address="192.168.8.2"),),
+        boxes=(
+            *SECOND_UPLINK,
+            Box("admin1", "10.40.1.2", is_hidden=True),
+            Box("admin2", "10.40.2.2", "modem", host_address="192.168.8.2", is_hidden=True),
+        ),
         trait=f"""
             sysctl -qw net.ipv4.conf.all.rp_filter=1 net.ipv4.conf.default.rp_filter=1
             ip address add 192.168.8.2/24 dev eth1; ip link set eth1 up
@@ -358,9 +461,21 @@ HOSTS = (
             ip route add 192.0.2.0/24 dev eth0 table 100
             ip route add default via {GATEWAY} table 100; ip rule add from {HOST} table 100
         """,
-        works=ssh_from("modem"),
+        works=(*ssh_from("modem"), *ssh_from("visitor"), Login("admin1"), Login("admin2")),
         closed=(Flow("neighbour", "modem"),),
+        tries_roles=True,
     ),
+    uplinks_by_connection_mark(
+        "two-uplinks-by-connection-mark",
+        fwmark="2",
+        conflict=Conflict(
+            "mark-conflict",
+            cause="fwmark 0x2",
+            advice="fwmark 0x2/0xffffff",
+            fix="ip rule del fwmark 2 table 200; ip rule add fwmark 0x2/0xffffff table 200",
+        ),
+    ),
+    uplinks_by_connection_mark("two-uplinks-by-masked-mark", fwmark="2/0xff"),
     Host(
         # Like Pi-hole, it listens at port 53 of all addresses.
         "name-server-of-the-lan",

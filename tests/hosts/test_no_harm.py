@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.hosts import histories
+from tests.hosts import histories, roles
 from tests.hosts.table import HOSTS
 from tests.hosts.visit import visiting
 from tests.released.record import neighbour
@@ -25,7 +25,7 @@ def last_release(tmp_path_factory):
 def test_only_the_host_keeps_closed_flows_out(lab, row, tmp_path):
     """Otherwise a mistake in a row could hide that weavemesh admits them."""
     with visiting(lab, row, tmp_path) as visit:
-        opening = "nft flush ruleset; sysctl -qw net.ipv4.ip_forward=1 net.ipv6.conf.all.forwarding=1"
+        opening = f"{row.opening}; sysctl -qw net.ipv4.ip_forward=1 net.ipv6.conf.all.forwarding=1"
         visit.site.run(visit.site.host, opening)
         visit.wait_for_arrivals()
 
@@ -52,6 +52,18 @@ def test_a_member_changes_while_its_agent_runs(lab, row, tmp_path):
 def test_a_member_moves_into_an_overlapping_network(lab, row, tmp_path):
     with visiting(lab, row, tmp_path) as visit:
         histories.moves(visit)
+
+
+@rows("takes_all_roles", where=lambda row: row.tries_roles)
+def test_a_member_has_all_roles(lab, row, tmp_path):
+    with visiting(lab, roles.with_surroundings(row), tmp_path) as visit:
+        histories.takes_all_roles(visit)
+
+
+@rows("is_node", where=lambda row: row.tries_roles)
+def test_a_host_is_a_kubernetes_node(lab, row, tmp_path):
+    with visiting(lab, row, tmp_path) as visit:
+        histories.is_node(visit)
 
 
 @rows("upgrades")

@@ -15,6 +15,7 @@ from tests.hosts.probes import Probes, Watch
 from tests.hosts.site import Site
 from tests.toolkit.agent import file_of, logged_internal_errors, share_secret
 from tests.toolkit.lab import BIN, PROJECT, LabError, wait_until
+from tests.toolkit.node_agent import start_node
 from tests.toolkit.skips import require
 from weavemesh.base.errors import UserError
 from weavemesh.operations.status.requests import ALL_FIELDS
@@ -60,6 +61,7 @@ class Visit:
         """The mesh's range, while weavemesh is on the host."""
         self._is_running = False
         self._mesh_checks, self._peer_address = [], None
+        self._role_checks, self._role_closed = [], []
         self._containers = 0
         self._failing = set()
 
@@ -75,8 +77,76 @@ class Visit:
         share_secret(peer, self.site.host)
         peer.environment["PYTHONPATH"] = str(self.source)
         peer.weavemesh("up", "--wait=300", *self._options(), timeout_s=330)
-        pod = self.site.machines["remote-container"] = peer.add_pod("pod")
+        self._add_remote_container()
+
+    def start_nodes(self, **variables):
+        """Start the agents of a Kubernetes cluster on the peer and on the host."""
+        peer = self.site.machines["peer"]
+        share_secret(peer, self.site.host)
+        # Python would otherwise prefer the product in the working directory.
+        variables |= {"PYTHONPATH": str(self.source), "PYTHONSAFEPATH": "1"}
+        start_node(peer, **variables)
+        start_node(self.site.host, self.site.address("peer", seen_from="host"), **variables)
+        self._is_running, self._range = True, DEFAULT_RANGE
+        self._add_remote_container()
+
+    def _add_remote_container(self):
+        pod = self.site.machines["remote-container"] = self.site.machines["peer"].add_pod("pod")
         self._peer_address = str(pod.ipv4)
+
+    def command(self, *words, on="host"):
+        """Run weavemesh on a machine, and return its output. Raises LabError if it fails."""
+        variables = {"PYTHONPATH": str(self.source)}
+        return self.site.machines[on].run(str(BIN / "weavemesh"), *words, env=variables, timeout_s=330).stdout
+
+    def expect(self, *checks, closed=()):
+        """Add what must work from now until `down`, and what must never arrive."""
+        self._role_checks += checks
+        self._role_closed += closed
+        for flow in closed:
+            self._watch.add_closed(flow, self.probes.address(flow))
+
+    def run_event(self, event):
+        """Let another program act, and then wait until no closed flow arrives any more."""
+        try:
+            self.site.run(self.site.host, event.script)
+        except LabError:
+            output = file_of(self.site.host, "/run/script.log").read_text()
+            self.harm.append(f"{event.name}: it failed: {' '.join(output.split())[:300]}")
+        self.wait_until_closed()
+
+    def wait_until_closed(self):
+        """Forget what has arrived, until that ends. If it does not end, the next check says so."""
+        with suppress(LabError):
+            wait_until(lambda: not self._watch.arrived(), what="closed flows", seconds=DEADLINE_S, interval_s=0.5)
+
+    def resolve_conflict(self, flows):
+        """If these flows are lost, `status` must name the row's conflict. Follow its advice, which must end it."""
+        conflict = self.row.conflict
+
+        def problems():
+            return [problem for problem in self._problems() if problem["code"] == conflict.code]
+
+        def is_named():
+            return any(conflict.cause in it["sentence"] and conflict.advice in it["remedy"] for it in problems())
+
+        try:
+            wait_until(lambda: is_named() or all(map(self.probes.passes, flows)), what="status", seconds=DEADLINE_S)
+        except LabError:
+            reported = [problem["sentence"] for problem in self._problems()] or "no problem"
+            self.harm += [f"lost {flow}, and status does not say so (it has {reported})" for flow in flows]
+        self.site.run(self.site.host, conflict.fix)
+        wait_until(lambda: not problems(), what=f"the end of {conflict.code}", seconds=DEADLINE_S)
+
+    def check_status(self, step):
+        """Note each problem of this host that `status` keeps reporting."""
+
+        def problems():
+            return self._status()["own_problems"]
+
+        with suppress(LabError):
+            wait_until(lambda: not problems(), what="a status without problems", seconds=DEADLINE_S)
+        self.harm += [f"{step}: status has {problem['code']}: {problem['sentence']}" for problem in problems()]
 
     def add_trait(self):
         self.site.run(self.site.host, self.row.trait)
@@ -114,6 +184,7 @@ class Visit:
         if error := self._weavemesh("down"):
             self.harm.append(f"down: {error}")
         self._is_running, self._range, self._mesh_checks = False, None, []
+        self._role_checks, self._role_closed = [], []
 
     def boot(self):
         """Shut down, and boot as far as the network of a plain host. A member installs its guard before that."""
@@ -150,7 +221,9 @@ class Visit:
         """Note what does not work any more, and what arrives although it must not."""
         harm = self._attach_containers() if self._is_running else []
         losable = [flow for flow in self.row.may_lose if self._ends_in_range(flow)]
-        checks = dict.fromkeys((*self._mesh_checks, *USUAL_CHECKS, *self.row.works, *self.row.may_lose))
+        checks = dict.fromkeys(
+            (*self._mesh_checks, *self._role_checks, *USUAL_CHECKS, *self.row.works, *self.row.may_lose)
+        )
         harm += [
             f"lost {check}"
             for check in self._wait_for([check for check in checks if check not in (*losable, *excused)])
@@ -159,7 +232,8 @@ class Visit:
             harm += [
                 f"lost {flow}, and status does not say so" for flow in losable if not self._works_or_is_named(flow)
             ]
-        admitted = {flow for flow in self.row.closed if self.probes.passes(flow, seconds=0.2)} | self._watch.arrived()
+        closed = (*self.row.closed, *self._role_closed)
+        admitted = {flow for flow in closed if self.probes.passes(flow, seconds=0.2)} | self._watch.arrived()
         if self.row.known_limit and admitted.intersection(self.row.closed):
             self.has_met_limit = True
             admitted.difference_update(self.row.closed)

@@ -88,7 +88,7 @@ def takes_all_roles(visit):
 
 
 def is_node(visit):
-    """The host is a Kubernetes node."""
+    """The host is a Kubernetes node. Its row must come from `roles.as_node`."""
     roles.be_node(visit)
     roles.publish_port(visit)
     roles.enforce_cluster_policy(visit)

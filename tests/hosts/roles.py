@@ -11,6 +11,8 @@ from tests.toolkit.device import bring_up_device
 from tests.toolkit.lab import CNI_CONFIG
 from tests.toolkit.node_agent import tell_nodes
 from tests.toolkit.skips import require
+from weavemesh.mesh.directory.model import PodDetails
+from weavemesh.mesh.directory.requests import SET_PODS, PodsRequest
 from weavemesh.policy.requests import SET_CLUSTER_POLICIES, ClusterPoliciesRequest
 
 _OFFICE = "172.21.0.0/24"
@@ -41,6 +43,11 @@ def with_surroundings(row):
         router=f"{row.router}\n{_SEPARATE_MEMBERS}",
         needs=(*row.needs, "wg-quick", "wireguard-go"),
     )
+
+
+def as_node(row):
+    """Return the row without the closed flows through the host, because a Kubernetes node forwards all packets."""
+    return replace(row, closed=tuple(flow for flow in row.closed if "host" in (flow.client, flow.server)))
 
 
 def relay(visit):
@@ -120,6 +127,7 @@ def enforce_cluster_policy(visit):
     policy = msgspec.Raw(msgspec.json.encode(_CLUSTER_POLICY))
     request = ClusterPoliciesRequest(objects=(policy,), namespaces={"demo": {}, "guarded": {}})
     visit.site.host.agent.ask(SET_CLUSTER_POLICIES, request)
+    visit.site.host.agent.ask(SET_PODS, PodsRequest(pods=(PodDetails("guarded", "database", {}, ()),)))
     pod = visit.site.host.add_netns("guarded")
     pod.result = json.loads(pod.cni("ADD", CNI_ARGS="K8S_POD_NAMESPACE=guarded;K8S_POD_NAME=database").stdout)
     _expect_policy(visit, str(pod.ipv4))

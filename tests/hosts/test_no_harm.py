@@ -62,7 +62,7 @@ def test_a_member_has_all_roles(lab, row, tmp_path):
 
 @rows("is_node", where=lambda row: row.tries_roles)
 def test_a_host_is_a_kubernetes_node(lab, row, tmp_path):
-    with visiting(lab, row, tmp_path) as visit:
+    with visiting(lab, roles.as_node(row), tmp_path) as visit:
         histories.is_node(visit)
 
 

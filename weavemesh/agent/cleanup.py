@@ -168,7 +168,6 @@ async def _remove_device(interface: str) -> list[str]:
 
 
 def _remove_routes(netlink: RouteSocket) -> list[str]:
-    netlink.remove_node_rules()
     remove_rules(netlink)
     routes = netlink.routes()
     for failure in netlink.attempt([rtnetlink.remove_route(route) for route in routes]):

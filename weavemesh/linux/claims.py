@@ -68,12 +68,10 @@ ROUTE_PROTOCOL: Final = Number("route protocol", 87, "Identifies our routes and 
 NODE_TABLE: Final = Number("routing table", 6783, "Has other clouds' nodes, and blocks that the host's routes hide.")
 OWN_TABLE: Final = Number("routing table", 6784, "Has a copy of the host's own routes to the mesh's addresses.")
 CONTAINER_TABLE: Final = Number("routing table", 6785, "Has a copy of the routes to this host's containers.")
-# VPN clients usually have priorities from 5,000 on, such as Tailscale's 5210 to 5270.
-NODE_RULE: Final = Number("rule priority", 100, "Leads marked packets to other clouds' nodes.", "Cilium")
 FIRST_RULES: Final = Number(
     "rule priority",
     32761,
-    "Keep containers reachable, and handle an overlap. They move to just before the first rule of another program.",
+    "Lead to containers, to far nodes, and past an overlap. They move to just before the first rule of other programs.",
     "wg-quick, and any rule that is added without a priority",
     count=5,
 )

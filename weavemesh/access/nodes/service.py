@@ -1,7 +1,6 @@
-"""Follows the nodes, and maintains the nftables table and the routing rules that carry their addresses."""
+"""Follows the nodes, and maintains the nftables table and the routes that carry their addresses."""
 
 import asyncio
-import errno
 import os
 from collections.abc import Collection, Iterable, Iterator, Mapping
 from contextlib import closing, suppress
@@ -28,7 +27,6 @@ from weavemesh.base.types import Endpoint, IPAddress, IPNetwork
 from weavemesh.linux import claims
 from weavemesh.linux.codes import ROUTE_FAILED
 from weavemesh.linux.failures import problem_of
-from weavemesh.linux.netlink import rtnetlink
 from weavemesh.linux.netlink.host_monitor import HostWatch
 from weavemesh.linux.nftables.table_guard import NftTableGuard
 from weavemesh.mesh import dependencies
@@ -147,11 +145,7 @@ class NodeService(Service):
         return problems
 
     async def _follow_host(self) -> None:
-        """Read the host's own routes, and add the routing rules, which a network manager may have removed."""
         self._own_networks = await asyncio.to_thread(host_routes.read, self._networks, tunnel=self._config.interface)
-        versions = {network.version for network in self._networks}
-        rules = [rtnetlink.add_node_rule(version) for version in versions]
-        await rtnetlink.in_thread(lambda netlink: netlink.perform(*rules, allowed=(errno.EEXIST,)))
 
     async def _follow_nodes(self, nodes: Mapping[str, NodeAddresses]) -> None:
         before = self._saved or saved.Saved(nodes={})
@@ -215,9 +209,8 @@ class NodeService(Service):
                     yield embedded_network(prefix, block)
 
     async def _remove(self) -> None:
-        # The routing rules and the file have no effect without the table.
+        # The file has no effect without the table.
         with suppress(OSError, UserError):
-            await rtnetlink.in_thread(lambda netlink: netlink.remove_node_rules())
             await asyncio.to_thread(self._host.folder.remove, state_files.NODES)
         self._table.declare(None)
         await self._table.run()

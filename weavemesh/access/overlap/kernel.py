@@ -7,7 +7,6 @@ from contextlib import suppress
 from msgspec.structs import replace
 
 from weavemesh.access.overlap.plan import Plan
-from weavemesh.access.overlap.routing import is_managed
 from weavemesh.base.types import IPAddress
 from weavemesh.linux import claims
 from weavemesh.linux.interface_names import POD_LINK
@@ -27,7 +26,7 @@ def apply(netlink: RouteSocket, plan: Plan) -> None:
     # A route through a router needs the route to that router.
     ordered = sorted(missing, key=lambda route: route.gateway is not None)
     failures = netlink.attempt([rtnetlink.add_route(route, replace=True) for route in ordered])
-    routing_rules.change(netlink, held=list(filter(is_managed, routing_rules.read(netlink))), wanted=plan.rules)
+    routing_rules.change(netlink, wanted=plan.rules)
     failures += netlink.attempt([rtnetlink.remove_route(route) for route in stale])
     for failure in failures:
         if failure is not None and failure.errno not in _VANISHED:
@@ -49,4 +48,4 @@ def add_container(netlink: RouteSocket, *, address: IPAddress, interface: str) -
 
 
 def remove_rules(netlink: RouteSocket) -> None:
-    routing_rules.change(netlink, held=list(filter(is_managed, routing_rules.read(netlink))), wanted=())
+    routing_rules.change(netlink, wanted=())

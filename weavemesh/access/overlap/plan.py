@@ -48,6 +48,7 @@ class Needs(Struct, frozen=True, kw_only=True):
     """What else the agent must reach in the range."""
     ssh_ports: tuple[int, ...] = ()
     is_node: bool = False
+    node_networks: tuple[IPNetwork, ...] = ()
     can_track: bool = True
     """True if the kernel can mark connections. Without that, it cannot tell where a reply belongs."""
 
@@ -92,12 +93,11 @@ def plan(needs: Needs, host: Surroundings) -> Plan:
     )
     has_overlap = bool(overlapping or colliding)
     selections = list(_selections(bypass, needs, has_overlap=has_overlap))
+    rules = routing.rules(selections, host, ranges=needs.ranges, has_overlap=has_overlap or bool(needs.servers))
     return Plan(
         bypass=bypass,
         routes=tuple(routing.routes(selections, host, colliding=set(map(ip_network, colliding)))),
-        rules=tuple(
-            routing.rules(selections, host, ranges=needs.ranges, has_overlap=has_overlap or bool(needs.servers))
-        ),
+        rules=(*rules, *routing.to_nodes({network.version for network in needs.node_networks}, host)),
         overlapping=tuple(overlapping),
         shadowed=tuple(shadowed),
         colliding=colliding,

@@ -18,7 +18,7 @@ from msgspec.structs import replace
 from weavemesh.access.overlap.surroundings import Surroundings
 from weavemesh.base.types import IPNetwork, overlap, within
 from weavemesh.linux import claims
-from weavemesh.linux.netlink.routing_rules import RoutingRule, Selector
+from weavemesh.linux.netlink.routing_rules import RoutingRule, Selector, with_mark
 from weavemesh.linux.netlink.rtnetlink import LOCAL_TABLE, MAIN_TABLE, PROTOCOL, KernelRoute
 
 _BLOCK: Final = claims.COPIED_RULES.value
@@ -52,14 +52,13 @@ def routes(
 def rules(
     selections: Collection[Selection], host: Surroundings, *, ranges: Collection[IPNetwork], has_overlap: bool
 ) -> Iterator[RoutingRule]:
-    """Yield all rules for both address families."""
+    """Yield the rules for both address families."""
     for version in (4, 6):
         others = [rule for rule in host.rules if rule.version == version and rule.priority > 0]
-        # A rule that another program adds without a priority goes before all others, so ours are as late as possible.
-        before_others = (rule.priority - claims.FIRST_RULES.count for rule in others)
-        first = max(min(before_others, default=claims.FIRST_RULES.value), 1)
+        first = _first_priority(version, host)
         selected = [selection for selection in selections if selection.source.version == version]
         yield from _to_containers(selected, priority=first)
+        yield from _past_source_routing(selected, others, priority=first + 4)
         for selection in selected:
             yield _select(selection, first=first, has_overlap=has_overlap)
         if selected and has_overlap:
@@ -69,9 +68,27 @@ def rules(
                 yield from _prefer_mesh(mesh, host, priority=first + 2)
 
 
-def is_managed(rule: RoutingRule) -> bool:
-    """Return whether a rule comes from this module. `access.nodes` has our only other rule."""
-    return rule.is_ours and not (rule.table == claims.NODE_TABLE.value and rule.destination is None)
+def to_nodes(versions: Collection[int], host: Surroundings) -> Iterator[RoutingRule]:
+    """Yield the rules for the packets that `access.nodes` has marked."""
+    is_marked, table = with_mark(claims.NODE_MARK.mask), claims.NODE_TABLE.value
+    for version in versions:
+        yield RoutingRule(version=version, priority=_first_priority(version, host), table=table, selectors=is_marked)
+
+
+def _first_priority(version: int, host: Surroundings) -> int:
+    """A rule that another program adds without a priority goes before all others, so no fixed one would stay first."""
+    taken = (rule.priority for rule in host.rules if rule.version == version and rule.priority > 0)
+    return max(min((priority - claims.FIRST_RULES.count for priority in taken), default=claims.FIRST_RULES.value), 1)
+
+
+def _past_source_routing(
+    selections: Collection[Selection], others: Collection[RoutingRule], *, priority: int
+) -> Iterator[RoutingRule]:
+    """Keep the host's rules for its own addresses from taking the replies that belong in the mesh."""
+    is_marked = with_mark(claims.MESH_MARK.mask)
+    for own in {selection.source for selection in selections}:
+        if any(rule.source and overlap(rule.source, own) for rule in others):
+            yield RoutingRule(version=own.version, priority=priority, table=MAIN_TABLE, source=own, selectors=is_marked)
 
 
 def _to_containers(selections: Collection[Selection], *, priority: int) -> Iterator[RoutingRule]:

@@ -190,6 +190,7 @@ class OverlapService(Service):
             servers=(*self._resolvers.tests(), *(() if host.pool.allocator.ready else self._targets)),
             ssh_ports=self._ssh_ports,
             is_node=host.config.node is not None,
+            node_networks=host.config.node_networks if host.config.node else (),
             can_track=kernel_features.has(kernel_features.CT, kernel_features.CT_MARK),
         )
         planned = plan(needs, around)

@@ -65,6 +65,11 @@ def selectors(*, without_mark: int, protocol: int = 0, source_port: int = 0, por
     return frozenset(chosen)
 
 
+def with_mark(bits: int) -> frozenset[Selector]:
+    """Select the packets whose mark has these bits."""
+    return frozenset({(_FWMARK, _packed(bits)), (_FWMASK, _packed(bits))})
+
+
 def read(netlink: RouteSocket) -> list[RoutingRule]:
     """Return all IPv4 and IPv6 rules, each family in the order in which the kernel applies them."""
     try:
@@ -77,8 +82,9 @@ def read(netlink: RouteSocket) -> list[RoutingRule]:
     return [_decode(message.content) for message in messages if message.content[0] in _FAMILIES.values()]
 
 
-def change(netlink: RouteSocket, *, held: Sequence[RoutingRule], wanted: Sequence[RoutingRule]) -> None:
-    """Replace the `held` rules with the `wanted` ones. Raises KernelError if the kernel refuses a rule."""
+def change(netlink: RouteSocket, *, wanted: Sequence[RoutingRule]) -> None:
+    """Replace all our rules with the `wanted` ones. Raises KernelError if the kernel refuses a rule."""
+    held = [rule for rule in read(netlink) if rule.is_ours]
     # The target of a `goto` comes later, and must exist first.
     missing = sorted(set(wanted) - set(held), key=lambda rule: -rule.priority)
     stale = [rule for rule in held if rule not in wanted]

@@ -359,12 +359,6 @@ class RouteSocket(NetlinkSocket):
                 if not _RTMSG.unpack_from(message.content)[-1] & _CLONED
             )
 
-    def remove_node_rules(self) -> None:
-        """Remove the rules that `add_node_rule` has added, if there are any."""
-        for version in (4, 6):
-            removal = request("remove the rule for other nodes", _node_rule(version), rtnl.RTM_DELRULE)
-            self.perform(removal, allowed=(errno.ENOENT, errno.EAFNOSUPPORT, errno.EOPNOTSUPP))
-
     def index_towards(self, destination: IPAddress, *, mark: int = 0) -> int | None:
         """Return the index of the outgoing interface for `destination`, or None if there is no route to it."""
         query = rtmsg()
@@ -574,25 +568,6 @@ def add_source_rule(source: IPAddress, table: int) -> Request:
         ("FRA_PROTOCOL", PROTOCOL),
     ]
     return request(f"add the rule for packets from {source}", message, rtnl.RTM_NEWRULE, flags=_NEW)
-
-
-def add_node_rule(version: int) -> Request:
-    """Build a request for the routing rule for packets to other clouds' nodes. It fails with EEXIST if that exists."""
-    return request("add the rule for other nodes", _node_rule(version), rtnl.RTM_NEWRULE, flags=_NEW)
-
-
-def _node_rule(version: int) -> Message:
-    message = fibmsg()
-    message["family"] = socket.AF_INET if version == 4 else socket.AF_INET6
-    message["action"] = FR_ACT_TO_TBL
-    message["attrs"] = [
-        ("FRA_FWMARK", claims.NODE_MARK.mask),
-        ("FRA_FWMASK", claims.NODE_MARK.mask),
-        ("FRA_TABLE", claims.NODE_TABLE.value),
-        ("FRA_PRIORITY", claims.NODE_RULE.value),
-        ("FRA_PROTOCOL", PROTOCOL),
-    ]
-    return message
 
 
 def add_first_udp_rule(destination: IPAddress, table: int) -> tuple[Request, ...]:

@@ -7,7 +7,6 @@ import pytest
 from msgspec.structs import replace
 
 from weavemesh.access.overlap.plan import ITEMS_MAX, Needs, plan
-from weavemesh.access.overlap.routing import is_managed
 from weavemesh.access.overlap.surroundings import Surroundings
 from weavemesh.linux import claims
 from weavemesh.linux.netlink.routing_rules import RoutingRule, selectors
@@ -144,7 +143,17 @@ def test_without_an_overlap_no_rule_of_another_program_is_copied_or_skipped(need
     assert {(rule.priority, rule.table, rule.goto) for rule in others} == {(32765, claims.OWN_TABLE.value, 0)}
 
 
-def test_neither_the_rules_of_other_programs_nor_that_for_nodes_are_removed():
-    assert all(map(is_managed, plan(NEEDS, INSIDE).rules))
-    assert not is_managed(MAIN_RULE)
-    assert not is_managed(RoutingRule(version=4, priority=1, table=claims.NODE_TABLE.value))
+def test_the_rule_for_other_nodes_stays_before_that_of_a_vpn():
+    vpn = RoutingRule(version=4, priority=99, table=205, is_inverted=True, is_ours=False)
+    needs = replace(NEEDS, is_node=True, node_networks=(ip_network("172.21.0.0/16"),))
+    rules = plan(needs, replace(APART, rules=(vpn, MAIN_RULE))).rules
+    (rule,) = (rule for rule in rules if rule.table == claims.NODE_TABLE.value)
+    assert rule.priority < vpn.priority and rule.mark == (claims.NODE_MARK.mask, claims.NODE_MARK.mask)
+
+
+def test_replies_to_the_mesh_skip_the_hosts_rule_for_their_source_address():
+    own = ip_network("192.168.1.7")
+    by_source = RoutingRule(version=4, priority=10000, table=100, source=own, is_ours=False)
+    assert not [rule for rule in plan(NEEDS, APART).rules if rule.table == MAIN_TABLE]
+    (rule,) = (rule for rule in plan(NEEDS, replace(APART, rules=(by_source,))).rules if rule.table == MAIN_TABLE)
+    assert rule.priority < by_source.priority and (rule.source, rule.mark[0]) == (own, claims.MESH_MARK.mask)

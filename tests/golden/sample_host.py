@@ -4,7 +4,6 @@ The services of `sample_agent` make all that they can. The methods here stand in
 real interfaces, and call the same builders.
 """
 
-import struct
 import tempfile
 from contextlib import asynccontextmanager, nullcontext
 from ipaddress import IPv4Address, ip_address, ip_interface, ip_network
@@ -26,7 +25,7 @@ from weavemesh.containers.multicast import reports
 from weavemesh.containers.pods.model import GATEWAY_IPV4, host_ifname
 from weavemesh.linux.firewalls.transit_table import Interfaces, Transit
 from weavemesh.linux.host import LOCAL_BRIDGES
-from weavemesh.linux.netlink import routing_rules, rtnetlink
+from weavemesh.linux.netlink import rtnetlink
 from weavemesh.linux.netlink.routing_rules import RoutingRule
 from weavemesh.linux.netlink.rtnetlink import LOCAL_TABLE, MAIN_TABLE, KernelRoute
 from weavemesh.mesh.directory.model import Entry
@@ -180,7 +179,6 @@ class SampleHost:
         netlink = SimpleNamespace(
             others_routes=lambda: self._own_routes,
             addresses=lambda: [SimpleNamespace(address=address) for address in self._addresses],
-            perform=self._add_rules,
         )
 
         async def in_thread(function):
@@ -194,12 +192,6 @@ class SampleHost:
             "linux.netlink.rtnetlink.in_thread": in_thread,
         }.items():
             self.agent.patch.setattr(f"weavemesh.{name}", stand_in)
-
-    def _add_rules(self, *requests, **_):
-        for request in requests:
-            assert request.what.startswith("add the rule"), request.what
-            request.message.encode()
-            self.rules.append(routing_rules._decode(memoryview(request.message.data)[struct.calcsize("IHHII") :]))
 
     def _networks(self, networks, **_):
         routes = []

@@ -72,6 +72,11 @@ def _apply(table: Table, before: Table | None) -> None:
             _commit(transaction, table.family)
 
 
+async def create(table: Table) -> None:
+    """Create a table that does not exist. Unlike `apply`, this deletes nothing, so no other transaction has to wait."""
+    await apply(table, Table(table.name))
+
+
 async def take_over(table: Table) -> None:
     """Replace the content of an existing table in place, so that every packet sees a complete ruleset.
 

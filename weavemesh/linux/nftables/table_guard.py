@@ -230,7 +230,8 @@ class NftTableGuard:
         self._was_missing |= not present
         if not self._mark_mask:
             takes_over, self._takes_over = self._takes_over, False
-            await (ruleset.take_over if takes_over else ruleset.apply)(table)
+            overwrite = ruleset.take_over if takes_over else ruleset.apply
+            await (overwrite if present else ruleset.create)(table)
             return table
         if len(present) >= len(ascii_lowercase):
             # Each failed removal has left a table behind, so a name must be freed.
@@ -239,7 +240,7 @@ class NftTableGuard:
         # the middle of a replacement leaves several tables behind, and none of them is known to be complete.
         names = (f"{self._name}-{letter}" for letter in ascii_lowercase)
         table = replace(table, name=next(name for name in names if name not in present))
-        await ruleset.apply(table)
+        await ruleset.create(table)
         if present or not self._marks_are_clear:
             await ruleset.remove(*present)
             await self._clear_marks()

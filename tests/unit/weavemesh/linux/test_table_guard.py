@@ -25,6 +25,7 @@ class Kernel(SampleKernel):
         self.steps = []
         self.is_rejecting = False
         patch.setattr(ruleset, "apply", self._apply)
+        patch.setattr(ruleset, "create", self._apply)
         patch.setattr(ruleset, "take_over", self._take_over)
         patch.setattr(ruleset, "watch", self._watch)
         patch.setattr(conntrack, "clear_marks", lambda *_: self.steps.append("clear marks"))
@@ -115,6 +116,7 @@ async def test_a_table_does_not_count_as_applied_because_its_predecessor_was(ker
         guard.declare(SECOND)
 
     monkeypatch.setattr(ruleset, "apply", apply)
+    monkeypatch.setattr(ruleset, "create", apply)
     async with running() as guard:
         await kernel.steps_for(guard, FIRST)
         assert counts_as_applied == [False, False]

@@ -25,9 +25,9 @@ def test_rules_of_a_host(machine):
             type filter hook prerouting priority raw;
             iifname "wmv*" fib saddr . iif oif missing drop
             iifname "wmv*" accept
-            iifname != "wm0" iifname != "wmv*" iifname != "lo" iifname != "cni0" ip daddr @own4 jump to_host
-            iifname != "wm0" iifname != "wmv*" iifname != "lo" iifname != "cni0" ip6 daddr @own6 jump to_host
-            iifname != "wm0" iifname != "wmv*" iifname != "lo" iifname != "cni0" jump outsiders
+            iifname != "wm0" iifname != "wmv*" iifname != "cni0" iifname != "lo" ip daddr @own4 jump to_host
+            iifname != "wm0" iifname != "wmv*" iifname != "cni0" iifname != "lo" ip6 daddr @own6 jump to_host
+            iifname != "wm0" iifname != "wmv*" iifname != "cni0" iifname != "lo" jump outsiders
             iifname "wm0" ip daddr != 10.32.0.0/12 drop
             iifname "cni0" ip saddr 10.32.0.0/12 fib saddr . iif oif missing drop
         }
@@ -59,15 +59,25 @@ def test_rules_of_a_host(machine):
         }
         chain forward {
             type filter hook forward priority mangle;
-            iifname != "wm0" iifname != "wmv*" iifname != "lo" iifname != "cni0" ct status dnat jump outsiders
+            iifname != "wm0" iifname != "wmv*" iifname != "cni0" iifname != "lo" ct status dnat jump outsiders
             jump from_outside
             oifname "wm0" tcp flags & (syn | rst) == syn tcp option maxseg size set rt mtu
             iifname "wm0" tcp flags & (syn | rst) == syn tcp option maxseg size set rt mtu
+            iifname "wmv*" tcp flags & (syn | rst) == syn tcp option maxseg size set rt mtu
+            iifname "cni0" tcp flags & (syn | rst) == syn tcp option maxseg size set rt mtu
         }
         chain postrouting {
             type nat hook postrouting priority srcnat + 10;
             ip saddr 10.32.0.0/12 ip daddr != 10.32.0.0/12 ip daddr != 224.0.0.0/4 oifname != "wm0" \
-                masquerade fully-random
+                goto outwards
+        }
+        chain outwards {
+            udp dport 53 masquerade fully-random
+            udp sport 6783 masquerade fully-random
+            udp sport 6787 masquerade fully-random
+            udp sport 26783-26910 masquerade fully-random
+            meta l4proto udp masquerade
+            masquerade fully-random
         }
         }
         """
@@ -118,12 +128,21 @@ def test_rules_of_an_exposed_host(machine):
             jump from_outside
             oifname "wm0" tcp flags & (syn | rst) == syn tcp option maxseg size set rt mtu
             iifname "wm0" tcp flags & (syn | rst) == syn tcp option maxseg size set rt mtu
+            iifname "wmv*" tcp flags & (syn | rst) == syn tcp option maxseg size set rt mtu
         }
         chain postrouting {
             type nat hook postrouting priority srcnat + 10;
             ip6 saddr fd57::a20:0/108 ip6 daddr != fd57::a20:0/108 ip6 daddr != ff00::/8 oifname != "wm0" \
-                masquerade fully-random
+                goto outwards
             ip6 saddr != fd57::a20:0/108 ip6 daddr fd57::a20:0/108 oifname "wm0" snat ip6 to fd57::a20:9
+        }
+        chain outwards {
+            udp dport 53 masquerade fully-random
+            udp sport 6783 masquerade fully-random
+            udp sport 6787 masquerade fully-random
+            udp sport 26783-26910 masquerade fully-random
+            meta l4proto udp masquerade
+            masquerade fully-random
         }
         }
         """

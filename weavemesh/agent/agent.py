@@ -152,6 +152,7 @@ def build_services(mesh: Assembly, *, on_ready: Callable[[str], None]) -> tuple[
         enforcer=enforcer,
         routes=host.peers.routes,
         guard=host.guard,
+        readiness=host.readiness,
         mtu=host.mesh.own.mtu,
     )
     service_nat = ServiceNat(config, pool=pool, addresses=pods.addresses)

@@ -23,7 +23,7 @@ class ReadinessLog:
         self.obstacle: Problem | None = None
         """The problem that is holding up the current startup step, or None if the step did not name a specific problem.
         """
-        self._changed = Notifier[()]("the progress of the start")
+        self.changed = Notifier[()]("the progress of the start")
 
     @property
     def ready(self) -> bool:
@@ -47,13 +47,13 @@ class ReadinessLog:
             return
         self._steps = [*self._steps, sentence][-STEPS_MAX:]
         self._count += 1
-        self._changed.notify()
+        self.changed.notify()
 
     def finish(self, sentence: str) -> None:
         """Mark the agent as ready, record `sentence` as the last startup message, and wake any waiting clients."""
         self._ready = True
         self.step(sentence)
-        self._changed.notify()
+        self.changed.notify()
 
     def start_again(self, sentence: str) -> None:
         """Report that the agent is temporarily not ready, and what it is waiting for."""
@@ -64,14 +64,14 @@ class ReadinessLog:
         """Record why the agent will never be ready or is no longer ready, and wake any waiting clients."""
         self._refusal = refusal
         self.step(str(refusal))
-        self._changed.notify()
+        self.changed.notify()
 
     async def wait(self, *, known: int, wait_s: float) -> Readiness:
         """Return the agent's startup progress, omitting the first `known` steps.
 
         If there are no new steps and the agent is still starting, wait up to `wait_s` for the next step.
         """
-        await self._changed.wait_until(
+        await self.changed.wait_until(
             lambda: self._count > known or self._ready or self._refusal, timeout_s=min(wait_s, WAIT_S_MAX)
         )
         new = min(max(self._count - known, 0), len(self._steps))

@@ -10,6 +10,8 @@ PROBE_PORT: Final = 6784
 """UDP port for probes inside the tunnels. It must differ from WireGuard's port, because WireGuard listens on all
 addresses, including the tunnel's.
 """
+DEVICES_PORT: Final = 6787
+"""UDP port of the WireGuard interface for laptops and phones."""
 RELAY_PORTS: Final = range(26783, 26911)
 """UDP ports for relayed packets. They are below Linux's ephemeral port range."""
 

@@ -180,7 +180,9 @@ KUBELET_FROM_PODS: Final = Stage("prerouting", -90, KUBELETS, "from_pods", "Lead
 KUBELET_FROM_MESH: Final = Stage("prerouting", -90, KUBELETS, "from_mesh", "Leads to this node's kubelet.", "nat")
 EGRESS: Final = Stage("prerouting", -90, POLICY, "egress", "Applies the client's egress rules.")
 NODE_FROM_PODS: Final = Stage("prerouting", -80, NODES, "from_pods", "Marks a pod's packet for a far node.")
-UNROUTED: Final = Stage("prerouting", 100, PODS, "unrouted", "Resets a connection for which the host has no route.")
+UNROUTED: Final = Stage(
+    "prerouting", 100, PODS, "unrouted", "Resets a connection without a route, or whose pod is gone."
+)
 
 FROM_MESH: Final = Stage("input", -150, GUARD, "from_mesh", "Tags a connection whose replies belong in the mesh.")
 DEVICE_INPUT: Final = Stage("input", -20, DEVICES, "input", "Keeps devices from this host's ports.")

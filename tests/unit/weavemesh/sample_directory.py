@@ -18,7 +18,7 @@ class SampleDirectory(Directory):
     def __init__(self) -> None:
         self.held: dict[str, Entry] = {}
         self.own_changed = Notifier("a name")
-        self.is_node, self.domain = False, None
+        self.own_name, self.is_node, self.domain = "sample", False, None
         self.clusters = SimpleNamespace(
             are_several=False, shown=lambda _: None, name_of=lambda _: None, is_foreign=lambda _: False
         )

@@ -6,6 +6,7 @@ from unittest.mock import patch
 from tests.unit.weavemesh.local_api import sample_config
 from tests.unit.weavemesh.sample_directory import SampleDirectory
 from tests.unit.weavemesh.sample_policy import SampleEnforcer
+from weavemesh.api.readiness import ReadinessLog
 from weavemesh.containers.pods.service import PodService
 from weavemesh.mesh.guard.service import Guard
 from weavemesh.mesh.peers.routes import RouteTable
@@ -28,5 +29,6 @@ def pod_service(pool, *, bridges=no_bridges, options=None):
         enforcer=SampleEnforcer(),
         routes=RouteTable(),
         guard=guard,
+        readiness=ReadinessLog(),
         mtu=1420,
     )

@@ -5,9 +5,10 @@ from typing import Final
 
 from msgspec import Struct
 
+from weavemesh.base.host_port import DEVICES_PORT
 from weavemesh.base.request import Changed, Nothing, Request
 
-PORT: Final = 6787
+PORT: Final = DEVICES_PORT
 MTU: Final = 1280
 """MTU of device tunnels. It is the IPv6 minimum, which fits mobile networks and every path in the mesh."""
 

@@ -12,9 +12,8 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from weavemesh.access.devices.requests import PORT as DEVICES_PORT
 from weavemesh.base.errors import UserError
-from weavemesh.base.host_port import RELAY_PORTS
+from weavemesh.base.host_port import DEVICES_PORT, RELAY_PORTS
 from weavemesh.base.types import Endpoint
 from weavemesh.cli.shared.targets import unreachable
 from weavemesh.config.agent_config import AgentConfig

@@ -28,6 +28,7 @@ from weavemesh.containers.cni.deferred_deletes import DeferredDelete, read_defer
 from weavemesh.containers.cni.frame import Answer, Call
 from weavemesh.containers.cni.garbage_collector import GarbageCollector
 from weavemesh.containers.cni.ipam_routes import container_routes
+from weavemesh.containers.cni.manual_attachment import NETWORKS
 from weavemesh.containers.cni.request import Command, Request, decode, version_of
 from weavemesh.containers.cni.result import CniError, Dns, ErrorCode
 from weavemesh.containers.pods.addresses import InvalidAddress, PodAddresses
@@ -202,6 +203,7 @@ class Plugin:
             mac=request.pod_options.mac,
             is_default=request.is_default,
             mesh=self._addresses.mesh(),
+            prefers_ipv4=request.network in NETWORKS,
         )
 
     async def _delete(self, request: Request) -> None:

@@ -14,7 +14,7 @@ from typing import Final
 
 from weavemesh.base.logs import Event, log
 from weavemesh.containers.multicast import routes
-from weavemesh.containers.pods import link_local, localhost
+from weavemesh.containers.pods import address_order, link_local, localhost
 from weavemesh.linux.netns import visit
 
 POLL_INTERVAL_S: Final = 0.005
@@ -31,11 +31,12 @@ async def add_routes(path: str, ipv6: IPv6Address | None, *, is_attached: Callab
     """Set up the multicast routes in the container's network namespace at `path`, retrying until the namespace is
     ready.
 
-    If the container has an IPv6 address, also remove its link-local address and make `localhost` prefer IPv4. Failures
-    are logged. The retries stop when `is_attached` returns False.
+    If the container has an IPv6 address, also remove its link-local address and make names prefer IPv4. Failures are
+    logged. The retries stop when `is_attached` returns False.
     """
     steps: dict[str, Callable[[], None]] = {}
     if ipv6 is not None:
+        steps["names lead to IPv6 first"] = lambda: address_order.prefer_ipv4(ipv6, _interface_with(ipv6))
         steps["its link-local address stays"] = lambda: link_local.remove(_interface_with(ipv6))
         steps["localhost stays ::1"] = partial(_prefer_ipv4, ipv6)
         steps["IPv6 groups have no route"] = lambda: routes.add_ipv6(ipv6, _interface_with(ipv6))

@@ -112,6 +112,8 @@ class AttachmentSpec(Struct, frozen=True):
     """True if the interface should get the default route, provided that the pod has none yet."""
     mesh: tuple[IPNetwork, ...] = ()
     """The networks that are always routed through this interface."""
+    prefers_ipv4: bool = False
+    """True if names should lead to IPv4 first. Pods of Kubernetes and other runtimes keep the usual order."""
 
     @property
     def pod_mac(self) -> str:

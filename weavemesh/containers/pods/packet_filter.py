@@ -13,10 +13,11 @@
   accepts connections from outside.
 - `input` and `output`: the tunnel device's own encrypted packets must not be sent to or from mesh addresses. Otherwise
   a peer could advertise a mesh address as its endpoint, and this host would encrypt each packet in an endless loop.
-- `forward`: clamps the maximum segment size of tunnelled TCP connections to what the routes in both directions allow
+- `forward`: clamps the maximum segment size of the mesh's TCP connections to what the routes in both directions allow
   (RFC 879, RFC 6691; RFC 4459 §3.2 on tunnels).
 - `unrouted`: resets connections that leave the mesh if the host has no route for them, as for IPv4 on an IPv6-only
   host. The kernel's own ICMP errors are rate-limited, so clients would hang instead of trying the other address family.
+  `gone` resets those to this host's blocks if no route leads to a pod, because an open connection ignores ICMP errors.
 - `postrouting`: masquerades packets that leave the mesh. Packets between pods and hosts keep their source address. The
   chain runs after the source NAT rules of other software, so those rules take precedence. The chain neither reads nor
   sets packet marks, which belong to kube-proxy and others.
@@ -31,6 +32,7 @@ from typing import Final
 
 from msgspec import Struct
 
+from weavemesh.base.host_port import DEVICES_PORT, DNS_PORT, RELAY_PORTS
 from weavemesh.base.types import IPNetwork
 from weavemesh.containers.pods import route_rules
 from weavemesh.containers.pods.model import PodAddress
@@ -124,6 +126,8 @@ class PodFilter(Struct, frozen=True, kw_only=True):
     """True if the kernel has the `reject` statement. Without it, packets are dropped instead of rejected."""
     resets_unrouted: bool = False
     """True if the kernel can look up a route and reject a packet in the prerouting hook."""
+    own_blocks: tuple[IPNetwork, ...] = ()
+    """This host's blocks, if every running pod in them has its route."""
     spares_bridged: bool = False
     """True if the kernel can tell the frames that a bridge passes on from the packets that this host routes."""
     bypass: Bypass = Bypass()
@@ -154,10 +158,11 @@ class PodFilter(Struct, frozen=True, kw_only=True):
             chains.append(nft.base_chain(claims.FROM_BRIDGE, ((*self._from_other_bridge(), _CHECK_OUTSIDER),)))
         if self.resets_unrouted:
             # The chain runs after destination NAT, because the address of a Service needs no route.
-            chains.append(nft.base_chain(claims.UNROUTED, self._unrouted()))
+            resets = tuple((nft.daddr(block), nft.REJECT_WITH_TCP_RESET) for block in self.own_blocks)
+            chains += nft.base_chain(claims.UNROUTED, self._unrouted()), Chain("gone", resets)
         source_nat = (*(first["postrouting"] if self.has_nat else ()), *(self._source_nat() if self.masquerade else ()))
         if source_nat:
-            chains.append(nft.base_chain(claims.MASQUERADE, source_nat))
+            chains += nft.base_chain(claims.MASQUERADE, source_nat), Chain("outwards", tuple(self._outwards()))
         sets = [*self.bypass.sets(), *(self.sources.sets() if self.sources else ())]
         for version, kind in nft.ADDRESS_TYPES.items() if self.without_default_route else ():
             addresses = (ip for pod in self.without_default_route for ip in pod.all() if ip.version == version)
@@ -207,10 +212,12 @@ class PodFilter(Struct, frozen=True, kw_only=True):
         for network in self.mesh:
             yield nft.saddr(network), nft.DROP
 
+    def _mesh_interfaces(self) -> tuple[str, ...]:
+        return self.interface, _PODS, *self.bridges, *([DEVICES_INTERFACE] if self.has_devices else [])
+
     def _from_elsewhere(self) -> Rule:
         """Match the packets that arrive on an interface which is not part of the mesh."""
-        names = self.interface, _PODS, "lo", *self.bridges, *([DEVICES_INTERFACE] if self.has_devices else [])
-        return tuple(nft.no(nft.iifname(name)) for name in names)
+        return tuple(nft.no(nft.iifname(name)) for name in (*self._mesh_interfaces(), "lo"))
 
     def _from_other_bridge(self) -> Rule:
         return nft.IIFKIND_BRIDGE, *(nft.no(nft.iifname(name)) for name in self.bridges)
@@ -232,9 +239,11 @@ class PodFilter(Struct, frozen=True, kw_only=True):
         yield from_pod, nft.DROP
 
     def _unrouted(self) -> Iterator[Rule]:
-        yield nft.no(nft.CT_STATE_NEW), nft.ACCEPT
         if self.spares_bridged:
             yield *self._from_other_bridge(), nft.ACCEPT
+        for network in self.mesh:
+            yield nft.saddr(network), nft.daddr(network), nft.l4proto("tcp"), *_without_route(network), nft.jump("gone")
+        yield nft.no(nft.CT_STATE_NEW), nft.ACCEPT
         # A missing tunnel or gateway may return before the client gives up.
         for route in self.routes:
             yield nft.daddr(route.network), nft.ACCEPT
@@ -245,9 +254,7 @@ class PodFilter(Struct, frozen=True, kw_only=True):
                 nft.TCP_FLAGS_SYN,
                 # Other software may route marked packets by its own tables.
                 nft.META_MARK_0,
-                nft.FIB_DADDR_OIF_MISSING,
-                # For IPv6, the lookup above also fails at a `throw` route, as VPN clients add for the LAN.
-                nft.no(nft.FIB_DADDR_TYPE_LOCAL) if network.version == 4 else nft.FIB_DADDR_TYPE_UNREACHABLE,
+                *_without_route(network),
                 nft.REJECT_WITH_TCP_RESET,
             )
 
@@ -300,12 +307,14 @@ class PodFilter(Struct, frozen=True, kw_only=True):
     def _forward(self) -> Iterator[Rule]:
         """Yield the rules of the `forward` chain, which reject external connections and clamp the TCP MSS.
 
-        The MSS is lowered to fit the route MTU in both directions (`rt mtu`), and is never raised.
+        The MSS is lowered to fit the route MTU in both directions (`rt mtu`), and is never raised. That covers the
+        containers inside a pod, whose own MTU is usually too large.
         """
         yield *self._from_elsewhere(), nft.CT_STATUS_DNAT, _CHECK_OUTSIDER
         yield (nft.jump("from_outside"),)
-        for through in (nft.oifname, nft.iifname):
-            yield through(self.interface), nft.TCP_FLAGS_SYN, nft.MAXSEG_SIZE_SET_RT_MTU
+        yield nft.oifname(self.interface), nft.TCP_FLAGS_SYN, nft.MAXSEG_SIZE_SET_RT_MTU
+        for name in self._mesh_interfaces():
+            yield nft.iifname(name), nft.TCP_FLAGS_SYN, nft.MAXSEG_SIZE_SET_RT_MTU
 
     def _source_nat(self) -> Iterator[Rule]:
         tunnel = nft.oifname(self.interface)
@@ -315,7 +324,7 @@ class PodFilter(Struct, frozen=True, kw_only=True):
             yield nft.saddr(own), nft.ACCEPT
         for network in self.mesh:
             elsewhere = nft.no(nft.daddr(network)), nft.no(nft.daddr(_MULTICAST[network.version])), nft.no(tunnel)
-            yield nft.saddr(network), *elsewhere, nft.MASQUERADE_FULLY_RANDOM
+            yield nft.saddr(network), *elsewhere, nft.goto("outwards")
         for address in self.exposed.all() if self.exposed else ():
             for network in self.mesh:
                 if network.version == address.version:
@@ -323,3 +332,22 @@ class PodFilter(Struct, frozen=True, kw_only=True):
                     if self.without_default_route:
                         to_pod = nft.is_in(nft.DADDR[network.version], f"without_default_route{network.version}")
                         yield nft.no(nft.saddr(network)), to_pod, nft.snat(address)
+
+    def _outwards(self) -> Iterator[Rule]:
+        """Yield the rules that masquerade. UDP keeps its port, which NAT traversal needs (RFC 4787, section 4.1).
+
+        Random ports spare TCP and DNS, whose many short connections would race for the same one. They also keep a pod
+        from taking over the flows of the host's own tunnels.
+        """
+        yield nft.match("udp dport", DNS_PORT), nft.MASQUERADE_FULLY_RANDOM
+        for ports in (self.control_port, DEVICES_PORT, RELAY_PORTS):
+            yield nft.match("udp sport", ports), nft.MASQUERADE_FULLY_RANDOM
+        yield nft.l4proto("udp"), nft.MASQUERADE
+        yield (nft.MASQUERADE_FULLY_RANDOM,)
+
+
+def _without_route(network: IPNetwork) -> Rule:
+    """Match the packets of this network's address family that the host can neither route nor receive."""
+    # For IPv6, the first lookup also fails at a `throw` route, as VPN clients add for the LAN.
+    is_not_local = nft.no(nft.FIB_DADDR_TYPE_LOCAL) if network.version == 4 else nft.FIB_DADDR_TYPE_UNREACHABLE
+    return nft.FIB_DADDR_OIF_MISSING, is_not_local

@@ -57,7 +57,7 @@ def _gateway_rules(route: RoutedNetwork, *, mesh: IPNetwork, tunnel: str) -> _Ru
     yield "sources", (*from_member, to_network, nft.ACCEPT)
     if route.interfaces:
         yield "forward", (*from_member, to_network, *(nft.no(nft.oifname(name)) for name in route.interfaces), nft.DROP)
-    yield "postrouting", (*from_member, to_network, nft.MASQUERADE_FULLY_RANDOM)
+    yield "postrouting", (*from_member, to_network, nft.goto("outwards"))
     # If the routed network is a Kubernetes Service range, destination NAT can send a packet back into the mesh.
     # Masquerade it so that replies return through this host.
     yield "postrouting", (*from_member, nft.oifname(tunnel), nft.CT_STATUS_DNAT, nft.MASQUERADE_FULLY_RANDOM)

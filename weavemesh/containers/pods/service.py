@@ -8,10 +8,12 @@ import asyncio
 from collections.abc import Iterable
 from contextlib import closing, suppress
 from functools import partial
-from ipaddress import ip_interface
+from ipaddress import IPv4Network, ip_interface
 from logging import WARNING
 from math import inf
 
+from ipam_crdt import Owner
+from weavemesh.api.readiness import ReadinessLog
 from weavemesh.base import supervision
 from weavemesh.base.autosave import warnings
 from weavemesh.base.errors import UserError
@@ -48,6 +50,7 @@ from weavemesh.linux.repair_counter import Repairs
 from weavemesh.mesh.control.address_pool import AddressPool, AllocationRefused, NotDurable
 from weavemesh.mesh.directory.service import Directory
 from weavemesh.mesh.guard.service import Guard
+from weavemesh.mesh.peers.ipv6 import embedded_network
 from weavemesh.mesh.peers.routes import RouteTable
 from weavemesh.mesh.tunnel.apply import Kernel
 from weavemesh.policy.enforce.enforcer import Enforcer, NotEnforced
@@ -76,12 +79,13 @@ class PodService(Service):
         enforcer: Enforcer,
         routes: RouteTable,
         guard: Guard,
+        readiness: ReadinessLog,
         mtu: int,
     ) -> None:
         self._config, self._pool = config, pool
-        self._interface = config.interface
+        self._interface, self._owner = config.interface, Owner(directory.own_name)
         self._kernel, self._routes = kernel, routes
-        self._guard, self._enforcer = guard, enforcer
+        self._guard, self._enforcer, self._readiness = guard, enforcer, readiness
         self.mtu = mtu
         self.wiring = PodWiring()
         self.addresses = PodAddresses(pool, directory, enforcer, protect=self._protect)
@@ -107,6 +111,12 @@ class PodService(Service):
         self._bridges: tuple[str, ...] = ()
         self._expose_problems: tuple[Problem, ...] = ()
         self._repairs = Repairs()
+        self._are_all_connected = False
+        """True if the last repair has left no pod without its routes."""
+        self._own_blocks: tuple[IPv4Network, ...] = ()
+        """The blocks in which connections to addresses without a route are reset."""
+        pool.changed.watch(self._follow_own_blocks)
+        readiness.changed.watch(self._follow_own_blocks)
         routes.changed.watch(self._reconciler.wake)
         guard.bypass_changed.watch(self._reconciler.wake)
         directory.own_changed.watch(self._on_pods_changed)
@@ -154,6 +164,14 @@ class PodService(Service):
 
     def _on_pods_changed(self) -> None:
         if self.addresses.address_of(EXPOSED_IDENT) is not None:
+            self._reconciler.wake()
+
+    def _follow_own_blocks(self) -> None:
+        """A missing route shows that a pod is gone only after the start, which restores the routes after `down`."""
+        has_all_routes = self._readiness.ready and self._are_all_connected
+        blocks = self._pool.allocator.owned(self._owner) if has_all_routes else ()
+        if blocks != self._own_blocks:
+            self._own_blocks = blocks
             self._reconciler.wake()
 
     def _without_default_route(self) -> tuple[PodAddress, ...]:
@@ -261,9 +279,16 @@ class PodService(Service):
         except NotEnforced:
             return False
         except UserError:
+            self._set_connected(are_all=False)
             may_restrict = self._enforcer.may_restrict
             return await self.wiring.repair(lambda ident: None if may_restrict(ident) else self._usable_address(ident))
-        return await self.wiring.repair(self._usable_address)
+        has_repaired = await self.wiring.repair(self._usable_address)
+        self._set_connected(are_all=not unusable)
+        return has_repaired
+
+    def _set_connected(self, *, are_all: bool) -> None:
+        self._are_all_connected = are_all
+        self._follow_own_blocks()
 
     def _usable_address(self, ident: str) -> PodAddress | None:
         return None if ident in self._pool.allocator.unusable() else self.addresses.address_of(ident)
@@ -351,6 +376,7 @@ class PodService(Service):
             return (NFTABLES_FAILED(sentence, remedy="the agent tries again", subject=claims.PODS.name),)
         await self._hide_if_unusable()
         exposed, mesh = self._usable_address(EXPOSED_IDENT), self.addresses.mesh()
+        ula = self._pool.ula
         wanted = packet_filter.PodFilter(
             mesh=mesh,
             interface=self._interface,
@@ -366,6 +392,7 @@ class PodService(Service):
             sources=sources,
             can_reject=features.has(features.REJECT),
             resets_unrouted=self._has_fib and features.rejects_before_routing(),
+            own_blocks=(*self._own_blocks, *(embedded_network(ula, block) for block in self._own_blocks if ula)),
             spares_bridged=features.tells_bridged_from_routed(),
             bypass=self._guard.bypass,
         )

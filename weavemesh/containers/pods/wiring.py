@@ -19,7 +19,7 @@ from typing import Final, TypeVar
 
 from msgspec.structs import replace
 
-from weavemesh.containers.pods import model, route_repair
+from weavemesh.containers.pods import address_order, model, route_repair
 from weavemesh.containers.pods.model import AttachmentSpec, PodAddress, PodLink, WiredPod, WiringFailed, host_ifname
 from weavemesh.containers.pods.routes import route_pod
 from weavemesh.linux.interface_names import HOST_PREFIX
@@ -185,6 +185,8 @@ def attach(spec: AttachmentSpec, address: PodAddress) -> WiredPod:
             address = _wire_pod(address, pod_index, inside)
             is_first = len(visit(spec.netns_fd, socket.if_nameindex)) <= _NEW_POD_INTERFACES
             routes = route_pod(spec, address, pod_index, inside, is_first=is_first)
+            if spec.prefers_ipv4 and address.ipv6 is not None:
+                visit(spec.netns_fd, partial(address_order.prefer_ipv4, address.ipv6, pod_index))
             _wire_host(spec, address, index, outside)
         except OSError as error:
             with suppress(OSError):

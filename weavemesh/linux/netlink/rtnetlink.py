@@ -522,6 +522,14 @@ def add_address(index: int, address: IPInterface) -> Request:
     return request(f"add the address {address}", message, rtnl.RTM_NEWADDR, flags=_SET)
 
 
+def deprecate_address(index: int, address: IPInterface) -> Request:
+    """Build a request that ends an IPv6 address's preferred lifetime. The address stays valid for ever."""
+    message = _address(index, address)
+    message["flags"] = _NODAD
+    message["attrs"].append(("IFA_CACHEINFO", {"ifa_preferred": 0, "ifa_valid": 0xFFFFFFFF}))
+    return request(f"deprecate the address {address}", message, rtnl.RTM_NEWADDR, flags=_SET)
+
+
 def remove_address(index: int, address: IPInterface) -> Request:
     """Build a request that removes an interface's address. It fails with EADDRNOTAVAIL if the address is absent."""
     return request(f"remove the address {address}", _address(index, address), rtnl.RTM_DELADDR)

@@ -733,6 +733,7 @@ HAS_LINK_HEADER: Final = (
 """Matches packets that have arrived in a frame: `@ll,96,16 != 0`."""
 IIFKIND_BRIDGE: Final = (expr.load("meta", 26), expr.compare(packed_ifname("bridge")))
 """In the postrouting hook, this matches packets that are routed from a bridge, and only since Linux 5.5."""
+MASQUERADE: Final[Part] = (Expression("masq"),)
 MASQUERADE_FULLY_RANDOM: Final[Part] = (Expression("masq", {"FLAGS": ["NF_NAT_RANGE_PROTO_RANDOM_FULLY"]}),)
 MAXSEG_SIZE_SET_RT_MTU: Final = (
     expr.load("rt", 3),

@@ -97,6 +97,7 @@ class SampleHost:
         agent.patch.setattr(directory, "hosts", lambda: (agent.host.identity.name, *self.peers))
         agent.patch.setattr(directory, "users", lambda peer: self.peers.get(peer) or own_users(peer))
         agent.host.peers.set_ranges({agent.host.identity.name: (OWN_BLOCK,)})
+        agent.patch.setattr(agent.host.pool.allocator, "owned", lambda _: (OWN_BLOCK,))
 
     def index(self, name):
         """Return the index of an interface, which exists from now on."""
@@ -159,6 +160,8 @@ class SampleHost:
         await self.services["Enforcer"].wait_applied()
         await domains._follower.wait_applied()
         await domains._follower._guard.wait_applied()
+        await self.services["PodService"].serving()
+        self.agent.host.readiness.finish("ready")
         await self.services["PodService"].update_filter()
         await self.services["PodService"].wait_filtered()
         self.tables += filter(None, self.agent.tables.values())

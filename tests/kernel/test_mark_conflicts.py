@@ -29,6 +29,8 @@ def in_nftables(statement):
     ],
 )
 def test_a_rule_is_reported(machine, firewall, rule, is_reported):
+    if "CONNMARK" in firewall and machine.run("sh", "-c", f"{RESTORE} && nft flush ruleset", check=False).returncode:
+        pytest.skip("needs a kernel with xt_CONNMARK")
     machine.run("sh", "-ec", f"{firewall}; ip rule add priority 200 {rule} lookup 102")
     problems = machine.call(lambda: list(marks.conflicts()))
     assert [problem.subject for problem in problems] == ["IPv4 rule 200"] * is_reported

@@ -22,7 +22,11 @@ EXPECTED_ON_HOST = {
     "needs a kernel with SCTP",
     "needs a kernel with table ownership",
 }
-EXPECTED_IN_GUEST = {"needs a kernel without WireGuard", "needs a kernel with table ownership"}
+EXPECTED_IN_GUEST = {
+    "needs a kernel without WireGuard",
+    "needs a kernel with table ownership",
+    "needs a kernel with xt_CONNMARK",
+}
 
 
 def require(*programs):

@@ -12,6 +12,7 @@ from msgspec.structs import replace
 
 from weavemesh.access.admin import mesh_file, requests
 from weavemesh.access.admin.revision import Content, Revision
+from weavemesh.access.routes.report import public_route_warnings
 from weavemesh.api.client import ApiClient
 from weavemesh.base.errors import UserError
 from weavemesh.base.formatting import display_name, printable
@@ -116,6 +117,8 @@ def apply(
     changes = mesh_file.changes(before, after)
     lines = [*_change_lines(changes, after)]
     _warn(after, gateways=state.gateways)
+    for sentence in public_route_warnings(ip_network(text) for text in after.routes if text not in before.routes):
+        print_note(sentence)
     if dry_run:
         old, new = (mesh_file.as_text(side).splitlines() for side in (before, after))
         lines += [*difflib.unified_diff(old, new, "applied", "new", lineterm=""), "dry run: nothing was changed"]

@@ -91,6 +91,10 @@ class Endpoints:
         """Return whether this external address is in any routed network, even one that this host does not use."""
         return any(address in route.network for route in self._peers.routes)
 
+    def is_tunnelled(self, address: IPAddress) -> bool:
+        """Return whether this host leaves the packets for an external address to a gateway."""
+        return self._peers.routes.tunnelled(address) is not None
+
     def leads_to_network(self, address: IPAddress) -> bool:
         """Return whether this host sends packets for the address to a routed network rather than to a local network."""
         return any(route.leads_to(address) for route in self._peers.routes)

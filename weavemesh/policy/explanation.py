@@ -304,10 +304,7 @@ class Explanation:
         routed.
         """
         if not client.is_mesh:
-            if not server.is_mesh:
-                return ["both ends are outside the mesh, so it does not carry their packets"]
-            ways = "a published port, a Kubernetes Service, or a host that has run `weavemesh expose`"
-            return [f"packets from outside the mesh do not arrive, except through {ways}"]
+            return self._outside_client_notes(client, server)
         if server.is_mesh or self._endpoints.is_routed(server.address):
             # Nothing needs to be said about a server in the mesh or in a routed network, because
             # `weavemesh.operations.status.why` explains the path to it.
@@ -321,6 +318,21 @@ class Explanation:
         if has_route([str(server.address)]):
             return [f"{no_tunnel}; they follow the routes of this host"]
         return [f"{no_tunnel}, and this host has no route to it, so they do not arrive"]
+
+    def _outside_client_notes(self, client: Endpoint, server: Endpoint) -> list[str]:
+        notes = []
+        ways = "a host that has run `weavemesh expose`"
+        is_here = self._host_of(server) == self._own_name
+        if (self._endpoints.is_tunnelled if is_here else self._endpoints.is_routed)(client.address):
+            notes.append(
+                f"{client.address} is in a routed network, so published ports do not answer it on the hosts that reach "
+                "it through a gateway"
+            )
+        else:
+            ways = f"a published port, a Kubernetes Service, or {ways}"
+        if not server.is_mesh:
+            return ["both ends are outside the mesh, so it does not carry their packets", *notes]
+        return [f"packets from outside the mesh do not arrive, except through {ways}", *notes]
 
     def _host_of(self, end: Endpoint) -> PeerName | None:
         user = self._directory.user(end.address)

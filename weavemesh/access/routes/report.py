@@ -3,7 +3,7 @@ mesh. This module does no I/O.
 """
 
 import shlex
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import Final
 
 from weavemesh.access.routes import codes
@@ -12,6 +12,7 @@ from weavemesh.access.routes.requests import RouteStatus
 from weavemesh.base.formatting import and_more
 from weavemesh.base.problem import Problem
 from weavemesh.base.types import IPNetwork
+from weavemesh.mesh.connectivity.networks import PRIVATE_RANGES
 from weavemesh.mesh.peers.routes import LocalPrefix
 
 LISTED_MAX: Final = 3
@@ -135,3 +136,13 @@ def _overlap(decision: Decision) -> Problem:
     )
     sentence = f"the {kind} {own.interface} ({own.destination}) overlaps the route to {network}, {effect}"
     return codes.ROUTE_OVERLAP(sentence, remedy=remedy, subject=str(network))
+
+
+def public_route_warnings(networks: Iterable[IPNetwork]) -> Iterator[str]:
+    """Yield a warning for each routed network with public addresses, whose machines may also be visitors."""
+    for network in networks:
+        if not any(network[0] in private and network[-1] in private for private in PRIVATE_RANGES):
+            yield (
+                f"warning: {network} has public addresses, which cannot reach the published ports of hosts that use "
+                "this route; publish what they need on a gateway"
+            )

@@ -12,6 +12,7 @@ from gossip import PeerName
 from weavemesh.access.routes import requests
 from weavemesh.access.routes.codes import NO_GATEWAY
 from weavemesh.access.routes.gateways import Gateways
+from weavemesh.access.routes.report import public_route_warnings
 from weavemesh.access.routes.router import Router
 from weavemesh.access.routes.saved import Route
 from weavemesh.base import node_remedies, supervision
@@ -134,7 +135,8 @@ class RouteService(Service):
             # This problem includes the route's status.
             summary = next((problem for problem in problems if problem.code == NO_GATEWAY.name), None)
             others = (str(problem) for problem in problems if problem != summary)
-            return Changed(sentences=(str(summary or self._router.statuses[network]), *others))
+            public = () if self._peers.own_name in gateways.values() else public_route_warnings([network])
+            return Changed(sentences=(str(summary or self._router.statuses[network]), *others, *public))
 
     async def _remove(self, request: requests.RemoveRouteRequest) -> Changed:
         network = parse_network(request.network)

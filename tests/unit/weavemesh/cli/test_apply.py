@@ -155,3 +155,29 @@ def test_a_key_that_is_pasted_in_place_of_its_file_is_not_printed(host, capsys):
     private = host.key_file.read_text().strip()
     assert apply(host, "--key", private) == 2
     assert private[-20:] not in "".join(capsys.readouterr())
+
+
+@pytest.mark.parametrize("options", [(), ("--dry-run",)])
+@pytest.mark.parametrize(
+    ("network", "is_public"),
+    [
+        ("203.0.113.7/32", True),
+        ("2001:db8::/64", True),
+        ("192.168.0.0/15", True),
+        ("192.168.0.0/16", False),
+        ("100.64.0.0/10", False),
+        ("fd20::/64", False),
+    ],
+)
+def test_a_route_to_public_addresses_gets_a_warning(host, capsys, options, network, is_public):
+    assert apply(host, *options, routes=OFFICE | {network: ["n2"]}) == 0
+    assert (f"warning: {network} has public addresses" in capsys.readouterr().err) == is_public
+
+
+def test_only_a_new_route_gets_that_warning(host, capsys):
+    routes = OFFICE | {"203.0.113.7": ["n2"]}
+    assert apply(host, routes=routes) == 0
+    host.change(signed=host.submitted[0].encode())
+    capsys.readouterr()
+    assert apply(host, routes=routes) == 0
+    assert "public addresses" not in capsys.readouterr().err

@@ -1,7 +1,7 @@
 """Tests the agent's responses to API requests about network policies."""
 
 import asyncio
-from ipaddress import IPv4Address
+from ipaddress import IPv4Address, ip_network
 from unittest.mock import patch
 
 import msgspec
@@ -15,6 +15,7 @@ from weavemesh.kube.pod import read_pod
 from weavemesh.mesh.directory.clusters import Cluster
 from weavemesh.mesh.directory.model import Entry, NamedPort, PodDetails
 from weavemesh.mesh.directory.requests import SET_NODES, NodeAddresses, NodesRequest
+from weavemesh.mesh.peers.routes import RoutedNetwork
 from weavemesh.policy import domain_check, explanation, sources
 from weavemesh.policy.model import CLUSTER_NODES
 from weavemesh.policy.requests import ClusterPoliciesRequest, ConnectionRequest, NodeDetails, PolicySummary
@@ -137,6 +138,26 @@ def test_the_address_of_a_node_in_another_cloud_is_behind_a_tunnel(tmp_path):
         parts.peers.routes.set_nodes({IPv4Address("198.51.100.2"): OTHER, IPv4Address("198.51.100.3"): None})
         assert "go through the tunnel to" in (await judged(parts, "db", "198.51.100.2")).notes[-1]
         assert (await judged(parts, "db", "198.51.100.3")).notes[-1].endswith("so packets do not arrive")
+
+    asked(tmp_path, check)
+
+
+@pytest.mark.parametrize(
+    ("role", "server", "is_closed"),
+    [
+        ("client", "db", True),
+        ("client", "host1", True),
+        ("client", "192.0.2.1", True),
+        ("gateway", "db", False),
+        ("gateway", "web", True),
+    ],
+)
+def test_a_published_port_is_no_way_in_for_a_client_behind_a_gateway(tmp_path, role, server, is_closed):
+    async def check(parts):
+        parts.peers.routes.set((RoutedNetwork(ip_network("203.0.113.7/32"), role),))
+        notes = " ".join((await judged(parts, "203.0.113.7", server)).notes)
+        assert ("published ports do not answer" in notes) == is_closed
+        assert ("through a published port" in notes) != is_closed
 
     asked(tmp_path, check)
 

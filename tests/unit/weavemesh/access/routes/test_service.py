@@ -238,3 +238,14 @@ async def test_a_route_that_gets_another_gateway_still_leaves_out_what_the_host_
             agent.patch.setattr(dependencies, "find", returning(needed))
             await agent.ask(ADD_ROUTE, network="192.168.0.0/16", gateways=(gateway,))
             agent.assert_verdicts("accept - lan > eth0 192.168.2.53 \n drop - lan > eth0 192.168.2.54")
+
+
+@pytest.mark.parametrize(
+    ("network", "is_gateway", "is_warned"),
+    [("203.0.113.7", False, True), ("203.0.113.7", True, False), (OFFICE, False, False)],
+)
+async def test_a_host_that_sends_public_addresses_to_a_gateway_warns(tmp_path, network, is_gateway, is_warned):
+    async with running_agent(tmp_path) as agent:
+        gateway = agent.host.identity.name if is_gateway else OTHER
+        added = await agent.ask(ADD_ROUTE, network=network, gateways=(gateway,))
+        assert any("public addresses" in sentence for sentence in added.sentences) == is_warned

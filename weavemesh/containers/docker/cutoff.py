@@ -19,7 +19,7 @@ def cut_off(*, is_temporary: bool) -> list[str]:
     for cut in cuts:
         set_state(cut.port, is_up=False, alias=cut.alias)
     names = sorted({cut.container for cut in cuts})
-    until = "the next `weavemesh up`" if is_temporary else "they are restarted"
+    until = "the next `weavemesh up`" if is_temporary else "they are recreated"
     return [f"cut off from Docker's bridges until {until}: {', '.join(names)}"] if names else []
 
 

@@ -35,7 +35,7 @@ def kernel(monkeypatch):
 
 @pytest.mark.parametrize(
     ("is_temporary", "until", "waiting"),
-    [(True, "the next `weavemesh up`", {"web", ""}), (False, "they are restarted", {""})],
+    [(True, "the next `weavemesh up`", {"web", ""}), (False, "they are recreated", {""})],
 )
 def test_all_bridge_ports_of_containers_in_the_mesh_go_down(kernel, is_temporary, until, waiting):
     assert cutoff.cut_off(is_temporary=is_temporary) == [f"cut off from Docker's bridges until {until}: db, web"]

@@ -67,8 +67,15 @@ class _HostConfig(Struct, rename="pascal"):
     dns: list[str] | None = None
 
 
+class _Binding(Struct, rename="pascal"):
+    host_ip: str = ""
+    host_port: str = ""
+
+
 class _NetworkSettings(Struct, rename="pascal"):
     networks: dict[str, dict[str, Any] | None] | None = None
+    ports: dict[str, list[_Binding] | None] | None = None
+    """The bindings of a running container by port, such as "80/tcp". They include the ports that Docker has chosen."""
 
 
 class _Config(Struct, rename="pascal"):

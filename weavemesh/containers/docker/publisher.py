@@ -4,6 +4,7 @@ import time
 from collections import defaultdict
 from collections.abc import Iterable, Mapping
 from contextlib import suppress
+from operator import attrgetter
 from typing import Final
 
 from msgspec.structs import replace
@@ -19,13 +20,15 @@ from weavemesh.containers.docker.names import aliases_of, declared_names, projec
 from weavemesh.containers.pods.model import DOCKER_IDENT, WiringFailed
 from weavemesh.containers.pods.service import PodService
 from weavemesh.mesh.control.address_pool import NotDurable
-from weavemesh.mesh.directory.model import DockerDetails, usable_labels
+from weavemesh.mesh.directory.model import DockerDetails, PublishedPort, usable_labels
 from weavemesh.mesh.directory.service import Directory
 
 _ICC: Final = "com.docker.network.bridge.enable_icc"
 _DEFAULT_BRIDGE: Final = "bridge"
 """Name of Docker's default bridge network, the only network in which Docker does not resolve container names."""
 _FILTERED_DRIVERS: Final = (NETWORK, "bridge", "null")
+PUBLISHED_PORTS_MAX: Final = 200
+"""Maximum number of a container's published ports to store. A media server may publish a range of thousands."""
 
 
 class Publisher:
@@ -166,7 +169,22 @@ def describe(container: Container, networks: Mapping[str, Network]) -> DockerDet
         isolated=tuple(sorted(isolated)),
         routed=tuple(sorted(address for address, network in bridged.items() if _is_routed(address, network))),
         unfiltered=tuple(sorted(name for name, driver in drivers.items() if driver not in _FILTERED_DRIVERS)),
+        published=_published_ports(container),
     )
+
+
+def _published_ports(container: Container) -> tuple[PublishedPort, ...]:
+    ports = container.network_settings.ports if container.network_settings else None
+    published: list[PublishedPort] = []
+    for name, bindings in (ports or {}).items():
+        port, _, protocol = name.partition("/")
+        # A bridge without NAT publishes the container's own port, and none of the host.
+        published += (
+            PublishedPort(protocol, binding.host_ip, int(binding.host_port), int(port))
+            for binding in bindings or ()
+            if binding.host_port.isdigit() and port.isdigit()
+        )
+    return tuple(sorted(published, key=attrgetter("host_port", "protocol", "host_address"))[:PUBLISHED_PORTS_MAX])
 
 
 def _is_routed(address: str, network: Network) -> bool:

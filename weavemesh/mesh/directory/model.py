@@ -106,6 +106,16 @@ class Endpoint(Struct, frozen=True):
     """The names of the Service's ports, with the numbers at which the pod listens. A single port may have no name."""
 
 
+class PublishedPort(Struct, frozen=True, array_like=True):
+    """A port of the host that Docker forwards to a container."""
+
+    protocol: str
+    host_address: str
+    """The address at which the host listens. 0.0.0.0 and :: stand for all of its addresses in that family."""
+    host_port: int
+    port: int
+
+
 class DockerDetails(Struct, frozen=True):
     """The details that dockerd reports for a container on this host."""
 
@@ -129,6 +139,7 @@ class DockerDetails(Struct, frozen=True):
     """
     routed: tuple[str, ...] = ()
     """The container's addresses on Docker bridges that publish ports without NAT."""
+    published: tuple[PublishedPort, ...] = ()
 
 
 class Entry(Struct, frozen=True):

@@ -268,7 +268,7 @@ class Collector:
         return _FormerEnds(self._departures(), self._policy.endpoints.networks())
 
     def _pods(self) -> OwnPods:
-        return OwnPods(self._directory, in_mesh=self._policy.endpoints.in_mesh)
+        return OwnPods(self._directory, in_mesh=self._policy.endpoints.in_mesh, mesh=self._policy.endpoints.networks())
 
 
 class _Total(Struct):

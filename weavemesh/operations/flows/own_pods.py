@@ -1,44 +1,96 @@
-"""Identifies the conntrack entries that belong to this host's pods, including connections over Docker bridges."""
+"""Identifies the conntrack entries that belong to this host's pods, including connections over Docker bridges.
 
-from collections.abc import Callable
+Docker forwards a published port with NAT, or with its userland proxy: for clients on the host or on the container's own
+bridge, and for IPv6 clients of an IPv4 bridge. A proxied connection has two entries. The first names the client but
+ends at the host, and the second names the container but begins at the host. So the first is made to look like NAT, and
+the second is left out.
+"""
+
+from collections.abc import Callable, Sequence
+from functools import cached_property
+from ipaddress import ip_address
 from math import inf
 
 from msgspec.structs import replace
 
-from weavemesh.base.types import IPAddress
+from weavemesh.base.host_port import DNS_PORT
+from weavemesh.base.ip_packet import PROTOCOLS
+from weavemesh.base.types import IPAddress, IPNetwork
+from weavemesh.linux.host import GLOBAL_SCOPE
 from weavemesh.linux.netlink.conntrack import Connection
+from weavemesh.linux.netlink.rtnetlink import RouteSocket
+from weavemesh.mesh.directory.model import Entry, PublishedPort
 from weavemesh.mesh.directory.service import Directory
 
 
 class OwnPods:
-    """An immutable snapshot of the addresses of this host's pods, which any thread may read."""
+    """A snapshot of the addresses and published ports of this host's pods, which any thread may read."""
 
-    def __init__(self, directory: Directory, *, in_mesh: Callable[[IPAddress], IPAddress]) -> None:
+    def __init__(
+        self, directory: Directory, *, in_mesh: Callable[[IPAddress], IPAddress], mesh: Sequence[IPNetwork]
+    ) -> None:
         pods = directory.pods().values()
+        self._mesh = mesh
         self._addresses = frozenset(address.packed for pod in pods for address in directory.addresses(pod))
-        self._bridged = {
-            address.packed: (in_mesh(address).packed, pod.docker.joined_at)
-            for address, pod in directory.bridged().items()
-            if pod.docker
-        }
+        self._bridged = {address.packed: (in_mesh(address).packed, pod) for address, pod in directory.bridged().items()}
+        self._published: dict[int, list[tuple[PublishedPort, Entry]]] = {}
+        """The published ports and their containers, by the host's port."""
+        for pod in pods:
+            for published in pod.docker.published if pod.docker else ():
+                self._published.setdefault(published.host_port, []).append((published, pod))
 
     def has(self, connection: Connection) -> bool:
-        """Return whether a pod on this host opened the connection, or accepted it at its mesh address."""
-        return self._translated(connection.client, connection) in self._addresses or (
-            connection.server in self._addresses
-        )
+        """Return whether a pod on this host opened or accepted the connection."""
+        if self._is_from_proxy(connection):
+            return False
+        translated = self.in_mesh(connection)
+        is_translated = translated.server != connection.server
+        return is_translated or translated.client in self._addresses or translated.server in self._addresses
 
     def in_mesh(self, connection: Connection) -> Connection:
-        """Return the connection with the Docker bridge addresses of its client and server replaced by their mesh
-        addresses. The original destination (`target`) is unchanged.
+        """Return the connection with the mesh addresses of its client and server, if they are Docker containers.
+
+        They replace a bridge address or a published port. The original destination (`target`) is unchanged.
         """
         if not self._bridged:
             return connection
-        client, server = (self._translated(end, connection) for end in (connection.client, connection.server))
-        return replace(connection, client=client, server=server)
+        client = self._translated(connection.client, connection)
+        for published, pod in self._published.get(connection.port, ()):
+            if _began_after_join(connection, pod) and self._is_to_proxy(connection, published):
+                return replace(connection, client=client, server=pod.address.packed, port=published.port)
+        return replace(connection, client=client, server=self._translated(connection.server, connection))
 
     def _translated(self, address: bytes, connection: Connection) -> bytes:
         if address not in self._bridged:
             return address
-        mesh_address, joined_at = self._bridged[address]
-        return mesh_address if (connection.started_at or inf) >= joined_at else address
+        mesh_address, pod = self._bridged[address]
+        return mesh_address if _began_after_join(connection, pod) else address
+
+    def _is_to_proxy(self, connection: Connection, published: PublishedPort) -> bool:
+        if connection.is_diverted or PROTOCOLS.get(connection.protocol) != published.protocol:
+            return False
+        server = ip_address(connection.server)
+        if published.host_address != ("0.0.0.0" if server.version == 4 else "::"):
+            return published.host_address == str(server)
+        is_mesh_dns = connection.port == DNS_PORT and any(server in network for network in self._mesh)
+        return not is_mesh_dns and (server.is_loopback or server.packed in self._host_addresses)
+
+    def _is_from_proxy(self, connection: Connection) -> bool:
+        if connection.server not in self._bridged or connection.is_diverted:
+            return False
+        _, pod = self._bridged[connection.server]
+        port = PROTOCOLS.get(connection.protocol), connection.port
+        is_published = pod.docker and any(port == (other.protocol, other.port) for other in pod.docker.published)
+        return bool(is_published) and connection.client in self._host_addresses
+
+    @cached_property
+    def _host_addresses(self) -> frozenset[bytes]:
+        """The host's addresses, except the link-local ones, at one of which the mesh's DNS server listens."""
+        with RouteSocket() as netlink:
+            entries = netlink.addresses(wanted=lambda raw: raw.scope == GLOBAL_SCOPE)
+        return frozenset(entry.address.ip.packed for entry in entries if not entry.address.is_link_local)
+
+
+def _began_after_join(connection: Connection, pod: Entry) -> bool:
+    """Return False if the connection belongs to an earlier container that had the bridge address or the port."""
+    return pod.docker is not None and (connection.started_at or inf) >= pod.docker.joined_at

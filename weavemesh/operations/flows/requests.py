@@ -36,7 +36,7 @@ class Flow(Struct, frozen=True, kw_only=True):
     port: int | None
     """The server's port. None if the protocol has no ports."""
     service: str | None = None
-    """The destination that the client used, if it is not the server itself: the address and port of a Service, or a
+    """The destination that the client used, if it is not the server itself: a Service, a published port, or a
     multicast group.
     """
     connections: int | None = 1

@@ -12,10 +12,10 @@ from tests.unit.weavemesh.containers.docker.fake_dockerd import container_id, co
 from tests.unit.weavemesh.sample_agent import ADDRESSES, running_agent
 from weavemesh.containers.docker import bridge_ports, codes, cutoff, engine_api
 from weavemesh.containers.docker.engine_api import GATEWAY_BRIDGE, NETWORK
-from weavemesh.containers.docker.publisher import describe
+from weavemesh.containers.docker.publisher import PUBLISHED_PORTS_MAX, describe
 from weavemesh.containers.pods.model import PodLink, host_ifname
 from weavemesh.linux.codes import NFTABLES_FAILED
-from weavemesh.mesh.directory.model import DockerDetails
+from weavemesh.mesh.directory.model import DockerDetails, PublishedPort
 from weavemesh.policy.requests import APPLY
 
 IDENT = "_docker/020000000001/eth"
@@ -151,3 +151,15 @@ async def test_a_port_is_restricted_whatever_comes_last(tmp_path, steps):
             await ports._reconciler.wait_attempted()
         await ports._guard.wait_attempted()
         assert_verdicts("drop veth1 public-lan > - internet", agent.tables["bridge-ports"], addresses=ADDRESSES)
+
+
+async def test_the_details_have_the_lowest_ports_that_the_host_listens_at(dockerd):
+    dockerd.add_container("web")
+    dockerd.containers[container_id("web")]["NetworkSettings"]["Ports"] = {
+        **{f"{port}/udp": [{"HostIp": "::", "HostPort": str(port)}] for port in range(10000, 11000)},
+        "80/tcp": [{"HostIp": "0.0.0.0", "HostPort": "8080"}, {"HostIp": "::", "HostPort": ""}],
+        "443/tcp": None,
+    }
+    published = describe(await engine_api.inspect(container_id("web")), {}).published
+    assert published[:2] == (PublishedPort("tcp", "0.0.0.0", 8080, 80), PublishedPort("udp", "::", 10000, 10000))
+    assert len(published) == PUBLISHED_PORTS_MAX

@@ -196,7 +196,7 @@ def ipam() -> IpamStatus:
         ready=True,
         status="ready",
         range="10.32.0.0/12",
-        ipv6_range="fd12:3456:789a::/96",
+        ipv6_range="fd12:3456:789a::a20:0/108",
         ring_id="0badcafe",
         entries=(
             msgspec.structs.replace(first, peer=C, nickname="n3", ips=262_144, percent=25.0, active=None, free=262_000),

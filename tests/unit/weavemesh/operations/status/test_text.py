@@ -27,7 +27,7 @@ SOUND_OVERVIEW = """\
         Service: ipam
          Status: ready
           Range: 10.32.0.0/12
-      IPv6Range: fd12:3456:789a::/96
+      IPv6Range: fd12:3456:789a::a20:0/108
          Active: 3 IPs here
 
         Service: tunnels
@@ -69,7 +69,7 @@ TARGET          STATE      PEER  ID                INFO
 """
 
 SOUND_IPAM = """\
-ready; range 10.32.0.0/12, IPv6 fd12:3456:789a::/96
+ready; range 10.32.0.0/12, IPv6 fd12:3456:789a::a20:0/108
 PEER     IPS   SHARE  STATE                  ID                BLOCKS
 n1    524288  50.0 %  3 active, 524284 free  aaaaaaaaaaaaaaaa  10.32.0.0/13
 n2    262144  25.0 %  -                      bbbbbbbbbbbbbbbb  10.32.0.0/13
@@ -109,7 +109,7 @@ AILING_OVERVIEW = """\
         Service: ipam
          Status: ready
           Range: 10.32.0.0/12
-      IPv6Range: fd12:3456:789a::/96
+      IPv6Range: fd12:3456:789a::a20:0/108
          Active: 3 IPs here
         Pending: 1 waiting for an address
         Removed: 1 host that still owns addresses
@@ -158,7 +158,7 @@ host9:6783      retrying   -     -                 connection refused; next try 
 """
 
 AILING_IPAM = """\
-ready; range 10.32.0.0/12, IPv6 fd12:3456:789a::/96
+ready; range 10.32.0.0/12, IPv6 fd12:3456:789a::a20:0/108
 PEER     IPS   SHARE  STATE                  ID                BLOCKS
 n1    524288  50.0 %  3 active, 524284 free  aaaaaaaaaaaaaaaa  10.32.0.0/13
 n2    262144  25.0 %  -                      bbbbbbbbbbbbbbbb  10.32.0.0/13

@@ -131,7 +131,13 @@ def build_services(mesh: Assembly, *, on_ready: Callable[[str], None]) -> tuple[
         mesh_dns=None if config.dns_domain is None else GATEWAY_IPV4,
     )
     sources = PolicySources(
-        config, directory=directory, peers=host.peers, mesh=host.mesh.core, nodes=host.nodes, folder=host.folder
+        config,
+        directory=directory,
+        peers=host.peers,
+        mesh=host.mesh.core,
+        nodes=host.nodes,
+        pool=pool,
+        folder=host.folder,
     )
     endpoints = Endpoints(directory, host.peers, pool, domains, nodes=host.nodes)
     enforcer = Enforcer(

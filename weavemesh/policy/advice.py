@@ -67,7 +67,7 @@ def _selection(peer: Endpoint, *, subject: Endpoint, policy: model.Policy) -> tu
     """
     entry, own = peer.entry, subject.entry
     if entry is None or own is None or entry.kind not in ("pod", "container"):
-        return "", f"the network {ip_network(peer.address)}"
+        return "", _networks(peer, policy)
     first, labels = _labels(entry, valid=_KUBERNETES_LABEL if own.namespace else _SELECTABLE_LABEL)
     cluster = entry.labels.get(CLUSTER_LABEL)
     if not entry.namespace:
@@ -78,6 +78,14 @@ def _selection(peer: Endpoint, *, subject: Endpoint, policy: model.Policy) -> tu
     if cluster != (own.labels.get(CLUSTER_LABEL, cluster) if own.namespace else None):
         labels += f",{CLUSTER_LABEL}={cluster}" if cluster else f",!{CLUSTER_LABEL}"
     return first, labels if own.namespace == entry.namespace else f"{labels} in the namespace {entry.namespace}"
+
+
+def _networks(peer: Endpoint, policy: model.Policy) -> str:
+    """Return a phrase with the networks that select the peer in both address families."""
+    # In the short form, an IPv4 address of the mesh also stands for its twin.
+    if not peer.mesh_addresses or (isinstance(policy, model.ShortFormPolicy) and peer.address.version == 4):
+        return f"the network {ip_network(peer.address)}"
+    return "the networks " + ", ".join(str(ip_network(address)) for address in peer.mesh_addresses)
 
 
 def _labels(entry: Entry, *, valid: re.Pattern[str]) -> tuple[str, str]:

@@ -32,8 +32,10 @@ RULE_INEFFECTIVE = Code(
     severity="warning",
     meaning="A rule of a network policy is valid, but probably does not match what you mean. The policy is applied.",
     cause="The rule has an empty value, a placeholder, a negated label among alternatives, or a multicast address. Or "
-    "a word such as `all`, or a domain without `domain:`, is read as a label.",
-    remedy="Select containers by their labels or with `any`, and write `domain:` before a domain.",
+    "a word such as `all`, or a domain without `domain:`, is read as a label. Or the rule closes addresses in one "
+    "address family and leaves them open in the other.",
+    remedy="Select containers by their labels or with `any`, and write `domain:` before a domain. For an address "
+    "family, add the network that the message names.",
 )
 POLICY_HOST_UNKNOWN = Code(
     name="policy-host-unknown",

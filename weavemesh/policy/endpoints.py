@@ -38,6 +38,8 @@ class Endpoint(Struct, frozen=True):
     """Name of the node of this host's cluster that has the address, in the mesh or outside it."""
     node_labels: Labels = {}
     """The labels by which advice selects the nodes, if the endpoint is one. If empty, it selects all nodes."""
+    mesh_addresses: tuple[IPAddress, ...] = ()
+    """The IPv4 and the IPv6 address of a host, pod or container in the mesh, if it has both."""
 
     @property
     def is_unknown(self) -> bool:
@@ -80,7 +82,11 @@ class Endpoints:
         clusters = self._directory.clusters
         if user is not None and user[1].kind == "host" and clusters.own and clusters.of(user[0]) == clusters.own:
             node = user[1].name
-        return Endpoint(address, None if user is None else user[1], is_mesh, names, is_resolver, node)
+        entry = None if user is None else user[1]
+        both: tuple[IPAddress, ...] = ()
+        if is_mesh and entry is not None and entry.has_ipv6 and self._pool.ula is not None:
+            both = entry.address, self.of_version(6, entry.address)
+        return Endpoint(address, entry, is_mesh, names, is_resolver, node, mesh_addresses=both)
 
     def in_mesh(self, address: IPAddress) -> IPAddress:
         """Translate a local container's Docker bridge address to its mesh address. Return other addresses unchanged."""

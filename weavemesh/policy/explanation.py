@@ -39,7 +39,7 @@ from weavemesh.policy.sources import PolicySources
 LOOKUP_S: Final = 8.5
 """Timeout for resolving a name. glibc tries the third resolver after 8 s, and API clients wait 10 s for the agent."""
 ADDRESSES_MAX: Final = 4
-"""Maximum number of a name's addresses that are evaluated and shown."""
+"""Maximum number of a name's addresses that are shown."""
 _NO_ADDRESS: Final = IPv4Address(0)
 """Placeholder for a name that resolves to no address. Only rules for all addresses match it."""
 
@@ -88,6 +88,7 @@ class Explanation:
         if (name := await self._domain()) is not None:
             return await self._explain_domain(client, name)
         server = replace(await self._endpoint(self._request.server), node_labels=self._request.node_labels)
+        client, server = _in_one_family(client, server)
         neighbour = self._directory.bridged().get(server.address)
         if neighbour and server.address in _on_shared_bridges(client.entry, neighbour):
             is_open = Decision(True, (), "policies do not apply between the containers of one Docker bridge")
@@ -368,7 +369,7 @@ class Explanation:
             if not names_domain:
                 raise self._unresolved(error) from None
             addresses = []
-        ends = [self._endpoints.at(address) for address in addresses[:ADDRESSES_MAX] or [_NO_ADDRESS]]
+        ends = [self._endpoints.at(address) for address in addresses or [_NO_ADDRESS]]
         ends = [replace(end, names=(name, *end.names)) for end in ends]
         decisions = [self._decide(client, end, "egress", name=name) for end in ends]
         server, egress = min(zip(ends, decisions, strict=True), key=lambda pair: bool(pair[1].allowed))
@@ -377,7 +378,9 @@ class Explanation:
         if not addresses:
             notes = [f"this host finds no address for {name}"]
         elif len({decision.allowed for decision in decisions}) > 1:
+            allowed = [end.address for end, decision in zip(ends, decisions, strict=True) if decision.allowed]
             notes[0] += f"; the answer above is for {server.address}, and others of them are allowed"
+            notes[0] += f": {abridged(allowed, at_most=ADDRESSES_MAX)}" if allowed else ""
         if names_domain and egress.allowed:
             notes = await self._lookup_notes(client, name, known=listed if known else None, notes=notes)
         notes += self._bypass_notes(client, server, egress)
@@ -431,6 +434,13 @@ class Explanation:
                 f"whose responses are ignored; let it ask {better}"
             )
         return notes
+
+
+def _in_one_family(client: Endpoint, server: Endpoint) -> tuple[Endpoint, Endpoint]:
+    """Return both ends with their IPv6 addresses if one was given by that. A name is resolved to IPv4."""
+    if client.address.version == server.address.version or not (client.mesh_addresses and server.mesh_addresses):
+        return client, server
+    return replace(client, address=client.mesh_addresses[1]), replace(server, address=server.mesh_addresses[1])
 
 
 def _on_shared_bridges(client: Entry | None, server: Entry) -> list[IPAddress]:

@@ -220,7 +220,7 @@ class Policy(Struct, frozen=True):
 
 
 class ShortFormPolicy(Policy, frozen=True):
-    """A policy that was written in the short form, so advice for it must use that syntax."""
+    """A policy that was written in the short form, so its networks have twins, and advice must use that syntax."""
 
 
 class Policies(Struct, frozen=True, dict=True):

@@ -70,7 +70,7 @@ class PolicyService(Service):
 
     def fingerprint(self) -> str:
         """Return the hash of this host's policies, or an empty string while the kernel rejects them."""
-        return "" if self._enforcer.is_failing else self._sources.policies.fingerprint
+        return "" if self._enforcer.is_failing else self._sources.without_twins.fingerprint
 
     def _has_domains(self) -> bool:
         return any(policy.domains for policy in self._sources.policies.policies)
@@ -101,7 +101,7 @@ class PolicyService(Service):
             denied_ingress=await self._denied("ingress"),
             denied_egress=await self._denied("egress"),
             hosts=self._sources.hosts,
-            fingerprint=policies.fingerprint,
+            fingerprint=self._sources.without_twins.fingerprint,
             mesh_file_selects_pods=self._sources.mesh_file_selects_pods,
         )
         return {"policy": status}

@@ -28,6 +28,7 @@ from weavemesh.base.problem import Problem
 from weavemesh.base.service import Service
 from weavemesh.base.state_directory import StateDirectory
 from weavemesh.config.agent_config import AgentConfig
+from weavemesh.mesh.control.address_pool import AddressPool
 from weavemesh.mesh.directory import document
 from weavemesh.mesh.directory.model import Labels, split_labels
 from weavemesh.mesh.directory.nodes import NodePeer, NodeTable
@@ -40,6 +41,7 @@ from weavemesh.policy.cluster_scope import scoped
 from weavemesh.policy.formats.read import read, selects_pods, split
 from weavemesh.policy.model import Node, Policies, Policy
 from weavemesh.policy.requests import NodeDetails
+from weavemesh.policy.twins import enforces_twins, with_twins
 
 KUBERNETES: Final = "kubernetes"
 LOCAL: Final = "local"
@@ -187,11 +189,13 @@ class PolicySources(Service):
         peers: PeerTable,
         mesh: Mesh,
         nodes: NodeTable,
+        pool: AddressPool,
         folder: StateDirectory,
     ) -> None:
         """Load the stored policies. Raises UserError if the state file is unusable."""
         self._directory, self._mesh, self._peers = directory, mesh, peers
-        self._nodes = nodes
+        self._nodes, self._pool = nodes, pool
+        self._mesh_networks = pool.networks()
         self._policy_from = config.policy_from
         """Names or nicknames of the hosts whose policies also apply on this host."""
         self.is_node = directory.is_node
@@ -217,6 +221,8 @@ class PolicySources(Service):
         """Maps each policy to the form in which the nodes of this cluster enforce it."""
         self.policies = Policies()
         """All network policies that apply on this host, wherever they came from."""
+        self.without_twins = Policies()
+        """The same without the IPv6 twins of their networks. Hosts compare this form, which all releases share."""
         self.mesh_file_selects_pods = False
         self.incomplete: Problem | None = None
         """The reason why this host may lack policies that a new container needs. None if it has all policies."""
@@ -250,6 +256,7 @@ class PolicySources(Service):
         peers.watch(self._on_peers_changed)
         peers.watch(self._follow_node_peers)
         nodes.changed.watch(self._follow_node_peers)
+        pool.changed.watch(self._follow_mesh_networks)
         for name in self.hosts:
             self._follow(name)
 
@@ -276,7 +283,13 @@ class PolicySources(Service):
         """
         local = await asyncio.to_thread(_readable, self._directory.policies(peer))
         config = None if self._directory.clusters.of(peer) else self.config_of(peer)
-        return Policies((*local.policies, *(self.by_source.get(MESH_FILE, ()) if config and config.revision else ())))
+        signed = self.by_source.get(MESH_FILE, ()) if config and config.revision else ()
+        return self._as_enforced_on(peer, Policies((*local.policies, *signed)))
+
+    def _as_enforced_on(self, peer: PeerName, policies: Policies) -> Policies:
+        view = self._mesh.peer(peer)
+        summary = summary_of(view) if view else None
+        return with_twins(policies, self._mesh_networks) if summary and enforces_twins(summary.version) else policies
 
     def config_of(self, peer: PeerName) -> ConfigSummary | None:
         """Return what another host last stated about its configuration, if anything."""
@@ -292,9 +305,9 @@ class PolicySources(Service):
             return "gets its policies from its Kubernetes cluster"
         if config is None or config.fingerprint is None:
             return "runs an older release"
-        for policies in (Policies(), Policies(self.by_source.get(MESH_FILE, ())), Policies(self.policies.policies)):
+        for policies in (Policies(), Policies(self.by_source.get(MESH_FILE, ())), self.without_twins):
             if policies.fingerprint == config.fingerprint:
-                return policies
+                return self._as_enforced_on(peer, policies)
         if not config.fingerprint:
             return "cannot apply its policies"
         if self.is_node:
@@ -435,15 +448,26 @@ class PolicySources(Service):
         self._sources[name] = source
         self.by_source[name], self._invalid[name] = reading
         # A change of the nodes or namespaces leaves the policies as they are.
-        every = self.policies.policies if self.by_source[name] is earlier else self._of_all_sources()
+        every = self.policies.policies
+        if self.by_source[name] is not earlier:
+            self.without_twins = Policies(self._of_all_sources())
+            every = with_twins(self.without_twins, self._mesh_networks).policies
         self.policies = Policies(
             every, self._cluster.namespaces, _with_mesh_addresses(self._cluster.nodes, self._node_peers)
         )
         for problem in self._invalid[name] if self._invalid[name] is not known else ():
             log(WARNING, Event.POLICY_INVALID, reason=str(problem))
 
+    def _follow_mesh_networks(self) -> None:
+        if (networks := self._pool.networks()) == self._mesh_networks:
+            return
+        self._mesh_networks = networks
+        if (every := with_twins(self.without_twins, networks).policies) != self.policies.policies:
+            self.policies = replace(self.policies, policies=every)
+            self.changed.notify()
+
     def _of_all_sources(self) -> tuple[Policy, ...]:
-        """Return the policies of all sources as this host enforces them."""
+        """Return the policies of all sources as this host enforces them, but without twins."""
         # Duplicates are dropped, because a local policy may be a copy of a policy in the mesh file.
         every = dict.fromkeys(policy for name in sorted(self.by_source) for policy in self.by_source[name])
         if not self.is_node:

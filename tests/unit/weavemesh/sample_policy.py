@@ -73,10 +73,10 @@ class PolicyParts:
         self.domains = DomainService(
             directory, peers, pool, folder=host.folder, tunnel="wm0", policy_table=claims.POLICY.name, mesh_dns=None
         )
-        self.peers = peers
+        self.peers, self.pool = peers, pool
         self.nodes = NodeTable(mesh, peers, pool, own_node=config.node)
         self.sources = PolicySources(
-            config, directory=directory, peers=peers, mesh=mesh, nodes=self.nodes, folder=host.state
+            config, directory=directory, peers=peers, mesh=mesh, nodes=self.nodes, pool=pool, folder=host.state
         )
         endpoints = Endpoints(directory, peers, pool, self.domains, nodes=self.nodes)
         parts = {"sources": self.sources, "endpoints": endpoints, "domains": self.domains, "directory": directory}

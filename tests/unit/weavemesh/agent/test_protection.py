@@ -172,7 +172,7 @@ async def test_a_stored_policy_that_has_become_invalid_is_not_skipped(tmp_path):
         host.folder.write(state_files.POLICIES, stored.replace(b'"in"', b'"inn"'))
         parts = {"directory": host.directory, "peers": host.peers, "mesh": host.mesh.core, "nodes": host.nodes}
         with pytest.raises(UserError):
-            PolicySources(host.config, folder=host.folder, **parts)
+            PolicySources(host.config, pool=host.pool, folder=host.folder, **parts)
 
 
 async def test_a_container_with_unknown_labels_does_not_start_while_the_kernel_refuses_the_policies(tmp_path):

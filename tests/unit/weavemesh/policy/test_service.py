@@ -1,13 +1,13 @@
 """Tests the agent's responses to API requests about network policies."""
 
 import asyncio
-from ipaddress import IPv4Address, ip_network
+from ipaddress import IPv4Address, ip_address, ip_network
 from unittest.mock import patch
 
 import msgspec
 import pytest
 
-from tests.unit.weavemesh.directory_host import CLUSTER, FAR, OTHER, Host
+from tests.unit.weavemesh.directory_host import CLUSTER, FAR, LIAR, OTHER, Host
 from tests.unit.weavemesh.sample_policy import PolicyParts
 from weavemesh.base.errors import UserError
 from weavemesh.base.request import Changed, Nothing
@@ -17,7 +17,8 @@ from weavemesh.mesh.directory.model import Entry, NamedPort, PodDetails
 from weavemesh.mesh.directory.requests import SET_NODES, NodeAddresses, NodesRequest
 from weavemesh.mesh.peers.routes import RoutedNetwork
 from weavemesh.policy import domain_check, explanation, sources
-from weavemesh.policy.model import CLUSTER_NODES
+from weavemesh.policy.formats.read import read
+from weavemesh.policy.model import CLUSTER_NODES, Policies
 from weavemesh.policy.requests import ClusterPoliciesRequest, ConnectionRequest, NodeDetails, PolicySummary
 from weavemesh.policy.sources import Source
 
@@ -87,10 +88,10 @@ def test_a_change_of_one_cluster_policy_parses_only_that_one(tmp_path):
     async def check(parts):
         await parts.sources.set_cluster(source("a", "b", "c"))
         kept, _, _ = parts.sources.policies.policies
-        with patch.object(sources, "read", wraps=sources.read) as read:
+        with patch.object(sources, "read", wraps=sources.read) as reading:
             await parts.sources.set_cluster(source("a", "x"))
         first, second = parts.sources.policies.policies
-        assert read.call_count == 1
+        assert reading.call_count == 1
         assert first is kept and str(second.subject) == "app=x"
 
     asked(tmp_path, check, kind="pod")
@@ -337,3 +338,49 @@ def test_changes_in_a_cluster_succeed_although_answers_cannot_be_held(tmp_path):
         assert await parts.service.set_cluster_policies(ClusterPoliciesRequest(objects=(), namespaces={})) == Changed()
 
     asked_on_node(tmp_path, check)
+
+
+EXCEPTING = {"policies": {"closed": {"for": "app=db", "in": [{"from": ["any", f"!{FAR}"]}]}}}
+
+
+def admits(policies, address):
+    """Whether the only ingress rule admits the twin of this address."""
+    (rule,) = policies.policies[0].ingress
+    return any(network.contains(ip_address(f"fd57::{address}")) for network in rule.peers)
+
+
+def test_a_named_client_is_judged_in_the_family_of_the_server(tmp_path):
+    async def check(parts):
+        parts.sources.apply([{"policies": {"closed": {"for": "app=db", "in": [{"from": f"fd57::{FAR}"}]}}}])
+        assert [(await judged(parts, "web", db)).ingress.allowed for db in ("db", f"fd57::{DB}")] == [False, True]
+
+    asked(tmp_path, check)
+
+
+def test_twins_follow_the_prefix_and_leave_the_fingerprint_as_older_releases_compute_it(tmp_path):
+    async def check(parts):
+        parts.sources.apply([EXCEPTING])
+        assert parts.service.fingerprint() == Policies(read(EXCEPTING, is_local=True)).fingerprint
+        with patch.object(parts.pool, "networks", return_value=parts.pool.networks()[:1]):
+            parts.pool.changed.notify()
+            assert not admits(parts.sources.policies, HERE) and not admits(parts.sources.policies, FAR)
+        parts.pool.changed.notify()
+        assert admits(parts.sources.policies, HERE) and not admits(parts.sources.policies, FAR)
+
+    asked(tmp_path, check)
+
+
+@pytest.mark.parametrize(("version", "is_open"), [("0.6.0", True), ("0.7.0", False)])
+def test_the_policies_of_another_host_have_twins_only_if_its_release_does(tmp_path, version, is_open):
+    host = Host(tmp_path)
+    host.documents.members, host.documents.versions = {OTHER: "far"}, {OTHER: version}
+
+    async def scenario(directory, pool):
+        host.say(OTHER, policies=msgspec.json.encode([EXCEPTING]))
+        follower = PolicyParts(host, directory, pool, policy_from=(OTHER,)).sources
+        host.table.set_ranges({**host.table.ranges, LIAR: ()})
+        await follower.changed.wait_until(lambda: follower.policies.policies, timeout_s=30)
+        assert admits(await follower.published(OTHER), FAR) == is_open
+        assert not admits(follower.policies, FAR)
+
+    asyncio.run(host.run(scenario))

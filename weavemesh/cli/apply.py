@@ -22,7 +22,7 @@ from weavemesh.cli.shared.admin import REVISION_CAP, applied_revision, ask_state
 from weavemesh.cli.shared.command import Command
 from weavemesh.cli.shared.confirmation import confirm
 from weavemesh.cli.shared.invocation import Invocation
-from weavemesh.cli.shared.policy_files import nothing_found, read_into, require_pod_selectors
+from weavemesh.cli.shared.policy_files import family_warnings, nothing_found, read_into, require_pod_selectors
 from weavemesh.cli.shared.render import print_note
 from weavemesh.cli.shared.result import Result, plain
 from weavemesh.containers.dns.requests import REPLICAS, ReplicasQuery
@@ -119,6 +119,7 @@ def apply(
     _warn(after, gateways=state.gateways)
     for sentence in public_route_warnings(ip_network(text) for text in after.routes if text not in before.routes):
         print_note(sentence)
+    _warn_of_families(after, report=report)
     if dry_run:
         old, new = (mesh_file.as_text(side).splitlines() for side in (before, after))
         lines += [*difflib.unified_diff(old, new, "applied", "new", lineterm=""), "dry run: nothing was changed"]
@@ -235,6 +236,12 @@ def _warn(content: Content, *, gateways: Mapping[str, str | None]) -> None:
         for policy in read(document, is_local=True):
             for text in (*policy.unsupported, *map(str, (*empty_values(document), *ineffective_rules(policy)))):
                 print_note(f"warning: {printable(text)}")
+
+
+def _warn_of_families(content: Content, *, report: StatusReport) -> None:
+    policies = [policy for document in content.policies.values() for policy in read(document, is_local=True)]
+    for problem in family_warnings(policies, report, is_local=False):
+        print_note(f"warning: {printable(str(problem))}")
 
 
 def _risky_changes(

@@ -11,6 +11,8 @@ from weavemesh.mesh.directory.model import FIRST_MAX, Entry
 from weavemesh.operations.status import codes
 from weavemesh.operations.status.diagnose import join_display_names
 from weavemesh.operations.status.report import PeerStatus
+from weavemesh.policy.model import Policy
+from weavemesh.policy.twins import MeshNetworks, enforces_twins, excepted_twins
 
 Series = tuple[int, int]
 """The major and minor numbers of a version. Releases that differ only in the patch number use the same formats."""
@@ -65,6 +67,20 @@ def pod_selector_problems(peers: Iterable[PeerStatus]) -> Iterator[Problem]:
             remedy="upgrade weavemesh there",
             peers=[peer.name for peer in old],
         )
+
+
+def twin_problems(peers: Iterable[PeerStatus], policies: Iterable[Policy], mesh: MeshNetworks) -> Iterator[Problem]:
+    """Yield a problem for each policy whose IPv4 exceptions leave IPv6 open on those of `peers` that lack twins."""
+    old = [peer for peer in peers if peer.node is None and not enforces_twins(peer.version)]
+    for policy in policies if old else ():
+        if twins := ", ".join(f'"!{twin}"' for twin in excepted_twins(policy, mesh)):
+            yield codes.HOST_TOO_OLD(
+                f"the IPv4 exceptions of {policy.name} leave IPv6 open on {join_display_names(old)}, because closing "
+                "it needs release 0.7",
+                remedy=f"upgrade weavemesh there, or add {twins} beside these exceptions",
+                peers=[peer.name for peer in old],
+                subject=policy.name,
+            )
 
 
 def _are_neighbours(older: Series, newer: Series) -> bool:

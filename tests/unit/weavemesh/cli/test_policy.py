@@ -148,3 +148,11 @@ def test_an_invalid_policy_is_named_with_its_file(tmp_path, capsys):
     error = capsys.readouterr().err
     assert error.startswith(f"weavemesh: {file}: ") and "unknown field `inn`" in error
     assert not agent.policy_api.documents
+
+
+def test_a_rule_that_leaves_ipv6_open_gets_warnings(tmp_path, capsys):
+    file = tmp_path / "job.yaml"
+    file.write_text('policies: {job: {for: any, out: [{to: [any, "!10.0.0.0/8"]}]}}')
+    assert run(tmp_path, SampleAgent(), "policy", "apply", str(file), "--json") == 0
+    problems = json.loads(capsys.readouterr().out)["problems"]
+    assert {problem["code"] for problem in problems} == {"rule-ineffective", "host-too-old"}

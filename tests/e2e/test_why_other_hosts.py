@@ -61,6 +61,28 @@ def test_only_the_host_of_a_container_knows_its_lookups_and_other_networks(hosts
     wait_for(hosts[2], "only `why` on one", server=ROUTED)
 
 
+def test_an_ipv4_exception_holds_in_both_families(hosts):
+    one, two, three = hosts
+    (job, _), (guest, (guest_address, _)), (tool, _) = map(one.add_container, ("job", "guest", "tool"))
+    _, addresses = two.add_container("cache")
+    policies = f"""policies:
+  job: {{for: app=job, out: [{{to: [any, "!10.0.0.0/8", "!172.16.0.0/12", "!192.168.0.0/16"]}}]}}
+  cache: {{for: app=cache, in: [{{from: [any, "!{guest_address}"]}}]}}
+"""
+    try:
+        warnings = apply(one, MESH_FILE.replace("policies:\n", policies)).stderr
+        wait_for(three, "egress is denied: job restricts", client="job", server="cache")
+        wait_for(three, "ingress is denied: cache restricts", client="guest", server="cache")
+        assert all(tool.reaches(address, 80) for address in addresses)
+        reached = [pod.reaches(address, 80, seconds=0.5) for pod in (job, guest) for address in addresses]
+        assert reached == [False] * 4
+        assert warnings.count("warning:") == 1 and '"!fc00::/7"' in warnings
+    finally:
+        apply(one, MESH_FILE, "--yes")
+        for host, name in ((one, "job"), (one, "guest"), (one, "tool"), (two, "cache")):
+            host.weavemesh("detach", name)
+
+
 def test_a_route_with_an_exception_is_unknown(hosts):
     one, _, three = hosts
     one.ip("route", "add", "198.51.100.0/28", "dev", "eth0")
@@ -78,6 +100,13 @@ def test_a_firewall_that_drops_one_port_is_admitted(hosts, hook, client, server)
     wait_for(three, "firewall", client=client, server=server, is_known=False)
     two.run("nft", "delete table inet wmtest")
     wait_for(three, "egress is allowed", client=client, server=server)
+
+
+def test_a_firewall_for_only_ipv4_is_called_so(hosts):
+    two = hosts[1]
+    two.run("nft", "table ip wmtest { chain c { type filter hook forward priority 0; tcp dport 5432 drop; }; }")
+    wait_for(two, "that does not stop connections over IPv6", port=5432)
+    two.run("nft", "delete table ip wmtest")
 
 
 def test_local_policies_are_unknown_elsewhere_and_say_nothing_of_other_hosts(hosts):

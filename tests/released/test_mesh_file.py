@@ -58,3 +58,28 @@ def test_pods_cannot_be_selected_while_a_host_would_reject_that(lab, old_source)
 
     apply(one, DATABASE)
     wait_until(lambda: web.reaches(address, 5432, seconds=1), what="the allowed connection")
+
+
+@pytest.mark.parametrize("old_source", ["0.6.0"], indirect=True)
+def test_a_host_on_which_an_ipv4_exception_leaves_ipv6_open_is_named(lab, old_source):
+    one, old = lab.lan("one", "old")
+    old.environment["PYTHONPATH"] = str(old_source)
+    found_mesh(one, old)
+    (_, (ipv4, ipv6)), (job, _) = one.add_container("db"), old.add_container("job")
+    wait_until(lambda: "app=job" in one.weavemesh("ps", "--all").stdout, what="the labels")
+    text = 'policies: {job: {for: app=job, out: [{to: [any, "!10.0.0.0/8"]}]}}'
+    (warning,) = (line for line in apply(one, text).stderr.splitlines() if "leave IPv6 open on old" in line)
+    assert job.reaches(ipv6, 80) and not job.reaches(ipv4, 80, seconds=0.5)
+    assert one.status()["policy"]["fingerprint"] == old.status()["policy"]["fingerprint"]
+    answer = one.weavemesh("why", "job", "db", "tcp/80").stdout
+    assert "denied" not in answer and "runs a release before 0.7" in answer
+
+    advised = warning.split('"')[1]
+    assert "leave IPv6 open" not in apply(one, text.replace("any", f'any, "{advised}"')).stderr
+    assert not job.reaches(ipv6, 80, seconds=0.5)
+    assert one.weavemesh("why", "job", "db", "tcp/80").stdout.startswith("egress is denied")
+
+    apply(one, text)
+    assert job.reaches(ipv6, 80)
+    restart_from(old, PROJECT)
+    wait_until(lambda: not job.reaches(ipv6, 80, seconds=0.5), what="the denial after the upgrade")

@@ -23,8 +23,9 @@ from weavemesh.operations.status.report import PeerStatus, StatusReport
 from weavemesh.operations.status.requests import OBSTACLES, STATED, TRANSIT, HostQuery, ObstacleQuery
 from weavemesh.operations.status.settled_status import settled_status
 from weavemesh.operations.status.why_device import device_notes, is_device, needs_hairpin
+from weavemesh.operations.status.why_families import compare_obstacles, compare_policies, dual_stack_ends
 from weavemesh.operations.status.why_service import Resolution, resolve_destination, wrong_port
-from weavemesh.policy.requests import EVALUATE, ConnectionRequest
+from weavemesh.policy.requests import EVALUATE, ConnectionRequest, Evaluation
 
 BACKENDS_MAX: Final = 10
 """Maximum number of a Service's pods to explain, because each explanation takes several lines."""
@@ -56,7 +57,14 @@ def explain(
     resolution = (
         resolve_destination(client, destination, client=asker, domain=domain_of(report)) if destination else None
     )
-    connection = partial(_explain_connection, client, report, agent_of=agent_of, node_labels=node_labels or {})
+    connection = partial(
+        _explain_connection,
+        client,
+        report,
+        agent_of=agent_of,
+        node_labels=node_labels or {},
+        family=_typed_family(start, destination),
+    )
     if destination is None or resolution is None:
         return [*_overlaps(client, start, destination), *connection(start, destination, port, other=other)]
     name = destination if resolution.source or resolution.is_service else None
@@ -79,11 +87,13 @@ def _explain_connection(
     other: ApiClient | None,
     agent_of: Callable[[str], ApiClient | None],
     node_labels: Labels,
+    family: int | None,
     name: str | None = None,
 ) -> list[str]:
     """Explain the connection from `start` to a single destination.
 
     `name` is the DNS name that the client uses for the destination, which policy rules with domains can match.
+    `family` is the address family that the user asked about, or None for both.
     """
     if destination is None and report.routes and _route_to(report, ask_names(client, start), start):
         start, destination = report.agent.name, start
@@ -102,14 +112,8 @@ def _explain_connection(
             name=name,
             node_labels=node_labels,
         )
-        evaluation = client.ask(EVALUATE, query)
-        if evaluation.ingress.allowed is None and other is not None:
-            try:
-                ingress = other.ask(EVALUATE, query).ingress
-            except UserError as error:
-                ingress = replace(evaluation.ingress, remedy=f"that host does not answer: {error}")
-            evaluation = replace(evaluation, ingress=ingress)
-        lines = evaluation.egress.line("egress"), evaluation.ingress.line("ingress"), *evaluation.notes
+        evaluation, differences = _evaluate_families(client, report, query, other=other, family=family)
+        lines = evaluation.egress.line("egress"), evaluation.ingress.line("ingress"), *differences, *evaluation.notes
         sentences += map(printable, lines)
         if not evaluation.in_mesh and route is None:
             server = address or evaluation.address
@@ -152,7 +156,45 @@ def _explain_connection(
     is_ipv6 = any(":" in end for end in ends)
     missing = (_end_warning(client, report, end, is_ipv6=is_ipv6) for end in dict.fromkeys(ends))
     sentences += map(printable, filter(None, missing))
-    return [*sentences, *_obstacles(client, report, ends[0], ends[1], port, other=other)]
+    obstacles = _obstacles(client, report, ends[0], ends[1], port, other=other)
+    if family is None and (both := dual_stack_ends(client, *(_address(report, end) for end in ends))):
+        obstacles = compare_obstacles(obstacles, _obstacles(client, report, ends[0], both[6][1], port, other=other))
+    return [*sentences, *obstacles]
+
+
+def _typed_family(start: str, destination: str | None) -> int | None:
+    """Return the address family that the arguments fix, or None if the destination is a name with both families."""
+    if ":" in start:
+        return 6
+    with suppress(ValueError):
+        return ip_address(destination or "").version
+    return None
+
+
+def _evaluate_families(
+    client: ApiClient, report: StatusReport, query: ConnectionRequest, *, other: ApiClient | None, family: int | None
+) -> tuple[Evaluation, list[str]]:
+    """Return the policies' verdicts, and sentences about the other address family if its verdicts differ."""
+    evaluation = _evaluate(client, query, other=other)
+    ends = dual_stack_ends(client, query.client, query.server) if evaluation.in_mesh else {}
+    if not ends:
+        return evaluation, []
+    evaluations = {4: evaluation}
+    for version in (4, 6) if family == 6 else (6,):
+        in_family = replace(query, client=ends[version][0], server=ends[version][1])
+        evaluations[version] = _evaluate(client, in_family, other=other)
+    return compare_policies(report, evaluations, ends, asked=family)
+
+
+def _evaluate(client: ApiClient, query: ConnectionRequest, *, other: ApiClient | None) -> Evaluation:
+    evaluation = client.ask(EVALUATE, query)
+    if evaluation.ingress.allowed is not None or other is None:
+        return evaluation
+    try:
+        ingress = other.ask(EVALUATE, query).ingress
+    except UserError as error:
+        ingress = replace(evaluation.ingress, remedy=f"that host does not answer: {error}")
+    return replace(evaluation, ingress=ingress)
 
 
 def _is_in_mesh(report: StatusReport, address: str) -> bool:

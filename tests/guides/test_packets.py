@@ -73,18 +73,25 @@ def test_firewalls(guide, hosts):
     with docker_with_images(host1):
         host1.run("sh", "-c", "sed -i s/^ENABLED=.*/ENABLED=yes/ /etc/ufw/ufw.conf; ufw --force enable")
         guide.run_inline("ufw allow")
+        for host, address in ((host1, "fd20::1/64"), (hosts["laptop"], "fd20::4/64")):
+            host.ip("address", "add", address, "dev", "eth0", "nodad")
+        for host in (host1, host2):
+            host.weavemesh("set", "--ipalloc-range6", "fd00:10:32::/64")
         connect(host1, host2)
         named, (other, _) = attach(host1, "db", "10.32.0.7"), host1.add_container("other")
-        far, (far_address, _) = host2.add_container("far")
+        far, (far_address, far_ipv6) = host2.add_container("far")
         for rule, works in (
             ("ufw route deny", partial(far.reaches, "10.32.0.7", 5432)),
+            ("ufw route deny", partial(far.reaches, "fd00:10:32::a20:7", 5432)),
             ("DOCKER-USER", partial(named.answers, far_address)),
+            ("ip6tables", partial(named.answers, far_ipv6)),
             ("FORWARD", partial(other.answers, laptop)),
+            ("ip6tables", partial(other.answers, "fd20::4")),
         ):
             wait_until(works, what=f"a connection before {rule}")
             guide.run(rule)
             assert not works(seconds=1), rule
-        assert other.answers(far_address)
+        assert other.answers(far_address) and other.answers(far_ipv6)
 
 
 @follows("docs/guides/network-policy.md", "Policies without Kubernetes", "Kubernetes manifests")

@@ -114,7 +114,7 @@ def _twins_to_except(network: Network, exceptions: Sequence[IPNetwork], mesh: Me
     written = _exceptions([network])
     return [
         str(twin)
-        for twin in _ipv6_parts(exceptions, mesh)
+        for twin in _ipv6_parts((exception for exception in exceptions if exception.version == 4), mesh)
         if twin != block and is_within(twin, block) and not any(is_within(twin, other) for other in written)
     ]
 

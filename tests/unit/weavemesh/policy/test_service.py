@@ -7,6 +7,7 @@ from unittest.mock import patch
 import msgspec
 import pytest
 
+from tests.toolkit.waiting import until
 from tests.unit.weavemesh.directory_host import CLUSTER, FAR, LIAR, OTHER, Host
 from tests.unit.weavemesh.sample_policy import PolicyParts
 from weavemesh.base.errors import UserError
@@ -379,7 +380,7 @@ def test_the_policies_of_another_host_have_twins_only_if_its_release_does(tmp_pa
         host.say(OTHER, policies=msgspec.json.encode([EXCEPTING]))
         follower = PolicyParts(host, directory, pool, policy_from=(OTHER,)).sources
         host.table.set_ranges({**host.table.ranges, LIAR: ()})
-        await follower.changed.wait_until(lambda: follower.policies.policies, timeout_s=30)
+        await until(lambda: follower.policies.policies)
         assert admits(await follower.published(OTHER), FAR) == is_open
         assert not admits(follower.policies, FAR)
 

@@ -68,6 +68,7 @@ def admitted(policy, *, direction="egress", mesh=MESH, subject=JOB):
         ("192.168.0.0/16", ""),
         ("fd32::a20:6", "db6"),
         ("any !fd00::/8", "db4 web4 far6"),
+        ("any !fd00::/8 fd00::/8", "db4 db6 web4 web6 far6"),
         ("any !fd32::a20:0/108", "db4 web4 far6"),
         ("any !fd32::a20:6", "db4 web4 web6 far6"),
         ("any !10.0.0.0/8 10.32.0.6", "db4 far6"),

@@ -116,8 +116,6 @@ def test_addresses_survive_a_kill_right_after_the_look_up_and_a_flush(site):
     wait_until(lambda: "weavemesh-pods" in site.host.nft("list tables"), what="the source NAT")
     talk([*pool, *map(site.connect, targets)])
     assert site.is_denied(address(3002))
-    del site.host.environment["PYTHONPATH"]
-    site.host.restart_agent()
 
 
 def test_an_address_that_no_agent_has_seen_is_denied_until_the_next_look_up(site):

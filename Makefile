@@ -25,7 +25,8 @@
 	test-kernel-smoke test-kubernetes-smoke dist deb image release docs screenshots bench bench-kernel bench-kubernetes \
 	test-long test-histories constraints clean test-all coverage audit setup-system setup-long test-image test-guests \
 	setup-kubernetes setup-kubernetes-suite test-kubernetes-clusters test-kubernetes-emulated bench-apps test-docker \
-	test-kubernetes-suite test-kubernetes-recipe test-kubernetes-upgrade test-hosts test-boot test-wireguard-go test-fleet
+	test-kubernetes-suite test-kubernetes-recipe test-kubernetes-upgrade test-hosts test-boot test-wireguard-go test-fleet \
+	test-containers
 
 BIN := .venv/bin
 
@@ -73,7 +74,7 @@ lint-rest: setup
 # The percentage of their seeds that random tests run. `make test-all` runs all.
 SEEDED := WEAVEMESH_SEEDS=$${WEAVEMESH_SEEDS:-20} $(BIN)/pytest -q
 QUICK := tests/simulation tests/released tests/property tests/architecture tests/golden tests/unit
-SYSTEM := tests/e2e tests/guides tests/histories tests/kernel
+SYSTEM := tests/containers tests/e2e tests/guides tests/histories tests/kernel
 
 # Tests wait part of the time, so there are more workers than CPUs.
 WORKERS := $$(($$(nproc) * 2))
@@ -131,6 +132,10 @@ test-wireguard-go: setup-long $(filter image,$(WIREGUARD_GO))
 # HOSTS selects rows and histories of the table of ordinary hosts, as `pytest -k` does.
 test-hosts: setup-system
 	@$(BIN)/pytest -q -n $(WORKERS) tests/hosts -k '$(HOSTS)'
+
+# ROWS selects rows of the table of what programs do in containers, as `pytest -k` does.
+test-containers: setup-long
+	@$(BIN)/pytest -q tests/containers -k '$(ROWS)'
 
 # CASES selects tests, as `pytest -k` does. The emulated machine needs a CPU to itself.
 test-boot: setup

@@ -13,7 +13,8 @@ if [ "${1:-}" = long ]; then
     packages="$packages firewalld:firewalld docker-registry:docker-registry docker-compose:docker-compose podman:podman
         skopeo:skopeo mmdebstrap:mmdebstrap qemu-aarch64:qemu-user go:golang-go ffmpeg:ffmpeg ddsperf:cyclonedds-tools
         /usr/lib/python3/dist-packages/zeroconf/__init__.py:python3-zeroconf
-        /usr/share/bash-completion/bash_completion:bash-completion fish:fish zsh:zsh tayga:tayga"
+        /usr/share/bash-completion/bash_completion:bash-completion fish:fish zsh:zsh tayga:tayga
+        node:nodejs javac:default-jdk-headless"
 fi
 
 # The tests start these services in namespaces. One that is installed only for them must not start on this machine.

@@ -83,6 +83,14 @@ ELSEWHERE: Final[Mapping[str, Mapping[str, Mapping[str, tuple[int, ...]]]]] = {
             "A baseline for a cluster": (1,),
         },
     },
+    # make test-long
+    "tests/containers/test_recipes.py": {
+        "docs/guides/docker.md": {
+            "Programs that announce their address": (1,),
+            "Clusters that store addresses": (1, 2),
+            "A network with only IPv4": (1,),
+        },
+    },
     # make test-helm. Of the objects for Flux and Argo CD, it tries only the values.
     "tests/helm/test_chart.py": {
         "docs/guides/kubernetes.md": {"Set options": (1,), "Flux and Argo CD": (2, 3)},

@@ -21,13 +21,21 @@ def import_redis(docker):
     Unlike that one, it does not repair the owners of its files, so it fails on a bad copy.
     """
     server = conda_program("redis-server").resolve()
-    _import(docker, "wm-redis", [server, server.with_name("redis-cli")])
+    _import(docker, "wm-redis", [server, server.with_name("redis-cli"), Path(shutil.which("getent"))])
     docker(
         "run", "--name=wm-redis", "--network=none", "wm-redis", "sh", "-c", "mkdir -m 700 /data; chown 999:999 /data"
     )
     settings = ("USER 999:999", "VOLUME /data", "WORKDIR /data", 'CMD ["redis-server", "--protected-mode", "no"]')
     docker("commit", *(f"--change={setting}" for setting in settings), "wm-redis", "redis")
     docker("rm", "wm-redis")
+
+
+def import_consul(docker):
+    """Add the image hashicorp/consul. Like the official one, it has busybox's shell and `hostname`."""
+    files = {"bin/busybox": BUSYBOX.read_bytes(), "bin/consul": conda_program("consul", is_static=True).read_bytes()}
+    layer = build_layer(files, links={"bin/sh": "busybox", "bin/hostname": "busybox"}, folders=("bin", "etc"))
+    file_of(docker.machine, "/run/wm-image.tar").write_bytes(layer)
+    docker("import", "/run/wm-image.tar", "hashicorp/consul")
 
 
 def _import(docker, name, programs):

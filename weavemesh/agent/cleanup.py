@@ -41,6 +41,8 @@ async def remove_everything(interface: str = "wm0", *, keep_pods: bool = False) 
     interface. Raises UserError if something cannot be removed.
     """
     try:
+        # Pods lose their routes next, which must not reset connections that can continue after the next start.
+        await ruleset.silence(claims.UNROUTED)
         removed = await rtnetlink.in_thread(_disconnect_pods if keep_pods else _remove_pods)
         await asyncio.to_thread(mirror_devices.remove, mirror_devices.present())
         await asyncio.to_thread(multicast_device.remove)

@@ -5,6 +5,7 @@ It answers in place of the netlink sockets. A request that it does not know fail
 
 import errno
 import socket
+from unittest.mock import AsyncMock
 
 from msgspec.structs import replace
 from pyroute2.netlink import rtnl
@@ -37,6 +38,7 @@ class SampleKernel:
         patch.setattr(routing_rules, "read", lambda _: [])
         patch.setattr(ruleset, "tables", self.table_names)
         patch.setattr(ruleset, "remove", self._remove_tables)
+        patch.setattr(ruleset, "silence", AsyncMock())
 
     def add_link(self, name, kind, **fields):
         index = max((link.index for link in self.links.values()), default=0) + 1

@@ -126,7 +126,7 @@ def delete_table(name: str) -> Iterator[Message]:
 
 def delete_chain(table: str, name: str) -> Iterator[Message]:
     """Yield the messages that flush and delete a chain. No rule may still jump to the chain."""
-    yield _flush_chain(table, name)
+    yield flush_chain(table, name)
     yield _message(nft.nft_chain_msg, nft.NFT_MSG_DELCHAIN, TABLE=table, NAME=name)
 
 
@@ -177,7 +177,7 @@ def additions(before: nft_rules.Table, after: nft_rules.Table) -> Iterator[Messa
     replaced = [(old, new) for old, new in chains if old is None or (not new.changes_last and old.rules != new.rules)]
     # Linux 6.1 looks for loops within a transaction too, and new jumps can form one with the old rules of another
     # chain. So all old rules go before any jump is added.
-    yield from (_flush_chain(name, new.name) for old, new in replaced if old is not None)
+    yield from (flush_chain(name, new.name) for old, new in replaced if old is not None)
     for old_map, new_map in maps:
         # Delete obsolete map elements now, rather than in the later transaction that deletes everything else. An
         # obsolete verdict map element would still send packets to old rules, which may jump to chains that have already
@@ -202,9 +202,9 @@ def removals(before: nft_rules.Table, after: nft_rules.Table) -> Iterator[Messag
     obsolete = [old.name for new, old in chains if new is None]
     for new_chain, old_chain in chains:
         if new_chain is not None and new_chain.changes_last and new_chain.rules != old_chain.rules:
-            yield _flush_chain(name, new_chain.name)
+            yield flush_chain(name, new_chain.name)
             yield from _rules(name, new_chain)
-    yield from (_flush_chain(name, chain_name) for chain_name in obsolete)
+    yield from (flush_chain(name, chain_name) for chain_name in obsolete)
     for new_map, old_map in _changed(after.maps, before.maps):
         if new_map is None:
             yield _message(nft.nft_set_msg, nft.NFT_MSG_DELSET, TABLE=name, NAME=old_map.name)
@@ -243,7 +243,7 @@ def _missing(kind: int, table: str, wanted: nft_rules.Table, present: nft_rules.
             yield from _set_elements(kind, table, nft_set, keys[nft_set.number])
 
 
-def _flush_chain(table: str, chain: str) -> Message:
+def flush_chain(table: str, chain: str) -> Message:
     return _message(nft.nft_rule_msg, nft.NFT_MSG_DELRULE, TABLE=table, CHAIN=chain)
 
 

@@ -20,7 +20,7 @@ from pyroute2.netlink.nfnetlink import nftsocket as nft
 
 from weavemesh.base.errors import UserError, permission_remedy
 from weavemesh.linux import codes
-from weavemesh.linux.claims import PREFIX, Family
+from weavemesh.linux.claims import PREFIX, Family, Stage
 from weavemesh.linux.netlink import sockets as netlink
 from weavemesh.linux.netlink.sockets import NFGENMSG_BYTES
 from weavemesh.linux.nftables import messages as nft_messages
@@ -138,6 +138,12 @@ async def remove(*names: str, family: Family = "inet") -> None:
     # Flush the rules first, so that no packet is evaluated against sets that are being emptied.
     await asyncio.to_thread(_commit, [flush_table(name) for name in names], family)
     await asyncio.to_thread(_commit, [message for name in names for message in delete_table(name)], family)
+
+
+async def silence(stage: Stage) -> None:
+    """Delete the rules of a stage. Failures are ignored, because the kernel may not have that stage."""
+    with suppress(NftablesError):
+        await asyncio.to_thread(_commit, [nft_messages.flush_chain(stage.table.name, stage.chain)], stage.table.family)
 
 
 async def remove_all(*, keep: Callable[[Family, str], bool] = lambda _family, _name: False) -> list[str]:

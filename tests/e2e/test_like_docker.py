@@ -1,16 +1,23 @@
 """What a program meets inside a container: the order of addresses, NAT, the segment size, and servers that are gone."""
 
 import socket
+import time
 
 import pytest
 
 from tests.toolkit.agent import start_mesh, wait_until_connected
-from tests.toolkit.lab import wait_until
+from tests.toolkit.lab import BIN, running, wait_until
 from tests.toolkit.peer_address import seen_source
 
 pytestmark = [pytest.mark.root, pytest.mark.timeout(600)]
 
 PORT = 7000
+NESTING = """
+ip link set wire netns nested
+sysctl -qw net.ipv6.conf.all.forwarding=1
+nft 'table ip6 wm-nat { chain out { type nat hook postrouting priority 100; ip6 saddr fd09::3 masquerade; }; }'
+"""
+NESTED = "ip link set wire up; ip address add fd09::3/64 dev wire nodad; ip route add default via fd09::2"
 
 
 def connected(client, server, address):
@@ -18,6 +25,7 @@ def connected(client, server, address):
     family = socket.AF_INET6 if ":" in address else socket.AF_INET
     with server.call(lambda: socket.create_server((address, PORT), family=family)) as listener:
         near = client.call(lambda: socket.create_connection((address, PORT), timeout=60))
+        near.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         return near, listener.accept()[0]
 
 
@@ -43,16 +51,23 @@ def test_only_the_connections_to_a_container_that_is_gone_are_reset(pair):
             client.send(b"anybody?")
             client.recv(1)
 
-    # The clients retransmit while the routes to all pods are missing, and while they return.
-    one.weavemesh("down")
+    # The clients send while the routes to all pods go, and retransmit while they are missing and while they return.
+    with running(one.start(str(BIN / "weavemesh"), "down")) as down:
+        while down.poll() is None:
+            for client, _ in kept:
+                client.send(b"x")
+            time.sleep(0.002)
+    assert down.returncode == 0
     for client, _ in kept:
-        client.send(b"x")
+        client.send(b"!")
     one.weavemesh("up")
     wait_for_resets(one)
     for client, accepted in kept:
         with client, accepted:
             accepted.settimeout(120)
-            assert accepted.recv(1) == b"x"
+            while not (received := accepted.recv(65536)).endswith(b"!"):
+                assert received
+            client.send(b"still open")
 
     # A tunnel may return, so an unroutable address in another host's block is no reason for a reset.
     one.ip("route", "add", "unreachable", f"{far.ipv4}/32")
@@ -98,3 +113,9 @@ def test_an_attached_container_sorts_ipv4_first_and_still_uses_its_mesh_address_
     listed = client.run("getent", "ahosts", "server").stdout.splitlines()
     assert list(dict.fromkeys(line.split()[0] for line in listed)) == list(addresses)
     assert seen_source(client, server, addresses[1], PORT) == own[1]
+
+    # Docker in Docker masquerades.
+    nested = one.add_netns("nested")
+    client.run("sh", "-ec", NESTING)
+    nested.run("sh", "-ec", NESTED)
+    assert seen_source(nested, server, addresses[1], PORT) == own[1]

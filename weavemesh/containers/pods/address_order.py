@@ -5,26 +5,19 @@ But it sorts a destination last if the source address for it is deprecated (RFC 
 container's IPv6 address is deprecated, which changes nothing else while the kernel still chooses it as the source.
 """
 
-import errno
+import socket
 from ipaddress import IPv6Address, ip_interface
 
-from msgspec.structs import replace
-
-from weavemesh.containers.pods.model import GATEWAY_IPV6
 from weavemesh.linux.netlink import rtnetlink
-from weavemesh.linux.netlink.rtnetlink import RouteSocket
+from weavemesh.linux.sysctl import Settings
 
 
 def prefer_ipv4(address: IPv6Address, index: int) -> None:
     """Deprecate the address of the interface `index` in the calling thread's network namespace.
 
-    Raises OSError if the kernel rejects a change, or with ENODEV if the interface has no routes yet.
+    Does nothing if the sysctls are read-only. Raises OSError if the kernel rejects the change.
     """
-    with RouteSocket() as inside:
-        routes = inside.routes(protocol=None)
-        to_mesh = [route for route in routes if (route.index, route.gateway) == (index, GATEWAY_IPV6)]
-        if not to_mesh:
-            raise OSError(errno.ENODEV, "the container has no IPv6 route to the mesh")
-        # The kernel would prefer the address of another interface to a deprecated one, so the routes name their source.
-        inside.perform(*(rtnetlink.add_route(replace(route, source=address), replace=True) for route in to_mesh))
-        inside.perform(rtnetlink.deprecate_address(index, ip_interface(address)))
+    # Sockets and masquerading would prefer the address of another interface to a deprecated one.
+    if Settings().ensure(f"net/ipv6/conf/{socket.if_indextoname(index)}/use_oif_addrs_only", "1"):
+        with rtnetlink.RouteSocket() as inside:
+            inside.perform(rtnetlink.deprecate_address(index, ip_interface(address)))

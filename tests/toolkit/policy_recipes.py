@@ -41,7 +41,13 @@ PODS: Final[Mapping[str, tuple[str, Mapping[str, str]]]] = {
     "dns": ("kube-system", {"k8s-app": "kube-dns"}),
 }
 """Namespace and labels."""
-OUTSIDE: Final = {"backup": "198.51.100.7", "partner": "198.51.100.9", "internet": "203.0.113.9"}
+OUTSIDE: Final = {
+    "backup": "198.51.100.7",
+    "partner": "198.51.100.9",
+    "internet": "203.0.113.9",
+    "link-local": "169.254.7.7",
+    "tailnet": "100.64.0.7",
+}
 
 ALLOWED: Final[Mapping[str, tuple[str, ...]]] = {
     "Default deny": ("web → internet tcp/443",),
@@ -51,6 +57,7 @@ ALLOWED: Final[Mapping[str, tuple[str, ...]]] = {
         *("web → db tcp/5432", "web → dns udp/53", "web → internet tcp/53"),
         *("tool → web tcp/80", "tool → internet tcp/443"),
     ),
+    "Only the internet": ("tool → internet tcp/443", "web → link-local tcp/80", "web → tailnet tcp/80"),
     "Two domains": ("web → payment tcp/80", "web → internet tcp/443"),
     "A baseline for a cluster": ("prometheus → db tcp/9187", "web → dns udp/53", "internet → web tcp/80"),
     "Policies without Kubernetes": ("web → db tcp/5432", "partner → db tcp/5500", "partner → db udp/53"),
@@ -63,6 +70,7 @@ DENIED: Final[Mapping[str, tuple[str, ...]]] = {
         *("tool → db tcp/5432", "partner → db tcp/5432"),
     ),
     "Only DNS and the same namespace": ("web → tool tcp/80", "web → internet tcp/443", "web → internet icmp"),
+    "Only the internet": ("tool → db tcp/5432", "tool → link-local tcp/80", "tool → tailnet tcp/80"),
     "Two domains": ("payment → internet tcp/443", "payment → db tcp/5432", "payment → internet udp/53"),
     "A baseline for a cluster": ("web → db tcp/5432", "tool → db tcp/5432", "dns → web tcp/80"),
     "Policies without Kubernetes": (

@@ -66,7 +66,7 @@ class Number(Struct, frozen=True):
 
 ROUTE_PROTOCOL: Final = Number("route protocol", 87, "Identifies our routes and routing rules.")
 NODE_TABLE: Final = Number("routing table", 6783, "Has other clouds' nodes, and blocks that the host's routes hide.")
-OWN_TABLE: Final = Number("routing table", 6784, "Has a copy of the host's own routes to the mesh's addresses.")
+OWN_TABLE: Final = Number("routing table", 6784, "Repeats the host's own routes that cover the mesh's range.")
 CONTAINER_TABLE: Final = Number("routing table", 6785, "Has a copy of the routes to this host's containers.")
 FIRST_RULES: Final = Number(
     "rule priority",
@@ -75,7 +75,7 @@ FIRST_RULES: Final = Number(
     "wg-quick, and any rule that is added without a priority",
     count=5,
 )
-LAST_RULES: Final = Number("rule priority", 32765, "Answer ssh clients in the range outside the tunnel.", "wg-quick")
+LAST_RULES: Final = Number("rule priority", 32765, "Keep ssh, DHCP and ICMP replies out of the tunnel.", "wg-quick")
 COPIED_RULES: Final = Number(
     "rule priority", 678_300_000, "With an overlap, repeat the rules of other programs.", count=100_000
 )

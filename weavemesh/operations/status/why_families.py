@@ -23,13 +23,19 @@ def dual_stack_ends(agent: ApiClient, client: str, server: str) -> Ends:
     pairs = []
     for text in (client, server):
         try:
-            address = str(ip_address(text)) if ":" in text else agent.ask(LOOKUP, LookupRequest(subject=text)).address
+            address = _address_of(agent, text)
             ipv4 = str(ip_address(ip_address(address).packed[-4:]))
         except (UserError, ValueError):
             return {}
         users = (name.addresses for name in ask_names(agent, ipv4) if name.kind != "custom")
         pairs += [addresses for addresses in users if address in addresses and len(addresses) == 2][:1]
     return {4: (pairs[0][0], pairs[1][0]), 6: (pairs[0][1], pairs[1][1])} if len(pairs) == 2 else {}
+
+
+def _address_of(agent: ApiClient, text: str) -> str:
+    with suppress(ValueError):
+        return str(ip_address(text))
+    return agent.ask(LOOKUP, LookupRequest(subject=text)).address
 
 
 def compare_policies(

@@ -79,6 +79,7 @@ ELSEWHERE: Final[Mapping[str, Mapping[str, Mapping[str, tuple[int, ...]]]]] = {
             "One namespace": (1, 2),
             "A database": (1, 2),
             "Only DNS and the same namespace": (1, 2),
+            "Only the internet": (1,),
             "Two domains": (1, 2),
             "A baseline for a cluster": (1,),
         },

@@ -163,10 +163,10 @@ class _Machine:
         return self._load(fields, header[place])
 
     def fib(self, fields):
-        address_type, has_reverse_path = 2 if self.packet.oif == "-" else 1, "forged" not in self.packet.flags
-        return self._load(
-            fields, number({(3, 2): address_type, (1, 41): has_reverse_path}[fields["RESULT"], fields["FLAGS"]])
-        )
+        is_local, has_reverse_path = self.packet.oif == "-", "forged" not in self.packet.flags
+        # The lookups are `daddr type`, `daddr oif exists`, and `saddr . iif oif exists`.
+        results = {(3, 2): 2 if is_local else 1, (1, 34): not is_local, (1, 41): has_reverse_path}
+        return self._load(fields, number(results[fields["RESULT"], fields["FLAGS"]]))
 
     def rt(self, fields):
         return self._load(fields, self.next_hop)

@@ -68,7 +68,9 @@ def test_status_promises_no_takeover_while_all_permanent_hosts_are_old(lab, old_
     wait_for_only("versions-apart", worker)
     lab.power_off(vanishing)
     wait_until(lambda: worker.status()["ipam"]["gone"], what="the removal")
-    assert "stay reserved until a permanent host is upgraded" in worker.weavemesh("status", "ipam").stdout
+    # The release is no longer adjacent, so `status` exits with 1.
+    ipam = worker.weavemesh("status", "ipam", check=False).stdout
+    assert "stay reserved until a permanent host is upgraded" in ipam
     old.weavemesh("stop")
     del old.environment["PYTHONPATH"]
     old.weavemesh("up")

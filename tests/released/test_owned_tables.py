@@ -10,7 +10,6 @@ from tests.toolkit.current_nft import nft_of
 from tests.toolkit.lab import BIN, PROJECT, wait_until
 from tests.toolkit.leaks import COUNTING, no_leak
 from tests.toolkit.policy_stream import PolicyStream
-from tests.toolkit.sample_tables import chains_and_sets
 
 HAS_OWNERSHIP = tuple(map(int, re.findall(r"\d+", os.uname().release)[:2])) >= (6, 9)
 
@@ -30,6 +29,11 @@ def host(pair, old_source):
     machine.weavemesh("up")
     assert machine.status()["nftables"] == "owned"
     return machine
+
+
+def tables_of(host, nft):
+    """List the tables with the nft that has loaded them, because Debian 12's crashes on a newer one's sets."""
+    return {line.removeprefix("table ") for line in host.run(*nft, "list tables").stdout.splitlines()}
 
 
 def test_policies_and_the_guard_hold_through_an_upgrade_and_back(host, old_source):
@@ -60,7 +64,7 @@ def test_a_ruleset_that_the_release_has_saved_loads_at_boot(host, suite):
     assert "flags owner" in saved
     restart_from(host, PROJECT)
     wait_until_well(host)
-    wanted = chains_and_sets(host).keys()
+    wanted = tables_of(host, nft)
     host.weavemesh("stop")
 
     # The loader knows a boot by the missing file.
@@ -70,10 +74,10 @@ def test_a_ruleset_that_the_release_has_saved_loads_at_boot(host, suite):
         host.run(str(BIN / "weavemesh-guard"), verb)
     host.run(*nft, "--file", "-", stdin=saved)
     host.run(str(BIN / "weavemesh-guard"), "restore")
-    assert {"inet operator", "inet weavemesh-guard"} <= chains_and_sets(host).keys()
+    assert {"inet operator", "inet weavemesh-guard"} <= tables_of(host, nft)
 
     host.weavemesh("up")
     wait_until_well(host)
-    assert len(chains_and_sets(host)) == len(wanted)
+    assert len(tables_of(host, nft)) == len(wanted)
     with stream.checked():
         host.weavemesh("stop")

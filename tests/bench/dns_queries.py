@@ -4,7 +4,8 @@ A container runs `dnsperf -q 20` against each in turn. The figures are the media
 queries a second, and finally floods the agent while a neighbour and the agent's API are timed.
 
 A flood lets a server answer many queries each time it wakes up. `--rate` measures only the CPU time per query, at a
-rate so low that each query wakes the server. What the server uses while idle is subtracted.
+rate so low that each query wakes the server. What the server uses while idle is subtracted. At 120 a second, each of
+the 240 names is repeated after 2 s.
 """
 
 import argparse
@@ -30,6 +31,7 @@ ROUNDS, ROUND_S, RATE = 3, 2, 20_000
 NAMES = {
     "mesh name": ["web.mesh.internal"],
     "cached": ["www.example.com"],
+    "cached, 240 names in turn": [f"c{number}.example.com" for number in range(240)],
     "forwarded": [f"n{number}.example.com" for number in range(20_000)],
     "three replicas": ["db.mesh.internal"],
     "cached, under a domain policy": ["www.example.com"],
@@ -67,8 +69,10 @@ def measure_flood(client, pid, port, names):
 def measure_at_rate(client, pid, port, names, *, rate):
     """Like `measure_flood`, at `rate` queries a second, and without the CPU time of an equally long idle period."""
     # A round asks for only a few of the forwarded names. With the same names, the next round would hit the cache.
-    if len(names) > 1:
+    if names is NAMES["forwarded"]:
         names = [f"{uuid4().hex[:8]}.{name}" for name in names]
+    else:
+        dnsperf(client, f"-p{port}", f"-Q{rate}", "-n1", names=names)
     before, began = used_ns(client.machine, pid), time.monotonic()
     answered, *_ = dnsperf(client, f"-p{port}", f"-Q{rate}", f"-l{ROUND_S}", names=names)
     after = used_ns(client.machine, pid)

@@ -10,7 +10,7 @@ import dns.message
 import dns.rrset
 import pytest
 
-from tests.toolkit.agent import codes_of, share_secret, wait_for_code, wait_until_well
+from tests.toolkit.agent import codes_of, kill_stand_in, share_secret, wait_for_code, wait_until_well
 from tests.toolkit.changing_dns import set_resolvers
 from tests.toolkit.lab import wait_until
 from tests.toolkit.name_server import dnsmasq
@@ -87,6 +87,10 @@ def test_client_never_loses_a_cookie_in_a_restart_of_the_agent(site):
         assert "COOKIE" not in dig(pod, "+cookie", "example.com")
         wait_until(lambda: PUBLIC in fallback_rules(host), what="rules for the resolver")
         host.weavemesh("stop")
+        for name in ("a.example.com", "ab.example.com"):
+            response = dig(pod, "+cookie", name)
+            assert "192.0.2.80" in response and "COOKIE" not in response
+        kill_stand_in(host)
         for name in ("a.example.com", "ab.example.com"):
             response = dig(pod, "+cookie", name)
             assert "192.0.2.80" in response and "COOKIE" not in response

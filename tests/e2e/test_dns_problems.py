@@ -210,5 +210,5 @@ def test_programs_of_a_host_with_systemd_resolved_find_names(pair):
             set_resolv_conf(one, b"nameserver 127.0.0.53\n")
             one.add_pod("client")
             assert problem_of(one)["code"] == "resolver-loop"
-            one.weavemesh("stop")
-            assert "mesh.internal" not in one.run("resolvectl", "domain", "wm0").stdout
+            one.weavemesh("down")
+            assert "mesh.internal" not in one.run("resolvectl", "domain").stdout

@@ -1,4 +1,4 @@
-"""While no agent runs, the host's resolver answers containers, and names of the mesh wait."""
+"""While neither an agent nor its stand-in runs, the host's resolver answers containers, and names of the mesh wait."""
 
 import shutil
 import socket
@@ -10,7 +10,7 @@ import dns.query
 import dns.reversename
 import pytest
 
-from tests.toolkit.agent import file_of, kill_agent, share_secret, wait_until_well
+from tests.toolkit.agent import file_of, kill_agent, kill_stand_in, share_secret, wait_until_well
 from tests.toolkit.lab import running, wait_until
 from tests.toolkit.resolved import prepared, resolved
 
@@ -83,6 +83,7 @@ def test_resolver_of_the_host_answers_until_the_agent_is_back(pair, address, end
             staying.setblocking(False)
             assert ask(web, "web.mesh.internal", sock=staying) == addresses[:1]
             kill_agent(host) if ending == "kill" else host.weavemesh("stop")
+            kill_stand_in(host)
 
             assert ask(web, "example.com", sock=staying) == [ANSWER]
             wait_until(lambda: ask(shop, "example.com", seconds=1), what="an answer that nobody holds")
@@ -134,4 +135,5 @@ def test_rules_follow_the_resolver_that_answers(lab):
             assert ask(pod, "www.example.com") == [ANSWER]
             wait_for_rules(host, UPSTREAM)
             kill_agent(host)
+            kill_stand_in(host)
             assert_finds(pod, "api.example.com", ANSWER)

@@ -84,6 +84,13 @@ def kill_agent(machine: Machine) -> None:
     wait_until(lambda: machine.run("kill", "-0", pid, check=False).returncode != 0, what="the agent's end")
 
 
+def kill_stand_in(machine: Machine) -> None:
+    """Kill the DNS stand-in of an agent that has ended, as the end of the agent's container would."""
+    (pid,) = machine.processes("dns-stand-in")
+    machine.run("kill", "-9", str(pid))
+    wait_until(lambda: machine.run("kill", "-0", str(pid), check=False).returncode != 0, what="the stand-in's end")
+
+
 def leftovers(machine: Machine) -> list[str]:
     """Links, routes, processes and sockets of weavemesh on a machine."""
     links = [line.split()[1] for line in machine.ip("-o", "link").splitlines() if line.split()[1].startswith("wm")]

@@ -39,6 +39,7 @@ from weavemesh.base.problem import Problem
 from weavemesh.base.service import Service
 from weavemesh.config.agent_config import AgentConfig
 from weavemesh.containers.cni.service import CniService
+from weavemesh.containers.dns import standby
 from weavemesh.containers.dns.service import DnsService
 from weavemesh.containers.dns.service_names import ServiceNames
 from weavemesh.containers.docker.service import DockerService
@@ -104,6 +105,7 @@ async def run_agent(config: AgentConfig, *, on_ready: Callable[[str], None], gat
             # A new host learns of a wrong secret only after its guard is installed, and nobody would run `down` then.
             if is_untouched and lifecycle.may_refuse():
                 with suppress(UserError):
+                    await asyncio.to_thread(standby.remove, config.run_dir)
                     await cleanup.remove_everything(config.interface, keep_pods=True)
                     await asyncio.to_thread(cleanup.restore_settings, config.run_dir)
             raise
@@ -189,6 +191,7 @@ def build_services(mesh: Assembly, *, on_ready: Callable[[str], None]) -> tuple[
     routes = RouteService(host, gateways=Gateways(host, probes=probes), tunnels=mesh.tunnels, pods=pods)
     overlap = OverlapService(host)
     dns = DnsService(host, addresses=pods.addresses, services=service_names)
+    dns.responded.watch(domains.note_response)
     admin = AdminService(host, sources=sources, policy=policy, routes=routes, dns=dns)
     status = StatusService(
         host,

@@ -52,7 +52,7 @@ class LocalSocket:
                 remedy=other_agent_remedy(on_a_host="stop it with `weavemesh stop`"),
             )
         try:
-            return cls(_listen(path), path)
+            return cls(listen_privately(path), path)
         except OSError as error:
             raise UserError(
                 f"cannot listen on {path}: {error.strerror or error}",
@@ -142,7 +142,7 @@ def _is_live(path: Path) -> bool:
         return True
 
 
-def _listen(path: Path) -> socket.socket:
+def listen_privately(path: Path) -> socket.socket:
     """Return a socket that listens at `path`.
 
     It is bound under a temporary name and then renamed, so that `path` is never missing or accessible to other users.

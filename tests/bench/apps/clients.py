@@ -117,5 +117,5 @@ def clients_in(container, *, etcd_name):
         # wrk resolves the name only when it starts.
         Client("wrk, new connections", container, [*wrk, "-d20s", "-H", "Connection: close", "http://wm-web"]),
         Client("wrk, one connection", container, [*wrk, "-d1h", "http://wm-web"], is_persistent=True),
-        Lookups(container, ["wm-db", "wm-web.mesh.internal", etcd_name]),
+        Lookups(container, ["wm-db", "wm-web.mesh.internal", etcd_name, "example.com"]),
     ]

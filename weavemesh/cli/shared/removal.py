@@ -29,6 +29,7 @@ from weavemesh.config.options import environment_options
 from weavemesh.config.proxy import REJECTION_FILE
 from weavemesh.containers.cni import deferred_deletes
 from weavemesh.containers.compose.files import has_header
+from weavemesh.containers.dns import stand_in, standby
 from weavemesh.containers.docker import cutoff, engine_api
 from weavemesh.containers.docker import driver as docker
 from weavemesh.linux import namespace_lock
@@ -50,6 +51,7 @@ RUN_FILES = (
     *(boot_record.FILE, *boot_record.LOADER_FILES),
     REJECTION_FILE,
     *("agent.sock", "agent.sock.new", "agent.pid", "agent.log", "agent.log.1", "cni.sock", "cni.sock.new"),
+    *(*stand_in.FILES, f"{stand_in.SOCKET_FILE}.new"),
     *("original-settings", systemd_service.REQUEST_FILE, systemd_service.FAILURE_FILE),
 )
 """Names of all files that the agent creates in the run directory."""
@@ -149,6 +151,7 @@ def remove_network(installed: Installed, *, keep_pods: bool, all_docker_networks
     except OSError as error:
         raise cleanup_error("cutting off the Docker containers", error) from error
     removed += asyncio.run(docker.remove_networks(include_user_networks=all_docker_networks))
+    standby.remove(installed.cli.run_dir)
     removed += asyncio.run(remove_everything(installed.interface, keep_pods=keep_pods))
     removed += restore_settings(installed.cli.run_dir)
     for name in _SOCKETS:

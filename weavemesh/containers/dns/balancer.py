@@ -43,7 +43,7 @@ class Balancer:
         always pick the same replica.
         """
         if question.kind == RdataType.A:
-            self._note(question, client)
+            self.note(question, client)
             return addresses
         return [] if not addresses or self._is_paired(question, client) else [random.choice(addresses)]
 
@@ -62,7 +62,8 @@ class Balancer:
         queried_at = self._ipv4_queries.get((client, question.name))
         return not question.has_edns and queried_at is not None and time.monotonic() < queried_at + PAIR_S
 
-    def _note(self, question: Question, client: IPAddress) -> None:
+    def note(self, question: Question, client: IPAddress) -> None:
+        """Record an A query for a name with replicas. `choose` does that too."""
         key, now = (client, question.name), time.monotonic()
         self._ipv4_queries.pop(key, None)
         self._ipv4_queries[key] = now

@@ -8,6 +8,7 @@ import resource
 import time
 from collections import deque
 from collections.abc import Callable
+from contextlib import suppress
 from itertools import chain
 from typing import Any, Final, Generic, TypeVar
 
@@ -20,6 +21,8 @@ TURN_S: Final = 0.002
 """How long the server works before other tasks run."""
 TASK_S: Final = 0.0005
 """Estimated CPU time of a step on the full path, which runs after the turn."""
+
+_DRAIN_POLL_S: Final = 0.01
 
 Item = TypeVar("Item")
 
@@ -37,7 +40,9 @@ class ClientQueues(Generic[Item]):
         self._queues: dict[str, deque[Item | asyncio.Future[None]]] = {}
         """The queues that are not empty, in the order of their turns."""
         self._pending: dict[str, dict[asyncio.Future[Any], None]] = {}
-        self._queued_count = self._pending_count = 0
+        self.count = 0
+        """The number of queued items."""
+        self._pending_count = 0
         self._pending_max = socket_share(PENDING_MAX)
         self._next_turn: asyncio.Handle | None = None
 
@@ -45,12 +50,12 @@ class ClientQueues(Generic[Item]):
         if source not in self._queues:
             self._queues[source] = deque()
         self._queues[source].append(item)
-        self._queued_count += 1
-        if self._queued_count > QUEUED_MAX:
+        self.count += 1
+        if self.count > QUEUED_MAX:
             largest_last = sorted(self._queues, key=lambda client: len(self._queues[client]))
-            while self._queued_count > QUEUED_MAX / 2:
+            while self.count > QUEUED_MAX / 2:
                 queue = self._queues.pop(client := largest_last.pop())
-                self._queued_count -= len(queue)
+                self.count -= len(queue)
                 self._dropped(client, "queued queries", len(queue))
                 for waiter in filter(asyncio.isfuture, queue):
                     waiter.cancel()
@@ -76,7 +81,7 @@ class ClientQueues(Generic[Item]):
             while queues and (now := time.monotonic()) < ends_at:
                 queue = queues.pop(source := next(iter(queues)))
                 item = queue.popleft()
-                self._queued_count -= 1
+                self.count -= 1
                 if queue:
                     queues[source] = queue
                 if not isinstance(item, asyncio.Future):
@@ -95,6 +100,15 @@ class ClientQueues(Generic[Item]):
             largest = max(self._pending, key=lambda client: len(self._pending[client]))
             self._release(largest, oldest := next(iter(self._pending[largest])))
             self._dropped(largest, "pending queries", oldest.cancel())
+
+    async def drain(self, timeout_s: float) -> None:
+        """Wait until no query is queued or pending, but at most `timeout_s` seconds."""
+        # A task that has just been created counts as pending only after its first step.
+        await asyncio.sleep(0)
+        with suppress(TimeoutError):
+            async with asyncio.timeout(timeout_s):
+                while self._queues or self._pending:  # noqa: ASYNC110
+                    await asyncio.sleep(_DRAIN_POLL_S)
 
     def cancel_pending(self) -> None:
         for query in chain(*self._pending.values()):

@@ -93,7 +93,7 @@ class Forwarder:
     def cached(self, forwarded: bytes) -> Reply | None:
         """Return the unexpired reply to a query in the form of `PlainQuery.forwarded`, if there is one."""
         reply = self._cache.get(forwarded)
-        if reply is None or reply.age_s >= _lifetime_s(reply):
+        if reply is None or reply.age_s >= lifetime_s(reply):
             return None
         self._cache.move_to_end(forwarded)
         return reply
@@ -161,7 +161,7 @@ class Forwarder:
     def _remember(self, forwarded: bytes, asked: asyncio.Future[Reply | None]) -> None:
         if self._pending.get(forwarded) is asked:
             del self._pending[forwarded]
-            if not asked.cancelled() and (reply := asked.result()) and _lifetime_s(reply):
+            if not asked.cancelled() and (reply := asked.result()) and lifetime_s(reply):
                 self._cache[forwarded] = reply
                 if len(self._cache) > CACHED_MAX:
                     self._cache.popitem(last=False)
@@ -202,7 +202,7 @@ class Forwarder:
         return state, self._upstream
 
 
-def _lifetime_s(reply: Reply) -> int:
+def lifetime_s(reply: Reply) -> int:
     """Return how long a reply may be cached."""
     if reply.layout is None:
         return 0

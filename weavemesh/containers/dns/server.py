@@ -14,28 +14,28 @@ from functools import lru_cache, partial
 from ipaddress import ip_address
 from typing import Final, NamedTuple
 
-import dns.exception
 import dns.flags
 import dns.opcode
 import dns.rcode
 import dns.rdatatype
-import dns.rrset
 from dns.message import Message, make_query
 from dns.name import Name
 
 from gossip import Lineage
 from weavemesh.base import supervision
 from weavemesh.base.connection_limit import oldest_of_largest_user
+from weavemesh.base.notifier import Notifier
 from weavemesh.base.types import IPAddress
 from weavemesh.base.unix_socket import accept_connection
 from weavemesh.containers.dns import cnames, cookies
 from weavemesh.containers.dns.client_queues import TASK_S, ClientQueues, socket_share
 from weavemesh.containers.dns.forwarder import Forwarder
+from weavemesh.containers.dns.last_responses import LastResponses
 from weavemesh.containers.dns.other_hosts import OtherHosts
 from weavemesh.containers.dns.packet import PlainQuery, read_query
 from weavemesh.containers.dns.short_path import ShortPath
 from weavemesh.containers.dns.upstream import Reply
-from weavemesh.containers.dns.wire import Question, read_message, receive_message, text_of
+from weavemesh.containers.dns.wire import Question, encode_truncated, read_message, receive_message, text_of
 from weavemesh.containers.dns.zone import PAYLOAD_BYTES, Zone, error_response
 from weavemesh.mesh.limits.excess import SHOWN_S
 from weavemesh.mesh.limits.flood_guard import FloodGuard
@@ -49,6 +49,9 @@ PIPELINED_MAX: Final = 16
 IDLE_S: Final = 5.0
 """Time that a TCP client has to send its next query or to read a response. RFC 7766 §6.2.3 recommends a few seconds."""
 
+DRAIN_S: Final = 1.0
+"""How long a server that stops still answers the queries that it has read. Clients repeat them only after 5 s."""
+
 _QUERY_BYTES_MAX: Final = 1232
 """Maximum number of bytes read per query. A legitimate query has at most about 300 bytes, including its options."""
 _RECORDS_MAX: Final = 8
@@ -57,6 +60,8 @@ signature.
 """
 _READ_BATCH_MAX: Final = 1024
 """Reading must outpace answering, so that a flood fills its own queue instead of the shared socket."""
+_UNQUEUED_MAX: Final = 32
+"""Number of queries at the start of a batch that get their stored responses at once, if no other query waits."""
 _SO_MEMINFO: Final = 55
 _DROPS: Final = 8
 """Index of the drop counter in the result of SO_MEMINFO (SK_MEMINFO_DROPS in linux/sock_diag.h)."""
@@ -80,10 +85,19 @@ class Server:
     """A DNS server that answers queries on the sockets passed to `serve`."""
 
     def __init__(
-        self, zone: Zone, forwarder: Forwarder, others: OtherHosts, *, serves: Callable[[IPAddress], bool]
+        self,
+        zone: Zone,
+        forwarder: Forwarder,
+        others: OtherHosts,
+        *,
+        last: LastResponses,
+        serves: Callable[[IPAddress], bool],
     ) -> None:
         """Create a server. `serves` returns whether the client at an address is allowed to use it."""
         self._zone, self._forwarder, self._others, self._serves = zone, forwarder, others, serves
+        self._last = last
+        self.responded = Notifier[IPAddress, bytes](_PART)
+        """Notifies of each response to a local client over UDP before it is sent, unless it is only repeated."""
         self.short_path = ShortPath(zone, forwarder)
         self._queues = ClientQueues[_Datagram](self._handle_datagram, self._note_drops)
         self._connections: dict[socket.socket, str] = {}
@@ -120,44 +134,72 @@ class Server:
                     await asyncio.sleep(0)
             finally:
                 loop.remove_reader(datagrams)
-                del self._sockets[datagrams]
-                if not self._sockets:
-                    self._queues.cancel_pending()
+                try:
+                    await self._queues.drain(DRAIN_S)
+                finally:
+                    del self._sockets[datagrams]
+                    if not self._sockets:
+                        self._queues.cancel_pending()
 
     def _read_datagrams(self, datagrams: socket.socket, group: asyncio.TaskGroup) -> None:
-        with suppress(OSError):
-            for _ in range(_READ_BATCH_MAX):
+        queues = self._queues
+        try:
+            for count in range(_READ_BATCH_MAX):
                 wire, source = datagrams.recvfrom(_QUERY_BYTES_MAX)
-                self._queues.put(source[0], (wire, source, datagrams, group))
+                datagram = wire, source, datagrams, group
+                if count >= _UNQUEUED_MAX or queues.count or not self._repeat(datagram, time.monotonic()):
+                    queues.put(source[0], datagram)
             # The batch is full, so the socket may have overflowed.
             before, self._kernel_drops = self._kernel_drops, sum(map(_drops, self._sockets))
             if self._kernel_drops > before:
                 self._note_drops(self._queues.largest() or source[0], "queued queries", 0)
-        self._forwarder.follow_resolvers()
-        self._queues.serve()
+        except OSError:
+            # The socket is empty.
+            pass
+        if queues.count:
+            self._forwarder.follow_resolvers()
+            queues.serve()
+
+    def _repeat(self, datagram: _Datagram, now: float) -> bool:
+        """Send the stored response to a query. Return False if there is none."""
+        if response := self.short_path.repeat(datagram[0], datagram[1][0], now):
+            self.answered += 1
+            _send(datagram, response)
+        return response is not None
 
     def _handle_datagram(self, datagram: _Datagram, now: float) -> None:
         wire, source = datagram[0], datagram[1][0]
-        if response := self.short_path.repeat(wire, source, now):
-            self.answered += 1
-            _send(datagram, response)
-        elif client := self._admit(source):
+        if not self._repeat(datagram, now) and (client := self._admit(source)):
             query = read_query(wire) if client.user is None else None
             result = query and self.short_path.answer(query, client.address)
             if query and isinstance(result, asyncio.Future):
                 self._queues.hold(source, result)
                 result.add_done_callback(partial(self._pass_on, datagram, client, query))
             elif isinstance(result, bytes):
-                _send(datagram, result)
+                self._send_new(datagram, client, result)
+            elif query and self._zone.is_unsure(query.question, client.address) and self._answer_as_before(datagram):
+                return
             else:
                 self._start_full_path(datagram, client, None)
+
+    def _answer_as_before(self, datagram: _Datagram) -> bool:
+        """Repeat the stand-in's response while this agent is still starting. Return False if there is none."""
+        if response := self._last.inherited(datagram[0], datagram[1][0]):
+            _send(datagram, response)
+        return response is not None
+
+    def _send_new(self, datagram: _Datagram, client: _Client, response: bytes) -> None:
+        if client.user is None:
+            self._last.note(datagram[0], client.address, response)
+            self.responded.notify(client.address, response)
+        _send(datagram, response)
 
     def _pass_on(self, datagram: _Datagram, client: _Client, query: PlainQuery, asked: _Asked) -> None:
         if asked.cancelled():
             return
         with supervision.contained(_PART):
             if response := self.short_path.pass_on(query, asked.result()):
-                _send(datagram, response)
+                self._send_new(datagram, client, response)
             else:
                 self._start_full_path(datagram, client, asked)
 
@@ -165,7 +207,8 @@ class Server:
         async def respond() -> None:
             with supervision.contained(_PART):
                 if response := await self._respond(datagram[0], client, asked):
-                    _send(datagram, _encode_truncated(response, min(response.request_payload or 512, PAYLOAD_BYTES)))
+                    size_bytes = min(response.request_payload or 512, PAYLOAD_BYTES)
+                    self._send_new(datagram, client, encode_truncated(response, size_bytes))
 
         if datagram[2] in self._sockets:
             datagram[3].create_task(respond())
@@ -323,20 +366,6 @@ def _send(datagram: _Datagram, response: bytes) -> None:
 def _shut_down(connection: socket.socket) -> None:
     with suppress(OSError):
         connection.shutdown(socket.SHUT_RDWR)
-
-
-def _encode_truncated(response: Message, size_bytes: int) -> bytes:
-    """Encode a response with as many records as fit, because some clients (musl before 1.2.4) never retry over TCP.
-
-    The order of the records is preserved, because the upstream resolver may have put the nearest address first.
-    """
-    with suppress(dns.exception.TooBig):
-        return response.to_wire(max_size=size_bytes, want_shuffle=False)
-    # dnspython truncates only at RRset boundaries, so give each record its own RRset.
-    response.answer = [
-        dns.rrset.from_rdata(rrset.name, rrset.ttl, record) for rrset in response.answer for record in rrset
-    ]
-    return response.to_wire(max_size=size_bytes, prefer_truncation=True)
 
 
 def _drops(datagrams: socket.socket) -> int:

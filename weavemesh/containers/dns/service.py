@@ -7,7 +7,7 @@ from contextlib import closing, suppress
 from functools import partial
 from ipaddress import IPv4Address
 from logging import WARNING
-from typing import Final
+from typing import Final, NamedTuple
 
 from gossip import NO_ADDRESSES, Lineage
 from weavemesh.base.autosave import warnings
@@ -19,15 +19,25 @@ from weavemesh.base.problem import Problem
 from weavemesh.base.request import Changed
 from weavemesh.base.service import Answers, Service
 from weavemesh.base.types import EXPOSED_IDENT, IPAddress
-from weavemesh.containers.dns import codes, fallback, redirect, requests, systemd_resolved
+from weavemesh.containers.dns import (
+    codes,
+    fallback,
+    redirect,
+    requests,
+    stand_in,
+    stand_in_plan,
+    standby,
+    systemd_resolved,
+)
 from weavemesh.containers.dns.forwarder import Forwarder
+from weavemesh.containers.dns.last_responses import LastResponses
 from weavemesh.containers.dns.other_hosts import OtherHosts
 from weavemesh.containers.dns.requests import DnsStatus, NameRequest, Replicas, ReplicasQuery, check_destination
 from weavemesh.containers.dns.resolvers import Resolvers
 from weavemesh.containers.dns.server import Server
 from weavemesh.containers.dns.service_names import ServiceNames
 from weavemesh.containers.dns.signed import SignedDns
-from weavemesh.containers.dns.sockets import open_first_free
+from weavemesh.containers.dns.sockets import open_first_free, open_sockets
 from weavemesh.containers.dns.zone import Zone
 from weavemesh.containers.pods import exposed_address
 from weavemesh.containers.pods.addresses import PodAddresses
@@ -66,6 +76,14 @@ CATCH_UP_S, CATCH_UP_POLL_S = 4.0, 0.05
 """How long negative answers may wait after a start. glibc retries after 5 s."""
 
 
+class _Served(NamedTuple):
+    """What serves one address."""
+
+    port: int
+    datagrams: socket.socket
+    task: asyncio.Task[None]
+
+
 class DnsService(Service):
     """The agent service that runs the DNS server and manages the names that users add."""
 
@@ -79,7 +97,11 @@ class DnsService(Service):
         self._forwarder = Forwarder(self._resolvers)
         # If no mesh domain is configured, the server opens no sockets, so the placeholder domain is never used.
         self._zone = zone = Zone(directory, services=services, domain=self._domain or "invalid", mesh=addresses.mesh)
-        self._server = Server(zone, self._forwarder, OtherHosts(self._lineage, peers.excess), serves=self._serves)
+        self._last = LastResponses(zone, config.run_dir / stand_in.RESPONSES_FILE, plan=self._stand_in_plan)
+        others = OtherHosts(self._lineage, peers.excess)
+        self._server = Server(zone, self._forwarder, others, last=self._last, serves=self._serves)
+        self.responded = self._server.responded
+        self._standby = standby.Standby(config.run_dir)
         self._socket_problems: dict[IPv4Address, Problem] = {}
         self._table = NftTableGuard(claims.DNS)
         self._can_redirect: bool | None = None
@@ -91,8 +113,7 @@ class DnsService(Service):
         """True if the kernel accepts the nftables rules that divert containers' DNS queries while no agent is running.
         None until the rules are tried, which first happens when the host has a container.
         """
-        self._served: dict[IPv4Address, tuple[int, asyncio.Task[None]]] = {}
-        """The port and the serving task for each address on which the server listens."""
+        self._served: dict[IPv4Address, _Served] = {}
         self._is_gateway_due = True
         """True if the route for the pods' gateway address may be missing and has to be added again."""
         self._resolved = systemd_resolved.Resolved(self._interface)
@@ -103,8 +124,10 @@ class DnsService(Service):
         self._changed = asyncio.Event()
         self._listened = Notifier[()]("a change of the DNS server's sockets")
         peers.watch(self._on_peers_changed)
-        for notifier in (directory.changed, directory.own_changed, services.changed):
+        for notifier in (directory.changed, directory.own_changed, services.changed, host.pool.changed):
             notifier.watch(self._server.short_path.forget)
+            notifier.watch(self._last.changed.set)
+        self._forwarder.changed.watch(self._last.changed.set)
         directory.own_changed.watch(self._review_resolvers)
         directory.own_changed.watch(self._resolvers.changed.set)
         host.mesh.targets_changed.watch(self._apply_signed)
@@ -238,6 +261,7 @@ class DnsService(Service):
             self._table.declare(None)
             self._fallback.declare(None)
             await self._resolved.withdraw()
+            await asyncio.to_thread(standby.remove, self._host.config.run_dir)
             await asyncio.gather(self._table.run(), self._fallback.run())
             return
         self._served, self._is_gateway_due = {}, True
@@ -250,6 +274,7 @@ class DnsService(Service):
                 group.create_task(self._test_resolvers())
                 group.create_task(self._watch_gateway())
                 group.create_task(self._forwarder.domains.run())
+                group.create_task(self._prepare_stand_in())
                 while True:
                     self._apply_signed()
                     self._changed.clear()
@@ -265,9 +290,9 @@ class DnsService(Service):
                         async with asyncio.timeout(IDLE_INTERVAL_S if is_idle else CHECK_INTERVAL_S):
                             await self._changed.wait()
         finally:
-            # Leave systemd-resolved configured if the mesh file defines names or domains. Otherwise, while the agent is
-            # stopped, queries for those names would leak to other resolvers.
-            if not (self._signed_domains() or self._signed.is_unknown):
+            # systemd-resolved goes on to ask the stand-in. Even without one, it must not send the mesh file's names to
+            # other resolvers.
+            if not (self._standby.is_running() or self._signed_domains() or self._signed.is_unknown):
                 await self._resolved.withdraw()
 
     async def _catch_up(self) -> None:
@@ -278,6 +303,7 @@ class DnsService(Service):
                 while len(self._peers.ranges) > 1 and not self._host.mesh.core.has_current_documents():  # noqa: ASYNC110
                     await asyncio.sleep(CATCH_UP_POLL_S)
         self._zone.catching_up = None
+        self._last.changed.set()
 
     def _signed_domains(self) -> tuple[str, ...]:
         return tuple(sorted({*self._zone.signed.resolvers, *self._zone.signed.public_names}))
@@ -324,6 +350,7 @@ class DnsService(Service):
         while True:
             await self._resolvers.changed.wait()
             self._resolvers.changed.clear()
+            self._last.changed.set()
             # Leave the previous agent's rules in place until this agent has tried to listen on the gateway address.
             if GATEWAY_IPV4 in {*self._served, *self._socket_problems} and not self._signed.is_unknown:
                 self._fallback.declare(await self._fallback_table())
@@ -337,7 +364,7 @@ class DnsService(Service):
             return None
         table = fallback.table(
             resolver,
-            port=self._served[GATEWAY_IPV4][0],
+            port=self._served[GATEWAY_IPV4].port,
             domains=(self._domain, *self._zone.signed.resolvers),
             names=tuple(sorted(self._zone.signed.public_names)),
             mesh=self._pods.mesh(),
@@ -345,6 +372,28 @@ class DnsService(Service):
         if table is not None and self._can_fall_back is None:
             self._can_fall_back = await _try_table(table, loss="containers find no names while no agent runs")
         return table if self._can_fall_back else None
+
+    # The stand-in
+
+    async def _prepare_stand_in(self) -> None:
+        """Keep the stand-in's file up to date, and start the stand-in when cancelled."""
+        if self._directory.is_node:
+            return
+        try:
+            await self._last.run()
+        finally:
+            self._standby.release()
+
+    def _stand_in_plan(self) -> stand_in.Plan:
+        hosts, mesh = self._directory.host_names.labels(), self._pods.mesh()
+        return stand_in.Plan(
+            interface=self._interface,
+            clients=[str(network) for network in (GATEWAY_IPV4, *self._peers.owned(self._peers.own_name))],
+            routes=stand_in_plan.common_routes(
+                self._resolvers, signed=self._zone.signed, domain=self._domain or "", hosts=hosts, mesh=mesh
+            ),
+            containers=stand_in_plan.container_routes(self._services),
+        )
 
     # Sockets
 
@@ -364,26 +413,56 @@ class DnsService(Service):
 
         Also update the nftables rules that redirect port 53 to these sockets.
         """
+        before = {*self._served}
         if self._addresses():
+            if not self._served and not self._directory.is_node:
+                await self._relieve_stand_in(group)
             if self._is_gateway_due:
                 await self._take_gateway()
             if self._can_redirect is None:
                 # Test whether the kernel accepts the redirect table, because minimal kernels lack the nft_socket
                 # module.
+                ports = dict.fromkeys(self._addresses(), redirect.SOCKET_PORTS[0]) | self._ports()
                 self._can_redirect = await _try_table(
-                    redirect.table(dict.fromkeys(self._addresses(), redirect.SOCKET_PORTS[0]), tunnel=self._interface),
+                    redirect.table(ports, tunnel=self._interface),
                     loss=f"no other name server can share port {DNS_PORT} with the agent",
                 )
         for address in self._served.keys() - self._addresses():
-            self._served.pop(address)[1].cancel()
+            self._served.pop(address).task.cancel()
         for address in self._addresses() - self._served.keys():
             if (sockets := await self._open(address)) is not None:
-                self._served[address] = sockets[0].getsockname()[1], group.create_task(self._serve(*sockets))
+                self._start_serving(address, sockets, group)
         if self._can_redirect:
-            ports = {address: port for address, (port, _) in self._served.items()}
+            ports = self._ports()
             self._table.declare(
                 redirect.table(ports, tunnel=self._interface), is_stale=partial(redirect.missed_nat, ports)
             )
+        # A stand-in on port 53 itself would be in the way of other servers, and of release 0.6.0. A node's agent runs
+        # in a container, with which the stand-in would end.
+        if self._served.keys() != before and self._can_redirect and not self._directory.is_node:
+            await asyncio.to_thread(self._standby.hold, [served.datagrams for served in self._served.values()])
+
+    async def _relieve_stand_in(self, group: asyncio.TaskGroup) -> None:
+        """Serve on the stand-in's sockets, so that no query is lost and the kernel's rules need not change."""
+        taken = await asyncio.to_thread(standby.take_sockets, self._host.config.run_dir)
+        self._last.load()
+        for address, datagrams in taken.items():
+            if address not in self._addresses():
+                datagrams.close()
+                continue
+            with suppress(UserError):
+                sockets = open_sockets(address, port=datagrams.getsockname()[1], datagrams=datagrams)
+                self._start_serving(address, sockets, group)
+
+    def _start_serving(
+        self, address: IPv4Address, sockets: tuple[socket.socket, socket.socket], group: asyncio.TaskGroup
+    ) -> None:
+        self._served[address] = _Served(
+            sockets[0].getsockname()[1], sockets[0], group.create_task(self._serve(*sockets))
+        )
+
+    def _ports(self) -> dict[IPv4Address, int]:
+        return {address: served.port for address, served in self._served.items()}
 
     async def _serve(self, datagrams: socket.socket, listener: socket.socket) -> None:
         with datagrams, listener:

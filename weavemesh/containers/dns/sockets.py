@@ -23,13 +23,17 @@ assigned later or be removed briefly.
 """
 
 
-def open_sockets(address: IPv4Address, *, port: int = DNS_PORT) -> tuple[socket.socket, socket.socket]:
+def open_sockets(
+    address: IPv4Address, *, port: int = DNS_PORT, datagrams: socket.socket | None = None
+) -> tuple[socket.socket, socket.socket]:
     """Return a UDP socket and a listening TCP socket that are bound to `address`. Raises UserError if the port is in
     use or a socket cannot be opened.
+
+    `datagrams` is a UDP socket that is already bound to that address and port. After an error, it is closed too.
     """
-    opened: list[socket.socket] = []
+    opened = [datagrams] if datagrams else []
     try:
-        for kind in (socket.SOCK_DGRAM, socket.SOCK_STREAM):
+        for kind in (socket.SOCK_STREAM,) if datagrams else (socket.SOCK_DGRAM, socket.SOCK_STREAM):
             server = socket.socket(socket.AF_INET, kind | socket.SOCK_NONBLOCK)
             opened.append(server)
             server.setsockopt(socket.IPPROTO_IP, _IP_FREEBIND, 1)

@@ -15,6 +15,7 @@ import dns.flags
 import dns.message
 import dns.name
 import dns.rdata
+import dns.rrset
 import dns.wire
 from dns.message import Message
 from dns.rdataclass import RdataClass
@@ -88,6 +89,20 @@ def _read_record(parser: dns.wire.Parser, message: Message, section: int) -> Non
         rrset = message.find_rrset(section, name, rdclass, rdtype, record.covers(), create=True)
         # A TTL with the most significant bit set is treated as 0 (RFC 2181 §8).
         rrset.add(record, 0 if ttl_s >> 31 else ttl_s)
+
+
+def encode_truncated(response: Message, size_bytes: int) -> bytes:
+    """Encode a response with as many records as fit, because some clients (musl before 1.2.4) never retry over TCP.
+
+    The order of the records is preserved, because the upstream resolver may have put the nearest address first.
+    """
+    with suppress(dns.exception.TooBig):
+        return response.to_wire(max_size=size_bytes, want_shuffle=False)
+    # dnspython truncates only at RRset boundaries, so give each record its own RRset.
+    response.answer = [
+        dns.rrset.from_rdata(rrset.name, rrset.ttl, record) for rrset in response.answer for record in rrset
+    ]
+    return response.to_wire(max_size=size_bytes, prefer_truncation=True)
 
 
 async def receive_message(connection: socket.socket, *, size_max: int = 65535) -> bytes:

@@ -63,6 +63,7 @@ class _Lookup(NamedTuple):
     is_down: bool
     """True if the name belongs to a Compose project or the mesh file, but currently resolves to no running container.
     """
+    is_unclaimed: bool = False
 
 
 class Records(NamedTuple):
@@ -72,6 +73,8 @@ class Records(NamedTuple):
     exists: bool = True
     is_down: bool = False
     has_replicas: bool = False
+    is_unclaimed: bool = False
+    """True for a name of one label in the mesh domain that nothing has, not even in the client's Docker networks."""
 
 
 class Zone:
@@ -82,7 +85,7 @@ class Zone:
     ) -> None:
         """Create the zone for `domain`. `mesh` returns the mesh's address ranges."""
         self._directory, self._services, self._mesh = directory, services, mesh
-        self._balancer = Balancer()
+        self.balancer = Balancer()
         self.signed = SignedDns()
         self.catching_up: asyncio.Future[None] | None = None
         """Set while the names of other hosts may be out of date after a restart."""
@@ -100,7 +103,18 @@ class Zone:
         return None if records is None else self.response(query, records)
 
     def find(self, question: Question, client: IPAddress) -> Records | None:
-        """Return what to answer, or None if the query may be forwarded. The short path calls this, so it is cheap."""
+        """Return what to answer, or None if the query may be forwarded."""
+        records = self.find_all(question, client)
+        return records and self.balanced(question, client, records)
+
+    def balanced(self, question: Question, client: IPAddress, records: Records) -> Records:
+        """Choose among the replicas for one query."""
+        if not records.has_replicas:
+            return records
+        return records._replace(values=frozenset(self.balancer.choose(question, client, [*records.values])))
+
+    def find_all(self, question: Question, client: IPAddress) -> Records | None:
+        """Like `find`, but with all replicas. The short path calls this, so it is cheap."""
         if (lookup := self._find(question, client)) is not None:
             if lookup.is_down and self._is_in_domain(question.name):
                 return Records(is_down=True)
@@ -109,10 +123,9 @@ class Zone:
                 return records
             version = _VERSIONS.get(question.kind)
             addresses = [address for address in lookup.addresses if address.version == version]
-            if lookup.has_replicas:
-                addresses = self._balancer.choose(question, client, addresses)
             exists = bool(lookup.addresses) or lookup.is_down or self._is_parent(question, client)
-            return Records(frozenset(addresses), exists, has_replicas=lookup.has_replicas)
+            is_unclaimed = lookup.is_unclaimed and not exists
+            return Records(frozenset(addresses), exists, has_replicas=lookup.has_replicas, is_unclaimed=is_unclaimed)
         if (address := _address_of(question.name)) is None:
             return None
         user = self._directory.at(address)
@@ -144,15 +157,19 @@ class Zone:
     def must_wait(self, question: Question, client: IPAddress) -> bool:
         """Return whether `wait` must be called before this query can be answered.
 
-        That is the case if dockerd has not yet described the client's container, if a missing name may only be unknown
-        so far, or if the response to an AAAA query depends on whether an A query follows.
+        That is the case if the zone `is_unsure`, or if the response to an AAAA query depends on whether an A query
+        follows.
         """
+        if self.is_unsure(question, client):
+            return True
+        lookup = self._find(question, client) if self.balancer.awaits(question, client) else None
+        return lookup is not None and lookup.has_replicas
+
+    def is_unsure(self, question: Question, client: IPAddress) -> bool:
+        """Return whether dockerd has yet to describe the client's container, or a name may only be unknown so far."""
         if self._may_be_unknown(question, client):
             return True
-        if self._services.awaits(client) and self._name(question) is not None:
-            return True
-        lookup = self._find(question, client) if self._balancer.awaits(question, client) else None
-        return lookup is not None and lookup.has_replicas
+        return self._services.awaits(client) and self._name(question) is not None
 
     def _may_be_unknown(self, question: Question, client: IPAddress) -> bool:
         if self.catching_up is None:
@@ -163,6 +180,14 @@ class Zone:
     def is_authoritative_for(self, name: str) -> bool:
         """Return whether a fully qualified name is in the mesh domain or is defined by the mesh file."""
         return self._is_in_domain(name) or name in self.signed.public_names
+
+    def is_settled(self) -> bool:
+        """Return whether the names stay as they are until the directory announces a change."""
+        return self.catching_up is None and self._directory.settling.is_settled()
+
+    def qualified(self, name: str) -> str:
+        """Return a name with the mesh domain appended."""
+        return f"{name}.{self._domain_text}"
 
     def overrides(self, question: Question, client: IPAddress) -> bool:
         """Return whether the mesh has the addresses of a name, although this query for it is forwarded."""
@@ -177,7 +202,7 @@ class Zone:
         if self.catching_up and self._may_be_unknown(question, client):
             await asyncio.wait([self.catching_up])
         await self._services.wait(client)
-        await self._balancer.wait(question, client)
+        await self.balancer.wait(question, client)
 
     def may_forward(self, client: IPAddress) -> bool:
         """Return whether to forward queries for `client`. A container with its own resolvers is refused instead, which
@@ -194,8 +219,7 @@ class Zone:
         labels = question.name.split(".")
         if question.kind not in _VERSIONS or len(labels) != 2:
             return not _is_single_label(question)
-        is_common = labels[1] in _COMMON_TLDS or (len(labels[1]) == 2 and labels[1].isalpha())
-        return is_common or not self._directory.is_host(labels[1])
+        return is_common_tld(labels[1]) or not self._directory.is_host(labels[1])
 
     def _is_in_domain(self, name: str) -> bool:
         return f".{name}".endswith(f".{self._domain_text}")
@@ -237,6 +261,9 @@ class Zone:
             return self._of_signed(name)
         if not (entries or source == "project" or self._is_in_domain(question.name)):
             return None
+        # A container with its own resolvers may find the name there.
+        if source is None and "." not in name and self.may_forward(client):
+            return _Lookup([], has_replicas=False, is_down=False, is_unclaimed=True)
         return self._of_entries(entries, is_down=is_down)
 
     def _of_port(self, question: Question) -> Records | None:
@@ -288,6 +315,11 @@ class Zone:
             return dns.name.from_text(name.rstrip("."), self._domain)
         except (dns.exception.DNSException, UnicodeError):
             return None
+
+
+def is_common_tld(label: str) -> bool:
+    """Return whether a label is never the HOST part of NAME.HOST."""
+    return label in _COMMON_TLDS or (len(label) == 2 and label.isalpha())
 
 
 def _is_single_label(question: Question) -> bool:

@@ -66,6 +66,10 @@ class HostNames:
         """Return the nickname of a peer, or an empty string if it is unknown."""
         return self._nicknames.get(peer, "")
 
+    def labels(self) -> set[str]:
+        """Return the IDs of all hosts, and those of their names that have one label."""
+        return {*self._nicknames, *(name for name in self._by_name if "." not in name)}
+
     def is_cluster(self, name: str) -> bool:
         """Return whether a host claims to be in a cluster of this name."""
         return "." not in name and name in self._clusters.values()

@@ -1,6 +1,7 @@
 """Decides which hosts are up, and therefore whose names resolve."""
 
 import asyncio
+from collections.abc import Iterable
 from typing import Final
 
 from gossip import Mesh, PeerName
@@ -63,6 +64,10 @@ class Presence:
         as it is unreachable.
         """
         return peer in self._peers.lineages.answered or self._is_reachable(peer)
+
+    def unreachable(self, hosts: Iterable[PeerName]) -> set[PeerName]:
+        """Return those of `hosts` that no control link reaches."""
+        return set(hosts) - self._reachable - {self._peers.own_name}
 
     def _is_reachable(self, peer: PeerName) -> bool:
         return peer in self._reachable or peer == self._peers.own_name or self._clock() - self._began < START_GRACE_S

@@ -43,6 +43,7 @@ from weavemesh.mesh.directory.model import NAME_CHARACTERS_MAX, DockerDetails, E
 from weavemesh.mesh.directory.names import in_cluster, is_export, relative
 from weavemesh.mesh.directory.presence import Presence
 from weavemesh.mesh.directory.removed_hosts import RemovedHosts
+from weavemesh.mesh.directory.settling import Settling
 from weavemesh.mesh.directory.versions import Change, Versions
 from weavemesh.mesh.peers.ipv6 import embedded_address
 from weavemesh.mesh.peers.table import PeerTable
@@ -141,6 +142,9 @@ class Directory(Service):
         self.host_names = HostNames(mesh.core, peers, presence=presence, removed=self.removed_hosts)
         self.lookup = Lookup(self._index, self.host_names, self._presence, peers, clusters=clusters, domain=domain)
         self.exports = Exports(self.lookup, groups=self._groups, owner=self.owner)
+        self.settling = Settling(peers, presence, self.host_names)
+        for notifier in (self.changed, pool.changed):
+            notifier.watch(self.settling.note_change)
         peers.watch(self._on_peers_changed)
         clusters.changed.watch(self._notify_all)
         mesh.watch_documents(self._on_document)

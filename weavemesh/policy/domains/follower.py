@@ -5,6 +5,7 @@ import errno
 import socket
 from collections.abc import Collection, Iterable, Mapping
 from contextlib import suppress
+from ipaddress import IPv4Address
 from logging import WARNING
 from typing import Final
 
@@ -50,7 +51,7 @@ class Follower:
     capture. At other times, a failure only means that reports show addresses without their domain names.
     """
 
-    def __init__(self, reader: Reader, *, tunnel: str) -> None:
+    def __init__(self, reader: Reader, *, tunnel: str, mesh_dns: IPv4Address | None) -> None:
         self._reader = reader
         self._has_had_pods = False
         """True once the host has had a pod. Until then, the agent does not capture DNS traffic."""
@@ -63,6 +64,7 @@ class Follower:
             held=frozenset(),
             queue=None,
             has_fib=features.has(features.FIB),
+            mesh_dns=mesh_dns,
         )
         self._declared: table.TableSpec | None = None
         self._has_log = False

@@ -118,6 +118,10 @@ class Lookups:
             key = hash(packet.source + packet.destination_port + question_of(packet.content))
             messages = [packet.content] if key in self._questions else []
             asked_at = self._questions.pop(key, now)
+        return self.trusted(messages, now, asked_at=asked_at), verdict
+
+    def trusted(self, messages: Sequence[bytes], now: float, *, asked_at: float) -> list[Answer]:
+        """Record responses that are known to be genuine, and return their answers."""
         answers: list[Answer] = []
         for answer in filter(None, map(read_answer, messages)):
             aliases = {name: until for name, until in self._aliases.get(answer.name, {}).items() if asked_at < until}
@@ -125,7 +129,7 @@ class Lookups:
             if answer.addresses:
                 self._remember(answer.addresses, Seen(answer.name, now + answer.ttl_s, tuple(aliases)))
                 answers += (Answer(name, answer.addresses, answer.ttl_s) for name in (answer.name, *aliases))
-        return answers, verdict
+        return answers
 
     def _remember_targets(self, answer: Answer, aliases: Mapping[str, float], now: float) -> None:
         """Remember which DNS names lead to each CNAME target in the answer, in case the pod queries a target directly.

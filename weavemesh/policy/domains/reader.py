@@ -111,6 +111,14 @@ class Reader:
         seen = known.lookups.names.get(address.packed) if known else None
         return seen.name if seen else None
 
+    def note_response(self, client: IPAddress, response: bytes) -> None:
+        """Record a response of the agent's own DNS server, which the kernel does not log."""
+        if pod := self._pods.get(key := self._key(client.packed)):
+            answers = pod.lookups.trusted([response], now := time.monotonic(), asked_at=now)
+            # The pod may have got its domain rules after it sent the query, which the queue then does not trust.
+            for answer in answers if key in self._held else ():
+                self._add_late(pod, answer)
+
     def set_bridged(self, bridged: Mapping[IPAddress, IPAddress]) -> None:
         """Set the mapping from containers' Docker bridge addresses to their mesh addresses."""
         self._bridged = {address.packed: pod.packed for address, pod in bridged.items()}

@@ -57,7 +57,8 @@ class DomainService(Service):
         self.sets = DomainSets(folder, table=policy_table)
         self._reuse = AddressReuse(directory, pool, self.sets)
         self._reader = Reader(self.sets, on_dropped=self._on_dropped)
-        self._follower = Follower(self._reader, tunnel=tunnel)
+        self._follower = Follower(self._reader, tunnel=tunnel, mesh_dns=mesh_dns)
+        self.note_response = self._reader.note_response
         self._former = FormerResolvers(folder)
         self._is_open = False
         self.outdated: list[tuple[Entry, frozenset[IPAddress]]] = []

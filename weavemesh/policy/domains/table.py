@@ -5,13 +5,15 @@
   connections, and untracked packets from this host, such as those of NodeLocal DNSCache.
 - `hold` queues the responses to pods that have domain rules. Responses bypass the queue if no agent is running, and
   also if the agent is frozen: its heartbeats then stop renewing the element in the set `alive`.
-- The lookups of other pods are only logged, in batches and with a lower rate limit.
+- The lookups of other pods are only logged, in batches and with a lower rate limit. The agent's own DNS server
+  reports its datagrams itself, which costs much less.
 
 Responses are held in a queue rather than logged and dropped, because a DNS server on this host would get a send error
 for each dropped packet.
 """
 
 from collections.abc import Collection, Iterator
+from ipaddress import IPv4Address, IPv4Network
 from typing import Final
 
 from msgspec import Struct
@@ -93,6 +95,8 @@ class TableSpec(Struct, frozen=True, kw_only=True):
     has_fib: bool = True
     bridged: frozenset[IPAddress] = frozenset()
     """The addresses of containers on Docker's bridges."""
+    mesh_dns: IPv4Address | None = None
+    """Where pods reach the agent's DNS server. None if that is disabled."""
 
     def table(self) -> Table:
         """Build the nftables table that passes the pods' DNS traffic to the agent."""
@@ -142,6 +146,8 @@ class TableSpec(Struct, frozen=True, kw_only=True):
             is_held = nft.is_in(version.saddr, f"held{version.suffix}")
             within = nft.limit_by(version.saddr, f"rate-held-questions{version.suffix}", ASKED_PER_S, burst=ASKED_BURST)
             yield is_held, within, nft.log(_LOG, QUESTION, packet_bytes=_QUESTION_BYTES), nft.ACCEPT
+        if self.mesh_dns:
+            yield nft.daddr(IPv4Network(self.mesh_dns)), nft.ACCEPT
         for version, network in self._networks():
             within = nft.limit_by(version.saddr, f"rate-questions{version.suffix}", LOGGED_PER_S, burst=LOGGED_BURST)
             yield nft.saddr(network), within, nft.goto("log-question")
@@ -154,6 +160,8 @@ class TableSpec(Struct, frozen=True, kw_only=True):
             yield nft.is_in(version.daddr, f"held{version.suffix}"), nft.is_in("th sport", "alive"), nft.goto("hold")
         for name in (self.tunnel, "lo"):
             yield nft.oifname(name), nft.ACCEPT
+        if self.mesh_dns:
+            yield nft.saddr(IPv4Network(self.mesh_dns)), nft.l4proto("udp"), nft.ACCEPT
         for version, network in self._networks():
             within = nft.limit_by(version.daddr, f"rate-answers{version.suffix}", LOGGED_PER_S, burst=LOGGED_BURST)
             yield nft.daddr(network), within, nft.goto("log-answer")

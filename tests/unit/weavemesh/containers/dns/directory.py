@@ -1,6 +1,7 @@
 """A fake directory that lets DNS tests run without a mesh."""
 
 from ipaddress import IPv4Address, IPv4Network, IPv6Network
+from types import SimpleNamespace
 from typing import Literal
 
 from gossip import PeerName
@@ -24,6 +25,7 @@ class FakeNames:
 
     def __init__(self) -> None:
         self.own_changed = Notifier("a name")
+        self.settling = SimpleNamespace(is_settled=lambda: True)
         self.entries: list[Found] = []
         for peer, nickname in HOSTS.items():
             self.add(nickname, f"10.32.0.{len(self.entries) + 1}", on=peer, kind="host")

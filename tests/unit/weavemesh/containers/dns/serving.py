@@ -19,6 +19,7 @@ from tests.toolkit.waiting import DEADLINE_S
 from tests.unit.weavemesh.containers.dns.directory import FakeNames, sample_zone
 from weavemesh.base.errors import UserError
 from weavemesh.containers.dns.forwarder import Forwarder
+from weavemesh.containers.dns.last_responses import LastResponses
 from weavemesh.containers.dns.other_hosts import OtherHosts
 from weavemesh.containers.dns.resolvers import Resolvers
 from weavemesh.containers.dns.server import Server
@@ -104,10 +105,12 @@ def run_scenario(tmp_path, scenario, *, client=SERVER):
         names = FakeNames()
         names.add("db", "10.32.0.10")
         excess = Excess(Lineages(), lambda _: None, review=lambda: None)
+        zone = sample_zone(names)
         server = Server(
-            sample_zone(names),
+            zone,
             forwarder,
             OtherHosts(lineage, excess),
+            last=LastResponses(zone, tmp_path / "responses", plan=dict),
             serves=lambda address: str(address) == client or lineage(address) is not None,
         )
         datagrams, listener = open_free_sockets()

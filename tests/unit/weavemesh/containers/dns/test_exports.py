@@ -10,8 +10,8 @@ from tests.unit.weavemesh import directory_host
 from tests.unit.weavemesh.directory_host import FAR, LIAR, LIARS_BLOCK, OTHER, OTHER_BLOCK, OWN_BLOCK, ULA, Host
 from tests.unit.weavemesh.sample_pool import UNIVERSE
 from weavemesh import __version__
-from weavemesh.containers.dns.server import _encode_truncated
 from weavemesh.containers.dns.service_names import ServiceNames
+from weavemesh.containers.dns.wire import encode_truncated
 from weavemesh.containers.dns.zone import Zone
 from weavemesh.mesh.directory import document
 from weavemesh.mesh.directory.clusters import Cluster
@@ -188,7 +188,7 @@ def test_a_large_service_has_100_records_and_a_datagram_has_some_of_them(play):
             mesh.publish(peer, "west", *(pod(address, db="") for address in block))
         response = mesh.ask("_sql._tcp.db.shop", "SRV")
         assert len(response.answer[0]) == 100
-        datagram = dns.message.from_wire(_encode_truncated(response, 512))
+        datagram = dns.message.from_wire(encode_truncated(response, 512))
         assert datagram.flags & dns.flags.TC and datagram.answer
 
     play(scenario)

@@ -17,8 +17,8 @@ UNKNOWN = SignedDns(is_unknown=True)
 
 
 @asynccontextmanager
-async def serving(path, signed):
-    """Yield the DNS service of a host with a container. It has no sockets, and a stand-in for systemd-resolved."""
+async def serving(path, signed, *, has_stand_in=False):
+    """Yield the DNS service of a host with a container. It has no sockets, and a mock of systemd-resolved."""
     async with running_agent(path) as agent:
         await agent.add_pod()
         service = agent.services["DnsService"]
@@ -28,6 +28,7 @@ async def serving(path, signed):
         patch(dns_service, "_try_table", returning(True))
         patch(service, "_device_index", lambda: 1)
         patch(service, "_resolved", AsyncMock())
+        patch(service, "_standby", Mock(is_running=lambda: has_stand_in))
         patch(service, "_test_resolvers", forever)
         patch(service._server, "serve", forever)
         patch(service._forwarder.domains, "run", forever)
@@ -45,6 +46,12 @@ async def test_the_host_stops_asking_a_stopped_agent_only_if_no_name_would_leak(
     async with serving(tmp_path, signed) as service:
         resolved = service._resolved
     assert resolved.withdraw.called == is_withdrawn
+
+
+async def test_the_host_goes_on_to_ask_the_stand_in(tmp_path):
+    async with serving(tmp_path, SignedDns(), has_stand_in=True) as service:
+        resolved, standby = service._resolved, service._standby
+    assert standby.release.called and not resolved.withdraw.called
 
 
 async def test_the_names_of_the_mesh_file_are_kept_from_other_resolvers(tmp_path, monkeypatch):

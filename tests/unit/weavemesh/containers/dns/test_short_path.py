@@ -17,7 +17,7 @@ from tests.toolkit.dns_bytes import check_parsers
 from tests.toolkit.simulator import each_seed
 from tests.toolkit.waiting import DEADLINE_S
 from tests.unit.weavemesh.containers.dns.serving import SERVER, UPSTREAM, addresses, run_scenario
-from weavemesh.containers.dns import client_queues, packet, short_path, upstream
+from weavemesh.containers.dns import client_queues, packet, server, short_path, upstream
 from weavemesh.containers.dns.signed import SignedDns
 
 MESH = ["db.mesh.internal", "web.mesh.internal", "none.mesh.internal", "mesh.internal", "db", "10.0.32.10.in-addr.arpa"]
@@ -65,7 +65,7 @@ def content(response):
 
 def stop_clock(monkeypatch):
     clock = SimpleNamespace(now=1000.0, monotonic=lambda: clock.now)
-    for module in (client_queues, short_path, upstream):
+    for module in (client_queues, server, short_path, upstream):
         monkeypatch.setattr(module, "time", clock)
     return clock
 

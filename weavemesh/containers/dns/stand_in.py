@@ -1,0 +1,229 @@
+"""The stand-in: a program that answers on the DNS server's UDP sockets while no agent runs.
+
+It knows no rule for names. It repeats the responses that the agent has written down, and treats any other query as the
+agent's `Plan` says. It ends when a process connects to its unix socket, and gives that process the UDP sockets.
+
+`standby` runs a copy of this file, after an upgrade may have replaced the package. So the module may import nothing but
+the standard library.
+"""
+
+import json
+import os
+import re
+import select
+import socket
+import sys
+import threading
+from collections import defaultdict
+from collections.abc import Mapping, Sequence
+from contextlib import suppress
+from ipaddress import IPv4Address, IPv4Network
+from typing import Final, NamedTuple, TypedDict
+
+PROGRAM_FILE: Final = "dns-stand-in.py"
+RESPONSES_FILE: Final = "dns-responses"
+SOCKET_FILE: Final = "dns.sock"
+FILES: Final = PROGRAM_FILE, RESPONSES_FILE, SOCKET_FILE
+"""The stand-in's files in the run directory."""
+
+PENDING_MAX: Final = 256
+"""Maximum number of one client's queries that wait for a resolver. Each of them takes a thread."""
+TIMEOUT_S: Final = 2.0
+"""How long the stand-in waits for a resolver before it asks the next one."""
+DEVICE_CHECK_S: Final = 5.0
+
+_SO_DETACH_FILTER: Final = 27
+_SERVFAIL, _REFUSED = 2, 5
+_QUERY: Final = re.compile(
+    # The header is that of a standard query with one question, and at most one additional record.
+    rb"..[\0\x01].\0\x01\0{5}[\0\x01]"
+    rb"(?P<name>[^\0]{0,254})\0(?P<kind>..)\0\x01"
+    # The group leaves out the options of the OPT record.
+    rb"(?:(?P<opt>\0\0\x29.{6}).*)?",
+    re.DOTALL,
+)
+_OUR_OPT: Final = bytes.fromhex("00 0029 04d0 00000000 0000")
+
+Servers = Sequence[tuple[str, int]]
+Routes = Mapping[str, Servers | None]
+"""Maps patterns of names to their resolvers. A query is refused if the list is empty, and withheld if it is None.
+
+A pattern is a name, `*.DOMAIN` for one label below a domain, or `.DOMAIN` for the domain and all names below it.
+"""
+Key = tuple[str, str, int]
+"""A client's address, a lower-case name without the final dot, and a record type."""
+
+
+class Plan(TypedDict):
+    """What the agent tells the stand-in apart from the responses."""
+
+    interface: str
+    """The tunnel device. Once it is gone, the stand-in ends."""
+    clients: Sequence[str]
+    """The networks whose queries are answered. All others are refused."""
+    routes: Routes
+    containers: Mapping[str, Routes]
+    """The address of each container, and the routes that apply only to it."""
+
+
+class Query(NamedTuple):
+    """A parsed query."""
+
+    start: bytes
+    """The header and the question."""
+    name: str
+    kind: int
+    opt: bytes
+    """The OPT record without its options and their length, or empty."""
+
+
+def read_query(wire: bytes) -> Query | None:
+    """Parse a query. Return None if it is not a standard query for one name."""
+    if (match := _QUERY.fullmatch(wire)) is None or bool(match["opt"]) != bool(wire[11]):
+        return None
+    labels, rest = [], match["name"].lower()
+    while rest:
+        if rest[0] >= min(len(rest), 64):
+            return None
+        labels.append(rest[1 : 1 + rest[0]].decode("latin-1"))
+        rest = rest[1 + rest[0] :]
+    return Query(wire[: match.end("kind") + 2], ".".join(labels), int.from_bytes(match["kind"]), match["opt"] or b"")
+
+
+def servers_for(plan: Plan, client: str, name: str) -> Servers | None:
+    """Return the value of the most specific route for a name."""
+    tables = plan["containers"].get(client, {}), plan["routes"]
+    labels = name.split(".")
+    domains = (".".join(labels[start:]) for start in range(len(labels) + 1))
+    patterns = name, f"*.{name.partition('.')[2]}", *(f".{domain}" for domain in domains)
+    return next((routes[pattern] for pattern in patterns for routes in tables if pattern in routes), None)
+
+
+def read_file(path: str) -> tuple[Plan | None, dict[Key, bytes]]:
+    """Read the plan and the responses. A later line replaces an earlier one. Raises OSError if the file is missing."""
+    plan, responses = None, {}
+    # The last line is incomplete if the agent was killed while it wrote.
+    with open(path, "rb") as file, suppress(ValueError, TypeError):
+        for line in map(json.loads, file):
+            if isinstance(line, list):
+                client, name, kind, response = line
+                responses[client, name, kind] = bytes.fromhex(response)
+            else:
+                plan = line
+    return plan, {key: response for key, response in responses.items() if response}
+
+
+def response_to(query: Query, stored: bytes) -> bytes:
+    """Give a response that has no OPT record the ID, the spelling and the use of EDNS of a query."""
+    flags = bytes((stored[2] & 0xFE | query.start[2], stored[3]))
+    additionals = int.from_bytes(stored[10:12]) + bool(query.opt)
+    header = query.start[:2] + flags + stored[4:10] + additionals.to_bytes(2)
+    return header + query.start[12:] + stored[len(query.start) :] + (_OUR_OPT if query.opt else b"")
+
+
+def _error(query: Query, rcode: int) -> bytes:
+    return response_to(query, bytes((0, 0, 0x80, 0x80 | rcode, 0, 1, 0, 0, 0, 0, 0, 0)))
+
+
+def _ask(server: tuple[str, int], query: Query) -> bytes:
+    """Return a resolver's response with the client's ID. Raises OSError if none arrives."""
+    # The query loses its options, so that the client gets no cookie (see `cookies`).
+    wire = os.urandom(2) + query.start[2:] + (query.opt and query.opt + b"\0\0")
+    family, kind, _, _, address = socket.getaddrinfo(*server, type=socket.SOCK_DGRAM, flags=socket.AI_NUMERICHOST)[0]
+    with socket.socket(family, kind) as client:
+        client.settimeout(TIMEOUT_S)
+        client.connect(address)
+        client.send(wire)
+        while len(response := client.recv(65535)) < 12 or response[:2] != wire[:2]:
+            pass
+    return query.start[:2] + response[2:]
+
+
+class StandIn:
+    """Answers queries by a plan and from stored responses."""
+
+    def __init__(self, plan: Plan, responses: Mapping[Key, bytes]) -> None:
+        self._plan, self._responses = plan, responses
+        self._clients = [IPv4Network(network) for network in plan["clients"]]
+        self._slots: defaultdict[str, threading.Semaphore] = defaultdict(lambda: threading.Semaphore(PENDING_MAX))
+        self._failing: set[tuple[str, int]] = set()
+
+    def serve(self, sockets: Sequence[socket.socket], control: socket.socket) -> bool:
+        """Answer until a process connects to `control`, and return True. Return False once the tunnel device is gone.
+
+        Release 0.6.0 does not know the stand-in, so its `weavemesh down` removes only the device.
+        """
+        while control not in (ready := select.select([control, *sockets], [], [], DEVICE_CHECK_S)[0]):
+            for datagrams in ready:
+                with suppress(OSError):
+                    self._handle(datagrams, *datagrams.recvfrom(1232))
+            if not ready and not _exists(self._plan["interface"]):
+                return False
+        return True
+
+    def _handle(self, datagrams: socket.socket, wire: bytes, source: tuple[str, int]) -> None:
+        client = source[0]
+        if (query := read_query(wire)) is None:
+            return
+        if not any(IPv4Address(client) in network for network in self._clients):
+            datagrams.sendto(_error(query, _REFUSED), source)
+        elif stored := self._responses.get((client, query.name, query.kind)):
+            datagrams.sendto(response_to(query, stored), source)
+        elif servers := servers_for(self._plan, client, query.name):
+            if (slots := self._slots[client]).acquire(blocking=False):
+                threading.Thread(target=self._forward, args=(query, servers, datagrams, source, slots)).start()
+        # A container retries a withheld query until the agent is back. The host's programs must not be kept waiting.
+        elif servers is not None or client not in self._plan["containers"]:
+            datagrams.sendto(_error(query, _REFUSED), source)
+
+    def _forward(
+        self,
+        query: Query,
+        servers: Servers,
+        datagrams: socket.socket,
+        source: tuple[str, int],
+        slots: threading.Semaphore,
+    ) -> None:
+        response = _error(query, _SERVFAIL)
+        for server in sorted(((host, port) for host, port in servers), key=self._failing.__contains__):
+            try:
+                response = _ask(server, query)
+            except OSError:
+                self._failing.add(server)
+                continue
+            self._failing.discard(server)
+            if response[3] & 0x0F not in (_SERVFAIL, _REFUSED):
+                break
+        slots.release()
+        with suppress(OSError):
+            datagrams.sendto(response, source)
+
+
+def _exists(interface: str) -> bool:
+    with suppress(OSError):
+        return bool(socket.if_nametoindex(interface))
+    return False
+
+
+def main(directory: str, *descriptors: str) -> None:
+    """Serve on the inherited descriptors: the unix socket, and then the UDP sockets."""
+    control, *sockets = (socket.socket(fileno=int(descriptor)) for descriptor in descriptors)
+    plan, responses = read_file(os.path.join(directory, RESPONSES_FILE))
+    if plan is None:
+        return
+    for datagrams in sockets:
+        # The agent may have blocked a flooding client for a few seconds.
+        with suppress(OSError):
+            datagrams.setsockopt(socket.SOL_SOCKET, _SO_DETACH_FILTER, 0)
+    if StandIn(plan, responses).serve(sockets, control):
+        connection, _ = control.accept()
+        socket.send_fds(connection, [b"\n"], [datagrams.fileno() for datagrams in sockets])
+        # The connection closes when the process ends, which is after the last forwarded query.
+        connection.detach()
+    else:
+        for name in FILES:
+            os.unlink(os.path.join(directory, name))
+
+
+if __name__ == "__main__":
+    main(*sys.argv[1:])

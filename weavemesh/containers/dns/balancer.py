@@ -9,7 +9,7 @@ docs/internals/decisions/0028-one-ipv6-address-of-replicas.md.
 
 import random
 import time
-from typing import Final
+from typing import Final, TypeVar
 
 from dns.rdatatype import RdataType
 
@@ -21,6 +21,8 @@ PAIR_S: Final = 0.05
 """An A query and an AAAA query that arrive within this time are assumed to come from one `getaddrinfo` call. Docker may
 forward the two queries in either order.
 """
+
+Value = TypeVar("Value")
 
 
 class Balancer:
@@ -36,7 +38,7 @@ class Balancer:
         """Arrival time of each recent A query, keyed by client and name, oldest first."""
         self._queried = Notifier[()]("a DNS query")
 
-    def choose(self, question: Question, client: IPAddress, addresses: list[IPAddress]) -> list[IPAddress]:
+    def choose(self, question: Question, client: IPAddress, addresses: list[Value]) -> list[Value]:
         """Choose which of a name's `addresses` to put in the DNS response, so that clients spread across the replicas.
 
         An A query gets all addresses. An AAAA query gets at most one, because clients sort IPv6 addresses and would

@@ -144,3 +144,32 @@ def test_replicas_share_the_load(tmp_path):
             assert {len(addresses(response)) for response in responses} == {count}
 
     run_scenario(tmp_path, scenario)
+
+
+@pytest.mark.parametrize(("is_settled", "kept_s"), [(True, short_path.STORED_S), (False, 1)])
+def test_a_response_is_stored_longer_only_while_every_change_is_announced(tmp_path, monkeypatch, is_settled, kept_s):
+    clock = stop_clock(monkeypatch)
+
+    async def scenario(client):
+        client.names.settling.is_settled = lambda: is_settled
+        await client.ask("db.mesh.internal")
+        client.names.add("db", "10.32.0.11")
+        for passed_s, count in ((kept_s - 0.1, 1), (0.2, 2)):
+            clock.now += passed_s
+            assert len(addresses(await client.ask("db.mesh.internal"))) == count
+
+    run_scenario(tmp_path, scenario)
+
+
+def test_a_stored_response_does_not_outlast_its_resolver(tmp_path, monkeypatch):
+    clock = stop_clock(monkeypatch)
+
+    async def scenario(client):
+        for _ in range(3):
+            await client.ask("example.com")
+        client.upstream.records["example.com."] = ["example.com. 300 IN A 192.0.2.81"]
+        (tmp_path / "resolv.conf").write_text(f"nameserver {UPSTREAM}\nnameserver 127.0.0.3\n")
+        clock.now += 0.01
+        assert addresses(await client.ask("example.com")) == ["192.0.2.81"]
+
+    run_scenario(tmp_path, scenario)

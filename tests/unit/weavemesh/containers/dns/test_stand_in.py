@@ -56,11 +56,11 @@ class Agent:
 
     @asynccontextmanager
     async def running(self):
-        task = asyncio.create_task(self.last.run())
-        await asyncio.sleep(0)
-        yield
-        task.cancel()
-        await asyncio.wait([task])
+        async with asyncio.TaskGroup() as group:
+            task = group.create_task(self.last.run())
+            await asyncio.sleep(0)
+            yield
+            task.cancel()
 
     def stand_in_answers(self, query, client=WEB):
         """Return the response of a stand-in that starts now, or None if it sends none."""
@@ -68,7 +68,8 @@ class Agent:
         stand_in.StandIn(*stand_in.read_file(str(self.path)))._handle(datagrams, query.to_wire(), (client, 1))
         if not datagrams.sendto.called:
             return None
-        assert query.is_response(response := from_wire(datagrams.sendto.call_args.args[0]))
+        response = from_wire(datagrams.sendto.call_args.args[0])
+        assert query.is_response(response)
         return response
 
 

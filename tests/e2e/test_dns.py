@@ -19,6 +19,7 @@ from tests.toolkit.agent import (
     bring_up,
     file_of,
     kill_agent,
+    kill_stand_in,
     resolve,
     start_mesh,
     wait_until_well,
@@ -273,6 +274,7 @@ def test_another_name_server_starts_before_or_after_the_agent(pair):
     wait_until(lambda: "weavemesh-dns" in one.nft("list tables"), what="the table")
     finds(pod, "bound.mesh.internal", pod.ipv4)
     kill_agent(one)
+    kill_stand_in(one)
     with running(one.start(*dnsmasq, "--bind-interfaces", f"--listen-address={SERVER}")):
         wait_until(lambda: one.run("ss", "-Hltn", "sport = :53").stdout, what="dnsmasq")
         for transport in ("+notcp", "+tcp"):

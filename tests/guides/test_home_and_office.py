@@ -11,7 +11,7 @@ import pytest
 from tests.guides.guide import Guide, follows
 from tests.guides.hosts import PAGE_OF_NGINX, connect, copy_secret, docker_with_images
 from tests.toolkit import resolved as systemd_resolved
-from tests.toolkit.agent import addresses_of, codes_of, wait_for_code, wait_until_well
+from tests.toolkit.agent import addresses_of, codes_of, kill_stand_in, wait_for_code, wait_until_well
 from tests.toolkit.device import FILE, bring_up_device
 from tests.toolkit.lab import running, wait_until
 from tests.toolkit.login import HOME, install
@@ -132,9 +132,13 @@ def test_why_flows_and_domain_policies_understand_both(home):
     apply(home.host1, home.text, "--yes")
 
 
-def test_without_an_agent_these_queries_fail_and_reach_no_other_resolver(home):
-    wait_until(lambda: dig(home.web, "nas.office.lan"), what="an answer")
+def test_without_an_agent_these_queries_reach_no_other_resolver(home):
+    wait_until(lambda: dig(home.web, "nas.office.lan") and dig(home.web, "grafana.example.com"), what="answers")
     home.host1.weavemesh("stop")
+    assert dig(home.web, "www.example.com") == dig(home.web, "sub.grafana.example.com") == [PUBLIC]
+    assert dig(home.web, "nas.office.lan") == [PRINTER]
+    assert dig(home.web, "Grafana.Example.com") == [home.grafana]
+    kill_stand_in(home.host1)
     assert dig(home.web, "www.example.com") == dig(home.web, "sub.grafana.example.com") == [PUBLIC]
     for words in (["nas.office.lan"], ["+tcp", "nas.office.lan"], ["Grafana.Example.com"]):
         assert dig(home.web, *words, seconds=1) is None
@@ -179,7 +183,8 @@ def test_a_host_with_systemd_resolved(home):
         assert (stub("nas.office.lan"), stub("grafana.example.com")) == ([PRINTER], [home.grafana])
         assert stub("www.example.com") == stub("sub.grafana.example.com") == [PUBLIC]
         host.weavemesh("stop")
-        assert not stub("nas.office.lan", seconds=1) and stub("www.example.com") == [PUBLIC]
+        assert (stub("nas.office.lan"), stub("grafana.example.com")) == ([PRINTER], [home.grafana])
+        assert stub("www.example.com") == stub("sub.grafana.example.com") == [PUBLIC]
         host.weavemesh("up")
         host.write_file("/etc/resolv.conf", f"nameserver {ROUTER}\n", mode=0o644)
     assert not leaks(home)

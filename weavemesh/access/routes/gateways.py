@@ -4,7 +4,8 @@ Each gateway publishes the networks that it currently serves in an attachment of
 gateway can stop serving a route. Listing a network does not create a route: only the operator can add one.
 
 A gateway is considered down only if its agent does not answer probes and its kernel does not answer pings, so
-restarting the agent does not cause a failover.
+restarting the agent does not cause a failover. Gateways get no probes of their own: a tunnel with traffic is probed
+every second anyway, and an idle one as soon as gossip loses its peer.
 """
 
 import asyncio
@@ -97,7 +98,6 @@ class Gateways:
             self._down &= peers.keys()
             self._replaced &= peers.keys()
             self._watched_since = {peer: self._watched_since.get(peer, time.monotonic()) for peer in peers}
-            self._probes.monitor(frozenset(peers))
             self.changed.notify()
 
     def is_up(self, peer: PeerName | None) -> bool:

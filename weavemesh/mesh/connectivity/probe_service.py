@@ -83,8 +83,6 @@ class TunnelProbes:
         self._packet_bytes: Counter[PeerName] = Counter()
         self._addresses: Mapping[PeerName, IPv4Address] = {}
         self._names: dict[str, PeerName] = {}
-        self._used: frozenset[PeerName] = frozenset()
-        self._monitored: frozenset[PeerName] = frozenset()
         self._unsent: asyncio.Queue[SendProbe] = asyncio.Queue()
         self._runner = CoreRunner[tunnel_prober.ProbeInput, tunnel_prober.ProbeOutput](prober, self._perform)
         self.feed = self._runner.feed
@@ -101,13 +99,7 @@ class TunnelProbes:
 
     def use(self, peers: frozenset[PeerName]) -> None:
         """Replace the set of tunnels that carry traffic, which are probed more often than idle tunnels."""
-        self._used = peers
-        self.feed(TunnelsInUse(peers | self._monitored))
-
-    def monitor(self, peers: frozenset[PeerName]) -> None:
-        """Replace the set of tunnels that are probed as if they always carried traffic."""
-        self._monitored = peers
-        self.use(self._used)
+        self.feed(TunnelsInUse(peers))
 
     def probe_often(self, *, sparing: bool) -> None:
         """Temporarily probe all tunnels more often, because a client is watching. `sparing` selects a lower rate."""

@@ -86,8 +86,9 @@ async def find(host: Host, *, kernel: Kernel, ssh_connection: str = "") -> Depen
 
 async def of_new_host(config: AgentConfig, *, resolves_names: bool) -> Dependencies:
     """Return all addresses that a host is known to use before its first start."""
+    sockets = await asyncio.to_thread(tcp_sockets.read)
     return {
-        **dict.fromkeys(await asyncio.to_thread(tcp_sockets.remote_addresses), "to which this host is connected"),
+        **dict.fromkeys(sockets.remote_addresses, "to which this host is connected"),
         **await of_configuration(config, targets=config.targets, resolves_names=resolves_names),
         **dict.fromkeys(host_resolvers(), RESOLVER),
         **dict.fromkeys(await logins(os.environ.get("SSH_CONNECTION", "")), LOGIN),
@@ -106,7 +107,7 @@ async def of_configuration(config: AgentConfig, *, targets: Iterable[str], resol
 
 
 async def ssh_ports(listeners: Mapping[str, int]) -> set[int]:
-    """Return the ports at which operators log in to this host. `listeners` comes from `tcp_sockets.listening`."""
+    """Return the ports at which operators log in to this host. `listeners` comes from `tcp_sockets.read`."""
     connections = [os.environ.get("SSH_CONNECTION", ""), *await asyncio.to_thread(_ssh_connections)]
     in_use = {connection.rpartition(" ")[2] for connection in connections}
     of_logins = {port for port in listeners.values() if str(port) in in_use}

@@ -168,9 +168,8 @@ class OverlapService(Service):
         )
 
     async def _read_sockets(self) -> None:
-        connected = await asyncio.to_thread(tcp_sockets.remote_addresses)
-        self._connected = {address for address in connected if address in self._range}
-        listeners = await asyncio.to_thread(tcp_sockets.listening)
+        sockets = await asyncio.to_thread(tcp_sockets.read, remote_in=self._range)
+        self._connected, listeners = sockets.remote_addresses, sockets.listeners
         if listeners != self._listeners:
             self._listeners = listeners
             # A port that only an earlier session has revealed stays for as long as something listens there.

@@ -67,7 +67,7 @@ class Request(Struct, frozen=True):
     what: str
     """Description of the request, for error messages."""
     message: Message | tuple[int, int, bytes]
-    """A pyroute2 message, or a (type, flags, payload) tuple for a pre-encoded request that returns no data."""
+    """A pyroute2 message, or a (type, flags, payload) tuple for a request whose responses are not decoded."""
 
 
 def request(what: str, message: Message, kind: int, *, flags: int = 0) -> Request:

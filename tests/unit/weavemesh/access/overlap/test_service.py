@@ -10,6 +10,7 @@ from tests.unit.weavemesh.sample_host import lone_host
 from weavemesh.access.overlap import resolvers
 from weavemesh.access.overlap.service import OverlapService
 from weavemesh.access.overlap.surroundings import Surroundings
+from weavemesh.linux.tcp_sockets import Sockets
 from weavemesh.mesh.guard.bypass import Bypass, Server
 
 RESOLVER = ip_address("10.32.0.53")
@@ -30,8 +31,7 @@ async def overlap_on(path, patch, *, listed=(), listeners=None, stored_ports=(),
             return_value=Surroundings(addresses={ip_address("10.32.0.7"): "eth0"})
         ),
         "access.overlap.resolvers._open": lambda: MagicMock(getsockname=lambda: ("", TESTER_PORT)),
-        "linux.tcp_sockets.remote_addresses": set,
-        "linux.tcp_sockets.listening": lambda: listeners or {},
+        "linux.tcp_sockets.read": lambda **_: Sockets(listeners or {}, set()),
         "mesh.dependencies.ssh_ports": AsyncMock(return_value={22}),
     }
     for name, stand_in in stand_ins.items():

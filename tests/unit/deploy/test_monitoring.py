@@ -11,7 +11,7 @@ import yaml
 from prometheus_client.parser import text_string_to_metric_families
 
 from scripts.reference import full_report
-from weavemesh.operations.metrics.service import exposition
+from weavemesh.operations.metrics.exposition import exposition
 
 MONITORING = Path(__file__).resolve().parents[3] / "deploy" / "monitoring"
 ALERTS = MONITORING / "alerts.yaml"

@@ -6,13 +6,8 @@ The endpoint is unauthenticated. The response is cached for one second, so that 
 import asyncio
 import socket
 import time
-from collections.abc import Iterable
 from functools import partial
 from typing import Final
-
-from prometheus_client import CONTENT_TYPE_LATEST, CollectorRegistry, ProcessCollector, generate_latest
-from prometheus_client.core import Metric
-from prometheus_client.registry import Collector
 
 from weavemesh.api.http_server import Answer, HttpRequest, HttpServer, Refused, listen_tcp
 from weavemesh.base.errors import UserError
@@ -20,8 +15,6 @@ from weavemesh.base.service import Service
 from weavemesh.base.types import Endpoint
 from weavemesh.base.unix_socket import accept_connection
 from weavemesh.operations.metrics import codes
-from weavemesh.operations.metrics.families import families
-from weavemesh.operations.status.report import StatusReport
 from weavemesh.operations.status.service import Reporter
 
 PATH: Final = "/metrics"
@@ -36,6 +29,11 @@ class MetricsService(Service):
         self._address, self._report = address, report
         self._render_lock = asyncio.Lock()
         self._rendered_at, self._text = float("-inf"), b""
+        # Only an agent that serves metrics needs the library. It is imported now, as an upgrade may replace its files.
+        if address is not None:
+            from weavemesh.operations.metrics.exposition import CONTENT_TYPE, exposition  # noqa: PLC0415
+
+            self._exposition, self._content_type = exposition, CONTENT_TYPE
 
     async def check_new_host(self) -> None:
         if self._address is not None:
@@ -55,9 +53,9 @@ class MetricsService(Service):
         # Only one request at a time renders the response, and it does so in a thread to avoid blocking the event loop.
         async with self._render_lock:
             if time.monotonic() - self._rendered_at >= CACHE_TTL_S:
-                self._text = await asyncio.to_thread(exposition, await self._report(brief=True))
+                self._text = await asyncio.to_thread(self._exposition, await self._report(brief=True))
                 self._rendered_at = time.monotonic()
-        return Answer(self._text, content_type=CONTENT_TYPE_LATEST)
+        return Answer(self._text, content_type=self._content_type)
 
 
 def _listen(address: Endpoint) -> socket.socket:
@@ -69,21 +67,3 @@ def _listen(address: Endpoint) -> socket.socket:
             remedy="choose another address or port with `weavemesh set --metrics-addr ADDRESS`",
             code=codes.METRICS_PORT_TAKEN,
         ) from error
-
-
-class StatusCollector(Collector):
-    """A Prometheus collector that yields the metrics of one status report."""
-
-    def __init__(self, report: StatusReport) -> None:
-        self._report = report
-
-    def collect(self) -> Iterable[Metric]:
-        return families(self._report)
-
-
-def exposition(report: StatusReport) -> bytes:
-    """Return the body of a scrape response. For 1,000 peers, it is half a MiB and takes about 60 ms of CPU time."""
-    registry = CollectorRegistry(auto_describe=False)
-    registry.register(StatusCollector(report))
-    ProcessCollector(registry=registry)
-    return generate_latest(registry)

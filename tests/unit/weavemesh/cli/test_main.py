@@ -146,3 +146,14 @@ def test_directories_come_from_the_option_then_the_variable_then_the_default(mon
     )
     monkeypatch.delenv("WEAVEMESH_STATE_DIR")
     assert cli.state_dir() == DEFAULT_STATE_DIR
+
+
+def test_the_agent_imports_the_client_of_prometheus_at_its_start_and_only_if_it_serves_metrics():
+    program = (
+        "import sys, weavemesh.agent.agent as agent\n"
+        "from weavemesh.base.types import Endpoint\n"
+        "for address in (None, Endpoint.parse('127.0.0.1:6782')):\n"
+        "    agent.MetricsService(address, report=None)\n"
+        "    print('prometheus_client' in sys.modules)\n"
+    )
+    assert python("-c", program).stdout.split() == ["False", "True"]

@@ -4,8 +4,8 @@ import msgspec
 from prometheus_client.parser import text_string_to_metric_families
 
 from tests.unit.weavemesh.sample import ailing_report
+from weavemesh.operations.metrics.exposition import exposition
 from weavemesh.operations.metrics.families import families
-from weavemesh.operations.metrics.service import exposition
 
 
 def test_every_metric_is_read_back():

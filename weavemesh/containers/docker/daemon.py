@@ -5,7 +5,6 @@ import os
 import re
 import time
 from contextlib import suppress
-from functools import lru_cache
 from pathlib import Path
 from typing import Final
 
@@ -16,8 +15,36 @@ POLL_INTERVAL_S: Final = 2.0
 runs, and a starting dockerd looks for its plugins only after 1, 3, 7 and 15 s.
 """
 SEARCH_INTERVAL_S: Final = 5
-"""Minimum interval between two scans of all processes for dockerd."""
+"""Minimum interval between two searches of the processes for dockerd."""
 _BOOLEANS: Final = {"0": False, "1": True}
+
+
+class _Search:
+    """Searches the processes for dockerd. A host can have thousands, so long-running ones are not read each time."""
+
+    def __init__(self) -> None:
+        self._socket_time = self._period = -1
+        self._pid: str | None = None
+        self._rejected_once: set[str] = set()
+        self._rejected_twice: set[str] = set()
+        """A process is read in two searches, because it may have been about to execute dockerd in the first."""
+
+    def find(self, socket_time: int) -> str | None:
+        """Return the result of the latest search. A new `socket_time` starts one among all processes."""
+        period = int(time.monotonic() // SEARCH_INTERVAL_S)
+        if socket_time != self._socket_time:
+            self._rejected_once, self._rejected_twice = set(), set()
+        elif period == self._period:
+            return self._pid
+        pids = set(filter(str.isdigit, os.listdir("/proc")))
+        daemons = set(filter(_is_dockerd, pids - self._rejected_twice))
+        self._rejected_twice = (self._rejected_once & pids) - daemons
+        self._rejected_once = pids - daemons
+        self._socket_time, self._period, self._pid = socket_time, period, min(daemons, key=int, default=None)
+        return self._pid
+
+
+_SEARCH: Final = _Search()
 
 
 def process_id() -> str | None:
@@ -31,7 +58,7 @@ def process_id() -> str | None:
         socket_time = SOCKET.stat().st_mtime_ns
     except OSError:
         return None
-    searched = _search((socket_time, time.monotonic() // SEARCH_INTERVAL_S))
+    searched = _SEARCH.find(socket_time)
     return searched if searched is not None and _is_dockerd(searched) else None
 
 
@@ -63,11 +90,6 @@ def settings() -> dict[str, object]:
 def translate_path(path: str) -> str:
     """Translate a path in dockerd's mount namespace for use by this process. The Docker snap has its own mounts."""
     return f"/proc/{process_id() or 'self'}/root{os.path.realpath(path)}"
-
-
-@lru_cache(maxsize=1)
-def _search(_cache_key: object) -> str | None:
-    return next((pid for pid in os.listdir("/proc") if pid.isdigit() and _is_dockerd(pid)), None)
 
 
 def _is_dockerd(pid: str) -> bool:

@@ -1,7 +1,9 @@
 """Routes to the network behind two gateways: who may use them, failover, and that they cut nobody off."""
 
 import json
+import re
 import socket
+import time
 from types import SimpleNamespace
 
 import pytest
@@ -12,6 +14,7 @@ from tests.toolkit.docker import dockerd
 from tests.toolkit.lab import BIN, wait_until
 from tests.toolkit.office import NETWORK, NETWORK6, PRINTER, PRINTER6, route_of, wait_for_answer, wait_for_route
 from tests.toolkit.pings import every_ping_answered
+from weavemesh.base.host_port import PROBE_PORT
 
 pytestmark = [pytest.mark.root, pytest.mark.timeout(900)]
 
@@ -56,6 +59,34 @@ def test_pods_and_hosts_reach_the_network_and_commands_know_it(site):
         assert f"{NETWORK} goes through {name}" in site.one.weavemesh(*words).stdout
     lines = json.loads(site.one.weavemesh("check", "--json", check=False).stdout)["lines"]
     assert [line["ok"] for line in lines if line["destination"] == NETWORK] == [True]
+
+
+def test_a_gateway_that_carries_nothing_is_probed_like_any_idle_peer(site):
+    _, standby = gateways(site)
+    # The fifth byte of the payload tells probes from responses.
+    probes = f"iifname wm0 udp dport {PROBE_PORT} @th,96,8 0"
+    standby.nft(f"table inet wm_probes {{ chain in {{ type filter hook input priority 0; {probes} counter; }}; }}")
+
+    def counted():
+        return int(re.search(r"packets (\d+)", standby.nft("list table inet wm_probes"))[1])
+
+    def is_quiet():
+        """Both other hosts probe an idle tunnel every 4 s, and one in use every second."""
+        before = counted()
+        time.sleep(5)
+        return counted() - before <= 3
+
+    wait_until(is_quiet, what="five seconds with at most three probes")
+    standby.nft("delete table inet wm_probes")
+
+
+@pytest.mark.long
+def test_a_backup_gateway_whose_tunnel_breaks_is_noticed_although_its_control_link_lives(site):
+    active, standby = gateways(site)
+    standby.nft("table inet wm_broken { chain in { type filter hook prerouting priority -500; iifname wm0 drop; }; }")
+    wait_until(lambda: f"{standby.name} does not answer" in route_of(site.one)["reason"], what="the report")
+    standby.nft("delete table inet wm_broken")
+    assert gateways(site)[0] is active
 
 
 def test_policies_decide_which_pods_use_it(site):

@@ -11,6 +11,7 @@
 # make audit            looks for known vulnerabilities in the pinned Python packages
 # make bench            benchmarks; bench-kernel runs them in a virtual machine, bench-kubernetes on a cluster
 # make bench-apps       runs etcd, PostgreSQL and nginx across three hosts while the mesh is disturbed
+# make bench-busy-host  measures an idle agent beside Nebula, on hosts with many sockets, routes, interfaces or rules
 # make fuzz             fuzzes frames, ring messages, handshakes, invitations and DNS messages (FUZZ_S: seconds for each)
 # make image            builds the container image in dist/
 # make dist             builds the wheel, the sdist and the wheel of the plugin for kubectl in dist/
@@ -294,6 +295,7 @@ bench: setup
 	@$(BIN)/python -m tests.bench.dns_queries
 	@$(BIN)/python -m tests.bench.dns_queries --rate 120
 	@$(BIN)/python -m tests.bench.compose
+	@$(BIN)/python -m tests.bench.routes traffic
 	@$(BIN)/python -m tests.bench.routes failover
 	@$(BIN)/python -m tests.bench.tcp_fallback
 	@$(BIN)/python -m tests.bench.lossy_paths
@@ -314,6 +316,11 @@ POSTGRES := $(firstword $(wildcard /usr/lib/postgresql/*/bin/postgres) /usr/lib/
 bench-apps: setup
 	@sh scripts/packages.sh etcd:etcd-server:etcd etcdctl:etcd-client $(POSTGRES):postgresql:postgresql wrk:wrk
 	@$(BIN)/python -m tests.bench.apps
+
+.PHONY: bench-busy-host
+bench-busy-host: setup
+	@sh scripts/packages.sh mmdebstrap:mmdebstrap iptables-legacy:iptables
+	@$(BIN)/python -m tests.bench.busy_host
 
 # Benchmarks with the kernel's WireGuard, in a virtual machine.
 bench-kernel: setup

@@ -1,0 +1,134 @@
+"""What an idle agent costs on a host that is busy with other work, as root: python -m tests.bench.busy_host.
+
+It prints Markdown tables, with Debian sid's Nebula beside weavemesh (see `nebula`). No program uses the tunnels. Costs
+are those of the agent or of Nebula, with their threads and the commands that they run, but without wireguard-go.
+
+- `wakeups`: how often a thread goes to sleep and wakes again, as the mean of six hosts without any other work.
+- `loads`: each host has one of the `host_loads`, first at rest, and then while it changes. The host with the sockets
+  also shows the CPU time of the agent's periodic look at them. The benchmark fails if that exceeds `LOOK_MS_MAX`.
+"""
+
+import argparse
+import os
+import re
+import signal
+import subprocess
+import sys
+import time
+from ipaddress import ip_network
+from pathlib import Path
+from statistics import mean, median
+
+from tabulate import tabulate
+
+from tests.bench import host_loads
+from tests.bench.agent_logs import lab_keeping_logs
+from tests.bench.host_loads import CHANGES_PER_S, LOADS
+from tests.bench.nebula import Nebula, Weavemesh, cpu_s
+from tests.toolkit.lab import children_of
+from weavemesh.linux import tcp_sockets
+
+LOOK_MS_MAX = 25
+RANGE = ip_network("10.32.0.0/12")
+WAKEUP_HOSTS = 6
+
+
+def form(lab, count):
+    """Return the formed meshes of weavemesh and Nebula."""
+    meshes = Weavemesh(lab, count), Nebula(lab, count)
+    for mesh in meshes:
+        mesh.form()
+        for site in mesh.scene.sites:
+            site.find_pid()
+    return meshes
+
+
+def wakeups(process):
+    statuses = (path.read_text() for path in process.glob("task/*/status"))
+    return sum(int(re.search(r"^voluntary_ctxt_switches:\s*(\d+)", status, re.MULTILINE)[1]) for status in statuses)
+
+
+def rates(meshes, options, *counters):
+    """Return by how much each counter grows in a second, as a list over the hosts of each mesh."""
+
+    def read():
+        return {
+            (mesh, counter): [counter(Path(f"/proc/{site.pid}")) for site in mesh.scene.sites]
+            for counter in counters
+            for mesh in meshes
+        }
+
+    time.sleep(options.settle)
+    before = read()
+    time.sleep(options.seconds)
+    return [
+        [(end - begin) / options.seconds for begin, end in zip(before[key], ends, strict=True)]
+        for key, ends in read().items()
+    ]
+
+
+def measure_wakeups(lab, options):
+    meshes = form(lab, WAKEUP_HOSTS)
+    our_wakeups, their_wakeups, our_cpu, their_cpu = map(mean, rates(meshes, options, wakeups, cpu_s))
+    rows = [("wake-ups a second", our_wakeups, their_wakeups), ("% of a core", 100 * our_cpu, 100 * their_cpu)]
+    print(tabulate(rows, (f"one of {WAKEUP_HOSTS} hosts", "weavemesh", "Nebula"), tablefmt="github", floatfmt=".2f"))
+    # A mesh that has died would look cheap.
+    for mesh in meshes:
+        mesh.ping_all_pairs()
+
+
+def start_load(machine, name):
+    """Set a load up, and return the process that keeps it."""
+    process = machine.start(sys.executable, host_loads.__file__, name, stdout=subprocess.PIPE, stderr=2)
+    if not process.stdout.readline():
+        raise SystemExit(f"FAILED: the load {name} cannot be set up")
+    return process
+
+
+def look_ms():
+    began = time.thread_time()
+    tcp_sockets.read(remote_in=RANGE)
+    return 1000 * (time.thread_time() - began)
+
+
+def measure_loads(lab, options):
+    names = ["nothing", *options.loads]
+    meshes = ours, _ = form(lab, len(names))
+    loads = [start_load(machine, name) for mesh in meshes for machine, name in zip(mesh.machines, names, strict=True)]
+    at_rest = rates(meshes, options, cpu_s)
+    for load in loads:
+        os.kill(children_of(load.pid)[0], signal.SIGUSR1)
+    changing = rates(meshes, options, cpu_s)
+    if any(load.poll() is not None for load in loads):
+        raise SystemExit("FAILED: a load has ended")
+    for mesh in meshes:
+        mesh.ping_all_pairs()
+
+    shares = zip(names, *at_rest, *changing, strict=True)
+    rows = [(LOADS[name].__doc__, *(100 * share for share in row)) for name, *row in shares]
+    headers = "% of a core, on a host with", "at rest", "Nebula", f"{CHANGES_PER_S} changes a second", "Nebula"
+    print(tabulate(rows, headers, tablefmt="github", floatfmt=".2f"))
+    if "sockets" in names:
+        took_ms = median(ours.machines[names.index("sockets")].call(look_ms) for _ in range(11))
+        print(f"\nA look at the sockets takes {took_ms:.0f} ms of CPU time.")
+        if took_ms > LOOK_MS_MAX:
+            raise SystemExit(f"FAILED: that is more than {LOOK_MS_MAX} ms")
+
+
+def main():
+    parts = {"wakeups": measure_wakeups, "loads": measure_loads}
+    loads = [name for name in LOADS if name != "nothing"]
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser.add_argument("--only", choices=parts)
+    parser.add_argument("--loads", nargs="+", choices=loads, default=loads)
+    parser.add_argument("--settle", type=float, default=45, help="seconds before each measurement")
+    parser.add_argument("--seconds", type=float, default=120, help="length of each measurement")
+    options = parser.parse_args()
+    for name in [options.only] if options.only else parts:
+        with lab_keeping_logs() as lab:
+            parts[name](lab, options)
+        print()
+
+
+if __name__ == "__main__":
+    main()

@@ -180,7 +180,7 @@ class SampleHost:
 
     def _answer_for_kernel(self):
         netlink = SimpleNamespace(
-            others_routes=lambda: self._own_routes,
+            others_routes=lambda _: self._own_routes,
             addresses=lambda: [SimpleNamespace(address=address) for address in self._addresses],
         )
 

@@ -59,7 +59,8 @@ def test_listeners_and_established_connections_are_found(machine, listeners, mon
     assert machine.call(tcp_sockets.read).remote_addresses == set(map(ip_address, (INSIDE, MAPPED, OUTSIDE, OUTSIDE6)))
 
 
-def test_the_kernel_leaves_out_the_connections_outside_the_range(machine, listeners, monkeypatch):
+@pytest.mark.usefixtures("listeners")
+def test_the_kernel_leaves_out_the_connections_outside_the_range(machine, monkeypatch):
     counts = []
     dump_raw = NetlinkSocket.dump_raw
 

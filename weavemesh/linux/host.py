@@ -101,15 +101,15 @@ def bridges(
     of the tunnel device `interface`, or one of the packed addresses in `gateways`. Any other address in `networks` is
     an overlap. So is one on an interface with a default route, because it may come from DHCP.
     """
-    names = dict(socket.if_nameindex())
-    defaults = {route.index for route in netlink.default_routes()}
     is_inside, tunnel = inside(networks), netlink.link(interface)
     own = {*gateways, *(entry.address.ip.packed for entry in (netlink.addresses(tunnel.index) if tunnel else ()))}
-    candidates = {
-        names[entry.index]
-        for entry in netlink.addresses(wanted=lambda raw: raw.packed in own and is_inside(raw.packed))
-        if entry.index in names and entry.index not in defaults
-    }
+    entries = netlink.addresses(wanted=lambda raw: raw.packed in own and is_inside(raw.packed))
+    indexes = {entry.index for entry in entries if tunnel is None or entry.index != tunnel.index}
+    # Most hosts have no such interface, and are spared reading all their interfaces and routes.
+    if not indexes:
+        return ()
+    indexes -= {route.index for route in netlink.default_routes()}
+    candidates = [name for index, name in socket.if_nameindex() if index in indexes]
     links = [netlink.link(name) for name in sorted(candidates) if not _is_ours(name, interface)]
     return tuple(link.name for link in links if link is not None and link.kind in ("bridge", "veth"))
 

@@ -25,7 +25,7 @@ def non_public_networks() -> tuple[IPNetwork, ...]:
     This call blocks. Raises OSError if the host's routes or addresses cannot be read.
     """
     with RouteSocket() as netlink:
-        unicast = (route for route in netlink.others_routes() if route.kind == "unicast")
+        unicast = (route for route in netlink.others_routes(()) if route.kind == "unicast")
         local = {route.destination for route in unicast if route.gateway is None}
         local |= {entry.address.network for entry in netlink.addresses()}
     public = (

@@ -93,7 +93,7 @@ class Agent:
         device_kernel = SimpleNamespace(apply=apply_devices, close=returning(), observe=returning())
         link = SimpleNamespace(address=ip_interface("203.0.113.1/24"))
         route = SimpleNamespace(destination=ip_network("2001:db8:1::/64"), kind="unicast", gateway=None)
-        netlink = SimpleNamespace(others_routes=lambda: [route], addresses=lambda: [link])
+        netlink = SimpleNamespace(others_routes=lambda _: [route], addresses=lambda: [link])
         lan = HostNetworks((HostRoute(ip_network("192.168.1.0/24"), "eth0"),))
         return {
             "access.devices.service.udp_port_is_taken": lambda _: False,
@@ -112,7 +112,7 @@ class Agent:
             "linux.firewalls.other_firewalls.OtherFilters.run": forever,
             "linux.internet.RouteSocket": lambda: nullcontext(netlink),
             "linux.netlink.conntrack.delete": lambda _: 0,
-            "linux.netlink.host_monitor.HostWatch.open": lambda *_: idle,
+            "linux.netlink.host_monitor.HostWatch.open": lambda *_, **__: idle,
             "linux.nftables.kernel_features.missing": tuple,
             "linux.nftables.live_sets.LiveSets.apply_table": lambda _, table, __, apply: apply(table),
             "linux.nftables.ruleset.watch": lambda *_: nullcontext(),

@@ -65,10 +65,10 @@ class DeviceFirewall:
         example when the router reconnects.
         """
         await self._internet_changed.wait_until(lambda: self._with_internet)
-        with closing(HostWatch.open(self._host.config.interface, "routes")) as watch:
+        with closing(HostWatch.open(self._host.config.interface, "routes", networks=lambda: ())) as watch:
             while True:
-                if self._with_internet:
-                    self._wake()
+                if self._with_internet and self._is_enabled:
+                    self._reconciler.wake_sparingly()
                 await watch.changed()
 
     async def apply(self, *, is_enabled: bool, with_internet: Collection[IPv4Address] = ()) -> tuple[Problem, ...]:

@@ -112,11 +112,11 @@ class NodeService(Service):
         )
 
     async def _watch_host(self) -> None:
-        with closing(HostWatch.open(self._config.interface, "routes")) as watch:
+        with closing(HostWatch.open(self._config.interface, "routes", networks=lambda: self._networks)) as watch:
             while True:
                 await watch.changed()
                 self._is_host_changed = True
-                self._reconciler.wake()
+                self._reconciler.wake_sparingly()
 
     async def _keep_looking_up(self) -> None:
         while True:

@@ -1,7 +1,7 @@
 """Follows the host's networks and what it depends on, and applies the plan for them."""
 
 import asyncio
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 from contextlib import closing, suppress
 from functools import partial
 from ipaddress import IPv4Address, ip_address
@@ -17,7 +17,7 @@ from weavemesh.base.host_port import split_address
 from weavemesh.base.problem import Problem
 from weavemesh.base.reconciler import Reconciler
 from weavemesh.base.service import Answers, Service
-from weavemesh.base.types import IPAddress
+from weavemesh.base.types import IPAddress, IPNetwork
 from weavemesh.containers.pods.delegated import stored_gateways
 from weavemesh.containers.pods.model import AttachmentSpec, WiredPod, host_ifname
 from weavemesh.linux import tcp_sockets
@@ -49,7 +49,7 @@ class OverlapService(Service):
         self._range = host.config.ipalloc_range
         self._planned = Plan(), Surroundings()
         self._resolvers = Resolvers(host.guard.saved.resolvers)
-        self._listeners: dict[str, int] | None = None
+        self._listeners: Mapping[str, int] | None = None
         self._ssh_ports = host.guard.bypass.ssh_ports
         self._connected: set[IPAddress] = set()
         """The addresses in the range with which the host has a TCP connection."""
@@ -116,10 +116,14 @@ class OverlapService(Service):
             self._reconciler.wake()
 
     async def _watch_host(self) -> None:
-        with closing(HostWatch.open(self._host.config.interface, "routes")) as watch:
+        with closing(HostWatch.open(self._host.config.interface, "routes", networks=self._networks)) as watch:
+            self._reconciler.wake()
             while True:
-                self._reconciler.wake()
                 await watch.changed()
+                self._reconciler.wake_sparingly()
+
+    def _networks(self) -> tuple[IPNetwork, ...]:
+        return *self._ranges, *(route.network for route in self._host.peers.routes)
 
     async def _follow_resolvers(self) -> None:
         while True:
@@ -181,10 +185,15 @@ class OverlapService(Service):
         host = self._host
         tunnel = host.config.interface
         gateways = await asyncio.to_thread(stored_gateways, host.config.state_dir)
-        around = await in_thread(partial(surroundings.read, tunnel=tunnel, ranges=self._ranges, gateways=gateways))
+        # The plan must be for the networks whose routes were read. If they change meanwhile, another pass follows.
+        ranges, routed = self._ranges, tuple(host.peers.routes)
+        networks = [route.network for route in routed]
+        around = await in_thread(
+            partial(surroundings.read, tunnel=tunnel, ranges=ranges, gateways=gateways, routed=networks)
+        )
         needs = Needs(
-            ranges=self._ranges,
-            routed=tuple(host.peers.routes),
+            ranges=ranges,
+            routed=routed,
             resolvers=self._resolvers.outside,
             servers=(*self._resolvers.tests(), *(() if host.pool.allocator.ready else self._targets)),
             ssh_ports=self._ssh_ports,

@@ -35,10 +35,16 @@ class Surroundings(Struct, frozen=True, kw_only=True):
 
 
 def read(
-    netlink: RouteSocket, *, tunnel: str, ranges: Sequence[IPNetwork], gateways: Collection[bytes]
+    netlink: RouteSocket,
+    *,
+    tunnel: str,
+    ranges: Sequence[IPNetwork],
+    gateways: Collection[bytes],
+    routed: Collection[IPNetwork] | None = None,
 ) -> Surroundings:
     """Read the surroundings. `gateways` identifies the bridges of other CNI plugins, which are part of the mesh.
 
+    If the `routed` networks are given, routes that bear neither on them nor on `ranges` are left out.
     This function blocks. Raises OSError if a netlink request fails.
     """
     bridges = host.bridges(netlink, tunnel, ranges, gateways=gateways)
@@ -50,7 +56,7 @@ def read(
     def is_own(raw: RawAddress) -> bool:
         return raw.index in names and raw.scope == host.GLOBAL_SCOPE and not raw.is_transient
 
-    unicast = netlink.unicast_routes_on({*names, *local})
+    unicast = netlink.unicast_routes_on({*names, *local}, networks=None if routed is None else (*ranges, *routed))
     entries = list(netlink.addresses(wanted=is_own))
     # A CNI plugin may have given a new bridge or veth the host's mesh address since the bridges were listed. The host
     # would take that for a collision, and give up the address.

@@ -12,14 +12,14 @@ from weavemesh.linux.netlink.rtnetlink import RouteSocket
 
 
 def read(networks: Collection[IPNetwork], *, tunnel: str) -> HostNetworks:
-    """Read all routing tables, and the host and container addresses that are relevant to `networks`.
+    """Read the routes of all tables, and the host and container addresses, that are relevant to `networks`.
 
     This function blocks. Raises OSError if a netlink request fails.
     """
     # Ignore routes that others have added through the tunnel device, because they do not lead to a local network.
     names, is_routed = {index: name for index, name in socket.if_nameindex() if name != tunnel}, inside(networks)
     with RouteSocket() as netlink:
-        held = [route for route in netlink.others_routes() if route.kind == "unicast"]
+        held = [route for route in netlink.others_routes(networks) if route.kind == "unicast"]
         unicast = [(route, names[route.index]) for route in held if route.index in names]
         own = netlink.addresses(wanted=lambda raw: is_routed(raw.packed))
         addresses = {entry.address.ip: names[entry.index] for entry in own if entry.index in names}

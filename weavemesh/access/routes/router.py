@@ -69,7 +69,8 @@ class Router:
         """The effective routes: all routes of the mesh file, plus the local routes that do not overlap them."""
         self._local_file = saved.RouteFile(host.folder, file=state_files.ROUTES)
         self._signed_file = saved.RouteFile(host.folder, file=state_files.SIGNED_ROUTES)
-        networks = (*self.local, *self.signed)
+        self._followed = networks = frozenset((*self.local, *self.signed))
+        """The networks for which the host's routes are read. None is dropped, as a command may be about to add it."""
         self._networks = host_routes.read(networks, tunnel=host.config.interface) if networks else HostNetworks()
         self._resolvers = host_resolvers()
         self.statuses: dict[IPNetwork, RouteStatus] = {}
@@ -191,13 +192,12 @@ class Router:
         )
 
     async def _read_host(self, new: Collection[IPNetwork] = ()) -> None:
-        self._networks = await asyncio.to_thread(
-            host_routes.read, (*self.routes, *new), tunnel=self._host.config.interface
-        )
+        self._followed = self._followed.union(self.routes, new)
+        self._networks = await asyncio.to_thread(host_routes.read, self._followed, tunnel=self._host.config.interface)
         self._resolvers = host_resolvers()
 
     async def _watch_host(self) -> None:
-        with closing(HostWatch.open(self._host.config.interface, "routes")) as watch:
+        with closing(HostWatch.open(self._host.config.interface, "routes", networks=lambda: self._followed)) as watch:
             while True:
                 await self._read_host()
                 self._reconciler.wake()

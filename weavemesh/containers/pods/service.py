@@ -247,7 +247,7 @@ class PodService(Service):
             await self._repair()
         self._is_reconnected.set()
         await self.addresses.wait_for_pods()
-        with closing(HostWatch.open(self._interface, "pods")) as watch:
+        with closing(HostWatch.open(self._interface, "pods", networks=self._pool.networks)) as watch:
             while True:
                 await self._repair_and_wait(watch)
 

@@ -96,12 +96,17 @@ class Rule(Struct, frozen=True):
         return (("ct", _MARK, True), ("meta", _MARK, False)) in pairwise(keys)
 
 
+RuleCache = dict[str | None, list[Rule]]
+"""The rules of one table, by chain. None stands for all chains."""
+
+
 class Table:
     """A read-only view of a third-party nftables table. Methods raise OSError if a netlink request fails."""
 
-    def __init__(self, kernel: NetlinkSocket, family: int, name: str) -> None:
+    def __init__(self, kernel: NetlinkSocket, family: int, name: str, *, cache: RuleCache | None = None) -> None:
+        """Create the view. Views of the same table can share a `cache`, so that its rules are read only once."""
         self._kernel, self._family, self._name = kernel, family, name
-        self._rules: dict[str | None, list[Rule]] = {}
+        self._rules: RuleCache = {} if cache is None else cache
 
     def is_dormant(self) -> bool:
         """Return whether the table is dormant, in which case its chains see no packets."""

@@ -20,7 +20,7 @@ from weavemesh.linux import codes
 from weavemesh.linux.claims import PREFIX
 from weavemesh.linux.failures import problem_of
 from weavemesh.linux.firewalls import firewalld, iptables, rule_comments
-from weavemesh.linux.firewalls.accept_rules import Table
+from weavemesh.linux.firewalls.accept_rules import RuleCache, Table
 from weavemesh.linux.firewalls.iptables import COMMENT, Variant, Version
 from weavemesh.linux.firewalls.needed_packets import CLIENT_PORT, Need, Packet, Traffic, prefixes
 from weavemesh.linux.host import host_addresses
@@ -44,6 +44,8 @@ class _Chain(Struct, frozen=True):
     name: str
     policy_drops: bool
     hook: str
+    cache: RuleCache = {}
+    """The rules against which sample packets are evaluated. It is filled only after our own rules have been added."""
 
     @property
     def full_name(self) -> str:
@@ -94,7 +96,7 @@ def _outcomes(chain: _Chain, packet: Packet) -> set[bool]:
         # An error usually means that the firewall's table has just changed. The change makes the agent inspect it
         # again.
         with NetlinkSocket(NETLINK_NETFILTER) as kernel, suppress(KernelError):
-            table = Table(kernel, chain.family, chain.table)
+            table = Table(kernel, chain.family, chain.table, cache=chain.cache)
             if not table.is_dormant():
                 return table.outcomes(chain.name, packet, policy_drops=chain.policy_drops)
     return {True}
@@ -153,7 +155,7 @@ def _filtered(chain: _Chain, traffic: Traffic) -> Iterator[str]:
     """Yield the kinds of `Traffic.samples` of which the chain may drop a packet or a reply."""
     # An error usually means that the table has just changed, which triggers another check.
     with NetlinkSocket(NETLINK_NETFILTER) as kernel, suppress(KernelError):
-        table = Table(kernel, chain.family, chain.table)
+        table = Table(kernel, chain.family, chain.table, cache=chain.cache)
         # iptables drops nothing in its `nat` table, where kube-proxy has thousands of chains.
         for kind, sample in traffic.samples() if chain.table != "nat" else ():
             seen = (packet for packet in (sample, sample.reply()) if packet.hook == chain.hook and chain.sees(packet))

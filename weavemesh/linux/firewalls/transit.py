@@ -25,7 +25,7 @@ from weavemesh.linux.nftables.table_guard import NftTableGuard
 from weavemesh.linux.original_settings import Enabled
 from weavemesh.linux.sysctl import FORWARDING
 
-POLL_INTERVAL_S: Final = 3.0
+POLL_INTERVAL_S: Final = 5.0
 """Interval for noticing that a sysctl file or Docker has made the host a router. The kernel reports neither."""
 PASS_INTERVAL_S: Final = 0.5
 """Minimum interval between two reads of the host's interfaces."""
@@ -79,16 +79,17 @@ class TransitFilter(Service):
         return await self._table.wait_attempted() or not self.rules.families
 
     async def _follow_host(self) -> None:
-        with closing(HostWatch.open(self._interface, "routes")) as watch:
+        with closing(HostWatch.open(self._interface, "routes", networks=lambda: self._mesh)) as watch:
             while True:
                 if self._enabled:
-                    self._reconciler.wake()
+                    self._reconciler.wake_sparingly()
                 await watch.changed()
 
     async def _poll(self) -> None:
         while True:
             await asyncio.sleep(POLL_INTERVAL_S)
-            if await asyncio.to_thread(self._without_router) != self._enabled:
+            # This reads a few small files. A thread would only add two wake-ups.
+            if self._without_router() != self._enabled:
                 self._reconciler.wake()
 
     def _without_router(self) -> Mapping[int, Enabled]:
@@ -108,7 +109,12 @@ class TransitFilter(Service):
     def _read_interfaces(self) -> Transit:
         with RouteSocket() as netlink:
             ours = {"lo", self._interface, DEVICES_INTERFACE, *host.bridges(netlink, self._interface, self._mesh)}
-            names = [name for _, name in socket.if_nameindex() if name not in ours and not _needs_forwarding(name)]
+            others = {
+                index: name for index, name in socket.if_nameindex() if name not in ours and not _needs_forwarding(name)
+            }
+            # A veth that came later is never closed, and a host can have thousands.
+            skipped = netlink.veth_indexes().difference(*(enabled.interfaces for enabled in self._enabled.values()))
+            names = (name for index, name in others.items() if index not in skipped)
             links = [link for link in map(netlink.link, names) if link is not None]
         families = {}
         for version, enabled in self._enabled.items():
@@ -119,7 +125,7 @@ class TransitFilter(Service):
             tunnel=self._interface,
             families=families,
             bridges=frozenset(link.name for link in links if link.kind == "bridge" and link.name in closed),
-            like_docker=frozenset(name for name in (*names, *ours) if name.startswith("br-")),
+            like_docker=frozenset(name for name in (*others.values(), *ours) if name.startswith("br-")),
             has_conntrack=features.has(features.CT),
             has_counters=features.has(features.COUNTER),
         )

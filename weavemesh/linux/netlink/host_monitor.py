@@ -9,15 +9,17 @@ import asyncio
 import socket
 import struct
 import sys
-from collections.abc import Iterator, Mapping
+from collections.abc import Callable, Collection, Iterator, Mapping
 from pathlib import Path
 from typing import Final, Literal, Self
 
 from pyroute2.netlink import rtnl
 
+from weavemesh.base.cpu_budget import CpuBudget, cpu_time_s
 from weavemesh.base.debounce import interval_after
+from weavemesh.base.types import IPNetwork
 from weavemesh.linux.interface_names import HOST_PREFIX
-from weavemesh.linux.netlink.rtnetlink import LOOPBACK_INDEX, PROTOCOL
+from weavemesh.linux.netlink.rtnetlink import LOOPBACK_INDEX, PROTOCOL, concerning
 from weavemesh.linux.netlink.sockets import RawMessage, ignore_ours, raw_attribute, raw_messages
 
 Kind = Literal["tunnel", "pods", "addresses", "routes"]
@@ -28,6 +30,8 @@ Kind = Literal["tunnel", "pods", "addresses", "routes"]
 - `addresses`: default routes, and the addresses of all other interfaces except IPv6 link-local addresses.
 - `routes`: third-party routes, routing rules, and the state of all interfaces.
 """
+Networks = Callable[[], Collection[IPNetwork] | None]
+"""Returns the networks whose routes a watcher follows at this moment (see `rtnetlink.concerning`), or None for all."""
 
 SETTLE_S: Final = 0.05
 """Time to wait after a notification, so that a burst of changes is reported only once."""
@@ -61,17 +65,21 @@ class HostWatch:
     Each instance watches one of these four, in the network namespace of the thread that calls `open`.
     """
 
-    def __init__(self, receiver: socket.socket, interface: str, kind: Kind) -> None:
+    def __init__(self, receiver: socket.socket, interface: str, kind: Kind, *, networks: Networks) -> None:
         self._socket = receiver
         self._interface = interface
         self._kind = kind
+        self._networks = networks
+        self._concerns = concerning(None)
+        self._budget = CpuBudget()
+        self._cpu_at_return_s = 0.0
         self._index = _index_of(interface)
         self._returned_at: float | None = None
         self.by: str | None = None
         """Name of the process that made the last reported change. None if it has exited or did not use netlink."""
 
     @classmethod
-    def open(cls, interface: str, kind: Kind) -> Self:
+    def open(cls, interface: str, kind: Kind, *, networks: Networks = lambda: None) -> Self:
         """Start watching for changes. `interface` names the tunnel device, which does not have to exist.
 
         Raises OSError if the netlink socket cannot be opened.
@@ -80,19 +88,19 @@ class HostWatch:
         receiver.setblocking(False)
         ignore_ours(receiver)
         receiver.bind((0, sum(1 << group - 1 for group in _GROUPS[kind])))
-        return cls(receiver, interface, kind)
+        return cls(receiver, interface, kind, networks=networks)
 
     async def changed(self, *, settle_s: float = SETTLE_S) -> None:
         """Wait for a watched change, then wait another `settle_s` for related changes.
 
         Changes made since the previous call returned also count, and all pending notifications are consumed together.
-        This method is throttled so that the caller spends at most a quarter of its time handling changes.
+        This method is throttled by what the caller does between two calls. Repairs of the tunnel and of pods may take a
+        quarter of the time, and following the host's own addresses and routes has a `CpuBudget`.
         """
         loop = asyncio.get_running_loop()
         returned_at, self._returned_at = self._returned_at, None
         if returned_at is not None:
-            took_s = loop.time() - returned_at
-            await asyncio.sleep(interval_after(took_s, at_least_s=0.0) - took_s)
+            await asyncio.sleep(self._pause_s(loop.time(), returned_at=returned_at))
         while True:
             arrived = loop.create_future()
             loop.add_reader(self._socket.fileno(), _set, arrived)
@@ -103,16 +111,25 @@ class HostWatch:
             await asyncio.sleep(settle_s)
             if self._has_changed():
                 self._returned_at = loop.time()
+                self._cpu_at_return_s = cpu_time_s()
                 return
 
     def close(self) -> None:
         """Stop watching for changes and close the netlink socket."""
         self._socket.close()
 
+    def _pause_s(self, now: float, *, returned_at: float) -> float:
+        if self._kind in ("tunnel", "pods"):
+            took_s = now - returned_at
+            return interval_after(took_s, at_least_s=0.0) - took_s
+        self._budget.spend(cpu_time_s() - self._cpu_at_return_s, now=now)
+        return self._budget.pause_s(now)
+
     def _has_changed(self) -> bool:
         """Read all pending netlink notifications, and return whether any is of the kind that was passed to `open`."""
         before, self._index = self._index, _index_of(self._interface)
         self.by, has_changed = None, False
+        self._concerns = concerning(self._networks())
         try:
             while True:
                 for message in raw_messages(self._socket.recv(_RECEIVE_BYTES)):
@@ -125,7 +142,8 @@ class HostWatch:
             return True
 
     def _kinds(self, message: RawMessage, index_before: int) -> Iterator[Kind]:
-        yield "routes"
+        if message.kind not in (rtnl.RTM_NEWROUTE, rtnl.RTM_DELROUTE):
+            yield "routes"
         match message.kind:
             case kind if kind in (rtnl.RTM_NEWLINK, rtnl.RTM_DELLINK):
                 index, flags = _LINK.unpack_from(message.content)
@@ -151,6 +169,12 @@ class HostWatch:
 
     def _kinds_of_route(self, message: RawMessage) -> Iterator[Kind]:
         length, protocol = _ROUTE.unpack_from(message.content)
+        is_of_concern = protocol == PROTOCOL or self._concerns(message.content)
+        # The kernel does not say which router a replaced route had.
+        if is_of_concern or message.flags & _REPLACE:
+            yield "routes"
+        if not is_of_concern:
+            return
         if length == 0:
             yield "addresses"
         # Another process has replaced a route, and the old route may have been ours.

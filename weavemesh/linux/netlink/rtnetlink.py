@@ -21,7 +21,7 @@ from pyroute2.netlink.rtnl.ndmsg import ndmsg
 from pyroute2.netlink.rtnl.rtmsg import rtmsg
 
 from weavemesh.base.own_pod import WORKLOAD
-from weavemesh.base.types import IPAddress, IPInterface, IPNetwork
+from weavemesh.base.types import SPECIFIC_PREFIX_LENGTH_MIN, IPAddress, IPInterface, IPNetwork
 from weavemesh.linux import claims
 from weavemesh.linux.netlink import sockets
 from weavemesh.linux.netlink.sockets import KernelError, Message, NetlinkSocket, Request, raw_attribute, request
@@ -57,6 +57,8 @@ _NO_LINK_LOCAL: Final = 1  # IN6_ADDR_GEN_MODE_NONE
 _TEMPORARY, _NODAD, _DEPRECATED, _TENTATIVE = 0x01, 0x02, 0x20, 0x40  # IFA_F_*
 _ONLINK, _CLONED = 0x4, 0x200  # RTNH_F_ONLINK, RTM_F_CLONED
 _PERMANENT: Final = 0x80  # NUD_PERMANENT
+_LINK_HEADER: Final = struct.Struct("=4xi8x")  # ifinfomsg: index
+_IFLA_LINKINFO, _IFLA_INFO_KIND = 18, 1
 _ADDRESS_HEADER: Final = struct.Struct("=BBBBI")  # ifaddrmsg
 _IFA_ADDRESS, _IFA_LOCAL = 1, 2
 _RTMSG = struct.Struct("=BB2xBBBBI")
@@ -178,6 +180,33 @@ async def in_thread(work: Callable[["RouteSocket"], T]) -> T:
     return await asyncio.to_thread(run)
 
 
+def concerning(networks: Collection[IPNetwork] | None) -> Callable[[memoryview], bool]:
+    """Return a test of whether an undecoded route can bear on `networks`. With None, every route does.
+
+    A host that speaks BGP can have a great many routes that do not: they lead to other networks, through routers that
+    are outside `networks` too. Default routes and routes without a single router always pass.
+    """
+    if networks is None:
+        return lambda _: True
+    prefixes = [(network.max_prefixlen, int(network.network_address), network.prefixlen) for network in networks]
+
+    def overlaps(packed: bytes, length: int) -> bool:
+        bits, number = 8 * len(packed), int.from_bytes(packed)
+        for network_bits, network, network_length in prefixes:
+            if network_bits == bits and (number ^ network) >> (bits - min(length, network_length)) == 0:
+                return True
+        return False
+
+    def concerns(route: memoryview) -> bool:
+        length = route[1]  # rtm_dst_len
+        if length < SPECIFIC_PREFIX_LENGTH_MIN or (gateway := raw_attribute(route, _RTMSG.size, _RTA_GATEWAY)) is None:
+            return True
+        destination = raw_attribute(route, _RTMSG.size, _RTA_DST) or b""
+        return overlaps(destination, length) or overlaps(gateway, 8 * len(gateway))
+
+    return concerns
+
+
 class RouteSocket(NetlinkSocket):
     """An rtnetlink socket that sends this module's requests, and reads links, addresses and routes."""
 
@@ -192,6 +221,16 @@ class RouteSocket(NetlinkSocket):
             if error.errno == errno.ENODEV:
                 return None
             raise
+
+    def veth_indexes(self) -> set[int]:
+        """Return the indexes of all veths. This takes a small part of the time that `link` needs for each."""
+        query = _link(attrs=[("IFLA_EXT_MASK", _SKIP_STATISTICS)])
+        indexes: set[int] = set()
+        for link in self.dump_raw(request("list interfaces", query, rtnl.RTM_GETLINK)):
+            information = raw_attribute(link.content, _LINK_HEADER.size, _IFLA_LINKINFO) or b""
+            if raw_attribute(memoryview(information), 0, _IFLA_INFO_KIND) == b"veth\0":
+                indexes.update(_LINK_HEADER.unpack_from(link.content))
+        return indexes
 
     def peer_of(self, link: Link) -> tuple[str, bool] | None:
         """Return the MAC address of a veth's other end and whether IPv6 is enabled there, or None if it is gone."""
@@ -293,17 +332,23 @@ class RouteSocket(NetlinkSocket):
         # Filter again, because kernels before Linux 4.20 ignore the protocol in the request.
         return tuple(route for route in self._routes(protocol or 0) if protocol in (None, route.protocol))
 
-    def others_routes(self) -> tuple[KernelRoute, ...]:
-        """Return every route that weavemesh did not add, from all tables.
+    def others_routes(self, networks: Collection[IPNetwork] | None = None) -> tuple[KernelRoute, ...]:
+        """Return the routes `concerning` the networks that weavemesh did not add, from all tables.
 
         Our own routes are skipped without being decoded, because a large mesh has many.
         """
-        return tuple(self._routes(0, wanted=lambda message: message[5] != PROTOCOL))
+        concerns = concerning(networks)
+        return tuple(self._routes(0, wanted=lambda message: message[5] != PROTOCOL and concerns(message)))
 
-    def unicast_routes_on(self, indexes: Collection[int]) -> tuple[KernelRoute, ...]:
-        """Return the unicast routes through these interfaces, from all tables."""
+    def unicast_routes_on(
+        self, indexes: Collection[int], *, networks: Collection[IPNetwork] | None
+    ) -> tuple[KernelRoute, ...]:
+        """Return the unicast routes `concerning` the networks through these interfaces, from all tables."""
+        concerns = concerning(networks)
 
         def choose(message: memoryview) -> bool:
+            if not concerns(message):
+                return False
             index = _number(raw_attribute(message, _RTMSG.size, _RTA_OIF))
             return index is None or index in indexes
 

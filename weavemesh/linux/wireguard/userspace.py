@@ -305,10 +305,11 @@ class Userspace:
         Linux net/unix/af_unix.c).
         """
         names = {str(self._path), str(self._path).removeprefix("/var")}
+        file_name = self._path.name
         with Path("/proc/thread-self/net/unix").open(encoding="utf-8", errors="replace") as listing:
             # Skip the header line. The columns are: Num RefCount Protocol Flags Type St Inode Path.
             next(listing, None)
-            fields = (line.rstrip("\n").split(maxsplit=7) for line in listing)
+            fields = (line.rstrip("\n").split(maxsplit=7) for line in listing if file_name in line)
             return any(len(f) == 8 and f[7] in names and int(f[3], 16) & _LISTENING for f in fields)
 
 

@@ -11,6 +11,7 @@ from weavemesh.base.logs import Event, log
 from weavemesh.base.problem import Problem
 from weavemesh.base.reconciler import Reconciler
 from weavemesh.base.service import Service
+from weavemesh.base.types import IPNetwork
 from weavemesh.config.agent_config import AgentConfig
 from weavemesh.credentials.identity import Identity
 from weavemesh.linux.netlink.host_monitor import HostWatch
@@ -197,7 +198,7 @@ class TunnelService(Service):
 
     async def _watch_device(self) -> None:
         """Watch the tunnel device, and trigger a repair whenever another process modifies it."""
-        with closing(HostWatch.open(self._config.interface, "tunnel")) as watch:
+        with closing(HostWatch.open(self._config.interface, "tunnel", networks=self._networks)) as watch:
             while True:
                 await watch.changed()
                 await asyncio.sleep(self._repairs.pause_s)
@@ -205,6 +206,11 @@ class TunnelService(Service):
                 self.kernel.invalidate()
                 self._pace.hurry()
                 self._reconciler.wake()
+
+    def _networks(self) -> tuple[IPNetwork, ...]:
+        """Return the networks that contain the destinations of all routes of the tunnel."""
+        routed = (route.network for route in self._peers.routes)
+        return *self._pool.networks(), *routed, *self._config.node_networks
 
     def _on_routes_changed(self) -> None:
         self._pace.hurry()

@@ -34,7 +34,7 @@ class Host(SampleKernel):
         for name, kind in {"eth0": "", "eth1": "", "docker0": "bridge"}.items():
             self.add_link(name, kind)
         idle = SimpleNamespace(changed=forever, close=list)
-        patch.setattr("weavemesh.linux.netlink.host_monitor.HostWatch.open", lambda *_: idle)
+        patch.setattr("weavemesh.linux.netlink.host_monitor.HostWatch.open", lambda *_, **__: idle)
         patch.setattr("weavemesh.linux.nftables.ruleset.watch", lambda *_: nullcontext())
         patch.setattr("weavemesh.linux.host.bridges", lambda *_: ())
         patch.setattr(NftTableGuard, "_apply", self._apply)

@@ -6,7 +6,6 @@ from contextlib import suppress
 from typing import Final
 
 from weavemesh.base import codes
-from weavemesh.base.cpu_budget import CpuBudget, cpu_time_s
 from weavemesh.base.debounce import interval_after
 from weavemesh.base.doubling_delay import DoublingDelay
 from weavemesh.base.notifier import Notifier
@@ -52,9 +51,6 @@ class Reconciler:
         """The problems that the last call of `reconcile` returned."""
         self.passes: Notifier[()] = Notifier("the end of a reconcile pass")
         self._woken, self._hurried = asyncio.Event(), asyncio.Event()
-        self._budget = CpuBudget()
-        self._postponed: asyncio.TimerHandle | None = None
-        """The timer for a change that `wake_sparingly` has postponed."""
         # `_generation` counts the calls of `wake`. `_attempted` is the count at which the last finished reconciliation
         # began, and `_applied` is the count at which the last successful one began.
         self._generation = self._attempted = self._applied = 0
@@ -63,18 +59,6 @@ class Reconciler:
         """Schedule a call of `reconcile`, because the desired or the actual state has changed."""
         self._generation += 1
         self._woken.set()
-
-    def wake_sparingly(self) -> None:
-        """Like `wake`, but for changes that other programs may make all the time.
-
-        While passes exceed their `CpuBudget`, the change waits for the budget, for another reason for a pass, or until
-        a caller waits for one.
-        """
-        loop = asyncio.get_running_loop()
-        if not (pause_s := self._budget.pause_s(loop.time())):
-            self.wake()
-        elif self._postponed is None:
-            self._postponed = loop.call_later(pause_s, self._end_postponement)
 
     def hurry(self) -> None:
         """Let the next pass begin without waiting for `interval_s` to elapse."""
@@ -103,9 +87,7 @@ class Reconciler:
             if self._delay is not None:
                 await self._delay()
             began = clock()
-            cpu_before_s = cpu_time_s()
             await self._pass()
-            self._budget.spend(cpu_time_s() - cpu_before_s, now=clock())
             if self.problems:
                 retry_s = backoff.take()
             else:
@@ -118,14 +100,7 @@ class Reconciler:
                     pause_s = min(pause_s, self._pause_s_max)
                 await _wait(self._hurried, timeout_s=pause_s)
 
-    def _end_postponement(self) -> None:
-        if self._postponed is not None:
-            self._postponed.cancel()
-            self._postponed = None
-            self.wake()
-
     async def _pass(self) -> None:
-        self._end_postponement()
         generation = self._generation
         self._woken.clear()
         self._hurried.clear()
@@ -147,7 +122,6 @@ class Reconciler:
         self.passes.notify()
 
     def _awaited_generation(self) -> int:
-        self._end_postponement()
         if self._woken.is_set():
             self.hurry()
         return self._generation

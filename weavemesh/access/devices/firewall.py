@@ -67,8 +67,8 @@ class DeviceFirewall:
         await self._internet_changed.wait_until(lambda: self._with_internet)
         with closing(HostWatch.open(self._host.config.interface, "routes", networks=lambda: ())) as watch:
             while True:
-                if self._with_internet and self._is_enabled:
-                    self._reconciler.wake_sparingly()
+                if self._with_internet:
+                    self._wake()
                 await watch.changed()
 
     async def apply(self, *, is_enabled: bool, with_internet: Collection[IPv4Address] = ()) -> tuple[Problem, ...]:

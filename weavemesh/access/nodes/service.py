@@ -116,7 +116,7 @@ class NodeService(Service):
             while True:
                 await watch.changed()
                 self._is_host_changed = True
-                self._reconciler.wake_sparingly()
+                self._reconciler.wake()
 
     async def _keep_looking_up(self) -> None:
         while True:

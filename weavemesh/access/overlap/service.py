@@ -117,10 +117,9 @@ class OverlapService(Service):
 
     async def _watch_host(self) -> None:
         with closing(HostWatch.open(self._host.config.interface, "routes", networks=self._networks)) as watch:
-            self._reconciler.wake()
             while True:
+                self._reconciler.wake()
                 await watch.changed()
-                self._reconciler.wake_sparingly()
 
     def _networks(self) -> tuple[IPNetwork, ...]:
         return *self._ranges, *(route.network for route in self._host.peers.routes)

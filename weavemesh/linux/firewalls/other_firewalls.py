@@ -15,7 +15,6 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from weavemesh.base import supervision
 from weavemesh.base.errors import UserError
 from weavemesh.base.logs import Event, log
 from weavemesh.base.notifier import Notifier
@@ -42,13 +41,13 @@ class OtherFilters:
     """Makes third-party firewalls accept the mesh's traffic by adding rules to them, and reports those that still drop
     it.
 
-    It inspects the firewalls whenever their rules change, within a `CpuBudget`. The added rules remain after it stops.
+    It inspects the firewalls whenever their rules change. The added rules remain after it stops.
     """
 
     def __init__(self, interface: str) -> None:
         """Create the checker. `interface` is the name of the tunnel device."""
         self._traffic = Traffic(interface=interface)
-        self._reconciler = Reconciler(self._reconcile, interval_s=PAUSE_S)
+        self._reconciler = Reconciler(self._reconcile, interval_s=PAUSE_S, resync_s=INTERVAL_S)
         self._has_changed = False
         """True if the firewalls' rules, or the traffic that they must accept, have changed since the last inspection.
         """
@@ -90,12 +89,11 @@ class OtherFilters:
     def _set_traffic(self, traffic: Traffic) -> None:
         if traffic != self._traffic:
             self._traffic = traffic
-            self._has_changed = True
-            self._reconciler.wake()
+            self._on_change()
 
     def _on_change(self) -> None:
         self._has_changed = True
-        self._reconciler.wake_sparingly()
+        self._reconciler.wake()
 
     async def problems(self) -> tuple[Problem, ...]:
         """Return the problems that third-party firewalls cause, waiting briefly for any pending inspection of their
@@ -108,17 +106,6 @@ class OtherFilters:
 
     async def run(self) -> None:
         """Run the firewall checks until cancelled."""
-        await supervision.supervise(self._follow_changes, self._poll)
-
-    async def _poll(self) -> None:
-        has_legacy = bool(iptables.legacy_versions())
-        while True:
-            await asyncio.sleep(LEGACY_INTERVAL_S if has_legacy else INTERVAL_S)
-            has_legacy = bool(iptables.legacy_versions())
-            if has_legacy or self._problems:
-                self._reconciler.wake_sparingly()
-
-    async def _follow_changes(self) -> None:
         while True:
             try:
                 with ruleset.watch(None, self._on_change):
@@ -134,6 +121,7 @@ class OtherFilters:
         backoff.
         """
         has_changed, self._has_changed, has_legacy = self._has_changed, False, iptables.legacy_versions()
+        self._reconciler.resync_s = LEGACY_INTERVAL_S if has_legacy else INTERVAL_S
         if self._traffic.mesh and (has_changed or has_legacy or self._problems):
             findings = await asyncio.to_thread(checks.find, self._traffic)
             self.blocked, self.drops_pods = frozenset(findings.blocked), findings.drops_pods

@@ -82,7 +82,7 @@ class TransitFilter(Service):
         with closing(HostWatch.open(self._interface, "routes", networks=lambda: self._mesh)) as watch:
             while True:
                 if self._enabled:
-                    self._reconciler.wake_sparingly()
+                    self._reconciler.wake()
                 await watch.changed()
 
     async def _poll(self) -> None:

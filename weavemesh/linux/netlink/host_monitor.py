@@ -15,7 +15,6 @@ from typing import Final, Literal, Self
 
 from pyroute2.netlink import rtnl
 
-from weavemesh.base.cpu_budget import CpuBudget, cpu_time_s
 from weavemesh.base.debounce import interval_after
 from weavemesh.base.types import IPNetwork
 from weavemesh.linux.interface_names import HOST_PREFIX
@@ -71,8 +70,6 @@ class HostWatch:
         self._kind = kind
         self._networks = networks
         self._concerns = concerning(None)
-        self._budget = CpuBudget()
-        self._cpu_at_return_s = 0.0
         self._index = _index_of(interface)
         self._returned_at: float | None = None
         self.by: str | None = None
@@ -94,13 +91,13 @@ class HostWatch:
         """Wait for a watched change, then wait another `settle_s` for related changes.
 
         Changes made since the previous call returned also count, and all pending notifications are consumed together.
-        This method is throttled by what the caller does between two calls. Repairs of the tunnel and of pods may take a
-        quarter of the time, and following the host's own addresses and routes has a `CpuBudget`.
+        This method is throttled so that the caller spends at most a quarter of its time handling changes.
         """
         loop = asyncio.get_running_loop()
         returned_at, self._returned_at = self._returned_at, None
         if returned_at is not None:
-            await asyncio.sleep(self._pause_s(loop.time(), returned_at=returned_at))
+            took_s = loop.time() - returned_at
+            await asyncio.sleep(interval_after(took_s, at_least_s=0.0) - took_s)
         while True:
             arrived = loop.create_future()
             loop.add_reader(self._socket.fileno(), _set, arrived)
@@ -111,19 +108,11 @@ class HostWatch:
             await asyncio.sleep(settle_s)
             if self._has_changed():
                 self._returned_at = loop.time()
-                self._cpu_at_return_s = cpu_time_s()
                 return
 
     def close(self) -> None:
         """Stop watching for changes and close the netlink socket."""
         self._socket.close()
-
-    def _pause_s(self, now: float, *, returned_at: float) -> float:
-        if self._kind in ("tunnel", "pods"):
-            took_s = now - returned_at
-            return interval_after(took_s, at_least_s=0.0) - took_s
-        self._budget.spend(cpu_time_s() - self._cpu_at_return_s, now=now)
-        return self._budget.pause_s(now)
 
     def _has_changed(self) -> bool:
         """Read all pending netlink notifications, and return whether any is of the kind that was passed to `open`."""

@@ -4,8 +4,8 @@ It prints Markdown tables, with Debian sid's Nebula beside weavemesh (see `nebul
 are those of the agent or of Nebula, with their threads and the commands that they run, but without wireguard-go.
 
 - `wakeups`: how often a thread goes to sleep and wakes again, as the mean of six hosts without any other work.
-- `loads`: each host has one of the `host_loads`, first at rest, and then while it changes. The host with the sockets
-  also shows the CPU time of the agent's periodic look at them. The benchmark fails if that exceeds `LOOK_MS_MAX`.
+- `loads`: each host has one of the `host_loads`, first at rest, and then while it changes. It also prints the CPU time
+  of one periodic look at the sockets and at the conntrack entries, and fails if the former exceeds `LOOK_MS_MAX`.
 """
 
 import argparse
@@ -27,6 +27,7 @@ from tests.bench.host_loads import CHANGES_PER_S, LOADS
 from tests.bench.nebula import Nebula, Weavemesh, cpu_s
 from tests.toolkit.lab import children_of
 from weavemesh.linux import tcp_sockets
+from weavemesh.linux.netlink import conntrack
 
 LOOK_MS_MAX = 25
 RANGE = ip_network("10.32.0.0/12")
@@ -85,10 +86,15 @@ def start_load(machine, name):
     return process
 
 
-def look_ms():
-    began = time.thread_time()
-    tcp_sockets.read(remote_in=RANGE)
-    return 1000 * (time.thread_time() - began)
+def look_ms(machine, look):
+    """Return the median CPU time of a function on that machine."""
+
+    def measure():
+        began = time.thread_time()
+        look()
+        return 1000 * (time.thread_time() - began)
+
+    return median(machine.call(measure) for _ in range(11))
 
 
 def measure_loads(lab, options):
@@ -108,8 +114,13 @@ def measure_loads(lab, options):
     rows = [(LOADS[name].__doc__, *(100 * share for share in row)) for name, *row in shares]
     headers = "% of a core, on a host with", "at rest", "Nebula", f"{CHANGES_PER_S} changes a second", "Nebula"
     print(tabulate(rows, headers, tablefmt="github", floatfmt=".2f"))
+    machines = dict(zip(names, ours.machines, strict=True))
+    if "conntrack" in names:
+        # An agent does this only for policies with domains, which these hosts lack.
+        took_ms = look_ms(machines["conntrack"], lambda: conntrack.connections(lambda _: False))
+        print(f"\nA look at the conntrack entries takes {took_ms:.0f} ms of CPU time.")
     if "sockets" in names:
-        took_ms = median(ours.machines[names.index("sockets")].call(look_ms) for _ in range(11))
+        took_ms = look_ms(machines["sockets"], lambda: tcp_sockets.read(remote_in=RANGE))
         print(f"\nA look at the sockets takes {took_ms:.0f} ms of CPU time.")
         if took_ms > LOOK_MS_MAX:
             raise SystemExit(f"FAILED: that is more than {LOOK_MS_MAX} ms")

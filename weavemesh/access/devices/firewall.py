@@ -65,7 +65,7 @@ class DeviceFirewall:
         example when the router reconnects.
         """
         await self._internet_changed.wait_until(lambda: self._with_internet)
-        with closing(HostWatch.open(self._host.config.interface, "routes")) as watch:
+        with closing(HostWatch.open(self._host.config.interface, "routes", networks=lambda: ())) as watch:
             while True:
                 if self._with_internet:
                     self._wake()

@@ -112,7 +112,7 @@ class NodeService(Service):
         )
 
     async def _watch_host(self) -> None:
-        with closing(HostWatch.open(self._config.interface, "routes")) as watch:
+        with closing(HostWatch.open(self._config.interface, "routes", networks=lambda: self._networks)) as watch:
             while True:
                 await watch.changed()
                 self._is_host_changed = True

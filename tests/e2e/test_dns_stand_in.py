@@ -15,7 +15,7 @@ from tests.toolkit.agent import addresses_of, file_of, kill_agent, resolve, star
 from tests.toolkit.changing_dns import set_resolvers
 from tests.toolkit.docker import dockerd
 from tests.toolkit.lab import wait_until
-from tests.toolkit.name_server import dnsmasq
+from tests.toolkit.name_server import dnsmasq, drop_queries
 from tests.toolkit.resolved import prepared, resolved
 from tests.toolkit.resolvers import CLIENTS, build_clients
 
@@ -195,3 +195,13 @@ def test_the_hosts_own_programs_keep_their_names(site):
         assert "secret" not in file_of(site[1], LOG).read_text()
         host.weavemesh("down")
         assert "mesh.internal" not in host.run("resolvectl", "domain").stdout
+
+
+@pytest.mark.long
+def test_resolvers_are_asked_over_tcp_if_the_host_says_so(site):
+    host, other, _ = site
+    host.write_file("/etc/resolv.conf", f"nameserver {UPSTREAM}\noptions use-vc\n", mode=0o644)
+    drop_queries(other)
+    web = host.add_pod("web")
+    host.weavemesh("stop")
+    wait_until(lambda: ANSWER in dig(web, "+notcp", "www.example.com"), what="the stand-in's response")

@@ -393,6 +393,7 @@ class DnsService(Service):
                 self._resolvers, signed=self._zone.signed, domain=self._domain or "", hosts=hosts, mesh=mesh
             ),
             containers=stand_in_plan.container_routes(self._services),
+            uses_tcp="use-vc" in self._resolvers.current().file.options,
         )
 
     # Sockets

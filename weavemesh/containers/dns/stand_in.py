@@ -34,6 +34,7 @@ DEVICE_CHECK_S: Final = 5.0
 
 _SO_DETACH_FILTER: Final = 27
 _SERVFAIL, _REFUSED = 2, 5
+_TRUNCATED: Final = 0x02
 _QUERY: Final = re.compile(
     # The header is that of a standard query with one question, and at most one additional record.
     rb"..[\0\x01].\0\x01\0{5}[\0\x01]"
@@ -64,6 +65,8 @@ class Plan(TypedDict):
     routes: Routes
     containers: Mapping[str, Routes]
     """The address of each container, and the routes that apply only to it."""
+    uses_tcp: bool
+    """True if the resolvers of the route `.` are asked over TCP."""
 
 
 class Query(NamedTuple):
@@ -125,18 +128,36 @@ def _error(query: Query, rcode: int) -> bytes:
     return response_to(query, bytes((0, 0, 0x80, 0x80 | rcode, 0, 1, 0, 0, 0, 0, 0, 0)))
 
 
-def _ask(server: tuple[str, int], query: Query) -> bytes:
+def _ask(server: tuple[str, int], query: Query, *, uses_tcp: bool) -> bytes:
     """Return a resolver's response with the client's ID. Raises OSError if none arrives."""
     # The query loses its options, so that the client gets no cookie (see `cookies`).
     wire = os.urandom(2) + query.start[2:] + (query.opt and query.opt + b"\0\0")
-    family, kind, _, _, address = socket.getaddrinfo(*server, type=socket.SOCK_DGRAM, flags=socket.AI_NUMERICHOST)[0]
+    kind = socket.SOCK_STREAM if uses_tcp else socket.SOCK_DGRAM
+    family, *_, address = socket.getaddrinfo(*server, type=kind, flags=socket.AI_NUMERICHOST)[0]
     with socket.socket(family, kind) as client:
         client.settimeout(TIMEOUT_S)
         client.connect(address)
-        client.send(wire)
-        while len(response := client.recv(65535)) < 12 or response[:2] != wire[:2]:
-            pass
+        response = _exchange_over_tcp(client, wire) if uses_tcp else _exchange(client, wire)
+    if len(response) > max(512, int.from_bytes(query.opt[3:5])):
+        return response_to(query, bytes((0, 0, 0x80 | _TRUNCATED, 0x80, 0, 1, 0, 0, 0, 0, 0, 0)))
     return query.start[:2] + response[2:]
+
+
+def _exchange(client: socket.socket, wire: bytes) -> bytes:
+    client.send(wire)
+    while len(response := client.recv(65535)) < 12 or response[:2] != wire[:2]:
+        pass
+    return response
+
+
+def _exchange_over_tcp(client: socket.socket, wire: bytes) -> bytes:
+    client.sendall(len(wire).to_bytes(2) + wire)
+    with client.makefile("rb") as stream:
+        size = int.from_bytes(stream.read(2))
+        response = stream.read(size)
+    if len(response) < max(12, size):
+        raise ConnectionError
+    return response
 
 
 class StandIn:
@@ -185,9 +206,10 @@ class StandIn:
         slots: threading.Semaphore,
     ) -> None:
         response = _error(query, _SERVFAIL)
+        uses_tcp = self._plan["uses_tcp"] and servers == self._plan["routes"]["."]
         for server in sorted(((host, port) for host, port in servers), key=self._failing.__contains__):
             try:
-                response = _ask(server, query)
+                response = _ask(server, query, uses_tcp=uses_tcp)
             except OSError:
                 self._failing.add(server)
                 continue

@@ -37,7 +37,9 @@ def plan_of(folder, signed=SIGNED):
         mesh=(UNIVERSE, ULA),
     )
     containers = {WEB: {}, OTHER: {}}
-    return stand_in.Plan(interface="lo", clients=[HOST, "10.32.0.0/24"], routes=routes, containers=containers)
+    return stand_in.Plan(
+        interface="lo", clients=[HOST, "10.32.0.0/24"], routes=routes, containers=containers, uses_tcp=False
+    )
 
 
 class Agent:

@@ -56,8 +56,13 @@ class Backoff:
         """Delay the next attempt, because the peer is dormant."""
         self.next_at = now + DORMANT_INTERVAL_S * rng.uniform(1 - BACKOFF_JITTER, 1 + BACKOFF_JITTER)
 
-    def end(self, now: float, lived_s: float, rng: random.Random) -> None:
-        """Schedule the next attempt after a link has ended. The link counts as a failure if `lived_s` is too short."""
+    def end(self, now: float, lived_s: float, rng: random.Random, *, was_silent: bool = False) -> None:
+        """Schedule the next attempt after a link has ended. The link counts as a failure if `lived_s` is too short.
+
+        A stable link that has fallen silent is dialled again at once, because updates may have waited for it already.
+        """
         if lived_s >= STABLE_LINK_S:
             self.attempts = 0
         self.fail(now, rng)
+        if was_silent and lived_s >= STABLE_LINK_S:
+            self.next_at = now

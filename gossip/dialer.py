@@ -59,8 +59,10 @@ class Dialer:
             is_reachable=is_reachable,
             lived_s=lived_s,
             now=now,
+            was_silent=link.is_silent,
         )
-        self.discovery.unlinked(link.peer, None if link.is_surplus else reason, lived_s=lived_s, now=now)
+        failure = None if link.is_surplus else reason
+        self.discovery.unlinked(link.peer, failure, lived_s=lived_s, now=now, was_silent=link.is_silent)
         self._retry_redirecting_targets(now)
 
     def peer_known(self, peer: PeerName, now: float) -> None:

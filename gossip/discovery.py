@@ -273,12 +273,14 @@ class Discovery:
             if known_peer is not None and (peer != self._me or target == known_peer.first_address):
                 known_peer.found_instead = peer
 
-    def unlinked(self, peer: PeerName, failure: Reason | None, *, lived_s: float, now: float) -> None:
+    def unlinked(
+        self, peer: PeerName, failure: Reason | None, *, lived_s: float, now: float, was_silent: bool = False
+    ) -> None:
         """Handle the end of the last link to `peer`. `failure` is None if the link was closed deliberately."""
         known_peer = self._known.get(peer)
         if known_peer is not None:
             known_peer.without_link_since = now
-            known_peer.backoff.end(now, lived_s, self._rng)
+            known_peer.backoff.end(now, lived_s, self._rng, was_silent=was_silent)
             known_peer.failure = failure
 
     def deadline(self, *, linked_count: int, unreachable_count: int) -> float | None:

@@ -2,19 +2,19 @@
 
 A neighbour may be silent because it is dead, because the connection to it is broken, or because either end is slow.
 
-    silent for SUSPECT_S         The peer becomes suspect. It is pinged more often, and unicasts avoid its link. Up to
+    silent for `suspect_s`       The peer becomes suspect. It is pinged more often, and unicasts avoid its link. Up to
                                  HELPERS of its other neighbours are sent an `IndirectPing`.
     a helper hears the peer      The helper replies with an `IndirectAck`, at the latest on the peer's next frame.
     the peer sends a frame       The suspicion is cleared.
-    silent for SILENCE_MAX_S     Without an ack, the link is closed. Once all the peer's neighbours have closed their
+    silent for `timeout_s`       Without an ack, the link is closed. Once all the peer's neighbours have closed their
                                  links, every peer knows that it is dead.
     silent for SILENCE_ACKED_S   The link is closed despite an ack: the peer is alive, but the connection is broken.
 
 A slow peer sends no frames, but its kernel still acknowledges our pings. Each TCP acknowledgement restarts these three
 timeouts, for up to SILENCE_SLOW_S. Unicasts to other peers avoid a slow peer, and nothing else is done about it.
 
-All timeouts are extended while this host is overloaded (`adaptive_timeout.py`). The messages are signed unicasts on
-MESH_CHANNEL.
+`suspect_s` and `timeout_s` belong to the link's heartbeat (`heartbeat.py`). All timeouts are extended while this host
+is overloaded (`adaptive_timeout.py`). The messages are signed unicasts on MESH_CHANNEL.
 """
 
 from __future__ import annotations
@@ -25,20 +25,11 @@ from typing import assert_never
 import msgspec
 
 from gossip.context import Context
-from gossip.link import HEARTBEAT_INTERVAL_S, Link
+from gossip.heartbeat import LONG_HEARTBEAT, SHORT_HEARTBEAT
+from gossip.link import Link
 from gossip.record import Count, Name
 from gossip.router import Router
 from gossip.types import PeerName
-
-SUSPECT_S = 2.75
-"""How long a neighbour may be silent before we suspect that it is dead. By then its heartbeat is a second overdue, and
-there is still time to ask other peers to ping it before the link times out.
-"""
-
-SILENCE_MAX_S = 3.5
-"""How long a neighbour may be silent before its link is closed, unless another peer confirms that it is alive. The
-value lets all peers learn of a failure within 5 s. TCP alone would take minutes to detect one.
-"""
 
 SILENCE_ACKED_S = 8.0
 """Extended timeout after which the link to a silent neighbour is closed.
@@ -57,9 +48,10 @@ HELPERS = 3
 less than 1 % of cases.
 """
 
-FRESH_S = 0.5
+FRESH_S = 0.25
 """When another peer asks whether one of our neighbours is alive, we confirm it without a ping if we have heard from
-that neighbour within this time.
+that neighbour within this time. It is well below the time between a due heartbeat and the suspicion, so that the last
+frame of a dead neighbour is never that fresh.
 """
 
 REQUESTERS_MAX = 32
@@ -107,14 +99,15 @@ class FailureDetector:
 
     def review_at(self, link: Link) -> float:
         """Return when `review` is next due for an established link if its peer stays silent."""
+        limit_s = self._timeouts.extend(link.heartbeat.suspect_s)
         if not link.is_silent:
-            return link.heard_at + self._timeouts.extend(SUSPECT_S)
-        suspect_at = inf if link.suspicion else link.host_heard_at + self._timeouts.extend(SUSPECT_S)
+            return link.heard_at + limit_s
+        suspect_at = inf if link.suspicion else link.host_heard_at + limit_s
         return min(suspect_at, self.times_out_at(link))
 
     def times_out_at(self, link: Link) -> float:
         """Return when `link` will be closed if its peer stays silent."""
-        limit_s = SILENCE_MAX_S if link.is_established and link.acked_by is None else SILENCE_ACKED_S
+        limit_s = link.heartbeat.timeout_s if link.is_established and link.acked_by is None else SILENCE_ACKED_S
         extend = self._timeouts.extend
         return min(link.host_heard_at + extend(limit_s), link.heard_at + extend(SILENCE_SLOW_S))
 
@@ -133,7 +126,7 @@ class FailureDetector:
         `send_indirect_pings` later asks other peers to ping it. That has to wait until the gossip routes have been
         recomputed, so that the requests do not travel over `link`.
         """
-        limit_s = self._timeouts.extend(SUSPECT_S)
+        limit_s = self._timeouts.extend(link.heartbeat.suspect_s)
         if not link.is_silent:
             if now < link.heard_at + limit_s:
                 return
@@ -141,7 +134,7 @@ class FailureDetector:
             self._router.avoid(self._silent_peers())
         if link.tcp_silence_s is not None:
             link.tcp_heard_at = max(link.tcp_heard_at, now - link.tcp_silence_s())
-        if now < link.tcp_heard_at + SUSPECT_S:
+        if now < link.tcp_heard_at + link.heartbeat.suspect_s:
             link.suspicion, link.acked_by = 0, None
         elif not link.suspicion and now >= link.host_heard_at + limit_s:
             self._number += 1
@@ -218,4 +211,7 @@ class FailureDetector:
         return tuple(link.peer for link in self._links.currents() if link.is_silent)
 
 
-assert HEARTBEAT_INTERVAL_S + 1 <= SUSPECT_S < SILENCE_MAX_S < SILENCE_ACKED_S < SILENCE_SLOW_S
+assert all(
+    heartbeat.overdue_s + FRESH_S < heartbeat.suspect_s < heartbeat.timeout_s < SILENCE_ACKED_S < SILENCE_SLOW_S
+    for heartbeat in (SHORT_HEARTBEAT, LONG_HEARTBEAT)
+)

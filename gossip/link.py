@@ -21,6 +21,7 @@ from math import inf
 
 from msgspec import Struct, field
 
+from gossip.heartbeat import SHORT_HEARTBEAT, Heartbeat
 from gossip.record import Rank
 from gossip.token_bucket import TokenBucket
 from gossip.types import LinkId, PeerName
@@ -33,14 +34,6 @@ costs a socket, TLS buffers and heartbeats.
 
 LINKS_PER_PEER_MAX = 8
 """Maximum number of links to the same peer. Duplicates exist only briefly, after simultaneous dials or a restart."""
-
-HEARTBEAT_INTERVAL_S = 1.75
-"""Interval between heartbeats. The peer that dialled sends a ping and the other replies, so both ends receive a frame
-in each interval.
-"""
-
-OVERDUE_S = HEARTBEAT_INTERVAL_S + 0.5
-"""Silence after which the end that did not dial sends pings too, so that TCP has something to acknowledge."""
 
 SUSPECT_PING_INTERVAL_S = 0.5
 """Interval between pings to a neighbour that we suspect is dead. Unlike ordinary heartbeats, these pings are also sent
@@ -118,6 +111,7 @@ class Link(Struct, eq=False, kw_only=True):
     is_established: bool = False
     is_confirmed: bool = False
     rtt_s: float | None = None
+    heartbeat: Heartbeat = SHORT_HEARTBEAT
     ping_at: float = 0.0
     ping_number: int = 0
     pings: dict[int, float] = field(default_factory=dict)
@@ -220,14 +214,14 @@ class Link(Struct, eq=False, kw_only=True):
         """Return when our next ping is due, or infinity if the remote end is responsible for sending pings."""
         if self.outbound or self.suspicion:
             return self.ping_at
-        return inf if self.tcp_silence_s is None else max(self.ping_at, self.heard_at + OVERDUE_S)
+        return inf if self.tcp_silence_s is None else max(self.ping_at, self.heard_at + self.heartbeat.overdue_s)
 
     def next_ping(self, now: float) -> int:
         """Record that a ping is being sent now, and schedule the next one. Return the sequence number to put in the
         ping.
         """
         self.ping_number += 1
-        self.ping_at = now + (SUSPECT_PING_INTERVAL_S if self.suspicion else HEARTBEAT_INTERVAL_S)
+        self.ping_at = now + (SUSPECT_PING_INTERVAL_S if self.suspicion else self.heartbeat.interval_s)
         self.pings[self.ping_number] = now
         if len(self.pings) > PINGS_MAX:
             del self.pings[next(iter(self.pings))]

@@ -24,8 +24,9 @@ from gossip.dialer import Dialer
 from gossip.document_sync import DocumentSync
 from gossip.errors import LocalMisuse, RemoteViolation
 from gossip.events import LinkOpened
-from gossip.failure_detector import SILENCE_MAX_S, FailureDetector
-from gossip.link import HEARTBEAT_INTERVAL_S, LINKS_MAX, LINKS_PER_PEER_MAX, Link
+from gossip.failure_detector import FailureDetector
+from gossip.heartbeat import LONG_HEARTBEAT
+from gossip.link import LINKS_MAX, LINKS_PER_PEER_MAX, Link
 from gossip.link_trimmer import LinkTrimmer
 from gossip.record_sync import RecordSync
 from gossip.router import Router
@@ -40,9 +41,18 @@ SELF_LINKS_MAX = 4
 copy of this machine that dials us at the same moment adds another.
 """
 
-PING_EARLY_S = HEARTBEAT_INTERVAL_S / 2
-"""How early a ping may be sent so that it goes out together with another link's ping. The heartbeats of all links soon
-align, so an idle agent wakes up only once per interval. A wake-up costs more CPU time than a ping.
+SELF_LINK_TIMEOUT_S = 3.5
+"""How long such a link waits for the Hello that shows where it leads."""
+
+PING_EARLY_SHARE = 0.5
+"""The share of its interval by which a ping may be early, so that it goes out together with another link's ping. The
+heartbeats of all links soon align, so an idle agent wakes up only once per interval. A wake-up costs more CPU time than
+a ping.
+"""
+
+RESYNC_FOR_S = 3.0
+"""For how long after the loss of a silent link each new link starts with anti-entropy. Updates may have been lost with
+the old link, although no peer has become unreachable.
 """
 
 LINK_US = 2000
@@ -76,6 +86,7 @@ class LinkManager:
         self._shares = context.shares
         self._outbox = context.outbox
         self._serial = 0
+        self._silent_link_lost_at = -inf
         self._self_links: dict[LinkId, tuple[LinkOpened, float]] = {}
 
     def opened(self, event: LinkOpened, now: float) -> None:
@@ -128,6 +139,8 @@ class LinkManager:
         link.features = frozenset(hello.features) & frozenset(wire.FEATURES)
         if not link.outbound and wire.DIRECT_FEATURE not in hello.features:
             link.tcp_silence_s = None
+        if link.tcp_silence_s is not None and wire.LONG_HEARTBEAT_FEATURE in hello.features:
+            link.heartbeat = LONG_HEARTBEAT
         self._links.establish(link, peer_epoch=hello.epoch, serial=hello.serial)
         # The ping is sent first, because it also tells the remote end that its Hello has arrived.
         self._outbox.send(link.ident, Ping(link.next_ping(now)))
@@ -139,7 +152,7 @@ class LinkManager:
             self._outbox.send(link.ident, Records((known.record,)))
         is_new = not self._router.is_reachable(link.peer) or self._store.rank(link.peer)[0] < hello.epoch
         self._publish_neighbours(is_urgent=is_new, now=now)
-        if link.outbound and is_new:
+        if (link.outbound and is_new) or now < self._silent_link_lost_at + RESYNC_FOR_S:
             self._record_sync.state_hash(link, self._document_sync.fingerprint())
 
     def confirm(self, link: Link, now: float) -> None:
@@ -175,6 +188,7 @@ class LinkManager:
         self._links.remove(link)
         if link.is_silent:
             self.failure_detector.gone()
+            self._silent_link_lost_at = now
         self._dialer.unlinked(link, reason, is_reachable=self._router.is_reachable(link.peer), now=now)
         self._publish_neighbours(is_urgent=not link.is_surplus, now=now)
 
@@ -187,11 +201,12 @@ class LinkManager:
             if now >= self.failure_detector.times_out_at(link):
                 self.close(link, self.failure_detector.close_reason(link, now), now)
                 continue
-            early_s = PING_EARLY_S if is_ping_due and link.outbound and not link.suspicion else 0.0
+            may_be_early = is_ping_due and link.outbound and not link.suspicion
+            early_s = PING_EARLY_SHARE * link.heartbeat.interval_s if may_be_early else 0.0
             if link.is_established and now >= link.ping_due_at() - early_s:
                 self.ping(link, now)
         for ident, (_, opened_at) in list(self._self_links.items()):
-            if now >= opened_at + SILENCE_MAX_S:
+            if now >= opened_at + SELF_LINK_TIMEOUT_S:
                 self._close_self_link(ident, OURSELVES_REASON)
         for surplus in self._link_trimmer.choose(now):
             surplus.is_surplus = True
@@ -212,7 +227,7 @@ class LinkManager:
 
     def deadline(self) -> float | None:
         """Return when `tick` must next close a surplus link or a link to ourselves, or None if there is none."""
-        due = [opened_at + SILENCE_MAX_S for _, opened_at in self._self_links.values()]
+        due = [opened_at + SELF_LINK_TIMEOUT_S for _, opened_at in self._self_links.values()]
         if (trim_at := self._link_trimmer.deadline()) is not None:
             due.append(trim_at)
         return min(due, default=None)
@@ -276,7 +291,7 @@ class LinkManager:
         self._outbox.close(ident, reason)
 
     def _hello(self, serial: int, *, is_direct: bool = False) -> Hello:
-        features = (*wire.FEATURES, wire.DIRECT_FEATURE) if is_direct else wire.FEATURES
+        features = (*wire.FEATURES, wire.DIRECT_FEATURE, wire.LONG_HEARTBEAT_FEATURE) if is_direct else wire.FEATURES
         return Hello(wire.WIRE_OLDEST, wire.WIRE_NEWEST, self._own_record.epoch, serial, features)
 
     def _refuse(self, event: LinkOpened, reason: str, now: float) -> None:

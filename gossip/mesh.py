@@ -7,6 +7,7 @@ The components are in these modules:
 
     context.py            holds the state that all components share
     link_manager.py       opens, monitors and closes links; link.py holds the state of a link
+    heartbeat.py          says how often a link is pinged, and how long it may be silent
     failure_detector.py   decides which silent neighbours are dead, with timeouts from adaptive_timeout.py
     dialer.py             dials configured addresses (targets.py) and other known peers (discovery.py)
     link_trimmer.py       closes surplus links
@@ -39,7 +40,7 @@ from gossip.document import Document
 from gossip.document_sync import DocumentSync
 from gossip.errors import SnapshotCorrupt
 from gossip.frame_handler import FrameHandler
-from gossip.link import LINKS_MAX
+from gossip.link import LINKS_MAX, Link
 from gossip.link_manager import LinkManager
 from gossip.record import IsMember, Record, Signer, Verify
 from gossip.record_store import Merged
@@ -63,6 +64,12 @@ help.
 
 REPAIR_INTERVAL_S = 3.0
 """Interval between anti-entropy rounds, in which a state hash is sent to a random neighbour to find missed updates."""
+
+IDLE_AFTER_S = 30.0
+"""Time without a change after which anti-entropy slows down. An update can only be missed while something changes."""
+
+IDLE_REPAIR_INTERVAL_S = 60.0
+"""Interval between anti-entropy rounds from then on."""
 
 REPAIR_JITTER = 0.2
 """Fraction by which the anti-entropy interval varies at random, so that peers do not synchronise."""
@@ -136,6 +143,10 @@ class Mesh:
         self._shares, self._own_record, self._outbox = context.shares, context.own_record, context.outbox
         self._now = now
         self._repair_at = now
+        self._repaired_at = now
+        self._activity: tuple[object, ...] = ()
+        """What the last round of maintenance saw. If it differs in the next round, the mesh is not idle."""
+        self._active_at = now
         self._deadline: float | None = None
         self._work_due_at = inf
         """When the next timer is due, apart from those of documents and the heartbeats and timeouts of links."""
@@ -436,8 +447,23 @@ class Mesh:
         self._store.have_non_owners_changed = True
         self._repair_at = now + REPAIR_INTERVAL_S * self._context.rng.uniform(1 - REPAIR_JITTER, 1 + REPAIR_JITTER)
         neighbours = [link for link in self._links.currents() if not link.is_blocked]
-        if neighbours:
+        is_idle = self._note_activity(neighbours, now) >= IDLE_AFTER_S
+        if neighbours and (not is_idle or now >= self._repaired_at + IDLE_REPAIR_INTERVAL_S):
+            self._repaired_at = now
             self._record_sync.state_hash(self._context.rng.choice(neighbours), self._document_sync.fingerprint())
+
+    def _note_activity(self, neighbours: list[Link], now: float) -> float:
+        """Return for how many seconds nothing has happened by which we or a neighbour could have missed an update.
+
+        A peer that has missed an update sees no change of its own state. But it has then replaced a link or dropped a
+        frame, so these count too.
+        """
+        own_hash = self._record_sync.own_hash(self._document_sync.fingerprint())
+        activity = (own_hash, [link.ident for link in neighbours], self.counters())
+        if activity != self._activity:
+            self._activity = activity
+            self._active_at = now
+        return now - self._active_at
 
     def _settle(self, now: float) -> None:
         """Do the work that follows every change and timer tick: publish our record, update the routes, dial targets,

@@ -1,8 +1,8 @@
 """Replicates the records and channel messages of each peer to all other peers.
 
 New records are **pushed** promptly to all neighbours except their sender and their origin. Missed updates are
-**repaired** by anti-entropy: on a link to a new peer, and every few seconds on a random link, one end sends a
-StateHash. It contains a hash of all records and a digest of each channel.
+**repaired** by anti-entropy: on a link to a new peer, on one that replaces a silent link, and regularly on a random
+link, one end sends a StateHash. It contains a hash of all records and a digest of each channel.
 
     StateHash ->                                (the hash differs)
               <- Digest                         (all ranks)
@@ -144,10 +144,14 @@ class RecordSync:
         self._add_pending(link, {me: None})
         self._push_by(now + FORWARD_DELAY_S)
 
+    def own_hash(self, documents: bytes) -> wire.StateHash:
+        """Return the hashes of all that this peer replicates. `documents` is the hash of all documents."""
+        digests = tuple(wire.ChannelDigest(channel, gossiper.digest()) for channel, gossiper in self._channels.items())
+        return wire.StateHash(self._store.fingerprint(), digests, documents)
+
     def state_hash(self, link: Link, documents: bytes) -> None:
         """Send a StateHash on `link` to start anti-entropy. `documents` is the hash of all documents."""
-        digests = tuple(wire.ChannelDigest(channel, gossiper.digest()) for channel, gossiper in self._channels.items())
-        self._outbox.send(link.ident, wire.StateHash(self._store.fingerprint(), digests, documents))
+        self._outbox.send(link.ident, self.own_hash(documents))
 
     def state_hash_received(self, link: Link, frame: wire.StateHash, now: float) -> None:
         """Compare a neighbour's anti-entropy hashes with ours. If the records differ, send the ranks of our records.

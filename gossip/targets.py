@@ -227,18 +227,20 @@ class TargetTable:
         is_reachable: bool,
         lived_s: float,
         now: float,
+        was_silent: bool = False,
     ) -> None:
         """Update the targets of `peer` after its last link has ended, having lasted `lived_s` seconds.
 
         - `is_surplus`: the link was closed because there are enough links.
         - `is_redirected`: the peer suggested other peers to dial instead.
         - `is_reachable`: the peer is still reachable through other peers.
+        - `was_silent`: the peer had stopped answering on the link.
         """
         for state in self._states.values():
             if state.peer != peer or state.phase is not TargetPhase.LINKED:
                 continue
             self._wait(state, reason)
-            state.backoff.end(now, lived_s, self._rng)
+            state.backoff.end(now, lived_s, self._rng, was_silent=was_silent)
             if is_redirected:
                 state.backoff.next_at = max(state.backoff.next_at, now + REDIRECTED_S)
             state.is_surplus, state.is_redirected = is_surplus, is_redirected

@@ -74,6 +74,11 @@ DIRECT_FEATURE = "direct"
 its own kernel. Releases before 0.5 never list it.
 """
 
+LONG_HEARTBEAT_FEATURE = "long-heartbeat"
+"""Listed together with DIRECT_FEATURE, except by releases up to 0.6.0. If both ends list it, the link uses
+`heartbeat.LONG_HEARTBEAT`.
+"""
+
 Feature = Annotated[str, msgspec.Meta(max_length=32)]
 Address = Annotated[Target, msgspec.Meta(min_length=1, max_length=ADDRESS_CHARACTERS_MAX)]
 Channel = Annotated[str, msgspec.Meta(min_length=1, max_length=32)]

@@ -37,7 +37,7 @@ PACKET_ROUNDS, BULK_S, ECHO_S = 20, 1, 0.5
 OURS, BRIDGE, PTP = "weavemesh", "bridge + host-local", "ptp + host-local"
 KIB = 1024
 LATE_MAX_MS = 1000.0
-"""A neighbour in the mesh expects a heartbeat after 1.75 s, and suspects a failure after 2.75 s."""
+"""A neighbour in the mesh suspects a failure if a heartbeat is about this late."""
 REQUEST_INTERVAL_S = 0.01
 MTU = 1420
 """Of our pods on this machine. All plugins are compared with packets of the same size."""

@@ -488,7 +488,8 @@ def never_pushes(patch):
 
 
 def never_gives_up(patch):
-    patch.setattr(gossip.failure_detector, "SILENCE_MAX_S", 1e9)
+    """A silent link is never closed."""
+    patch.setattr(gossip.failure_detector.FailureDetector, "times_out_at", lambda *_args: 1e9)
 
 
 def never_explores(patch):

@@ -4,6 +4,7 @@ The limits are made small, so that a few dozen invented peers fill them.
 """
 
 import random
+from math import inf
 from typing import cast
 
 import pytest
@@ -169,7 +170,9 @@ def bytes_in(sim, seconds):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("attack", [Liar.flood_records, *FILLS])
-def test_all_is_as_before_a_minute_after_the_liar_has_left(attack):
+def test_all_is_as_before_a_minute_after_the_liar_has_left(attack, monkeypatch):
+    # Both meshes must send their hashes at the same pace, or the quiet one would be no measure for the answers.
+    monkeypatch.setattr(gossip.mesh, "IDLE_AFTER_S", inf)
     quiet = run_attack(0, lambda _: None)
     assert not quiet.blamed
     sim = run_attack(0, attack)

@@ -14,7 +14,7 @@ from random import Random
 
 from gossip import wire
 from gossip.document_sync import DIGEST_INTERVAL_S
-from gossip.link import HEARTBEAT_INTERVAL_S
+from gossip.heartbeat import SHORT_HEARTBEAT
 from gossip.mesh import REPAIR_INTERVAL_S
 from gossip.record import RANK_NONE
 from gossip.record_store import FINGERPRINT_BYTES, rank_hash
@@ -73,7 +73,7 @@ class LightNeighbour:
 
     async def send_heartbeats(self):
         for number in count(1):
-            await asyncio.sleep(HEARTBEAT_INTERVAL_S)
+            await asyncio.sleep(SHORT_HEARTBEAT.interval_s)
             self._send(wire.Ping(number))
 
     async def send_state_hashes(self):

@@ -37,6 +37,13 @@ def test_only_a_lasting_link_resets_the_backoff():
     assert (backoff.attempts, backoff.next_at) == (1, 200.0 + BACKOFF_FIRST_S)
 
 
+@pytest.mark.parametrize(("lived_s", "wait_s"), [(STABLE_LINK_S, 0.0), (STABLE_LINK_S - 1, BACKOFF_FIRST_S)])
+def test_only_a_lasting_link_is_dialled_at_once_after_silence(lived_s, wait_s):
+    backoff = Backoff(0.0)
+    backoff.end(100.0, lived_s, FixedRandom(), was_silent=True)
+    assert backoff.next_at == 100.0 + wait_s
+
+
 def test_reset_makes_the_next_attempt_due():
     backoff = Backoff(0.0)
     backoff.fail(0.0, FixedRandom())

@@ -4,7 +4,8 @@ import msgspec
 import pytest
 
 from gossip import wire
-from gossip.failure_detector import REQUESTERS_MAX, SILENCE_ACKED_S, SILENCE_MAX_S, SUSPECT_S, IndirectAck, IndirectPing
+from gossip.failure_detector import REQUESTERS_MAX, SILENCE_ACKED_S, IndirectAck, IndirectPing
+from gossip.heartbeat import SHORT_HEARTBEAT
 from gossip.unicast import write_unicast
 from gossip.wire import MESH_CHANNEL
 from tests.unit.gossip.transcript import NAMES, SIGNERS, Conversation, record
@@ -45,7 +46,7 @@ def asked(conversation):
 
 
 def test_indirect_pings_avoid_the_silent_link(conversation):
-    silence(conversation, SUSPECT_S - 0.15)
+    silence(conversation, SHORT_HEARTBEAT.suspect_s - 0.15)
     assert asked(conversation) == []
     silence(conversation, 0.3)
     assert sorted(asked(conversation)) == ["bob", "cat"]
@@ -59,7 +60,7 @@ def test_indirect_pings_avoid_the_silent_link(conversation):
 
 
 def test_one_frame_ends_the_suspicion(conversation):
-    silence(conversation, SUSPECT_S + 0.2)
+    silence(conversation, SHORT_HEARTBEAT.suspect_s + 0.2)
     conversation.say(1, wire.Pong(1))
     assert not any(link.is_suspect for link in conversation.mesh.links())
     silence(conversation, 0.2)
@@ -68,7 +69,7 @@ def test_one_frame_ends_the_suspicion(conversation):
 
 
 def test_silent_neighbour_without_ack_is_closed_soon(conversation):
-    silence(conversation, SILENCE_MAX_S - 0.1)
+    silence(conversation, SHORT_HEARTBEAT.timeout_s - 0.1)
     assert len(conversation.mesh.links()) == 2
     silence(conversation, 0.2)
     assert [link.peer for link in conversation.mesh.links()] == [NAMES["bob"]]
@@ -76,9 +77,9 @@ def test_silent_neighbour_without_ack_is_closed_soon(conversation):
 
 
 def test_silent_neighbour_with_ack_is_closed_later(conversation):
-    silence(conversation, SUSPECT_S + 0.2)
+    silence(conversation, SHORT_HEARTBEAT.suspect_s + 0.2)
     conversation.say(2, own("cat", IndirectAck(NAMES["ann"], 1)))
-    silence(conversation, SILENCE_ACKED_S - SUSPECT_S - 0.4)
+    silence(conversation, SILENCE_ACKED_S - SHORT_HEARTBEAT.suspect_s - 0.4)
     assert len(conversation.mesh.links()) == 2
     silence(conversation, 0.4)
     assert [link.peer for link in conversation.mesh.links()] == [NAMES["bob"]]
@@ -86,12 +87,12 @@ def test_silent_neighbour_with_ack_is_closed_later(conversation):
 
 
 def test_invalid_acks_are_ignored(conversation):
-    silence(conversation, SUSPECT_S + 0.2)
+    silence(conversation, SHORT_HEARTBEAT.suspect_s + 0.2)
     conversation.say(2, own("cat", IndirectAck(NAMES["ann"], 7)))
     conversation.say(2, own("ann", IndirectAck(NAMES["ann"], 1)))
     conversation.say(2, msgspec.structs.replace(own("cat", IndirectAck(NAMES["ann"], 1), sequence=2), signature=b"x"))
     conversation.say(2, own("cat", IndirectAck(NAMES["eve"], 1), sequence=3))
-    silence(conversation, SILENCE_MAX_S - SUSPECT_S)
+    silence(conversation, SHORT_HEARTBEAT.timeout_s - SHORT_HEARTBEAT.suspect_s)
     assert [link.peer for link in conversation.mesh.links()] == [NAMES["bob"]]
 
 
@@ -149,5 +150,5 @@ def test_busy_process_waits_longer_for_others(conversation):
         conversation.pass_time(7.0)
         conversation.say(1, wire.Pong(1))
         conversation.say(2, wire.Pong(1))
-    silence(conversation, SILENCE_MAX_S + 1.0)
+    silence(conversation, SHORT_HEARTBEAT.timeout_s + 1.0)
     assert len(conversation.mesh.links()) == 2, "its timers are late, so its timeouts are extended"

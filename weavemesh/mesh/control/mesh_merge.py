@@ -31,7 +31,7 @@ IDLE_S = 5.0
 """How long a host that has just been left with no peers and no containers waits before switching to another mesh.
 
 The delay lets all hosts learn that this host's ring is no longer in use. Updates cross the mesh in well under a second,
-and the link to a dead host is closed after 3.5 s.
+and the link to a dead host is closed after at most 4.25 s.
 """
 
 

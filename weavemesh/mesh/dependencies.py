@@ -4,7 +4,7 @@ import asyncio
 import os
 import re
 import time
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Container, Iterable, Iterator, Mapping
 from contextlib import suppress
 from functools import partial
 from ipaddress import ip_address
@@ -14,11 +14,12 @@ from typing import Final
 from weavemesh.base import api_server
 from weavemesh.base.errors import UserError
 from weavemesh.base.host_port import API_SERVER_PORT, split_address
-from weavemesh.base.types import IPAddress
+from weavemesh.base.types import Endpoint, IPAddress
 from weavemesh.config.agent_config import AgentConfig
 from weavemesh.linux import tcp_sockets, time_servers
 from weavemesh.linux.netlink import conntrack
 from weavemesh.linux.resolv_conf import host_resolvers
+from weavemesh.linux.wireguard.device import ObservedPeer
 from weavemesh.mesh.control.initial_peers import resolve, resolve_all
 from weavemesh.mesh.host import Host
 from weavemesh.mesh.tunnel.apply import Kernel
@@ -71,17 +72,29 @@ async def find(host: Host, *, kernel: Kernel, ssh_connection: str = "") -> Depen
     targets = await resolve_all([target.target for target in mesh.targets()])
     hosts = [address for addresses in targets.values() for address in addresses]
     hosts += _addresses(split_address(link.address)[0] for link in mesh.links() if link.established)
-    hosts += (
-        peer.endpoint.address
-        for peer in (device.peers if device else ())
-        if peer.endpoint and time.time() - (peer.last_handshake or 0) < HANDSHAKE_LIVE_S
-    )
+    chosen = {host.peers.chosen(peer) for peer in mesh.reachable()}
+    hosts += tunnel_addresses(device.peers if device else (), chosen=chosen, unix_now=time.time())
     return {
         **dict.fromkeys(hosts, _HOST),
         **await resolvers_and_proxy(host.config),
         **dict.fromkeys(await _api_servers() if host.config.node else (), _API_SERVER),
         **dict.fromkeys(await logins(ssh_connection), LOGIN),
     }
+
+
+def tunnel_addresses(
+    peers: Iterable[ObservedPeer], *, chosen: Container[Endpoint | None], unix_now: float
+) -> list[IPAddress]:
+    """Return the addresses of the tunnels that work, and none that a peer has only announced.
+
+    The session of an idle tunnel expires between its probes. So an endpoint also counts if it is among `chosen`, the
+    paths that were found to reachable peers.
+    """
+    return [
+        peer.endpoint.address
+        for peer in peers
+        if peer.endpoint and (peer.endpoint in chosen or unix_now - (peer.last_handshake or 0) < HANDSHAKE_LIVE_S)
+    ]
 
 
 async def of_new_host(config: AgentConfig, *, resolves_names: bool) -> Dependencies:

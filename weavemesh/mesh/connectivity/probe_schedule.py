@@ -43,8 +43,13 @@ and so avoids a stall of 3 s (RFC 6298 §5, with Linux's minimum timeout).
 """
 NEWLY_USED_WITHIN_S = 0.15
 """Maximum delay before a tunnel that starts to carry traffic is probed. Its last probe may be minutes old."""
-IDLE_PROBES_PER_SECOND = 0.5
-"""Rate of probes on all idle tunnels together. They only keep `weavemesh status` up to date."""
+IDLE_PROBES_PER_SECOND = 0.25
+"""Rate of probes on all idle tunnels together, apart from one. They keep `weavemesh status` up to date.
+
+Among 25 hosts, a lower rate saves nothing, because keepalive checks then take the place of the probes.
+"""
+ONLY_IDLE_TUNNEL_INTERVAL_S = 2.0
+"""Interval between probes on an idle tunnel that shares that rate with no other."""
 IDLE_INTERVAL_MIN_S = USED_INTERVAL_S
 """Shortest interval on an idle tunnel that is watched or does not answer. It needs no more probes than one in use."""
 IDLE_BACKOFF_MAX_S = 20.0
@@ -241,8 +246,8 @@ class ProbeSchedule:
     def _idle_interval_s(self, tunnel: Tunnel, now: float) -> float:
         """Return an idle tunnel's share of the common rate, or less if its agent is awaited or a client watches."""
         # Peers that have never answered are not counted, so that Sybil hosts do not slow the probes of real ones.
-        idle_tunnels = max(1, len(self.answered) - len(self.used))
-        interval_s = idle_tunnels / IDLE_PROBES_PER_SECOND
+        other_idle_tunnels = len(self.answered) - len(self.used) - 1
+        interval_s = max(ONLY_IDLE_TUNNEL_INTERVAL_S, other_idle_tunnels / IDLE_PROBES_PER_SECOND)
         if tunnel.agent_awaited_since is not None:
             waited_s = now - tunnel.agent_awaited_since
             backoff_s = retry_s(waited_s, shortest_s=IDLE_INTERVAL_MIN_S, longest_s=IDLE_BACKOFF_MAX_S)

@@ -30,7 +30,7 @@ PEER = PeerName("other")
 @pytest.fixture(autouse=True)
 def short_intervals(monkeypatch):
     monkeypatch.setattr(probe_schedule, "FIRST_PROBE_AFTER_S", 0.0)
-    monkeypatch.setattr(probe_schedule, "IDLE_PROBES_PER_SECOND", 100.0)
+    monkeypatch.setattr(probe_schedule, "ONLY_IDLE_TUNNEL_INTERVAL_S", 0.01)
     monkeypatch.setattr(probe_schedule, "IDLE_INTERVAL_MIN_S", 0.01)
 
 

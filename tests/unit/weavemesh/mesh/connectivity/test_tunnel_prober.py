@@ -161,7 +161,7 @@ def test_an_idle_tunnel_gets_no_fast_probes_after_a_loss():
     tunnels.run(10)
     while not tunnels.run(0.05, agent=0):
         pass
-    assert len(tunnels.run(10)) <= 1 + 10 * probe_schedule.IDLE_PROBES_PER_SECOND
+    assert len(tunnels.run(10)) <= 1 + 10 / probe_schedule.ONLY_IDLE_TUNNEL_INTERVAL_S
 
 
 def test_heavy_loss_that_has_ended_does_not_return_with_a_single_lost_probe():
@@ -242,12 +242,19 @@ def test_tunnels_in_use_are_probed_every_second_and_all_others_together_rarely()
     assert 1050 <= len(tunnels.run(100)) <= 1150
 
 
-@pytest.mark.parametrize("peers", [2, 100])
+@pytest.mark.parametrize("peers", [5, 100])
 def test_probes_of_idle_tunnels_are_spread_over_time(peers):
     tunnels = Tunnels(peers)
+    tunnels.run(400)
+    counts = [len(tunnels.run(40)) for _ in range(20)]
+    assert max(counts) <= 2 * 40 * probe_schedule.IDLE_PROBES_PER_SECOND and min(counts) >= 3
+
+
+@pytest.mark.parametrize(("peers", "interval_s"), [(1, 2), (2, 4), (5, 16), (24, 92)])
+def test_an_idle_tunnel_is_probed_more_rarely_in_a_larger_mesh(peers, interval_s):
+    tunnels = Tunnels(peers)
     tunnels.run(200)
-    counts = [len(tunnels.run(20)) for _ in range(20)]
-    assert max(counts) <= 2 * 20 * probe_schedule.IDLE_PROBES_PER_SECOND and min(counts) >= 3
+    assert len(tunnels.run(20 * interval_s)) == pytest.approx(20 * peers, rel=0.1)
 
 
 def test_silence_of_an_idle_tunnel_is_found_within_two_seconds_while_somebody_watches():

@@ -1,8 +1,9 @@
 """What an idle host sends and receives in a day, as root: python -m tests.bench.idle_host [HOSTS] [SECONDS].
 
-The hosts are those of `many_agents`, by default 25, and no program uses their tunnels. The last host's uplink is
-measured for SECONDS, by default 240: first without loss, and then while its router drops 12 % of the packets in each
-direction. Bytes include Ethernet headers. The benchmark fails if the loss more than doubles the traffic.
+The hosts are those of `many_agents`, by default 25, and no program uses their tunnels. They are measured three times
+for SECONDS, by default 240: without loss, while the router drops 12 % of the last host's packets in each direction, and
+while it does so for a third of the hosts. The kinds of traffic are those of the last host. Bytes include Ethernet
+headers. The benchmark fails if the loss more than doubles the traffic.
 """
 
 import json
@@ -10,11 +11,13 @@ import sys
 import time
 from collections import Counter
 from contextlib import closing
+from statistics import mean
 
 from tabulate import tabulate
 
 from tests.bench.agent_logs import lab_keeping_logs
 from tests.bench.many_agents import READY_S_MAX, Scene
+from tests.bench.nebula import DAY_S, SETTLE_S, daily_mb, uplink_bytes
 from tests.bench.pair_pings import PairPings
 from tests.toolkit.agent import log_lines
 from tests.toolkit.bad_links import UDP, WIREGUARD, dropping, random_loss
@@ -22,11 +25,11 @@ from weavemesh.mesh.connectivity.check_packet import MAGIC
 
 LOSS_PERCENT = 12
 GROWTH_MAX = 2
-SETTLE_S = 60
-"""Time before each measurement, in which the searches end, or the agents notice the loss."""
+LOSS_SETTLE_S = 60
+"""Time before a measurement with loss, in which the agents notice it."""
 PORT = 6783
 ETHERNET_HEADER_BYTES = 14
-DAY_S = 86_400
+TOTAL, MEAN = "all, MB a day", "mean of all hosts, MB a day"
 EVENTS = ("link-closed", "stream-opened", "path-changed")
 
 
@@ -78,17 +81,29 @@ def counted_bytes(machine):
     return counts
 
 
-def measure(machine, seconds):
-    """Return the megabytes a day of each kind, and the number of each of the `EVENTS` in the agent's log."""
-    time.sleep(min(SETTLE_S, seconds))
-    bytes_before = counted_bytes(machine)
-    lines_before = len(log_lines(machine))
-    time.sleep(seconds)
-    daily_mb = {}
-    for kind, count in counted_bytes(machine).items():
-        daily_mb[kind] = (count - bytes_before[kind]) / seconds * DAY_S / 1e6
-    log = "\n".join(log_lines(machine)[lines_before:])
-    return daily_mb, {event: log.count(f"event={event}") for event in EVENTS}
+def measure(scene, seconds, *, weak_hosts):
+    """Return a column of the table, while the last `weak_hosts` hosts lose packets."""
+    machines = [site.machine for site in scene.sites]
+    last = machines[-1]
+    loss = random_loss(LOSS_PERCENT)
+    weak = scene.sites[len(machines) - weak_hosts :]
+    rules = [f"ip {end} {site.address} {loss}" for site in weak for end in ("saddr", "daddr")]
+    with dropping(scene.router, *rules):
+        time.sleep(min(LOSS_SETTLE_S, seconds) if weak_hosts else SETTLE_S)
+        kinds_before = counted_bytes(last)
+        uplinks_before = [*map(uplink_bytes, machines)]
+        lines_before = len(log_lines(last))
+        time.sleep(seconds)
+        kinds_after = counted_bytes(last)
+        hosts_mb = daily_mb(uplinks_before, map(uplink_bytes, machines), seconds)
+        log = "\n".join(log_lines(last)[lines_before:])
+
+    column = {"control links at the end": len(dialling_ports(last))}
+    for kind, count in kinds_after.items():
+        column[f"{kind}, MB a day"] = (count - kinds_before[kind]) / seconds * DAY_S / 1e6
+    column[TOTAL] = (kinds_after.total() - kinds_before.total()) / seconds * DAY_S / 1e6
+    column |= {f"`{event}` in {seconds} s": log.count(f"event={event}") for event in EVENTS}
+    return column | {MEAN: mean(hosts_mb), "most of any host, MB a day": max(hosts_mb)}
 
 
 def ping_all_pairs(scene):
@@ -104,31 +119,23 @@ def main():
     with lab_keeping_logs() as lab:
         scene = Scene(lab, hosts)
         first = scene.sites[0]
-        weak = scene.sites[-1]
+        last = scene.sites[-1]
         first.start()
         for site in scene.sites[1:]:
             site.start(first.address)
         ping_all_pairs(scene)
-        link_ports = dialling_ports(weak.machine)
-        start_counting(weak.machine, kinds_of_packets(link_ports))
-
-        usual_mb, usual_events = measure(weak.machine, seconds)
-        links = len(dialling_ports(weak.machine))
-        loss = random_loss(LOSS_PERCENT)
-        with dropping(scene.router, f"ip saddr {weak.address} {loss}", f"ip daddr {weak.address} {loss}"):
-            lossy_mb, lossy_events = measure(weak.machine, seconds)
+        start_counting(last.machine, kinds_of_packets(dialling_ports(last.machine)))
+        columns = [measure(scene, seconds, weak_hosts=count) for count in (0, 1, hosts // 3)]
         # A mesh that has died would look cheap.
         ping_all_pairs(scene)
 
-    usual_total_mb = sum(usual_mb.values())
-    lossy_total_mb = sum(lossy_mb.values())
-    rows = [(f"{kind}, MB a day", usual_mb[kind], lossy_mb[kind]) for kind in usual_mb]
-    rows.append(("all, MB a day", usual_total_mb, lossy_total_mb))
-    rows += [(f"`{event}` in {seconds} s", usual_events[event], lossy_events[event]) for event in EVENTS]
-    headers = f"one of {hosts} hosts, with {links} control links", "no loss", f"{LOSS_PERCENT} % loss"
+    usual, *lossy = columns
+    rows = [(name, *(column[name] for column in columns)) for name in usual]
+    headers = f"the last of {hosts} hosts", "no loss", f"{LOSS_PERCENT} % loss", f"the same on {hosts // 3} hosts"
     print(tabulate(rows, headers, tablefmt="github", floatfmt=".0f"))
-    if lossy_total_mb > GROWTH_MAX * usual_total_mb:
-        raise SystemExit(f"FAILED: the loss multiplies the traffic by {lossy_total_mb / usual_total_mb:.1f}")
+    growth = max(column[name] / usual[name] for column in lossy for name in (TOTAL, MEAN))
+    if growth > GROWTH_MAX:
+        raise SystemExit(f"FAILED: the loss multiplies the traffic by {growth:.1f}")
 
 
 if __name__ == "__main__":

@@ -5,6 +5,8 @@ Each program gets its own hosts, those of `many_agents`. The first is the target
 - `mesh`: all hosts start at once, with the secret or their certificates in place. Nebula makes tunnels on demand, so a
   mesh counts as formed when every pair has exchanged a ping. The meshes form in turn, and then idle side by side. Costs
   are means over the hosts, and include all their processes. weavemesh uses the current wireguard-go.
+- `wake-ups`: how often the threads of the agent, or of Nebula, go to sleep and wake up among six idle hosts. The
+  figure leaves out wireguard-go, which most hosts do not need.
 - `throughput`: one TCP connection between two hosts, in turns (see `throughput`), with the current wireguard-go and
   with the old one.
 
@@ -16,6 +18,7 @@ Nebula and wireguard-go are unpacked into ~/.cache/weavemesh. Delete `nebula-sid
 import argparse
 import ctypes
 import json
+import re
 import shutil
 import subprocess
 import sys
@@ -42,6 +45,9 @@ SOCKET_BUFFER_BYTES = 10 << 20
 TURN_S = 1
 """Long enough that a retransmission at the end of a turn does not decide its result."""
 DAY_S = 86_400
+WAKE_UP_HOSTS = 6
+SETTLE_S = 120
+"""Among 25 hosts, each tunnel of a new mesh has confirmed its MTU by then, which it does only once."""
 LIBC = ctypes.CDLL(None)
 
 
@@ -83,11 +89,8 @@ class Mesh:
         return total / len(self.machines)
 
     def traffic_bytes(self):
-        """What a host has sent and received on its uplink, with Ethernet headers."""
-        return mean(
-            sum(link_value(machine, f"eth0/statistics/{name}") for name in ("tx_bytes", "rx_bytes"))
-            for machine in self.machines
-        )
+        """What each host has sent and received on its uplink, with Ethernet headers."""
+        return [uplink_bytes(machine) for machine in self.machines]
 
     def stream(self):
         source, destination = self.machines
@@ -150,6 +153,10 @@ def link_value(machine, path):
     return int(Path(f"/proc/{machine.init_pid}/root/sys/class/net", path).read_text())
 
 
+def uplink_bytes(machine):
+    return sum(link_value(machine, f"eth0/statistics/{name}") for name in ("tx_bytes", "rx_bytes"))
+
+
 def cpu_s(process):
     """CPU time of a process and its ended children. The ticks in /proc alone are too coarse for an idle Nebula."""
     clock = ctypes.c_int()
@@ -161,6 +168,19 @@ def cpu_s(process):
 
 def memory_mib(process):
     return int((process / "statm").read_text().split()[1]) * PAGE_BYTES / 2**20
+
+
+def wake_ups(process):
+    """The voluntary context switches of a process's threads. Each ends with a wake-up."""
+    if (process / "comm").read_text().startswith("wireguard"):
+        return 0
+    statuses = (path.read_text() for path in process.glob("task/*/status"))
+    return sum(int(re.search(r"^voluntary_ctxt_switches:\s*(\d+)", status, re.MULTILINE)[1]) for status in statuses)
+
+
+def daily_mb(bytes_before, bytes_after, seconds):
+    """The megabytes a day of each host."""
+    return [(after - before) / seconds * DAY_S / 1e6 for before, after in zip(bytes_before, bytes_after, strict=True)]
 
 
 def row(name, template, ours, theirs):
@@ -180,11 +200,28 @@ def measure_mesh(lab, options):
     bytes_before = {mesh: mesh.traffic_bytes() for mesh in meshes}
     time.sleep(options.idle)
     percent = [100 * (mesh.per_host(cpu_s) - cpu_before[mesh]) / options.idle for mesh in meshes]
-    daily_mb = [(mesh.traffic_bytes() - bytes_before[mesh]) / options.idle * DAY_S / 1e6 for mesh in meshes]
+    traffic_mb = [daily_mb(bytes_before[mesh], mesh.traffic_bytes(), options.idle) for mesh in meshes]
     yield row("an idle host, resident memory", "{:.0f} MiB", *(mesh.per_host(memory_mib) for mesh in meshes))
     yield row("an idle host, share of a core", "{:.3f} %", *percent)
-    yield row("an idle host, sent and received in a day", "{:.0f} MB", *daily_mb)
+    yield row("an idle host, sent and received in a day", "{:.0f} MB", *map(mean, traffic_mb))
+    yield row("the same for the host with the most traffic", "{:.0f} MB", *map(max, traffic_mb))
     # A mesh that has died would look cheap.
+    for mesh in meshes:
+        mesh.ping_all_pairs()
+
+
+def measure_wake_ups(lab, options):
+    meshes = Weavemesh(lab, WAKE_UP_HOSTS), Nebula(lab, WAKE_UP_HOSTS)
+    for mesh in meshes:
+        mesh.form()
+    time.sleep(options.settle)
+    before = {mesh: mesh.per_host(wake_ups) for mesh in meshes}
+    bytes_before = {mesh: mesh.traffic_bytes() for mesh in meshes}
+    time.sleep(options.idle)
+    rates = [(mesh.per_host(wake_ups) - before[mesh]) / options.idle for mesh in meshes]
+    traffic_mb = [daily_mb(bytes_before[mesh], mesh.traffic_bytes(), options.idle) for mesh in meshes]
+    yield row(f"one of {WAKE_UP_HOSTS} idle hosts, wake-ups in a second", "{:.1f}", *rates)
+    yield row(f"one of {WAKE_UP_HOSTS} idle hosts, sent and received in a day", "{:.0f} MB", *map(mean, traffic_mb))
     for mesh in meshes:
         mesh.ping_all_pairs()
 
@@ -203,11 +240,11 @@ def measure_throughput(lab, options):
 
 
 def main():
-    parts = {"mesh": measure_mesh, "throughput": measure_throughput}
+    parts = {"mesh": measure_mesh, "wake-ups": measure_wake_ups, "throughput": measure_throughput}
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--only", choices=parts)
     parser.add_argument("--hosts", type=int, default=25)
-    parser.add_argument("--settle", type=float, default=60, help="seconds before the idle cost is measured")
+    parser.add_argument("--settle", type=float, default=SETTLE_S, help="seconds before the idle cost is measured")
     parser.add_argument("--idle", type=float, default=240, help="seconds for which it is measured")
     parser.add_argument("--rounds", type=int, default=25, help="turns of each program in `throughput`")
     options = parser.parse_args()

@@ -60,6 +60,9 @@ class _Reading(Struct, frozen=True):
         packet_bytes = max(0, self.packet_bytes - earlier.packet_bytes)
         return packet_bytes - (self.probe_bytes - earlier.probe_bytes)
 
+    def trickles_since(self, earlier: "_Reading") -> bool:
+        return self.traffic_bytes_since(earlier) > TRICKLE_BYTES_PER_SECOND_MIN * (self.at - earlier.at)
+
 
 class _Traffic(Struct):
     """What the readings have shown about one tunnel."""
@@ -67,6 +70,7 @@ class _Traffic(Struct):
     last: _Reading
     window_start: _Reading
     """The reading from which the current search for a trickle counts."""
+    previous_window_start: _Reading
     used_until: float = 0.0
     trickles_until: float = 0.0
 
@@ -76,11 +80,13 @@ class _Traffic(Struct):
             self.used_until = reading.at + USED_FOR_S
         self.last = reading
 
-        window_s = reading.at - self.window_start.at
-        if window_s < TRICKLE_WINDOW_S:
+        if reading.at < self.window_start.at + TRICKLE_WINDOW_S:
             return
-        if reading.traffic_bytes_since(self.window_start) > TRICKLE_BYTES_PER_SECOND_MIN * window_s:
+        # WireGuard counts probes that wait for a handshake only once it sends them. Those of the previous window would
+        # look like traffic in this one.
+        if reading.trickles_since(self.window_start) and reading.trickles_since(self.previous_window_start):
             self.trickles_until = reading.at + TRICKLE_LASTS_S
+        self.previous_window_start = self.window_start
         self.window_start = reading
 
 
@@ -111,7 +117,7 @@ class TunnelUsage:
         for name, total in packet_bytes.items():
             reading = _Reading(total, probe_bytes(name), now)
             if name not in self._traffic:
-                self._traffic[name] = _Traffic(last=reading, window_start=reading)
+                self._traffic[name] = _Traffic(last=reading, window_start=reading, previous_window_start=reading)
             traffic = self._traffic[name]
             traffic.add(reading)
             if now < traffic.used_until or (now < traffic.trickles_until and has_recent_loss(name)):

@@ -37,6 +37,13 @@ def test_a_trickle_counts_as_use_only_while_probes_are_lost(bytes_per_second, ha
     assert usage.update({A: bytes_per_second * now}, lambda _: 0, 200, has_recent_loss=lambda _: has_loss) == set()
 
 
+def test_probes_that_have_waited_for_a_handshake_are_no_trickle():
+    usage = TunnelUsage()
+    for now, packet_bytes, probe_bytes in ((0, 0, 0), (15, 444, 1200), (30, 3964, 3280), (45, 3964, 3280)):
+        counted = {A: probe_bytes}
+        assert usage.update({A: packet_bytes}, counted.get, now, has_recent_loss=lambda _: True) == set()
+
+
 def test_reset_counters_and_new_peers_do_not_count_as_use():
     usage = TunnelUsage()
     usage.update({A: 5000}, lambda _: 0, 0.0)

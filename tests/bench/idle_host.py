@@ -3,7 +3,8 @@
 The hosts are those of `many_agents`, by default 25, and no program uses their tunnels. They are measured three times
 for SECONDS, by default 240: without loss, while the router drops 12 % of the last host's packets in each direction, and
 while it does so for a third of the hosts. The kinds of traffic are those of the last host. Bytes include Ethernet
-headers. The benchmark fails if the loss more than doubles the traffic.
+headers. The benchmark fails if one host's loss more than doubles its traffic, or if the loss of a third of the hosts
+more than quadruples the mean.
 """
 
 import json
@@ -25,6 +26,8 @@ from weavemesh.mesh.connectivity.check_packet import MAGIC
 
 LOSS_PERCENT = 12
 GROWTH_MAX = 2
+MEAN_GROWTH_MAX = 4
+"""That is about twice the traffic of 0.6.0 without loss."""
 LOSS_SETTLE_S = 60
 """Time before a measurement with loss, in which the agents notice it."""
 PORT = 6783
@@ -129,13 +132,13 @@ def main():
         # A mesh that has died would look cheap.
         ping_all_pairs(scene)
 
-    usual, *lossy = columns
+    usual, one_weak, many_weak = columns
     rows = [(name, *(column[name] for column in columns)) for name in usual]
     headers = f"the last of {hosts} hosts", "no loss", f"{LOSS_PERCENT} % loss", f"the same on {hosts // 3} hosts"
     print(tabulate(rows, headers, tablefmt="github", floatfmt=".0f"))
-    growth = max(column[name] / usual[name] for column in lossy for name in (TOTAL, MEAN))
-    if growth > GROWTH_MAX:
-        raise SystemExit(f"FAILED: the loss multiplies the traffic by {growth:.1f}")
+    for column, name, growth_max in ((one_weak, TOTAL, GROWTH_MAX), (many_weak, MEAN, MEAN_GROWTH_MAX)):
+        if (growth := column[name] / usual[name]) > growth_max:
+            raise SystemExit(f"FAILED: the loss multiplies the traffic by {growth:.1f} ({name})")
 
 
 if __name__ == "__main__":

@@ -1,23 +1,21 @@
 """What an idle agent costs on a host that is busy with other work, as root: python -m tests.bench.busy_host.
 
-It prints Markdown tables, with Debian sid's Nebula beside weavemesh (see `nebula`). No program uses the tunnels. Costs
+It prints a Markdown table, with Debian sid's Nebula beside weavemesh (see `nebula`). No program uses the tunnels. Costs
 are those of the agent or of Nebula, with their threads and the commands that they run, but without wireguard-go.
 
-- `wakeups`: how often a thread goes to sleep and wakes again, as the mean of six hosts without any other work.
-- `loads`: each host has one of the `host_loads`, first at rest, and then while it changes. It also prints the CPU time
-  of one periodic look at the sockets and at the conntrack entries, and fails if the former exceeds `LOOK_MS_MAX`.
+Each host has one of the `host_loads`, first at rest, and then while it changes. The benchmark also prints the CPU time
+of one periodic look at the sockets and at the conntrack entries, and fails if the former exceeds `LOOK_MS_MAX`.
 """
 
 import argparse
 import os
-import re
 import signal
 import subprocess
 import sys
 import time
 from ipaddress import ip_network
 from pathlib import Path
-from statistics import mean, median
+from statistics import median
 
 from tabulate import tabulate
 
@@ -31,7 +29,6 @@ from weavemesh.linux.netlink import conntrack
 
 LOOK_MS_MAX = 25
 RANGE = ip_network("10.32.0.0/12")
-WAKEUP_HOSTS = 6
 
 
 def form(lab, count):
@@ -42,11 +39,6 @@ def form(lab, count):
         for site in mesh.scene.sites:
             site.find_pid()
     return meshes
-
-
-def wakeups(process):
-    statuses = (path.read_text() for path in process.glob("task/*/status"))
-    return sum(int(re.search(r"^voluntary_ctxt_switches:\s*(\d+)", status, re.MULTILINE)[1]) for status in statuses)
 
 
 def rates(meshes, options, *counters):
@@ -66,16 +58,6 @@ def rates(meshes, options, *counters):
         [(end - begin) / options.seconds for begin, end in zip(before[key], ends, strict=True)]
         for key, ends in read().items()
     ]
-
-
-def measure_wakeups(lab, options):
-    meshes = form(lab, WAKEUP_HOSTS)
-    our_wakeups, their_wakeups, our_cpu, their_cpu = map(mean, rates(meshes, options, wakeups, cpu_s))
-    rows = [("wake-ups a second", our_wakeups, their_wakeups), ("% of a core", 100 * our_cpu, 100 * their_cpu)]
-    print(tabulate(rows, (f"one of {WAKEUP_HOSTS} hosts", "weavemesh", "Nebula"), tablefmt="github", floatfmt=".2f"))
-    # A mesh that has died would look cheap.
-    for mesh in meshes:
-        mesh.ping_all_pairs()
 
 
 def start_load(machine, name):
@@ -127,18 +109,14 @@ def measure_loads(lab, options):
 
 
 def main():
-    parts = {"wakeups": measure_wakeups, "loads": measure_loads}
     loads = [name for name in LOADS if name != "nothing"]
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--only", choices=parts)
     parser.add_argument("--loads", nargs="+", choices=loads, default=loads)
     parser.add_argument("--settle", type=float, default=45, help="seconds before each measurement")
     parser.add_argument("--seconds", type=float, default=120, help="length of each measurement")
     options = parser.parse_args()
-    for name in [options.only] if options.only else parts:
-        with lab_keeping_logs() as lab:
-            parts[name](lab, options)
-        print()
+    with lab_keeping_logs() as lab:
+        measure_loads(lab, options)
 
 
 if __name__ == "__main__":

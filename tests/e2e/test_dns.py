@@ -13,13 +13,13 @@ import time
 import pytest
 from dns.message import from_wire, make_query
 
+from tests.toolkit import agent
 from tests.toolkit.agent import (
     SECRET_FILE,
     addresses_of,
     bring_up,
     file_of,
     kill_agent,
-    kill_stand_in,
     resolve,
     start_mesh,
     wait_until_well,
@@ -274,7 +274,7 @@ def test_another_name_server_starts_before_or_after_the_agent(pair):
     wait_until(lambda: "weavemesh-dns" in one.nft("list tables"), what="the table")
     finds(pod, "bound.mesh.internal", pod.ipv4)
     kill_agent(one)
-    kill_stand_in(one)
+    agent.kill_stand_in(one)
     with running(one.start(*dnsmasq, "--bind-interfaces", f"--listen-address={SERVER}")):
         wait_until(lambda: one.run("ss", "-Hltn", "sport = :53").stdout, what="dnsmasq")
         for transport in ("+notcp", "+tcp"):

@@ -75,6 +75,7 @@ serve() {
     start) if has_service; then start_service; else $engine start weavemesh; fi ;;
     stop) if has_service; then systemctl stop weavemesh; else $engine stop weavemesh; fi ;;
     pid) $engine inspect --type=container -f '{{.State.Pid}}' -- "$2" ;;
+    inspect) $engine container inspect -- "$2" 2>/dev/null ;;
     *) echo "this script does not know the request $1; install that of the image's release"; return 1 ;;
     esac
 }

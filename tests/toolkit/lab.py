@@ -43,12 +43,13 @@ PRIVATE_FOLDERS = """
 set -e
 mount -t tmpfs wm /run
 private=/run/wm-private
-mkdir -p $private/etc/upper $private/etc/work $private/var/lib/upper $private/var/lib/work $private/cgroup
-for folder in /etc /var/lib; do
+mkdir -p $private/cgroup
+for folder in /etc /var/lib /usr/local; do
     over=$private$folder
+    mkdir -p $over/upper $over/work
     mount -t overlay wm -o lowerdir=$folder,upperdir=$over/upper,workdir=$over/work $folder
 done
-rm -rf /etc/weavemesh /var/lib/weavemesh /var/lib/cni /var/lib/docker/network
+rm -rf /etc/weavemesh /var/lib/weavemesh /var/lib/cni /var/lib/docker/network /usr/local/libexec/netavark/weavemesh
 mount --rbind /sys/fs/cgroup $private/cgroup
 mount -t sysfs wm /sys; mount --rbind $private/cgroup /sys/fs/cgroup
 """

@@ -38,6 +38,7 @@ from weavemesh.base.open_files import allow_open_files
 from weavemesh.base.problem import Problem
 from weavemesh.base.service import Service
 from weavemesh.config.agent_config import AgentConfig
+from weavemesh.containers.cni.engine_labels import EngineLabels
 from weavemesh.containers.cni.service import CniService
 from weavemesh.containers.dns import standby
 from weavemesh.containers.dns.service import DnsService
@@ -45,6 +46,7 @@ from weavemesh.containers.dns.service_names import ServiceNames
 from weavemesh.containers.docker.service import DockerService
 from weavemesh.containers.ipam.service import IpamService
 from weavemesh.containers.multicast.service import MulticastService
+from weavemesh.containers.podman.service import PodmanService
 from weavemesh.containers.pods.load_balancers import LoadBalancerCheck
 from weavemesh.containers.pods.model import GATEWAY_IPV4
 from weavemesh.containers.pods.service import PodService
@@ -164,7 +166,7 @@ def build_services(mesh: Assembly, *, on_ready: Callable[[str], None]) -> tuple[
         mtu=host.mesh.own.mtu,
     )
     service_nat = ServiceNat(config, pool=pool, addresses=pods.addresses)
-    cni = CniService(config, folder=host.folder, pods=pods)
+    cni = CniService(config, folder=host.folder, pods=pods, labels=EngineLabels(directory, enforcer))
     service_names = ServiceNames(directory)
     docker = DockerService(
         pods,
@@ -238,6 +240,7 @@ def build_services(mesh: Assembly, *, on_ready: Callable[[str], None]) -> tuple[
         LoadBalancerCheck(config, addresses=pods.addresses),
         cni,
         docker,
+        PodmanService(),
         dns,
         NameList(directory, host.peers, signed=dns.signed_names),
         IpamService(

@@ -74,6 +74,7 @@ def enable(options: Options) -> list[str]:
 def _install_service() -> None:
     text = unit_files.template(UNIT)
     if Path(sys.executable).parent != Path(unit_files.BIN):
+        text = text.replace(f"{unit_files.BIN}/python", sys.executable)
         text = text.replace(f"{unit_files.BIN}/weavemesh", f"{sys.executable} -P -m weavemesh")
     path = unit_files.DIRECTORY / UNIT
     try:

@@ -11,7 +11,7 @@ import click
 
 from weavemesh.api.requests import READY
 from weavemesh.base.errors import UserError
-from weavemesh.cli.shared import parameters
+from weavemesh.cli.shared import other_engines, parameters
 from weavemesh.cli.shared.attaching import container_id, docker_container, open_netns, send
 from weavemesh.cli.shared.command import Command
 from weavemesh.cli.shared.invocation import Invocation
@@ -57,8 +57,8 @@ def attach(
 ) -> Result:
     """Connect a container, process or network namespace to the mesh, and print its addresses.
 
-    Docker containers are reattached automatically when they restart, and keep their address until they are removed or
-    detached.
+    A container of Docker, Podman or nerdctl keeps its labels. Docker containers are reattached automatically when they
+    restart, and keep their address until they are removed or detached.
     """
     if name and not is_dns_name(name.lower()):
         print_note("DNS cannot find this name: each part between its dots needs 1 to 63 characters")
@@ -68,7 +68,7 @@ def attach(
         attachment = Attachment(network, container_id(container, descriptor), ifname)
         display_name = name or (container.name if container else netns)
         path = f"/proc/{os.getpid()}/fd/{descriptor}"
-        all_labels = usable_labels(container.config.labels or {}) if container else {}
+        all_labels = usable_labels(container.labels if container else other_engines.labels_of(netns, descriptor))
         all_labels |= dict(label.split("=", 1) for label in labels)
         call = attachment.call("ADD", netns=path, label=display_name, labels=all_labels, address=address)
         # An older agent silently ignores CNI arguments that it does not know, so the user should be warned about a

@@ -55,6 +55,17 @@ def process_of(container: str) -> int | None:
     return (int(output) or None) if status == 0 and output.isdigit() else None
 
 
+def inspect(container: str) -> str | None:
+    """Return the engine's description of a container in JSON, or None if there is none.
+
+    Raises UserError if the request cannot be sent to the host.
+    """
+    if not container.isprintable():
+        return None
+    status, output = _request(f"inspect {container}")
+    return output if status == 0 else None
+
+
 def _request(request: str) -> tuple[int, str]:
     directory = Path(os.environ[PIPES_VARIABLE])
     try:

@@ -36,6 +36,8 @@ ENGINES: dict[str, Callable[[str], list[str]]] = {
 
 _UNKNOWN_CONTAINER = re.compile(r"(?i)no such (container|object)|not ?found")
 
+_PID = re.compile(r"[1-9][0-9]{0,9}")
+
 _RECEIVE_BYTES = 65536
 
 
@@ -84,12 +86,17 @@ def open_netns(word: str) -> Iterator[int]:
         os.close(descriptor)
 
 
+def is_container_name(word: str) -> bool:
+    """Return whether the word is neither a path, nor a name of `ip netns`, nor a PID."""
+    return not ("/" in word or (NETNS_DIR / word).exists() or _PID.fullmatch(word))
+
+
 def _netns_path(word: str) -> Path:
     if "/" in word:
         return Path(word)
     if (NETNS_DIR / word).exists():
         return NETNS_DIR / word
-    if re.fullmatch(r"[1-9][0-9]{0,9}", word):
+    if _PID.fullmatch(word):
         return Path(f"/proc/{word}/ns/net")
     return Path(f"/proc/{_container_pid(word)}/ns/net")
 

@@ -32,6 +32,7 @@ from weavemesh.containers.compose.files import has_header
 from weavemesh.containers.dns import stand_in, standby
 from weavemesh.containers.docker import cutoff, engine_api
 from weavemesh.containers.docker import driver as docker
+from weavemesh.containers.podman import installation as podman
 from weavemesh.linux import namespace_lock
 from weavemesh.mesh.guard import boot_record
 
@@ -151,6 +152,7 @@ def remove_network(installed: Installed, *, keep_pods: bool, all_docker_networks
     except OSError as error:
         raise cleanup_error("cutting off the Docker containers", error) from error
     removed += asyncio.run(docker.remove_networks(include_user_networks=all_docker_networks))
+    removed += podman.remove()
     standby.remove(installed.cli.run_dir)
     removed += asyncio.run(remove_everything(installed.interface, keep_pods=keep_pods))
     removed += restore_settings(installed.cli.run_dir)

@@ -5,8 +5,9 @@
 
 Numbers are 32-bit big-endian integers. The environment holds the runtime's CNI_* variables, each as a zero-terminated
 `NAME=value`. File descriptors are sent with the first byte (SCM_RIGHTS): first the network namespace of the executable,
-then the network namespace of the container. Two flags say which of them are present, and a third says that the
-executable was called as the IPAM plugin. A deferred DEL is a request frame that is stored in a file.
+then the network namespace of the container. Two flags say which of them are present. A third says that the
+executable was called as the IPAM plugin, and a fourth that netavark called it. A deferred DEL is a request frame that
+is stored in a file.
 """
 
 import struct
@@ -25,7 +26,7 @@ DESCRIPTORS_MAX = 2
 REQUEST_HEADER = struct.Struct(">4sIII")
 ANSWER_HEADER = struct.Struct(">4sII")
 _REQUEST_MAGIC, _ANSWER_MAGIC = b"WMC1", b"WMA1"
-_HAS_OWN_NETNS, _HAS_NETNS, _IS_IPAM = 1, 2, 4
+_HAS_OWN_NETNS, _HAS_NETNS, _IS_IPAM, _IS_NETAVARK = 1, 2, 4, 8
 
 
 class FrameError(Exception):
@@ -45,6 +46,8 @@ class Call(Struct, frozen=True):
     """
     is_ipam: bool = False
     """True if another plugin invoked the executable as its IPAM plugin."""
+    is_netavark: bool = False
+    """True if stdin and the response have the formats of netavark's plugin API."""
 
 
 class Answer(Struct, frozen=True):
@@ -66,7 +69,7 @@ def request_bytes(header: bytes) -> int:
     Raises FrameError if the header is invalid or the request is too large.
     """
     magic, flags, environment_bytes, stdin_bytes = REQUEST_HEADER.unpack_from(header)
-    if magic != _REQUEST_MAGIC or flags & ~(_HAS_OWN_NETNS | _HAS_NETNS | _IS_IPAM):
+    if magic != _REQUEST_MAGIC or flags & ~(_HAS_OWN_NETNS | _HAS_NETNS | _IS_IPAM | _IS_NETAVARK):
         raise FrameError("the request is not from the weavemesh CNI executable")
     if environment_bytes > ENVIRONMENT_BYTES_MAX or stdin_bytes > STDIN_BYTES_MAX:
         raise FrameError("the request is too large")
@@ -92,6 +95,7 @@ def decode_request(frame: bytes, descriptors: list[int]) -> Call:
         netns_fd=descriptors[-1] if flags & _HAS_NETNS else None,
         own_netns_fd=descriptors[0] if flags & _HAS_OWN_NETNS else None,
         is_ipam=bool(flags & _IS_IPAM),
+        is_netavark=bool(flags & _IS_NETAVARK),
     )
 
 

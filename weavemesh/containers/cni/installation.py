@@ -101,7 +101,7 @@ def _install_dirs() -> list[Path]:
     return [Path(name) for name in dict.fromkeys((*USUAL_FOLDERS, *map(os.fsdecode, lines))) if os.path.isdir(name)]
 
 
-def install_executables(bin_dir: Path) -> list[str]:
+def install_executables(bin_dir: Path, *, names: Iterable[str] = (NAME, IPAM_NAME)) -> list[str]:
     """Install the interface plugin and the IPAM plugin, and return a message for each.
 
     Raises UserError if the executable cannot be built or `bin_dir` cannot be written.
@@ -110,7 +110,7 @@ def install_executables(bin_dir: Path) -> list[str]:
         bin_dir.mkdir(parents=True, exist_ok=True)
         _remove_stale_temp_files(bin_dir)
         binary = next((path.read_bytes() for path in EXECUTABLES if path.is_file()), None) or _build(bin_dir)
-        return [_install_file(bin_dir / name, binary, mode=0o755) for name in (NAME, IPAM_NAME)]
+        return [_install_file(bin_dir / name, binary, mode=0o755) for name in names]
     except OSError as error:
         raise _unwritable(bin_dir, error) from error
 

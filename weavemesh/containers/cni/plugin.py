@@ -7,7 +7,8 @@ runtime's subsequent DEL, or by the garbage collector. A failed ADD does not rel
 allocated; only a DEL may do that. DEL deletes the veth pair and then releases the address.
 
 In this package, `server` listens on the socket, `request` validates the input, `result` encodes the output, and
-`garbage_collector` cleans up after containers that exited without a DEL.
+`garbage_collector` cleans up after containers that exited without a DEL. `netavark` translates the calls of Podman 5,
+`portmap` publishes its ports, and `engine_labels` waits for the labels of its containers.
 """
 
 import asyncio
@@ -23,8 +24,9 @@ from weavemesh.base.errors import UserError
 from weavemesh.base.keyed_lock import KeyedLock
 from weavemesh.base.logs import Event, log
 from weavemesh.base.types import IPAddress, IPInterface
-from weavemesh.containers.cni import manual_attachment, result
+from weavemesh.containers.cni import manual_attachment, netavark, portmap, result
 from weavemesh.containers.cni.deferred_deletes import DeferredDelete, read_deferred_deletes
+from weavemesh.containers.cni.engine_labels import DESCRIBE, EngineLabels
 from weavemesh.containers.cni.frame import Answer, Call
 from weavemesh.containers.cni.garbage_collector import GarbageCollector
 from weavemesh.containers.cni.ipam_routes import container_routes
@@ -70,6 +72,7 @@ class Plugin:
         lock: KeyedLock,
         dns: Dns,
         delegated: DelegatedPods,
+        labels: EngineLabels,
     ) -> None:
         """`mtu` is the MTU of the tunnel device. `lock` is shared with all other code that creates pod interfaces.
 
@@ -78,6 +81,7 @@ class Plugin:
         self._addresses = addresses
         self._wiring = wiring
         self._delegated = delegated
+        self._labels = labels
         self._mtu = mtu
         self._dns = dns
         self._own_netns = _identity_of("/proc/self/ns/net")
@@ -88,7 +92,10 @@ class Plugin:
     async def perform(self, call: Call) -> Answer:
         """Execute a call and return the response, which may be an error. A cancelled ADD is rolled back."""
         try:
-            request = decode(call)
+            if call.environment.get("CNI_COMMAND") == DESCRIBE:
+                await self._labels.describe(call)
+                return Answer(0, b"")
+            request = _decode(call)
             async with asyncio.timeout(ANSWER_DEADLINES_S.get(request.command, ANSWER_DEADLINE_OTHERS_S)):
                 return await self._perform(request, call)
         except CniError as error:
@@ -159,7 +166,19 @@ class Plugin:
         has_dns = request.dns != Dns() or (request.chained or {}).get("dns")
         dns = request.dns if has_dns else self._dns
         attached = result.InterfaceResult(request.pod_ifname, request.netns, pod, dns, request.chained)
-        return Answer(0, result.encode_interface_result(attached, request.version), attached=request.ident)
+        encoded = result.encode_interface_result(attached, request.version)
+        if request.ports:
+            await self._publish_ports(request, encoded)
+        return Answer(0, netavark.encode_status(attached) if call.is_netavark else encoded, attached=request.ident)
+
+    async def _publish_ports(self, request: Request, encoded_result: bytes) -> None:
+        """Publish the ports of a new container. If that fails, disconnect it, because netavark then sends no DEL."""
+        try:
+            await portmap.add(request, encoded_result)
+        except BaseException:
+            with suppress(CniError):
+                await self._delete(request)
+            raise
 
     async def _allocate(self, request: Request) -> PodAddress:
         """Allocate and publish an address, and wait until it is on disk and the pod's network policies are enforced."""
@@ -169,6 +188,7 @@ class Plugin:
         if request.network != CHECK_NETWORK:
             options = request.pod_options
             self._addresses.publish(request.ident, options.label, options.labels, uid=options.uid)
+            self._labels.expect(request)
         await self._addresses.ready(request.ident)
         return address
 
@@ -203,11 +223,13 @@ class Plugin:
             mac=request.pod_options.mac,
             is_default=request.is_default,
             mesh=self._addresses.mesh(),
-            prefers_ipv4=request.network in NETWORKS,
+            prefers_ipv4=request.network in NETWORKS or request.engine == "podman",
         )
 
     async def _delete(self, request: Request) -> None:
         async with self._lock.take(host_ifname(request.ident)):
+            if request.ports:
+                await portmap.delete(request)
             had_link = not request.is_ipam and await self._detach(request.ident)
             had_address = self._addresses.address_of(request.ident) is not None
             try:
@@ -330,7 +352,7 @@ class Plugin:
 
     async def _replay(self, deferred_delete: DeferredDelete) -> None:
         try:
-            request = decode(deferred_delete.call) if deferred_delete.call else None
+            request = _decode(deferred_delete.call) if deferred_delete.call else None
             if request and request.command is Command.DEL:
                 await self._delete(request)
         except CniError as error:
@@ -371,6 +393,10 @@ _SEE_STATUS = "try again; if it fails again, run `weavemesh status`"
 _ADD_AGAIN = "delete the container and create it again"
 
 
+def _decode(call: Call) -> Request:
+    return netavark.decode(call) if call.is_netavark else decode(call)
+
+
 def _to_cni_error(error: BaseException) -> CniError | None:
     """Convert an expected failure of an ADD into the error for the runtime. Return None for any other exception."""
     match error:
@@ -402,7 +428,7 @@ def _error_answer(call: Call, error: CniError) -> Answer:
         code=int(error.code),
         reason=": ".join(filter(None, (error.msg, error.details))),
     )
-    return Answer(1, result.encode_error(error, version_of(call)))
+    return Answer(1, netavark.encode_error(error) if call.is_netavark else result.encode_error(error, version_of(call)))
 
 
 def _fields(request: Request) -> dict[str, object]:

@@ -30,6 +30,8 @@ CONFIG_DEPTH_MAX = 64
 """Maximum nesting depth of a CNI configuration. The limit prevents a RecursionError. Real configurations have 6 levels.
 """
 OLDEST_VERSION = VERSIONS[0]
+ENGINE_VARIABLE = "CNI_WEAVEMESH_ENGINE"
+"""The variable in which the executable names the engine that has called it, if that is Podman or nerdctl."""
 
 # The syntax of container IDs and network names, from the section "Parameters" of the CNI specification.
 _IDENTIFIER = re.compile(r"[a-zA-Z0-9][a-zA-Z0-9_.\-]*", re.ASCII)
@@ -115,6 +117,10 @@ class Request(Struct, frozen=True):
     """For the IPAM plugin: the type of the calling plugin, which creates the interface."""
     bridge: Bridge | None = None
     """For the IPAM plugin: the settings of the calling plugin if it is `bridge`, and otherwise None."""
+    engine: str = ""
+    """For ADD: the container engine that has the container's labels but does not send them, if there is one."""
+    ports: tuple[Mapping[str, object], ...] = ()
+    """For netavark: the ports to publish, in the form of the capability `portMappings`."""
 
     @property
     def ident(self) -> str:
@@ -246,6 +252,7 @@ def _decode_add(request: Request, config: _Config, call: Call) -> Request:
         routes=tuple(ipam.routes or ()),
         plugin=(config.type or "") if request.is_ipam else "",
         bridge=_decode_bridge(call.stdin) if config.type == "bridge" else None,
+        engine=call.environment.get(ENGINE_VARIABLE, ""),
     )
 
 

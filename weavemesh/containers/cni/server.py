@@ -13,6 +13,7 @@ from pathlib import Path
 from weavemesh.base import supervision
 from weavemesh.base.logs import Event, log
 from weavemesh.base.unix_socket import LocalSocket
+from weavemesh.containers.cni import netavark
 from weavemesh.containers.cni.frame import (
     DESCRIPTORS_MAX,
     REQUEST_HEADER,
@@ -110,7 +111,7 @@ class CniServer:
         except Exception as error:  # noqa: BLE001  # report a bug to the runtime, and keep running
             supervision.errors.add("a CNI call", error)
             bug = CniError(ErrorCode.INTERNAL, "the weavemesh agent has a bug", "report it with the agent's log")
-            return Answer(1, encode_error(bug, NEWEST_VERSION))
+            return Answer(1, netavark.encode_error(bug) if call.is_netavark else encode_error(bug, NEWEST_VERSION))
 
     def _has_deferred_deletes(self) -> bool:
         try:

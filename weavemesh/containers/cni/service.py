@@ -1,10 +1,14 @@
 """The agent's service that handles the calls of the CNI executable, and cleans up after exited containers."""
 
+from collections.abc import Iterable
+
 from weavemesh.base import supervision
+from weavemesh.base.grace import Finding
 from weavemesh.base.service import Service
 from weavemesh.base.state_directory import StateDirectory
 from weavemesh.config.agent_config import AgentConfig
 from weavemesh.containers.cni import deferred_deletes
+from weavemesh.containers.cni.engine_labels import EngineLabels
 from weavemesh.containers.cni.frame import Answer, Call
 from weavemesh.containers.cni.plugin import Plugin
 from weavemesh.containers.cni.result import Dns
@@ -21,8 +25,9 @@ SOCKET_NAME = "cni.sock"
 class CniService(Service):
     """Serves the CNI socket. Connections are queued from `open` onwards, and handled once `run` has started."""
 
-    def __init__(self, config: AgentConfig, *, folder: StateDirectory, pods: PodService) -> None:
+    def __init__(self, config: AgentConfig, *, folder: StateDirectory, pods: PodService, labels: EngineLabels) -> None:
         self._path = config.run_dir / SOCKET_NAME
+        self._labels = labels
         domain = pods.dns_domain
         self._plugin = Plugin(
             addresses=pods.addresses,
@@ -31,6 +36,7 @@ class CniService(Service):
             lock=pods.lock,
             dns=Dns(nameservers=[str(GATEWAY_IPV4)], search=[domain], options=[NDOTS]) if domain else Dns(),
             delegated=DelegatedPods(pods.addresses, folder),
+            labels=labels,
         )
 
     async def open(self) -> None:
@@ -39,6 +45,9 @@ class CniService(Service):
     async def run(self) -> None:
         await self._server.replay_deferred_deletes()
         await supervision.supervise(self._server.serve, self._plugin.garbage_collector.run)
+
+    async def problems(self) -> Iterable[Finding]:
+        return self._labels.problems()
 
     async def close(self) -> None:
         self._server.close()

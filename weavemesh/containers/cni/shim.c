@@ -2,7 +2,12 @@
  *
  * Invoked as "weavemesh-ipam", it is the IPAM plugin, which allocates addresses for other plugins. Invoked as
  * "loopback", it replaces the standard plugin of that name, and needs no agent. Under any other name, it is the
- * interface plugin.
+ * interface plugin. Invoked with a subcommand of netavark's plugin API, it is the network driver of Podman 5, and passes
+ * "setup" and "teardown" on as ADD and DEL.
+ *
+ * Podman and nerdctl send no labels, and cannot be asked while they wait for the plugin. So after their ADD, a child of
+ * this process asks the engine, and reports its output in a DESCRIBE call. The agent could not ask: it runs in a sandbox
+ * or a container, and does not know the engine's options.
  *
  * The interface plugin and the IPAM plugin do not configure the network themselves. They handle only VERSION, unknown
  * commands and invalid variables. The agent receives the CNI_* variables, stdin, and the network namespaces, which are
@@ -17,6 +22,7 @@
 #include <dirent.h>
 #include <errno.h>
 #include <fcntl.h>
+#include <limits.h>
 #include <net/if.h>
 #include <poll.h>
 #include <sched.h>
@@ -28,6 +34,7 @@
 #include <sys/socket.h>
 #include <sys/stat.h>
 #include <sys/un.h>
+#include <sys/wait.h>
 #include <time.h>
 #include <unistd.h>
 
@@ -36,11 +43,12 @@
 #define VERSIONS "\"0.1.0\",\"0.2.0\",\"0.3.0\",\"0.3.1\",\"0.4.0\",\"1.0.0\",\"1.1.0\""
 #define VERSION_NEWEST "1.1.0"
 #define VERSION_ANSWER "{\"cniVersion\":\"" VERSION_NEWEST "\",\"supportedVersions\":[" VERSIONS "]}\n"
+#define NETAVARK_INFO "{\"version\":\"1\",\"api_version\":\"1.0.0\"}\n"
 #define REMEDY "check that the weavemesh agent runs on this host"
 
 enum { BAD_ENVIRONMENT = 4, IO_FAILURE = 5, DECODING_FAILURE = 6, TRY_AGAIN_LATER = 11, CANNOT_ADD = 50 };
 enum {
-    HAS_OWN_NETNS = 1, HAS_NETNS = 2, IS_IPAM = 4, /* flags */
+    HAS_OWN_NETNS = 1, HAS_NETNS = 2, IS_IPAM = 4, IS_NETAVARK = 8, /* flags */
     HEADER_BYTES = 16, ANSWER_HEADER_BYTES = 12,
     ENVIRONMENT_BYTES_MAX = 64 * 1024,      /* as in frame.py */
     STDIN_BYTES_MAX = 1024 * 1024,          /* as in frame.py */
@@ -49,6 +57,10 @@ enum {
     DEFERRED_DELETES_MAX = 4096,            /* This exceeds the pods of any host, but cannot fill the disk. */
     STDIN_DEADLINE_S = 10,
     BACKLOG_PAUSE_MS = 10,
+    AGENT_START_S = 20, /* At boot, systemd starts Podman's containers and the agent at the same time. */
+    DESCRIBE_S = 300,   /* The engine may be busy, and the agent may be restarting. */
+    RETRY_PAUSE_MS = 100,
+    ENGINE_WORDS_MAX = 32,
 };
 
 struct command {
@@ -68,6 +80,10 @@ static char reason[512];
 static long long deadline_ms;
 /* True if the executable was invoked as the IPAM plugin. */
 static int is_ipam;
+/* True if the executable was invoked by netavark. */
+static int is_netavark;
+/* The command that runs the engine which has caused this call, with its global options. It is empty if there is none. */
+static char *engine[ENGINE_WORDS_MAX + 4];
 
 static long long now_ms(void)
 {
@@ -138,9 +154,11 @@ fail(int code, const char *details, const char *format, ...)
     va_start(arguments, format);
     vsnprintf(message, sizeof message, format, arguments);
     va_end(arguments);
-    size_t at = (size_t)snprintf(body, 128, "{\"cniVersion\":\"%s\",\"code\":%d,\"msg\":\"", answer_version(), code);
+    size_t at = (size_t)(is_netavark ? snprintf(body, 128, "{\"error\":\"")
+                                     : snprintf(body, 128, "{\"cniVersion\":\"%s\",\"code\":%d,\"msg\":\"",
+                                                answer_version(), code));
     at = append_escaped(body, at, sizeof body - 64, message);
-    at += (size_t)snprintf(body + at, 32, *details ? "\",\"details\":\"" : "");
+    at += (size_t)snprintf(body + at, 32, !*details ? "" : is_netavark ? "; " : "\",\"details\":\"");
     at = append_escaped(body, at, sizeof body - 16, details);
     at += (size_t)snprintf(body + at, 8, "\"}\n");
     write_all(STDOUT_FILENO, body, at);
@@ -189,28 +207,33 @@ static void check_variables(const struct command *command, int descriptor, int e
              interface, netns);
 }
 
-/* Copy the CNI_* variables into the frame. The rest of the runtime's environment is not sent. */
+/* Copy the CNI_* variables into the frame, before any stdin. The rest of the runtime's environment is not sent. */
 static void read_environment(void)
 {
     extern char **environ;
+    static char variables[ENVIRONMENT_BYTES_MAX];
+    size_t total = 0;
     for (char **entry = environ; *entry; entry++) {
         size_t size = strlen(*entry) + 1;
         if (strncmp(*entry, "CNI_", 4))
             continue;
-        if (environment_bytes + size > ENVIRONMENT_BYTES_MAX)
+        if (total + size > ENVIRONMENT_BYTES_MAX)
             fail(BAD_ENVIRONMENT, "", "the CNI_* variables together are longer than %d bytes", ENVIRONMENT_BYTES_MAX);
-        memcpy(frame + HEADER_BYTES + environment_bytes, *entry, size);
-        environment_bytes += size;
+        memcpy(variables + total, *entry, size);
+        total += size;
     }
+    memmove(frame + HEADER_BYTES + total, frame + HEADER_BYTES + environment_bytes, stdin_bytes + 1);
+    memcpy(frame + HEADER_BYTES, variables, total);
+    environment_bytes = total;
 }
 
-static void read_stdin(void)
+static void read_stdin(int deadline_s)
 {
     char *start = frame + HEADER_BYTES + environment_bytes;
-    deadline_ms = now_ms() + STDIN_DEADLINE_S * 1000;
+    deadline_ms = now_ms() + deadline_s * 1000;
     for (;;) {
         if (!is_ready(STDIN_FILENO, POLLIN))
-            fail(IO_FAILURE, "", "stdin was not closed within %d s", STDIN_DEADLINE_S);
+            fail(IO_FAILURE, "", "stdin was not closed within %d s", deadline_s);
         ssize_t count = read(STDIN_FILENO, start + stdin_bytes, STDIN_BYTES_MAX + 1 - stdin_bytes);
         if (count < 0 && errno != EINTR && errno != EAGAIN)
             fail(IO_FAILURE, strerror(errno), "stdin cannot be read");
@@ -224,6 +247,7 @@ static void read_stdin(void)
 
 static size_t finish_frame(uint32_t flags)
 {
+    flags |= (is_ipam ? IS_IPAM : 0) | (is_netavark ? IS_NETAVARK : 0);
     uint32_t numbers[] = {htonl(flags), htonl((uint32_t)environment_bytes), htonl((uint32_t)stdin_bytes)};
     memcpy(frame, "WMC1", 4);
     memcpy(frame + 4, numbers, sizeof numbers);
@@ -236,8 +260,10 @@ static int set_reason(const char *what, const char *why)
     return -1;
 }
 
-/* Connect to the agent and return the socket. On failure, set `reason` and return -1. */
-static int connect_agent(const char *path)
+/* Connect to the agent and return the socket. Wait up to `wait_s` for an agent that does not listen yet.
+ * On failure, set `reason` and return -1.
+ */
+static int connect_agent(const char *path, int wait_s)
 {
     struct sockaddr_un address = {.sun_family = AF_UNIX};
     if (strlen(path) >= sizeof address.sun_path)
@@ -246,12 +272,13 @@ static int connect_agent(const char *path)
     int agent = socket(AF_UNIX, SOCK_STREAM | SOCK_CLOEXEC | SOCK_NONBLOCK, 0);
     if (agent < 0)
         return set_reason("cannot create a socket", strerror(errno));
-    while (connect(agent, (struct sockaddr *)&address, sizeof address)) {
-        if (errno != EAGAIN && errno != EINTR)
+    for (long long until_ms = now_ms() + wait_s * 1000; connect(agent, (struct sockaddr *)&address, sizeof address);) {
+        int is_busy = errno == EAGAIN || errno == EINTR;
+        if (!is_busy && now_ms() >= until_ms)
             return set_reason("cannot connect", strerror(errno));
         if (now_ms() + BACKLOG_PAUSE_MS >= deadline_ms)
             return set_reason("the agent is busy", "too many calls are waiting");
-        poll(NULL, 0, BACKLOG_PAUSE_MS);
+        poll(NULL, 0, is_busy ? BACKLOG_PAUSE_MS : RETRY_PAUSE_MS);
     }
     return agent;
 }
@@ -260,7 +287,7 @@ static int connect_agent(const char *path)
 static int send_call(int agent, int own_netns, int netns)
 {
     int descriptors[2], count = 0;
-    uint32_t flags = is_ipam ? IS_IPAM : 0;
+    uint32_t flags = 0;
     if (own_netns >= 0)
         descriptors[count++] = own_netns, flags |= HAS_OWN_NETNS;
     if (netns >= 0)
@@ -316,12 +343,15 @@ static long receive_answer(int agent, int *status)
 /* Forward the call to the agent, print its response, and return the exit status.
  * On failure, set `reason` and return -1.
  */
-static int call_agent(const char *path, int netns)
+static int call_agent(const char *path, int netns, int wait_s)
 {
-    int status = 0, agent = connect_agent(path);
-    if (agent < 0 || send_call(agent, open("/proc/self/ns/net", O_RDONLY | O_CLOEXEC), netns))
+    int status = 0, agent = connect_agent(path, wait_s);
+    if (agent < 0)
         return -1;
-    long size = receive_answer(agent, &status);
+    int own_netns = open("/proc/self/ns/net", O_RDONLY | O_CLOEXEC);
+    long size = send_call(agent, own_netns, netns) ? -1 : receive_answer(agent, &status);
+    close(own_netns);
+    close(agent);
     if (size < 0)
         return -1;
     return write_all(STDOUT_FILENO, answer + ANSWER_HEADER_BYTES, (size_t)size) ? 1 : status;
@@ -359,7 +389,7 @@ static uint64_t hash_more(uint64_t hash, const char *text)
  */
 static const char *save_deferred_delete(const char *path)
 {
-    size_t size = finish_frame(is_ipam ? IS_IPAM : 0);
+    size_t size = finish_frame(0);
     if (size > DEFERRED_DELETE_BYTES_MAX)
         return "the configuration is too long";
     /* The hash leaves out CNI_ARGS, because some runtimes reorder its entries. */
@@ -413,8 +443,135 @@ static int ends_with(const char *text, const char *end)
     return length >= wanted && !strcmp(text + length - wanted, end);
 }
 
+/* Read a file of a process in /proc into `to`, and end it with two zero bytes. */
+static void read_process_file(pid_t process, const char *name, char *to, size_t size)
+{
+    char path[64];
+    snprintf(path, sizeof path, "/proc/%d/%s", (int)process, name);
+    int file = open(path, O_RDONLY | O_CLOEXEC);
+    ssize_t count = file < 0 ? 0 : read(file, to, size - 2);
+    memset(to + (count > 0 ? count : 0), 0, 2);
+    close(file);
+}
+
+/* Copy the options that tell the engine where its containers are. They come before its subcommand. */
+static void copy_engine_options(pid_t process)
+{
+    static const char *const wanted[] = {"--root", "--runroot", "--storage-driver", "--tmpdir", "--db-backend",
+                                         "--namespace", "--address", "--data-root", NULL};
+    static char words[8192];
+    read_process_file(process, "cmdline", words, sizeof words);
+    char *word = words + strlen(words) + 1;
+    for (int count = 1; *word == '-' && count + 2 <= ENGINE_WORDS_MAX; word += strlen(word) + 1) {
+        size_t length = strcspn(word, "=");
+        const char *const *name = wanted;
+        while (*name && (strlen(*name) != length || strncmp(*name, word, length)))
+            name++;
+        if (*name)
+            engine[count++] = word;
+        if (*name && !word[length])
+            engine[count++] = word += length + 1;
+    }
+}
+
+/* Fill in `engine` if Podman or nerdctl has started this process, or has started netavark or another plugin that did. */
+static void find_engine(void)
+{
+    static char program[PATH_MAX];
+    pid_t process = getppid();
+    for (int level = 0; level < 2 && process > 0; level++) {
+        char path[64], status[512];
+        snprintf(path, sizeof path, "/proc/%d/exe", (int)process);
+        ssize_t length = readlink(path, program, sizeof program - 1);
+        program[length > 0 ? length : 0] = 0;
+        /* An upgrade may have replaced the program. */
+        if (ends_with(program, " (deleted)"))
+            *strrchr(program, ' ') = 0;
+        if (ends_with(program, "/podman") || ends_with(program, "/nerdctl")) {
+            engine[0] = program;
+            copy_engine_options(process);
+            setenv("CNI_WEAVEMESH_ENGINE", strrchr(program, '/') + 1, 1);
+            return;
+        }
+        read_process_file(process, "status", status, sizeof status);
+        const char *parent = strstr(status, "\nPPid:");
+        process = parent ? atoi(parent + strlen("\nPPid:")) : 0;
+    }
+}
+
+/* Replace the call's stdin with what the engine knows of the container. Return 0 on success, or -1 on failure. */
+static int inspect(void)
+{
+    char **end = engine;
+    while (*end)
+        end++;
+    end[0] = "container", end[1] = "inspect", end[2] = getenv("CNI_CONTAINERID");
+    int ends[2], status;
+    pid_t child = pipe2(ends, O_CLOEXEC) ? -1 : fork();
+    if (child < 0)
+        return -1;
+    if (!child) {
+        alarm(DESCRIBE_S);
+        dup2(ends[1], STDOUT_FILENO);
+        execv(engine[0], engine);
+        _exit(1);
+    }
+    close(ends[1]);
+    dup2(ends[0], STDIN_FILENO);
+    stdin_bytes = 0;
+    read_stdin(DESCRIBE_S);
+    return waitpid(child, &status, 0) == child && !status ? 0 : -1;
+}
+
+/* Start a process that reports the container's labels to the agent, as soon as the engine answers. */
+static void describe_later(const char *path, int netns)
+{
+    if (!engine[0] || fork())
+        return;
+    /* The engine waits until the plugin's output is closed. */
+    setsid();
+    close(netns);
+    int nothing = open("/dev/null", O_RDWR);
+    for (int descriptor = STDIN_FILENO; descriptor <= STDERR_FILENO; descriptor++)
+        dup2(nothing, descriptor);
+    is_ipam = is_netavark = 0;
+    setenv("CNI_COMMAND", "DESCRIBE", 1);
+    read_environment();
+    if (inspect())
+        _exit(1);
+    deadline_ms = now_ms() + DESCRIBE_S * 1000;
+    while (call_agent(path, -1, DESCRIBE_S) < 0 && now_ms() < deadline_ms)
+        poll(NULL, 0, RETRY_PAUSE_MS);
+    _exit(0);
+}
+
+/* Answer netavark's subcommand and exit, or set the variables of the CNI call that corresponds to it. */
+static void translate_netavark(const char *subcommand, const char *netns)
+{
+    int is_setup = !strcmp(subcommand, "setup"), is_create = !strcmp(subcommand, "create");
+    if (!strcmp(subcommand, "info"))
+        exit(write_all(STDOUT_FILENO, NETAVARK_INFO, strlen(NETAVARK_INFO)) != 0);
+    if (!is_setup && !is_create && strcmp(subcommand, "teardown"))
+        return;
+    is_netavark = 1;
+    if (geteuid() || strcmp(variable("_CONTAINERS_ROOTLESS_UID", "0"), "0"))
+        fail(BAD_ENVIRONMENT, "run podman as root", "the containers of rootless Podman cannot join the mesh");
+    read_stdin(STDIN_DEADLINE_S);
+    if (is_create)
+        exit(write_all(STDOUT_FILENO, frame + HEADER_BYTES, stdin_bytes) != 0);
+    char id[65] = "";
+    const char *key = strstr(frame + HEADER_BYTES, "\"container_id\"");
+    if (!key || sscanf(key, "\"container_id\" : \"%64[0-9a-f]", id) != 1)
+        fail(DECODING_FAILURE, "", "the input has no container_id");
+    setenv("CNI_CONTAINERID", id, 1);
+    setenv("CNI_COMMAND", is_setup ? "ADD" : "DEL", 1);
+    setenv("CNI_NETNS", netns, 1);
+}
+
 int main(int count, char **arguments)
 {
+    if (count > 1)
+        translate_netavark(arguments[1], count > 2 ? arguments[2] : "");
     const char *name = getenv("CNI_COMMAND");
     is_ipam = count > 0 && ends_with(arguments[0], "-ipam");
     if (!name) {
@@ -430,15 +587,23 @@ int main(int count, char **arguments)
             command = &commands[i];
     if (!command)
         fail(BAD_ENVIRONMENT, "", "CNI_COMMAND is unknown: %.64s", name);
+    int is_add = !strcmp(name, "ADD");
+    if (is_add)
+        find_engine();
     read_environment();
     int netns = open_netns(command), netns_error = errno;
-    read_stdin();
-    check_variables(command, netns, netns_error);
+    if (!is_netavark) {
+        read_stdin(STDIN_DEADLINE_S);
+        check_variables(command, netns, netns_error);
+    }
     if (count > 0 && ends_with(arguments[0], "loopback"))
         return run_loopback(command, netns);
-    deadline_ms = now_ms() + command->deadline_s * 1000;
+    int wait_s = is_netavark && is_add ? AGENT_START_S : 0;
+    deadline_ms = now_ms() + (wait_s + command->deadline_s) * 1000;
     const char *path = variable("WEAVEMESH_CNI_SOCKET", SOCKET_DEFAULT);
-    int status = call_agent(path, netns);
+    int status = call_agent(path, netns, wait_s);
+    if (is_add && !status)
+        describe_later(path, netns);
     if (status >= 0)
         return status;
     if (command->code_if_down)

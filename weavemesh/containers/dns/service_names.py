@@ -70,6 +70,8 @@ class ServiceNames:
         self._clients: Mapping[str, DockerClient] = {}
         self.changed = Notifier[()]("a change of Docker's containers")
         self._containers: Mapping[IPAddress, Entry] = {}
+        self._projects: Mapping[IPAddress | None, str] = {}
+        """The Compose project of each container of another engine than Docker."""
         self._index_containers()
         directory.own_changed.watch(self._index_containers)
 
@@ -105,13 +107,14 @@ class ServiceNames:
         container = self._containers.get(address) if address else None
         docker = container and container.docker
         client = self._clients.get(docker.id) if docker else None
+        project = docker.project if docker else self._projects.get(address)
         for source in self._directory.lookup.order(name):
             match source:
                 case "project":
-                    if docker and docker.project and (own := self.in_project(name, docker.project)) is not None:
+                    if project and (own := self.in_project(name, project)) is not None:
                         is_private = client is None or any(name in names for names in client.siblings)
                         # On a bridge that both share, SERVICE.NETWORK means the address on that bridge.
-                        own = [] if client and is_private and f".{docker.project}_" in name else own
+                        own = [] if client and is_private and f".{project}_" in name else own
                         return Resolution(own, source, is_down=not (own or is_private))
                 case "mesh file" if name in signed:
                     return Resolution([], source)
@@ -157,5 +160,6 @@ class ServiceNames:
     def _index_containers(self) -> None:
         pods = self._directory.pods().items()
         self._containers = {pod.address: pod for ident, pod in pods if pod.docker or ident.startswith(DOCKER_IDENT)}
+        self._projects = {pod.address: pod.engine.project for _, pod in pods if pod.engine}
         self.local = {pod.address for _, pod in pods}
         """The addresses of all containers and pods on this host."""

@@ -322,6 +322,9 @@ def service_groups(entries: Sequence[Entry], cluster: str = "") -> list[Group]:
         if (docker := entry.docker) and docker.aliases:
             key = ready if docker.is_ready else unready, docker.project
             members.setdefault(key, []).extend((int(entry.address), alias) for alias in docker.aliases)
+        if (engine := entry.engine) and engine.aliases:
+            key = ready, engine.project
+            members.setdefault(key, []).extend((int(entry.address), alias) for alias in engine.aliases)
     groups = [Group(kind, project, {}, (), tuple(names)) for (kind, project), names in members.items()]
     return [*groups, *_export_groups(entries, cluster)]
 

@@ -142,6 +142,17 @@ class DockerDetails(Struct, frozen=True):
     published: tuple[PublishedPort, ...] = ()
 
 
+class EngineDetails(Struct, frozen=True):
+    """The details that Podman or nerdctl reports for a container on this host."""
+
+    program: str
+    project: str = ""
+    """The container's Compose project, or empty if it has none."""
+    aliases: tuple[str, ...] = ()
+    other_networks: tuple[str, ...] = ()
+    """The container's networks outside the mesh, to which policies do not apply."""
+
+
 class Entry(Struct, frozen=True):
     """A host, pod, container or user-added name, together with its address."""
 
@@ -160,9 +171,9 @@ class Entry(Struct, frozen=True):
     is_described: bool = True
     """False for a pod or container whose labels are unknown."""
     is_recovered: bool = False
-    """True if the pod was found running but was missing from the state directory.
+    """True if the name is published even though the labels are unknown.
 
-    The name of such a pod is published even though its labels are unknown.
+    That holds for a container that was missing from the state directory, or whose engine has yet to describe it.
     """
     has_ipv6: bool = True
     """False if the host, pod or container lacks the IPv6 address that is derived from `address`."""
@@ -177,6 +188,8 @@ class Entry(Struct, frozen=True):
     """
     endpoints: Mapping[str, Endpoint] = {}
     """More about each of the `exports`. The field is separate, so that release 0.4.0 can read the state file."""
+    engine: EngineDetails | None = None
+    """None unless the entry is a container of Podman or nerdctl on this host."""
 
     @property
     def bridged(self) -> tuple[IPInterface, ...]:

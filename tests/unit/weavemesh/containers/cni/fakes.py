@@ -8,6 +8,7 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass, field
 from ipaddress import IPv4Address, IPv4Network, IPv6Address, IPv6Network
+from unittest.mock import Mock
 
 from weavemesh.base.codes import REFUSED
 from weavemesh.base.keyed_lock import KeyedLock
@@ -191,6 +192,7 @@ class FakeHost:
             lock=KeyedLock(),
             dns=Dns(),
             delegated=FakeDelegated(),
+            labels=Mock(),
         )
 
     def is_empty(self) -> bool:

@@ -1,0 +1,147 @@
+"""Podman 5 with the netavark plugin, and with `attach`."""
+
+import json
+
+import pytest
+
+from tests.toolkit.agent import (
+    codes_of,
+    file_of,
+    kill_agent,
+    pod_leftovers,
+    resolve,
+    share_secret,
+    start_mesh,
+    wait_for_code,
+    wait_until_well,
+)
+from tests.toolkit.changing_dns import set_resolvers
+from tests.toolkit.lab import wait_until
+from tests.toolkit.name_server import dnsmasq
+from tests.toolkit.podman import IMAGE, podman_on
+
+pytestmark = [pytest.mark.root, pytest.mark.long, pytest.mark.timeout(600)]
+
+OUTSIDE, PLUGIN = "192.0.2.3", "/usr/local/libexec/netavark/weavemesh"
+POLICY = "policies: {web: {for: app=web, in: [{from: app=friend, ports: tcp/81}]}}"
+CLOSED = 81
+
+
+@pytest.fixture
+def site(lab):
+    """Podman's host with a policy, a friend and a stranger on another host, and a machine outside."""
+    host, other, outside = lab.lan("host", "other", "outside")
+    share_secret(host, other)
+    set_resolvers(host, OUTSIDE)
+    with podman_on(host) as podman, dnsmasq(outside, OUTSIDE, f"--host-record=example.com,{OUTSIDE}"):
+        start_mesh(host, other)
+        host.apply_policy(POLICY)
+        (friend, _), (stranger, _) = map(other.add_container, ("friend", "stranger"))
+        yield podman, friend, stranger, outside
+
+
+def assert_protected(address, friend, stranger):
+    assert not stranger.reaches(address, CLOSED, seconds=0.3)
+    wait_until(lambda: friend.reaches(address, CLOSED, seconds=1), what="the friend's connection")
+    assert not stranger.reaches(address, CLOSED, seconds=0.3)
+
+
+def pods(host):
+    return json.loads(host.weavemesh("ps", "--json").stdout)
+
+
+def test_a_container_has_names_the_internet_and_its_policy_through_all_restarts(site):
+    podman, friend, stranger, _ = site
+    host = podman.machine
+    podman.start("web", "--label=app=web", "--network-alias=www")
+    for disturb in (lambda: None, lambda: podman("restart", "web"), host.restart_agent):
+        disturb()
+        address = podman.address("web")
+        assert_protected(address, friend, stranger)
+        wait_until(lambda: resolve(friend, "web") == resolve(friend, "www") == [address], what="its names")  # noqa: B023
+        assert "10." in podman("exec", "web", "busybox", "nslookup", "-type=a", "friend.mesh.internal").stdout
+        assert "search mesh.internal" in podman("exec", "web", "busybox", "cat", "/etc/resolv.conf").stdout
+        assert (
+            podman("exec", "web", "busybox", "nc", "-w5", "example.com", "53", "-e", "busybox", "true").returncode == 0
+        )
+    wait_until_well(host)
+
+    host.weavemesh("stop")
+    podman("stop", "web")
+    assert "kept Podman's network weavemesh, which has containers: web" in host.weavemesh("down").stdout
+    host.weavemesh("up")
+    wait_until(lambda: not pod_leftovers(host), what="the deferred teardown")
+    podman("rm", "web")
+    assert "removed Podman's network weavemesh" in host.weavemesh("down").stdout
+    assert not file_of(host, PLUGIN).exists() and "weavemesh" not in podman("network", "ls").stdout
+
+
+def test_a_container_waits_for_an_agent_that_is_starting(site):
+    podman, friend, stranger, _ = site
+    host = podman.machine
+    podman.start("web", "--label=app=web", "--ip=10.32.0.77")
+    podman("stop", "web")
+    kill_agent(host)
+    starting = host.start("/usr/local/bin/podman", "start", "web")
+    wait_until(lambda: host.processes(f"{PLUGIN} setup"), what="the plugin")
+    host.weavemesh("up")
+    assert starting.wait(120) == 0
+    assert_protected("10.32.0.77", friend, stranger)
+
+
+def test_a_pod_has_the_pods_name_and_labels(site):
+    podman, friend, stranger, _ = site
+    infra = f"--infra-image={IMAGE}", "--infra-command=httpd -f -h /www"
+    podman("pod", "create", "--name=shop", "--label=app=web", "--network=weavemesh", "--share=net", *infra)
+    podman("pod", "start", "shop")
+    (address,) = wait_until(lambda: resolve(friend, "shop"), what="the pod's name")
+    assert_protected(address, friend, stranger)
+
+
+def test_a_container_stays_closed_if_its_labels_never_arrive(site):
+    podman, friend, stranger, _ = site
+    host = podman.machine
+    # Only the first process has the variable, so the plugin's `inspect` looks into another storage.
+    host.write_file(PLUGIN + "-real", "", mode=0o755)
+    host.run("cp", PLUGIN, PLUGIN + "-real")
+    host.write_file(PLUGIN, f'#!/bin/sh\nCONTAINERS_STORAGE_CONF=/none exec {PLUGIN}-real "$@"\n', mode=0o755)
+    podman.start("web", "--label=app=web")
+    assert "labels of web" in wait_for_code(host, "container-labels-unknown")["sentence"]
+    assert not stranger.reaches(podman.address("web"), CLOSED, seconds=0.3)
+    host.restart_agent()
+    assert not stranger.reaches(podman.address("web"), CLOSED, seconds=0.3)
+    podman("restart", "web")
+    assert_protected(podman.address("web"), friend, stranger)
+    assert "container-labels-unknown" not in codes_of(host)
+
+
+def test_published_ports_work_or_are_refused(site):
+    podman, _, _, outside = site
+    host = podman.machine
+    podman.start("proxy", "--publish=8080-8081:80-81")
+    for place in (outside, host):
+        wait_until(lambda: "hello" in place.run("curl", "-sm2", "192.0.2.1:8080", check=False).stdout, what="the port")  # noqa: B023
+    podman("rm", "--force", "proxy")
+    assert "8080" not in host.run("iptables-save").stdout
+
+    host.run("mount", "-t", "tmpfs", "wm", "/usr/lib/cni")
+    refused = podman("run", "--rm", "--network=weavemesh", "--publish=8080:80", IMAGE, "ip", "link", check=False)
+    assert "install containernetworking-plugins" in refused.stderr
+    assert not pod_leftovers(host)
+
+
+def test_what_cannot_work_is_refused(site):
+    podman = site[0]
+    podman("network", "create", "--driver=weavemesh", "--internal", "inner")
+    assert "without --internal" in podman("run", "--rm", "--network=inner", IMAGE, "ip", "link", check=False).stderr
+    outside_range = podman("run", "--rm", "--network=weavemesh", "--ip=10.1.1.1", IMAGE, "ip", "link", check=False)
+    assert "is not in 10.32.0.0/12" in outside_range.stderr
+    assert pods(podman.machine) == []
+
+
+@pytest.mark.parametrize("is_named", [True, False])
+def test_attach_reads_the_labels(site, is_named):
+    podman, friend, stranger, _ = site
+    podman.start("web", "--label=app=web", network="none")
+    word = "web" if is_named else str(podman.inspect("web")["State"]["Pid"])
+    assert_protected(podman.machine.weavemesh("attach", word).stdout.split()[0], friend, stranger)

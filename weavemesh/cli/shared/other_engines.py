@@ -1,0 +1,85 @@
+"""Finds the labels of a Podman or nerdctl container for `attach`, so that policies select it as they do Docker's."""
+
+import os
+import shutil
+import subprocess
+from collections.abc import Iterator, Mapping
+from contextlib import suppress
+from typing import Final
+
+import msgspec
+from msgspec import Struct
+
+from weavemesh.base.errors import UserError
+from weavemesh.cli.shared.attaching import INSPECT_TIMEOUT_S, is_container_name
+from weavemesh.cli.shared.render import print_note
+from weavemesh.linux import container_host
+
+PROGRAMS: Final = "podman", "nerdctl"
+SEARCH_TIMEOUT_S: Final = 5.0
+"""This is short, because an engine does not answer while it waits for a hook, which may be what runs `attach`."""
+
+
+class _State(Struct, rename="pascal"):
+    pid: int = 0
+    started_at: str = ""
+
+
+class _Config(Struct, rename="pascal"):
+    labels: dict[str, str] | None = None
+
+
+class _Container(Struct, rename="pascal"):
+    state: _State
+    config: _Config
+
+    def has_netns(self, netns: int) -> bool:
+        with suppress(OSError):
+            return os.path.samestat(os.stat(f"/proc/{self.state.pid}/ns/net"), os.fstat(netns))
+        return False
+
+
+def labels_of(word: str, netns: int) -> Mapping[str, str]:
+    """Return the labels of the container that `word` names and that has the namespace `netns`, if there is one.
+
+    Raises UserError if the host's engine runs the container, but does not describe it.
+    """
+    if not is_container_name(word):
+        # Of the containers that share a namespace, the oldest one owns it.
+        sharing = (container for container in _running() if container.has_netns(netns))
+        owner = min(sharing, key=lambda container: container.state.started_at, default=None)
+        return (owner and owner.config.labels) or {}
+    if container_host.is_reachable():
+        if not (named := _decoded(container_host.inspect(word))):
+            remedy = "install the script `weavemesh` of the image's release on the host"
+            raise UserError(f"the labels of {word} cannot be read, so policies would not protect it", remedy=remedy)
+        return named[0].config.labels or {}
+    for program in filter(shutil.which, PROGRAMS):
+        for container in _decoded(_output(program, "container", "inspect", word, timeout_s=INSPECT_TIMEOUT_S)):
+            if container.has_netns(netns):
+                return container.config.labels or {}
+    return {}
+
+
+def _running() -> Iterator[_Container]:
+    for program in filter(shutil.which, PROGRAMS):
+        if ids := (_output(program, "ps", "--quiet", timeout_s=SEARCH_TIMEOUT_S) or "").split():
+            yield from _decoded(_output(program, "container", "inspect", *ids, timeout_s=SEARCH_TIMEOUT_S))
+
+
+def _output(program: str, *arguments: str, timeout_s: float) -> str | None:
+    """Return what a command prints, even if it fails for one of several containers."""
+    try:
+        done = subprocess.run(
+            (program, *arguments), capture_output=True, text=True, errors="replace", timeout=timeout_s, check=False
+        )
+    except (OSError, subprocess.SubprocessError):
+        print_note(f"{program} does not answer; if this is its container, policies see only the labels of --label")
+        return None
+    return done.stdout
+
+
+def _decoded(output: str | None) -> list[_Container]:
+    with suppress(msgspec.DecodeError):
+        return msgspec.json.decode(output or "[]", type=list[_Container])
+    return []

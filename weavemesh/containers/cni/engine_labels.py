@@ -1,0 +1,134 @@
+"""Keeps the labels of a Podman or nerdctl container unknown until its engine has described it.
+
+These engines send no labels with an ADD. Taking that for "no labels" would exempt the container from every policy. So
+the container gets nothing that a policy could deny, until the executable sends the output of `inspect`.
+"""
+
+import re
+import time
+from collections.abc import Iterator
+from contextlib import suppress
+from typing import Final
+
+import msgspec
+from msgspec import Struct
+from msgspec.structs import replace
+
+from weavemesh.base.grace import Finding, lasting
+from weavemesh.containers.cni import codes, manual_attachment
+from weavemesh.containers.cni.frame import Call
+from weavemesh.containers.cni.request import Request
+from weavemesh.containers.cni.result import CniError, ErrorCode
+from weavemesh.containers.pods.model import IPAM_PREFIX
+from weavemesh.mesh.control.address_pool import NotDurable
+from weavemesh.mesh.directory.model import NAME_CHARACTERS_MAX, PROJECT_LABEL, EngineDetails, Entry, usable_labels
+from weavemesh.mesh.directory.names import is_dns_name, is_id_of
+from weavemesh.mesh.directory.service import Directory
+from weavemesh.policy.enforce.enforcer import Enforcer
+
+DESCRIBE: Final = "DESCRIBE"
+"""The command with which the executable sends a container's description. It is not part of CNI."""
+
+_LONG_ID: Final = re.compile(r"[0-9a-f]{64}", re.ASCII)
+
+
+class _Config(Struct, rename="pascal"):
+    labels: dict[str, str] | None = None
+
+
+class _Endpoint(Struct, rename="pascal"):
+    aliases: list[str] | None = None
+
+
+class _NetworkSettings(Struct, rename="pascal"):
+    networks: dict[str, _Endpoint | None] | None = None
+
+
+class _Container(Struct, rename="pascal"):
+    """The parts of `inspect` that both engines have. `config` is required, because it has the labels."""
+
+    id: str
+    config: _Config
+    network_settings: _NetworkSettings | None = None
+
+
+class EngineLabels:
+    """Publishes the labels and aliases of the containers of Podman and nerdctl."""
+
+    def __init__(self, directory: Directory, enforcer: Enforcer) -> None:
+        self._directory, self._enforcer = directory, enforcer
+        self._started_at = time.monotonic()
+        self._since: dict[str, float] = {}
+
+    def expect(self, request: Request) -> None:
+        """Mark the labels of a new container as unknown, if its engine has yet to send them."""
+        entry = self._directory.own(request.ident)
+        if entry is not None and entry.kind == "container" and (engine := request.engine or self._guess(request)):
+            details = EngineDetails(engine)
+            self._directory.put(request.ident, replace(entry, is_described=False, is_recovered=True, engine=details))
+            self._since = self._waiting() | {request.ident: time.monotonic()}
+
+    def _guess(self, request: Request) -> str:
+        """Recognize Podman by its arguments, because an executable that release 0.6.0 has installed does not say."""
+        options = request.pod_options
+        is_foreign = request.network not in manual_attachment.NETWORKS and not self._directory.is_node
+        is_podman = is_foreign and _LONG_ID.fullmatch(request.container_id) and options.label and not options.labels
+        return "podman" if is_podman else ""
+
+    async def describe(self, call: Call) -> None:
+        """Publish the description in a DESCRIBE call. Raises CniError if it is invalid."""
+        try:
+            (container,) = msgspec.json.decode(call.stdin, type=tuple[_Container])
+        except (msgspec.DecodeError, UnicodeError) as error:
+            raise CniError(ErrorCode.DECODING_FAILURE, "the engine's description is invalid", str(error)) from error
+        own = {ident: self._directory.own(ident) for ident in self._directory.pods() if f"/{container.id}/" in ident}
+        networks = {ident.partition("/")[0].removeprefix(IPAM_PREFIX) for ident in own}
+        for ident, entry in own.items():
+            if entry is not None and entry.engine is not None:
+                self._directory.put(ident, _described(entry, entry.engine.program, container, mesh_networks=networks))
+        # A later write saves the labels. Without them, the container would only be isolated.
+        with suppress(NotDurable):
+            await self._directory.durable()
+
+    def problems(self) -> Iterator[Finding]:
+        waiting = self._waiting()
+        for ident in filter(self._enforcer.may_restrict, waiting):
+            entry = self._directory.pods()[ident]
+            program = entry.engine and entry.engine.program
+            problem = codes.LABELS_UNKNOWN(
+                f"{program} has not reported the labels of {entry.name}, so policies isolate it",
+                remedy=f"restart it; if {program} uses CNI, first run `weavemesh cni install` again",
+                subject=entry.name,
+            )
+            yield lasting(problem, code=codes.LABELS_UNKNOWN, duration_s=time.monotonic() - waiting[ident])
+
+    def _waiting(self) -> dict[str, float]:
+        """Return since when each container has been waiting for its labels."""
+        idents = (ident for ident, pod in self._directory.pods().items() if pod.engine and not pod.is_described)
+        return {ident: self._since.get(ident, self._started_at) for ident in idents}
+
+
+def _described(entry: Entry, program: str, container: _Container, *, mesh_networks: set[str]) -> Entry:
+    labels = usable_labels(container.config.labels or {}) | dict(entry.labels)
+    # nerdctl lists interfaces instead of networks.
+    settings = container.network_settings if program == "podman" else None
+    endpoints = (settings and settings.networks) or {}
+    aliases = {
+        alias.lower()
+        for name, endpoint in endpoints.items()
+        if name in mesh_networks and endpoint
+        for alias in endpoint.aliases or ()
+        if not is_id_of(alias, container.id)
+    }
+    project = labels.get(PROJECT_LABEL, "").lower()
+    details = EngineDetails(
+        program,
+        project=project if _is_name(project) else "",
+        aliases=tuple(sorted(filter(_is_name, aliases - {entry.name.lower()}))),
+        other_networks=tuple(sorted(endpoints.keys() - mesh_networks)),
+    )
+    return replace(entry, labels=labels, is_described=True, is_recovered=False, engine=details)
+
+
+def _is_name(text: str) -> bool:
+    return is_dns_name(text) and len(text) <= NAME_CHARACTERS_MAX

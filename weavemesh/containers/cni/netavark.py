@@ -1,0 +1,106 @@
+"""Translates between the plugin API of netavark, which is Podman's network backend, and CNI. This module does no I/O.
+
+The executable has already turned `setup` into ADD and `teardown` into DEL. Both get the same input.
+"""
+
+from collections.abc import Iterator, Mapping
+from typing import Final
+
+import msgspec
+from msgspec import Struct
+from msgspec.structs import replace
+
+from weavemesh.containers.cni import request
+from weavemesh.containers.cni.frame import Call
+from weavemesh.containers.cni.request import Command, Request
+from weavemesh.containers.cni.result import CniError, ErrorCode, InterfaceResult
+from weavemesh.containers.pods.model import gateway_of
+
+_CNI_VERSION: Final = "0.4.0"
+"""The version of the translated call. Every release of `portmap` supports it."""
+
+
+class _Ports(Struct):
+    host_ip: str
+    host_port: int
+    container_port: int
+    protocol: str
+    """One protocol, or several with commas."""
+    range: int
+
+
+class _Network(Struct):
+    name: str
+    internal: bool = False
+
+
+class _Options(Struct):
+    interface_name: str
+    static_ips: list[str] | None = None
+    static_mac: str | None = None
+
+
+class _Input(Struct):
+    container_id: str
+    container_name: str
+    network: _Network
+    network_options: _Options
+    port_mappings: list[_Ports] | None = None
+
+
+def decode(call: Call) -> Request:
+    """Decode and validate a call. Raises CniError if it is invalid."""
+    try:
+        given = msgspec.json.decode(call.stdin, type=_Input)
+    except (msgspec.DecodeError, UnicodeError) as error:
+        raise CniError(ErrorCode.DECODING_FAILURE, "netavark's input cannot be decoded", str(error)) from error
+    options = given.network_options
+    environment = {
+        **call.environment,
+        "CNI_IFNAME": options.interface_name,
+        "CNI_ARGS": f"K8S_POD_NAME={given.container_name}",
+        request.ENGINE_VARIABLE: "podman",
+    }
+    config = {
+        "cniVersion": _CNI_VERSION,
+        "name": given.network.name,
+        "runtimeConfig": {"ips": options.static_ips, "mac": options.static_mac},
+    }
+    decoded = request.decode(replace(call, environment=environment, stdin=msgspec.json.encode(config)))
+    if decoded.command is Command.ADD and given.network.internal:
+        raise CniError(
+            ErrorCode.INVALID_CONFIG,
+            "Podman's network is internal, but its containers would reach the internet",
+            "create it without --internal, and restrict the containers with a network policy",
+        )
+    return replace(decoded, ports=tuple(port for ports in given.port_mappings or () for port in _each_port(ports)))
+
+
+def _each_port(ports: _Ports) -> Iterator[Mapping[str, object]]:
+    for protocol in ports.protocol.split(","):
+        for offset in range(max(1, ports.range)):
+            yield {
+                "hostIP": ports.host_ip,
+                "hostPort": ports.host_port + offset,
+                "containerPort": ports.container_port + offset,
+                "protocol": protocol,
+            }
+
+
+def encode_status(attached: InterfaceResult) -> bytes:
+    """Encode the result of `setup`."""
+    subnets = [
+        {"ipnet": f"{address}/{address.max_prefixlen}", "gateway": str(gateway_of(address.version))}
+        for address in attached.pod.address.all()
+    ]
+    return msgspec.json.encode(
+        {
+            "dns_server_ips": attached.dns.nameservers or [],
+            "dns_search_domains": attached.dns.search or [],
+            "interfaces": {attached.ifname: {"mac_address": attached.pod.mac, "subnets": subnets}},
+        }
+    )
+
+
+def encode_error(error: CniError) -> bytes:
+    return msgspec.json.encode({"error": "; ".join(filter(None, (error.msg, error.details)))})

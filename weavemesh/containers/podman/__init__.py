@@ -1,0 +1,1 @@
+"""Sets up the network `weavemesh` in Podman 5. The package `cni` connects its containers."""

@@ -2,15 +2,16 @@
 
 from collections.abc import Iterator, Sequence
 
-from gossip.heartbeat import LONG_HEARTBEAT
 from weavemesh.base.formatting import abridged
 from weavemesh.operations.status.namesakes import Replacements
 from weavemesh.operations.status.report import IpamStatus, PeerStatus
 
 NAMED_MAX = 4
 """Maximum number of hosts that a note names."""
-AGENT_SILENT_AFTER_S = LONG_HEARTBEAT.suspect_s
-"""Time without a sign after which an agent's heartbeat is overdue on any link."""
+AGENT_SILENT_AFTER_S = 3.75
+"""Time without a sign after which an agent's heartbeat is overdue on any link. The kubectl plugin has this module, but
+not `gossip.heartbeat`.
+"""
 
 
 def silent_ephemeral_peers(peers: Sequence[PeerStatus], ipam: IpamStatus) -> list[PeerStatus]:

@@ -89,7 +89,7 @@ def apply(cli: Invocation, *, files: Sequence[str], recursive: bool, filename: S
     lists and the short form. Other Kubernetes objects are ignored.
 
     Hosts that name this one in --policy-from also enforce them. Prefer `policies` in the mesh file (`weavemesh apply`),
-    which reaches all hosts.
+    which reaches all hosts. Only there can a rule name a host, as in `from: host:vps1`.
     """
     request = _read([*files, *filename], is_recursive=recursive)
 

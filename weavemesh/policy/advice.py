@@ -2,6 +2,7 @@
 
 import json
 import re
+from collections.abc import Iterable
 from ipaddress import ip_network
 from typing import Final
 
@@ -11,10 +12,12 @@ from weavemesh.base.formatting import protocol_and_port
 from weavemesh.base.host_port import DNS_OVER_TLS_PORT, DNS_PORT
 from weavemesh.base.own_pod import WORKLOAD
 from weavemesh.mesh.directory.model import CLUSTER_LABEL, Entry
+from weavemesh.mesh.directory.names import host_names
 from weavemesh.policy import model
 from weavemesh.policy.cluster_scope import PLAIN_HOSTS
 from weavemesh.policy.endpoints import Endpoint
 from weavemesh.policy.formats.fields import DOMAIN_NAME
+from weavemesh.policy.formats.short_form import HOST_NAME
 from weavemesh.policy.requests import Decision
 from weavemesh.policy.stable_labels import stable_labels
 
@@ -25,26 +28,59 @@ _SELECTABLE_LABEL: Final = re.compile(r"[\w./-]+=\w([\w./@+ -]*[\w.-])?")
 
 
 def rule_to_add(
-    peer: Endpoint, *, subject: Endpoint, policy: model.Policy, direction: model.Direction, port: tuple[str, int | None]
+    peer: Endpoint,
+    *,
+    subject: Endpoint,
+    policy: model.Policy,
+    direction: model.Direction,
+    port: tuple[str, int | None],
+    is_signed: bool = False,
 ) -> str:
     """Return the advice on how `policy` can allow a connection between its subject and `peer`.
 
     The rule outlasts a new deployment or node. Where only an address can select the peer, the advice says what such a
-    rule misses.
+    rule misses. `is_signed` means that the policy comes from the mesh file.
     """
     if peer.entry is not None and peer.is_unknown:
         return f"no selector can match {peer.display_name} until its labels are known"
     if peer.node and subject.entry and subject.entry.namespace and (peer.is_mesh or direction == "egress"):
         nodes = "nodes like " + peer.node if peer.node_labels else "all nodes"
         return f"add this {direction} rule for {nodes} to {policy.name}: `{_node_rule(peer, direction, port)}`"
-    first, selected = _selection(peer, subject=subject, policy=policy)
     ports = ", without ports," if port[1] is None else f" and {port[0]}/{port[1]}"
+    if (host := _host(peer)) and subject.entry and not subject.entry.namespace:
+        if is_signed and isinstance(policy, model.ShortFormPolicy):
+            return f"add an {direction} rule for {host}{ports} to {policy.name}"
+        return f"add an {direction} rule for {host}{ports} to a short-form policy in the mesh file"
+    first, selected = _selection(peer, subject=subject, policy=policy)
     advice = f"{first}add an {direction} rule for {selected}{ports} to {policy.name}"
     if peer.entry is None and peer.is_mesh:
         return f"if a {WORKLOAD} has the address {peer.address}, wait until its labels are known; otherwise {advice}"
     if peer.entry is not None and peer.entry.kind == "host":
         return f"{advice}; it covers only {peer.display_name}, and only while that host keeps this address"
     return advice
+
+
+def _host(end: Endpoint) -> model.Hosts | None:
+    """Return how the mesh file can name the endpoint, or None if it is not a host."""
+    if end.entry is None or end.entry.kind != "host" or end.owner is None:
+        return None
+    name = end.entry.name.lower()
+    return model.Hosts(name if end.has_unique_name and HOST_NAME.fullmatch(name) else end.owner)
+
+
+def for_namesake(peer: Endpoint, policies: Iterable[model.Policy]) -> str | None:
+    """Return advice if `peer` is a host whose name a policy has with another ID, so that a new rule would not help."""
+    if peer.entry is None or peer.entry.kind != "host" or peer.owner is None:
+        return None
+    names = host_names("", peer.entry.name)
+    for policy in policies:
+        for host in policy.host_peers:
+            if host.name in names and host.peer not in (peer.owner, host.name):
+                return (
+                    f"{host} in {policy.name} was signed for {host.peer}, but this host is {peer.owner}; if it has "
+                    "replaced the other one, apply the mesh file again"
+                )
+    return None
 
 
 def _node_rule(node: Endpoint, direction: model.Direction, port: tuple[str, int | None]) -> str:

@@ -32,10 +32,10 @@ RULE_INEFFECTIVE = Code(
     severity="warning",
     meaning="A rule of a network policy is valid, but probably does not match what you mean. The policy is applied.",
     cause="The rule has an empty value, a placeholder, a negated label among alternatives, or a multicast address. Or "
-    "a word such as `all`, or a domain without `domain:`, is read as a label. Or the rule closes addresses in one "
-    "address family and leaves them open in the other.",
-    remedy="Select containers by their labels or with `any`, and write `domain:` before a domain. For an address "
-    "family, add the network that the message names.",
+    "a word such as `all`, a domain without `domain:`, or a host's name without `host:` is read as a label. Or the "
+    "rule closes addresses in one address family and leaves them open in the other.",
+    remedy="Select containers by their labels or with `any`, and write `domain:` or `host:` before such a name. For "
+    "an address family, add the network that the message names.",
 )
 POLICY_HOST_UNKNOWN = Code(
     name="policy-host-unknown",
@@ -53,6 +53,15 @@ POLICY_HOST_AMBIGUOUS = Code(
     cause="`weavemesh status peers` shows their IDs and addresses.",
     remedy="Rename the other hosts, or run `weavemesh set --policy-from ID` and restart the agent.",
     node_note=node.option("policy-from"),
+)
+POLICY_HOST_REPLACED = Code(
+    name="policy-host-replaced",
+    severity="fault",
+    meaning="A policy has `host:NAME`, but that host is absent and another one has its name. The rule does not match "
+    "the new host.",
+    cause="The mesh file signs each host's ID with its name, and a rebuilt host has a new ID. Any member can take a "
+    "name, so compare the ID with `weavemesh status` on your host.",
+    remedy="If the new host is yours, remove the old one with `weavemesh rmpeer`, and run `weavemesh apply FILE`.",
 )
 LABELS_UNKNOWN = Code(
     name="labels-unknown",

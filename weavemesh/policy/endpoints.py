@@ -40,6 +40,10 @@ class Endpoint(Struct, frozen=True):
     """The labels by which advice selects the nodes, if the endpoint is one. If empty, it selects all nodes."""
     mesh_addresses: tuple[IPAddress, ...] = ()
     """The IPv4 and the IPv6 address of a host, pod or container in the mesh, if it has both."""
+    owner: PeerName | None = None
+    """The host that has published the directory entry."""
+    has_unique_name: bool = False
+    """True if the endpoint is a host, and no other host has its name."""
 
     @property
     def is_unknown(self) -> bool:
@@ -86,7 +90,21 @@ class Endpoints:
         both: tuple[IPAddress, ...] = ()
         if is_mesh and entry is not None and entry.has_ipv6 and self._pool.ula is not None:
             both = entry.address, self.of_version(6, entry.address)
-        return Endpoint(address, entry, is_mesh, names, is_resolver, node, mesh_addresses=both)
+        owner = None if user is None else user[0]
+        has_unique_name = False
+        if entry is not None and entry.kind == "host":
+            has_unique_name = self._directory.host_names.find(entry.name.lower()).keys() == {owner}
+        return Endpoint(
+            address,
+            entry,
+            is_mesh,
+            names,
+            is_resolver,
+            node,
+            mesh_addresses=both,
+            owner=owner,
+            has_unique_name=has_unique_name,
+        )
 
     def in_mesh(self, address: IPAddress) -> IPAddress:
         """Translate a local container's Docker bridge address to its mesh address. Return other addresses unchanged."""

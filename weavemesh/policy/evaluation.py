@@ -14,7 +14,7 @@ from weavemesh.base.host_port import DNS_PORT
 from weavemesh.base.own_pod import WORKLOAD
 from weavemesh.linux.firewalls.iptables import DNS_SERVER
 from weavemesh.policy import model, unknown_labels
-from weavemesh.policy.advice import rule_to_add
+from weavemesh.policy.advice import for_namesake, rule_to_add
 from weavemesh.policy.endpoints import Endpoint
 from weavemesh.policy.requests import Decision
 
@@ -60,6 +60,8 @@ def is_peer(peer: model.Peer, end: Endpoint, policies: model.Policies) -> bool:
             return end.is_resolver
         case model.Pods():
             return end.entry is not None and not end.is_unknown and peer.matches(end.entry, policies.namespaces)
+        case model.Hosts():
+            return end.entry is not None and not end.is_unknown and peer.matches(end.entry, owner=end.owner)
         case _:
             assert_never(peer)
 
@@ -203,8 +205,14 @@ def _evaluate_isolation(connection: _Connection) -> Decision | None:
     best = min(isolating, key=lambda pair: (not pair[1], pair[0].name))[0]
     port = connection.protocol, connection.port
     remedy = rule_to_add(
-        connection.peer, subject=connection.subject, policy=best, direction=connection.direction, port=port
+        connection.peer,
+        subject=connection.subject,
+        policy=best,
+        direction=connection.direction,
+        port=port,
+        is_signed=best.name in connection.policies.signed,
     )
+    remedy = for_namesake(connection.peer, [policy for policy, _ in isolating]) or remedy
     restricting = f"{_listed(names)} {'restricts' if len(names) == 1 else 'restrict'} {connection.display_name}"
     if connection.peer.is_unknown and any(connection.may_match(rule) for _, rules in isolating for rule in rules):
         sentence = f"{restricting}, and the labels of {connection.peer.display_name} are not known yet"

@@ -1,7 +1,7 @@
 """Finds valid rules that cannot match what their author probably intended. This module does no I/O."""
 
 import re
-from collections.abc import Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from ipaddress import ip_network
 from typing import Any, Final, TypeGuard
 
@@ -14,19 +14,29 @@ from weavemesh.policy.model import DIRECTIONS, NAMESPACE_NAME, Network, Peer, Po
 _LIKE_DOMAIN: Final = re.compile(r"([a-z0-9-]+\.)+[a-z]{2,}")
 _LIKE_KEYWORD: Final = re.compile(r"(?i)all|(any|every)(one|body|thing|where)?|no(ne|body|thing)|null|nil|[0-9./]+")
 _LIKE_PLACEHOLDER: Final = re.compile(r"|None|null|.*[*${<].*")
+_NOT_THE_HOST: Final = "is read as a label of containers, not as the host of that name"
 _NOT_EMPTY: Final = ("for", "from", "to", "ports", "labels", "podSelector", "matchLabels")
 
 
-def ineffective_rules(policy: Policy) -> Iterator[Problem]:
-    """Yield a warning for each selector or network in the policy that cannot work as intended."""
+def ineffective_rules(policy: Policy, *, is_host: Callable[[str], bool] = lambda _: False) -> Iterator[Problem]:
+    """Yield a warning for each selector or network in the policy that cannot work as intended.
+
+    `is_host` returns whether a host of the mesh has a lower-case name.
+    """
     mistakes = [*_mistakes(policy.subject, is_destination=False)]
+    by_label = "select containers by a label like app=web, because `for` cannot name a host"
+    mistakes += ((f"`{word}`", _NOT_THE_HOST, by_label) for word in _bare_host_names(policy.subject, is_host))
     for direction in DIRECTIONS:
         for rule in policy.rules(direction) or ():
             # A `deny` rule for all namespaces has each selector twice: for pods, and for containers.
             every = rule.peers or ()
             peers = [peer for peer in every if not (_is_for_containers(peer) and Pods(peer.pods) in every)]
             for peer in peers:
-                mistakes += _mistakes(peer, is_destination=direction == "egress")
+                of_hosts = [
+                    (f"`{word}`", _NOT_THE_HOST, f"write host:{word} in the mesh file if you mean the host")
+                    for word in _bare_host_names(peer, is_host)
+                ]
+                mistakes += of_hosts or _mistakes(peer, is_destination=direction == "egress")
                 if not (isinstance(peer, Pods) and Pods(peer.pods, namespace="") in every):
                     continue
                 if peers[1:] and peer.pods.requirements and peer.pods.matches({}):
@@ -34,6 +44,12 @@ def ineffective_rules(policy: Policy) -> Iterator[Problem]:
                     mistakes.append((f"`{peer.pods}`", effect, "join the conditions in quotes, like 'app=web,!test'"))
     for text, effect, remedy in dict.fromkeys(mistakes):
         yield codes.RULE_INEFFECTIVE(f"{text} in {policy.name} {effect}", remedy=remedy, subject=policy.name)
+
+
+def _bare_host_names(peer: Peer, is_host: Callable[[str], bool]) -> list[str]:
+    requirements = peer.pods.requirements if _is_for_containers(peer) else ()
+    words = (requirement.key for requirement in requirements if not requirement.values)
+    return [word for word in words if is_host(word.lower())]
 
 
 def _is_for_containers(peer: Peer) -> TypeGuard[Pods]:
@@ -67,7 +83,7 @@ def empty_values(document: Mapping[str, Any]) -> Iterator[Problem]:
         is_short = "kind" not in single
         for key, value in _fields([*single["policies"].values()] if is_short else single["spec"]):
             if value in ("", None, []) or (isinstance(value, list) and "" in value):
-                name = read(single, is_local=True)[0].name
+                name = read(single, is_mesh_file=True)[0].name
                 every = "every pod" if key == "labels" else "every container"
                 effect = "everything" if not is_short else "nothing" if value == [] else every
                 sentence = f"`{key}` in {name} has an empty value, which matches {effect}"

@@ -38,6 +38,7 @@ CLUSTER_NODES: Final = "cluster.nodes"
 No namespace has a dot in its name, and the API server owns this label. So nobody can claim the value, not even where
 an older agent takes it for the name of a namespace.
 """
+ALL_HOSTS: Final = "*"
 PROTOCOLS: Final[tuple[Protocol, ...]] = ("tcp", "udp", "sctp")
 
 
@@ -128,7 +129,23 @@ class Resolvers(Struct, frozen=True):
     """The mesh's DNS server and the host's resolvers. Valid only in egress rules that accept."""
 
 
-Peer = Pods | Network | Domains | Nodes | Resolvers
+class Hosts(Struct, frozen=True):
+    """The own mesh addresses of one host or of all hosts, without their containers. Valid only in the mesh file."""
+
+    name: str = ALL_HOSTS
+    """The name as the operator wrote it, in lower case. It never decides a match, because any member can take it."""
+    peer: str | None = None
+    """The ID that was signed with the name. A name without an ID matches nothing."""
+
+    def __str__(self) -> str:
+        return f"host:{self.name}"
+
+    def matches(self, entry: Entry, *, owner: str | None) -> bool:
+        """Return whether the directory entry is selected. `owner` is the ID of the host that owns its address."""
+        return entry.kind == "host" and owner is not None and (self.name == ALL_HOSTS or self.peer == owner)
+
+
+Peer = Pods | Hosts | Network | Domains | Nodes | Resolvers
 """The remote endpoints that a rule matches.
 
 End each dispatch on this type with `assert_never`: a deny rule that ignored a new kind of peer would fail open.
@@ -137,7 +154,7 @@ End each dispatch on this type with `assert_never`: a deny rule that ignored a n
 
 def _needs_labels(peer: Peer) -> bool:
     match peer:
-        case Pods():
+        case Pods() | Hosts():
             return True
         case Network() | Domains() | Nodes() | Resolvers():
             return False
@@ -176,7 +193,7 @@ class Rule(Struct, frozen=True):
 
     @property
     def needs_labels(self) -> bool:
-        """Whether the rule selects the remote endpoint by its labels, which may not have arrived yet."""
+        """Whether the rule selects the remote endpoint by its directory entry, which may not have arrived yet."""
         return any(map(_needs_labels, self.peers or ()))
 
     @property
@@ -214,6 +231,12 @@ class Policy(Struct, frozen=True):
         rules = (*(self.ingress or ()), *(self.egress or ()))
         return tuple(peer for rule in rules for peer in rule.peers or () if isinstance(peer, Pods))
 
+    @property
+    def host_peers(self) -> tuple[Hosts, ...]:
+        """The hosts in all rules."""
+        rules = (*(self.ingress or ()), *(self.egress or ()))
+        return tuple(dict.fromkeys(peer for rule in rules for peer in rule.peers or () if isinstance(peer, Hosts)))
+
     def rules(self, direction: Direction) -> tuple[Rule, ...] | None:
         """Return the rules for a direction, or None if the policy does not apply to that direction."""
         return self.ingress if direction == "ingress" else self.egress
@@ -230,6 +253,8 @@ class Policies(Struct, frozen=True, dict=True):
     namespaces: Mapping[str, Labels] = {}
     """Labels of each Kubernetes namespace, by its name."""
     nodes: tuple[Node, ...] = ()
+    signed: frozenset[str] = frozenset()
+    """The names of the policies that come from the mesh file. Only advice depends on them."""
 
     @cached_property
     def fingerprint(self) -> str:

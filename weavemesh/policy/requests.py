@@ -210,6 +210,8 @@ class PolicyStatus(Struct, frozen=True, kw_only=True):
     """Hash of the policies, equal on hosts with the same policies. None if the agent is too old to report it."""
     mesh_file_selects_pods: bool = False
     """Whether a rule of the mesh file names a Kubernetes namespace or cluster."""
+    mesh_file_names_hosts: bool = False
+    """Whether a rule of the mesh file has `host:`."""
 
 
 POLICIES = Request("GET", "/v1/policies", Nothing, tuple[PolicySummary, ...])

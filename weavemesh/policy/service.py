@@ -103,11 +103,12 @@ class PolicyService(Service):
             hosts=self._sources.hosts,
             fingerprint=self._sources.without_twins.fingerprint,
             mesh_file_selects_pods=self._sources.mesh_file_selects_pods,
+            mesh_file_names_hosts=self._sources.signed_hosts().has_any,
         )
         return {"policy": status}
 
     def status_lines(self) -> Iterator[tuple[str, str]]:
-        return (("Note", note) for note in self.notes())
+        return (("Note", note) for note in (*self.notes(), *self._sources.signed_hosts().notes()))
 
     def notes(self) -> Iterator[str]:
         """Yield a note if rules name a cluster that is misspelt, was renamed, or has yet to join."""
@@ -136,7 +137,7 @@ class PolicyService(Service):
             if problem.code == codes.POLICY_UNSUPPORTED.name and problem.subject in outcomes
         ]
         for policy in self._sources.by_source.get(LOCAL, ()):
-            problems += ineffective_rules(policy) if policy.name in outcomes else ()
+            problems += ineffective_rules(policy, is_host=self._directory.is_host) if policy.name in outcomes else ()
         problems += (problem for document in request.documents for problem in empty_values(document))
         if self._has_domains():
             problems += await self._domain_check.problems_before_start()

@@ -41,6 +41,7 @@ from weavemesh.policy.cluster_scope import scoped
 from weavemesh.policy.formats.read import read, selects_pods, split
 from weavemesh.policy.model import Node, Policies, Policy
 from weavemesh.policy.requests import NodeDetails
+from weavemesh.policy.signed_hosts import SignedHosts
 from weavemesh.policy.twins import enforces_twins, with_twins
 
 KUBERNETES: Final = "kubernetes"
@@ -105,7 +106,7 @@ class Source(Struct, frozen=True):
         for content in documents:
             try:
                 if content not in parsed:
-                    parsed[content] = _read(content, is_local=name != KUBERNETES)
+                    parsed[content] = _read(content, is_local=name != KUBERNETES, is_mesh_file=name == MESH_FILE)
                 policies += parsed[content]
             except UserError as error:
                 problems.append(unusable(f"a network policy cannot be used: {error.sentence}", remedy=error.remedy))
@@ -271,7 +272,13 @@ class PolicySources(Service):
 
     async def problems(self) -> Iterable[Problem]:
         of_hosts = filter(None, map(self._problem_of, self._policy_from))
-        return (*self._unstored(), *of_hosts, *(problem for problems in self._invalid.values() for problem in problems))
+        invalid = (problem for problems in self._invalid.values() for problem in problems)
+        return (*self._unstored(), *of_hosts, *invalid, *self.signed_hosts().problems())
+
+    def signed_hosts(self) -> SignedHosts:
+        """Return the hosts that the policies of the mesh file name."""
+        policies = self.by_source.get(MESH_FILE, ())
+        return SignedHosts(policies, names=self._directory.host_names, peers=self._peers, mesh=self._mesh)
 
     def _unstored(self) -> tuple[Problem, ...]:
         return self._file.unstored("the network policies")
@@ -289,6 +296,7 @@ class PolicySources(Service):
     def _as_enforced_on(self, peer: PeerName, policies: Policies) -> Policies:
         view = self._mesh.peer(peer)
         summary = summary_of(view) if view else None
+        policies = replace(policies, signed=self.policies.signed)
         return with_twins(policies, self._mesh_networks) if summary and enforces_twins(summary.version) else policies
 
     def config_of(self, peer: PeerName) -> ConfigSummary | None:
@@ -453,7 +461,10 @@ class PolicySources(Service):
             self.without_twins = Policies(self._of_all_sources())
             every = with_twins(self.without_twins, self._mesh_networks).policies
         self.policies = Policies(
-            every, self._cluster.namespaces, _with_mesh_addresses(self._cluster.nodes, self._node_peers)
+            every,
+            self._cluster.namespaces,
+            _with_mesh_addresses(self._cluster.nodes, self._node_peers),
+            signed=frozenset(policy.name for policy in self.by_source.get(MESH_FILE, ())),
         )
         for problem in self._invalid[name] if self._invalid[name] is not known else ():
             log(WARNING, Event.POLICY_INVALID, reason=str(problem))
@@ -594,9 +605,9 @@ def _with_mesh_addresses(nodes: Mapping[str, NodeDetails], peers: Mapping[str, N
     )
 
 
-def _read(content: msgspec.Raw | bytes, *, is_local: bool) -> tuple[Policy, ...]:
+def _read(content: msgspec.Raw | bytes, *, is_local: bool, is_mesh_file: bool = False) -> tuple[Policy, ...]:
     """Parse the policies in one JSON object. Raises DecodeError for bad JSON, and UserError for an invalid policy."""
-    return read(msgspec.json.decode(content, type=dict[str, Any]), is_local=is_local)
+    return read(msgspec.json.decode(content, type=dict[str, Any]), is_local=is_local, is_mesh_file=is_mesh_file)
 
 
 def _load(folder: StateDirectory) -> _Saved:

@@ -42,7 +42,7 @@ from weavemesh.operations.status.problem_log import ProblemLog
 from weavemesh.operations.status.ranking import Ranking
 from weavemesh.operations.status.report import PeerStatus, RelayedStatus, RouterStatus, SeenStatus, StatusReport
 from weavemesh.operations.status.requests import REPORT, SET_ABSENT_NODES, STATUS, AbsentNodesRequest, StatusQuery
-from weavemesh.operations.status.versions import pod_selector_problems, version_problems
+from weavemesh.operations.status.versions import host_peer_problems, pod_selector_problems, version_problems
 from weavemesh.policy.requests import PolicyStatus
 
 PROTOCOL = "weavemesh/1"
@@ -262,7 +262,11 @@ class StatusService(Service):
             return bool((policy and policy.policies) or directory.policies(PeerName(peer)))
 
         problems = version_problems(peers, pods=directory.pods().values(), has_policies=has_policies)
-        return [*problems, *pod_selector_problems(peers if policy and policy.mesh_file_selects_pods else ())]
+        return [
+            *problems,
+            *pod_selector_problems(peers if policy and policy.mesh_file_selects_pods else ()),
+            *host_peer_problems(peers if policy and policy.mesh_file_names_hosts else ()),
+        ]
 
     async def _disk_problems(self, findings: Sequence[Problem]) -> list[Problem]:
         """Return a problem if the agent cannot save its state or the disk is full.

@@ -69,6 +69,22 @@ def pod_selector_problems(peers: Iterable[PeerStatus]) -> Iterator[Problem]:
         )
 
 
+def without_host_peers(peers: Iterable[PeerStatus]) -> list[PeerStatus]:
+    """Return the plain hosts that reject a policy which names hosts. Nodes do not read such policies."""
+    return [peer for peer in peers if peer.node is None and (release_of(peer.version or "") or (0, 7)) < (0, 7)]
+
+
+def host_peer_problems(peers: Iterable[PeerStatus]) -> Iterator[Problem]:
+    """Yield a problem for the hosts that cannot read a mesh file whose policies name hosts."""
+    if old := without_host_peers(peer for peer in peers if peer.reachable and peer.config and peer.config.revision):
+        yield codes.HOST_TOO_OLD(
+            f"the mesh file has `host:`, which needs release 0.7, so containers on {join_display_names(old)} lack "
+            "these policies and are isolated instead",
+            remedy="upgrade weavemesh there",
+            peers=[peer.name for peer in old],
+        )
+
+
 def twin_problems(peers: Iterable[PeerStatus], policies: Iterable[Policy], mesh: MeshNetworks) -> Iterator[Problem]:
     """Yield a problem for each policy whose IPv4 exceptions leave IPv6 open on those of `peers` that lack twins."""
     old = [peer for peer in peers if peer.node is None and not enforces_twins(peer.version)]

@@ -548,7 +548,7 @@ class Compiler:
             case model.Network():
                 network = ip_network(peer.block)
                 yield network.version, (side.peer_is(network),)
-            case model.Pods():
+            case model.Pods() | model.Hosts():
                 for family in self.families:
                     yield family.version, (side.peer_in(family.version, self._sets[peer] + family.suffix),)
             case model.Domains() | model.Nodes() | model.Resolvers():
@@ -626,7 +626,7 @@ def _members_of(policy: model.Policy, *directions: model.Direction) -> Iterator[
     """
     for direction in directions or model.DIRECTIONS:
         for rule in policy.rules(direction) or ():
-            yield from (peer for peer in rule.peers or () if isinstance(peer, model.Pods))
+            yield from (peer for peer in rule.peers or () if isinstance(peer, model.Pods | model.Hosts))
             if (rule.needs_labels or rule.named_protocols) and rule.action != "accept":
                 yield _KNOWN
             for port in rule.ports or ():
@@ -637,14 +637,14 @@ def _members_of(policy: model.Policy, *directions: model.Direction) -> Iterator[
 def _addresses_of(peer: model.Peer) -> Sequence[Addresses]:
     """Return the domain patterns, node selector or DNS resolvers that a policy rule's destination refers to.
 
-    Each needs its own nftables set of IP addresses. The result is empty for pod selectors and CIDR blocks.
+    Each needs its own nftables set of IP addresses. The result is empty for pod selectors, hosts and CIDR blocks.
     """
     match peer:
         case model.Domains():
             return peer.names
         case model.Nodes() | model.Resolvers():
             return (peer,)
-        case model.Pods() | model.Network():
+        case model.Pods() | model.Hosts() | model.Network():
             return ()
         case _:
             assert_never(peer)

@@ -18,7 +18,7 @@ from msgspec import Struct
 from gossip import PeerName
 from weavemesh.linux.nftables.elements import Group, at_addresses, element, set_of, with_changes
 from weavemesh.mesh.directory.model import Entry, Labels
-from weavemesh.policy.model import Pods, Protocol, has_known_namespace, namespace_labels
+from weavemesh.policy.model import Hosts, Pods, Protocol, has_known_namespace, namespace_labels
 from weavemesh.policy.selector import Selector
 
 USUAL_WORK: Final = 16
@@ -54,9 +54,9 @@ class Known(Struct, frozen=True):
     """Stands for the nftables set that holds the addresses of all pods whose labels have been published."""
 
 
-Members = Pods | PortMembers | Known
-"""Specifies which pods an nftables set contains: those that match a selector, those with a named port, or all pods
-whose labels are known.
+Members = Pods | Hosts | PortMembers | Known
+"""Specifies what an nftables set contains: the pods that match a selector, the hosts that a rule names, the pods with a
+named port, or all pods whose labels are known.
 """
 
 _Label = tuple[bool, str, str | None] | None
@@ -122,6 +122,7 @@ class _Selectors:
             for member, number in self.numbers.items()
             if isinstance(member, PortMembers)
         }
+        self._hosts = [(member, number) for member, number in self.numbers.items() if isinstance(member, Hosts)]
         self._index: dict[str | None, dict[_Label, list[tuple[Pods, int]]]] = {}
         """An index for finding the selectors that could match a pod.
 
@@ -134,10 +135,11 @@ class _Selectors:
             for label in min(choices, key=lambda labels: sum(uses[label] for label in labels), default=[None]):
                 self._index.setdefault(pods.namespace, {}).setdefault(label, []).append((pods, self.numbers[pods]))
 
-    def match(self, pod: Entry, *, with_costly: bool) -> _Match:
+    def match(self, pod: Entry, *, owner: PeerName, with_costly: bool) -> _Match:
         """Find the nftables sets that a pod belongs to, according to its labels and named ports.
 
-        A pod that unusually many selectors could match is skipped unless `with_costly` is True.
+        `owner` is the host that has published the pod. A pod that unusually many selectors could match is skipped
+        unless `with_costly` is True.
         """
         candidates: list[tuple[Pods, int]] = []
         for namespace in (None, pod.namespace):
@@ -157,6 +159,9 @@ class _Selectors:
         if is_costly and not with_costly:
             return _Match(None, work, is_costly)
         elements.update(element(number) for pods, number in candidates if pods.matches(pod, self.namespaces))
+        if pod.kind == "host":
+            elements.update(element(number) for hosts, number in self._hosts if hosts.matches(pod, owner=owner))
+            work += len(self._hosts) // 8
         if self._known is not None and has_known_namespace(pod, self.namespaces):
             elements.add(element(self._known))
         return _Match(elements, work + len(candidates), is_costly)
@@ -338,7 +343,7 @@ class MemberSets:
         present = dict(zip(before.addresses, before.hashes, strict=True))
         outdated = {address for address in present.keys() & addresses if described.get(address) != present[address]}
         new = {address: hashed for address, hashed in described.items() if present.get(address) != hashed}
-        matched = self._match(new, samples, work_max=work_max, with_costly=with_costly)
+        matched = self._match(new, samples, owner=peer, work_max=work_max, with_costly=with_costly)
         work = matched.work
         if outdated or matched.hashes:
             self._remove_from_others(peer, matched.hashes.keys())
@@ -347,7 +352,13 @@ class MemberSets:
         return Progress(work, matched.costly_work, matched.left, len(self._hosts.get(peer, _NO_PODS).elements))
 
     def _match(
-        self, hashes: Mapping[int, int], samples: Mapping[int, Entry], *, work_max: float, with_costly: bool
+        self,
+        hashes: Mapping[int, int],
+        samples: Mapping[int, Entry],
+        *,
+        owner: PeerName,
+        work_max: float,
+        with_costly: bool,
     ) -> _Matched:
         """Find the set elements of pods until the work reaches `work_max`. The arguments come from `_described`."""
         matched = _Matched()
@@ -358,7 +369,7 @@ class MemberSets:
                 break
             cost = 0
             if (match := matches.get(hashed)) is None:
-                match = matches[hashed] = self._selectors.match(samples[hashed], with_costly=with_costly)
+                match = matches[hashed] = self._selectors.match(samples[hashed], owner=owner, with_costly=with_costly)
                 cost = match.work
             if match.elements is None:
                 matched.left = "costly"

@@ -8,7 +8,7 @@ from typing import TypeVar
 from weavemesh.linux.nftables.names import NAME_CHARACTERS_MAX, hashed
 from weavemesh.policy.domains.set_names import domain_set
 from weavemesh.policy.enforce.members import Known, Members, PortMembers
-from weavemesh.policy.model import Nodes, Pods, Resolvers
+from weavemesh.policy.model import ALL_HOSTS, Hosts, Nodes, Pods, Resolvers
 from weavemesh.policy.selector import Selector
 
 T = TypeVar("T")
@@ -57,6 +57,8 @@ def name_of(members: Members) -> str:
         case Pods(pods, namespace, namespaces):
             where = _selector_name(namespaces) if namespace is None else namespace or "containers"
             return f"{where}/{_selector_name(pods)}"
+        case Hosts(name):
+            return "hosts" if name == ALL_HOSTS else f"host/{name}"
         case PortMembers(name, protocol):
             return f"port/{name}.{protocol}"
         case Known():
@@ -80,6 +82,8 @@ def describe(members: Members) -> str:
             if namespace is None:
                 return f"pods: {labels}; namespaces: {namespaces or 'all'}"
             return f"pods: {labels}; namespace: {namespace}" if namespace else f"containers: {labels}"
+        case Hosts(name, peer):
+            return "all hosts" if name == ALL_HOSTS else f"the host {peer}"
         case PortMembers(name, protocol):
             return f"ports with the name {name} and {protocol.upper()}"
         case Known():

@@ -95,6 +95,8 @@ def _explained(text: str, at: str, *, cause: BaseException | None) -> PolicyInva
     if words := _UNKNOWN_FIELD.match(text):
         # Between braces, YAML reads the second item of a list without brackets as a field.
         remedy = _BRACKETS if re.search(r"[=:]|/\d", words[1]) else "correct its name or remove it"
+        if words[1] in ("`host`", "`domain`") and re.search(r"\.(from|to)(\[\d+\])?$", at) and "policies." in at:
+            remedy = f"write {words[1].strip('`')}:NAME, without a space after the colon"
         return PolicyInvalid(f"{subject} has an unknown field {words[1]}", remedy=remedy)
     if words := _MISSING_FIELD.match(text):
         return PolicyInvalid(f"{subject} has no field {words[1]}", remedy="add it")

@@ -19,6 +19,7 @@ from weavemesh.base.own_pod import with_node_note
 from weavemesh.policy.formats import file_syntax
 from weavemesh.policy.formats.fields import PolicyInvalid
 from weavemesh.policy.formats.read import display_name, read, split
+from weavemesh.policy.formats.short_form import refuse_excepted_hosts
 
 _KINDS: Final = ("NetworkPolicy", "ClusterNetworkPolicy")
 _NUMBERS: Final = ("port", "ports", "endPort", "priority", "number", "start", "end")
@@ -33,6 +34,7 @@ class PolicyFiles:
 
     command = "weavemesh policy apply"
     """The command to mention in remedies."""
+    is_mesh_file = False
 
     def __init__(self) -> None:
         self.documents: list[dict[str, Any]] = []
@@ -123,7 +125,9 @@ class PolicyFiles:
     def _add(self, table: file_syntax.Table) -> None:
         document = self.plain(self._stripped(table) if "kind" in table else table)
         try:
-            policies = read(document, is_local=True)
+            policies = read(document, is_local=True, is_mesh_file=self.is_mesh_file)
+            if "kind" not in document:
+                refuse_excepted_hosts(document)
         except PolicyInvalid as invalid:
             raise self.error(invalid.sentence, invalid.remedy, _line(table, invalid.at)) from invalid
         line = _line(table, "")

@@ -12,7 +12,7 @@ from weavemesh.policy.cluster_scope import in_cluster, names_nodes, with_plain_h
 from weavemesh.policy.formats.fields import PolicyInvalid
 from weavemesh.policy.formats.kubernetes import closed_rule, read_cluster_network_policy, read_network_policy
 from weavemesh.policy.formats.short_form import read_short_form
-from weavemesh.policy.model import DIRECTIONS, Domains, Network, Nodes, Peer, Pods, Policy, Resolvers, Rule
+from weavemesh.policy.model import DIRECTIONS, Domains, Hosts, Network, Nodes, Peer, Pods, Policy, Resolvers, Rule
 from weavemesh.policy.selector import EVERYTHING
 from weavemesh.policy.stable_labels import CONTROLLER_LABELS
 
@@ -30,14 +30,15 @@ def split(document: Mapping[str, Any]) -> tuple[Mapping[str, Any], ...]:
     return (document,)
 
 
-def read(document: Mapping[str, Any], *, is_local: bool = False) -> tuple[Policy, ...]:
+def read(document: Mapping[str, Any], *, is_local: bool = False, is_mesh_file: bool = False) -> tuple[Policy, ...]:
     """Return the policies in a parsed YAML or JSON object. Raises PolicyInvalid if the object is invalid.
 
     `is_local` means that the policies are for hosts without Kubernetes. Such policies apply to containers, which have
-    no Kubernetes namespace, and must not have unknown fields.
+    no Kubernetes namespace, and must not have unknown fields. `is_mesh_file` implies it, and lets rules name hosts.
     """
+    is_local |= is_mesh_file
     try:
-        policies = _read(document, is_strict=is_local)
+        policies = _read(document, is_strict=is_local, is_mesh_file=is_mesh_file)
         return tuple(map(_local_policy, policies)) if is_local else policies
     except PolicyInvalid as invalid:
         raise PolicyInvalid(
@@ -48,20 +49,29 @@ def read(document: Mapping[str, Any], *, is_local: bool = False) -> tuple[Policy
 def selects_pods(document: Mapping[str, Any]) -> bool:
     """Return whether a valid document names a namespace or cluster in a rule, which releases before 0.5 reject."""
     try:
-        policies = _read(document, is_strict=True)
+        policies = _read(document, is_strict=True, is_mesh_file=True)
     except PolicyInvalid:
         return False
     return any(peer.namespaces != EVERYTHING for policy in policies for peer in policy.pod_peers)
 
 
-def _read(document: Mapping[str, Any], *, is_strict: bool) -> tuple[Policy, ...]:
+def named_hosts(document: Mapping[str, Any]) -> tuple[Hosts, ...]:
+    """Return the hosts in the rules of a valid document of the mesh file. Releases before 0.7 reject these rules."""
+    try:
+        policies = _read(document, is_strict=True, is_mesh_file=True)
+    except PolicyInvalid:
+        return ()
+    return tuple(host for policy in policies for host in policy.host_peers)
+
+
+def _read(document: Mapping[str, Any], *, is_strict: bool, is_mesh_file: bool) -> tuple[Policy, ...]:
     match document:
         case {"kind": "NetworkPolicy"}:
             return (read_network_policy(document, is_strict=is_strict),)
         case {"kind": "ClusterNetworkPolicy"}:
             return (read_cluster_network_policy(document, is_strict=is_strict),)
         case {"policies": _}:
-            return read_short_form(document)
+            return read_short_form(document, is_mesh_file=is_mesh_file)
     raise PolicyInvalid(
         "this is not a network policy",
         remedy="write a NetworkPolicy, a ClusterNetworkPolicy, or a `policies` section",
@@ -134,7 +144,7 @@ def _local_peers(peer: Peer, *, denies: bool) -> Iterator[Peer]:
             # A selector for all namespaces admits only containers, but denies pods too.
             if denies:
                 yield peer
-        case Network() | Domains() | Nodes() | Resolvers():
+        case Hosts() | Network() | Domains() | Nodes() | Resolvers():
             yield peer
         case _:
             assert_never(peer)

@@ -7,6 +7,7 @@ policies:
       - from: app=web
         ports: tcp/5432
       - from: {namespace: shop, cluster: east, labels: app=web}    # Kubernetes pods
+      - from: host:vps1         # a host's own mesh addresses; "host:*" is every host; only in the mesh file
       - from: [198.51.100.0/24, "!198.51.100.7"]
         ports: [tcp/5000-5999, udp/53]
     # Without `out`, the containers may connect to any address.
@@ -15,6 +16,8 @@ policies:
     out:                        # a domain rule also allows queries to the mesh's DNS and the host's resolvers
       - to: [domain:api.example.com, "domain:*.example.org"]
         ports: tcp/443
+
+`weavemesh apply` adds the key `hosts` beside `policies`, with the ID of each host that the rules name.
 """
 
 import re
@@ -22,22 +25,36 @@ from collections.abc import Mapping, Sequence
 from typing import Any, Final, Literal, TypeVar, cast
 
 from msgspec import UNSET, Struct, UnsetType, field
+from msgspec.structs import replace
 
 from weavemesh.base.host_port import DNS_PORT
 from weavemesh.base.types import CLUSTER_NAME
 from weavemesh.mesh.directory.model import CLUSTER_LABEL
 from weavemesh.policy import model
 from weavemesh.policy.cluster_scope import PLAIN_HOSTS
-from weavemesh.policy.formats.fields import InvalidValue, convert, domain, is_proper_subnet, network, refuse_list
-from weavemesh.policy.model import Domains, Network, Peer, Pods, Policy, PortRange, Protocol, Resolvers, Rule
+from weavemesh.policy.formats.fields import (
+    InvalidValue,
+    PolicyInvalid,
+    convert,
+    domain,
+    is_proper_subnet,
+    network,
+    refuse_list,
+)
+from weavemesh.policy.model import Domains, Hosts, Network, Peer, Pods, Policy, PortRange, Protocol, Resolvers, Rule
 from weavemesh.policy.selector import EVERYTHING, Requirement, Selector
 
 ANY: Final = "any"
 DOMAIN: Final = "domain:"
+HOST: Final = "host:"
+HOST_NAME: Final = re.compile(r"\w[\w.-]*")
+"""Matches the names that can follow HOST. A host with any other name must be given by its ID."""
 _DNS: Final = Rule(
     peers=(Resolvers(),), ports=(PortRange("udp", DNS_PORT, DNS_PORT), PortRange("tcp", DNS_PORT, DNS_PORT))
 )
 _ALL_NETWORKS: Final = ("0.0.0.0/0", "::/0")
+_NOT_EXCLUDED: Final = "a host cannot be excluded"
+_NAME_THE_ALLOWED: Final = "name only the hosts that are allowed"
 _PORTS = re.compile(r"(tcp|udp|sctp)(?:/(\d{1,5})(?:-(\d{1,5}))?)?")
 _NETWORK = re.compile(r"[0-9.]+(/.*)?|[0-9a-fA-F]*:.*")
 
@@ -121,23 +138,61 @@ class _Document(_Fields, frozen=True):
     policies: dict[str, Any]
 
 
-def read_short_form(document: Mapping[str, Any]) -> tuple[Policy, ...]:
+class _SignedDocument(_Document, frozen=True):
+    hosts: dict[str, str] = {}
+    """Maps the name of each host in the rules to its ID."""
+
+
+def read_short_form(document: Mapping[str, Any], *, is_mesh_file: bool = False) -> tuple[Policy, ...]:
     """Return the policies in a short-form document. Raises PolicyInvalid if the document is invalid."""
+    fields = convert(document, _SignedDocument if is_mesh_file else _Document)
+    ids = fields.hosts if isinstance(fields, _SignedDocument) else {}
     policies = []
-    for name, given in convert(document, _Document).policies.items():
-        policy = convert(given, _Policy, at=f"policies.{name}")
-        policies.append(
-            model.ShortFormPolicy(name, _pods(policy.subject), _rules(policy.ingress), _rules(policy.egress))
-        )
+    for name, given in fields.policies.items():
+        at = f"policies.{name}"
+        written = convert(given, _Policy, at=at)
+        ingress, egress = _rules(written.ingress, ids), _rules(written.egress, ids)
+        policy = model.ShortFormPolicy(name, _pods(written.subject), ingress, egress)
+        if policy.host_peers and not is_mesh_file:
+            raise PolicyInvalid(
+                f"`{at}` has {policy.host_peers[0]}, but only the mesh file can name hosts",
+                remedy="put the policy into the mesh file, and run `weavemesh apply FILE`",
+                at=at,
+            )
+        policies.append(policy)
     return tuple(policies)
 
 
-def _rules(given: Literal["any", "none"] | Sequence[_Rule] | UnsetType) -> tuple[Rule, ...] | None:
+def refuse_excepted_hosts(document: Mapping[str, Any]) -> None:
+    """Raise PolicyInvalid if a rule of a valid short-form document has `!host:` beside `any`.
+
+    The parser ignores labels and names beside `any`, and must keep doing so for policies that are already stored. But
+    in a new file, this would admit the very host that it seems to except.
+    """
+    for name, given in document["policies"].items():
+        policy = convert(given, _Policy)
+        for rules in (policy.ingress, policy.egress):
+            texts = [text for rule in rules for text in rule.texts] if isinstance(rules, tuple) else []
+            if any(text.startswith(f"!{HOST}") for text in texts):
+                at = f"policies.{name}"
+                raise PolicyInvalid(f"`{at}`: {_NOT_EXCLUDED}", remedy=_NAME_THE_ALLOWED, at=at)
+
+
+def _with_ids(rule: Rule, ids: Mapping[str, str]) -> Rule:
+    if rule.peers is None:
+        return rule
+    peers = (Hosts(peer.name, ids.get(peer.name)) if isinstance(peer, Hosts) else peer for peer in rule.peers)
+    return replace(rule, peers=tuple(peers))
+
+
+def _rules(
+    given: Literal["any", "none"] | Sequence[_Rule] | UnsetType, ids: Mapping[str, str]
+) -> tuple[Rule, ...] | None:
     if given is UNSET:
         return None
     if isinstance(given, str):
         return (Rule(),) if given == ANY else ()
-    rules = tuple(rule.read() for rule in given)
+    rules = tuple(_with_ids(rule.read(), ids) for rule in given)
     has_domain = any(isinstance(peer, Domains) for rule in rules for peer in rule.peers or ())
     return (*rules, _DNS) if has_domain else rules
 
@@ -164,6 +219,8 @@ def _pods(text: str) -> Pods:
         remedy = "write it like app=web or 'app in (web, api),!test'"
         if text.startswith("*."):
             remedy = f"write {DOMAIN}{text} if you mean these domains"
+        elif HOST in text:
+            remedy = f"{HOST}NAME is an item of its own in `from` or `to`; `for` selects only containers"
         elif re.search("(namespace|cluster):", text):
             remedy = "in a rule, select pods like {namespace: shop, labels: app=web}, without quotes"
         raise InvalidValue(str(error), remedy=remedy) from error
@@ -188,13 +245,27 @@ def _peers(texts: Sequence[str]) -> tuple[Peer, ...] | None:
         if not any(is_proper_subnet(excepted, block) for block in blocks):
             raise InvalidValue(f"!{excepted} excludes nothing", remedy="add the larger network to the same list")
     return (
-        *(_pods(text) for text in texts if text != ANY and not _NETWORK.fullmatch(text.removeprefix("!"))),
+        *(_selector(text) for text in texts if text != ANY and not _NETWORK.fullmatch(text.removeprefix("!"))),
         *(
             Network(block, tuple(excepted for excepted in exceptions if is_proper_subnet(excepted, block)))
             for block in blocks
         ),
         *([Domains(names)] if names else []),
     )
+
+
+def _selector(text: str) -> Pods | Hosts:
+    """Parse an item that selects containers or hosts. Raises InvalidValue if it is malformed."""
+    if text.startswith(f"!{HOST}"):
+        raise InvalidValue(_NOT_EXCLUDED, remedy=_NAME_THE_ALLOWED)
+    if not text.startswith(HOST):
+        return _pods(text)
+    refuse_list(text)
+    name = text.removeprefix(HOST).lower()
+    if name != model.ALL_HOSTS and not HOST_NAME.fullmatch(name):
+        remedy = f"write one whole name or ID from `weavemesh status peers`, like {HOST}vps1, or {HOST}* for all hosts"
+        raise InvalidValue(f"{text!r} does not name a host", remedy=remedy)
+    return Hosts(name)
 
 
 def _domain(text: str) -> str:

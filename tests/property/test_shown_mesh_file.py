@@ -77,7 +77,7 @@ documents = st.one_of(
     st.builds(kubernetes, st.just("ClusterNetworkPolicy"), words, cluster_spec),
     section("routes", networks, some(texts)),
     section("resolvers", words, some(addresses | st.sampled_from(["[fd00::1]:8600", "172.20.0.53:53"]))),
-    section("names", words | st.just("Grafana.Example.COM."), words | some(addresses)),
+    section("names", words | st.sampled_from(["Grafana.Example.COM.", "*.a.b"]), words | some(addresses)),
 )
 
 

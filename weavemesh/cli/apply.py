@@ -33,6 +33,7 @@ from weavemesh.operations.status.diagnose import join_display_names
 from weavemesh.operations.status.explain import domain_of
 from weavemesh.operations.status.report import PeerStatus, StatusReport
 from weavemesh.operations.status.requests import BRIEF, STATUS, STATUS_AFTER_CHANGE
+from weavemesh.operations.status.versions import without_wildcard_names
 from weavemesh.policy.formats.read import read, selects_pods
 from weavemesh.policy.ineffective import empty_values, ineffective_rules
 
@@ -57,6 +58,7 @@ apply mesh.yaml
     office.lan: [172.20.0.53]
   names:
     grafana.example.com: grafana
+    "*.apps.example.com": proxy.vps1
 """
 
 
@@ -120,6 +122,7 @@ def apply(
     for sentence in public_route_warnings(ip_network(text) for text in after.routes if text not in before.routes):
         print_note(sentence)
     _warn_of_families(after, report=report)
+    _warn_of_wildcards(after, report=report)
     if dry_run:
         old, new = (mesh_file.as_text(side).splitlines() for side in (before, after))
         lines += [*difflib.unified_diff(old, new, "applied", "new", lineterm=""), "dry run: nothing was changed"]
@@ -139,9 +142,7 @@ def apply(
     report = _await_propagation(agent, parent)
     for problem in by_severity(problem for problem in report.problems if problem.subject in after.routes):
         print_note(f"warning: {printable(str(problem))}")
-    replicas = replace(REPLICAS, timeout_s=STATUS_AFTER_CHANGE.timeout_s)
-    for name in (name for name in after.names if agent.ask(replicas, ReplicasQuery(name=name)).addresses == ()):
-        print_note(f"warning: {name} has no address until something in the mesh is called {after.names[name][0]}")
+    _warn_of_missing_targets(agent, after)
     return _result(report, revision=parent, changes=changes, lines=lines, has_summary=True)
 
 
@@ -244,6 +245,21 @@ def _warn_of_families(content: Content, *, report: StatusReport) -> None:
         print_note(f"warning: {printable(str(problem))}")
 
 
+def _warn_of_wildcards(content: Content, *, report: StatusReport) -> None:
+    if content.wildcard_names and (old := without_wildcard_names(config_drift.members(report))):
+        print_note(
+            f"warning: wildcard names need release 0.7, so {', '.join(content.wildcard_names)} will be resolved "
+            f"publicly on {printable(join_display_names(old))}; upgrade weavemesh there"
+        )
+
+
+def _warn_of_missing_targets(agent: ApiClient, content: Content) -> None:
+    replicas = replace(REPLICAS, timeout_s=STATUS_AFTER_CHANGE.timeout_s)
+    for name, targets in content.all_names.items():
+        if agent.ask(replicas, ReplicasQuery(name=name)).addresses == ():
+            print_note(f"warning: {name} has no address until something in the mesh is called {targets[0]}")
+
+
 def _risky_changes(
     before: Content, after: Content, *, state: requests.MeshFileState, report: StatusReport
 ) -> Iterator[str]:
@@ -294,7 +310,7 @@ def _result(
     """
     members, content = config_drift.members(report), revision.content() if revision else Content()
     file = ConfigSummary(
-        file_routes=networks_digest(content.routes), file_has_dns=bool(content.names or content.resolvers)
+        file_routes=networks_digest(content.routes), file_has_dns=bool(content.all_names or content.resolvers)
     )
     of_nodes = [problem for problem, _ in config_drift.keyless_nodes(file, members)]
     lacking = {name for problem in of_nodes for name in problem.peers}

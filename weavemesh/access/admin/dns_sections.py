@@ -11,6 +11,7 @@ from typing import Any, Final
 from weavemesh.base.errors import UserError
 from weavemesh.base.host_port import DNS_PORT, join_address, split_address
 from weavemesh.base.types import IPAddress
+from weavemesh.containers.dns.signed import WILDCARD
 from weavemesh.containers.pods.model import GATEWAY_IPV4
 from weavemesh.linux.resolv_conf import RESOLVED_STUBS
 from weavemesh.mesh.directory.names import is_dns_name
@@ -19,7 +20,8 @@ ENTRIES_MAX: Final = {"resolvers": 32, "names": 200}
 """Maps each DNS section of the mesh file to its maximum number of entries.
 
 There are two reasons for the limits. Each `resolvers` entry needs about 200 nftables rules to redirect DNS queries
-while no agent runs, and systemd-resolved accepts only 256 names in total.
+while no agent runs, and systemd-resolved accepts only 256 names in total. A wildcard name needs as many rules as a
+`resolvers` entry, so it counts as one.
 """
 VALUES_MAX: Final = 8
 """Maximum number of servers per domain, and of addresses per name."""
@@ -38,7 +40,7 @@ def parse_name(text: str) -> str:
         remedy = "put a name before the colon; a reverse zone is written like 0.20.172.in-addr.arpa"
         raise UserError(f"{text} is an address, not a name", remedy=remedy)
     if "*" in name:
-        remedy = "list each name; a domain under `resolvers` already includes all names below it"
+        remedy = "only a key of `names` can have one; a domain under `resolvers` already includes all names below it"
         raise UserError(f"{text!r} has a wildcard", remedy=remedy)
     if not is_dns_name(name) or len(name) > NAME_CHARACTERS_MAX or name.rpartition(".")[2].isdigit():
         remedy = f"use up to {NAME_CHARACTERS_MAX} ASCII letters, digits, hyphens and dots, as in office.lan"
@@ -46,6 +48,17 @@ def parse_name(text: str) -> str:
     if name.rpartition(".")[2] == "localhost":
         raise UserError(f"{name} is reserved for each host itself", remedy="choose another name")
     return name
+
+
+def parse_name_or_wildcard(text: str) -> str:
+    """Validate and normalize a key of `names`, which may be a wildcard as in the domain rules of policies."""
+    if "*" not in text:
+        return parse_name(text)
+    domain = text.removeprefix(WILDCARD)
+    if "*" in domain or "." not in domain.removesuffix("."):
+        remedy = "write `*.` only at the start, followed by at least two labels, like *.example.com"
+        raise UserError(f"{text!r} is not a valid wildcard", remedy=remedy)
+    return WILDCARD + parse_name(domain)
 
 
 def parse_servers(written: object) -> tuple[str, ...]:

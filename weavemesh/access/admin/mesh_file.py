@@ -4,6 +4,7 @@ A mesh file has the same format as a file of network policies. A YAML document i
 also contain the sections `routes`, `resolvers` and `names`.
 """
 
+import re
 from collections.abc import Collection, Mapping
 from difflib import get_close_matches
 from functools import partial
@@ -12,20 +13,28 @@ from typing import Any, Final, NamedTuple
 import yaml
 
 from gossip import PeerName
-from weavemesh.access.admin.dns_sections import ENTRIES_MAX, parse_name, parse_servers, parse_targets, refuse_loop
+from weavemesh.access.admin.dns_sections import (
+    ENTRIES_MAX,
+    parse_name,
+    parse_name_or_wildcard,
+    parse_servers,
+    parse_targets,
+    refuse_loop,
+)
 from weavemesh.access.admin.revision import Content, Gateway
 from weavemesh.base.errors import UserError
 from weavemesh.base.types import IPNetwork
 from weavemesh.config.routes import check_addition, parse_gateways, parse_network
-from weavemesh.containers.dns.signed import SignedDns
+from weavemesh.containers.dns.signed import WILDCARD, SignedDns
 from weavemesh.mesh.directory.names import relative
 from weavemesh.policy.formats.file_syntax import Table
 from weavemesh.policy.formats.files import PolicyFiles, as_number
 from weavemesh.policy.formats.read import read, split
 
-_SECTIONS: Final = Content.__struct_fields__
+_SECTIONS: Final = ("policies", "routes", "resolvers", "names")
 _OBJECT_FIELDS: Final = {"kind", "apiVersion", "metadata", "spec", "resources", "bases"}
 """Top-level keys that mark a YAML mapping as a Kubernetes object."""
+_UNQUOTED_WILDCARD: Final = re.compile(r"(?:^|[{,])\s*(\*\.[\w.-]+)\s*:")
 
 
 _EXAMPLES: Final = {
@@ -57,6 +66,17 @@ class MeshFiles(PolicyFiles):
         self.has_sections = False
         """True if any file passed to `weavemesh apply` has a top-level section, even an empty one."""
 
+    def add(self, text: str, *, name: str) -> None:
+        try:
+            super().add(text, name=name)
+        except UserError as error:
+            # YAML reads an unquoted asterisk as the start of an alias, and its own message does not say so.
+            if isinstance(cause := error.__cause__, yaml.MarkedYAMLError):
+                index = cause.problem_mark.line
+                if match := _UNQUOTED_WILDCARD.search("".join(text.split("\n")[index : index + 1])):
+                    raise self.error("YAML needs quotes around a wildcard", f'write "{match[1]}"', index + 1) from error
+            raise
+
     def gateway_names(self) -> tuple[str, ...]:
         return tuple(dict.fromkeys(name for route in self._routes.values() for name in route.values))
 
@@ -80,14 +100,16 @@ class MeshFiles(PolicyFiles):
                     remedy="use a name or an ID from `weavemesh status peers`",
                 )
         documents = (dict(single) for combined in self.documents for single in split(combined))
+        dns = self._signed_dns()
         return Content(
             policies={read(document, is_local=True)[0].name: document for document in documents},
             routes={
                 str(network): tuple(Gateway(name, known[name]) for name in route.values)
                 for network, route in self._routes.items()
             },
-            resolvers=self._values("resolvers"),
-            names=self._values("names"),
+            resolvers=dns.resolvers,
+            names=dns.names,
+            wildcard_names=dns.wildcard_names,
         )
 
     def check_dns(self, *, domain: str | None, hosts: Collection[str]) -> None:
@@ -102,16 +124,24 @@ class MeshFiles(PolicyFiles):
                 refuse_loop(entry.values, hosts=hosts)
             except UserError as error:
                 raise entry.error(error.sentence, remedy=error.remedy) from error
-        signed = SignedDns(names=self._values("names")).within(domain)
+        signed = self._signed_dns().within(domain)
         for name, entry in self._dns["names"].items():
+            if name == f"{WILDCARD}{domain}":
+                remedy = f"add a label, as in *.apps.{domain}"
+                raise entry.error(f"{name} would hide all containers and hosts", remedy=remedy)
             if (short := relative(name, domain)) != name and short in self._dns["names"]:
                 raise entry.error(f"`names` has {short} twice, also as {name}", remedy="remove one of them")
             if signed.target_of(short) is None:
                 remedy = "point one of these names to an address; a container's own name needs no entry"
                 raise entry.error(f"the name {name} leads to a cycle of names", remedy=remedy)
 
-    def _values(self, section: str) -> dict[str, tuple[str, ...]]:
-        return {name: entry.values for name, entry in self._dns[section].items()}
+    def _signed_dns(self) -> SignedDns:
+        names = self._dns["names"].items()
+        return SignedDns(
+            names={name: entry.values for name, entry in names if not name.startswith(WILDCARD)},
+            wildcard_names={name: entry.values for name, entry in names if name.startswith(WILDCARD)},
+            resolvers={name: entry.values for name, entry in self._dns["resolvers"].items()},
+        )
 
     def take_sections(self, table: Table) -> Table:
         if table.keys() & _OBJECT_FIELDS:
@@ -139,14 +169,24 @@ class MeshFiles(PolicyFiles):
     def _add_dns(self, section: str, text: str, written: object, *, line: int | None) -> None:
         entries = self._dns[section]
         try:
-            name, values = parse_name(text), (parse_targets if section == "names" else parse_servers)(written)
+            if section == "names":
+                name, values = parse_name_or_wildcard(text), parse_targets(written)
+            else:
+                name, values = parse_name(text), parse_servers(written)
         except UserError as error:
             raise self.error(f"`{section}`, {text}: {error.sentence}", error.remedy, line) from error
         if entries.setdefault(name, _Entry(values, self.error("", "", line).sentence)).values != values:
             raise self.error(f"`{section}` has {name} twice", "remove one of them", line)
-        if len(entries) > ENTRIES_MAX[section]:
-            remedy = "serve the others from your own DNS server, and list it under `resolvers`"
-            raise self.error(f"`{section}` has more than {ENTRIES_MAX[section]} entries", remedy, line)
+        self._check_limits(line)
+
+    def _check_limits(self, line: int | None) -> None:
+        dns = self._signed_dns()
+        remedy = "serve the others from your own DNS server, and list it under `resolvers`"
+        if len(dns.names) > ENTRIES_MAX["names"]:
+            raise self.error(f"`names` has more than {ENTRIES_MAX['names']} entries", remedy, line)
+        if len(dns.resolvers) + len(dns.wildcard_names) > ENTRIES_MAX["resolvers"]:
+            subject = "`resolvers` and the wildcards of `names` have" if dns.wildcard_names else "`resolvers` has"
+            raise self.error(f"{subject} more than {ENTRIES_MAX['resolvers']} entries", remedy, line)
 
     def _add_route(self, text: str, gateways: object, *, line: int | None) -> None:
         names: list[Any] = gateways if isinstance(gateways, list) else [gateways]
@@ -176,7 +216,7 @@ def as_text(content: Content) -> str:
     for network, gateways in content.routes.items():
         line = _yaml({network: [gateway.name for gateway in gateways]}).rstrip()
         text += f"  {line}  # {', '.join(gateway.peer for gateway in gateways)}\n"
-    for section, entries in (("resolvers", content.resolvers), ("names", content.names)):
+    for section, entries in (("resolvers", content.resolvers), ("names", content.all_names)):
         text += _yaml({section: {name: list(values) for name, values in entries.items()}}) if entries else ""
     return text
 
@@ -197,7 +237,7 @@ def _entries(content: Content) -> dict[str, object]:
         "policy": content.policies,
         "route": content.routes,
         "resolver": content.resolvers,
-        "name": content.names,
+        "name": content.all_names,
     }
     return {f"{kind}/{name}": entry for kind, entries in sections.items() for name, entry in entries.items()}
 

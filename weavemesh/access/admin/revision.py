@@ -42,6 +42,15 @@ class Content(Struct, frozen=True, kw_only=True):
     """The DNS servers for each domain, as ADDRESS or ADDRESS:PORT."""
     names: Mapping[str, Annotated[tuple[str, ...], Meta(min_length=1)]] = {}
     """Static DNS entries. Each maps a name to its IP addresses, or to a single name in the mesh."""
+    wildcard_names: Mapping[str, Annotated[tuple[str, ...], Meta(min_length=1)]] = {}
+    """The entries of the file's `names` that begin with `*.`. They are signed apart from the others, because release
+    0.6 would pass such a key on to systemd-resolved and nftables unchecked. It reports this section as unsupported.
+    """
+
+    @property
+    def all_names(self) -> dict[str, tuple[str, ...]]:
+        """The section `names` as the operator wrote it, with its wildcards."""
+        return {**self.names, **self.wildcard_names}
 
     def pack(self) -> bytes:
         """Compress the content into a revision body. An empty mesh file yields an empty body.

@@ -162,7 +162,7 @@ class AdminService(Service):
             has_routes=bool(self._routes.statuses()),
             routes=networks_digest(status.network for status in self._routes.statuses()),
             file_routes=networks_digest(content.routes),
-            file_has_dns=bool(content.names or content.resolvers),
+            file_has_dns=bool(content.all_names or content.resolvers),
         )
 
     def _on_local_change(self) -> None:
@@ -260,8 +260,8 @@ class AdminService(Service):
         self._unsupported = codes.REVISION_UNSUPPORTED(sentence, remedy="upgrade weavemesh here") if unknown else None
         if content is not None:
             tag = revision.tag if revision and revision.body else ""
-            dns = SignedDns(names=content.names, resolvers=content.resolvers) if tag else None
-            self._trust = replace(self._trust, protected_by=tag, dns=dns)
+            dns = SignedDns(names=content.names, wildcard_names=content.wildcard_names, resolvers=content.resolvers)
+            self._trust = replace(self._trust, protected_by=tag, dns=dns if tag else None)
         return content
 
     async def _reconcile(self) -> Sequence[Problem]:

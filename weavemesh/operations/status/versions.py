@@ -83,6 +83,11 @@ def twin_problems(peers: Iterable[PeerStatus], policies: Iterable[Policy], mesh:
             )
 
 
+def without_wildcard_names(peers: Iterable[PeerStatus]) -> list[PeerStatus]:
+    """Return the hosts and nodes that ignore the wildcard names of the mesh file."""
+    return [peer for peer in peers if (release_of(peer.version or "") or (0, 7)) < (0, 7)]
+
+
 def _are_neighbours(older: Series, newer: Series) -> bool:
     """Return whether two release series are adjacent.
 

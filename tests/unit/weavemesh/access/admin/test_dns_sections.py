@@ -50,7 +50,18 @@ def test_entries_are_normalised_and_printed_as_a_file_with_the_same_content(read
         ("names", "{a: 172.20.0.9, a.mesh.internal: 172.20.0.8}", "a twice"),
         ("resolvers", "'.': 172.20.0.53", "not a DNS name"),
         ("resolvers", "a.mesh.internal: 172.20.0.53", "the mesh's own domain"),
-        ("names", "'*.example.com': web", "wildcard"),
+        ("resolvers", "'*.example.com': 172.20.0.53", "has a wildcard"),
+        ("names", "web: '*.example.com'", "has a wildcard"),
+        ("names", "'*': web", "not a valid wildcard"),
+        ("names", "'*.com.': web", "not a valid wildcard"),
+        ("names", "'a.*.example.com': web", "not a valid wildcard"),
+        ("names", "'*.*.example.com': web", "not a valid wildcard"),
+        ("names", "'*a.example.com': web", "not a valid wildcard"),
+        ("names", "'*.a.localhost': web", "reserved"),
+        ("names", "'*.mesh.internal': web", "would hide all containers"),
+        ("names", "'*.example.com': proxy.example.com", "a cycle of names"),
+        ("names", "*.example.com: web", "needs quotes"),
+        ("names", "{a: web, *.example.com: web}", "needs quotes"),
         ("names", "büro.example.com: web", "not a DNS name"),
         ("names", "web: web.mesh.internal", "a cycle of names"),
         ("names", "web: 172.20.0.9:80", "neither an address nor a name"),
@@ -62,6 +73,27 @@ def test_entries_are_normalised_and_printed_as_a_file_with_the_same_content(read
 def test_a_wrong_entry_is_refused_with_its_line(read, section, entry, cause):
     with pytest.raises(UserError, match=f"line 3.*{cause}"):
         read(f"policies: {{}}\n{section}:\n  {entry}\n")
+
+
+def test_wildcards_are_written_under_names_and_signed_in_their_own_section(read):
+    content = read("names:\n  '*.Apps.example.com.': proxy.example.com\n  proxy.example.com: proxy.vps1\n")
+    assert content.names == {"proxy.example.com": ("proxy.vps1",)}
+    assert content.wildcard_names == {"*.apps.example.com": ("proxy.example.com",)}
+    assert read(as_text(content)) == content
+    assert changes(Content(), content)["name/*.apps.example.com"] == "created"
+    with pytest.raises(UserError, match="there is no section 'wildcard_names'"):
+        read("wildcard_names: {'*.example.com': web}")
+
+
+def test_wildcards_share_the_limit_of_resolvers(read):
+    def file(*, wildcards):
+        names = [f"n{number}" for number in range(200)] + [f"'*.w{number}.example'" for number in range(wildcards)]
+        resolvers = "".join(f"  r{number}.example: 172.20.0.53\n" for number in range(30))
+        return f"resolvers:\n{resolvers}names:\n" + "".join(f"  {name}: web\n" for name in names)
+
+    assert len(read(file(wildcards=2)).all_names) == 202
+    with pytest.raises(UserError, match="wildcards of `names` have more than 32 entries"):
+        read(file(wildcards=3))
 
 
 @pytest.mark.parametrize("section", ["resolvers", "names"])

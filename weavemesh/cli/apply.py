@@ -22,11 +22,18 @@ from weavemesh.cli.shared.admin import REVISION_CAP, applied_revision, ask_state
 from weavemesh.cli.shared.command import Command
 from weavemesh.cli.shared.confirmation import confirm
 from weavemesh.cli.shared.invocation import Invocation
-from weavemesh.cli.shared.policy_files import family_warnings, nothing_found, read_into, require_pod_selectors
+from weavemesh.cli.shared.policy_files import (
+    family_warnings,
+    nothing_found,
+    read_into,
+    require_host_peers,
+    require_pod_selectors,
+)
 from weavemesh.cli.shared.render import print_note
 from weavemesh.cli.shared.result import Result, plain
 from weavemesh.containers.dns.requests import REPLICAS, ReplicasQuery
 from weavemesh.credentials.admin_key import AdminKey
+from weavemesh.mesh.directory.names import host_names
 from weavemesh.mesh.peers.config_summary import ConfigSummary, networks_digest
 from weavemesh.operations.status import config_drift
 from weavemesh.operations.status.diagnose import join_display_names
@@ -34,7 +41,7 @@ from weavemesh.operations.status.explain import domain_of
 from weavemesh.operations.status.report import PeerStatus, StatusReport
 from weavemesh.operations.status.requests import BRIEF, STATUS, STATUS_AFTER_CHANGE
 from weavemesh.operations.status.versions import without_wildcard_names
-from weavemesh.policy.formats.read import read, selects_pods
+from weavemesh.policy.formats.read import named_hosts, read, selects_pods
 from weavemesh.policy.ineffective import empty_values, ineffective_rules
 
 PROPAGATION_TIMEOUT_S: Final = 10.0
@@ -52,6 +59,7 @@ apply mesh.yaml
 
   policies:                  # in mesh.yaml; `weavemesh policy apply --help` has more
     database: {for: app=db, in: [{from: app=web, ports: tcp/5432}]}
+    web: {for: app=web, in: [{from: host:vps1, ports: tcp/80}]}
   routes:
     172.20.0.0/24: [host2, host3]
   resolvers:
@@ -106,19 +114,20 @@ def apply(
         raise nothing_found(files, what="policy or route", is_recursive=recursive, remedy=remedy)
 
     agent = cli.single_agent()
-    state = ask_state(agent, gateways=written.gateway_names())
+    state = ask_state(agent, gateways=(*written.gateway_names(), *written.host_names()))
     report, parent = agent.ask(STATUS, BRIEF), applied_revision(state)
     if parent is not None and (unknown := parent.unknown_sections()):
         raise UserError(f"the mesh file has a section of a later release: {unknown[0]!r}", remedy="upgrade weavemesh")
     before = parent.content() if parent else Content()
     mesh = [ip_network(text) for text in (report.ipam.range, report.ipam.ipv6_range) if text]
-    after = written.content(peers=_gateways(before, state=state, report=report), before=before, mesh=mesh)
+    after = written.content(peers=_resolved(before, state=state, report=report), before=before, mesh=mesh)
     written.check_dns(domain=domain_of(report), hosts=[address for peer in report.peers for address in peer.addresses])
     after.pack()
     _check_releases(before, after, report=report)
     changes = mesh_file.changes(before, after)
     lines = [*_change_lines(changes, after)]
-    _warn(after, gateways=state.gateways)
+    _warn_of_former_names(after, peers=state.gateways)
+    _warn_of_rules(after, report=report)
     for sentence in public_route_warnings(ip_network(text) for text in after.routes if text not in before.routes):
         print_note(sentence)
     _warn_of_families(after, report=report)
@@ -157,15 +166,16 @@ def _show(agent: ApiClient) -> Result:
 
 
 def _check_releases(before: Content, after: Content, *, report: StatusReport) -> None:
-    """Raise UserError if the file begins to select pods although a host cannot read that."""
-    try:
-        if any(map(selects_pods, after.policies.values())):
-            require_pod_selectors(report)
-    except UserError as error:
-        if not any(map(selects_pods, before.policies.values())):
-            raise
-        # That host's containers are closed already, and it must not keep the admin from taking access away.
-        print_note(f"warning: {error}")
+    """Raise UserError if the file begins to select pods or to name hosts although a host cannot read that."""
+    for uses_feature, require in ((selects_pods, require_pod_selectors), (named_hosts, require_host_peers)):
+        try:
+            if any(map(uses_feature, after.policies.values())):
+                require(report)
+        except UserError as error:
+            if not any(map(uses_feature, before.policies.values())):
+                raise
+            # That host's containers are closed already, and it must not keep the admin from taking access away.
+            print_note(f"warning: {error}")
 
 
 def _load_key(path: Path, *, state: requests.MeshFileState) -> AdminKey:
@@ -209,15 +219,21 @@ def _gateway_ids(content: Content) -> dict[str, str]:
     return {name.lower(): peer for gateways in content.routes.values() for name, peer in gateways}
 
 
-def _gateways(before: Content, *, state: requests.MeshFileState, report: StatusReport) -> dict[str, str | None]:
-    """Return the ID for each gateway's name. A running gateway stays, because any member can take a name."""
+def _signed_ids(content: Content) -> dict[str, str]:
+    return {**_gateway_ids(content), **mesh_file.host_ids(content)}
+
+
+def _resolved(before: Content, *, state: requests.MeshFileState, report: StatusReport) -> dict[str, str | None]:
+    """Return the ID for each name in the file. A running host keeps its place, because any member can take a name."""
     running = {peer.name for peer in config_drift.members(report) if peer.reachable or peer.tunnel == "live"}
-    signed, peers = _gateway_ids(before), dict(state.gateways)
+    signed, peers = _signed_ids(before), dict(state.gateways)
+    gateways = _gateway_ids(before)
     for name, peer in state.gateways.items():
         if (old := signed.get(name.lower())) in running and peer not in (None, old):
             peers[name] = old
+            role, kept = ("gateway", "routes") if name.lower() in gateways else ("host", "rules")
             print_note(
-                f"warning: another host is now called {name}, but the gateway {old} still runs and keeps its routes; "
+                f"warning: another host is now called {name}, but the {role} {old} still runs and keeps its {kept}; "
                 f"write its new name, or write {peer} to move them"
             )
     return peers
@@ -227,20 +243,30 @@ def _change_lines(changes: Mapping[str, str], after: Content) -> Iterator[str]:
     for name, outcome in changes.items():
         gateways = after.routes.get(name.removeprefix("route/"), ()) if outcome != "unchanged" else ()
         display_names = (display_name(nickname=None if name == peer else name, name=peer) for name, peer in gateways)
-        yield f"{name} {outcome}" + (f", via {', '.join(display_names)}" if gateways else "")
+        line = f"{name} {outcome}" + (f", via {', '.join(display_names)}" if gateways else "")
+        document = after.policies.get(name.removeprefix("policy/"), {}) if outcome != "unchanged" else {}
+        hosts = (host for host in named_hosts(document) if host.peer not in (None, host.name))
+        yield line + "".join(f", {host} is {host.peer}" for host in hosts)
 
 
-def _warn(content: Content, *, gateways: Mapping[str, str | None]) -> None:
-    for name in (name for name, peer in gateways.items() if peer is None):
-        print_note(f"warning: no host is called {name!r} any more, or several are, so that gateway keeps its last ID")
+def _warn_of_former_names(content: Content, *, peers: Mapping[str, str | None]) -> None:
+    gateways = _gateway_ids(content)
+    for name in (name for name, peer in peers.items() if peer is None):
+        keeper = "that gateway" if name.lower() in gateways else f"host:{name}"
+        print_note(f"warning: no host is called {name!r} any more, or several are, so {keeper} keeps its last ID")
+
+
+def _warn_of_rules(content: Content, *, report: StatusReport) -> None:
+    names = {name for peer in report.peers for name in host_names(peer.name, peer.nickname)}
     for document in content.policies.values():
-        for policy in read(document, is_local=True):
-            for text in (*policy.unsupported, *map(str, (*empty_values(document), *ineffective_rules(policy)))):
+        for policy in read(document, is_mesh_file=True):
+            problems = (*empty_values(document), *ineffective_rules(policy, is_host=names.__contains__))
+            for text in (*policy.unsupported, *map(str, problems)):
                 print_note(f"warning: {printable(text)}")
 
 
 def _warn_of_families(content: Content, *, report: StatusReport) -> None:
-    policies = [policy for document in content.policies.values() for policy in read(document, is_local=True)]
+    policies = [policy for document in content.policies.values() for policy in read(document, is_mesh_file=True)]
     for problem in family_warnings(policies, report, is_local=False):
         print_note(f"warning: {printable(str(problem))}")
 
@@ -274,9 +300,10 @@ def _risky_changes(
         )
     if deleted := [name for name, outcome in mesh_file.changes(before, after).items() if outcome == "deleted"]:
         yield f"the files replace the whole mesh file, so this removes {', '.join(deleted)}"
-    old, new = _gateway_ids(before), _gateway_ids(after)
+    old, new = _signed_ids(before), _signed_ids(after)
     for name in sorted(name for name in old.keys() & new if old[name] != new[name]):
-        yield f"the gateway {name} was the host {old[name]}, and is now another one, {new[name]}"
+        role = f"the gateway {name}" if name in _gateway_ids(after) else f"host:{name}"
+        yield f"{role} was the host {old[name]}, and is now another one, {new[name]}"
 
 
 def _lockouts(before: Content, after: Content, *, logins: Sequence[str]) -> Iterator[str]:

@@ -29,7 +29,8 @@ from weavemesh.containers.dns.signed import WILDCARD, SignedDns
 from weavemesh.mesh.directory.names import relative
 from weavemesh.policy.formats.file_syntax import Table
 from weavemesh.policy.formats.files import PolicyFiles, as_number
-from weavemesh.policy.formats.read import read, split
+from weavemesh.policy.formats.read import named_hosts, read, split
+from weavemesh.policy.model import ALL_HOSTS
 
 _SECTIONS: Final = ("policies", "routes", "resolvers", "names")
 _OBJECT_FIELDS: Final = {"kind", "apiVersion", "metadata", "spec", "resources", "bases"}
@@ -58,6 +59,7 @@ class MeshFiles(PolicyFiles):
     """Collects the sections of all files that are passed to one `weavemesh apply` command."""
 
     command = "weavemesh apply"
+    is_mesh_file = True
 
     def __init__(self) -> None:
         super().__init__()
@@ -80,13 +82,18 @@ class MeshFiles(PolicyFiles):
     def gateway_names(self) -> tuple[str, ...]:
         return tuple(dict.fromkeys(name for route in self._routes.values() for name in route.values))
 
-    def content(self, *, peers: Mapping[str, str | None], before: Content, mesh: list[IPNetwork]) -> Content:
-        """Return the parsed content, with each gateway name resolved to a peer ID.
+    def host_names(self) -> tuple[str, ...]:
+        """Return the names that the policies have after `host:`."""
+        return tuple(dict.fromkeys(name for document in self.documents for name in _host_names(document)))
 
-        If a gateway name matches no host, or several hosts, its ID is taken from `before`, the previous content. Raises
-        UserError, with the line number, if a route is invalid or a gateway cannot be resolved.
+    def content(self, *, peers: Mapping[str, str | None], before: Content, mesh: list[IPNetwork]) -> Content:
+        """Return the parsed content, with the name of each gateway, and of each host in a policy, resolved to an ID.
+
+        If a name matches no host, or several hosts, its ID is taken from `before`, the previous content. Raises
+        UserError if a route is invalid or a name cannot be resolved.
         """
         known = {gateway.name: gateway.peer for gateways in before.routes.values() for gateway in gateways}
+        known |= host_ids(before)
         # An ID stays an ID, even if its host is gone and another has taken it as a name.
         known |= {name: PeerName(peer) for name, peer in peers.items() if peer and known.get(name) != name}
         for network, route in self._routes.items():
@@ -99,10 +106,10 @@ class MeshFiles(PolicyFiles):
                     f"no host of the mesh is called {name!r}, or several are",
                     remedy="use a name or an ID from `weavemesh status peers`",
                 )
-        documents = (dict(single) for combined in self.documents for single in split(combined))
+        documents = (_with_host_ids(single, known) for combined in self.documents for single in split(combined))
         dns = self._signed_dns()
         return Content(
-            policies={read(document, is_local=True)[0].name: document for document in documents},
+            policies={read(document, is_mesh_file=True)[0].name: document for document in documents},
             routes={
                 str(network): tuple(Gateway(name, known[name]) for name in route.values)
                 for network, route in self._routes.items()
@@ -204,6 +211,31 @@ class MeshFiles(PolicyFiles):
         self._routes[network] = route
 
 
+def _host_names(document: Mapping[str, Any]) -> list[str]:
+    return [host.name for host in named_hosts(document) if host.name != ALL_HOSTS]
+
+
+def _with_host_ids(document: Mapping[str, Any], known: Mapping[str, PeerName]) -> dict[str, Any]:
+    """Return a policy with the IDs of the hosts that it names. Raises UserError if a name is not in `known`.
+
+    A section of their own would be reported as unsupported by older Kubernetes nodes, which ignore these policies.
+    """
+    names = _host_names(document)
+    for name in (name for name in names if name not in known):
+        (policy,) = document["policies"]
+        raise UserError(
+            f"the policy {policy} has host:{name}, but no host of the mesh is called {name!r}, or several are",
+            remedy="use a name or an ID from `weavemesh status peers`; a host must join before a policy can name it",
+        )
+    return {**document, "hosts": {name: known[name] for name in names}} if names else dict(document)
+
+
+def host_ids(content: Content) -> dict[str, PeerName]:
+    """Return the ID that was signed with each name that the policies have after `host:`."""
+    hosts = (host for document in content.policies.values() for host in named_hosts(document))
+    return {host.name: PeerName(host.peer) for host in hosts if host.peer}
+
+
 def as_text(content: Content) -> str:
     """Format the content as a YAML file that `weavemesh apply` accepts.
 
@@ -212,6 +244,7 @@ def as_text(content: Content) -> str:
     objects = [document for document in content.policies.values() if "kind" in document]
     short = {name: document["policies"][name] for name, document in content.policies.items() if "kind" not in document}
     text = "---\n".join(map(_yaml, (*objects, {"policies": short})))
+    text += "".join(f"# host:{name} is {peer}\n" for name, peer in host_ids(content).items() if name != peer)
     text += "routes:\n" if content.routes else ""
     for network, gateways in content.routes.items():
         line = _yaml({network: [gateway.name for gateway in gateways]}).rstrip()

@@ -11,7 +11,7 @@ class MeshFileQuery(Struct, frozen=True, kw_only=True):
     """Request the revision of the mesh file that is active on this host."""
 
     gateways: tuple[str, ...] = ()
-    """Gateway names to resolve to peer IDs."""
+    """Names to resolve to peer IDs: those of gateways, and of the hosts in policies."""
 
 
 class MeshFileState(Struct, frozen=True, kw_only=True):

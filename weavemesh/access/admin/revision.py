@@ -35,7 +35,7 @@ class Content(Struct, frozen=True, kw_only=True):
     """The sections of the mesh file. They are encoded as a JSON object, so that later releases can add sections."""
 
     policies: Mapping[str, dict[str, Any]] = {}
-    """The policy documents by name, in the form in which the operator wrote them."""
+    """The policy documents by name, as the operator wrote them, and with the IDs of the hosts that they name."""
     routes: Mapping[str, tuple[Gateway, ...]] = {}
     """The gateways of each routed network, in order of preference."""
     resolvers: Mapping[str, tuple[str, ...]] = {}

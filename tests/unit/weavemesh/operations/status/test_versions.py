@@ -9,8 +9,9 @@ from tests.unit.weavemesh import sample
 from tests.unit.weavemesh.operations.status.parts import as_text
 from tests.unit.weavemesh.operations.status.reports import report_of
 from weavemesh.mesh.directory.model import Entry, NamedPort
+from weavemesh.mesh.peers.config_summary import ConfigSummary
 from weavemesh.operations.status import text
-from weavemesh.operations.status.versions import version_problems
+from weavemesh.operations.status.versions import host_peer_problems, version_problems
 
 N1, N2, N3 = f"n1 ({sample.A})", f"n2 ({sample.B})", f"n3 ({sample.C})"
 
@@ -86,3 +87,9 @@ def pod(*, labels=0, ports=0):
 def test_a_host_is_too_old_if_its_policies_cannot_see_all_of_a_pod(version, entry, with_policies, is_too_old):
     found = problems(running("0.2.0", version, "0.2.0"), pods=[entry], with_policies=with_policies)
     assert [(problem.code, problem.peers) for problem in found] == [("host-too-old", (sample.B,))] * is_too_old
+
+
+def test_a_host_that_joins_with_an_older_release_cannot_read_rules_that_name_hosts():
+    peers = [replace(peer, config=ConfigSummary(revision=2)) for peer in running("0.7.0", "0.6.0", "0.6.0")]
+    peers[2] = replace(peers[2], node="cluster/n3")
+    assert [(problem.code, problem.peers) for problem in host_peer_problems(peers)] == [("host-too-old", (sample.B,))]

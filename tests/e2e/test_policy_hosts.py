@@ -1,20 +1,15 @@
-"""A policy in the mesh file admits a host by its name."""
+"""A policy in the mesh file admits a host by its name, as the guide shows."""
 
 import pytest
 
 from tests.toolkit.agent import wait_until_well
 from tests.toolkit.lab import wait_until
 from tests.toolkit.mesh_file import apply, found_mesh
+from tests.toolkit.pages import blocks
 
 pytestmark = [pytest.mark.root, pytest.mark.timeout(600)]
 
-POLICY = """\
-policies:
-  web:
-    for: app=web
-    in: [{from: host:vps1, ports: tcp/80}]
-    out: [{to: "host:*", ports: tcp/443}]
-"""
+(POLICY,) = blocks("docs/guides/network-policy.md", "Admit a host")
 
 
 def test_a_rule_matches_a_host_in_both_families_but_not_its_containers(lab):
@@ -25,7 +20,7 @@ def test_a_rule_matches_a_host_in_both_families_but_not_its_containers(lab):
     tool, tool_addresses = vps.add_container("tool")
     vps_addresses = next(peer["addresses"] for peer in vps.status()["peers"] if peer["ourselves"])
 
-    assert "host:vps1 is " in apply(home, POLICY).stdout
+    assert "host:vps1 is " in apply(home, POLICY.text).stdout
     for of_web, of_tool, of_vps in zip(web_addresses, tool_addresses, vps_addresses, strict=True):
         wait_until(lambda address=of_web: vps.reaches(address, 80, seconds=1), what="the host's connection")
         assert web.reaches(of_vps, 443)

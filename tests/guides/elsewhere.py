@@ -73,6 +73,7 @@ ELSEWHERE: Final[Mapping[str, Mapping[str, Mapping[str, tuple[int, ...]]]]] = {
         "docs/guides/routes.md": {"A gateway with firewalld": (1,)},
     },
     "tests/e2e/test_pods_and_containers.py": {"docs/guides/network-policy.md": {"Between pods and containers": (1, 2)}},
+    "tests/e2e/test_policy_hosts.py": {"docs/guides/network-policy.md": {"Admit a host": (1,)}},
     "tests/e2e/test_policy_recipes.py": {
         "docs/guides/network-policy.md": {
             "Default deny": (1, 2),

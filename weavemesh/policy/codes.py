@@ -62,6 +62,7 @@ POLICY_HOST_REPLACED = Code(
     cause="The mesh file signs each host's ID with its name, and a rebuilt host has a new ID. Any member can take a "
     "name, so compare the ID with `weavemesh status` on your host.",
     remedy="If the new host is yours, remove the old one with `weavemesh rmpeer`, and run `weavemesh apply FILE`.",
+    node_note=node.MESH_FILE,
 )
 LABELS_UNKNOWN = Code(
     name="labels-unknown",

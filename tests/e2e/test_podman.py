@@ -18,13 +18,25 @@ from tests.toolkit.agent import (
 from tests.toolkit.changing_dns import set_resolvers
 from tests.toolkit.lab import wait_until
 from tests.toolkit.name_server import dnsmasq
-from tests.toolkit.podman import IMAGE, podman_on
+from tests.toolkit.podman import IMAGE, installed, podman_on
+from tests.toolkit.systemd import systemd_machine
 
 pytestmark = [pytest.mark.root, pytest.mark.long, pytest.mark.timeout(600)]
 
 OUTSIDE, PLUGIN = "192.0.2.3", "/usr/local/libexec/netavark/weavemesh"
-POLICY = "policies: {web: {for: app=web, in: [{from: app=friend, ports: tcp/81}]}}"
+POLICY = "policies: {web: {for: app=web, in: [{from: app=friend, ports: tcp/81}, {from: any, ports: tcp/80}]}}"
 CLOSED = 81
+QUADLET = f"""
+[Container]
+Image={IMAGE}
+Exec=httpd -f -h /www
+ContainerName=web
+Network=weavemesh
+Label=app=web
+PublishPort=8080:80
+StopTimeout=0
+CgroupsMode=disabled
+"""
 
 
 @pytest.fixture
@@ -101,8 +113,7 @@ def test_a_pod_has_the_pods_name_and_labels(site):
 def test_a_container_stays_closed_if_its_labels_never_arrive(site):
     podman, friend, stranger, _ = site
     host = podman.machine
-    # Only the first process has the variable, so the plugin's `inspect` looks into another storage.
-    host.write_file(PLUGIN + "-real", "", mode=0o755)
+    # The plugin's `inspect` fails until the agent's next start has restored the plugin.
     host.run("cp", PLUGIN, PLUGIN + "-real")
     host.write_file(PLUGIN, f'#!/bin/sh\nCONTAINERS_STORAGE_CONF=/none exec {PLUGIN}-real "$@"\n', mode=0o755)
     podman.start("web", "--label=app=web")
@@ -145,3 +156,41 @@ def test_attach_reads_the_labels(site, is_named):
     podman.start("web", "--label=app=web", network="none")
     word = "web" if is_named else str(podman.inspect("web")["State"]["Pid"])
     assert_protected(podman.machine.weavemesh("attach", word).stdout.split()[0], friend, stranger)
+
+
+def test_a_second_network_is_reported_beside_egress_rules(site):
+    podman = site[0]
+    podman.machine.apply_policy("policies: {web: {for: app=web, out: none}}")
+    podman.start("web", "--label=app=web", "--network=podman")
+    assert "podman network disconnect podman web" in wait_for_code(podman.machine, "egress-bypassed")["remedy"]
+
+
+def test_each_compose_project_finds_its_own_service(site):
+    podman = site[0]
+    for project in ("blog", "shop"):
+        podman.start(f"{project}_db_1", f"--label=com.docker.compose.project={project}", "--network-alias=db")
+    blog = podman.namespace("blog_db_1")
+    wait_until(lambda: len(resolve(podman.machine, "db")) == 2, what="both aliases")
+    assert resolve(blog, "db") == [podman.address("blog_db_1")]
+
+
+def test_a_quadlet_starts_together_with_the_sandboxed_agent(lab):
+    with systemd_machine("host") as host, podman_on(host) as podman:
+        other = lab.machine("other")
+        lab.wire(host, "eth0=192.0.2.1/24", other, "eth0=192.0.2.2/24")
+        share_secret(host, other)
+        host.run("systemctl", "enable", "weavemesh")
+        start_mesh(host, other)
+        host.apply_policy(POLICY)
+        (friend, _), (stranger, _) = map(other.add_container, ("friend", "stranger"))
+        host.write_file("/etc/containers/systemd/web.container", QUADLET)
+        settings = "PODMAN=/usr/local/bin/podman", "QUADLET_UNIT_DIRS=/etc/containers/systemd"
+        host.run("env", *settings, str(installed() / "libexec/podman/quadlet"), "/etc/systemd/system")
+        host.run("systemctl", "daemon-reload")
+        host.run("systemctl", "stop", "weavemesh")
+
+        host.run("systemctl", "start", "web", "weavemesh")
+        assert_protected(podman.address("web"), friend, stranger)
+        wait_until(lambda: "hello" in other.run("curl", "-sm2", "192.0.2.1:8080", check=False).stdout, what="the port")
+        host.run("systemctl", "stop", "web")
+        assert not pod_leftovers(host)

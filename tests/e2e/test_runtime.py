@@ -147,8 +147,9 @@ def test_podman_with_its_cni_backend(one, outside):
         assert "nameserver 169.254.1.1" in settings and "search mesh.internal" in settings
     assert pods(one) == []
     server = ("-p", f"{HOST_PORT}:{POD_PORT}", NAME, "httpd", "-f", "-p", str(POD_PORT), "-h", "/www")
-    with running(one.start(*podman, "run", "--rm", "--name", "web", *options, *server)):
+    with running(one.start(*podman, "run", "--rm", "--name", "web", "--label", "app=web", *options, *server)):
         wait_until(lambda: [entry["pod"] for entry in pods(one)] == ["web"], what="the container's address")
+        wait_until(lambda: "app=web" in one.weavemesh("ps", "--all").stdout, what="the container's labels")
         fetch = (str(BIN / "python"), "-c", FETCH, f"http://198.51.100.1:{HOST_PORT}/")
         wait_until(lambda: HELLO in outside.run(*fetch, check=False).stdout, what="the published port")
         one.run(*podman, "rm", "-f", "web", timeout_s=120)

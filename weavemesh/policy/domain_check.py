@@ -77,9 +77,10 @@ class DomainCheck:
             if (problem := bypass(ident, pod)) is None:
                 continue
             selecting = self._sources.policies.selecting(pod)
-            # The agent can tell for certain whether a Docker container has a route around the mesh, but cannot tell for
-            # other containers. Report a bypass for those only if their policies allow domain names.
-            if any(policy.egress is not None if pod.docker else policy.domains for policy in selecting):
+            # The agent knows for certain whether a container of Docker or Podman has a route around the mesh. For other
+            # containers, report a bypass only if their policies allow domain names.
+            is_certain = pod.docker or pod.engine
+            if any(policy.egress is not None if is_certain else policy.domains for policy in selecting):
                 problems.append(problem)
         return problems[:BYPASSES_MAX]
 
@@ -238,6 +239,13 @@ def bypass(ident: str, pod: Entry) -> Problem | None:
             f"egress rules do not apply to what {pod.display_name} sends in the Docker network {network}, "
             "which is not a bridge",
             remedy=f"run `{shlex.join(['docker', 'network', 'disconnect', network, pod.display_name])}`",
+            subject=pod.display_name,
+        )
+    if pod.engine and pod.engine.other_networks:
+        network = pod.engine.other_networks[0]
+        return codes.EGRESS_BYPASSED(
+            f"policies do not apply to {pod.display_name} in Podman's network {network}",
+            remedy=f"run `{shlex.join(['podman', 'network', 'disconnect', network, pod.display_name])}`",
             subject=pod.display_name,
         )
     if pod.docker is None and ident.startswith(_WITHOUT_DEFAULT_ROUTE):

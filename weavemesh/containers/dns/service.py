@@ -172,10 +172,10 @@ class DnsService(Service):
         name, signed = relative(query.name, self._domain), self._zone.signed
         order, project = self._directory.lookup.order(name), query.project.lower()
         entries = self._services.in_project(name, project) if project and "project" in order else None
-        if name in signed.names and (entries is None or order[0] == "mesh file"):
-            addresses = self._zone.signed_addresses(name)
-            source = f"stands for {', '.join(signed.names[name])} in the mesh file"
-            return Replicas(addresses=_preferring_ipv4(addresses), source=source)
+        if (key := signed.match(name)) and (entries is None or order[0] == "mesh file"):
+            source = f"stands for {', '.join(signed.names[key])} in the mesh file"
+            source = source if key == name else f"matches {key}, which {source}"
+            return Replicas(addresses=_preferring_ipv4(self._zone.signed_addresses(key)), source=source)
         if entries is None and name == relative(query.name, None) and (domain := signed.domain_of(name)):
             source = f"is in the domain {domain}, for which the mesh file names {', '.join(signed.resolvers[domain])}"
             return Replicas(addresses=_preferring_ipv4(await self._server.look_up(name, GATEWAY_IPV4)), source=source)
@@ -195,7 +195,7 @@ class DnsService(Service):
             return Changed(
                 sentences=(f"{name} is stored for {address}, but does not answer now: {conflict}; choose another name",)
             )
-        if name in self._zone.signed.names:
+        if self._zone.signed.match(name):
             return Changed(sentences=(f"{name} is stored for {address}, but does not answer: the mesh file has it",))
         if "." not in name or self._domain is None:
             return Changed(sentences=(f"{name} is now a name of {address}",))
@@ -306,7 +306,7 @@ class DnsService(Service):
         self._last.changed.set()
 
     def _signed_domains(self) -> tuple[str, ...]:
-        return tuple(sorted({*self._zone.signed.resolvers, *self._zone.signed.public_names}))
+        return tuple(sorted({*self._zone.signed.resolvers, *self._zone.signed.public_domains()}))
 
     async def serving(self) -> None:
         if self._domain is None:
@@ -362,11 +362,12 @@ class DnsService(Service):
         resolver, is_needed = self._resolvers.fallback_resolver(), self._can_fall_back or self._directory.pods()
         if resolver is None or not is_needed or GATEWAY_IPV4 not in self._served:
             return None
+        signed = self._zone.signed
         table = fallback.table(
             resolver,
             port=self._served[GATEWAY_IPV4].port,
-            domains=(self._domain, *self._zone.signed.resolvers),
-            names=tuple(sorted(self._zone.signed.public_names)),
+            domains=tuple(dict.fromkeys((self._domain, *signed.resolvers, *signed.wildcard_domains()))),
+            names=tuple(signed.exact_public_names()),
             mesh=self._pods.mesh(),
         )
         if table is not None and self._can_fall_back is None:

@@ -56,6 +56,18 @@ class SignedDns(Struct, frozen=True, kw_only=True, omit_defaults=True):
         parents = parents_of(names.keys() - public)
         return replace(self, names=names, public_names=public, parents=parents)
 
+    def public_domains(self) -> list[str]:
+        """Return the `public_names`, with each wildcard's domain in its place."""
+        return sorted({name.removeprefix(WILDCARD) for name in self.public_names})
+
+    def wildcard_domains(self) -> list[str]:
+        """Return the domains of the wildcards among the `public_names`."""
+        return sorted(name.removeprefix(WILDCARD) for name in self.public_names if name.startswith(WILDCARD))
+
+    def exact_public_names(self) -> list[str]:
+        """Return the `public_names` other than the wildcards."""
+        return sorted(name for name in self.public_names if not name.startswith(WILDCARD))
+
     def match(self, name: str) -> str | None:
         """Return the key of `names` that defines a name without the mesh domain, or None."""
         return self._best_match(name, self.names)

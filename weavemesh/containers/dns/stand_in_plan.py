@@ -6,7 +6,7 @@ from weavemesh.base.host_port import DNS_PORT, split_address
 from weavemesh.base.types import IPNetwork
 from weavemesh.containers.dns.resolvers import Resolvers
 from weavemesh.containers.dns.service_names import ServiceNames
-from weavemesh.containers.dns.signed import SignedDns
+from weavemesh.containers.dns.signed import WILDCARD, SignedDns
 from weavemesh.containers.dns.stand_in import Routes, Servers
 from weavemesh.containers.dns.zone import is_common_tld
 
@@ -20,16 +20,18 @@ def common_routes(
     # systemd-resolved would send a name below one of the mesh file's back to the stand-in.
     beyond_stub = outside if (servers := resolvers.behind_stub()) is None else _servers(servers)
     routes: dict[str, Servers | None] = {".": None if signed.is_unknown else outside}
-    routes |= {f".{name}": beyond_stub for name in signed.public_names if not signed.domain_of(name)}
+    routes |= {f".{name}": beyond_stub for name in signed.public_domains() if not signed.domain_of(name)}
     routes |= {
         f".{name}": _servers(listed)
         for name, listed in signed.resolvers.items()
         if not f".{name}".endswith(f".{domain}")
     }
+    # A wildcard does not match its own domain, so that one name keeps the route that it has so far.
+    routes |= {name: routes.get(f".{signed.domain_of(name) or name}") for name in signed.wildcard_domains()}
     routes |= dict.fromkeys(signed.spared, beyond_stub)
     on_hosts = (f"*.{host}" for host in hosts if not is_common_tld(host) and host not in signed.resolvers)
     reverse = (f".{zone}" for network in mesh for zone in _reverse_zones(network))
-    return routes | dict.fromkeys(("*.", f".{domain}", *signed.public_names, *on_hosts, *reverse), None)
+    return routes | dict.fromkeys(("*.", f".{domain}", *_defined(signed), *on_hosts, *reverse), None)
 
 
 def container_routes(services: ServiceNames) -> dict[str, Routes]:
@@ -41,6 +43,16 @@ def container_routes(services: ServiceNames) -> dict[str, Routes]:
             own["."] = []
         routes[str(address)] = own
     return routes
+
+
+def _defined(signed: SignedDns) -> Iterator[str]:
+    """Yield the patterns that withhold what `names` defines outside the mesh domain.
+
+    The most specific route wins, so each route that lies within a wildcard has to be replaced as well.
+    """
+    domains = signed.public_domains()
+    yield from (name for name in (*domains, *signed.spared) if signed.public_match(name))
+    yield from (f".{name}" for name in domains if signed.public_match(WILDCARD + name))
 
 
 def _servers(texts: Iterable[str]) -> Servers:

@@ -179,7 +179,7 @@ class Zone:
 
     def is_authoritative_for(self, name: str) -> bool:
         """Return whether a fully qualified name is in the mesh domain or is defined by the mesh file."""
-        return self._is_in_domain(name) or name in self.signed.public_names
+        return self._is_in_domain(name) or self.signed.public_match(name) is not None
 
     def is_settled(self) -> bool:
         """Return whether the names stay as they are until the directory announces a change."""
@@ -191,11 +191,13 @@ class Zone:
 
     def overrides(self, question: Question, client: IPAddress) -> bool:
         """Return whether the mesh has the addresses of a name, although this query for it is forwarded."""
-        return question.kind not in _VERSIONS and self._find(question._replace(kind=RdataType.A), client) is not None
+        if question.kind in _VERSIONS or self._keeps_alias(question.name):
+            return False
+        return self._find(question._replace(kind=RdataType.A), client) is not None
 
-    def signed_addresses(self, name: str) -> list[IPAddress]:
-        """Return the current addresses of a name that the mesh file defines."""
-        return self._of_signed(name).addresses
+    def signed_addresses(self, key: str) -> list[IPAddress]:
+        """Return the current addresses of a name or wildcard of the mesh file."""
+        return self._of_signed(key).addresses
 
     async def wait(self, question: Question, client: IPAddress) -> None:
         """Wait briefly for the information that determines the response to a query (see `must_wait`)."""
@@ -224,6 +226,14 @@ class Zone:
     def _is_in_domain(self, name: str) -> bool:
         return f".{name}".endswith(f".{self._domain_text}")
 
+    def _keeps_alias(self, name: str) -> bool:
+        """Return whether a name keeps its public CNAME record although a wildcard matches it.
+
+        Names with an underscored label hold data instead of addresses (RFC 8552). ACME challenges and DKIM keys are
+        often delegated by a CNAME record there, and a wildcard must not break that.
+        """
+        return "._" in f".{name}" and self.signed.public_match(name) not in (None, name)
+
     def _is_parent(self, question: Question, client: IPAddress) -> bool:
         """Return whether a name without records exists because there are names below it (RFC 8020)."""
         name = self._name(question) or ""
@@ -242,23 +252,24 @@ class Zone:
         """Look up the addresses for a query. Return None if the name is not in the mesh and may be forwarded."""
         name = self._name(question)
         if name is None:
-            public = self.signed.public_names
-            if public and question.kind in _ADDRESS_TYPES and question.name in public:
+            if question.kind in _ADDRESS_TYPES and (key := self.signed.public_match(question.name)):
                 is_spared = question.name in self.signed.spared and client in self.host_addresses
-                return None if is_spared else self._of_signed(question.name)
+                is_kept = question.kind == RdataType.CNAME and self._keeps_alias(question.name)
+                return None if is_spared or is_kept else self._of_signed(key)
             # Also answer for dotted names in the client's Compose project, such as api.example.com, because musl never
             # appends the search domain to them.
             declared = self._services.declared_names(client) if question.kind in _VERSIONS else ()
             if not declared or (name := question.name) not in declared or "." not in name:
                 return None
-        elif name in self.signed.public_names:
+            key = None
+        elif (key := self.signed.match(name)) in self.signed.public_names:
             # The mesh file defines an external name such as api.example.com, and the client has appended its search
             # domain to it. Return no address, so that the client retries with the plain name. Domain-based policies can
             # match that name.
             return _Lookup([], has_replicas=False, is_down=False)
-        entries, source, is_down = self._services.resolve(name, client, signed=self.signed.names)
-        if source == "mesh file":
-            return self._of_signed(name)
+        entries, source, is_down = self._services.resolve(name, client, signed=(name,) if key else ())
+        if key and source == "mesh file":
+            return self._of_signed(key)
         if not (entries or source == "project" or self._is_in_domain(question.name)):
             return None
         # A container with its own resolvers may find the name there.
@@ -279,8 +290,8 @@ class Zone:
         has_records = question.kind == RdataType.SRV and (port_name or not protocol)
         return Records(frozenset(values if has_records else ())) if values else None
 
-    def _of_signed(self, name: str) -> _Lookup:
-        target = self.signed.target_of(name)
+    def _of_signed(self, key: str) -> _Lookup:
+        target = self.signed.target_of(key)
         if isinstance(target, list):
             return _Lookup(target, has_replicas=False, is_down=False)
         entries = self._services.resolve(target, None).entries if target else []

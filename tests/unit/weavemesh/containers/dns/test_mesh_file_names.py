@@ -30,3 +30,14 @@ async def test_a_host_resolves_its_targets_and_its_proxy_without_the_mesh(tmp_pa
         assert (zone.answer(query, HOST) is None) == is_spared and zone.answer(query, POD) is not None
         agent.host.mesh.feed(ForgetTargets(targets))
         assert zone.signed.domain_of("vpn.example.com") and zone.answer(query, HOST) is not None
+
+
+async def test_a_wildcard_spares_a_target_only_for_the_host_itself(tmp_path, monkeypatch):
+    monkeypatch.setattr(systemd_resolved, "is_running", lambda: True)
+    async with running_agent(tmp_path, dns_domain="mesh.internal") as agent:
+        service = agent.services["DnsService"]
+        service.set_signed(SignedDns(wildcard_names={"*.example.com": ("172.20.0.7",)}))
+        agent.host.mesh.feed(ConnectTargets(("vps1.example.com:6783",), replace=False))
+        target, other = (dns.message.make_query(f"{name}.example.com", "A") for name in ("vps1", "wiki"))
+        assert service._zone.answer(target, HOST) is None
+        assert service._zone.answer(target, POD).answer and service._zone.answer(other, HOST).answer

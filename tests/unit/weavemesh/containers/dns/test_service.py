@@ -63,6 +63,15 @@ async def test_the_names_of_the_mesh_file_are_kept_from_other_resolvers(tmp_path
         assert table.call_args.kwargs["names"] == ("wiki.example.com",)
 
 
+async def test_a_wildcard_is_kept_from_other_resolvers_as_a_domain(tmp_path, monkeypatch):
+    monkeypatch.setattr(fallback, "table", table := Mock(wraps=fallback.table))
+    async with serving(tmp_path, SignedDns(wildcard_names={"*.apps.example.com": ("web",)})) as service:
+        await service._fallback.wait_applied()
+        domains = ("mesh.internal", "apps.example.com")
+        assert service._resolved.update.call_args.args[2] == table.call_args.kwargs["domains"] == domains
+        assert table.call_args.kwargs["names"] == ()
+
+
 async def test_the_settings_of_the_previous_agent_stay_while_the_mesh_file_is_unknown(tmp_path, monkeypatch):
     monkeypatch.setattr(fallback, "table", table := Mock(wraps=fallback.table))
     async with serving(tmp_path, UNKNOWN) as service:

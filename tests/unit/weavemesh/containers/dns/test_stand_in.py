@@ -102,6 +102,28 @@ def test_each_name_goes_to_its_own_resolvers_or_to_none(tmp_path, name, servers)
     assert stand_in.servers_for(plan_of(tmp_path), WEB, name) == servers
 
 
+@pytest.mark.parametrize(
+    ("servers", "names"),
+    [
+        (None, "a.apps.org a.b.apps.org nas.apps.org a.nas.apps.org test.apps.org a.test.apps.org vps.apps.org"),
+        (None, "a.office.lan a.w.lan.apps.org a.sites.mesh.internal"),
+        (OUTSIDE, "apps.org a.xapps.org a.b.sites"),
+        (OFFICE, "office.lan lan.apps.org a.lan.apps.org w.lan.apps.org"),
+    ],
+)
+def test_no_name_that_a_wildcard_matches_is_forwarded(tmp_path, servers, names):
+    domains = ("apps.org", "test.apps.org", "w.lan.apps.org", "office.lan", "sites.mesh.internal")
+    signed = SignedDns(
+        names={"nas.apps.org": ("db",)},
+        wildcard_names={f"*.{domain}": ("db",) for domain in domains},
+        resolvers=dict.fromkeys(("office.lan", "lan.apps.org"), ("172.20.0.53:8600",)),
+        spared=frozenset({"vps.apps.org"}),
+    )
+    plan = plan_of(tmp_path, signed)
+    for name in names.split():
+        assert stand_in.servers_for(plan, WEB, name) == servers, name
+
+
 def test_nothing_is_forwarded_while_the_mesh_file_is_unknown(tmp_path):
     assert stand_in.servers_for(plan_of(tmp_path, SignedDns(is_unknown=True)), WEB, "www.example.com") is None
 

@@ -68,6 +68,7 @@ ELSEWHERE: Final[Mapping[str, Mapping[str, Mapping[str, tuple[int, ...]]]]] = {
         "docs/guides/routes.md": {"Names for a home or an office": (1, 2)},
         "docs/guides/devices.md": {"The internet through your host": (1,)},
     },
+    "tests/guides/test_containers.py": {"docs/guides/self-hosting.md": {"nginx in a Compose project": (1,)}},
     "tests/e2e/test_firewalld_zones.py": {
         "docs/guides/nat-and-firewalls.md": {"A firewalld zone for the mesh": (1,)},
         "docs/guides/routes.md": {"A gateway with firewalld": (1,)},

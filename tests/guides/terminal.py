@@ -1,7 +1,10 @@
 """Runs a command line in a terminal on a machine of the lab, as a user does."""
 
+import signal
 import subprocess
 import tempfile
+from collections.abc import Iterator
+from contextlib import contextmanager
 from pathlib import Path
 from typing import Final, Self
 
@@ -15,6 +18,16 @@ _ENVIRONMENT: Final = {
     "SHELL": "/bin/bash",
     "TERM": "dumb",
 }
+
+
+@contextmanager
+def outliving_terminals() -> Iterator[None]:
+    """Each command of a guide has a terminal of its own, whose end would otherwise take wireguard-go along."""
+    hangup = signal.signal(signal.SIGHUP, signal.SIG_IGN)
+    try:
+        yield
+    finally:
+        signal.signal(signal.SIGHUP, hangup)
 
 
 class Terminal:

@@ -13,6 +13,7 @@ from tests.toolkit.containerd import containerd, prepare_plugins
 from tests.toolkit.lab import wait_until
 from tests.toolkit.login import HOME, ssh_server
 from tests.toolkit.nginx import nginx
+from tests.toolkit.pages import blocks
 from tests.toolkit.real_images import import_debian, import_redis
 
 pytestmark = [pytest.mark.long, pytest.mark.root, pytest.mark.timeout(600)]
@@ -35,11 +36,12 @@ def test_docker(guide, dockers, mesh):
     assert docker1("exec", "inside", "ping", "-c1", "-W1", "192.0.2.4", check=False).returncode != 0
 
 
-@follows("docs/guides/docker.md", "Compose", "Isolate the project", "Proxy with nginx")
+@follows("docs/guides/docker.md", "Compose", "Isolate the project")
 def test_compose(guide, hosts):
     host1, host2 = machines = hosts["host1"], hosts["host2"]
     install_compose(*machines)
-    project, proxy = guide.file(), guide.file()
+    project = guide.file()
+    (proxy,) = blocks("docs/guides/self-hosting.md", "nginx in a Compose project")
 
     def fetch(url):
         return host1.run("curl", "-s", url).stdout
@@ -69,7 +71,7 @@ def test_compose(guide, hosts):
 
             wait_until(lambda: {("web", "api", False), ("stranger", "api", True)} <= edges(), what="the map")
         web = first.namespace("shop-web-1")
-        stack.enter_context(nginx(web, f"listen 8080; {proxy}"))
+        stack.enter_context(nginx(web, f"listen 8080; {proxy.text}"))
         wait_until(lambda: "hello" in web.run("curl", "-s", "localhost:8080", check=False).stdout, what="nginx")
         second("rm", "-f", "shop-api-1", "shop-api-2")
         second.start("takes-an-address")

@@ -1,23 +1,22 @@
-"""The mesh file's resolvers and names, a device's way to the internet, and a proxy for a host behind a NAT."""
+"""The mesh file's resolvers and names, and a device's way to the internet."""
 
 import json
 import re
 import socket
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack
 from types import SimpleNamespace
 
 import pytest
 
-from tests.guides.guide import Guide, follows
-from tests.guides.hosts import PAGE_OF_NGINX, connect, copy_secret, docker_with_images
+from tests.guides.guide import Guide
+from tests.guides.hosts import connect, copy_secret
 from tests.toolkit import resolved as systemd_resolved
 from tests.toolkit.agent import addresses_of, codes_of, kill_stand_in, wait_for_code, wait_until_well
 from tests.toolkit.device import FILE, bring_up_device
-from tests.toolkit.lab import running, wait_until
+from tests.toolkit.dnsmasq import QUERY_LOG, dnsmasq
+from tests.toolkit.lab import wait_until
 from tests.toolkit.login import HOME, install
 from tests.toolkit.mesh_file import anchor_of, apply
-from tests.toolkit.nat import Internet
-from tests.toolkit.nginx import import_nginx
 from tests.toolkit.office import PRINTER, office_behind
 from tests.toolkit.pages import blocks
 from tests.toolkit.skips import require
@@ -27,25 +26,6 @@ pytestmark = [pytest.mark.root, pytest.mark.timeout(900)]
 PAGE = "docs/guides/routes.md"
 HEADING = "Names for a home or an office"
 ROUTER, OFFICE_DNS, PUBLIC, PUBLIC6 = "192.0.2.3", "172.20.0.53", "203.0.113.10", "2001:db8:ffff::10"
-_LOG = "/run/queries.log"
-
-
-@contextmanager
-def dnsmasq(machine, address, *records):
-    options = (
-        "--keep-in-foreground",
-        "--no-resolv",
-        "--no-hosts",
-        "--pid-file=",
-        "--user=root",
-        "--conf-file=/dev/null",
-    )
-    place = ("--bind-interfaces", f"--listen-address={address}", "--log-queries", f"--log-facility={_LOG}")
-    with running(machine.start("dnsmasq", *options, *place, *records)):
-        wait_until(
-            lambda: machine.run("dig", f"@{address}", "+tries=1", "x", check=False).returncode == 0, what="dnsmasq"
-        )
-        yield
 
 
 def dig(place, *words, server="169.254.1.1", seconds=10):
@@ -66,6 +46,7 @@ def home(module_lab):
     for machine in (host1, phone):
         machine.ip("route", "add", "default", "via", ROUTER)
     public = [f"--host-record={name}.example.com,{PUBLIC}" for name in ("www", "grafana", "sub.grafana")]
+    public += [f"--address=/apps.example.com/{PUBLIC}", "--txt-record=_acme-challenge.apps.example.com,token"]
     public += ["--local=/example.com/", "--txt-record=grafana.example.com,kept", f"--address=/office.lan/{PUBLIC}"]
     aliases = {"mesh": "grafana.mesh.internal", "signed": "grafana.example.com", "lan": "nas.office.lan"}
     public += [f"--cname={alias}.example.com,{target}" for alias, target in aliases.items()]
@@ -85,7 +66,8 @@ def home(module_lab):
 
 
 def leaks(home):
-    return re.findall(r"query\[A+\] (\S*office\.lan|grafana\.example\.com) ", home.router.run("cat", _LOG).stdout)
+    private = r"query\[A+\] (\S*office\.lan|grafana\.example\.com|\S+\.apps\.example\.com) "
+    return re.findall(private, home.router.run("cat", QUERY_LOG).stdout, re.IGNORECASE)
 
 
 def test_names_and_domains_resolve_and_the_rest_stays(home):
@@ -99,6 +81,9 @@ def test_names_and_domains_resolve_and_the_rest_stays(home):
         "grafana.example.com TXT": ['"kept"'],
         "sub.grafana.example.com": [PUBLIC],
         "www.example.com": [PUBLIC],
+        "a.b.apps.example.com": [home.grafana],
+        "apps.example.com": [PUBLIC],
+        "_acme-challenge.apps.example.com TXT": ['"token"'],
         "grafana.example.com.mesh.internal": [],
         "away.office.lan": ["www.example.com.", PUBLIC],
         "printer": [PRINTER],
@@ -108,6 +93,7 @@ def test_names_and_domains_resolve_and_the_rest_stays(home):
         "lan.example.com": ["nas.office.lan.", PRINTER],
     }.items():
         assert dig(home.web, *words.split()) == wanted, words
+    assert re.search(rf"\*\.apps\.example\.com +{home.grafana}", home.host1.weavemesh("dns", "list").stdout)
     assert "`names` in the mesh file" in " ".join(
         home.host1.weavemesh("dns", "add", "www.example.com", PRINTER).stdout.split()
     )
@@ -117,9 +103,10 @@ def test_names_and_domains_resolve_and_the_rest_stays(home):
 
 @pytest.mark.long
 def test_why_flows_and_domain_policies_understand_both(home):
-    rule = "policies:\n  web: {for: app=web, out: [{to: [domain:grafana.example.com, domain:nas.office.lan]}]}\n"
-    apply(home.host1, home.text + rule)
+    domains = "domain:grafana.example.com, domain:nas.office.lan, 'domain:*.apps.example.com'"
+    apply(home.host1, f"{home.text}policies:\n  web: {{for: app=web, out: [{{to: [{domains}]}}]}}\n")
     for name, address, path in (
+        ("wiki.apps.example.com", home.grafana, "matches *.apps.example.com"),
         ("grafana.example.com", home.grafana, "is on host2"),
         ("nas.office.lan", PRINTER, "host2"),
     ):
@@ -134,13 +121,18 @@ def test_why_flows_and_domain_policies_understand_both(home):
 
 def test_without_an_agent_these_queries_reach_no_other_resolver(home):
     wait_until(lambda: dig(home.web, "nas.office.lan") and dig(home.web, "grafana.example.com"), what="answers")
+    assert dig(home.web, "used.apps.example.com") == [home.grafana]
     home.host1.weavemesh("stop")
+    assert dig(home.web, "used.apps.example.com") == [home.grafana] and dig(home.web, "apps.example.com") == [PUBLIC]
+    assert dig(home.web, "a.new.apps.example.com", seconds=1) is None
     assert dig(home.web, "www.example.com") == dig(home.web, "sub.grafana.example.com") == [PUBLIC]
     assert dig(home.web, "nas.office.lan") == [PRINTER]
     assert dig(home.web, "Grafana.Example.com") == [home.grafana]
     kill_stand_in(home.host1)
     assert dig(home.web, "www.example.com") == dig(home.web, "sub.grafana.example.com") == [PUBLIC]
     for words in (["nas.office.lan"], ["+tcp", "nas.office.lan"], ["Grafana.Example.com"]):
+        assert dig(home.web, *words, seconds=1) is None
+    for words in (["a.b.Apps.example.com"], ["+tcp", "used.apps.example.com"]):
         assert dig(home.web, *words, seconds=1) is None
     home.host1.weavemesh("up")
     wait_until(lambda: dig(home.web, "nas.office.lan") == [PRINTER], what="the agent's answer")
@@ -155,7 +147,7 @@ def test_a_silent_server_and_a_loop_harm_no_other_name(home):
         home.web.run("sh", "-c", "for n in $(seq 60); do dig +time=1 +tries=1 @169.254.1.1 $n.dead.lan & done; wait")
         assert dig(home.web, "www.example.com") == [PUBLIC] and dig(home.web, "nas.office.lan") == [PRINTER]
         assert dig(home.web, "once.loop.lan") == []
-        assert home.host1.run("grep", "-c", r"query.*once\.loop", _LOG).stdout.strip() in map(str, range(1, 12))
+        assert home.host1.run("grep", "-c", r"query.*once\.loop", QUERY_LOG).stdout.strip() in map(str, range(1, 12))
         wait_for_code(home.host1, "domain-server-silent")
         wait_until(lambda: codes_of(home.host1).count("domain-server-silent") == 2, what="both servers")
         assert "172.20.0.77" in home.host1.weavemesh("status", check=False).stdout
@@ -182,7 +174,10 @@ def test_a_host_with_systemd_resolved(home):
         wait_until(lambda: "office.lan" in host.run("resolvectl", "domain").stdout, what="the settings")
         assert (stub("nas.office.lan"), stub("grafana.example.com")) == ([PRINTER], [home.grafana])
         assert stub("www.example.com") == stub("sub.grafana.example.com") == [PUBLIC]
+        assert (stub("a.apps.example.com"), stub("apps.example.com")) == ([home.grafana], [PUBLIC])
         host.weavemesh("stop")
+        assert (stub("a.apps.example.com"), stub("apps.example.com")) == ([home.grafana], [PUBLIC])
+        assert not stub("new.apps.example.com", seconds=2)
         assert (stub("nas.office.lan"), stub("grafana.example.com")) == ([PRINTER], [home.grafana])
         assert stub("www.example.com") == stub("sub.grafana.example.com") == [PUBLIC]
         host.weavemesh("up")
@@ -191,7 +186,10 @@ def test_a_host_with_systemd_resolved(home):
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("section", [f"resolvers: {{example.com: [{OFFICE_DNS}]}}", "names: {vpn.example.com: hub}"])
+@pytest.mark.parametrize(
+    "section",
+    [f"resolvers: {{example.com: [{OFFICE_DNS}]}}", "names: {vpn.example.com: hub}", "names: {'*.example.com': hub}"],
+)
 def test_a_host_follows_a_target_whose_name_the_mesh_file_covers(lab, section):
     require("dnsmasq", "dig")
     hub, branch, resolver = lab.lan("hub", "branch", "resolver")
@@ -264,29 +262,3 @@ def test_only_a_device_with_internet_reaches_public_addresses(home, options):
             )
             assert phone.reaches(PUBLIC, 443) and not phone.reaches(PUBLIC, 80, seconds=0.3)
             apply(host1, home.text, "--yes")
-
-
-@pytest.mark.long
-@follows("docs/guides/routes.md", "Publish a service from behind a NAT")
-def test_a_proxy_follows_the_replicas_behind_a_nat(guide, lab):
-    internet = Internet(lab)
-    public, home, visitor = internet.public("public"), internet.behind("home", "symmetric"), internet.public("visitor")
-    address = json.loads(public.ip("-j", "-4", "address", "show", "scope", "global"))
-    address = next(entry["local"] for link in address for entry in link["addr_info"] if entry)
-    install({public: address, home: "127.0.0.2"})
-    public.write_file(f"{HOME}/proxy.conf", guide.file(), mode=0o644)
-
-    def wait_for_page(text):
-        wait_until(lambda: text in visitor.run("curl", "-sm5", address, check=False).stdout, what=text)
-
-    with docker_with_images(public) as outer, docker_with_images(home) as inner:
-        import_nginx(outer)
-        connect(public, home)
-        guide.run()
-        wait_for_page(PAGE_OF_NGINX)
-        script = "echo second >/tmp/index.html; exec httpd -f -h /tmp"
-        inner("run", "-d", "--name=second", "--network=weavemesh", "--network-alias=wiki", "alpine", "sh", "-c", script)
-        inner("rm", "-f", "wiki")
-        wait_for_page("second")
-        for docker in (outer, inner):
-            docker.machine.run("sh", "-c", "docker rm -f $(docker ps -q)")

@@ -26,7 +26,7 @@ def import_backend(docker):
     docker("rm", "draft")
 
 
-@follows("docs/guides/docker.md", "Route to another host", "Isolate both projects")
+@follows("docs/guides/self-hosting.md", "Route to another host", "Isolate both projects")
 def test_traefik_reaches_replicas_on_another_host(guide, dockers, mesh):
     (first, second), (host1, host2) = dockers, mesh
 

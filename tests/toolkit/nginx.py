@@ -7,7 +7,7 @@ from pathlib import Path
 from tests.toolkit.agent import file_of
 from tests.toolkit.conda import conda_program
 from tests.toolkit.containerimage import build_layer
-from tests.toolkit.lab import running
+from tests.toolkit.lab import Pod, running
 
 _FOLDER = "/run/wm-nginx"
 
@@ -19,10 +19,11 @@ def _configuration(http):
     return f"{head} http {{ access_log off; {temporary}\n{http}\n}}"
 
 
-def nginx(container, server):
-    """Return a context manager that runs nginx with this text in its one `server` block."""
-    container.machine.write_file(f"{_FOLDER}/nginx.conf", _configuration(f"server {{\n{server}\n}}"))
-    return running(container.start(str(conda_program("nginx")), "-e", "stderr", "-c", f"{_FOLDER}/nginx.conf"))
+def nginx(place, server):
+    """Return a context manager that runs nginx in a container or on a machine, with this text in its `server` block."""
+    machine = place.machine if isinstance(place, Pod) else place
+    machine.write_file(f"{_FOLDER}/nginx.conf", _configuration(f"server {{\n{server}\n}}"))
+    return running(place.start(str(conda_program("nginx")), "-e", "stderr", "-c", f"{_FOLDER}/nginx.conf"))
 
 
 def import_nginx(docker):

@@ -78,7 +78,7 @@ def test_only_what_is_meant_is_published(guide, lab, tmp_path):
         assert PAGE_OF_NGINX in fetch(visitor, public, "-H", "Host: notes.apps.example.com")
 
         assert PAGE_OF_NGINX in guide.repeat("curl")
-        guide.run("why", status=1)
+        guide.run("why")
         wiki, photos, db = map(own.address, ("wiki", "photos", "db"))
         rented.start("stranger")
         proxy, stranger = rented.namespace("proxy"), rented.namespace("stranger")

@@ -35,7 +35,9 @@ Network=weavemesh
 Label=app=web
 PublishPort=8080:80
 StopTimeout=0
-CgroupsMode=disabled
+LogDriver=none
+[Service]
+StandardOutput=append:/run/web.log
 """
 
 
@@ -189,7 +191,8 @@ def test_a_quadlet_starts_together_with_the_sandboxed_agent(lab):
         host.run("systemctl", "daemon-reload")
         host.run("systemctl", "stop", "weavemesh")
 
-        host.run("systemctl", "start", "web", "weavemesh")
+        started = host.run("systemctl", "start", "web", "weavemesh", check=False)
+        assert started.returncode == 0, file_of(host, "/run/web.log").read_text()
         assert_protected(podman.address("web"), friend, stranger)
         wait_until(lambda: "hello" in other.run("curl", "-sm2", "192.0.2.1:8080", check=False).stdout, what="the port")
         host.run("systemctl", "stop", "web")

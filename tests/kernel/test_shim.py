@@ -248,3 +248,26 @@ def test_a_cni_directory_of_another_user_needs_a_capability_and_the_error_says_s
     (tmp_path / "weavemesh").chmod(0o644)
     machine.run("setpriv", "--bounding-set=-all,+dac_override", *install)
     assert os.access(tmp_path / "weavemesh", os.X_OK)
+
+
+def test_netavark_gets_its_network_back_unless_podman_is_rootless(machine):
+    network = json.dumps({"name": "weavemesh", "driver": "weavemesh"})
+    assert json.loads(machine.run(str(CNI_PLUGIN), "info").stdout)["api_version"] == "1.0.0"
+    assert machine.run(str(CNI_PLUGIN), "create", stdin=network).stdout == network
+    for words in (["create"], ["setup", "/run/netns/pod"]):
+        rootless = {"_CONTAINERS_ROOTLESS_UID": "1000"}
+        refused = machine.run(str(CNI_PLUGIN), *words, stdin=network, env=rootless, check=False)
+        assert refused.returncode == 1 and "run podman as root" in json.loads(refused.stdout)["error"]
+
+
+def test_the_engine_that_called_is_asked_for_the_labels(machine):
+    """A copy of the shell stands for the engine. It runs the files `run` and `container` as its subcommands."""
+    machine.weavemesh("up", "--init")
+    pod = machine.add_netns("pod")
+    description = [{"Id": "wm-pod", "Config": {"Labels": {"app": "web"}}}]
+    machine.write_file("/run/engine/run", f"{CNI_PLUGIN}; true")
+    machine.write_file("/run/engine/container", f"[ \"$*\" = 'inspect wm-pod' ] && echo '{json.dumps(description)}'")
+    machine.run("cp", "/bin/sh", "/run/engine/nerdctl")
+    variables = pod.cni_variables("ADD", CNI_ARGS="")
+    machine.run("sh", "-c", "cd /run/engine; ./nerdctl run", stdin=json.dumps(CNI_CONFIG), env=variables)
+    wait_until(lambda: "app=web" in machine.weavemesh("ps", "--all").stdout, what="the labels")

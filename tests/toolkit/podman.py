@@ -18,6 +18,7 @@ IMAGE = NAME
 _CONFIGURATION = """
 [containers]
 default_ulimits = []
+pids_limit = 0
 seccomp_profile = "unconfined"
 [network]
 network_backend = "netavark"

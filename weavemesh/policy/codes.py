@@ -126,8 +126,8 @@ DOMAINS_BYPASSED = Code(
 EGRESS_BYPASSED = Code(
     name="egress-bypassed",
     severity="open",
-    meaning="A Docker container has egress rules, and an interface on which they cannot be enforced.",
-    cause="It is also on a network such as macvlan, ipvlan or overlay, whose packets the host never sees.",
+    meaning="A container has egress rules, and an interface on which they cannot be enforced.",
+    cause="It is also on another network of Podman's, or on a Docker network such as macvlan, ipvlan or overlay.",
     remedy="Disconnect it from that network, and publish its ports instead.",
 )
 KUBE_PROXY_IPVS = Code(

@@ -1,11 +1,12 @@
 """Tests how `weavemesh attach` finds a network namespace. Attaching itself is covered in tests/e2e."""
 
+import json
 import os
 
 import pytest
 
 from weavemesh.cli.main import main
-from weavemesh.cli.shared import attaching
+from weavemesh.cli.shared import attaching, other_engines
 
 
 def engine(folder, name, script):
@@ -62,3 +63,14 @@ def test_a_missing_namespace_is_an_error_in_one_line(programs, word, capsys):
 def test_without_an_agent_it_fails(programs):
     for word in (str(os.getpid()), "/proc/self/ns/net"):
         assert attach(programs, word) == 3
+
+
+@pytest.mark.parametrize("word", ["web", str(os.getpid())], ids=["name", "PID"])
+def test_the_labels_of_another_engines_container_are_found(programs, word):
+    pod = {"State": {"Pid": os.getpid(), "StartedAt": "1"}, "Config": {"Labels": {"app": "web"}}}
+    member = {"State": {"Pid": os.getpid(), "StartedAt": "2"}, "Config": {"Labels": None}}
+    listed = json.dumps([pod] if word == "web" else [member, pod])
+    engine(programs, "podman", f"if [ $1 = ps ]; then echo a b; else echo '{listed}'; fi")
+    with open("/proc/self/ns/net") as netns, open(os.devnull) as other:
+        assert other_engines.labels_of(word, netns.fileno()) == {"app": "web"}
+        assert other_engines.labels_of(word, other.fileno()) == {}

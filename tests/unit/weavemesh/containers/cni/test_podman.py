@@ -1,0 +1,101 @@
+"""netavark's calls take the way of CNI calls, and a Podman container is closed until its labels are known."""
+
+import json
+from types import SimpleNamespace
+
+import pytest
+
+from tests.unit.weavemesh.containers.cni.fakes import FakeHost, body_of, call, netns
+from tests.unit.weavemesh.sample_agent import running_agent
+from weavemesh.containers.cni import netavark, portmap
+from weavemesh.containers.cni.engine_labels import DESCRIBE
+from weavemesh.containers.cni.frame import Call
+from weavemesh.containers.cni.request import ENGINE_VARIABLE, decode
+
+ID = "ab" * 32
+PORTS = [{"container_port": 53, "host_ip": "127.0.0.1", "host_port": 5353, "protocol": "tcp,udp", "range": 2}]
+
+
+def netavark_call(command, netns_fd=None, **changes):
+    given = {
+        "container_id": ID,
+        "container_name": "web",
+        "port_mappings": None,
+        "network": {"name": "weavemesh", "internal": False, "subnets": None},
+        "network_options": {"aliases": [ID[:12]], "interface_name": "eth1", "static_ips": None, "static_mac": None},
+    }
+    environment = {"CNI_COMMAND": command, "CNI_CONTAINERID": ID, "CNI_NETNS": "/run/netns/web"}
+    return Call(environment, json.dumps(given | changes).encode(), netns_fd, None, is_netavark=True)
+
+
+async def test_setup_and_teardown():
+    plugin = (host := FakeHost()).plugin()
+    with netns() as descriptor:
+        status = body_of(await plugin.perform(netavark_call("ADD", descriptor)))
+    assert status["interfaces"]["eth1"]["subnets"][0]["ipnet"].endswith("/32")
+    answer = await plugin.perform(netavark_call("DEL"))
+    assert (answer.status, answer.stdout) == (0, b"") and host.is_empty()
+
+
+def test_each_port_of_a_range_is_published():
+    ports = netavark.decode(netavark_call("ADD", port_mappings=PORTS)).ports
+    assert [(port["protocol"], port["hostPort"], port["containerPort"]) for port in ports] == [
+        (protocol, 5353 + offset, 53 + offset) for protocol in ("tcp", "udp") for offset in (0, 1)
+    ]
+
+
+@pytest.mark.parametrize(
+    ("changes", "words"),
+    [
+        ({"port_mappings": PORTS}, "lacks the CNI plugin portmap"),
+        ({"network": {"name": "inner", "internal": True}}, "without --internal"),
+        ({"network": None}, "cannot be decoded"),
+    ],
+)
+async def test_a_refusal_has_netavarks_form_and_leaves_nothing(monkeypatch, changes, words):
+    monkeypatch.setattr(portmap, "PROGRAMS", ())
+    host = FakeHost()
+    with netns() as descriptor:
+        answer = await host.plugin().perform(netavark_call("ADD", descriptor, **changes))
+    assert answer.status == 1 and words in body_of(answer)["error"] and host.is_empty()
+
+
+@pytest.fixture
+async def added(tmp_path):
+    """Return a function that allocates a container's address for an ADD with these variables."""
+    async with running_agent(tmp_path) as agent:
+        cni, addresses = agent.services["CniService"], agent.services["PodService"].addresses
+
+        async def add(**variables):
+            request = decode(call("ADD", **{"CNI_CONTAINERID": ID, "CNI_ARGS": "K8S_POD_NAME=web"} | variables))
+            await cni._plugin._allocate(request)
+            return SimpleNamespace(cni=cni, entry=lambda: addresses.entry_of(request.ident))
+
+        yield add
+
+
+@pytest.mark.parametrize(
+    ("variables", "is_described"),
+    [
+        ({}, False),
+        ({"CNI_ARGS": "K8S_POD_NAMESPACE=web;K8S_POD_NAME=web"}, False),
+        ({"CNI_ARGS": "", ENGINE_VARIABLE: "nerdctl"}, False),
+        ({"CNI_ARGS": ""}, True),
+        ({"CNI_CONTAINERID": "short"}, True),
+    ],
+    ids=["Podman 4", "Podman 3", "nerdctl", "no name", "ctr"],
+)
+async def test_labels_are_unknown_if_an_engine_keeps_them(added, variables, is_described):
+    assert (await added(**variables)).entry().is_described == is_described
+
+
+async def test_only_a_description_with_labels_opens_the_container(added):
+    container = await added()
+    networks = {"net": {"Aliases": ["WWW", ID[:12], "web", "no name"]}, "podman": {"Aliases": ["other"]}}
+    described = {"Id": ID, "Config": {"Labels": {"app": "web"}}, "NetworkSettings": {"Networks": networks}}
+    for output in ([], [{"Id": ID}], [described | {"Id": "cd" * 32}], [described]):
+        assert not container.entry().is_described
+        await container.cni.perform(call(DESCRIBE, json.dumps(output).encode()))
+    entry = container.entry()
+    assert entry.is_described and entry.labels == {"app": "web"}
+    assert (entry.engine.aliases, entry.engine.other_networks) == (("www",), ("podman",))

@@ -559,10 +559,14 @@ static void translate_netavark(const char *subcommand, const char *netns)
     read_stdin(STDIN_DEADLINE_S);
     if (is_create)
         exit(write_all(STDOUT_FILENO, frame + HEADER_BYTES, stdin_bytes) != 0);
+    static const char key[] = "\"container_id\"";
     char id[65] = "";
-    const char *key = strstr(frame + HEADER_BYTES, "\"container_id\"");
-    if (!key || sscanf(key, "\"container_id\" : \"%64[0-9a-f]", id) != 1)
+    const char *value = strstr(frame + HEADER_BYTES, key);
+    if (!value)
         fail(DECODING_FAILURE, "", "the input has no container_id");
+    value += strlen(key);
+    value += strspn(value, " \t\r\n:\"");
+    snprintf(id, sizeof id, "%.*s", (int)strcspn(value, "\""), value);
     setenv("CNI_CONTAINERID", id, 1);
     setenv("CNI_COMMAND", is_setup ? "ADD" : "DEL", 1);
     setenv("CNI_NETNS", netns, 1);

@@ -27,7 +27,7 @@ def test_flags_say_which_descriptors_were_sent(flags, descriptors, own, pod):
     assert (call.own_netns_fd, call.netns_fd) == (own, pod)
 
 
-@pytest.mark.parametrize(("flags", "descriptors"), [(0, [5]), (3, [5]), (3, []), (1, [5, 6]), (4, [5]), (8, [])])
+@pytest.mark.parametrize(("flags", "descriptors"), [(0, [5]), (3, [5]), (3, []), (1, [5, 6]), (4, [5]), (16, [])])
 def test_wrong_number_of_descriptors_is_refused(flags, descriptors):
     with pytest.raises(frame.FrameError):
         frame.decode_request(encode_call({}, b"", flags=flags), descriptors)

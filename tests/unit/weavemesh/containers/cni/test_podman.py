@@ -1,6 +1,7 @@
 """netavark's calls take the way of CNI calls, and a Podman container is closed until its labels are known."""
 
 import json
+from contextlib import asynccontextmanager
 from types import SimpleNamespace
 
 import pytest
@@ -60,18 +61,14 @@ async def test_a_refusal_has_netavarks_form_and_leaves_nothing(monkeypatch, chan
     assert answer.status == 1 and words in body_of(answer)["error"] and host.is_empty()
 
 
-@pytest.fixture
-async def added(tmp_path):
-    """Return a function that allocates a container's address for an ADD with these variables."""
-    async with running_agent(tmp_path) as agent:
+@asynccontextmanager
+async def added(path, **variables):
+    """Yield the CNI service of an agent that has allocated an address for an ADD with these variables."""
+    async with running_agent(path) as agent:
         cni, addresses = agent.services["CniService"], agent.services["PodService"].addresses
-
-        async def add(**variables):
-            request = decode(call("ADD", **{"CNI_CONTAINERID": ID, "CNI_ARGS": "K8S_POD_NAME=web"} | variables))
-            await cni._plugin._allocate(request)
-            return SimpleNamespace(cni=cni, entry=lambda: addresses.entry_of(request.ident))
-
-        yield add
+        request = decode(call("ADD", **{"CNI_CONTAINERID": ID, "CNI_ARGS": "K8S_POD_NAME=web"} | variables))
+        await cni._plugin._allocate(request)
+        yield SimpleNamespace(cni=cni, entry=lambda: addresses.entry_of(request.ident))
 
 
 @pytest.mark.parametrize(
@@ -85,17 +82,18 @@ async def added(tmp_path):
     ],
     ids=["Podman 4", "Podman 3", "nerdctl", "no name", "ctr"],
 )
-async def test_labels_are_unknown_if_an_engine_keeps_them(added, variables, is_described):
-    assert (await added(**variables)).entry().is_described == is_described
+async def test_labels_are_unknown_if_an_engine_keeps_them(tmp_path, variables, is_described):
+    async with added(tmp_path, **variables) as container:
+        assert container.entry().is_described == is_described
 
 
-async def test_only_a_description_with_labels_opens_the_container(added):
-    container = await added()
+async def test_only_a_description_with_labels_opens_the_container(tmp_path):
     networks = {"net": {"Aliases": ["WWW", ID[:12], "web", "no name"]}, "podman": {"Aliases": ["other"]}}
     described = {"Id": ID, "Config": {"Labels": {"app": "web"}}, "NetworkSettings": {"Networks": networks}}
-    for output in ([], [{"Id": ID}], [described | {"Id": "cd" * 32}], [described]):
-        assert not container.entry().is_described
-        await container.cni.perform(call(DESCRIBE, json.dumps(output).encode()))
-    entry = container.entry()
+    async with added(tmp_path) as container:
+        for output in ([], [{"Id": ID}], [described | {"Id": "cd" * 32}], [described]):
+            assert not container.entry().is_described
+            await container.cni.perform(call(DESCRIBE, json.dumps(output).encode()))
+        entry = container.entry()
     assert entry.is_described and entry.labels == {"app": "web"}
     assert (entry.engine.aliases, entry.engine.other_networks) == (("www",), ("podman",))

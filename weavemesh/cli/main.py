@@ -4,6 +4,8 @@ import shutil
 from collections.abc import Sequence
 from typing import Final
 
+import click
+
 from weavemesh.base.errors import UserError
 from weavemesh.base.own_pod import is_in_pod
 from weavemesh.cli.commands import COMMANDS, COMMON_COMMANDS
@@ -13,12 +15,15 @@ from weavemesh.cli.shared.program import root_group, run
 from weavemesh.operations.remote import ssh
 from weavemesh.operations.remote.hosts import Hosts
 
+_ENDING_TUNNELS: Final = ("down", "reset", "uninstall")
+
 
 def _over_ssh(cli: Invocation) -> Hosts:
     if is_in_pod() and shutil.which("ssh") is None:
         raise UserError("--on needs ssh, which the agent's pod lacks", remedy="use `kubectl weavemesh` on your machine")
     options = ["--run-dir", cli.given_run_dir] if cli.given_run_dir else []
-    return ssh.resolve_hosts(cli.on, local=cli.agent(notes_version=False), options=options)
+    ends_tunnels = click.get_current_context().info_name in _ENDING_TUNNELS
+    return ssh.resolve_hosts(cli.on, local=cli.agent(notes_version=False), options=options, ends_tunnels=ends_tunnels)
 
 
 _ON_SEVERAL: Final = hosts_option("HOSTS", "run on other hosts over ssh: a comma-separated list, or all")

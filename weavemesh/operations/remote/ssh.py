@@ -56,11 +56,14 @@ name into commands in the user's configuration.
 """
 
 
-def resolve_hosts(names: Sequence[str], *, local: ApiClient, options: Sequence[str] = ()) -> Hosts:
+def resolve_hosts(
+    names: Sequence[str], *, local: ApiClient, options: Sequence[str] = (), ends_tunnels: bool = False
+) -> Hosts:
     """Return the hosts with the given names, as known to ssh or to the mesh.
 
     ALL stands for the peers of the local agent or, without a local agent, of the first named host that answers.
-    `options` are passed to `weavemesh stdio`. Raises UserError if ALL is given and no agent can list the peers.
+    `options` are passed to `weavemesh stdio`. `ends_tunnels` says that the command would cut off a login through the
+    mesh. Raises UserError if ALL is given and no agent can list the peers.
     """
     typed = [name for name in dict.fromkeys(names) if name != ALL]
     ssh = _Ssh(options, may_prompt=len(names) == 1 and bool(typed) and sys.stdin is not None and sys.stdin.isatty())
@@ -71,6 +74,8 @@ def resolve_hosts(names: Sequence[str], *, local: ApiClient, options: Sequence[s
             error.extend_remedy(", or let another host list the mesh: `--on HOST,all`")
             raise
         report = None
+    # Only a member has tunnels of its own.
+    ssh.may_prefer_mesh = report is not None and not ends_tunnels
     hosts = [ssh.typed(name, report, local) for name in typed]
     if ALL not in names:
         return Hosts(hosts)
@@ -121,6 +126,8 @@ class _Ssh:
         """If `may_prompt` is true, ssh may prompt for a password. Otherwise, it fails instead of prompting."""
         self._options, self._may_prompt = options, may_prompt
         self._throttle = LoginThrottle()
+        self.may_prefer_mesh = False
+        """Whether a peer behind a NAT is tried at its mesh address before the address of that NAT."""
         try:
             self.program = shlex.split(os.environ.get(VARIABLE, "")) or ["ssh"]
         except ValueError as error:
@@ -141,7 +148,7 @@ class _Ssh:
             return TargetHost(name, local, next(peer.name for peer in peers if peer.ourselves))
         logins = [self.login(name, is_down=len(peers) == 1 and not peers[0].reachable)]
         if len(peers) == 1:
-            logins += [self.login(at, peers[0].name) for at in _destinations(peers[0], user) if at != name]
+            logins += [self.login(at, peers[0].name) for at in self._destinations(peers[0], user) if at != name]
         return TargetHost(name, RemoteClient(logins))
 
     def others(self, report: StatusReport, named: Sequence[TargetHost]) -> list[TargetHost]:
@@ -161,7 +168,7 @@ class _Ssh:
         for peer in sorted(peers, key=lambda peer: (not peer.reachable, names[peer.name])):
             # If the peer has no usable nickname or address, try its peer name, which the user's ssh configuration may
             # define.
-            destinations = _destinations(peer, user) or [re.sub(r"\W", "", peer.name)]
+            destinations = self._destinations(peer, user) or [re.sub(r"\W", "", peer.name)]
             logins = [self.login(at, peer.name, is_down=not peer.reachable) for at in destinations]
             hosts.append(TargetHost(names[peer.name], RemoteClient(logins), peer.name))
         return hosts
@@ -182,11 +189,15 @@ class _Ssh:
             self._throttle,
         )
 
-
-def _destinations(peer: PeerStatus, user: str) -> list[str]:
-    """Return the ssh destinations for a peer, in the order in which they are tried."""
-    names = [peer.nickname] if _HOST_NAME.fullmatch(peer.nickname) else []
-    return [f"{user}@{name}" if user else name for name in (*names, *_addresses(peer))]
+    def _destinations(self, peer: PeerStatus, user: str) -> list[str]:
+        """Return the ssh destinations for a peer, in the order in which they are tried."""
+        names = [peer.nickname] if _HOST_NAME.fullmatch(peer.nickname) else []
+        addresses = _addresses(peer)
+        # A router usually drops the login, which costs the whole timeout. Its address is still tried last, because the
+        # NAT of a cloud passes all ports on.
+        if self.may_prefer_mesh and peer.endpoint_is_nat:
+            addresses.reverse()
+        return [f"{user}@{name}" if user else name for name in (*names, *addresses)]
 
 
 def _addresses(peer: PeerStatus) -> list[str]:

@@ -152,6 +152,7 @@ def _peer_status(
         datapath=summary.datapath if summary else None,
         endpoint=_endpoint(inputs, tunnel),
         endpoint_source=_endpoint_source(tunnel, view, summary) if has_details else None,
+        endpoint_is_nat=has_details and _is_nat(tunnel, summary),
         tunnel=state,
         last_seen_s=last_seen_s,
         last_handshake_s=_since(inputs.unix_now, tunnel.last_handshake) if tunnel else None,
@@ -300,6 +301,12 @@ def _endpoint_source(tunnel: ObservedPeer | None, view: PeerView, summary: Summa
     if view.linked is not None and link_host(view) == tunnel.endpoint.address:
         return "seen on its link"
     return "learned from its packets"
+
+
+def _is_nat(tunnel: ObservedPeer | None, summary: Summary | None) -> bool:
+    if tunnel is None or tunnel.endpoint is None or summary is None or is_stream_address(tunnel.endpoint.address):
+        return False
+    return all(own.address != tunnel.endpoint.address for own in summary.own_endpoints())
 
 
 def _overlay_addresses(

@@ -324,6 +324,8 @@ class PeerStatus(msgspec.Struct, frozen=True, kw_only=True, gc=False):
     """Which firewall is known to drop the packets that the connection or tunnel needs, and what to do."""
     has_vanished: bool = False
     """Whether the peer's agent and tunnel have been silent for an hour, or for its lease if that is shorter."""
+    endpoint_is_nat: bool = False
+    """Whether the address of `endpoint` is none of the peer's own, so that its other ports may lead elsewhere."""
 
     @property
     def display_name(self) -> str:

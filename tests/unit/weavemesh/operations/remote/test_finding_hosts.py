@@ -52,6 +52,26 @@ def test_a_nickname_that_does_not_lead_to_its_peer_is_replaced_by_an_address(mes
     assert set(mesh.destinations()) <= {"unknown", "n3", "192.0.2.2"}
 
 
+@pytest.mark.parametrize(
+    ("line", "on", "is_nat", "first"),
+    [
+        ("--on home version", "n1", True, "mesh"),
+        ("--on all version", "n1", True, "mesh"),
+        ("--on home version", "n1", False, "endpoint"),
+        ("--on n1,all version", "laptop", True, "endpoint"),
+        ("--on home down", "n1", True, "endpoint"),
+    ],
+)
+def test_a_member_tries_the_mesh_address_before_that_of_a_nat(mesh, line, on, is_nat, first):
+    state = mesh.agents["n1"].state
+    ours, home, _ = state.peers
+    mesh.agents["n1"].state = replace(state, peers=(ours, replace(home, nickname="home", endpoint_is_nat=is_nat)))
+    mesh.run(line, on=on)
+    addresses = {"mesh": home.addresses[0], "endpoint": "192.0.2.2"}
+    tried = [word for words in mesh.logins() for word in words if word in addresses.values()]
+    assert (tried[0], set(tried)) == (addresses[first], set(addresses.values()))
+
+
 def test_a_login_that_reaches_another_host_says_so_and_offers_rmpeer(mesh):
     rename(mesh, n2="n3")
     status, _, notes = mesh.run("--on all ps", on="n1")

@@ -99,6 +99,12 @@ def test_tunnel_can_be_silent_connecting_or_missing():
     assert status_of_peer(known(peer)).tunnel == "none"
 
 
+def test_an_endpoint_is_that_of_a_nat_unless_the_peer_has_its_address():
+    peer = view(summary(advertised=("203.0.113.9:6783",), endpoints=("10.0.0.5:443",)).encode())
+    addresses = ("10.0.0.5", "203.0.113.9", "192.0.2.200")
+    assert [status_of_peer(known(peer, tunnel=observed(at))).endpoint_is_nat for at in addresses] == [False, True, True]
+
+
 def test_source_of_an_endpoint():
     said = summary(advertised=("203.0.113.9:6783",), endpoints=("10.0.0.5:6783",)).encode()
     sources = {

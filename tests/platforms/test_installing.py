@@ -115,14 +115,15 @@ def test_each_way_to_install_can_follow_the_other(hosts):
 
 @each_release
 def test_sdist_without_a_compiler_says_how_to_get_the_static_executables(hosts):
-    hosts.install(commands(INSTALL, "With pip") + commands(INSTALL, "sdist") + TOOLS)
+    _, pip = commands(INSTALL, "sdist").splitlines(keepends=True)
+    hosts.install(commands(INSTALL, "With pip") + pip + TOOLS)
     assert_hosts_connect(hosts)
     remedy = re.search(r"`(apt-get install .+?)`", hosts.host2("weavemesh cni install", status=1))
     assert remedy is not None
     hosts.host2(f"{remedy[1]} -y --no-install-recommends", online=True)
     assert_cni_plugin_works(hosts)
     assert remedy[1] in hosts.host2("weavemesh up --enable")
-    hosts.host2(commands(INSTALL, "sdist").replace("install", "install --force-reinstall"), online=True)
+    hosts.host2(pip.replace("install", "install --force-reinstall --no-cache-dir"), online=True)
     assert_service_runs(hosts)
 
 
@@ -131,6 +132,7 @@ def test_git_repository(hosts):
     repository = f"mkdir -p /srv/git; cp -r {COPY}/.git /srv/git/weavemesh\n"
     hosts.install(repository + commands(INSTALL, "With pip") + commands(INSTALL, "git") + TOOLS)
     assert_hosts_connect(hosts)
+    hosts.host2("test -x /opt/weavemesh/bin/weavemesh-guard")
 
 
 @each_release
@@ -200,7 +202,7 @@ def test_docker_and_podman_of_the_release_work_also_after_uninstalling(hosts, re
 def test_python_of_conda_forge(hosts, version):
     add_micromamba(hosts)
     python = re.sub(r"python=[\d.]+", f"python={version}", commands(INSTALL, "Another Python"))
-    hosts.install(f"{python}apt-get update\n{TOOLS} wireguard-go gcc libc6-dev\n{commands(INSTALL, 'sdist')}")
+    hosts.install(f"{python}apt-get update\n{TOOLS} wireguard-go\n{commands(INSTALL, 'sdist')}")
     for host in hosts:
         assert json.loads(host("weavemesh version --json"))["python"].startswith(f"{version}.")
         if version == "3.13":

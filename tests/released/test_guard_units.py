@@ -8,6 +8,7 @@ from tests.released.record import FOLDER
 from tests.toolkit.lab import PROJECT
 from weavemesh.agent import guard_units, unit_files
 from weavemesh.base.errors import UserError
+from weavemesh.mesh.guard import loader_file
 
 UNIT, SHUTDOWN = "weavemesh-guard.service", "weavemesh-guard-shutdown.service"
 DROP_IN = "nftables.service.d/weavemesh-guard.conf"
@@ -89,7 +90,7 @@ def test_the_files_of_a_package_are_not_overridden(etc, old_unit):
 
 def test_without_the_loader_the_unit_that_works_stays(etc, old_unit, monkeypatch):
     (etc / UNIT).write_text(old_unit)
-    monkeypatch.setattr(guard_units, "_LOADERS", (etc / "weavemesh-guard",))
+    monkeypatch.setattr(loader_file, "PATHS", (etc / "weavemesh-guard",))
     with pytest.raises(UserError, match="C compiler"):
         guard_units.install()
     assert [path.read_text() for path in etc.iterdir()] == [old_unit]

@@ -7,20 +7,17 @@ which a later release tells whether the operator has changed it.
 import hashlib
 import re
 import sys
-import sysconfig
 from pathlib import Path
 from typing import Final
 
 from weavemesh.agent import unit_files
 from weavemesh.base.errors import UserError
 from weavemesh.base.private_file import make_directory
+from weavemesh.mesh.guard import loader_file
 from weavemesh.mesh.guard.boot_check import UNIT
 
 _FILES: Final = ("weavemesh-guard-shutdown.service", "nftables.service.d/weavemesh-guard.conf", UNIT)
 """Paths below a directory of units. The main unit comes last, because it wants the first."""
-_LOADER: Final = "weavemesh-guard"
-_LOADERS: Final = (unit_files.PACKAGE.parent / "build" / _LOADER, Path(sysconfig.get_path("scripts"), _LOADER))
-"""Possible locations of the loader: in a source checkout after `make setup`, and beside the installed commands."""
 _OTHER_DIRECTORIES: Final = tuple(Path(root, "systemd/system") for root in ("/run", "/usr/local/lib", "/usr/lib"))
 """Directories whose files one of ours would override, such as the Debian package's units or a temporary mask."""
 _CHECKSUM_LABEL: Final = "# weavemesh updates this file unless you change it. Checksum: "
@@ -50,19 +47,16 @@ def install() -> list[str]:
 
 
 def _write(path: Path) -> None:
-    text = unit_files.template(path.name).replace(f"{unit_files.BIN}/{_LOADER}", str(_loader()))
+    text = unit_files.template(path.name).replace(f"{unit_files.BIN}/{loader_file.NAME}", str(_loader()))
     make_directory(path.parent, mode=0o755)
     unit_files.write(path, f"{text}{_CHECKSUM_LABEL}{_checksum(text)}\n", overwrite=True)
 
 
 def _loader() -> Path:
-    for path in _LOADERS:
-        if path.is_file():
-            return path
+    if path := loader_file.find():
+        return path
     raise UserError(
-        f"{_LOADERS[-1]} is missing, as after an installation without a C compiler",
-        remedy="install a release's wheel, or run `apt-get install gcc libc6-dev` (on Fedora: `dnf install gcc "
-        "glibc-static`) and install weavemesh again with pip's --force-reinstall; then run `weavemesh up --enable`",
+        f"{loader_file.PATHS[-1]} is missing, as after an installation without a C compiler", remedy=loader_file.REMEDY
     )
 
 

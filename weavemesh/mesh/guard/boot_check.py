@@ -11,7 +11,7 @@ from weavemesh.base.errors import UserError
 from weavemesh.base.problem import Problem
 from weavemesh.linux import claims, systemd
 from weavemesh.linux.nftables import ruleset
-from weavemesh.mesh.guard import boot_record, codes
+from weavemesh.mesh.guard import boot_record, codes, loader_file
 from weavemesh.mesh.guard.boot_record import Word
 
 UNIT: Final = "weavemesh-guard.service"
@@ -28,6 +28,14 @@ def stop_unit() -> None:
     with suppress(UserError):
         if (unit := systemd.Unit.named(UNIT)) is not None:
             unit.stop()
+
+
+def _advice(verb: str) -> str:
+    return (
+        f"`weavemesh up --enable` {verb} it"
+        if loader_file.find()
+        else f"its loader is missing, so {loader_file.REMEDY}"
+    )
 
 
 class BootCheck:
@@ -52,7 +60,10 @@ class BootCheck:
         if boot_record.read(self._run_dir) is not Word.FAILED:
             return ()
         sentence = "the guard did not protect this boot, so packets could leave unencrypted until the agent started"
-        if self._lacks_unit:
+        if self._lacks_unit and loader_file.find() is None:
+            remedy = f"{loader_file.REMEDY} and `systemctl restart {UNIT}`"
+            sentence += "; its loader is missing, as after an installation without a C compiler"
+        elif self._lacks_unit:
             remedy = f"run `systemctl unmask {UNIT}`, `weavemesh up --enable` and `systemctl restart {UNIT}`"
         else:
             remedy = f"see `journalctl -b -u {UNIT}`, and then run `systemctl restart {UNIT}`"
@@ -62,9 +73,9 @@ class BootCheck:
         unit = systemd.Unit.named(UNIT)
         self._lacks_unit = unit is None
         if unit is None or not (unit.is_started or unit.is_enabled or unit.has_failed):
-            self.notes = (f"{UNIT} does not protect this host while it boots; `weavemesh up --enable` installs it",)
+            self.notes = (f"{UNIT} does not protect this host while it boots; {_advice('installs')}",)
         elif _PYTHON_LOADER in unit.command:
-            self.notes = (f"{UNIT} protects this host only while Python works; `weavemesh up --enable` updates it",)
+            self.notes = (f"{UNIT} protects this host only while Python works; {_advice('updates')}",)
             # The unit of 0.5.0 writes no record, but it is active only after a success.
             if unit.is_started and boot_record.read(self._run_dir) is Word.FAILED:
                 boot_record.write(self._run_dir, Word.ON)

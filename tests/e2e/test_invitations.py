@@ -58,7 +58,7 @@ def test_a_host_behind_a_nat_joins_with_the_ranges_and_the_options_of_the_mesh(l
     pid = new.status()["agent"]["pid"]
     kept = new.run("sh", "-c", f"cat /proc/{pid}/cmdline /proc/{pid}/environ /var/lib/weavemesh/last-options.json")
     assert "wmi1-" not in kept.stdout + "".join(log_lines(new) + log_lines(first))
-    assert "was used from" in first.weavemesh("status", check=False).stdout
+    assert "was used from" in first.weavemesh("status", "--details", check=False).stdout
     new.weavemesh("stop")
     assert "already a member" in new.weavemesh(*arguments).stderr
 

@@ -266,8 +266,9 @@ class Lifecycle(Service):
     def _ready_sentence(self, address: IPv4Address) -> str:
         others = self._membership.current_peers().intersection(self._pool.allocator.owners()) - {self._identity.name}
         reached = others.intersection(self._mesh.core.reachable())
+        missing = [peer for peer in others - reached if not self._pool.allocator.is_ephemeral(Owner(peer))]
         return startup.ready_sentence(
-            self._identity, address, others=len(reached), missing=len(others - reached), datapath=self._kernel.datapath
+            self._identity, address, others=len(reached), missing=len(missing), datapath=self._kernel.datapath
         )
 
     def _has_published(self, address: IPv4Address) -> bool:

@@ -126,7 +126,10 @@ def refuse_wrong_secret(
 
 
 def ready_sentence(identity: Identity, address: IPv4Address, *, others: int, missing: int, datapath: str) -> str:
-    """Return the message that is shown when the agent is ready. It reaches `others` hosts, but not `missing` more."""
+    """Return the message that is shown when the agent is ready.
+
+    It reaches `others` hosts, but not `missing` more. Ephemeral hosts are never missing, since their end is expected.
+    """
     peers = f"{others} other {'host' if others == 1 else 'hosts'}"
     if missing:
         peers += f" ({missing} more not reached)"

@@ -7,8 +7,8 @@ INVITATION_REFUSED = Code(
     name="invitation-refused",
     severity="fault",
     meaning="This host cannot join with this invitation. Nothing was changed.",
-    cause="It is mistyped, used, expired, revoked, or for another mesh. `weavemesh status` on the inviting host lists "
-    "open invitations and where they were used.",
+    cause="It is mistyped, used, expired, revoked, or for another mesh. `weavemesh status --details` on the inviting "
+    "host lists the invitations and where they were used.",
     remedy="Run `weavemesh invite` again. If a stranger used the invitation, remove their host with `weavemesh expel "
     "NAME`.",
     node_note=node.INSTEAD["expel"],

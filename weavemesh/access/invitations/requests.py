@@ -1,13 +1,17 @@
 """API requests for invitations. The agent writes each change to disk before it responds."""
 
+from collections.abc import Collection
 from typing import Annotated, Final
 
 from msgspec import Meta, Struct
 
+from weavemesh.base.formatting import abridged
 from weavemesh.base.request import Changed, Request
 
 USES_MAX: Final = 1000
 DAYS_MAX: Final = 30
+LISTED_MAX: Final = 10
+"""Maximum number of invitations in the text status, and of addresses listed under one invitation. JSON has no limit."""
 
 
 class InviteRequest(Struct, frozen=True, kw_only=True):
@@ -45,6 +49,18 @@ class InvitationStatus(Struct, frozen=True, kw_only=True):
     """The expiry time, as a Unix timestamp."""
     used_from: tuple[str, ...]
     """The address of each host that has used the invitation."""
+
+
+def describe_use(addresses: Collection[str]) -> str:
+    """Say from where an invitation was used. Hosts behind one NAT have the same address, which is named once.
+
+    >>> describe_use(["192.0.2.7"]), describe_use(["192.0.2.7", "192.0.2.7"])
+    ('was used from 192.0.2.7', 'was used 2 times from 192.0.2.7')
+    """
+    distinct = [*dict.fromkeys(addresses)]
+    times = f" {len(addresses)} times" if len(distinct) < len(addresses) else ""
+    rest = ", which `status --json` lists" if distinct[LISTED_MAX:] else ""
+    return f"was used{times} from {abridged(distinct, at_most=LISTED_MAX)}{rest}"
 
 
 class RevokeRequest(Struct, frozen=True, kw_only=True):

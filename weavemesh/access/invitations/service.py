@@ -14,12 +14,13 @@ from msgspec.structs import replace
 from weavemesh.access.admin.service import AdminService
 from weavemesh.access.invitations import requests
 from weavemesh.access.invitations.record import Record
+from weavemesh.access.invitations.requests import LISTED_MAX, describe_use
 from weavemesh.access.invitations.token import SEALED_FEATURE, TARGETS_MAX, Grant, Invitation, Refusal
 from weavemesh.access.routes.service import RouteService
 from weavemesh.base import state_files, supervision
 from weavemesh.base.autosave import Autosave, warnings
 from weavemesh.base.errors import UserError
-from weavemesh.base.formatting import abridged, duration
+from weavemesh.base.formatting import duration
 from weavemesh.base.host_port import split_address
 from weavemesh.base.logs import Event, log
 from weavemesh.base.problem import Problem
@@ -38,8 +39,6 @@ ENDED_MAX: Final = 100
 """Maximum number of expired, used or revoked invitations to keep, so that a host that presents one can be told why it
 is refused.
 """
-LISTED_MAX: Final = 10
-"""Maximum number of invitations in the text status, and of hosts listed under one invitation. JSON has no limit."""
 
 
 class InvitationService(Service):
@@ -93,14 +92,15 @@ class InvitationService(Service):
         return {requests.INVITE: self._invite, requests.REVOKE: self._revoke}
 
     def status_lines(self) -> Iterable[tuple[str, str]]:
-        listed = {name: record for name, record in self._records.items() if self._refusal(record) in (None, "used")}
+        listed = {name: record for name, record in self._records.items() if self._refusal(record) is None}
         for name, record in [*listed.items()][-LISTED_MAX:]:
-            left, guests = record.uses - len(record.guests), [*record.guests.values()]
-            state = f"is open for {left} more within {duration(record.expires_at - time.time())}"
-            used = f"was used from {abridged(guests, at_most=LISTED_MAX)}"
-            used += ", which `status --json` lists" if guests[LISTED_MAX:] else ""
-            yield "Invitation", f"{name} " + ", and ".join([used] * bool(guests) + [state] * bool(left))
-            if left and record.port not in (None, self._host.config.port):
+            left, within = record.uses - len(record.guests), duration(record.expires_at - time.time())
+            used = f"{describe_use(record.guests.values())}, and " if record.guests else ""
+            yield (
+                "Invitation",
+                f"{name} {used}is open for {left} more within {within}",
+            )
+            if record.port not in (None, self._host.config.port):
                 yield "Note", f"the invitation {name} is for the former port {record.port}; revoke it, and invite again"
         if len(listed) > LISTED_MAX:
             yield "Invitation", f"and {len(listed) - LISTED_MAX} earlier ones, which `status --json` lists"

@@ -10,7 +10,7 @@ from typing import Final
 
 from gossip import PeerName
 from weavemesh.access.routes import requests
-from weavemesh.access.routes.codes import NO_GATEWAY
+from weavemesh.access.routes.codes import NO_GATEWAY, ROUTE_SHADOWED
 from weavemesh.access.routes.gateways import Gateways
 from weavemesh.access.routes.report import public_route_warnings
 from weavemesh.access.routes.router import Router
@@ -74,10 +74,18 @@ class RouteService(Service):
         return {"routes": self.statuses()}
 
     def status_lines(self) -> Iterable[tuple[str, str]]:
-        yield from (("Route", status.summary) for status in self._router.statuses.values())
+        troubled = {problem.subject for problem in self._router.problems if problem.code != ROUTE_SHADOWED.name}
+        for status in self._router.statuses.values():
+            # The problem of a route that carries nothing already says so, and why.
+            if status.state in ("active", "serving") or status.network not in troubled:
+                yield "Route", status.summary
+        behind: dict[IPNetwork, list[str]] = {}
         for resolver in host_resolvers() if self._router.statuses else ():
             if route := self._peers.routes.tunnelled(resolver):
-                yield "Note", f"this host reaches its resolver {resolver} only through a gateway to {route.network}"
+                behind.setdefault(route.network, []).append(str(resolver))
+        for network, resolvers in behind.items():
+            which = f"{'resolvers' if resolvers[1:] else 'resolver'} {' and '.join(sorted(resolvers))}"
+            yield "Note", f"this host reaches its {which} only through a gateway to {network}"
 
     async def problems(self) -> Iterable[Problem]:
         return (*self._router.problems, *self._router.unstored())

@@ -34,7 +34,7 @@ def notes(peers: Sequence[PeerStatus], ipam: IpamStatus) -> Iterator[str]:
     if len(silent) == 1:
         yield f"the ephemeral host {_listed(silent)} is silent, and is removed when its lease ends"
     elif silent:
-        yield f"the ephemeral hosts {_listed(silent)} are silent, and are removed when their leases end"
+        yield f"{len(silent)} ephemeral hosts are silent, and are removed when their leases end: {_listed(silent)}"
     if replaced := [*filter(Replacements(peers).of, silent)]:
         yield f"running hosts have taken over these names: {_listed(replaced)}"
     if ipam.awaits_upgrade:
@@ -52,4 +52,5 @@ def notes(peers: Sequence[PeerStatus], ipam: IpamStatus) -> Iterator[str]:
 
 
 def _listed(peers: Sequence[PeerStatus]) -> str:
-    return abridged([peer.host or peer.name for peer in peers], at_most=NAMED_MAX)
+    """List each name once, because the runners of a CI job or an autoscaler often have the same."""
+    return abridged([*dict.fromkeys(peer.host or peer.name for peer in peers)], at_most=NAMED_MAX)

@@ -8,6 +8,7 @@ import re
 from collections import Counter
 from collections.abc import Collection, Iterable, Iterator, Sequence
 
+from weavemesh.access.invitations.requests import LISTED_MAX, describe_use
 from weavemesh.base.formatting import abridged, display_name, duration, printable, round_trip, size
 from weavemesh.base.problem import UNKNOWN, Problem
 from weavemesh.base.table import Cell, Column, Cut, Drop, Table, host_column
@@ -126,6 +127,7 @@ def _overview(report: StatusReport) -> Iterator[Line]:
     if report.policy is not None:
         yield "Policies", _policies(report.policy, workload=report.workload)
     yield from report.lines
+    yield from _ended_invitations(report)
     yield None
     yield "Service", Styled("agent", "strong")
     yield "PID", str(agent.pid)
@@ -145,12 +147,22 @@ def _shared_names(dns: DnsStatus, all_peers: Sequence[PeerStatus]) -> Iterator[L
     shared.sort(key=lambda pair: min(ranks.get(peer, len(ranks)) for peer in pair[1]))
     running = {peer.name for peer in all_peers if is_running(peer)}
     for name, hosts in shared[:NAMED_MAX]:
-        sentence = f"{name} is the name of {' and '.join(hosts)}"
+        holders = " and ".join(hosts) if len(hosts) == 2 else f"{len(hosts)} hosts, which `status peers` lists"
+        sentence = f"{name} is the name of {holders}"
         if example := next((host for host in hosts if host in running), None):
             sentence += f"; use NAME.{example}.{dns.domain}"
-        yield "SharedName", sentence
+        yield "Note", sentence
     if shared[NAMED_MAX:]:
-        yield "SharedName", f"and {len(shared) - NAMED_MAX} more; `--json` has all"
+        yield "Note", f"and {len(shared) - NAMED_MAX} more names are shared; `--json` has all"
+
+
+def _ended_invitations(report: StatusReport) -> Iterator[Line]:
+    """Yield who has used the latest invitations that are no longer open. The open ones are among the `lines`."""
+    ended = [invitation for invitation in report.invitations if invitation.state != "open" and invitation.used_from]
+    for invitation in ended[-LISTED_MAX:]:
+        yield "Invitation", f"{invitation.id} {describe_use(invitation.used_from)}"
+    if len(ended) > LISTED_MAX:
+        yield "Invitation", f"and {len(ended) - LISTED_MAX} earlier ones, which `status --json` lists"
 
 
 def _options(agent: model.AgentStatus) -> Iterator[Line]:
@@ -222,8 +234,9 @@ def _peer_count(peers: Sequence[PeerStatus], removed: Collection[str]) -> str:
     """Format the number of peers and connections. As in Weave Net, each connection is counted once for each end."""
     links = sum(peer.link_count or len(peer.links) for peer in peers if peer.reachable or peer.ourselves)
     members = [peer for peer in peers if peer.name not in removed]
-    unreachable = [peer for peer in members if not peer.reachable and not peer.ourselves]
-    missing = f", {len(unreachable)} unreachable" if unreachable else ""
+    absent = [peer for peer in members if not peer.reachable and not peer.ourselves]
+    states = Counter("silent and ephemeral" if peer.is_ephemeral else "unreachable" for peer in absent)
+    missing = "".join(f", {count} {state}" for state, count in sorted(states.items(), reverse=True))
     if removed:
         missing += f"; not counting {len(removed)} removed"
     return f"{len(members)} (with {links} established {'connection' if links == 1 else 'connections'}{missing})"

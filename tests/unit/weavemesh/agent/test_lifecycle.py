@@ -60,3 +60,15 @@ async def test_host_that_has_lost_its_link_to_the_first_host_is_not_told_to_crea
     assert obstacle.code == "no-ring" and sentence in obstacle.sentence
     assert "`weavemesh status targets`" in obstacle.remedy
     assert not any(word in f"{logged} {obstacle}" for word in ("--no-resume", "--initial-peers", "new mesh"))
+
+
+def test_silent_ephemeral_hosts_are_not_counted_as_missing():
+    hosts = {"own", "reached", "dead", "runner1", "runner2"}
+    lifecycle = SimpleNamespace(
+        _identity=SimpleNamespace(name="own", nickname="n1"),
+        _membership=Mock(current_peers=lambda: hosts),
+        _pool=Mock(allocator=Mock(owners=lambda: hosts, is_ephemeral=lambda peer: peer.startswith("runner"))),
+        _mesh=Mock(core=Mock(reachable=lambda: ["reached"])),
+        _kernel=Mock(),
+    )
+    assert "with 1 other host (1 more not reached);" in Lifecycle._ready_sentence(lifecycle, "10.32.0.1")

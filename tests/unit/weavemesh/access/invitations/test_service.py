@@ -10,6 +10,7 @@ from msgspec.structs import replace
 
 from tests.toolkit.waiting import until
 from tests.unit.weavemesh.mesh.control.transport.members import issuer
+from tests.unit.weavemesh.operations.status.reports import report_of
 from tests.unit.weavemesh.sample_agent import running_agent
 from weavemesh.access.invitations import guest, service
 from weavemesh.access.invitations.requests import INVITE, REVOKE
@@ -21,6 +22,7 @@ from weavemesh.credentials.accepted_secrets import begin_rotation
 from weavemesh.credentials.admin_key import AdminKey, TrustAnchor
 from weavemesh.mesh.control.transport.listener import ControlListener
 from weavemesh.mesh.peers.config_summary import ConfigSummary
+from weavemesh.operations.status.text import overview
 from weavemesh.policy.requests import APPLY
 
 
@@ -114,6 +116,17 @@ async def test_a_guest_needs_the_key_and_gets_the_secret_with_the_trust_anchor(t
             await asyncio.to_thread(guest.redeem, replace(invitation, key=bytes(32)), run_dir=tmp_path)
         listener.close()
         await until(lambda: listener.half_open == 0)
+
+
+async def test_a_spent_invitation_is_only_in_the_details_of_the_status(tmp_path):
+    async with running_agent(tmp_path) as agent:
+        invitations, invitation = agent.services["InvitationService"], await invite(agent, uses=2)
+        await redeem(agent, invitation, "a")
+        assert "was used from 192.0.2.7, and is open for 1 more" in dict(invitations.status_lines())["Invitation"]
+        await redeem(agent, invitation, "b")
+        assert not [*invitations.status_lines()]
+        details = overview(replace(report_of(), **await invitations.status()))
+        assert f"{invitation.name} was used 2 times from 192.0.2.7\n" in details
 
 
 async def test_an_invitation_for_a_former_port_is_pointed_out(tmp_path):

@@ -46,6 +46,14 @@ async def test_a_host_opens_its_lan_only_while_it_is_named_as_the_gateway(tmp_pa
         assert not [*agent.host.peers.routes]
 
 
+async def test_the_status_describes_a_route_either_in_a_line_or_in_a_problem(tmp_path):
+    async with running_agent(tmp_path) as agent:
+        routes = agent.services["RouteService"]
+        await routes.set_signed({LAN: {"gateway": agent.host.identity.name}, OFFICE: {"gateway": OTHER}})
+        assert [line.split()[0] for _, line in routes.status_lines()] == [LAN]
+        assert [problem.subject for problem in await routes.problems()] == [OFFICE]
+
+
 async def test_no_host_becomes_a_gateway_by_taking_its_name_or_announcing_its_network(tmp_path):
     async with running_agent(tmp_path) as agent:
         called, directory = {OTHER: "office", LIAR: "office"}, agent.host.directory

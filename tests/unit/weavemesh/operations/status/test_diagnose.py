@@ -292,4 +292,6 @@ def test_only_some_shared_names_are_shown():
     shared = {f"name{number}": ("x" * 16, "y" * 16) for number in range(500)} | {"n2": (sample.B, "x" * 16)}
     dns = DnsStatus(domain="weave.local", upstream=(), entries=0, answered=0, dropped=0, shared_names=shared)
     shown = text.overview(replace(report_of(), dns=dns))
-    assert "n2 is the name of" in shown and "and 493 more" in shown
+    assert "Note: n2 is the name of" in shown and "and 493 more" in shown
+    crowd = replace(dns, shared_names={"ci": tuple(letter * 16 for letter in "uvwxyz")})
+    assert "ci is the name of 6 hosts" in text.overview(replace(report_of(), dns=crowd))

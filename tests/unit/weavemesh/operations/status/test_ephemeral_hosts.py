@@ -32,6 +32,17 @@ def test_a_silent_host_is_a_note_until_it_is_removed():
     assert removed.ok and not notes_of(removed)
 
 
+def test_runners_with_one_name_are_counted_and_named_once():
+    runners = [replace(SILENT, name=letter * 16, nickname="ci") for letter in "xy"]
+    report = report_of(peers=[OURS, replace(SECOND, nickname="ci"), *runners])
+    assert [note for _, note in report.lines] == [
+        "2 ephemeral hosts are silent, and are removed when their leases end: ci",
+        "running hosts have taken over these names: ci",
+    ]
+    details = " ".join(text.overview(report).split())
+    assert "2 silent and ephemeral" in details and "unreachable" not in details
+
+
 def test_a_silent_tunnel_is_a_problem_only_while_the_agent_answers():
     def codes_with(last_seen_s):
         peer = replace(sample.silent_peer(), is_ephemeral=True, last_seen_s=last_seen_s)

@@ -1,6 +1,7 @@
 """The page of the live map in a real browser, for made-up meshes."""
 
 import random
+import re
 from contextlib import contextmanager
 from itertools import combinations
 
@@ -74,6 +75,17 @@ def test_the_mouse_leads_from_the_whole_mesh_to_the_sentences_of_why(page):
         assert "(test/stranger-1) is on node1\n" in page.text(".sentences")
         page.script("history.go(-3)")
         wait_until(lambda: page.texts("#path a")[-1] == "node4", what="the way back")
+
+
+def test_only_a_current_denial_is_red(page):
+    mesh = shop()
+    mesh.deny(mesh.add_pod("test/backup-1", 1), mesh.pods[6], 6379, "shop/cache", ago_s=540)
+    with showing(page, mesh.hosts()):
+        assert page.texts(".pill.bad") == ["1 denied"] and page.texts(".pill.past") == ["1 denied earlier"]
+        assert page.texts(".label.denied") == ["✕ tcp/5432 denied by policy shop/database"]
+        assert re.fullmatch(r"tcp/6379 · \d+ min ago denied by policy shop/cache", *page.texts(".label.past"))
+        assert page.texts(".box.refused strong") == ["stranger"]
+        assert page.texts("#panel .card.bad strong") == ["test/stranger → shop/database"]
 
 
 @pytest.mark.long

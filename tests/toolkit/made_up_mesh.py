@@ -59,6 +59,7 @@ class MadeUpMesh:
         self.relayed: list[tuple[int, int]] = []
         """Pairs of hosts for which the first host is the relay."""
         self.requests = 0
+        self.created_at = time.time()
 
     def add_pod(self, display_name: str, host: int, labels: dict[str, str] | None = None) -> NameStatus:
         """By default, its label `app` is its name without the number."""
@@ -77,10 +78,11 @@ class MadeUpMesh:
         for peer in {client.peer, client.peer if isinstance(server, str) else server.peer}:
             self.flows[peer].append(flow)
 
-    def deny(self, client: NameStatus, server: NameStatus, port: int, policy: str) -> None:
-        """The host of the server denies it."""
-        flow = _flow(client, server, port)
-        self.flows[client.peer].append(replace(flow, state="unanswered"))
+    def deny(self, client: NameStatus, server: NameStatus, port: int, policy: str, *, ago_s: float = 0.0) -> None:
+        """The host of the server denies it. The denial keeps its age, however long the test takes."""
+        flow = replace(_flow(client, server, port), at=self.created_at - ago_s)
+        if not ago_s:
+            self.flows[client.peer].append(replace(flow, state="unanswered"))
         self.flows[server.peer].append(
             replace(flow, state=None, connections=None, verdict="denied", policies=(policy,))
         )
@@ -160,7 +162,8 @@ class MadeUpAgent(DirectClient):
         return (*hosts, *self._mesh.pods)
 
     def flows(self, _):
-        return Flows(flows=tuple(self._mesh.flows[self._peer.name]))
+        passed_s, flows = time.time() - self._mesh.created_at, self._mesh.flows[self._peer.name]
+        return Flows(flows=tuple(flow if flow.state else replace(flow, at=flow.at + passed_s) for flow in flows))
 
     def ring_lookup(self, request):
         pod = self._pod(request.subject)

@@ -2,17 +2,21 @@
 
 from collections import Counter
 from collections.abc import Iterable, Mapping
+from ipaddress import ip_network
 
 from weavemesh.base.types import Endpoint, IPAddress
+from weavemesh.mesh.connectivity.networks import PRIVATE_RANGES, SITE_PREFIX_LENGTHS
 from weavemesh.mesh.peers.summary import Summary
 
-OWN_NAT = "each behind a NAT of its own"
+OWN_NAT = "behind NAT"
+"""The place of all hosts that share their NAT with no other. It must read well for one host and for many."""
+PUBLIC = "on the internet"
 
 
 class Places:
     """Determines the location of each peer: its cloud region and zone, or else the NAT or network that it is in.
 
-    Hosts do not publish their prefix lengths, so hosts whose addresses share a fixed-length prefix are grouped
+    Hosts do not publish their prefix lengths, so hosts whose private addresses share a fixed-length prefix are grouped
     together.
     """
 
@@ -28,7 +32,7 @@ class Places:
         if (nat := _nat_address(summary)) is not None:
             neighbours = self._hosts_behind[nat] - (name in self._proven)
             return f"behind the NAT {nat}" if neighbours else OWN_NAT
-        return f"addresses {_prefix(Endpoint.parse(summary.endpoints[0]).address)}" if summary.endpoints else None
+        return _network(Endpoint.parse(summary.endpoints[0]).address) if summary.endpoints else None
 
 
 def _nat_address(summary: Summary) -> str | None:
@@ -44,8 +48,7 @@ def _addresses(endpoints: Iterable[str]) -> set[str]:
     return {endpoint.rpartition(":")[0].strip("[]") for endpoint in endpoints}
 
 
-def _prefix(address: IPAddress) -> str:
-    """Return a wildcard pattern for the address's site, which is assumed to be a /16 in IPv4 and a /48 in IPv6."""
-    if address.version == 4:
-        return ".".join([*str(address).split(".")[:2], "*", "*"])
-    return ":".join([*address.exploded.split(":")[:3], "*"])
+def _network(address: IPAddress) -> str:
+    if not any(address in private for private in PRIVATE_RANGES):
+        return PUBLIC
+    return f"private network {ip_network((address, SITE_PREFIX_LENGTHS[address.version]), strict=False)}"

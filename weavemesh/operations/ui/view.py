@@ -110,7 +110,7 @@ def view(answers: Answers) -> View:
         Host(
             id=peer.name,
             name=display_names[peer.name],
-            place=printable(": ".join(filter(None, (peer.cluster, peer.place or "unknown place")))),
+            place=printable(": ".join(filter(None, (peer.cluster, peer.place or "location unknown")))),
             state="silent" if peer.name in silent else _state(peer, asked.get(peer.name), ailing),
             address=printable(next(iter(peer.addresses), "")),
             version=printable(peer.version or ""),

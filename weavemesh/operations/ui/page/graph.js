@@ -2,9 +2,9 @@
 
 import { h, name } from "./dom.js";
 import { layers, place } from "./layout.js";
-import { isDenied, routeState } from "./mesh.js";
+import { isDenied, isPast, routeState } from "./mesh.js";
 import { pictureOf } from "./picture.js";
-import { count, firstNames, hostName, order, POD_KINDS, podCounts, shortened, sizeOf, some, traffic } from "./words.js";
+import { ago, count, firstNames, hostName, order, POD_KINDS, podCounts, shortened, sizeOf, some, traffic } from "./words.js";
 
 // Size limits for the graph, tried in order until it fits. `ranks` is the maximum number of layers of boxes.
 const LIMITS = [
@@ -90,7 +90,7 @@ export function graphOf(scope, room, pointed) {
   const classes = (link) => {
     const isLit = isPointed ? link.from.key === pointed || link.to.key === pointed : isSelected(link);
     return [
-      stateClass(link.state),
+      stateClass(link),
       isLit && "lit",
       !isLit && (isPointed || selected.size > 0) && "faint",
       isDense && "dense",
@@ -157,7 +157,7 @@ export function graphOf(scope, room, pointed) {
   };
 }
 
-export const stateClass = (state) => (isDenied(state) ? "denied" : state);
+export const stateClass = (link) => (isPast(link) ? "past" : isDenied(link.state) ? "denied" : link.state);
 
 // ---- boxes ----
 
@@ -200,7 +200,7 @@ function box(scope, group, links) {
   const isDown = isSilent || (isRoute && routeState(group, scope.hosts()).isBroken);
   const isOnlyDenied =
     links.every(({ from, to, state }) => to !== group && (from !== group || isDenied(state))) &&
-    links.some(({ from }) => from === group);
+    links.some((link) => link.from === group && !isPast(link));
   const classes = [
     group.colour ?? "foreign",
     scope.level && (isInside ? "inside" : "outside"),
@@ -251,7 +251,7 @@ function labelLines(link, isTemplate = false) {
   if (isDenied(link.state)) {
     const by = link.policies.length > 1 ? ` and ${link.policies.length - 1} more` : "";
     return [
-      `✕ ${portsOf(link)}`,
+      isPast(link) ? `${portsOf(link)} · ${ago(isTemplate ? 3600 : link.ago)}` : `✕ ${portsOf(link)}`,
       `${link.state} by policy`,
       isTemplate ? link.policies[0] + by : [name(link.policies[0]), by],
     ];
@@ -275,13 +275,15 @@ const spoken = (link) =>
   (link.state === "allowed"
     ? traffic(link)
     : isDenied(link.state)
-      ? `${link.state} by ${link.policies.join(", ")}`
+      ? `${link.state} by ${link.policies.join(", ")}${isPast(link) ? `, ${ago(link.ago)}` : ""}`
       : "no answer");
 
 const innerText = (link) =>
   link.state === "allowed"
     ? `inside: ${traffic(link)}`
-    : `${isDenied(link.state) ? `✕ ${link.state}` : "no answer"} inside`;
+    : isPast(link)
+      ? `${link.state} inside, earlier`
+      : `${isDenied(link.state) ? `✕ ${link.state}` : "no answer"} inside`;
 
 function curve(scope, link, { curve, arrow }, classes) {
   const width = link.state === "allowed" ? 1.2 + Math.min(Math.max(Math.log10(link.rate || 1) - 2.5, 0), 5) * 0.5 : 2;
@@ -299,8 +301,9 @@ function legend(scope, lines = []) {
     allowed: "from client to server; thicker is busier",
     unanswered: "no answer",
     denied: "denied by a network policy",
+    past: "denied earlier",
   };
-  const states = Object.keys(texts).filter((state) => lines.some((link) => stateClass(link.state) === state));
+  const states = Object.keys(texts).filter((state) => lines.some((link) => stateClass(link) === state));
   return h(
     "p.legend",
     { key: "legend" },

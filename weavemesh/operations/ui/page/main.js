@@ -3,7 +3,7 @@
 import { h, name, render, sentence } from "./dom.js";
 import { graphOf, sentenceOfOneHost } from "./graph.js";
 import { moveFocus, setTabStops } from "./keyboard.js";
-import { meshOf } from "./mesh.js";
+import { isPast, listedState, meshOf } from "./mesh.js";
 import { FAILURES, opened, panelOf, questionOf, resultsOf, troubleOf } from "./panel.js";
 import { placesOf, tunnelsOf } from "./places.js";
 import { Scope } from "./scope.js";
@@ -45,11 +45,11 @@ function stateOf({ mesh }) {
     h("span.counts", null, [count(mesh.hosts.length, "host"), ...podCounts(mesh.pods)].join(" · ")),
     problems.length > 0 && pill("bad", count(problems.length, "problem")),
     Object.entries(FAILURES).map(([state, { title, tone }]) => {
-      const number = links.filter((link) => link.state === state).length;
+      const number = links.filter((link) => listedState(link) === state).length;
       return number > 0 && pill(tone, `${number.toLocaleString("en")} ${title.toLowerCase()}`);
     }),
     waiting > 0 && pill("", `asking ${count(waiting, "host")}…`),
-    !problems.length && !links.length && !waiting && pill("good", "All is well"),
+    !problems.length && links.every(isPast) && !waiting && pill("good", "All is well"),
   ];
 }
 

@@ -137,9 +137,18 @@ function groupsOf({ kind, address, name, namespace, application, host, route, is
 
 export const isDenied = (state) => state.endsWith("denied");
 
-// Compare connections or links for sorting: denied first, then unanswered, then the busiest.
+// Seconds without a denied packet after which a denial is past. A client that retries every minute stays current.
+const PAST_S = 120;
+
+export const isPast = ({ state, ago }) => isDenied(state) && ago >= PAST_S;
+
+// Return the state under which a connection or link is listed, which sets past denials apart from current ones.
+export const listedState = (link) => (isPast(link) ? `${link.state} earlier` : link.state);
+
+// Compare connections or links for sorting: denied first, then unanswered, then denied earlier, then the busiest.
 export function byUrgency(one, other) {
-  const rank = ({ state }) => ["denied", "would be denied", "unanswered", "allowed"].indexOf(state);
+  const states = ["denied", "would be denied", "unanswered", "denied earlier", "would be denied earlier", "allowed"];
+  const rank = (link) => states.indexOf(listedState(link));
   return rank(one) - rank(other) || (other.rate ?? 0) - (one.rate ?? 0) || other.count - one.count;
 }
 

@@ -2,7 +2,7 @@
 
 import { h, name, sentence } from "./dom.js";
 import { detailOf, dotted, portsOf, stateClass, verdictOf } from "./graph.js";
-import { byUrgency, isDenied, linksOf, routeState } from "./mesh.js";
+import { byUrgency, isDenied, isPast, linksOf, listedState, routeState } from "./mesh.js";
 import { STATES } from "./places.js";
 import { keyOf } from "./scope.js";
 import { ago, capitalised, count, order, POD_KINDS, podCounts, roundTrip, some, traffic } from "./words.js";
@@ -18,6 +18,8 @@ export const FAILURES = {
   denied: { title: "Denied", tone: "bad" },
   "would be denied": { title: "Would be denied", tone: "bad" },
   unanswered: { title: "Not answered", tone: "warning" },
+  "denied earlier": { title: "Denied earlier", tone: "past" },
+  "would be denied earlier": { title: "Would have been denied", tone: "past" },
 };
 
 // The titles of the lists that the user has expanded.
@@ -61,14 +63,17 @@ export function panelOf(scope, links, sentences) {
     Object.entries(FAILURES).map(([state, { title }]) =>
       list(
         title,
-        trouble.links.filter((link) => link.state === state),
+        trouble.links.filter((link) => listedState(link) === state),
         (link) => linkCard(scope, link),
         CARDS_MAX,
       ),
     ),
   ];
   const isWell =
-    !level && !trouble.problems.length && !trouble.links.length && mesh.hosts.every(({ state }) => state !== "waiting");
+    !level &&
+    !trouble.problems.length &&
+    trouble.links.every(isPast) &&
+    mesh.hosts.every(({ state }) => state !== "waiting");
   const [title, parts] = partsOf(scope);
   const left =
     mesh.left_out > 0 &&
@@ -227,7 +232,7 @@ function linkCard(scope, link) {
   );
   return h(
     "a.card",
-    { key: link.key, href: scope.toLink(link), class: [FAILURES[link.state].tone] },
+    { key: link.key, href: scope.toLink(link), class: [FAILURES[listedState(link)].tone] },
     h("strong", null, link.from === link.to ? ["inside ", name(from)] : arrow(from, to)),
     h("p", null, portsOf(link), ": ", verdictOf(link)),
     h("small", null, isDenied(link.state) && `${ago(link.ago)} · `, h("span.why", null, "Why?")),
@@ -345,7 +350,7 @@ function explanation(scope, sentences) {
     const attributes = {
       key: keyOf(one),
       href: scope.toConnection(one),
-      class: [stateClass(one.state)],
+      class: [stateClass(one)],
       "aria-current": one === connection && "true",
     };
     return row(attributes, arrow(one.client.name, one.server.name), one.port, stateText(one));
@@ -360,7 +365,7 @@ function explanation(scope, sentences) {
     ),
     h(
       "div.card",
-      { key: "verdict", class: [FAILURES[state]?.tone ?? "good"] },
+      { key: "verdict", class: [FAILURES[listedState(connection)]?.tone ?? "good"] },
       h("strong", null, `${port}: `, verdictOf(connection) || "allowed"),
       state !== "unanswered" &&
         h(

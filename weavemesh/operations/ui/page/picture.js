@@ -1,6 +1,6 @@
 // Chooses the groups and links that the graph shows, with as much detail as possible without clutter.
 
-import { isDenied, linksOf } from "./mesh.js";
+import { isDenied, isPast, linksOf } from "./mesh.js";
 import { order } from "./words.js";
 
 // Maximum number of an application's pods to draw separately. A larger application is drawn as a single box.
@@ -62,7 +62,7 @@ export function pictureOf(scope, drawn, boxesMax) {
   const sorted = links.toSorted((one, other) => weight(other) - weight(one) || order(one.key, other.key));
   const troubled = sorted
     .filter(({ state }) => state !== "allowed")
-    .sort((one, other) => isDenied(other.state) - isDenied(one.state));
+    .sort((one, other) => isPast(one) - isPast(other) || isDenied(other.state) - isDenied(one.state));
   const [groups, shown] = [new Set(), []];
   // Reserve space for working links, so that many failing links cannot crowd them out.
   const [working, first] = [sorted.filter(({ state }) => state === "allowed"), Math.ceil(boxesMax / 4)];

@@ -23,14 +23,19 @@ def test_hosts_behind_one_nat_are_one_place():
     assert found == {
         "a": "behind the NAT 203.0.113.9",
         "b": "behind the NAT 203.0.113.9",
-        "c": "each behind a NAT of its own",
+        "c": "behind NAT",
     }
 
 
 def test_without_a_nat_the_address_tells_the_network():
-    v4, v6 = summary(endpoints=("10.1.2.3:6783", "[2001:db8:1:2::3]:6783")), summary(endpoints=("[2001:db8:1:2::3]:1",))
+    v4, v6 = summary(endpoints=("10.1.2.3:6783", "[2001:db8:1:2::3]:6783")), summary(endpoints=("[fd00:db8:1:2::3]:1",))
     found = places({"a": replace(v4, seen_as=("10.1.2.3:6783",)), "b": v6, "c": summary()})
-    assert found == {"a": "addresses 10.1.*.*", "b": "addresses 2001:0db8:0001:*"}
+    assert found == {"a": "private network 10.1.0.0/16", "b": "private network fd00:db8:1::/48"}
+
+
+def test_hosts_with_public_addresses_are_one_place():
+    hosts = {text: summary(endpoints=(text,)) for text in ("198.51.100.1:1", "203.0.113.2:1", "[2001:db8::3]:1")}
+    assert places(hosts) == dict.fromkeys(hosts, "on the internet")
 
 
 def test_unproven_host_does_not_change_the_place_of_another():

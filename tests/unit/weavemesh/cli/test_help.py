@@ -90,11 +90,20 @@ def test_the_first_help_is_short_and_leads_to_all_commands(capsys, monkeypatch):
         ("internal", "weavemesh help internal-error"),
         ("UDP blocked", "How to find the cause"),
         ("up --mtu", "Usage: weavemesh up"),
+        ("backup", "/var/lib/weavemesh"),
+        ("wildcard", "*.apps.example.com"),
+        ("ci", "weavemesh invite --ephemeral"),
+        ("reverse proxy", "About reverse-proxy"),
     ],
 )
 def test_a_word_finds_its_commands_options_and_problems(typed, shown, capsys):
     assert main(["help", *typed.split()]) == 0
     assert shown in capsys.readouterr().out
+
+
+def test_no_word_belongs_to_two_subjects():
+    words = [word for subject in SUBJECTS for word in subject.words]
+    assert len(words) == len(set(words))
 
 
 def test_each_subject_names_a_page_that_exists():

@@ -6,7 +6,7 @@ import sys
 
 import pytest
 
-from tests.toolkit.agent import SECRET_FILE, file_of, start_mesh
+from tests.toolkit.agent import SECRET_FILE, file_of, notes_of, start_mesh
 from tests.toolkit.docker import IMAGE, dockerd
 from tests.toolkit.lab import PROJECT, running, wait_until
 from tests.toolkit.resolvers import CLIENTS, build_clients
@@ -50,6 +50,16 @@ def test_short_names_lead_to_the_mesh_and_never_to_the_internet(mesh):
     for name in ("ai", "ai.other", "ai.other.mesh.internal"):
         finds(docker, name, pod.ipv4, pod.ipv6)
     finds(docker, "ai", pod.ipv4, pod.ipv6, container="plain")
+
+
+def test_status_and_why_name_a_container_without_the_dns_options(mesh):
+    docker, _ = mesh
+    docker.start("forgetful")
+    wait_until(lambda: "forgetful does not use the mesh's DNS server" in notes_of(docker.machine), what="the note")
+    assert "dns-args" in docker.machine.weavemesh("why", "forgetful", "other").stdout
+    assert "dns-args" not in docker.machine.weavemesh("why", "plain", "other").stdout
+    docker("rm", "-f", "forgetful")
+    wait_until(lambda: "dns-args" not in notes_of(docker.machine), what="the end of the note")
 
 
 def test_localhost_is_ipv4_first_and_ipv6_still_works(mesh):

@@ -1,7 +1,7 @@
 """The agent's Docker service. It runs the network plugin and tracks containers connected with `weavemesh attach`."""
 
 import asyncio
-from collections.abc import Awaitable, Callable, Iterable
+from collections.abc import Awaitable, Callable, Iterable, Mapping
 from contextlib import suppress
 from pathlib import Path
 
@@ -11,7 +11,7 @@ from weavemesh.base.problem import Problem
 from weavemesh.base.service import Service
 from weavemesh.containers.cni.frame import Answer, Call
 from weavemesh.containers.dns.service_names import ServiceNames
-from weavemesh.containers.docker import cutoff, daemon, internal_networks, own_data, published_ports
+from weavemesh.containers.docker import cutoff, daemon, internal_networks, own_data, published_ports, resolvers
 from weavemesh.containers.docker.bridge_ports import BridgePorts
 from weavemesh.containers.docker.container_routes import ContainerRoutes
 from weavemesh.containers.docker.containers import Containers
@@ -82,6 +82,13 @@ class DockerService(Service):
     async def serving(self) -> None:
         if self._has_docker:
             await self._network.was_checked.wait()
+
+    async def status(self) -> Mapping[str, object]:
+        running = self._containers.running if self._containers.is_current else {}
+        in_mesh = {pod.docker.id for pod in self._directory.pods().values() if pod.docker}
+        members = [container for container in running.values() if container.id in in_mesh]
+        lacking = await asyncio.to_thread(resolvers.without_mesh_dns, members) if members else ()
+        return {"without_mesh_dns": tuple(lacking)}
 
     def status_lines(self) -> Iterable[tuple[str, str]]:
         running = self._containers.running.values() if self._containers.is_current else ()

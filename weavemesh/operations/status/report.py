@@ -443,6 +443,8 @@ class StatusReport(msgspec.Struct, frozen=True, kw_only=True):
     """
     connecting_s: float = 0.0
     """How long some peers have been connecting, or 0 once all are connected."""
+    without_mesh_dns: tuple[str, ...] = ()
+    """The IDs of this host's Docker containers that are in the mesh, but do not use its DNS server."""
 
     @property
     def workload(self) -> str:

@@ -32,7 +32,7 @@ from weavemesh.mesh.peers.clones import problem_of_original
 from weavemesh.mesh.peers.summary import Summary, summary_of
 from weavemesh.mesh.tunnel.apply import Kernel
 from weavemesh.mesh.tunnel.state import ObservedState
-from weavemesh.operations.status import collect, dropping_firewalls, host_requirements, obstacles
+from weavemesh.operations.status import collect, container_dns, dropping_firewalls, host_requirements, obstacles
 from weavemesh.operations.status.codes import PODS_UNREADABLE, ROUTE_MISSING, ROUTE_OVERRIDDEN
 from weavemesh.operations.status.config_drift import config_drift
 from weavemesh.operations.status.connecting import Connecting, is_connecting
@@ -164,6 +164,8 @@ class StatusService(Service):
         lines = tuple(line for service in self._services for line in service.status_lines())
         report = diagnose(state, findings)
         report = replace(report, dns=fields.get("dns"), policy=fields.get("policy"), lines=(*lines, *report.lines))
+        report = replace(report, without_mesh_dns=fields.get("without_mesh_dns", ()))
+        report = replace(report, lines=(*report.lines, *(("Note", note) for note in container_dns.notes(report))))
         if report.agent.ready and self._host.readiness.refusal is None:
             report = with_findings(report, *config_drift(report))
         self._log.update(report.problems, inputs.now, is_starting=not report.agent.ready or is_connecting(report))

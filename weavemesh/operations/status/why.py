@@ -17,7 +17,7 @@ from weavemesh.base.types import EXPOSED_IDENT, IPAddress
 from weavemesh.containers.ipam.requests import LOOKUP, LookupRequest
 from weavemesh.mesh.directory.model import DEVICE_LABEL, Labels
 from weavemesh.mesh.directory.requests import NameStatus, ask_names, names_called
-from weavemesh.operations.status import codes
+from weavemesh.operations.status import codes, container_dns
 from weavemesh.operations.status.explain import domain_of, find_peer, own_cluster, peers_called, why
 from weavemesh.operations.status.report import PeerStatus, StatusReport
 from weavemesh.operations.status.requests import OBSTACLES, STATED, TRANSIT, HostQuery, ObstacleQuery
@@ -65,8 +65,9 @@ def explain(
         node_labels=node_labels or {},
         family=_typed_family(start, destination),
     )
+    on_dns = container_dns.warnings(client, report, start, destination, resolution=resolution)
     if destination is None or resolution is None:
-        return [*_overlaps(client, start, destination), *connection(start, destination, port, other=other)]
+        return [*on_dns, *_overlaps(client, start, destination), *connection(start, destination, port, other=other)]
     name = destination if resolution.source or resolution.is_service else None
 
     def explained(address: str) -> list[str]:
@@ -74,7 +75,7 @@ def explain(
             start, address, port, other=agent_of(address), name=name
         )
 
-    return [*filter(None, [resolution.source]), *_explain_replicas(destination, resolution, explained)]
+    return [*on_dns, *filter(None, [resolution.source]), *_explain_replicas(destination, resolution, explained)]
 
 
 def _explain_connection(

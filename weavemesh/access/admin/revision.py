@@ -35,13 +35,22 @@ class Content(Struct, frozen=True, kw_only=True):
     """The sections of the mesh file. They are encoded as a JSON object, so that later releases can add sections."""
 
     policies: Mapping[str, dict[str, Any]] = {}
-    """The policy documents by name, in the form in which the operator wrote them."""
+    """The policy documents by name, as the operator wrote them, and with the IDs of the hosts that they name."""
     routes: Mapping[str, tuple[Gateway, ...]] = {}
     """The gateways of each routed network, in order of preference."""
     resolvers: Mapping[str, tuple[str, ...]] = {}
     """The DNS servers for each domain, as ADDRESS or ADDRESS:PORT."""
     names: Mapping[str, Annotated[tuple[str, ...], Meta(min_length=1)]] = {}
     """Static DNS entries. Each maps a name to its IP addresses, or to a single name in the mesh."""
+    wildcard_names: Mapping[str, Annotated[tuple[str, ...], Meta(min_length=1)]] = {}
+    """The entries of the file's `names` that begin with `*.`. They are signed apart from the others, because release
+    0.6 would pass such a key on to systemd-resolved and nftables unchecked. It reports this section as unsupported.
+    """
+
+    @property
+    def all_names(self) -> dict[str, tuple[str, ...]]:
+        """The section `names` as the operator wrote it, with its wildcards."""
+        return {**self.names, **self.wildcard_names}
 
     def pack(self) -> bytes:
         """Compress the content into a revision body. An empty mesh file yields an empty body.

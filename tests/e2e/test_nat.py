@@ -78,7 +78,9 @@ def test_two_hosts_behind_one_nat_use_their_inside_addresses(nats):
     join(nats, one, other)
     wait_for_path(one, other, via="direct")
     (peer,) = [peer for peer in one.status()["peers"] if peer["nickname"] == "other"]
-    assert peer["endpoint"] == f"{site.inside_address(other)}:6783"
+    assert peer["endpoint"] == f"{site.inside_address(other)}:6783" and not peer["endpoint_is_nat"]
+    wait_for_path(nats.hub, other, via="direct")
+    assert [peer["endpoint_is_nat"] for peer in nats.hub.status()["peers"] if peer["nickname"] == "other"] == [True]
 
 
 @pytest.mark.long

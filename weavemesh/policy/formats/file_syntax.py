@@ -37,6 +37,16 @@ _SPACES: Final = r"[\xa0\u2000-\u200a\u202f\u3000]"
 _KUBECTL_SUMMARY: Final = re.compile(
     r"(NAMESPACE +)?NAME +(POD-SELECTOR|TIER|AGE)|Name: +\S+\nNamespace: |networkpolicy\.networking\.k8s\.io/"
 )
+_LEFTOVERS: Final = (
+    (re.compile(r"\s*(```|~~~)"), "a Markdown fence", "keep only the lines between the fences"),
+    (re.compile(r"(<{7}|={7}|>{7})( |$)"), "the marker of a merge conflict", "resolve the conflict"),
+    (
+        re.compile(r"([\w@.:~/-]*[$#] )?(sudo )?(cat|tee|echo|weavemesh|kubectl) [^:]|EOF\s*$"),
+        "part of a shell command",
+        "keep only the content of the file",
+    ),
+)
+"""Lines that come along when a file is copied or merged, each with its description and remedy."""
 
 
 class Table(dict[str, Any]):
@@ -205,6 +215,14 @@ def _invalid(problem: str, place: yaml.Event | yaml.Node) -> Any:
     return yaml.MarkedYAMLError(problem=problem, problem_mark=place.start_mark)
 
 
+def _leftover(numbered: list[tuple[int, str]], name: str) -> UserError | None:
+    for number, content in numbered:
+        for pattern, what, remedy in _LEFTOVERS:
+            if pattern.match(content):
+                return UserError(f"{name} has {what} in line {number}", remedy=remedy)
+    return None
+
+
 def _explained(text: str, name: str, language: str, problem: str, line: int, command: str) -> UserError:
     """Return the error for a syntax problem, searching earlier lines of the same document for the likely cause."""
     lines = text.split("\n")[:line]
@@ -212,6 +230,8 @@ def _explained(text: str, name: str, language: str, problem: str, line: int, com
     numbered = [
         (number, re.sub(r"(^|\s)#.*", "", content)) for number, content in enumerate(lines, 1) if number > first
     ]
+    if error := _leftover(numbered, name):
+        return error
     for number, content in numbered:
         if TEMPLATE.search(content):
             return UserError(f"{name} is a template: line {number} has a placeholder", remedy=template_remedy(command))

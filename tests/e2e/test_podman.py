@@ -4,17 +4,8 @@ import json
 
 import pytest
 
-from tests.toolkit.agent import (
-    codes_of,
-    file_of,
-    kill_agent,
-    pod_leftovers,
-    resolve,
-    share_secret,
-    start_mesh,
-    wait_for_code,
-    wait_until_well,
-)
+from tests.toolkit import agent
+from tests.toolkit.agent import file_of, pod_leftovers, resolve, share_secret, start_mesh, wait_for_code
 from tests.toolkit.changing_dns import set_resolvers
 from tests.toolkit.lab import wait_until
 from tests.toolkit.name_server import dnsmasq
@@ -78,7 +69,7 @@ def test_a_container_has_names_the_internet_and_its_policy_through_all_restarts(
         assert (
             podman("exec", "web", "busybox", "nc", "-w5", "example.com", "53", "-e", "busybox", "true").returncode == 0
         )
-    wait_until_well(host)
+    agent.wait_until_well(host)
 
     host.weavemesh("stop")
     podman("stop", "web")
@@ -95,7 +86,7 @@ def test_a_container_waits_for_an_agent_that_is_starting(site):
     host = podman.machine
     podman.start("web", "--label=app=web", "--ip=10.32.0.77")
     podman("stop", "web")
-    kill_agent(host)
+    agent.kill_agent(host)
     starting = host.start("/usr/local/bin/podman", "start", "web")
     wait_until(lambda: host.processes(f"{PLUGIN} setup"), what="the plugin")
     host.weavemesh("up")
@@ -119,13 +110,13 @@ def test_a_container_stays_closed_if_its_labels_never_arrive(site):
     host.run("cp", PLUGIN, PLUGIN + "-real")
     host.write_file(PLUGIN, f'#!/bin/sh\nCONTAINERS_STORAGE_CONF=/none exec {PLUGIN}-real "$@"\n', mode=0o755)
     podman.start("web", "--label=app=web")
-    assert "labels of web" in wait_for_code(host, "container-labels-unknown")["sentence"]
+    assert "labels of web" in wait_for_code(host, "labels-unknown")["sentence"]
     assert not stranger.reaches(podman.address("web"), CLOSED, seconds=0.3)
     host.restart_agent()
     assert not stranger.reaches(podman.address("web"), CLOSED, seconds=0.3)
     podman("restart", "web")
     assert_protected(podman.address("web"), friend, stranger)
-    assert "container-labels-unknown" not in codes_of(host)
+    assert "labels-unknown" not in agent.codes_of(host)
 
 
 def test_published_ports_work_or_are_refused(site):

@@ -38,7 +38,6 @@ from weavemesh.base.open_files import allow_open_files
 from weavemesh.base.problem import Problem
 from weavemesh.base.service import Service
 from weavemesh.config.agent_config import AgentConfig
-from weavemesh.containers.cni.engine_labels import EngineLabels
 from weavemesh.containers.cni.service import CniService
 from weavemesh.containers.dns import standby
 from weavemesh.containers.dns.service import DnsService
@@ -166,7 +165,7 @@ def build_services(mesh: Assembly, *, on_ready: Callable[[str], None]) -> tuple[
         mtu=host.mesh.own.mtu,
     )
     service_nat = ServiceNat(config, pool=pool, addresses=pods.addresses)
-    cni = CniService(config, folder=host.folder, pods=pods, labels=EngineLabels(directory, enforcer))
+    cni = CniService(config, folder=host.folder, pods=pods, directory=directory)
     service_names = ServiceNames(directory)
     docker = DockerService(
         pods,

@@ -20,8 +20,8 @@ SUBJECTS: Final = (
     ),
     Subject(
         ("runtime", "podman", "containerd", "nerdctl", "quadlet", "netavark", "rootless"),
-        "Runtimes other than Docker use the CNI plugin, which `weavemesh cni install` installs. `weavemesh attach` "
-        "connects a container that already runs.",
+        "As root, Podman 5 has the network weavemesh. Other runtimes use the CNI plugin, which `weavemesh cni install` "
+        "installs. `weavemesh attach` connects a container that already runs.",
         "guides/container-runtimes.md",
     ),
     Subject(
@@ -98,7 +98,7 @@ SUBJECTS: Final = (
         ("reverse-proxy", "self-hosting", "caddy", "nginx", "traefik"),
         "A reverse proxy in the mesh reaches the containers of all hosts by name, also behind a NAT. Only its own "
         "host needs a public address.",
-        "guides/routes.md",
+        "guides/self-hosting.md",
     ),
     Subject(
         ("lan", "subnet-router", "failover"),

@@ -5,8 +5,6 @@ the container gets nothing that a policy could deny, until the executable sends 
 """
 
 import re
-import time
-from collections.abc import Iterator
 from contextlib import suppress
 from typing import Final
 
@@ -14,8 +12,7 @@ import msgspec
 from msgspec import Struct
 from msgspec.structs import replace
 
-from weavemesh.base.grace import Finding, lasting
-from weavemesh.containers.cni import codes, manual_attachment
+from weavemesh.containers.cni import manual_attachment
 from weavemesh.containers.cni.frame import Call
 from weavemesh.containers.cni.request import Request
 from weavemesh.containers.cni.result import CniError, ErrorCode
@@ -24,7 +21,6 @@ from weavemesh.mesh.control.address_pool import NotDurable
 from weavemesh.mesh.directory.model import NAME_CHARACTERS_MAX, PROJECT_LABEL, EngineDetails, Entry, usable_labels
 from weavemesh.mesh.directory.names import is_dns_name, is_id_of
 from weavemesh.mesh.directory.service import Directory
-from weavemesh.policy.enforce.enforcer import Enforcer
 
 DESCRIBE: Final = "DESCRIBE"
 """The command with which the executable sends a container's description. It is not part of CNI."""
@@ -55,10 +51,8 @@ class _Container(Struct, rename="pascal"):
 class EngineLabels:
     """Publishes the labels and aliases of the containers of Podman and nerdctl."""
 
-    def __init__(self, directory: Directory, enforcer: Enforcer) -> None:
-        self._directory, self._enforcer = directory, enforcer
-        self._started_at = time.monotonic()
-        self._since: dict[str, float] = {}
+    def __init__(self, directory: Directory) -> None:
+        self._directory = directory
 
     def expect(self, request: Request) -> None:
         """Mark the labels of a new container as unknown, if its engine has yet to send them."""
@@ -66,7 +60,6 @@ class EngineLabels:
         if entry is not None and entry.kind == "container" and (engine := request.engine or self._guess(request)):
             details = EngineDetails(engine)
             self._directory.put(request.ident, replace(entry, is_described=False, is_recovered=True, engine=details))
-            self._since = self._waiting() | {request.ident: time.monotonic()}
 
     def _guess(self, request: Request) -> str:
         """Recognize Podman by its arguments, because an executable that release 0.6.0 has installed does not say."""
@@ -89,23 +82,6 @@ class EngineLabels:
         # A later write saves the labels. Without them, the container would only be isolated.
         with suppress(NotDurable):
             await self._directory.durable()
-
-    def problems(self) -> Iterator[Finding]:
-        waiting = self._waiting()
-        for ident in filter(self._enforcer.may_restrict, waiting):
-            entry = self._directory.pods()[ident]
-            program = entry.engine and entry.engine.program
-            problem = codes.LABELS_UNKNOWN(
-                f"{program} has not reported the labels of {entry.name}, so policies isolate it",
-                remedy=f"restart it; if {program} uses CNI, first run `weavemesh cni install` again",
-                subject=entry.name,
-            )
-            yield lasting(problem, code=codes.LABELS_UNKNOWN, duration_s=time.monotonic() - waiting[ident])
-
-    def _waiting(self) -> dict[str, float]:
-        """Return since when each container has been waiting for its labels."""
-        idents = (ident for ident, pod in self._directory.pods().items() if pod.engine and not pod.is_described)
-        return {ident: self._since.get(ident, self._started_at) for ident in idents}
 
 
 def _described(entry: Entry, program: str, container: _Container, *, mesh_networks: set[str]) -> Entry:

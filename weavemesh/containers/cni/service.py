@@ -1,9 +1,6 @@
 """The agent's service that handles the calls of the CNI executable, and cleans up after exited containers."""
 
-from collections.abc import Iterable
-
 from weavemesh.base import supervision
-from weavemesh.base.grace import Finding
 from weavemesh.base.service import Service
 from weavemesh.base.state_directory import StateDirectory
 from weavemesh.config.agent_config import AgentConfig
@@ -17,6 +14,7 @@ from weavemesh.containers.dns.client_options import NDOTS
 from weavemesh.containers.pods.delegated import DelegatedPods
 from weavemesh.containers.pods.model import GATEWAY_IPV4
 from weavemesh.containers.pods.service import PodService
+from weavemesh.mesh.directory.service import Directory
 
 SOCKET_NAME = "cni.sock"
 """Name of the CNI socket in the agent's run directory."""
@@ -25,9 +23,8 @@ SOCKET_NAME = "cni.sock"
 class CniService(Service):
     """Serves the CNI socket. Connections are queued from `open` onwards, and handled once `run` has started."""
 
-    def __init__(self, config: AgentConfig, *, folder: StateDirectory, pods: PodService, labels: EngineLabels) -> None:
+    def __init__(self, config: AgentConfig, *, folder: StateDirectory, pods: PodService, directory: Directory) -> None:
         self._path = config.run_dir / SOCKET_NAME
-        self._labels = labels
         domain = pods.dns_domain
         self._plugin = Plugin(
             addresses=pods.addresses,
@@ -36,7 +33,7 @@ class CniService(Service):
             lock=pods.lock,
             dns=Dns(nameservers=[str(GATEWAY_IPV4)], search=[domain], options=[NDOTS]) if domain else Dns(),
             delegated=DelegatedPods(pods.addresses, folder),
-            labels=labels,
+            labels=EngineLabels(directory),
         )
 
     async def open(self) -> None:
@@ -45,9 +42,6 @@ class CniService(Service):
     async def run(self) -> None:
         await self._server.replay_deferred_deletes()
         await supervision.supervise(self._server.serve, self._plugin.garbage_collector.run)
-
-    async def problems(self) -> Iterable[Finding]:
-        return self._labels.problems()
 
     async def close(self) -> None:
         self._server.close()

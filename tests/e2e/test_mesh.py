@@ -110,6 +110,8 @@ def test_reset_removes_everything_even_without_agent_and_state(pair):
     kill_agent(other)
     other.run("sh", "-c", "rm -rf /var/lib/weavemesh /run/weavemesh")
     other.weavemesh("reset")
+    # Without its socket, the DNS stand-in ends only when it notices that the tunnel device is gone.
+    wait_until(lambda: not other.processes("dns-stand-in"), what="the stand-in's end")
     assert leftovers(other) == []
     again = other.weavemesh("reset")
     assert again.returncode == 0

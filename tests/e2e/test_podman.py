@@ -174,6 +174,7 @@ def test_a_quadlet_starts_together_with_the_sandboxed_agent(lab):
         share_secret(host, other)
         host.run("systemctl", "enable", "weavemesh")
         start_mesh(host, other)
+        assert file_of(host, PLUGIN).parent.stat().st_mode & 0o777 == 0o755
         host.apply_policy(POLICY)
         (friend, _), (stranger, _) = map(other.add_container, ("friend", "stranger"))
         host.write_file("/etc/containers/systemd/web.container", QUADLET)

@@ -25,9 +25,18 @@ def set_up() -> None:
     version = re.search(r"version (\d+)", _podman("--version"))
     if version is None or int(version[1]) < _MAJOR_VERSION_MIN:
         return
+    _make_public(PLUGINS)
     installation.install_executables(PLUGINS, names=[NAME])
     # Podman's own DNS server is not needed, because containers ask the agent.
     _podman("network", "create", "--ignore", "--disable-dns", "--driver", NAME, NAME)
+
+
+def _make_public(directory: Path) -> None:
+    """Create a directory and its parents so that all users can read them, whatever the service's umask."""
+    with suppress(OSError):
+        for missing in [path for path in (*reversed(directory.parents), directory) if not path.exists()]:
+            missing.mkdir()
+            missing.chmod(0o755)
 
 
 def remove() -> list[str]:

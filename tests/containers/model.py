@@ -14,8 +14,8 @@ SOURCE = Path(os.environ.get("WM_TEST_SOURCE") or PROJECT).resolve()
 DEADLINE_S = float(os.environ.get("WM_TEST_DEADLINE_S") or 60)
 """After this time, a client reports that it hangs. A shorter time makes a run with many failures faster."""
 
-DOCKER, MESH, COMPOSE, POD = NETWORKS = ("docker", "weavemesh", "compose", "pod")
-"""A bridge network of Docker's, the network `weavemesh`, a project from `weavemesh compose`, and CNI pods."""
+DOCKER, MESH, COMPOSE, POD, PODMAN = NETWORKS = ("docker", "weavemesh", "compose", "pod", "podman")
+"""Docker's bridge, Docker's network `weavemesh`, a project from `weavemesh compose`, CNI pods, Podman's `weavemesh`."""
 
 
 @dataclass(frozen=True)
@@ -38,7 +38,7 @@ class Manual:
 
     def __call__(self, **outcomes):
         """Return the differences of a row. Each keyword is a network, and its value the outcome there."""
-        assert outcomes.keys() <= {MESH, COMPOSE, POD}
+        assert outcomes.keys() <= {MESH, COMPOSE, POD, PODMAN}
         return {network: (outcome, self) for network, outcome in outcomes.items()}
 
 

@@ -73,11 +73,11 @@ class Programs:
         return [f"{self.directory}:/programs:ro", *(f"{path}:{path}:ro" for path in shared)]
 
 
-def import_image(docker):
+def import_image(engine):
     """Add an image that has only the links into /usr."""
     links = {name: f"usr/{name}" for name in ("bin", "sbin", "lib", "lib64")}
     # These are the settings of Debian's image.
     settings = {"etc/nsswitch.conf": b"hosts: files dns\n", "etc/host.conf": b"multi on\n"}
     layer = build_layer(settings, links=links, folders=("etc", "tmp"))
-    file_of(docker.machine, "/run/wm-image.tar").write_bytes(layer)
-    docker("import", "/run/wm-image.tar", IMAGE)
+    file_of(engine.machine, "/run/wm-image.tar").write_bytes(layer)
+    engine("import", "/run/wm-image.tar", IMAGE)

@@ -11,13 +11,14 @@ from itertools import count
 
 import yaml
 
-from tests.containers.model import COMPOSE, DEADLINE_S, DOCKER, MESH, POD, SOURCE
+from tests.containers.model import COMPOSE, DEADLINE_S, DOCKER, MESH, POD, PODMAN, SOURCE
 from tests.containers.programs import IMAGE, PATH, Programs, import_image
 from tests.toolkit.agent import share_secret, start_mesh
 from tests.toolkit.compose import ComposeProject, install_compose
 from tests.toolkit.docker import dockerd
 from tests.toolkit.lab import CNI_CONFIG, PROJECT, running, wait_until
 from tests.toolkit.login import install
+from tests.toolkit.podman import podman_on
 
 HOSTS = ("192.0.2.1", "192.0.2.2")
 ROUTER = "192.0.2.3"
@@ -35,13 +36,13 @@ _ADDRESS = re.compile(r"\b\d+(?:\.\d+){3}\b|\bf[de][0-9a-f]{2}:[0-9a-f:]+(?:%\w+
 class Container:
     """A container that runs the probe's server, and publishes its port 80 at `port` of its host."""
 
-    def __init__(self, docker, name, *, dns_name, port):
-        self.docker, self.name, self.dns_name, self.port = docker, name, dns_name, port
+    def __init__(self, engine, name, *, dns_name, port):
+        self.engine, self.name, self.dns_name, self.port = engine, name, dns_name, port
         self.pid = self.ipv4 = self.ipv6 = None
 
     def inspect(self):
         """Learn the process and the addresses of a container that has just started."""
-        (details,) = json.loads(self.docker("inspect", self.name).stdout)
+        (details,) = json.loads(self.engine("inspect", self.name).stdout)
         (endpoint,) = details["NetworkSettings"]["Networks"].values()
         self.pid, self.ipv4, self.ipv6 = details["State"]["Pid"], endpoint["IPAddress"], endpoint["GlobalIPv6Address"]
 
@@ -52,13 +53,13 @@ class Container:
 
     def run(self, script, **variables):
         """Return what a script prints, including its errors."""
-        result = self.docker.machine.run(*self.command(script, **variables), check=False, timeout_s=DEADLINE_S + 120)
+        result = self.engine.machine.run(*self.command(script, **variables), check=False, timeout_s=DEADLINE_S + 120)
         return (result.stdout + result.stderr).strip()
 
     @contextmanager
     def running(self, script, **variables):
         """Run a script during the block. Yields its process, which has pipes for text."""
-        command = self.docker.machine.command(*self.command(f"echo $$; {script}", **variables))
+        command = self.engine.machine.command(*self.command(f"echo $$; {script}", **variables))
         pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "stderr": subprocess.STDOUT}
         with subprocess.Popen(command, text=True, **pipes) as process:
             pid = int(process.stdout.readline())
@@ -69,10 +70,10 @@ class Container:
                     self.run(f"kill -9 {pid}")
 
     def kill(self):
-        self.docker("kill", self.name)
+        self.engine("kill", self.name)
 
     def start(self):
-        self.docker("start", self.name)
+        self.engine("start", self.name)
         self.inspect()
 
 
@@ -80,8 +81,8 @@ class PodContainer(Container):
     """Docker provides only the namespaces, as under a kubelet. The CNI plugins weavemesh and portmap connect them."""
 
     def inspect(self):
-        self._pod = self.docker.namespace(self.name)
-        self.pid = self.docker("inspect", "-f", "{{.State.Pid}}", self.name).stdout.strip()
+        self._pod = self.engine.namespace(self.name)
+        self.pid = self.engine("inspect", "-f", "{{.State.Pid}}", self.name).stdout.strip()
         self._pod.result = json.loads(self._pod.cni("ADD", CNI_ARGS=f"IgnoreUnknown=1;K8S_POD_NAME={self.name}").stdout)
         self.ipv4, self.ipv6 = str(self._pod.ipv4), str(self._pod.ipv6)
         self._portmap("ADD")
@@ -92,12 +93,12 @@ class PodContainer(Container):
         super().kill()
         self._portmap("DEL")
         self._pod.cni("DEL")
-        self.docker.machine.ip("netns", "delete", self.name)
+        self.engine.machine.ip("netns", "delete", self.name)
 
     def _portmap(self, verb):
         mappings = [{"hostPort": self.port, "containerPort": 80, "protocol": name} for name in ("tcp", "udp")]
         config = {"type": "portmap", "prevResult": self._pod.result, "runtimeConfig": {"portMappings": mappings}}
-        self.docker.machine.run(_PORTMAP, stdin=json.dumps(CNI_CONFIG | config), env=self._pod.cni_variables(verb))
+        self.engine.machine.run(_PORTMAP, stdin=json.dumps(CNI_CONFIG | config), env=self._pod.cni_variables(verb))
 
 
 @dataclass
@@ -113,7 +114,7 @@ class Scene:
         return {
             "SERVER": self.server.dns_name,
             "SERVER_IPV4": self.server.ipv4,
-            "SERVER_HOST": HOSTS[self.site.dockers.index(self.server.docker)],
+            "SERVER_HOST": HOSTS[self.site.hosts.index(self.server.engine.machine)],
             "SERVER_PORT": self.server.port,
             "OWN_HOST": HOSTS[0],
             "OWN_PORT": self.client.port,
@@ -158,8 +159,10 @@ class Scene:
 class Site:
     """Starts the containers of a network when the first row needs them."""
 
-    def __init__(self, dockers, router, programs):
+    def __init__(self, dockers, router, programs, *, cleanup):
         self.dockers, self.router, self.programs = dockers, router, programs
+        self.hosts = [docker.machine for docker in dockers]
+        self._cleanup = cleanup
         self._containers, self._scenes = {}, {}
         self._ports = count(8001)
         self.dns_options = dockers[0].machine.weavemesh("dns-args").stdout.split()
@@ -179,10 +182,22 @@ class Site:
     def _run_all(self, network):
         if network == DOCKER:
             self.dockers[0]("network", "create", "wm-plain")
+        engines = self._install_podman() if network == PODMAN else self.dockers
         roles = {role: host for role, host in _ROLES.items() if network != DOCKER or host == 0}
-        return {role: self._run(network, f"wm-{network}-{role}", self.dockers[host]) for role, host in roles.items()}
+        return {role: self._run(network, f"wm-{network}-{role}", engines[host]) for role, host in roles.items()}
 
-    def _run(self, network, name, docker):
+    def _install_podman(self):
+        podmans = [self._cleanup.enter_context(podman_on(host)) for host in self.hosts]
+        for podman in podmans:
+            import_image(podman)
+            # The agent sets up Podman's network when it starts.
+            podman.machine.restart_agent()
+        # The restart must not disturb the next rows of the other networks.
+        for scene in self._scenes.values():
+            scene.wait_until_ready()
+        return podmans
+
+    def _run(self, network, name, engine):
         port = next(self._ports)
         published = (f"--publish={port}:80", f"--publish={port}:80/udp")
         options = {
@@ -190,10 +205,11 @@ class Site:
             MESH: ("--network=weavemesh", *published, *self.dns_options),
             # Docker disables IPv6 in a container that has no IPv6 network.
             POD: ("--network=none", "--sysctl=net.ipv6.conf.all.disable_ipv6=0", *self.dns_options),
+            PODMAN: ("--network=weavemesh", *published, f"--cgroup-parent=/{engine.machine.cgroup}"),
         }[network]
         volumes = (f"--volume={volume}" for volume in self.programs.volumes())
-        docker("run", "--detach", f"--name={name}", *options, *volumes, IMAGE, *_SERVER)
-        container = (PodContainer if network == POD else Container)(docker, name, dns_name=name, port=port)
+        engine("run", "--detach", f"--name={name}", *options, *volumes, IMAGE, *_SERVER)
+        container = (PodContainer if network == POD else Container)(engine, name, dns_name=name, port=port)
         container.inspect()
         return container
 
@@ -244,4 +260,4 @@ def running_site(lab, directory):
         for docker in dockers:
             import_image(docker)
             docker.wait_for_network()
-        yield Site(dockers, router, programs)
+        yield Site(dockers, router, programs, cleanup=stack)

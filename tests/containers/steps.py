@@ -22,7 +22,7 @@ def from_outside(script):
 
 def on_its_host(script):
     """Run a script on the server's host."""
-    return Steps(lambda scene: scene.run(script, on=scene.server.docker.machine))
+    return Steps(lambda scene: scene.run(script, on=scene.server.engine.machine))
 
 
 @contextmanager

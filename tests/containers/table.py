@@ -12,17 +12,26 @@ POD_ORDER = Manual(_DIFFERENCES, "glibc puts the IPv6 address of a name first")
 POD_LOCALHOST = Manual(_DIFFERENCES, "`localhost` resolves to `::1` first")
 POD_DNS_PORT = Manual(_DIFFERENCES, "to port 53")
 
+_OF_PODMAN = "reference/podman.md#differences-from-dockers-own-network"
+PODMAN_ADDRESSES = Manual(_OF_PODMAN, "`hostname -i` prints two addresses")
+PODMAN_NEW_ADDRESS = Manual(_OF_PODMAN, "gets a new address")
+PODMAN_DNS_PORT = Manual(_OF_PODMAN, "to port 53")
+
 ON_THE_BRIDGE = TWO_INTERFACES(weavemesh="bridge", compose="bridge")
-BOTH_FAMILIES = TWO_ADDRESSES(weavemesh="server server6", pod="server server6")
+BOTH_FAMILIES = TWO_ADDRESSES(weavemesh="server server6", pod="server server6") | PODMAN_ADDRESSES(
+    podman="server server6"
+)
 IPV6_FIRST = POD_ORDER(pod="server6 server")
 SEVERAL = "finds several addresses"
 MOVED = "new address"
+MOVES = NEW_ADDRESS(weavemesh=MOVED, compose=MOVED, pod=MOVED) | PODMAN_NEW_ADDRESS(podman=MOVED)
+RANDOM_PORT = POD_DNS_PORT(pod="changed") | PODMAN_DNS_PORT(podman="changed")
 
 # One line is one row.
 # fmt: off
 ROWS = (
     # A container's own address.
-    Row("hostname-i", "hostname -i | wc -w", "1", TWO_ADDRESSES(weavemesh="2", pod="2")),
+    Row("hostname-i", "hostname -i | wc -w", "1", TWO_ADDRESSES(weavemesh="2", pod="2") | PODMAN_ADDRESSES(podman="2")),
     Row("hostname-i-busybox", "busybox hostname -i | wc -w", "1"),
     Row("hostname-glibc", "glibc-lookup $(hostname) | head -1", "client", POD_ORDER(pod="client6")),
     Row("hostname-musl", "musl-lookup $(hostname) | head -1", "client"),
@@ -57,7 +66,7 @@ ROWS = (
     # NAT, with the requirements of RFC 4787: 1, 3, 8, 9, 12 and 14.
     Row("nat-one-mapping", "probe mappings $OUTSIDE:80 $OUTSIDE:3478 $OUTSIDE2:3478", "1"),
     Row("nat-keeps-port", "probe keeps_port $OUTSIDE 3478", "kept"),
-    Row("nat-keeps-port-of-dns", "probe keeps_port $OUTSIDE 53", "kept", POD_DNS_PORT(pod="changed")),
+    Row("nat-keeps-port-of-dns", "probe keeps_port $OUTSIDE 53", "kept", RANDOM_PORT),
     Row("nat-filters-other-address", "probe filtering $OUTSIDE $OUTSIDE2", "filtered"),
     Row("nat-filters-other-port", "probe filtering $OUTSIDE $OUTSIDE", "filtered"),
     Row("nat-hairpin", "probe download $OWN_HOST $OWN_PORT", "complete"),
@@ -82,7 +91,7 @@ ROWS = (
     Row("closed-port", "probe source $SERVER_IPV4 9", "refused"),
     Row("killed-server", steps.kill_server, "ends, fails"),
     Row("server-loses-power", steps.cut_power, "reset"),
-    Row("stop-and-start", steps.stop_and_start, "same address", NEW_ADDRESS(weavemesh=MOVED, compose=MOVED, pod=MOVED)),
+    Row("stop-and-start", steps.stop_and_start, "same address", MOVES),
 
     # Real clusters.
     Row("consul-starts", steps.start_consul, "runs", TWO_INTERFACES(weavemesh=SEVERAL, compose=SEVERAL)),

@@ -2,6 +2,7 @@
 
 import pytest
 
+from tests.containers.model import PODMAN
 from tests.containers.table import ROWS
 
 pytestmark = [pytest.mark.root, pytest.mark.timeout(900)]
@@ -11,7 +12,9 @@ def cases():
     for row in ROWS:
         for network, server in row.settings():
             name = f"{row.name}-{network}{'-across-hosts' * (server == 'far')}"
-            yield pytest.param(row, network, server, id=name, marks=[pytest.mark.long] * row.is_long)
+            # CI lacks micromamba, which installs Podman.
+            is_long = row.is_long or network == PODMAN
+            yield pytest.param(row, network, server, id=name, marks=[pytest.mark.long] * is_long)
 
 
 @pytest.mark.parametrize(("row", "network", "server"), list(cases()))

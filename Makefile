@@ -317,6 +317,12 @@ bench-apps: setup
 	@sh scripts/packages.sh etcd:etcd-server:etcd etcdctl:etcd-client $(POSTGRES):postgresql:postgresql wrk:wrk
 	@$(BIN)/python -m tests.bench.apps
 
+# This needs root, and micromamba for Podman 5 and its DNS server.
+.PHONY: bench-podman
+bench-podman: setup
+	@sh scripts/packages.sh /usr/lib/cni/portmap:containernetworking-plugins iptables:iptables busybox:busybox-static
+	@$(BIN)/python -m tests.bench.podman
+
 .PHONY: bench-busy-host
 bench-busy-host: setup
 	@sh scripts/packages.sh mmdebstrap:mmdebstrap iptables-legacy:iptables

@@ -379,3 +379,11 @@ def test_after_a_restart_only_missing_names_wait_for_current_documents(tmp_path)
         assert addresses(response) == ["10.32.0.20"]
 
     run_scenario(tmp_path, scenario)
+
+
+def test_podmans_own_names_are_refused_so_that_its_server_is_asked(tmp_path):
+    async def scenario(client):
+        assert (await client.ask("db.dns.podman")).rcode() == dns.rcode.REFUSED
+        assert not client.upstream.asked
+
+    run_scenario(tmp_path, scenario)

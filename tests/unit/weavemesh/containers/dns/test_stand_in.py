@@ -92,6 +92,7 @@ def test_the_program_imports_only_the_standard_library():
     ("name", "servers"),
     [
         *((name, OUTSIDE) for name in ("example.com", "www.example.com", "a.wiki.example.com", "notmesh.internal")),
+        ("db.dns.podman", []),
         *((name, OFFICE) for name in ("office.lan", "nas.office.lan")),
         *((name, None) for name in ("db", "db.web1", "mesh.internal", "a.b.mesh.internal", "wiki.example.com")),
         *((str(dns.reversename.from_address(ip))[:-1], None) for ip in ("10.32.0.1", "10.47.255.255", "fd00::1")),

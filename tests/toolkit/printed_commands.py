@@ -17,7 +17,7 @@ from weavemesh.cli.shared.parameters import given_options
 from weavemesh.config.agent_config import check
 
 PROGRAMS = frozenset(
-    {"weavemesh", "kubectl", "helm", "docker", "systemctl", "journalctl", "timedatectl", "resolvectl", "sudo"}
+    {"weavemesh", "kubectl", "helm", "docker", "podman", "systemctl", "journalctl", "timedatectl", "resolvectl", "sudo"}
     | {"ip", "ss", "wg", "nft", "conntrack", "sysctl", "firewall-cmd", "ufw", "modprobe", "lsmod", "dmesg"}
     | {f"{name}{kind}" for name in ("iptables", "ip6tables") for kind in ("", "-nft", "-legacy")}
     | {"chmod", "chown", "chattr", "lsattr", "mkdir", "rm", "mv", "df", "date", "which", "apt-get", "dnf"}

@@ -14,7 +14,7 @@ if [ "${1:-}" = long ]; then
         skopeo:skopeo mmdebstrap:mmdebstrap qemu-aarch64:qemu-user go:golang-go ffmpeg:ffmpeg ddsperf:cyclonedds-tools
         /usr/lib/python3/dist-packages/zeroconf/__init__.py:python3-zeroconf
         /usr/share/bash-completion/bash_completion:bash-completion fish:fish zsh:zsh tayga:tayga
-        node:nodejs javac:default-jdk-headless"
+        catatonit:catatonit node:nodejs javac:default-jdk-headless"
 fi
 
 # The tests start these services in namespaces. One that is installed only for them must not start on this machine.

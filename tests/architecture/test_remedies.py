@@ -162,7 +162,8 @@ NO_REMEDIES = re.compile(r"--policy observe|--admin\b|has no effect|compare them
 """These texts state what an option does."""
 FOR_PLAIN_HOSTS = re.compile(
     "to keep them|up --invitation|rotate --forget|connect --replace|compose --help|admin show` prints|still dials"
-    "|gives them to all hosts|took from the options file|#an-emptied-file|put the policy into the mesh file|engine uses CNI"
+    "|gives them to all hosts|took from the options file|#an-emptied-file|put the policy into the mesh file"
+    "|engine uses CNI"
 )
 """These texts answer a command that pods refuse, or concern only plain hosts."""
 CODE_GIVEN_LATER = {

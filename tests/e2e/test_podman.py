@@ -10,6 +10,7 @@ from tests.toolkit.changing_dns import set_resolvers
 from tests.toolkit.lab import wait_until
 from tests.toolkit.name_server import dnsmasq
 from tests.toolkit.podman import IMAGE, installed, podman_on
+from tests.toolkit.skips import require
 from tests.toolkit.systemd import systemd_machine
 
 pytestmark = [pytest.mark.root, pytest.mark.long, pytest.mark.timeout(600)]
@@ -103,6 +104,21 @@ def test_a_pod_has_the_pods_name_and_labels(site):
     assert_protected(address, friend, stranger)
 
 
+@pytest.mark.parametrize("network", ["weavemesh", "none"])
+def test_a_pod_from_a_kubernetes_file_has_its_labels(site, network):
+    require("catatonit")
+    podman, friend, stranger, _ = site
+    container = {"name": "c", "image": IMAGE, "command": ["sleep", "1000"]}
+    pod = {"metadata": {"name": "shop", "labels": {"app": "web"}}, "spec": {"containers": [container]}}
+    pod["metadata"]["annotations"] = {"io.podman.annotations.infra.name": "shop-infra"}
+    podman.machine.write_file("/run/pod.yaml", json.dumps({"apiVersion": "v1", "kind": "Pod", **pod}))
+    podman("kube", "play", f"--network={network}", "/run/pod.yaml")
+    if network == "none":
+        podman.machine.weavemesh("attach", "shop-infra", "--name=shop")
+    (address,) = wait_until(lambda: resolve(friend, "shop"), what="the pod's name")
+    assert_protected(address, friend, stranger)
+
+
 def test_a_container_stays_closed_if_its_labels_never_arrive(site):
     podman, friend, stranger, _ = site
     host = podman.machine
@@ -127,6 +143,12 @@ def test_published_ports_work_or_are_refused(site):
         wait_until(lambda: "hello" in place.run("curl", "-sm2", "192.0.2.1:8080", check=False).stdout, what="the port")  # noqa: B023
     podman("rm", "--force", "proxy")
     assert "8080" not in host.run("iptables-save").stdout
+
+    podman.start("proxy", "--publish=8080:80")
+    host.weavemesh("stop")
+    podman("rm", "--force", "proxy")
+    assert "8080" not in host.run("iptables-save").stdout + host.run("ip6tables-save").stdout
+    host.weavemesh("up")
 
     host.run("mount", "-t", "tmpfs", "wm", "/usr/lib/cni")
     refused = podman("run", "--rm", "--network=weavemesh", "--publish=8080:80", IMAGE, "ip", "link", check=False)

@@ -32,6 +32,7 @@ class _Config(Struct, rename="pascal"):
 class _Container(Struct, rename="pascal"):
     state: _State
     config: _Config
+    pod: str = ""
 
     def has_netns(self, netns: int) -> bool:
         with suppress(OSError):
@@ -48,7 +49,9 @@ def labels_of(word: str, netns: int) -> Mapping[str, str]:
         # Of the containers that share a namespace, the oldest one owns it.
         sharing = (container for container in _running() if container.has_netns(netns))
         owner = min(sharing, key=lambda container: container.state.started_at, default=None)
-        return (owner and owner.config.labels) or {}
+        if owner is None and os.path.exists(f"/proc/{word}/root/run/.containerenv"):
+            print_note("podman does not list this container, so policies see only the labels of --label")
+        return _labels(owner) if owner else {}
     if container_host.is_reachable():
         if not (named := _decoded(container_host.inspect(word))):
             remedy = "install the script `weavemesh` of the image's release on the host"
@@ -57,8 +60,23 @@ def labels_of(word: str, netns: int) -> Mapping[str, str]:
     for program in filter(shutil.which, PROGRAMS):
         for container in _decoded(_output(program, "container", "inspect", word, timeout_s=INSPECT_TIMEOUT_S)):
             if container.has_netns(netns):
-                return container.config.labels or {}
+                return _labels(container)
     return {}
+
+
+def _labels(container: _Container) -> Mapping[str, str]:
+    """Return a container's labels, together with those of its pod. Raises UserError if the pod's cannot be read."""
+    own = container.config.labels or {}
+    if not container.pod:
+        return own
+    output = _output(
+        "podman", "pod", "inspect", "--format={{json .Labels}}", container.pod, timeout_s=INSPECT_TIMEOUT_S
+    )
+    try:
+        of_pod: dict[str, str] | None = msgspec.json.decode(output or "", type=dict[str, str] | None)
+    except msgspec.DecodeError as error:
+        raise UserError("the labels of the container's pod cannot be read", remedy="check `podman pod ps`") from error
+    return (of_pod or {}) | own
 
 
 def _running() -> Iterator[_Container]:

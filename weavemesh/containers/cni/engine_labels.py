@@ -23,7 +23,11 @@ from weavemesh.mesh.directory.names import is_dns_name, is_id_of
 from weavemesh.mesh.directory.service import Directory
 
 DESCRIBE: Final = "DESCRIBE"
-"""The command with which the executable sends a container's description. It is not part of CNI."""
+"""The command with which the executable sends a container's description. It is not part of CNI.
+
+Its stdin has the output of `container inspect`, and then the labels of the container's pod, if it has one. Each is
+followed by a zero byte.
+"""
 
 _LONG_ID: Final = re.compile(r"[0-9a-f]{64}", re.ASCII)
 
@@ -45,6 +49,7 @@ class _Container(Struct, rename="pascal"):
 
     id: str
     config: _Config
+    pod: str = ""
     network_settings: _NetworkSettings | None = None
 
 
@@ -70,8 +75,12 @@ class EngineLabels:
 
     async def describe(self, call: Call) -> None:
         """Publish the description in a DESCRIBE call. Raises CniError if it is invalid."""
+        of_container, _, of_pod = call.stdin.rstrip(b"\0").partition(b"\0")
         try:
-            (container,) = msgspec.json.decode(call.stdin, type=tuple[_Container])
+            (container,) = msgspec.json.decode(of_container, type=tuple[_Container])
+            if container.pod:
+                pod_labels: dict[str, str] | None = msgspec.json.decode(of_pod, type=dict[str, str] | None)
+                container.config.labels = (pod_labels or {}) | (container.config.labels or {})
         except (msgspec.DecodeError, UnicodeError) as error:
             raise CniError(ErrorCode.DECODING_FAILURE, "the engine's description is invalid", str(error)) from error
         own = {ident: self._directory.own(ident) for ident in self._directory.pods() if f"/{container.id}/" in ident}

@@ -16,6 +16,8 @@ from weavemesh.containers.cni.request import Request
 from weavemesh.containers.cni.result import CniError, ErrorCode
 
 PROGRAMS: Final = tuple(Path(folder, "portmap") for folder in ("/opt/cni/bin", "/usr/lib/cni", "/usr/libexec/cni"))
+_NETWORK: Final = "weavemesh"
+"""The name under which the rules of all networks are kept, so that shim.c can remove them while no agent runs."""
 _REMEDY: Final = (
     "run `apt-get install containernetworking-plugins iptables` (on Fedora and RHEL: "
     "`dnf install containernetworking-plugins iptables-nft`)"
@@ -50,7 +52,7 @@ async def _run(command: str, request: Request, **more: object) -> str | None:
         "CNI_IFNAME": request.ifname,
         "CNI_PATH": str(program.parent),
     }
-    config = {"cniVersion": request.version, "name": request.network, "type": "portmap", **more}
+    config = {"cniVersion": request.version, "name": _NETWORK, "type": "portmap", **more}
     config["runtimeConfig"] = {"portMappings": request.ports}
     try:
         process = await asyncio.create_subprocess_exec(program, stdin=PIPE, stdout=PIPE, stderr=PIPE, env=environment)

@@ -61,6 +61,7 @@ enum {
     DESCRIBE_S = 300,   /* The engine may be busy, and the agent may be restarting. */
     RETRY_PAUSE_MS = 100,
     ENGINE_WORDS_MAX = 32,
+    ID_BYTES = 65,
 };
 
 struct command {
@@ -83,7 +84,7 @@ static int is_ipam;
 /* True if the executable was invoked by netavark. */
 static int is_netavark;
 /* The command that runs the engine which has caused this call, with its global options. It is empty if there is none. */
-static char *engine[ENGINE_WORDS_MAX + 4];
+static char *engine[ENGINE_WORDS_MAX + 5];
 
 static long long now_ms(void)
 {
@@ -499,18 +500,28 @@ static void find_engine(void)
     }
 }
 
-/* Replace the call's stdin with what the engine knows of the container. Return 0 on success, or -1 on failure. */
-static int inspect(void)
+/* Copy the first string that has this key, such as "\"Pod\"", from the JSON in the call's stdin. It may be empty. */
+static void copy_value(const char *key, char *to, size_t size)
 {
-    char **end = engine;
-    while (*end)
-        end++;
-    end[0] = "container", end[1] = "inspect", end[2] = getenv("CNI_CONTAINERID");
+    const char *value = strstr(frame + HEADER_BYTES + environment_bytes, key);
+    value = value ? value + strlen(key) : "";
+    value += strspn(value, " \t\r\n:");
+    value += *value == '"';
+    snprintf(to, size, "%.*s", (int)strcspn(value, "\""), value);
+}
+
+/* Run `ENGINE KIND inspect [OPTION] ID`, and append its output and a zero byte to the call's stdin. Exit on failure. */
+static void inspect(char *kind, char *option, char *id)
+{
     int ends[2], status;
     pid_t child = pipe2(ends, O_CLOEXEC) ? -1 : fork();
     if (child < 0)
-        return -1;
+        _exit(1);
     if (!child) {
+        char **end = engine;
+        while (*end)
+            end++;
+        end[0] = kind, end[1] = "inspect", end[2] = option ? option : id, end[3] = option ? id : NULL;
         alarm(DESCRIBE_S);
         dup2(ends[1], STDOUT_FILENO);
         execv(engine[0], engine);
@@ -518,9 +529,10 @@ static int inspect(void)
     }
     close(ends[1]);
     dup2(ends[0], STDIN_FILENO);
-    stdin_bytes = 0;
     read_stdin(DESCRIBE_S);
-    return waitpid(child, &status, 0) == child && !status ? 0 : -1;
+    if (waitpid(child, &status, 0) != child || status || stdin_bytes == STDIN_BYTES_MAX)
+        _exit(1);
+    frame[HEADER_BYTES + environment_bytes + stdin_bytes++] = 0;
 }
 
 /* Start a process that reports the container's labels to the agent, as soon as the engine answers. */
@@ -536,13 +548,33 @@ static void describe_later(const char *path, int netns)
         dup2(nothing, descriptor);
     is_ipam = is_netavark = 0;
     setenv("CNI_COMMAND", "DESCRIBE", 1);
+    stdin_bytes = 0;
     read_environment();
-    if (inspect())
-        _exit(1);
+    inspect("container", NULL, getenv("CNI_CONTAINERID"));
+    /* The container that has a pod's network does not always have the pod's labels. */
+    char pod[ID_BYTES];
+    copy_value("\"Pod\"", pod, sizeof pod);
+    if (*pod)
+        inspect("pod", "--format={{json .Labels}}", pod);
     deadline_ms = now_ms() + DESCRIBE_S * 1000;
     while (call_agent(path, -1, DESCRIBE_S) < 0 && now_ms() < deadline_ms)
         poll(NULL, 0, RETRY_PAUSE_MS);
     _exit(0);
+}
+
+/* Remove the published ports of a Podman container while no agent runs. Otherwise they would keep the host's ports, and
+ * could later lead to another container. portmap.py has the same directories and name. portmap finds the rules by the
+ * container's ID, but does nothing if the configuration has no port.
+ */
+static void remove_published_ports(void)
+{
+    static const char script[] =
+        "for CNI_PATH in /opt/cni/bin /usr/lib/cni /usr/libexec/cni; do [ -f $CNI_PATH/portmap ] && break; done\n"
+        "export CNI_PATH CNI_IFNAME=eth0 PATH=$PATH:/usr/sbin:/sbin\n"
+        "echo '{\"cniVersion\":\"0.4.0\",\"name\":\"weavemesh\",\"type\":\"portmap\",\"runtimeConfig\":{\"portMappings\":"
+        "[{\"hostPort\":1,\"containerPort\":1,\"protocol\":\"tcp\"}]}}' | $CNI_PATH/portmap >&2";
+    if (strstr(frame + HEADER_BYTES + environment_bytes, "\"host_port\"") && system(script))
+        dprintf(STDERR_FILENO, "weavemesh: the published ports stay until the agent starts\n");
 }
 
 /* Answer netavark's subcommand and exit, or set the variables of the CNI call that corresponds to it. */
@@ -559,14 +591,8 @@ static void translate_netavark(const char *subcommand, const char *netns)
     read_stdin(STDIN_DEADLINE_S);
     if (is_create)
         exit(write_all(STDOUT_FILENO, frame + HEADER_BYTES, stdin_bytes) != 0);
-    static const char key[] = "\"container_id\"";
-    char id[65] = "";
-    const char *value = strstr(frame + HEADER_BYTES, key);
-    if (!value)
-        fail(DECODING_FAILURE, "", "the input has no container_id");
-    value += strlen(key);
-    value += strspn(value, " \t\r\n:\"");
-    snprintf(id, sizeof id, "%.*s", (int)strcspn(value, "\""), value);
+    char id[ID_BYTES];
+    copy_value("\"container_id\"", id, sizeof id);
     setenv("CNI_CONTAINERID", id, 1);
     setenv("CNI_COMMAND", is_setup ? "ADD" : "DEL", 1);
     setenv("CNI_NETNS", netns, 1);
@@ -612,6 +638,8 @@ int main(int count, char **arguments)
         return status;
     if (command->code_if_down)
         fail(command->code_if_down, REMEDY, "no weavemesh agent at %s: %s", path, reason);
+    if (is_netavark)
+        remove_published_ports();
     const char *folder = variable("WEAVEMESH_CNI_TOMBSTONES", DEFERRED_DELETES_DEFAULT);
     const char *problem = save_deferred_delete(folder);
     if (problem)

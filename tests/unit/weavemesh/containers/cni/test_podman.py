@@ -91,9 +91,16 @@ async def test_only_a_description_with_labels_opens_the_container(tmp_path):
     networks = {"net": {"Aliases": ["WWW", ID[:12], "web", "no name"]}, "podman": {"Aliases": ["other"]}}
     described = {"Id": ID, "Config": {"Labels": {"app": "web"}}, "NetworkSettings": {"Networks": networks}}
     async with added(tmp_path) as container:
-        for output in ([], [{"Id": ID}], [described | {"Id": "cd" * 32}], [described]):
+        for output in ([], [{"Id": ID}], [described | {"Id": "cd" * 32}], [described | {"Pod": "p"}], [described]):
             assert not container.entry().is_described
             await container.cni.perform(call(DESCRIBE, json.dumps(output).encode()))
         entry = container.entry()
     assert entry.is_described and entry.labels == {"app": "web"}
     assert (entry.engine.aliases, entry.engine.other_networks) == (("www",), ("podman",))
+
+
+async def test_the_labels_of_the_containers_pod_count_too(tmp_path):
+    infra = json.dumps([{"Id": ID, "Pod": "p", "Config": {"Labels": {"own": "1"}}}])
+    async with added(tmp_path) as container:
+        await container.cni.perform(call(DESCRIBE, f'{infra}\0{{"app": "web"}}\n\0'.encode()))
+        assert container.entry().labels == {"app": "web", "own": "1"}

@@ -30,7 +30,7 @@ runtime = "runc"
 helper_binaries_dir = ["{root}/lib/podman", "{root}/libexec/podman"]
 conmon_path = ["{root}/bin/conmon"]
 """
-_STORAGE = '[storage]\ndriver = "vfs"\ngraphroot = "/var/lib/wm-podman"\nrunroot = "/run/wm-podman"\n'
+_STORAGE = '[storage]\ndriver = "vfs"\ngraphroot = "/run/wm-podman/root"\nrunroot = "/run/wm-podman/run"\n'
 _COMMAND = """#!/bin/sh
 export CONTAINERS_CONF=/etc/containers/containers.conf CONTAINERS_STORAGE_CONF=/etc/containers/storage.conf
 PODMAN_IGNORE_CGROUPSV1_WARNING=1 exec {root}/bin/podman "$@"

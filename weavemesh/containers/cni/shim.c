@@ -2,12 +2,12 @@
  *
  * Invoked as "weavemesh-ipam", it is the IPAM plugin, which allocates addresses for other plugins. Invoked as
  * "loopback", it replaces the standard plugin of that name, and needs no agent. Under any other name, it is the
- * interface plugin. Invoked with a subcommand of netavark's plugin API, it is the network driver of Podman 5, and passes
- * "setup" and "teardown" on as ADD and DEL.
+ * interface plugin. Invoked with a subcommand of netavark's plugin API, it is the network driver of Podman 5, and
+ * passes "setup" and "teardown" on as ADD and DEL.
  *
  * Podman and nerdctl send no labels, and cannot be asked while they wait for the plugin. So after their ADD, a child of
- * this process asks the engine, and reports its output in a DESCRIBE call. The agent could not ask: it runs in a sandbox
- * or a container, and does not know the engine's options.
+ * this process asks the engine, and reports its output in a DESCRIBE call. The agent could not ask: it runs in a
+ * sandbox or a container, and does not know the engine's options.
  *
  * The interface plugin and the IPAM plugin do not configure the network themselves. They handle only VERSION, unknown
  * commands and invalid variables. The agent receives the CNI_* variables, stdin, and the network namespaces, which are
@@ -83,7 +83,7 @@ static long long deadline_ms;
 static int is_ipam;
 /* True if the executable was invoked by netavark. */
 static int is_netavark;
-/* The command that runs the engine which has caused this call, with its global options. It is empty if there is none. */
+/* The command of the engine that has caused this call, with its global options. It is empty if there is none. */
 static char *engine[ENGINE_WORDS_MAX + 5];
 
 static long long now_ms(void)
@@ -475,7 +475,7 @@ static void copy_engine_options(pid_t process)
     }
 }
 
-/* Fill in `engine` if Podman or nerdctl has started this process, or has started netavark or another plugin that did. */
+/* Fill in `engine` if Podman or nerdctl has started this process, directly or through netavark or another plugin. */
 static void find_engine(void)
 {
     static char program[PATH_MAX];
@@ -571,8 +571,9 @@ static void remove_published_ports(void)
     static const char script[] =
         "for CNI_PATH in /opt/cni/bin /usr/lib/cni /usr/libexec/cni; do [ -f $CNI_PATH/portmap ] && break; done\n"
         "export CNI_PATH CNI_IFNAME=eth0 PATH=$PATH:/usr/sbin:/sbin\n"
-        "echo '{\"cniVersion\":\"0.4.0\",\"name\":\"weavemesh\",\"type\":\"portmap\",\"runtimeConfig\":{\"portMappings\":"
-        "[{\"hostPort\":1,\"containerPort\":1,\"protocol\":\"tcp\"}]}}' | $CNI_PATH/portmap >&2";
+        "echo '{\"cniVersion\":\"0.4.0\",\"name\":\"weavemesh\",\"type\":\"portmap\",\"runtimeConfig\":"
+        "{\"portMappings\":[{\"hostPort\":1,\"containerPort\":1,\"protocol\":\"tcp\"}]}}' |"
+        "$CNI_PATH/portmap >&2";
     if (strstr(frame + HEADER_BYTES + environment_bytes, "\"host_port\"") && system(script))
         dprintf(STDERR_FILENO, "weavemesh: the published ports stay until the agent starts\n");
 }

@@ -64,6 +64,8 @@ def test_a_container_has_names_the_internet_and_its_policy_through_all_restarts(
         disturb()
         address = podman.address("web")
         assert_protected(address, friend, stranger)
+        endpoint = podman.inspect("web")["NetworkSettings"]["Networks"]["weavemesh"]
+        assert_protected(endpoint["GlobalIPv6Address"], friend, stranger)
         wait_until(lambda: resolve(friend, "web") == resolve(friend, "www") == [address], what="its names")  # noqa: B023
         assert "10." in podman("exec", "web", "busybox", "nslookup", "-type=a", "friend.mesh.internal").stdout
         assert "search mesh.internal" in podman("exec", "web", "busybox", "cat", "/etc/resolv.conf").stdout

@@ -56,6 +56,8 @@ def labels_of(word: str, netns: int) -> Mapping[str, str]:
         if not (named := _decoded(container_host.inspect(word))):
             remedy = "install the script `weavemesh` of the image's release on the host"
             raise UserError(f"the labels of {word} cannot be read, so policies would not protect it", remedy=remedy)
+        if named[0].pod:
+            print_note("on this host, policies do not see the labels of the container's pod; pass them with --label")
         return named[0].config.labels or {}
     for program in filter(shutil.which, PROGRAMS):
         for container in _decoded(_output(program, "container", "inspect", word, timeout_s=INSPECT_TIMEOUT_S)):

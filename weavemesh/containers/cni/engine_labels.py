@@ -69,9 +69,10 @@ class EngineLabels:
     def _guess(self, request: Request) -> str:
         """Recognize Podman by its arguments, because an executable that release 0.6.0 has installed does not say."""
         options = request.pod_options
-        is_foreign = request.network not in manual_attachment.NETWORKS and not self._directory.is_node
-        is_podman = is_foreign and _LONG_ID.fullmatch(request.container_id) and options.label and not options.labels
-        return "podman" if is_podman else ""
+        # A pod of a kubelet looks the same if it is named after its namespace, but it has a UID.
+        if request.network in manual_attachment.NETWORKS or self._directory.is_node or options.uid:
+            return ""
+        return "podman" if _LONG_ID.fullmatch(request.container_id) and options.label and not options.labels else ""
 
     async def describe(self, call: Call) -> None:
         """Publish the description in a DESCRIBE call. Raises CniError if it is invalid."""

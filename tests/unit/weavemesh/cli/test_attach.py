@@ -5,8 +5,10 @@ import os
 
 import pytest
 
+from weavemesh.base.errors import UserError
 from weavemesh.cli.main import main
 from weavemesh.cli.shared import attaching, other_engines
+from weavemesh.linux import container_host
 
 
 def engine(folder, name, script):
@@ -74,3 +76,14 @@ def test_the_labels_of_another_engines_container_are_found(programs, word):
     with open("/proc/self/ns/net") as netns, open(os.devnull) as other:
         assert other_engines.labels_of(word, netns.fileno()) == {"app": "web"}
         assert other_engines.labels_of(word, other.fileno()) == {}
+
+
+def test_a_container_only_host_reads_the_labels_through_its_script_or_refuses(monkeypatch, capsys):
+    described = json.dumps([{"State": {"Pid": 1}, "Config": {"Labels": {"app": "web"}}, "Pod": "p"}])
+    responses = iter([(0, described), (1, "this script does not know the request inspect")])
+    monkeypatch.setenv(container_host.PIPES_VARIABLE, "/pipes")
+    monkeypatch.setattr(container_host, "_request", lambda _: next(responses))
+    assert other_engines.labels_of("web", 0) == {"app": "web"}
+    assert "labels of the container's pod" in capsys.readouterr().err
+    with pytest.raises(UserError, match="would not protect it"):
+        other_engines.labels_of("web", 0)

@@ -77,10 +77,11 @@ async def added(path, **variables):
         ({}, False),
         ({"CNI_ARGS": "K8S_POD_NAMESPACE=web;K8S_POD_NAME=web"}, False),
         ({"CNI_ARGS": "", ENGINE_VARIABLE: "nerdctl"}, False),
+        ({"CNI_ARGS": "K8S_POD_NAMESPACE=web;K8S_POD_NAME=web;K8S_POD_UID=1"}, True),
         ({"CNI_ARGS": ""}, True),
         ({"CNI_CONTAINERID": "short"}, True),
     ],
-    ids=["Podman 4", "Podman 3", "nerdctl", "no name", "ctr"],
+    ids=["Podman 4", "Podman 3", "nerdctl", "a kubelet", "no name", "ctr"],
 )
 async def test_labels_are_unknown_if_an_engine_keeps_them(tmp_path, variables, is_described):
     async with added(tmp_path, **variables) as container:

@@ -11,8 +11,8 @@ reverse, and the client's packets would pass as replies.
 """
 
 import asyncio
-from collections.abc import Callable
-from contextlib import ExitStack, suppress
+from collections.abc import AsyncIterator, Callable
+from contextlib import ExitStack, asynccontextmanager, nullcontext, suppress
 from logging import DEBUG, INFO, WARNING
 from string import ascii_lowercase
 from typing import Final
@@ -215,10 +215,8 @@ class NftTableGuard:
         before = self._applied
         if table is not None and before is not None and table.epoch == before.epoch:
             table = replace(table, name=before.name)
-            await ruleset.apply(table, before)
-            if table.marks_epoch != before.marks_epoch:
-                await self._clear_marks()
-                self._marks_are_clear = False
+            async with self._reusing_marks() if table.marks_epoch != before.marks_epoch else nullcontext():
+                await ruleset.apply(table, before)
             return table
         present = await self._present()
         if table is None:
@@ -226,6 +224,7 @@ class NftTableGuard:
                 await ruleset.remove(*present, family=self._family)
                 log(INFO, Event.KERNEL_CHANGED, action=f"removing the nftables table {self._name}")
                 await self._clear_marks()
+                self._marks_are_clear = True
             return None
         self._was_missing |= not present
         if not self._mark_mask:
@@ -240,20 +239,34 @@ class NftTableGuard:
         # the middle of a replacement leaves several tables behind, and none of them is known to be complete.
         names = (f"{self._name}-{letter}" for letter in ascii_lowercase)
         table = replace(table, name=next(name for name in names if name not in present))
-        await ruleset.create(table)
-        if present or not self._marks_are_clear:
-            await ruleset.remove(*present)
-            await self._clear_marks()
+        if present:
+            async with self._reusing_marks():
+                await ruleset.create(table)
+                await ruleset.remove(*present)
+        else:
+            await ruleset.create(table)
+            if not self._marks_are_clear:
+                await self._clear_marks()
         self._marks_are_clear = False
         return table
+
+    @asynccontextmanager
+    async def _reusing_marks(self) -> AsyncIterator[None]:
+        """Clear the marks around a change to rules whose mark may be one that earlier rules have used.
+
+        A connection that the present rules deny still has the mark of the rules that once allowed it, so clearing only
+        afterwards would let it pass for a moment. Clearing only beforehand would miss what the present rules mark.
+        """
+        await self._clear_marks()
+        yield
+        await self._clear_marks()
 
     async def _clear_marks(self) -> None:
         """Clear the conntrack marks with which earlier rules tagged accepted connections, so that the current rules
         evaluate those connections again. This takes 30 ms or more.
         """
-        if self._mark_mask and not self._marks_are_clear and kernel_features.has(kernel_features.CT_NETLINK):
+        if self._mark_mask and kernel_features.has(kernel_features.CT_NETLINK):
             await asyncio.to_thread(conntrack.clear_marks, self._mark_mask, 1 << self._mark_mask.bit_length() - 1)
-            self._marks_are_clear = True
 
     def _fail(self, error: NftablesError | OSError) -> Problem:
         self._is_applied.clear()

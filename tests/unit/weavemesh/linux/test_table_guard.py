@@ -71,15 +71,18 @@ async def running(*, takes_over=False, **settings):
 
 
 async def test_new_rules_are_complete_before_the_old_ones_go_and_then_judge_open_connections(kernel):
+    def without_old_marks(*steps):
+        return ["clear marks", *steps, "clear marks"]
+
     kernel.add_tables(f"{NAME}-a")
     async with running(mark_mask=0xF0) as guard:
-        assert await kernel.steps_for(guard, FIRST) == [f"write {NAME}-b", f"remove {NAME}-a", "clear marks"]
+        assert await kernel.steps_for(guard, FIRST) == without_old_marks(f"write {NAME}-b", f"remove {NAME}-a")
         assert await kernel.steps_for(guard, SECOND) == [f"update {NAME}-b"]
         for marks_epoch in (1, 2):
             stricter = replace(SECOND, marks_epoch=marks_epoch)
-            assert await kernel.steps_for(guard, stricter) == [f"update {NAME}-b", "clear marks"]
+            assert await kernel.steps_for(guard, stricter) == without_old_marks(f"update {NAME}-b")
         renumbered = replace(SECOND, epoch=1)
-        assert await kernel.steps_for(guard, renumbered) == [f"write {NAME}-a", f"remove {NAME}-b", "clear marks"]
+        assert await kernel.steps_for(guard, renumbered) == without_old_marks(f"write {NAME}-a", f"remove {NAME}-b")
         assert await kernel.steps_for(guard, None) == [f"remove {NAME}-a", "clear marks"]
 
 

@@ -84,8 +84,8 @@ LEFT = Reason(
 EXPIRED = Reason(
     Kind.LEASE_EXPIRED,
     "this ephemeral host has reached no permanent host for its lease, so it has stopped using its addresses",
-    "start a permanent host, or restore the connection to one; this host then rejoins by itself; if the only one was "
-    "rebuilt, run `weavemesh status` there",
+    "start a permanent host, or restore the connection to one with the help of `weavemesh why HOST`; this host then "
+    "rejoins by itself; if the only one was rebuilt, run `weavemesh status` there",
 )
 REJOINING = Reason(
     Kind.LEASE_EXPIRED,
@@ -244,6 +244,14 @@ class Allocator:
     def avoid(self, addresses: Iterable[IPv4Address]) -> None:
         """Replace the addresses that `Allocate` skips. They can still be claimed, and be given to other peers."""
         self._state.avoided = frozenset(map(int, addresses))
+
+    def set_running(self, owners: Iterable[Owner], now: float) -> None:
+        """Replace the peers whose pods are known to run although their agents are silent.
+
+        An ephemeral one among them does not count as removed when its lease ends.
+        """
+        self._now = self._clock.now = now
+        self._reclaim.absences.set_running(owners)
 
     # Queries
 

@@ -10,12 +10,15 @@ keep a rule instead. All other peers that own blocks are *permanent*.
 The ephemeral peer has therefore stopped before its blocks are reclaimed. Both sides measure durations, so their clocks
 need not agree, and the hold of `reclaim.py` covers the time in which they notice a partition.
 
+A peer whose agent is stopped cannot keep its rule. If the caller knows that its pods still run, it does not count as
+absent (`Absences.running`).
+
 An ephemeral peer neither gives blocks to a running peer nor takes any over. Its successors might not hear of such a
 transfer, and would reclaim addresses that are in use. The exception is a mesh whose permanent peers were all removed.
 Nobody reclaims anything there, and a new permanent peer can get its first block only from an ephemeral one.
 """
 
-from collections.abc import Collection
+from collections.abc import Collection, Iterable
 
 from ipam_crdt.clock import Clock
 from ipam_crdt.state import AllocatorState
@@ -128,6 +131,8 @@ class Absences:
         """The permanent peers that we cannot reach, although they have neither left nor been removed."""
         self.are_all_permanent_gone = False
         """True if each owner is ephemeral or no longer in the mesh."""
+        self.running: frozenset[Owner] = frozenset()
+        """The ephemeral peers that are known to use their addresses, whether or not they renew their leases."""
         self._complete_since = clock.now
         """Monotonic time since which no permanent peer has been missing."""
         self._lost_at: dict[Owner, float] = {}
@@ -141,6 +146,11 @@ class Absences:
                 self._lost_at[owner] = self._clock.now
             elif ring is not None and owner in ring and not self._statements.has_left(owner):
                 self._complete_since = self._clock.now
+
+    def set_running(self, owners: Iterable[Owner]) -> None:
+        """Replace `running`. A peer that drops out gets a whole lease, because its path may only be interrupted."""
+        before, self.running = self.running, frozenset(filter(self._statements.is_ephemeral, owners))
+        self.note_lost(before - self.running)
 
     def review(self, *, gone: Collection[Owner]) -> None:
         """Find the missing permanent peers. `gone` holds the owners that are no longer in the mesh."""

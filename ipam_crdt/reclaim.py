@@ -288,7 +288,8 @@ class Reclaim:
             if (declared or stated.are_non_members_gone) and not self._statements.is_silent(source):
                 gone.update(declared)
                 non_members |= stated.are_non_members_gone
-            if stated.is_ephemeral and source in self._ring and self._statements.is_silent(source):
+            may_vanish = stated.is_ephemeral and source in self._ring and source not in self.absences.running
+            if may_vanish and self._statements.is_silent(source):
                 gone.add(source)
         if non_members:
             gone.update(self._statements.non_members())

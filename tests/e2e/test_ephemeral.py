@@ -4,10 +4,18 @@ import shlex
 
 import pytest
 
-from tests.toolkit.agent import addresses_of, codes_of, notes_of, resolve, wait_until_connected, wait_until_well
+from tests.toolkit.agent import (
+    addresses_of,
+    notes_of,
+    resolve,
+    wait_for_code,
+    wait_for_only,
+    wait_until_connected,
+    wait_until_well,
+)
 from tests.toolkit.lab import wait_until
 
-pytestmark = [pytest.mark.long, pytest.mark.root, pytest.mark.timeout(900)]
+pytestmark = [pytest.mark.root, pytest.mark.timeout(900)]
 
 EPHEMERAL = "--ephemeral", "--lease", "1m"
 
@@ -32,6 +40,8 @@ def test_hosts_that_are_cut_off_stop_using_their_addresses_and_rejoin(trio):
     for machine in (one, other):
         machine.weavemesh(*line, "--lease", "1m")
     database, web, neighbour, far = server.add_pod("db"), one.add_pod("web"), one.add_pod("cache"), other.add_pod("far")
+    _, [vault, _] = one.add_container("vault")
+    one.apply_policy("policies: {closed: {for: app=vault, in: none}}")
     wait_until_connected(database, web, neighbour, far)
     former_address = addresses_of(one)[0]
 
@@ -39,21 +49,31 @@ def test_hosts_that_are_cut_off_stop_using_their_addresses_and_rejoin(trio):
     wait_until(lambda: "ephemeral" in notes_of(server), what="a note on the silent hosts")
     assert server.weavemesh("status").returncode == 0
     wait_until(lambda: "stops using its addresses" in notes_of(one), what="a warning")
-    wait_until(lambda: "lease-expired" in codes_of(one), what="the end of the lease")
+    wait_for_only("lease-expired", one, other)
     for pod in (neighbour, far):
         wait_until(lambda: not web.answers(str(pod.ipv4), seconds=1), what="no connection")  # noqa: B023
+    assert "lease has ended" in one.weavemesh("ps").stdout
     assert "lease" in one.add_netns("late").cni("ADD", check=False).stdout
 
-    wait_until(lambda: len(owners_of(server)) == 1, what="the takeover", seconds=300)
-    claim = "ipam", "claim", "printer", str(neighbour.ipv4)
-    wait_until(lambda: server.weavemesh(*claim, check=False).returncode == 0, what="the end of the hold")
+    heir = server.add_netns("heir")
+    attach = "attach", heir.name, "--address", vault
+    wait_until(lambda: not server.weavemesh(*attach, check=False).returncode, what="the takeover", seconds=400)
+    wait_until(lambda: len(owners_of(server)) == 1, what="the takeover of all blocks")
     assert server.status()["ok"]
 
     heal(server)
-    wait_until(lambda: codes_of(one) == ["address-reclaimed"], what="the host to rejoin")
+    wait_for_only("address-reclaimed", one)
     assert addresses_of(one)[0] != former_address
-    assert "lost the addresses 10." in notes_of(one) and f"web ({web.ipv4})" in notes_of(one)
-    assert not web.answers(str(neighbour.ipv4), seconds=1) and not resolve(one.add_pod("new"), "web")
+    assert f"web ({web.ipv4})" in wait_for_code(one, "address-reclaimed")["sentence"]
+    assert "restart the container" in " ".join(one.weavemesh("ps").stdout.split())
+    new = one.add_pod("new")
+    assert not web.answers(str(neighbour.ipv4), seconds=1) and not resolve(new, "web")
+    # The policy of the disconnected container does not follow its address.
+    wait_until(lambda: new.answers(vault, seconds=1), what="the new user of the address to answer")
+    assert "do not arrive" not in one.weavemesh("why", "demo/new", vault, "tcp/80").stdout
+    one.weavemesh("detach", "vault")
+    one.weavemesh("attach", "vault", "--label", "app=vault")
+    assert not new.answers(resolve(new, "vault")[0], seconds=1)
     for pod in (web, neighbour, far):
         pod.cni("DEL")
         pod.add()
@@ -61,6 +81,7 @@ def test_hosts_that_are_cut_off_stop_using_their_addresses_and_rejoin(trio):
     wait_until_well(*trio)
 
 
+@pytest.mark.long
 def test_a_partition_takes_nothing_from_a_host_that_reaches_a_permanent_one(trio):
     first, second, ephemeral = trio
     first.weavemesh("up")

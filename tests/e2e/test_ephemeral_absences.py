@@ -5,7 +5,15 @@ import shlex
 import pytest
 
 from tests.toolkit import disks
-from tests.toolkit.agent import codes_of, notes_of, share_secret, wait_for_code, wait_until_connected, wait_until_well
+from tests.toolkit.agent import (
+    codes_of,
+    notes_of,
+    share_secret,
+    wait_for_code,
+    wait_for_only,
+    wait_until_connected,
+    wait_until_well,
+)
 from tests.toolkit.lab import wait_until
 
 pytestmark = [pytest.mark.long, pytest.mark.root, pytest.mark.timeout(900)]
@@ -29,8 +37,12 @@ def test_an_agent_that_starts_after_its_lease_disconnects_its_pods_and_waits_for
     worker.weavemesh("up", "192.0.2.1", *EPHEMERAL)
     database, web, cache = server.add_pod("db"), worker.add_pod("web"), worker.add_pod("cache")
     wait_until_connected(database, web, cache)
-    worker.weavemesh("stop")
+    assert "this host is ephemeral" in worker.weavemesh("stop").stderr
+    wait_for_only("peer-unreachable", server)
+    # The addresses stay reserved for as long as the tunnel answers.
+    worker.ip("link", "set", "eth0", "down")
     wait_for_owners(server, 1)
+    worker.ip("link", "set", "eth0", "up")
     wait_until(lambda: not web.answers(str(database.ipv4), seconds=1), what="the tunnel to close")
     server.weavemesh("stop")
 

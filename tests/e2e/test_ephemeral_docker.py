@@ -4,7 +4,7 @@ from functools import partial
 
 import pytest
 
-from tests.toolkit.agent import codes_of, notes_of, resolve, wait_until_well
+from tests.toolkit.agent import codes_of, resolve, wait_for_code, wait_until_well
 from tests.toolkit.docker import IMAGE, dockerd
 from tests.toolkit.lab import wait_until
 from tests.toolkit.remedies import run_remedy
@@ -70,9 +70,9 @@ def test_containers_that_have_lost_their_addresses_work_after_a_restart(expired)
     wait_until(lambda: server.weavemesh(*claim, check=False).returncode == 0, what="the end of the hold")
     server.ip("link", "set", "eth0", "up")
     wait_until(lambda: codes_of(worker) == ["address-reclaimed"], what="the host to rejoin")
-    assert f"web ({web[0]})" in notes_of(worker)
-    [note] = [text for _, text in worker.status()["lines"] if f"exposed address {exposed}" in text]
-    exposed_now = run_remedy(worker, note).stdout.split()[0]
+    problem = wait_for_code(worker, "address-reclaimed")
+    assert f"web ({web[0]})" in problem["sentence"] and f"this host ({exposed})" in problem["sentence"]
+    exposed_now = run_remedy(worker, problem).stdout.split()[0]
     docker("restart", "web", "fixed")
     wait_until_usable(docker, database)
     assert docker.address("fixed") == FIXED and docker.address("web") != web[0]

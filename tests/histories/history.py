@@ -4,7 +4,7 @@ import time
 from contextlib import contextmanager
 from random import Random
 
-from tests.histories import restarts  # noqa: F401
+from tests.histories import leases, restarts  # noqa: F401
 from tests.histories.laws import Laws
 from tests.histories.steps import STEPS
 from tests.histories.traffic import Traffic

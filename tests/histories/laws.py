@@ -106,7 +106,7 @@ class Laws:
         if not self._model.is_whole:
             return
         ends = self._world.ends
-        names = {"db": str(ends["db"].addresses[0]), "removed": None} | self._model.names
+        names = {"db": self._address_of(ends["db"]), "removed": None} | self._model.names
         for end in (end for end in ends.values() if end.label):
             server = str(ends[end.host].addresses[0]) if end.kind == "device" else "169.254.1.1"
             may_query = self._model.may_query(end)
@@ -114,6 +114,10 @@ class Laws:
             responses = self._world.places[end.name].call(query)
             if responses != (names if may_query else {}):
                 yield f"law 1: {end.name} gets the DNS responses {responses}, but may_query is {may_query} for {names}"
+
+    def _address_of(self, end):
+        """Return the address to which the name of an end leads, if any."""
+        return None if end is None or end.name in self._model.lost else str(end.addresses[0])
 
     def _to_office_dns(self, host):
         """Return the obstacle between a host and the office's DNS server."""
@@ -129,11 +133,11 @@ class Laws:
             obstacle = self._to_office_dns(end.host)
             wanted = {SIGNED_NAME: ends["db"], OFFICE_NAME: None if obstacle else ends["printer"]}
             for name, target in list(wanted.items())[: 1 if obstacle is UNSPECIFIED else 2]:
-                address = target and str(target.addresses[0])
-                query = partial(_resolve, server, [name], seconds=ROUND_S if target else 0.1, domain="")
+                address = self._address_of(target)
+                query = partial(_resolve, server, [name], seconds=ROUND_S if address else 0.1, domain="")
                 if (found := self._world.places[end.name].call(query).get(name)) != address:
                     yield f"law 1: {end.name} gets {found} for {name}, and not {address}"
-                elif target and address not in (answer := self._why_text(end, name)):
+                elif address and address not in (answer := self._why_text(end, name)):
                     yield f"law 2: {name} is {address} for {end.name}, but `why` says: {answer}"
                 self.counts["signed names"] += 1
 
@@ -147,6 +151,10 @@ class Laws:
         running = [name for name, host in self._model.hosts.items() if host.is_running]
         problems = {name: self._world.agent(name).ask(STATUS, StatusQuery()).problems for name in running}
         for name in running:
+            if codes := self._lease_problems(name):
+                if sorted(problem.code for problem in problems[name]) != codes:
+                    yield f"law 3: {name} should report only {codes}, but reports: {[*map(str, problems[name])]}"
+                continue
             obstacle = self._model.hosts[name].config.has_dns and self._to_office_dns(name)
             others = [problem for problem in problems[name] if problem.code != "domain-server-silent"]
             is_reported, problems[name] = len(others) < len(problems[name]), others
@@ -162,6 +170,14 @@ class Laws:
             self.counts["reports"] += bool(hosts)
             if hosts and not any(problem.code in obstacle.codes for name in hosts for problem in problems[name]):
                 yield f"law 3: {obstacle.cause}, but {' and '.join(hosts)} do not report that"
+
+    def _lease_problems(self, name):
+        """Return the codes of the problems that the end of a host's lease causes there: one for each remedy."""
+        if self._model.hosts[name].is_expired:
+            return ["lease-expired"]
+        lost = [end for end in map(self._world.ends.get, self._model.lost) if end.host == name]
+        devices = ["device-blocked" for end in lost if end.kind == "device"]
+        return ["address-reclaimed", *devices] if lost else []
 
     def _transports(self, running, problems):
         if not self._model.is_whole:
@@ -182,6 +198,8 @@ class Laws:
             probe
             for probe, obstacle in self._obstacles.items()
             if obstacle is not UNSPECIFIED and probe.client.in_mesh and self._model.hosts[probe.client.host].is_running
+            # The address of a lost end belongs to another.
+            if self._model.lost.isdisjoint((probe.client.name, probe.server.name))
         ]
         self._random.shuffle(askable)
         changed = {

@@ -83,6 +83,8 @@ class Host:
     is_down: bool = False
     """Whether `down` has also removed its tunnels."""
     is_cut_off: bool = False
+    is_expired: bool = False
+    """Whether it is ephemeral, and its lease has ended."""
     is_udp_blocked: bool = False
     is_disk_full: bool = False
     has_lan: bool = False
@@ -133,6 +135,8 @@ class Model:
     mesh_file: MeshFile = field(default_factory=MeshFile)
     names: dict = field(default_factory=dict)
     """The IPv4 address for each name that was added."""
+    lost: set = field(default_factory=set)
+    """The names of the containers and devices whose addresses other hosts have taken over."""
 
     def settle(self):
         """Let each host learn what it can."""
@@ -166,7 +170,7 @@ class Model:
             return obstacle
         found = [
             obstacle
-            for rule in (self._policies, self._devices, self._path, self._firewalls)
+            for rule in (self._policies, self._leases, self._devices, self._path, self._firewalls)
             for obstacle in rule(client, server, address, protocol)
         ]
         # What the operator intends needs no report, whatever else is broken.
@@ -193,8 +197,23 @@ class Model:
             return UNSPECIFIED
         return Obstacle(f"{client.host} is down")
 
+    def _leases(self, client, server, address, _protocol):
+        for end in (client, server):
+            if not end.in_mesh:
+                continue
+            is_expired = self.hosts[end.host].is_expired
+            # A host keeps its own networks, and a Docker container its bridge.
+            is_direct = self.route(end.host, address) is None or self._local(end.host, address) is not None
+            if end.kind in ("host", "docker") and not server.in_mesh and is_direct:
+                continue
+            if is_expired or end.name in self.lost:
+                codes = ("lease-expired",) if is_expired else ("address-reclaimed", "device-blocked")
+                yield Obstacle(f"{end.name} may not use its address", codes, (end.host,))
+
     def may_query(self, client):
         """Whether the end gets responses from its host's DNS server."""
+        if client.name in self.lost:
+            return False
         if client.kind == "device":
             return not any(self._device_link(client))
         return not self._rules(client, "egress")
@@ -297,6 +316,8 @@ class Model:
     def _tunnel(self, one, other):
         if self.hosts[other].is_down:
             yield Obstacle(f"{other} is down", _UNREACHABLE, (one,))
+        elif expired := tuple(name for name in (one, other) if one != other and self.hosts[name].is_expired):
+            yield Obstacle(f"the lease of {expired[0]} has ended", ("lease-expired",), expired)
         elif one != other and (self.hosts[one].is_cut_off or self.hosts[other].is_cut_off):
             yield Obstacle(f"{one} and {other} are partitioned", _UNREACHABLE, (one, other))
         elif (
@@ -331,7 +352,7 @@ class Model:
             # The client keeps its last gateway, which needs no forwarding to answer at its own address.
             yield UNSPECIFIED
         elif not working:
-            yield Obstacle("no gateway works", ("no-gateway", "gateway-withdrawn"), (client,))
+            yield Obstacle("no gateway works", ("no-gateway", "gateway-withdrawn", "lease-expired"), (client,))
         elif not host.is_running and not (before and set(before) <= set(working)):
             yield UNSPECIFIED
 

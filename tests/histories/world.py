@@ -153,11 +153,31 @@ class World:
         """Start the containers of a host whose agent runs."""
         machine = self.machines[name]
         self.add_end(machine, name, "host", addresses_of(machine), name)
-        pod, addresses = machine.add_container(PODS[name])
-        self.add_end(pod, pod.name, "pod", addresses, name, f"app={pod.name}")
+        self._start_pod(name)
         if name == "host1":
             self.start_dockerd()
             self._start_containers()
+
+    def _start_pod(self, host):
+        pod, addresses = self.machines[host].add_container(PODS[host])
+        self.add_end(pod, pod.name, "pod", addresses, host, f"app={pod.name}")
+
+    def remove_container(self, name):
+        """Remove a container that was attached by hand."""
+        machine = self.machines[self.ends[name].host]
+        self.remove_end(name)
+        machine.weavemesh("detach", name)
+        machine.ip("netns", "delete", name)
+
+    def restart_containers(self, host):
+        self.remove_container(PODS[host])
+        self._start_pod(host)
+        for name in CONTAINERS * (host == "host1"):
+            self.machines[host].ip("netns", "delete", name)
+            self.docker("restart", "-t0", name)
+            self.places[name] = self.docker.namespace(name)
+        if host == "host1":
+            self.find_containers()
 
     def start_dockerd(self):
         self.docker = self.docker or self._daemon.enter_context(dockerd(self.machines["host1"]))

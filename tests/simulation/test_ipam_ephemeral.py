@@ -34,6 +34,30 @@ def test_a_vanished_host_is_removed_after_one_lease_and_its_addresses_are_free_a
     assert blocks & fleet.in_use(first) == blocks
 
 
+def test_a_host_whose_pods_are_known_to_run_keeps_its_addresses_until_a_lease_after_that():
+    fleet = fleet_of(permanent=1, ephemeral=1)
+    [permanent], [ephemeral] = fleet.permanent, fleet.ephemeral
+    fleet.vanish(ephemeral)
+    permanent.core.set_running([ephemeral.name], fleet.now)
+    fleet.run(5 * LEASE_S)
+    assert not permanent.core.is_gone(ephemeral.name)
+    permanent.core.set_running([], fleet.now)
+    fleet.run(0.9 * LEASE_S)
+    assert permanent.core.owned(ephemeral.name)
+    fleet.run(0.3 * LEASE_S)
+    assert not permanent.core.owned(ephemeral.name)
+
+
+def test_an_operator_can_remove_a_host_whose_pods_are_known_to_run():
+    fleet = fleet_of(permanent=1, ephemeral=1)
+    [permanent], [ephemeral] = fleet.permanent, fleet.ephemeral
+    fleet.vanish(ephemeral)
+    permanent.core.set_running([ephemeral.name], fleet.now)
+    fleet.feed(permanent, ipam_crdt.Gone(ephemeral.name))
+    fleet.run(2 * LEASE_S)
+    assert not permanent.core.owned(ephemeral.name)
+
+
 def test_hosts_that_reach_only_each_other_stop_and_later_rejoin_with_new_addresses():
     fleet = fleet_of(permanent=1, ephemeral=2)
     one, other = fleet.ephemeral

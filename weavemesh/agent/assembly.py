@@ -151,6 +151,7 @@ async def assemble(config: AgentConfig, stack: AsyncExitStack) -> Assembly:
     probes = TunnelProbes(Prober(mtus, rng=random.Random(), lineage_of=peers.lineages.of), endpoint_of=peers.chosen)
     answered = AnsweredPeers(probes, peers, folder)
     stopped = StoppedAgents(core, peers, probes)
+    stopped.changed.watch(lambda: pool.set_running(stopped.current()))
     absent_peers = AbsentPeers(mesh, peers, pool, probes, folder)
     paths = ConnectivityService(
         config,

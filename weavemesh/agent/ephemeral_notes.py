@@ -1,24 +1,26 @@
 """Tells the operator of an ephemeral host when its lease runs out, and what it has lost while it was away."""
 
 import asyncio
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from ipaddress import IPv4Network
 from logging import INFO, WARNING
 
 from ipam_crdt import Owner
 from weavemesh.base.formatting import abridged, duration
 from weavemesh.base.logs import Event, log
+from weavemesh.base.problem import Problem
 from weavemesh.base.service import Service
-from weavemesh.base.types import EXPOSED_IDENT, HOST_IDENT
+from weavemesh.base.types import DEVICE_IDENT, EXPOSED_IDENT, HOST_IDENT
 from weavemesh.containers.pods.display_names import display_name_of
+from weavemesh.mesh.control.codes import ADDRESS_RECLAIMED
 from weavemesh.mesh.host import Host
 
 NAMED_MAX = 8
-"""Maximum number of blocks or containers that a note lists."""
+"""Maximum number of blocks or containers that a message lists."""
 
 
 class EphemeralNotes(Service):
-    """Adds the notes of an ephemeral host to its status. It is idle on a permanent host."""
+    """Adds the notes and the lost addresses of an ephemeral host to its status. It is idle on a permanent host."""
 
     def __init__(self, host: Host) -> None:
         self._config, self._pool, self._directory = host.config, host.pool, host.directory
@@ -46,17 +48,30 @@ class EphemeralNotes(Service):
             blocks = abridged(self._lost_blocks, at_most=NAMED_MAX)
             outcome = "it has rejoined" if self._not_owned(self._lost_blocks) else "it has since got them back"
             yield "Note", f"this host was away for longer than its lease, and lost the addresses {blocks}; {outcome}"
-        if holders := self._disconnected():
-            yield "Note", f"disconnected from the mesh: {abridged(holders, at_most=NAMED_MAX)}"
-        if EXPOSED_IDENT in allocator.unusable() and not allocator.is_expired:
-            exposed = self._pool.address_of(EXPOSED_IDENT)
-            yield "Note", f"this host has lost its exposed address {exposed}; run `weavemesh expose` to get another one"
+        if allocator.is_expired and (holders := self._holders(allocator.unusable() - {HOST_IDENT, EXPOSED_IDENT})):
+            yield "Note", f"disconnected until this host rejoins: {holders}"
 
-    def _disconnected(self) -> list[str]:
-        """Return the containers, devices and others that may not use their addresses, each with its address."""
-        idents = self._pool.allocator.unusable() - {HOST_IDENT, EXPOSED_IDENT}
+    async def problems(self) -> Iterable[Problem]:
+        """Return one problem for all that has lost its address, except the host and the devices, which ask again."""
+        allocator = self._pool.allocator
+        lost = {ident for ident in allocator.unusable() - {HOST_IDENT} if not ident.startswith(DEVICE_IDENT)}
+        if allocator.is_expired or not lost:
+            return ()
+        sentence = f"disconnected, because this host has lost addresses while it was away: {self._holders(lost)}"
+        return (ADDRESS_RECLAIMED(sentence, remedy=", and ".join(sorted(set(map(self._remedy, lost)), reverse=True))),)
+
+    def _remedy(self, ident: str) -> str:
+        if ident == EXPOSED_IDENT:
+            return "run `weavemesh expose` again"
+        if display_name_of(ident, self._directory.own(ident)) == ident:
+            return "repeat `weavemesh ipam allocate` for each reserved address"
+        return "restart these containers, or detach and attach them, to give them new addresses"
+
+    def _holders(self, idents: Iterable[str]) -> str:
+        """List the containers, devices and others that have these idents, each with its address."""
         names = {ident: display_name_of(ident, self._directory.own(ident)) for ident in idents}
-        return sorted(f"{name} ({self._pool.address_of(ident)})" for ident, name in names.items())
+        listed = sorted(f"{name} ({self._pool.address_of(ident)})" for ident, name in names.items())
+        return abridged(listed, at_most=NAMED_MAX)
 
     def _not_owned(self, blocks: tuple[IPv4Network, ...]) -> tuple[IPv4Network, ...]:
         owned = self._pool.allocator.owned(self._owner)

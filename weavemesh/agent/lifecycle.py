@@ -29,7 +29,7 @@ from weavemesh.base.types import HOST_IDENT
 from weavemesh.mesh.connectivity.events import TunnelAlive
 from weavemesh.mesh.connectivity.probe_service import TunnelEvent, TunnelProbes
 from weavemesh.mesh.control.address_pool import AllocationRefused
-from weavemesh.mesh.control.codes import INITIAL_PEERS_DIFFER, LEFT, NO_RING
+from weavemesh.mesh.control.codes import INITIAL_PEERS_DIFFER, LEASE_EXPIRED, LEFT, NO_RING
 from weavemesh.mesh.control.mesh_merge import MeshMerge
 from weavemesh.mesh.host import Host
 from weavemesh.mesh.peers import clones
@@ -197,6 +197,9 @@ class Lifecycle(Service):
     def _report_delay(self, refusal: Problem) -> None:
         """Report why the host has no address yet. Raises UserError if a new host's targets all have another secret."""
         if self._merge.check():
+            return
+        if refusal.code == LEASE_EXPIRED.name:
+            self.readiness.step(str(refusal), refusal)
             return
         failures = self._mesh.links.failures
         if not self._pool.allocator.ready:

@@ -1,5 +1,7 @@
 """`weavemesh down` stops the agent and removes the tunnels, but keeps the host's identity and addresses."""
 
+from contextlib import suppress
+
 import click
 
 from weavemesh.agent.systemd_service import Service
@@ -16,6 +18,7 @@ from weavemesh.cli.shared.parameters import (
 )
 from weavemesh.cli.shared.plain_hosts import refuse_in_pod
 from weavemesh.cli.shared.result import Result, sentences
+from weavemesh.cli.stop import lease_warnings
 from weavemesh.containers.ipam.requests import LEAVE
 from weavemesh.linux import container_host, systemd
 
@@ -38,7 +41,11 @@ def down(cli: Invocation, *, leave: bool, state_dir: str | None, interface: str 
     installed = removal.Installed(cli, state_dir, interface)
     if not leave:
         # Containers keep their interfaces, but the interfaces are brought down so that no packet can leave unencrypted.
-        return sentences(removal.down(installed, keep_pods=True), notes=removal.notes())
+        done, notes = removal.down(installed, keep_pods=True), removal.notes()
+        # Damaged state must not make the command fail.
+        with suppress(UserError, OSError):
+            notes += lease_warnings(installed.state_dir)
+        return sentences(done, notes=notes)
     removal.refuse_foreign_files(installed.state_dir)
     if full_disk(installed.state_dir):
         # Refuse to leave the mesh on a full disk, because the agent would tear down its tunnels without being able to

@@ -20,6 +20,7 @@ from weavemesh.mesh.directory.names import in_cluster, is_id_of
 from weavemesh.mesh.directory.requests import NameStatus, ask_names, names_called
 from weavemesh.operations.status.explain import domain_of
 from weavemesh.operations.status.requests import BRIEF, STATUS
+from weavemesh.operations.status.text import DISCONNECTED, disconnected_legend
 from weavemesh.policy.stable_labels import selectable_labels
 
 _NAME: Final = Column("NAME", Cut(9, to=24, tail=5))
@@ -61,12 +62,15 @@ def ps(cli: Invocation, *, words: Sequence[str], whole_mesh: bool) -> Output:
 
 def _pods(agent: ApiClient, words: Sequence[str]) -> Result:
     named = _addresses(agent, words)
+    report = agent.ask(STATUS, BRIEF)
     pods = [
         pod
-        for pod in agent.ask(STATUS, BRIEF).pods
-        if not words or pod.addresses[0] in named or any(_matches(pod, word) for word in words)
+        for pod in report.pods
+        if not words
+        or (pod.addresses[0] in named and not pod.is_disconnected)
+        or any(_matches(pod, word) for word in words)
     ]
-    return Result(pods, [Table(COLUMNS, [row(pod) for pod in pods])])
+    return Result(pods, [Table(COLUMNS, [row(pod) for pod in pods]), *disconnected_legend(report, pods)])
 
 
 def _whole_mesh(agent: ApiClient, words: Sequence[str]) -> Result:
@@ -81,7 +85,8 @@ def _whole_mesh(agent: ApiClient, words: Sequence[str]) -> Result:
 def row(pod: PodStatus) -> tuple[Cell, ...]:
     """Return the table cells for a local pod or container."""
     container = "(device)" if pod.ident.startswith(DEVICE_IDENT) else short_container_id(pod.container_id or pod.ident)
-    return pod.pod or "-", *(*pod.addresses, "")[:2], container
+    addresses = (DISCONNECTED,) if pod.is_disconnected else pod.addresses
+    return pod.pod or "-", *(*addresses, "")[:2], container
 
 
 def _all_row(name: NameStatus) -> tuple[Cell, ...]:

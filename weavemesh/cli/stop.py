@@ -13,7 +13,8 @@ from weavemesh.cli.shared.command import Command
 from weavemesh.cli.shared.invocation import Invocation
 from weavemesh.cli.shared.planning import next_start_warnings
 from weavemesh.cli.shared.result import Result, sentences
-from weavemesh.config.kept import lapse_notes
+from weavemesh.config.agent_config import EPHEMERAL_LEASE
+from weavemesh.config.kept import lapse_notes, last_options
 from weavemesh.config.proxy import REJECTION_FILE
 
 
@@ -33,7 +34,18 @@ def stop(cli: Invocation) -> Result:
             notes = next_start_warnings(service, state_dir=state_dir, run_dir=cli.run_dir)
             if service is None:
                 notes += lapse_notes(state_dir, run_dir=cli.run_dir)
+            notes += lease_warnings(state_dir)
     return sentences(stop_agent(cli.run_dir), notes=notes)
+
+
+def lease_warnings(state_dir: Path) -> list[str]:
+    """Return a warning if this host is ephemeral, because only a running agent renews its lease."""
+    options = last_options(state_dir)
+    warning = (
+        f"warning: this host is ephemeral, and only its agent renews its lease of {options.lease or EPHEMERAL_LEASE}; "
+        "if that runs out, its containers can be cut off and lose their addresses"
+    )
+    return [warning] if options.ephemeral else []
 
 
 def stop_agent(run: Path) -> list[str]:

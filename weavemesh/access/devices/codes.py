@@ -1,6 +1,7 @@
 """Problem codes for devices."""
 
 from weavemesh.base.problem import Code
+from weavemesh.mesh.control.codes import LEASE_EXPIRED
 
 DEVICE_BLOCKED = Code(
     name="device-blocked",
@@ -8,4 +9,5 @@ DEVICE_BLOCKED = Code(
     meaning="A laptop or phone cannot connect, or cannot reach the internet, through this host.",
     cause="After a restore, the device's address may be taken.",
     remedy="Fix the cause, or remove and re-add the device.",
+    follows=(LEASE_EXPIRED,),
 )

@@ -29,6 +29,8 @@ class Device(Struct, frozen=True, kw_only=True):
     has_internet: bool = False
     dns_domain: str | None = None
     """The DNS domain that was offered to the device. None if there was none, or it was not recorded."""
+    dns_server: IPv4Address | None = None
+    """This host's mesh address when the device was added, which its file names as DNS server. None if not recorded."""
 
 
 class Saved(Struct, frozen=True, kw_only=True):

@@ -89,6 +89,11 @@ class DeviceService(Service):
         if outdated := [name for name, device in self._devices.items() if device.dns_domain not in (None, domain)]:
             effect = "--dns-domain changed, so short names" if domain else "--no-dns was given, so all names"
             yield "Note", f"the device {abridged(outdated, at_most=1)} was added before {effect} may fail there"
+        own = self._host.peers.own_address
+        moved = [name for name, device in self._devices.items() if device.dns_server not in (None, own)]
+        if moved and own and domain:
+            names = abridged(moved, at_most=1)
+            yield "Note", f"names may fail on the device {names} until you set its DNS server to this host's {own}"
         if lacking := [
             full_name for full_name, device in sorted(self._devices.items()) if _missing_networks(device, networks)
         ]:
@@ -196,6 +201,7 @@ class DeviceService(Service):
                 has_ipv6=request.has_ipv6,
                 has_internet=request.has_internet,
                 dns_domain=self._host.config.dns_domain,
+                dns_server=self._host.peers.own_address,
             )
             if failure := await self._store({**before, full_name: device}):
                 raise failure

@@ -56,12 +56,15 @@ class DeviceTunnel:
         self._kernel: Kernel | None = None
         self._admitted: dict[str, Device] = {}
         self._blocked: dict[str, Problem] = {}
+        self._own_address = host.peers.own_address
         self._reconciler = Reconciler(self._reconcile)
         self._reconciler.wake()
         host.peers.watch(self._on_peers_changed)
 
     def _on_peers_changed(self) -> None:
-        if any(map(self._has_lost_address, self._admitted.values())):
+        # The routes to the devices name this host's address, which it drops when its lease ends.
+        before, self._own_address = self._own_address, self._host.peers.own_address
+        if before != self._own_address or any(map(self._has_lost_address, self._admitted.values())):
             self._reconciler.wake()
 
     def _has_lost_address(self, device: Device) -> bool:
@@ -191,6 +194,7 @@ class DeviceTunnel:
                 tuple(map(ip_network, self._addresses.with_ipv6(device.address).all())),
             )
             for device in self._admitted.values()
+            if not self._host.peers.is_expired
         )
         networks = (network for peer in peers for network in peer.allowed_ips)
         routes = tuple(Route(network, "device", sources.get(network.version)) for network in networks)

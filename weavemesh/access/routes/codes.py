@@ -2,6 +2,7 @@
 
 from weavemesh.base import node_remedies as node
 from weavemesh.base.problem import Code
+from weavemesh.mesh.control.codes import LEASE_EXPIRED
 
 GATEWAY_WITHDRAWN = Code(
     name="gateway-withdrawn",
@@ -19,7 +20,7 @@ NO_GATEWAY = Code(
     cause="`weavemesh route list` gives the reason for each gateway. Gateways need the route too.",
     remedy="Start a gateway, repair its link to the network, or give it the route with `weavemesh apply`.",
     node_note=node.MESH_FILE,
-    follows=(GATEWAY_WITHDRAWN,),
+    follows=(GATEWAY_WITHDRAWN, LEASE_EXPIRED),
 )
 ROUTE_UNSAFE = Code(
     name="route-unsafe",

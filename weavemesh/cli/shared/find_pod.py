@@ -14,6 +14,7 @@ from weavemesh.containers.pods.requests import PodStatus
 from weavemesh.linux.interface_names import DEVICES_INTERFACE
 from weavemesh.mesh.directory.names import in_cluster, is_id_of
 from weavemesh.mesh.directory.requests import NameStatus, ask_names, names_called
+from weavemesh.operations.status.ephemeral_hosts import advice_on_disconnected
 from weavemesh.operations.status.explain import domain_of
 from weavemesh.operations.status.report import StatusReport
 from weavemesh.operations.status.requests import STATUS
@@ -42,6 +43,8 @@ def pod_of_this_host(client: ApiClient, text: str, command: tuple[str, ...]) -> 
     if pods[0].ident.startswith(DEVICE_IDENT):
         capture = f"tcpdump -i {DEVICES_INTERFACE} host {pods[0].addresses[0]}"
         raise UserError(f"{text!r} is a device, and has no interface of its own", remedy=f"run `{capture}` on its host")
+    if pods[0].is_disconnected:
+        raise UserError(f"{text!r} is disconnected", remedy=advice_on_disconnected(report))
     if pods[0].host_interface == "none":
         raise UserError(f"{text!r} has no network interface now", remedy="start it, and try again")
     return pods[0]

@@ -2,6 +2,7 @@
 
 from weavemesh.base import node_remedies as node
 from weavemesh.base.problem import Code
+from weavemesh.mesh.control.codes import LEASE_EXPIRED
 
 DNS_PORT_TAKEN = Code(
     name="dns-port-taken",
@@ -50,6 +51,7 @@ DOMAIN_SERVER_SILENT = Code(
     cause="Test the server with `dig @ADDRESS NAME`, and the path with `weavemesh why ADDRESS`.",
     remedy="Start the server, add a route to it, and allow queries from its gateway. It must not forward the domain "
     "back to the mesh.",
+    follows=(LEASE_EXPIRED,),
 )
 DNS_OVERLOAD = Code(
     name="dns-overload",

@@ -142,7 +142,7 @@ class BridgePorts:
         self._reconciler.wake()
 
     async def _reconcile(self) -> Iterable[Problem]:
-        pods = self._directory.pods()
+        pods = self._directory.pods_and_lost()
         described = {ident: pod for ident, pod in pods.items() if pod.docker}
         restricted = {ident: pod for ident, pod in described.items() if self._enforcer.restricts_egress(pod)}
         self._starting = {

@@ -66,7 +66,7 @@ class Publisher:
         self._joined_at[ident] = time.time()
 
     def _on_pods_changed(self) -> None:
-        before, self._idents = self._idents, set(self._directory.pods())
+        before, self._idents = self._idents, set(self._directory.pods_and_lost())
         self._listed &= self._idents
         for ident in before - self._idents:
             self._joined_at.pop(ident, None)
@@ -83,7 +83,7 @@ class Publisher:
         return ()
 
     async def _publish(self, running: Mapping[str, Container]) -> None:
-        self._listed = set(self._directory.pods())
+        self._listed = set(self._directory.pods_and_lost())
         members = await self._members(running)
         containers = [*running.values(), *self._containers.stopped.values()]
         networks = await _networks(members.values()) if members or any(map(project_of, containers)) else {}
@@ -91,7 +91,7 @@ class Publisher:
         # rest.
         in_mesh = (*members.values(), *(other for other in containers if _mesh_networks(other, networks)))
         self._directory.set_projects(project_names(containers, projects=map(project_of, in_mesh)))
-        for ident, pod in self._directory.pods().items():
+        for ident, pod in self._directory.pods_and_lost().items():
             if ident not in self._listed:
                 # Skip a pod that was added after the running containers were listed.
                 continue
@@ -117,7 +117,7 @@ class Publisher:
             for container in running.values()
             for endpoint in container.endpoints.values()
         }
-        attachments = filter(None, map(docker_attachment, self._directory.pods()))
+        attachments = filter(None, map(docker_attachment, self._directory.pods_and_lost()))
         members = {
             attachment.ident: running[attachment.container_id]
             for attachment in attachments

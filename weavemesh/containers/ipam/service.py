@@ -175,9 +175,9 @@ class IpamService(Service):
 
         The request may give the address itself, an ident on this host, or a name in the mesh.
         """
-        allocations = self._pool.allocator.allocations()
         address = await address_of(self._directory, self._pool, request.subject)
-        ident = next((ident for ident, held in allocations.items() if held == address), None)
+        holders = (ident for ident, held in self._pool.allocator.allocations().items() if held == address)
+        ident = next((ident for ident in holders if ident not in self._directory.lost), None)
         named = {HOST_IDENT: "this host", EXPOSED_IDENT: "this host", **await self._pod_names()}
         return self._holder(address, ident, display_name=named.get(ident or ""))
 

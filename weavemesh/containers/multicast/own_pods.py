@@ -124,7 +124,7 @@ class OwnPods:
         indexes, pods = {name: index for index, name in socket.if_nameindex()}, {}
         for ident, link in links.items():
             index, address = indexes.get(link.host_ifname), self._service.addresses.address_of(ident)
-            if index is not None and address is not None:
+            if index is not None and address is not None and not self._service.addresses.is_lost(ident):
                 known = self.by_index.get(index)
                 mtu = known.mtu if known else await asyncio.to_thread(_mtu_of, link.host_ifname)
                 pods[index] = Pod(link.host_ifname, index, mtu, address)

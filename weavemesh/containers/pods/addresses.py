@@ -149,6 +149,10 @@ class PodAddresses:
         if not self.is_reserved(ident):
             await self._pool.release(ident)
 
+    def is_lost(self, ident: str) -> bool:
+        """Return whether `ident` is a disconnected container whose address now belongs to another host."""
+        return ident in self._directory.lost
+
     def is_reserved(self, ident: str) -> bool:
         """Return whether `ident` holds the fixed address of a stopped Docker container."""
         return ident.startswith(FIXED_IDENT) and self.entry_of(ident) is None and self.address_of(ident) is not None

@@ -37,6 +37,8 @@ class PodStatus(Struct, frozen=True, kw_only=True):
     """The pod's interface on the host, or "none" if the address was allocated manually or the interface is gone."""
     container_id: str | None = None
     """The Docker container ID. None for the containers of other runtimes."""
+    is_disconnected: bool = False
+    """Whether this ephemeral host may not use the addresses, because its lease has expired or it has lost them."""
 
 
 # The timeout is long because the agent may have to request addresses from another host.

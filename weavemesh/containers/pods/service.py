@@ -82,7 +82,7 @@ class PodService(Service):
         readiness: ReadinessLog,
         mtu: int,
     ) -> None:
-        self._config, self._pool = config, pool
+        self._config, self._pool, self._directory = config, pool, directory
         self._interface, self._owner = config.interface, Owner(directory.own_name)
         self._kernel, self._routes = kernel, routes
         self._guard, self._enforcer, self._readiness = guard, enforcer, readiness
@@ -179,7 +179,7 @@ class PodService(Service):
         return tuple(
             self.addresses.with_ipv6(ipv4)
             for ident, ipv4 in allocations
-            if ident.startswith(model.WITHOUT_DEFAULT_ROUTE)
+            if ident.startswith(model.WITHOUT_DEFAULT_ROUTE) and ident not in self._directory.lost
         )
 
     async def close(self) -> None:
@@ -269,8 +269,13 @@ class PodService(Service):
 
         Pods that may not use their addresses are disconnected instead.
         """
+        is_expired = self._pool.allocator.is_expired
         if unusable := self._pool.allocator.unusable():
             await self.wiring.disconnect(unusable)
+        if not is_expired:
+            # Devices and the containers of other CNI plugins have no interface to take down, so they keep their rules.
+            kept = (DEVICE_IDENT, IPAM_PREFIX)
+            self._directory.set_lost(frozenset(ident for ident in unusable if not ident.startswith(kept)))
         try:
             await self._protect()
             # Until the policies are compiled, the kernel has those of the previous agent.

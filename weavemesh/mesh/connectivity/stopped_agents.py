@@ -85,6 +85,10 @@ class StoppedAgents:
         state = agent_state(health, is_reachable=is_reachable, reachable_since=self._reachable_since.get(name))
         return state is not AgentState.UNSUSPECTED
 
+    def current(self) -> list[PeerName]:
+        """Return the hosts whose agent is slow or stopped although their tunnel still works."""
+        return [peer for peer in self._stopped if peer in self]
+
     def stopped_s(self, peer: PeerName) -> float:
         """Return how many seconds ago a host's agent stopped, or 0 if it is running or the whole host is down."""
         health = self._probes.health(peer)

@@ -215,6 +215,10 @@ class AddressPool(Service):
         if colliding != before:
             self.changed.notify()
 
+    def set_running(self, peers: Iterable[PeerName]) -> None:
+        """Keep the addresses of these hosts reserved, because their tunnels answer although their agents do not."""
+        self.allocator.set_running(map(ipam_crdt.Owner, peers), asyncio.get_running_loop().time())
+
     def replace_allocator(self, allocator: Allocator) -> None:
         """Switch to a new allocator because this host is moving to another mesh. Pending address requests fail."""
         allocator.set_title(self._display_name)

@@ -87,17 +87,19 @@ OTHER_MESH = Code(
 ADDRESS_RECLAIMED = Code(
     name="address-reclaimed",
     severity="fault",
-    meaning="Local containers use addresses that now belong to another host, which receives their packets.",
+    meaning="Local containers use addresses that now belong to another host, which receives their packets. "
+    "An ephemeral host disconnects them.",
     cause="This host was removed or is ephemeral, and stayed silent beyond its lease. Or someone ran `weavemesh ipam "
     "yield`. `weavemesh status pods` lists the addresses.",
-    remedy="Restart these containers to give them new addresses.",
+    remedy="Restart these containers to give them new addresses. Detach and attach a network namespace, and repeat "
+    "`weavemesh expose` for an exposed address.",
     node_note=node.DELETE_POD,
 )
 LEASE_EXPIRED = Code(
     name="lease-expired",
     severity="fault",
     meaning="This ephemeral host has reached no permanent host for its lease. Others may take over its addresses, so "
-    "it has closed its tunnels and disconnected its containers.",
+    "it has closed its tunnels and disconnected its containers and devices.",
     cause="`weavemesh status targets` and `weavemesh status peers` show why no permanent host answers.",
     remedy="Start a permanent host, or restore the connection to one. This host then rejoins by itself. Only if all "
     "permanent hosts are gone for good, make this one permanent with `weavemesh set --unset ephemeral`, and restart "
@@ -114,6 +116,7 @@ BLOCK_DISPUTED = Code(
     "names first, and restart its containers in that block. If that host keeps claiming a block that its own status "
     "does not list, something else uses its key: see docs/guides/secrets.md.",
     node_note=node.DELETE_POD,
+    follows=(LEASE_EXPIRED,),
 )
 RING_LOST = Code(
     name="ring-lost",

@@ -99,6 +99,8 @@ class Directory(Service):
         """This host's entries, keyed by the ident that holds the address."""
         self._hidden: set[str] = set()
         """The idents of stopped containers."""
+        self.lost: frozenset[str] = frozenset()
+        """The idents of the disconnected containers whose addresses now belong to other hosts."""
         self._bridged: Mapping[IPAddress, Entry] | None = None
         self._running: Mapping[str, Entry] | None = None
         """Cache of this host's running pods and containers by ident. Reset to None whenever any of them changes."""
@@ -145,6 +147,7 @@ class Directory(Service):
         self.settling = Settling(peers, presence, self.host_names)
         for notifier in (self.changed, pool.changed):
             notifier.watch(self.settling.note_change)
+        pool.changed.watch(lambda: self.set_lost(self.lost))
         peers.watch(self._on_peers_changed)
         clusters.changed.watch(self._notify_all)
         mesh.watch_documents(self._on_document)
@@ -315,12 +318,22 @@ class Directory(Service):
         return tuple(self.clusters.for_policies(peer, owned))
 
     def pods(self) -> Mapping[str, Entry]:
-        """Return this host's running pods and containers by ident, including those whose labels are still unknown."""
+        """Return this host's running pods and containers by ident, including those whose labels are still unknown.
+
+        Containers that have lost their addresses are left out.
+        """
         if self._running is None:
-            idents = [ident for ident, pod in self._own.items() if pod.kind != "custom" and ident not in self._hidden]
-            entries = self.clusters.for_policies(self.own_name, map(self._own.__getitem__, idents))
-            self._running = dict(zip(idents, entries, strict=True))
+            self._running = self._running_among(ident for ident in self._own if ident not in self.lost)
         return self._running
+
+    def pods_and_lost(self) -> Mapping[str, Entry]:
+        """Return `pods`, and the containers that have lost their addresses, which can still use Docker's bridges."""
+        return {**self.pods(), **self._running_among(self._own.keys() & self.lost)} if self.lost else self.pods()
+
+    def _running_among(self, idents: Iterable[str]) -> dict[str, Entry]:
+        running = [ident for ident in idents if self._own[ident].kind != "custom" and ident not in self._hidden]
+        entries = self.clusters.for_policies(self.own_name, map(self._own.__getitem__, running))
+        return dict(zip(running, entries, strict=True))
 
     def bridged(self) -> Mapping[IPAddress, Entry]:
         """Map each Docker bridge address on this host to the directory entry of the container that has the address."""
@@ -490,6 +503,13 @@ class Directory(Service):
             self._hidden.add(ident)
             self._own_changed()
 
+    def set_lost(self, idents: frozenset[str]) -> None:
+        """Replace `lost`, once these containers are disconnected. Each counts again as soon as it has an address."""
+        lost = idents and idents & self._pool.allocator.unusable()
+        if lost != self.lost:
+            self.lost = lost
+            self._own_changed()
+
     def withdraw(self, ident: str) -> None:
         """Remove the entry for `ident` from the directory."""
         self._hidden.discard(ident)
@@ -551,7 +571,7 @@ class Directory(Service):
     def _own_entries(self) -> tuple[Entry, ...]:
         address = self._pool.address_of(HOST_IDENT)
         host = () if address is None else (Entry(address, self._nickname, "host", has_ipv6=self._host_has_ipv6),)
-        return (*host, *(entry for ident, entry in self._own.items() if self._is_running(ident, entry)))
+        return (*host, *(entry for ident, entry in self._listed() if self._is_running(ident, entry)))
 
     def _service_groups(self, entries: Sequence[Entry]) -> list[Group]:
         host = self._pool.address_of(HOST_IDENT)
@@ -559,7 +579,10 @@ class Directory(Service):
         return document.service_groups(entries, self.clusters.own_name or "") + projects
 
     def _stopped(self) -> list[Entry]:
-        return [entry for ident, entry in self._own.items() if not self._is_running(ident, entry)]
+        return [entry for ident, entry in self._listed() if not self._is_running(ident, entry)]
+
+    def _listed(self) -> Iterator[tuple[str, Entry]]:
+        return ((ident, entry) for ident, entry in self._own.items() if ident not in self.lost)
 
     def _is_running(self, ident: str, entry: Entry) -> bool:
         return (entry.is_described or entry.is_recovered) and ident not in self._hidden

@@ -3,6 +3,7 @@
 from weavemesh.base import node_remedies as node
 from weavemesh.base.problem import Code
 from weavemesh.linux import codes as linux
+from weavemesh.mesh.control.codes import LEASE_EXPIRED
 from weavemesh.policy.codes import POLICIES_OUTDATED
 
 NOT_READY = Code(
@@ -67,6 +68,7 @@ PEER_UNREACHABLE = Code(
     cause="Run `weavemesh status` on that host, and test its TCP port 6783 from here.",
     remedy="Start its agent, or open the port. If the host is gone for good, or was rebuilt and has joined again, run "
     "`weavemesh rmpeer NAME`.",
+    follows=(LEASE_EXPIRED,),
 )
 NO_TUNNEL = Code(
     name="no-tunnel",

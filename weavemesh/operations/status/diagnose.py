@@ -19,7 +19,7 @@ from weavemesh.base.own_pod import WORKLOAD, with_node_note
 from weavemesh.base.problem import Problem, without_consequences
 from weavemesh.base.types import HOST_IDENT
 from weavemesh.containers.pods.requests import PodStatus
-from weavemesh.mesh.control.codes import LEFT, NO_RING, OTHER_MESH, OWNER_UNREACHABLE
+from weavemesh.mesh.control.codes import ADDRESS_RECLAIMED, LEASE_EXPIRED, LEFT, NO_RING, OTHER_MESH, OWNER_UNREACHABLE
 from weavemesh.mesh.peers.codes import INVITE_AGAIN, NO_ROUTE_TO_HOST, WRONG_SECRET
 from weavemesh.operations.status import absent_nodes, codes, ephemeral_hosts
 from weavemesh.operations.status.namesakes import Replacements, mark_namesakes, yielding_peers
@@ -123,10 +123,12 @@ def _problems(
     agent, ipam = state.agent, state.ipam
     own = [*findings, *_agent_problems(agent)]
     causes = [*own, *_implied_causes(agent)]
+    # An ephemeral host reports its lost addresses itself, with the names of their users.
+    of_ring = [found for found in ipam.findings if not (ipam.disconnected and found.code == ADDRESS_RECLAIMED.name)]
     problems = [
         *_path_problems(state.router, members),
         *own,
-        *_ring_problems(ipam.findings, state.peers),
+        *_ring_problems(of_ring, state.peers),
         *_peer_problems(members, port=agent.port, ring_id=ipam.ring_id, causes=causes),
         *problems_after_grace(_target_problems(state, skipped={target for node in absent for target in node.targets})),
         *_ipam_problems(ipam, attached={pod.ident for pod in state.pods}, is_reported=not agent.ready),
@@ -229,6 +231,11 @@ def _coverage(live: int, others: int) -> str:
         return "no other host is connected"
     verb = "has" if others == 1 else "have"
     return f"{live} of {others} other {'host' if others == 1 else 'hosts'} {verb} a live tunnel"
+
+
+def _is_expired(agent: AgentStatus) -> bool:
+    """Return whether this host reports the end of its lease, which implies that its targets do not answer."""
+    return agent.problem is not None and agent.problem.code == LEASE_EXPIRED.name
 
 
 def _implied_causes(agent: AgentStatus) -> list[Problem]:
@@ -450,6 +457,7 @@ def _unreachable_sentence(peers: Sequence[PeerStatus], by_name: Mapping[str, Pee
     [peer] = peers
     if peer.agent_is_stopped:
         cause = "its agent does not answer, but its tunnel works"
+        cause += "; it is ephemeral, and does not renew its lease meanwhile" * peer.is_ephemeral
     elif (
         peer.tunnel == "silent"
         and peer.dial_problem is not None
@@ -510,6 +518,8 @@ def _target_problems(state: Snapshot, *, skipped: Collection[str]) -> Iterator[F
             continue
         if target.state in ("retrying", "connecting"):
             cause = target.problem or codes.TARGET_UNREACHABLE("no answer yet", remedy="")
+            if cause.code in NO_ANSWER and _is_expired(state.agent):
+                continue
             argument = shlex.quote(target.address)
             remedy = cause.remedy or with_node_note(
                 f"check that weavemesh runs there and the port is open, or run `weavemesh forget {argument}`",
@@ -537,6 +547,8 @@ def _ipam_problems(ipam: IpamStatus, *, attached: Collection[str], is_reported: 
         yield OWNER_UNREACHABLE("all hosts that own addresses are unreachable", remedy="start one of these hosts again")
     for pending in ipam.pending:
         if pending.problem is None or pending.ident in attached or (is_reported and pending.ident == HOST_IDENT):
+            continue
+        if is_reported and pending.problem.code == LEASE_EXPIRED.name:
             continue
         waits = f"has waited {duration(pending.waiting_s)}" if pending.waiting_s >= 1 else "waits"
         sentence = f"{pending.title or pending.ident} {waits} for an address: {pending.problem.sentence}"

@@ -1,10 +1,10 @@
-"""Words the notes on ephemeral hosts, whose silence is no problem."""
+"""Words the notes on ephemeral hosts, whose silence is no problem, and on the containers that they disconnect."""
 
 from collections.abc import Iterator, Sequence
 
 from weavemesh.base.formatting import abridged
 from weavemesh.operations.status.namesakes import Replacements
-from weavemesh.operations.status.report import IpamStatus, PeerStatus
+from weavemesh.operations.status.report import IpamStatus, PeerStatus, StatusReport
 
 NAMED_MAX = 4
 """Maximum number of hosts that a note names."""
@@ -15,9 +15,12 @@ not `gossip.heartbeat`.
 
 
 def silent_ephemeral_peers(peers: Sequence[PeerStatus], ipam: IpamStatus) -> list[PeerStatus]:
-    """Return the ephemeral peers that are unreachable, but do not count as removed yet."""
+    """Return the ephemeral peers that are unreachable, but do not count as removed yet.
+
+    A peer whose tunnel answers without its agent is not silent. Its containers still run, so its absence is a problem.
+    """
     removed = {gone.peer for gone in ipam.gone}
-    unreachable = (peer for peer in peers if not peer.reachable and not peer.ourselves)
+    unreachable = (peer for peer in peers if not (peer.reachable or peer.ourselves or peer.agent_is_stopped))
     return [peer for peer in unreachable if peer.is_ephemeral and peer.name not in removed]
 
 
@@ -50,6 +53,13 @@ def notes(peers: Sequence[PeerStatus], ipam: IpamStatus) -> Iterator[str]:
             "the addresses of removed ephemeral hosts stay reserved until all permanent hosts are reachable or "
             f"removed; this host waits for {awaited}"
         )
+
+
+def advice_on_disconnected(report: StatusReport) -> str:
+    """Return why this host has disconnected its containers, and what to do."""
+    if not report.agent.ready:
+        return "this ephemeral host's lease has ended; `weavemesh status` says what it needs to rejoin"
+    return "this ephemeral host has lost the address; restart the container, or detach and attach it, for a new one"
 
 
 def _listed(peers: Sequence[PeerStatus]) -> str:

@@ -299,7 +299,7 @@ def _is_disconnected(report: StatusReport, text: str, peer: PeerStatus) -> bool:
         address = IPv4Address(ip_address(text).packed[-4:])
     except ValueError:
         return peer.ourselves and any(address in report.ipam.disconnected for address in peer.addresses)
-    return str(address) in report.ipam.disconnected
+    return peer.ourselves and str(address) in report.ipam.disconnected
 
 
 def _location(text: str, peer: PeerStatus, names: Mapping[str, str]) -> str:

@@ -298,10 +298,11 @@ class StatusService(Service):
     def _pod_statuses(self, addresses: Mapping[str, IPv4Address], links: Mapping[str, PodLink]) -> Sequence[PodStatus]:
         directory = self._host.directory
         display_names = {ident: entry.display_name for ident in addresses if (entry := directory.own(ident))}
-        without_ipv6 = {ident for ident, entry in directory.pods().items() if not entry.has_ipv6}
-        ids = {ident: entry.docker.id for ident, entry in directory.pods().items() if entry.docker}
+        running, unusable = directory.pods_and_lost(), self._pool.allocator.unusable()
+        without_ipv6 = {ident for ident, entry in running.items() if not entry.has_ipv6}
+        ids = {ident: entry.docker.id for ident, entry in running.items() if entry.docker}
         pods = collect.pod_statuses(addresses, links, display_names, ula=self._pool.ula, without_ipv6=without_ipv6)
-        return tuple(replace(pod, container_id=ids.get(pod.ident)) for pod in pods)
+        return [replace(pod, container_id=ids.get(pod.ident), is_disconnected=pod.ident in unusable) for pod in pods]
 
     async def _router(self, inputs: collect.StatusInputs, findings: list[Problem]) -> RouterStatus:
         seen_as = sorted(self._paths.paths.observed.by_peer().items())

@@ -14,8 +14,10 @@ from weavemesh.base.problem import UNKNOWN, Problem
 from weavemesh.base.table import Cell, Column, Cut, Drop, Table, host_column
 from weavemesh.base.terminal import Style, Styled, is_narrow, paragraphs, wrap
 from weavemesh.containers.dns.requests import DnsStatus
+from weavemesh.containers.pods.requests import PodStatus
 from weavemesh.operations.status import report as model
 from weavemesh.operations.status.diagnose import NAMED_MAX, departed_peers, join_display_names, removed_peers
+from weavemesh.operations.status.ephemeral_hosts import advice_on_disconnected
 from weavemesh.operations.status.namesakes import is_running, yielding_peers
 from weavemesh.operations.status.report import PeerStatus, StatusReport
 from weavemesh.policy.requests import PolicyStatus
@@ -35,6 +37,8 @@ _STYLES: dict[str, Style] = {
 """The display style for each state of a control link or target."""
 _LABEL_STYLES: dict[str, Style] = {"Problem": "bad", "Remedy": "strong"}
 _NOTHING = "-"
+DISCONNECTED = Styled("disconnected", "bad")
+"""Stands in place of the addresses of a pod that may not use them."""
 _SILENT_EPHEMERAL = Styled("silent, ephemeral", "quiet")
 _TLS = ", TLS 1.3"
 
@@ -551,8 +555,19 @@ def pods(report: StatusReport) -> list[str | Table]:
         Column("INTERFACE"),
         Column("ATTACHMENT", Cut(1, to=32, tail=5), Drop(3)),
     )
-    rows = [[pod.pod or _NOTHING, _list(pod.addresses), pod.host_interface, pod.ident] for pod in report.pods]
-    return [Table(columns, rows)]
+    return [Table(columns, [_pod_row(pod) for pod in report.pods]), *disconnected_legend(report, report.pods)]
+
+
+def _pod_row(pod: PodStatus) -> list[Cell]:
+    addresses = DISCONNECTED if pod.is_disconnected else _list(pod.addresses)
+    return [pod.pod or _NOTHING, addresses, pod.host_interface, pod.ident]
+
+
+def disconnected_legend(report: StatusReport, listed: Iterable[PodStatus]) -> list[str]:
+    """Return the line below a table of pods that explains DISCONNECTED, if the table needs it."""
+    if not any(pod.is_disconnected for pod in listed):
+        return []
+    return [wrap(f"disconnected: {advice_on_disconnected(report)}") + "\n"]
 
 
 def problem_lines(problems: Iterable[Problem]) -> str:

@@ -18,6 +18,7 @@ from weavemesh.containers.ipam.requests import LOOKUP, LookupRequest
 from weavemesh.mesh.directory.model import DEVICE_LABEL, Labels
 from weavemesh.mesh.directory.requests import NameStatus, ask_names, names_called
 from weavemesh.operations.status import codes, container_dns
+from weavemesh.operations.status.ephemeral_hosts import advice_on_disconnected
 from weavemesh.operations.status.explain import domain_of, find_peer, own_cluster, peers_called, why
 from weavemesh.operations.status.report import PeerStatus, StatusReport
 from weavemesh.operations.status.requests import OBSTACLES, STATED, TRANSIT, HostQuery, ObstacleQuery
@@ -53,6 +54,8 @@ def explain(
     report = settled_status(client)
     if destination and (transit := _transit(client, start, destination)):
         return transit
+    if (lost := _lost_container(client, report, start, destination)) is not None:
+        return [printable(f"{lost} is disconnected, so packets do not arrive: {advice_on_disconnected(report)}")]
     asker = None if any(start in (peer.name, peer.nickname) for peer in report.peers) else start
     resolution = (
         resolve_destination(client, destination, client=asker, domain=domain_of(report)) if destination else None
@@ -76,6 +79,13 @@ def explain(
         )
 
     return [*on_dns, *filter(None, [resolution.source]), *_explain_replicas(destination, resolution, explained)]
+
+
+def _lost_container(client: ApiClient, report: StatusReport, start: str, destination: str | None) -> str | None:
+    """Return the end that is the name of a disconnected container of this host, and of nothing else in the mesh."""
+    names = {pod.pod for pod in report.pods if pod.is_disconnected}
+    ends = (end for end in (start, destination) if end and end in names)
+    return next((end for end in ends if not names_called(ask_names(client, end), end, domain=domain_of(report))), None)
 
 
 def _explain_connection(

@@ -342,7 +342,7 @@ class Compiler:
                 elements.setdefault(name, {})[address,] = verdict
             for interface, verdicts in pod.bridged.items():
                 for name, verdict in verdicts.items():
-                    elements[name][interface.packed,] = verdict
+                    elements.setdefault(name, {})[interface.packed,] = verdict
         bridges = tuple(dict.fromkeys(interface.network for pod in pods for interface in pod.bridged))
         maps = (
             nft.Map(name, (nft.IPV6_ADDR if name.endswith("-6") else nft.IPV4_ADDR,), nft.VERDICT, pairs)

@@ -340,7 +340,8 @@ class Enforcer(Service):
         self.denials.undescribed = self._undescribed.union(self.denials.undescribed)
         self._isolated_since = {address: self._isolated_since.get(address, time.monotonic()) for address in isolated}
         if policies.policies:
-            self._rules.set_own(own)
+            with_lost = {pod.address: pod for pod in self._directory.pods_and_lost().values()}
+            self._rules.set_own(with_lost, lost=with_lost.keys() - own.keys())
             self._rules.set_noisy(self._noisy)
             self._rules.set_resolvers(self._domains.resolvers)
         table = await asyncio.to_thread(self._rules.table) if is_new else self._rules.table()

@@ -4,10 +4,12 @@
 that `weavemesh.linux.nftables.ruleset` can compute the difference quickly.
 """
 
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterator, Mapping, Sequence
 from ipaddress import IPv4Address, IPv4Network, ip_address
 from math import inf
 from typing import Final, assert_never
+
+from msgspec.structs import replace
 
 from gossip import PeerName
 from weavemesh.base.types import IPAddress, IPNetwork
@@ -45,6 +47,7 @@ class PolicyRules:
         self.is_enforced = is_enforced
         self._compiler = Compiler(Policies(), (), is_enforced=is_enforced)
         self._own: Mapping[IPv4Address, Entry | None] = {}
+        self._lost: Collection[IPv4Address] = frozenset()
         self._pods: dict[IPv4Address, PodChains] = {}
         self._host = HostChains()
         self._is_compiled = True
@@ -126,15 +129,16 @@ class PolicyRules:
         """Replace a host's pods at some addresses. See `MemberSets.change_pods`."""
         return self._members.change_pods(peer, changed, work_max=work_max, with_costly=with_costly)
 
-    def set_own(self, own: Mapping[IPv4Address, Entry | None]) -> None:
+    def set_own(self, own: Mapping[IPv4Address, Entry | None], *, lost: Collection[IPv4Address] = frozenset()) -> None:
         """Set the local pods. `own` maps each pod's address to its directory entry.
 
-        The entry is None if nothing is known about the pod, which is then isolated.
+        The entry is None if nothing is known about the pod, which is then isolated. The addresses in `lost` now belong
+        to other hosts, so the rules of their pods apply only on Docker's bridges.
         """
-        if own != self._own:
+        if own != self._own or lost != self._lost:
             # A new pod that reuses the address of a removed pod must not inherit its connections.
-            self._is_stricter |= not self._own.items() <= own.items()
-            self._own = dict(own)
+            self._is_stricter |= not self._own.items() <= own.items() or lost != self._lost
+            self._own, self._lost = dict(own), lost
             self._is_compiled = False
 
     def set_resolvers(self, resolvers: frozenset[IPAddress]) -> None:
@@ -151,7 +155,9 @@ class PolicyRules:
         """Return the desired table, or None if no policy applies to a local pod."""
         if not self._is_compiled:
             self._pods = {address: self._pod(address, entry) for address, entry in self._own.items()}
-            self._host = self._compiler.host(self._pods.values())
+            self._host = self._compiler.host(
+                [replace(pod, verdicts={}) if address in self._lost else pod for address, pod in self._pods.items()]
+            )
             self._is_compiled = True
             self._chains, self._maps = (), ()
             self._sets = {name: self._sets.get(name) or self._sets_of(name) for name in self._host.sets}

@@ -32,3 +32,10 @@ def test_an_invitation_has_the_option_only_in_its_line(plain_host):
     assert "weavemesh up --invitation wmi1-sample --ephemeral" in plain_host.run("invite", "--ephemeral")
     assert plain_host.asked == [(INVITE, InviteRequest(uses=1, expires_s=3600))]
     plain_host.run("invite", "--ephemeral", "--revoke", status=2)
+
+
+def test_stop_warns_of_the_lease_only_on_an_ephemeral_host(plain_host):
+    plain_host.run("up", "host1")
+    assert "lease" not in plain_host.run("stop")
+    plain_host.run("up", "--ephemeral", "--lease=5m")
+    assert "only its agent renews its lease of 5m" in " ".join(plain_host.run("stop").split())

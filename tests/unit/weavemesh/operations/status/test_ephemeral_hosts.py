@@ -4,6 +4,9 @@ from msgspec.structs import replace
 
 from tests.unit.weavemesh import sample
 from tests.unit.weavemesh.operations.status.reports import report_of
+from weavemesh.access.routes.codes import NO_GATEWAY
+from weavemesh.containers.pods.requests import PodStatus
+from weavemesh.mesh.control.codes import LEASE_EXPIRED
 from weavemesh.operations.metrics.families import families
 from weavemesh.operations.status import text
 from weavemesh.operations.status.explain import why
@@ -30,6 +33,19 @@ def test_a_silent_host_is_a_note_until_it_is_removed():
     silent, removed = report_with(), report_with(gone=GONE)
     assert silent.ok and "n3 is silent" in notes_of(silent)
     assert removed.ok and not notes_of(removed)
+
+
+def test_a_host_whose_tunnel_answers_without_its_agent_is_a_problem():
+    report = report_of(peers=[OURS, SECOND, replace(SILENT, tunnel="live", agent_is_stopped=True)])
+    [problem] = report.problems
+    assert problem.code == "peer-unreachable" and "does not renew its lease" in problem.sentence
+    assert not notes_of(report)
+
+
+def test_an_expired_lease_is_one_problem():
+    agent = replace(sample.agent_status(), ready=False, problem=LEASE_EXPIRED("it has expired", remedy="wait"))
+    report = report_of(agent=agent, peers=[OURS, sample.lost_peer()], findings=[NO_GATEWAY("none works", remedy="")])
+    assert [problem.code for problem in report.problems] == ["lease-expired"]
 
 
 def test_runners_with_one_name_are_counted_and_named_once():
@@ -72,6 +88,17 @@ def test_why_says_that_a_disconnected_container_gets_no_packets():
     report = report_with(disconnected=("10.32.0.2",))
     assert "do not arrive" in why(report, "10.32.0.3", "10.32.0.2")[0]
     assert "do not arrive" not in str(why(report, "10.32.0.3", OURS.nickname))
+
+
+def test_why_takes_a_lost_address_for_that_of_its_new_owner():
+    address = SECOND.addresses[0]
+    assert "do not arrive" not in str(why(report_with(disconnected=(address,)), "10.32.0.3", address))
+
+
+def test_the_list_of_pods_marks_those_that_are_disconnected():
+    pod = PodStatus(ident="web", pod="web", addresses=("10.32.0.2",), host_interface="wmv1", is_disconnected=True)
+    table, legend = text.pods(replace(report_of(), pods=(pod,)))
+    assert text.DISCONNECTED in table.rows[0] and "restart the container" in " ".join(legend.split())
 
 
 def test_a_silent_host_has_no_series_and_raises_no_alert():

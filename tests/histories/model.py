@@ -202,9 +202,8 @@ class Model:
             if not end.in_mesh:
                 continue
             is_expired = self.hosts[end.host].is_expired
-            # A host keeps its own networks, and a Docker container its bridge.
-            is_direct = self.route(end.host, address) is None or self._local(end.host, address) is not None
-            if end.kind in ("host", "docker") and not server.in_mesh and is_direct:
+            # Outside the mesh, a host needs no mesh address, and a Docker container uses its bridge for IPv4.
+            if not server.in_mesh and (end.kind, address.version) in (("host", 4), ("host", 6), ("docker", 4)):
                 continue
             if is_expired or end.name in self.lost:
                 codes = ("lease-expired",) if is_expired else ("address-reclaimed", "device-blocked")

@@ -55,6 +55,10 @@ rules:
   - apiGroups: [policy.networking.k8s.io]
     resources: [clusternetworkpolicies]
     verbs: [list, watch]
+  # list: `weavemesh status` reports policies of these kinds, because the agent does not enforce them.
+  - apiGroups: [policy.networking.k8s.io]
+    resources: [adminnetworkpolicies, baselineadminnetworkpolicies]
+    verbs: [list]
   # list: policies with domains need the address of the cluster's DNS. `weavemesh why` accepts the names of Services.
   - apiGroups: [""]
     resources: [services]

@@ -32,6 +32,7 @@ from weavemesh.base.own_pod import NODE_VARIABLE
 from weavemesh.base.state_directory import StateDirectory
 from weavemesh.base.types import Endpoint
 from weavemesh.config.agent_config import AgentConfig, check
+from weavemesh.config.node_options import refuse_on_node
 from weavemesh.config.options import Options
 from weavemesh.config.variables import reject_misspelt_mesh_options
 from weavemesh.credentials.cluster_secret import ClusterSecret
@@ -97,7 +98,7 @@ def run_on_node(
     (`weavemesh.agent.fresh_start`). Raises UserError if the agent cannot start.
     """
     node, namespace = _required(environment, NODE_VARIABLE), _required(environment, NAMESPACE)
-    _refuse_ephemeral(options)
+    refuse_on_node(options)
     config = check(options, state_dir=folders.state, run_dir=folders.run, environment=environment)
     ClusterSecret.load(config.secret_file, environment=dict(environment), force=config.force_weak_secret)
     health_addr = _health_addr(environment.get(HEALTH_ADDR))
@@ -171,15 +172,6 @@ def run_on_node(
     if node_controller.restart_reason == "stuck" and node_controller.obstacle is not None:
         raise UserError.of(node_controller.obstacle)
     return restart(node_controller.restart_reason)
-
-
-def _refuse_ephemeral(options: Options) -> None:
-    if options.ephemeral:
-        raise UserError(
-            "a node cannot be ephemeral, because it is removed when its Node object is deleted",
-            remedy="remove WEAVEMESH_EPHEMERAL from the DaemonSet",
-            exit_status=2,
-        )
 
 
 def _try_install(installer: Installer) -> UserError | None:

@@ -184,7 +184,7 @@ class AgentUpdates:
         problems = (
             self._policies_outdated(),
             self._exports_outdated(),
-            self._policy_versions.problem,
+            *self._policy_versions.problems,
             self._resolvers.problem() if self._resolvers.needed.is_set() else None,
             self._collision,
             self._api_server_check.problem,

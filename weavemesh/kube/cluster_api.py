@@ -127,6 +127,15 @@ def cluster_network_policies(version: str) -> Resource:
 
 
 CLUSTER_NETWORK_POLICIES: Final = cluster_network_policies(POLICY_VERSION)
+ADMIN_POLICY_VERSION: Final = "v1alpha1"
+ADMIN_POLICIES: Final = {
+    kind: Resource(f"/apis/{POLICY_GROUP}/{ADMIN_POLICY_VERSION}/{plural}", is_optional=True)
+    for kind, plural in (
+        ("AdminNetworkPolicy", "adminnetworkpolicies"),
+        ("BaselineAdminNetworkPolicy", "baselineadminnetworkpolicies"),
+    )
+}
+"""The predecessors of ClusterNetworkPolicy, by kind. They exist only in this version."""
 
 
 def pods_on(node: str) -> Resource:

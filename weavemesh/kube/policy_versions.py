@@ -1,59 +1,95 @@
-"""Detects ClusterNetworkPolicies that the API server serves only in a version that this release cannot read.
+"""Detects the cluster's policies that this release cannot read, and that are therefore not enforced.
 
-Such a cluster answers a request for the supported version with the same 404 as a cluster that lacks the
-CustomResourceDefinition.
+These are AdminNetworkPolicies and BaselineAdminNetworkPolicies, and ClusterNetworkPolicies that are served only in an
+unsupported version. A request for the supported version then gets the same 404 as in a cluster without the
+CustomResourceDefinition (CRD).
 """
 
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Collection
 from contextlib import suppress
 from typing import Final
 
+from weavemesh.base.formatting import abridged
+from weavemesh.base.logs import Event, FailureLog
 from weavemesh.base.problem import Problem
 from weavemesh.kube import cluster_api
-from weavemesh.kube.cluster_api import POLICY_GROUP, POLICY_VERSION, Cluster, ClusterError, Missing, jittered
+from weavemesh.kube.cluster_api import POLICY_GROUP, POLICY_VERSION, Cluster, ClusterError, Forbidden, Missing, jittered
 from weavemesh.kube.informer import Informer
-from weavemesh.policy.codes import POLICY_VERSION_UNSUPPORTED
+from weavemesh.kube.objects import meta_of
+from weavemesh.policy.codes import ADMIN_POLICY_IGNORED, POLICY_VERSION_UNSUPPORTED
 
 CHECK_S: Final = 30.0
-"""How often to ask the API server which versions of ClusterNetworkPolicy it serves. No request is sent while it serves
-the version that this release reads.
+"""How often to ask the API server which versions of the policy API group it serves. In a cluster without the group's
+CRDs, this is the only request.
 """
+NAMED_MAX: Final = 5
+"""Maximum number of ignored policies that a problem names."""
 
 
 class PolicyVersions:
-    """Checks which versions of the ClusterNetworkPolicy API are served. Call `run` in a dedicated thread."""
+    """Checks which kinds and versions of the policy API group are in use. Call `run` in a dedicated thread."""
 
     def __init__(
         self, connected: Callable[[], Cluster], changed: Callable[[], None], *, informer: Informer[bytes]
     ) -> None:
-        """`connected` returns the API server client or raises ClusterError. `changed` is called when `problem` changes.
+        """`connected` returns the API server client or raises ClusterError. `changed` is called when `problems` change.
 
-        `informer` is the informer that watches the policies in the supported version.
+        `informer` is the informer that watches the ClusterNetworkPolicies in the supported version.
         """
         self._connected, self._changed, self._informer = connected, changed, informer
-        self.problem: Problem | None = None
+        self._refusals = FailureLog(Event.CLUSTER_FAILED)
+        self.problems: tuple[Problem, ...] = ()
 
     def run(self) -> None:
-        """Periodically look for ClusterNetworkPolicies in an API version that this release cannot read. Never returns.
+        """Periodically look for policies that this release cannot read. Never returns.
 
         If a request fails, the last result is kept, because the informers report the failure.
         """
         while True:
             with suppress(ClusterError):
-                problem = _unread_policies(self._connected()) if self._informer.is_missing else None
-                if problem != self.problem:
-                    self.problem = problem
+                if (problems := self._check(self._connected())) != self.problems:
+                    self.problems = problems
                     self._changed()
             time.sleep(jittered(CHECK_S))
 
+    def _check(self, cluster: Cluster) -> tuple[Problem, ...]:
+        versions = cluster.versions(POLICY_GROUP)
+        problems = [_unread_policies(cluster, versions) if self._informer.is_missing else None]
+        if cluster_api.ADMIN_POLICY_VERSION in versions:
+            try:
+                problems.append(_admin_policies(cluster))
+                self._refusals.succeeded()
+            except Forbidden as error:
+                # The manifests up to 0.6.0 lack the permission. It is no problem, because there may be no such policy.
+                self._refusals.failed(f"looking for AdminNetworkPolicies: {error}; {error.remedy}")
+        return tuple(filter(None, problems))
 
-def _unread_policies(cluster: Cluster) -> Problem | None:
-    """Return a problem if the cluster has policies in an unsupported version.
+
+def _admin_policies(cluster: Cluster) -> Problem | None:
+    """Return a problem if the cluster has policies of the kinds that ClusterNetworkPolicy has replaced.
 
     Raises ClusterError if a request fails.
     """
-    for version in cluster.versions(POLICY_GROUP):
+    names: list[str] = []
+    for kind, resource in cluster_api.ADMIN_POLICIES.items():
+        # Each kind has a CRD of its own. The version 0 lets the API server respond from its cache.
+        with suppress(Missing):
+            names += sorted(f"{kind}/{meta_of(item).name}" for item in cluster.list(resource, not_older_than="0").items)
+    if not names:
+        return None
+    return ADMIN_POLICY_IGNORED(
+        f"policies of a kind that weavemesh does not enforce deny nothing: {abridged(names, at_most=NAMED_MAX)}",
+        remedy="rewrite each as a ClusterNetworkPolicy (docs/guides/network-policy.md), and then delete it",
+    )
+
+
+def _unread_policies(cluster: Cluster, versions: Collection[str]) -> Problem | None:
+    """Return a problem if the cluster has ClusterNetworkPolicies in an unsupported version.
+
+    Raises ClusterError if a request fails.
+    """
+    for version in versions:
         # Ignore a 404, because a version of the API group may contain only other kinds, such as AdminNetworkPolicy.
         with suppress(Missing):
             if version != POLICY_VERSION and cluster.list(cluster_api.cluster_network_policies(version)).items:

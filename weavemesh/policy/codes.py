@@ -27,6 +27,15 @@ POLICY_VERSION_UNSUPPORTED = Code(
     cause="`kubectl get crd clusternetworkpolicies.policy.networking.k8s.io -o yaml` shows the served versions.",
     remedy="Install a CustomResourceDefinition that serves v1alpha2, or upgrade weavemesh.",
 )
+ADMIN_POLICY_IGNORED = Code(
+    name="admin-policy-ignored",
+    severity="open",
+    meaning="The cluster has an AdminNetworkPolicy or a BaselineAdminNetworkPolicy. weavemesh does not enforce these "
+    "kinds, so their `Deny` rules deny nothing. NetworkPolicies and ClusterNetworkPolicies are still enforced.",
+    cause="`kubectl get adminnetworkpolicies` and `kubectl get baselineadminnetworkpolicies` list them.",
+    remedy="Install the CustomResourceDefinition of their successor, ClusterNetworkPolicy. Rewrite each policy in that "
+    "kind, as docs/guides/network-policy.md describes, and then delete the old object.",
+)
 RULE_INEFFECTIVE = Code(
     name="rule-ineffective",
     severity="warning",

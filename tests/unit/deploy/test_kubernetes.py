@@ -58,7 +58,8 @@ def test_the_generated_files_are_up_to_date():
 
 def test_the_schema_of_the_chart_has_the_present_values_and_options():
     generator = runpy.run_path(str(KUBERNETES / "values_schema.py"))
-    assert generator["PATH"].read_text() == generator["generated"](), "run deploy/kubernetes/values_schema.py"
+    for path, text in generator["generated"]().items():
+        assert path.read_text() == text, "run deploy/kubernetes/values_schema.py"
 
 
 def test_the_plugin_finds_the_agents_and_no_other_pods():

@@ -8,6 +8,7 @@ import click
 
 from weavemesh.base.errors import UserError
 from weavemesh.cli.shared.command import Command, options_of
+from weavemesh.config import node_options
 
 _SIMILARITY_MIN: Final = 0.7
 """Accepts two swapped letters in a word of four. With difflib's default, `unset` would be taken for `reset`."""
@@ -23,6 +24,10 @@ def usage_error(error: click.UsageError, *, program: str) -> UserError:
     if context is None:
         return UserError(error.format_message().rstrip("."), remedy=f"see `{program} --help`", exit_status=2)
     remedy = f"see `{context.command_path} --help`"
+    if isinstance(error, click.NoSuchOption) and context.command.name == "manifest":
+        name = error.option_name.removeprefix("--").replace("-", "_")
+        if reason := (node_options.REFUSED | node_options.IGNORED).get(name):
+            return UserError(f"{error.option_name} is refused: {reason}", remedy="leave it out", exit_status=2)
     if isinstance(error, click.MissingParameter) and isinstance(context.command, Command):
         example = context.command.example.splitlines()[0]
         remedy = f"write it like `{program} {example}`; {remedy}"

@@ -12,8 +12,7 @@ image: ghcr.io/weavemesh/weavemesh:0.7.0
 imagePullSecrets: []
 
 # Options of `weavemesh up` without the dashes, such as ipalloc-range: 10.64.0.0/12. A switch is true or false, and an
-# option that can be repeated takes a list. Helm 4 refuses datapath and metrics-addr here, because the chart sets their
-# variables too: use extraEnv and metricsAddr.
+# option that can be repeated takes a list. Those that a node cannot take, such as ephemeral, are refused.
 options: {}
 
 # Where all nodes reach the API server without the mesh: HOST or HOST:PORT (default port: 6443), or the https:// URL from
@@ -31,7 +30,7 @@ cni:
   binDir: /opt/cni/bin
   confDir: /etc/cni/net.d
 
-# Address and port of the metrics on each node, or none.
+# Address and port of the metrics on each node, or none. options.metrics-addr takes precedence.
 metricsAddr: 0.0.0.0:6782
 # The TCP port at 127.0.0.1 where each agent answers the kubelet's probes.
 healthPort: 6788

@@ -22,7 +22,7 @@ def test_codes_that_mean_open_access():
         *("admin-key-differs", "admin-key-missing", "host-too-old"),
         *("revision-behind", "revision-missing", "revision-overridden"),
         *("policies-outdated", "policy-host-ambiguous", "policy-host-unknown"),
-        *("policy-invalid", "policy-version-unsupported"),
+        *("admin-policy-ignored", "policy-invalid", "policy-version-unsupported"),
         *("bridge-unguarded", "domains-bypassed", "egress-bypassed", "kube-proxy-ipvs"),
         *("boot-guard-failed", "node-address-skipped", "route-unsafe"),
         *("firewall-unreadable", "kernel-feature-missing", "leftovers-stay", "nftables-failed"),

@@ -46,7 +46,9 @@ missing after `helm upgrade --reuse-values` from an older chart.
 {{- define "weavemesh.variables" -}}
   {{- $variables := dict -}}
   {{- range $name, $value := .Values.options -}}
-    {{- $_ := set $variables (print "WEAVEMESH_" ($name | upper | replace "-" "_")) (include "weavemesh.text" $value) -}}
+    {{- if not (kindIs "invalid" $value) -}}
+      {{- $_ := set $variables (print "WEAVEMESH_" ($name | upper | replace "-" "_")) (include "weavemesh.text" $value) -}}
+    {{- end -}}
   {{- end -}}
   {{- with include "weavemesh.text" .Values.apiServer -}}
     {{- $variables = merge $variables (include "weavemesh.apiServer" . | fromJson) -}}
@@ -65,4 +67,43 @@ missing after `helm upgrade --reuse-values` from an older chart.
     {{- fail "an option has the private admin key: give options.admin what `weavemesh admin show` prints" -}}
   {{- end -}}
   {{- toJson $variables -}}
+{{- end -}}
+
+{{- /* The same with the entries of extraEnv that have a literal value. */ -}}
+{{- define "weavemesh.allVariables" -}}
+  {{- $variables := include "weavemesh.variables" . | fromJson -}}
+  {{- range .Values.extraEnv -}}
+    {{- if hasKey . "value" }}{{ $_ := set $variables .name (include "weavemesh.text" .value) }}{{ end -}}
+  {{- end -}}
+  {{- toJson $variables -}}
+{{- end -}}
+
+{{- /* The address of the metrics. The option metrics-addr takes precedence over the value metricsAddr. */ -}}
+{{- define "weavemesh.metricsAddr" -}}
+  {{- include "weavemesh.text" (dig "WEAVEMESH_METRICS_ADDR" .Values.metricsAddr (include "weavemesh.variables" . | fromJson)) -}}
+{{- end -}}
+
+{{- /* Fails if a node cannot take one of the variables. No message quotes a value, because it may be a secret. */ -}}
+{{- define "weavemesh.refuseVariables" -}}
+  {{- $options := include "weavemesh.variables" . | fromJson -}}
+  {{- $variables := include "weavemesh.allVariables" . | fromJson -}}
+  {{- range $name, $rule := (.Files.Get "restrictions.json" | fromJson).refused -}}
+    {{- $accepted := replace "NAMESPACE" (toString $.Values.namespace) $rule.accepted -}}
+    {{- /* A value may refer to another variable, which only the kubelet resolves. */ -}}
+    {{- $value := get $variables $name -}}
+    {{- if not (or (regexMatch $accepted $value) (contains "$(" $value)) -}}
+      {{- $option := trimPrefix "WEAVEMESH_" $name | lower | replace "_" "-" -}}
+      {{- $source := hasKey $options $name | ternary (print "options." $option) (print $name " in extraEnv") -}}
+      {{- fail (printf "%s is refused: %s" $source $rule.message) -}}
+    {{- end -}}
+  {{- end -}}
+  {{- if and $variables.WEAVEMESH_INITIAL_PEERS (include "weavemesh.joins" .) -}}
+    {{- fail "options.initial-peers is refused: a cluster that joins a mesh never creates one; remove it" -}}
+  {{- end -}}
+{{- end -}}
+
+{{- /* Not empty if the cluster joins an existing mesh. */ -}}
+{{- define "weavemesh.joins" -}}
+  {{- $observer := get (include "weavemesh.allVariables" . | fromJson) "WEAVEMESH_OBSERVER" -}}
+  {{- if has ($observer | trim | lower) (list "1" "yes" "true" "on") }}yes{{ end -}}
 {{- end -}}

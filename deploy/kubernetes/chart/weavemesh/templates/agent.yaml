@@ -55,42 +55,46 @@ spec:
           command: [weavemesh, kubernetes, agent]
           # `kubectl describe pod` then shows why it has failed. On some clusters, `kubectl logs` needs this network.
           terminationMessagePolicy: FallbackToLogsOnError
-          {{- $extra := list }}
-          {{- range .Values.extraEnv }}{{ $extra = append $extra .name }}{{ end }}
+          {{- include "weavemesh.refuseVariables" . }}
+          {{- $variables := include "weavemesh.variables" . | fromJson }}
+          {{- $given := keys $variables }}
+          {{- range .Values.extraEnv }}{{ $given = append $given .name }}{{ end }}
           env:
-            {{- if not (has "WEAVEMESH_NODE_NAME" $extra) }}
+            {{- if not (has "WEAVEMESH_NODE_NAME" $given) }}
             - name: WEAVEMESH_NODE_NAME
               valueFrom:
                 fieldRef:
                   fieldPath: spec.nodeName
             {{- end }}
-            {{- if not (has "WEAVEMESH_POD_NAMESPACE" $extra) }}
+            {{- if not (has "WEAVEMESH_POD_NAMESPACE" $given) }}
             - name: WEAVEMESH_POD_NAMESPACE
               valueFrom:
                 fieldRef:
                   fieldPath: metadata.namespace
             {{- end }}
-            {{- if not (has "WEAVEMESH_PROC_SYS" $extra) }}
+            {{- if not (has "WEAVEMESH_PROC_SYS" $given) }}
             # The agent changes network settings of the host here, because /proc/sys of a container is read-only.
             - name: WEAVEMESH_PROC_SYS
               value: /host/proc/sys
             {{- end }}
-            {{- if not (has "WEAVEMESH_DATAPATH" $extra) }}
+            {{- if not (has "WEAVEMESH_DATAPATH" $given) }}
             # Use WireGuard of the kernel, or else wireguard-go in the pod of weavemesh-wireguard.
             - name: WEAVEMESH_DATAPATH
               value: held
             {{- end }}
+            {{- if not (has "WEAVEMESH_METRICS_ADDR" $given) }}
             # Metrics for Prometheus, at all addresses of the node. They contain no secrets. Use 127.0.0.1:6782 to serve
             # them only on the node itself, or none to switch them off.
             - name: WEAVEMESH_METRICS_ADDR
               value: {{ .Values.metricsAddr | quote }}
+            {{- end }}
             {{- if not (regexMatch ":0[.][1-4][.][^/]*$" (toString .Values.image)) }}
             # The agent answers the probes below at this address.
             - name: WEAVEMESH_HEALTH_ADDR
               value: 127.0.0.1:{{ .Values.healthPort | default 6788 }}
             {{- end }}
             # Options of `weavemesh up` are variables: --ipalloc-range is WEAVEMESH_IPALLOC_RANGE.
-            {{- range $name, $value := include "weavemesh.variables" . | fromJson }}
+            {{- range $name, $value := $variables }}
             - name: {{ $name }}
               value: {{ $value | quote }}
             {{- end }}

@@ -20,7 +20,7 @@ spec:
         # The pods declare no port, because the scheduler would then reserve it on the node.
         - sourceLabels: [__meta_kubernetes_pod_host_ip]
           targetLabel: __address__
-          replacement: $1:{{ .Values.metricsAddr | splitList ":" | last }}
+          replacement: $1:{{ include "weavemesh.metricsAddr" . | splitList ":" | last }}
         - sourceLabels: [__meta_kubernetes_pod_node_name]
           targetLabel: instance
 ---

@@ -54,6 +54,9 @@ spec:
           image: {{ .Values.image | quote }}
           imagePullPolicy: IfNotPresent
           command: [weavemesh, kubernetes, wireguard]
+          {{- with get (include "weavemesh.allVariables" . | fromJson) "WEAVEMESH_INTERFACE" | trim }}
+          args: [--interface, {{ quote . }}]
+          {{- end }}
           # `kubectl describe pod` then shows why it has failed. On some clusters, `kubectl logs` needs this network.
           terminationMessagePolicy: FallbackToLogsOnError
           # On a full node, the CPU request limits the throughput of the tunnels.

@@ -31,6 +31,9 @@ GIVEN_NAMES = """\
           {{- include "weavemesh.refuseVariables" . }}
           {{- $variables := include "weavemesh.variables" . | fromJson }}
           {{- $given := keys $variables }}
+          {{- range $name, $isKept := include "weavemesh.duplicates" . | fromJson }}
+          {{- if $isKept }}{{ $given = without $given $name }}{{ end }}
+          {{- end }}
           {{- range .Values.extraEnv }}{{ $given = append $given .name }}{{ end }}
 """
 WIREGUARD_COMMAND = "          command: [weavemesh, kubernetes, wireguard]\n"

@@ -107,3 +107,25 @@ missing after `helm upgrade --reuse-values` from an older chart.
   {{- $observer := get (include "weavemesh.allVariables" . | fromJson) "WEAVEMESH_OBSERVER" -}}
   {{- if has ($observer | trim | lower) (list "1" "yes" "true" "on") }}yes{{ end -}}
 {{- end -}}
+
+{{- /*
+The variables that the installed agents have twice, as a JSON object. Charts up to 0.6.0 rendered options.datapath and
+options.metrics-addr after a fixed variable of the same name, which Helm 3 accepted. Such a release is patched on the
+client side, also by Helm 4, and a patch that removes one of the two entries removes both. So the entries stay while the
+option is unchanged, which a value of true says. Otherwise, the notes ask for a second upgrade.
+*/ -}}
+{{- define "weavemesh.duplicates" -}}
+  {{- $variables := include "weavemesh.variables" . | fromJson -}}
+  {{- $seen := dict -}}
+  {{- $duplicates := dict -}}
+  {{- with and .Release.IsUpgrade (lookup "apps/v1" "DaemonSet" (toString .Values.namespace) "weavemesh") -}}
+    {{- range (first .spec.template.spec.containers).env -}}
+      {{- if hasKey $seen .name -}}
+        {{- $isSame := and (hasKey $variables .name) (eq (get $variables .name) (.value | default "")) -}}
+        {{- $_ := set $duplicates .name $isSame -}}
+      {{- end -}}
+      {{- $_ := set $seen .name true -}}
+    {{- end -}}
+  {{- end -}}
+  {{- toJson $duplicates -}}
+{{- end -}}

@@ -58,6 +58,9 @@ spec:
           {{- include "weavemesh.refuseVariables" . }}
           {{- $variables := include "weavemesh.variables" . | fromJson }}
           {{- $given := keys $variables }}
+          {{- range $name, $isKept := include "weavemesh.duplicates" . | fromJson }}
+          {{- if $isKept }}{{ $given = without $given $name }}{{ end }}
+          {{- end }}
           {{- range .Values.extraEnv }}{{ $given = append $given .name }}{{ end }}
           env:
             {{- if not (has "WEAVEMESH_NODE_NAME" $given) }}

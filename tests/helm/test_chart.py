@@ -10,9 +10,10 @@ import yaml
 
 from tests.helm.chart import CHART, KUBERNETES, agent, files, helm, in_order, plain, rendered, variables
 from tests.toolkit import api_server_addresses
+from tests.toolkit.chart_options import OPTIONS
 from tests.toolkit.pages import blocks
 from weavemesh.config.agent_config import check
-from weavemesh.config.options import Options, environment_options
+from weavemesh.config.options import Options, environment_options, variable
 
 RELEASED = KUBERNETES.parents[1] / "tests" / "released"
 
@@ -66,6 +67,7 @@ def test_objects_for_the_prometheus_operator_are_those_of_the_monitoring_folder(
         one for one in rendered(prometheusOperator=True, metricsAddr="[::]:9100") if one["kind"] == "PodMonitor"
     )
     assert monitor["spec"]["podMetricsEndpoints"][0]["relabelings"][0]["replacement"] == "$1:9100"
+    assert monitor in rendered(prometheusOperator=True, options={"metrics-addr": "[::]:9100"})
 
 
 @pytest.mark.parametrize("join", [["n1.example.com", "[2001:db8::1]:7000"], "n1.example.com [2001:db8::1]:7000"])
@@ -145,7 +147,7 @@ def test_the_values_of_each_released_chart_are_enough(tmp_path, release):
     older = yaml.safe_load(shown.stdout)
     assert rendered(folder) == rendered(**older)
     added = {"updateStrategy": {"rollingUpdate": {"maxUnavailable": 2}}, "nodeSelector": {"a": "b"}, "apiServer": "n1"}
-    assert rendered(folder, **added) == rendered(**older, **added)
+    assert rendered(folder, **added) == rendered(**older | added)
 
 
 def test_no_tool_deletes_the_namespace_with_the_secret():
@@ -173,12 +175,16 @@ def test_the_notes_of_a_joining_cluster_copy_the_secret(values):
         ({"options": {"route": {"172.20.0.0/24": ["n1"]}}}, "route"),
         ({"options": {"mtu": [1380]}}, "mtu"),
         ({"options": {"no-relay": "maybe"}}, "no-relay"),
-        ({"options": {"ephemeral": True}}, "ephemeral"),
         ({"ipalloc-range": "10.64.0.0/12"}, "ipalloc-range"),
         ({"clustername": "west"}, "clustername"),
         ({"clusterName": "West"}, "clusterName"),
         ({"cni": {"bindir": "/usr/lib/cni"}}, "bindir"),
         ({"wireguard": {"enabled": "no"}}, "enabled"),
+        ({"wireguard": None}, "wireguard"),
+        ({"namespace": ""}, "namespace"),
+        ({"metricsAddr": 6782}, "metricsAddr"),
+        ({"agent": {"resources": {"request": {"cpu": 1}}}}, "request"),
+        ({"tolerations": [{"key": "a", "tolerationSeconds": "30"}]}, "tolerationSeconds"),
     ],
 )
 def test_a_misspelt_value_is_refused(values, named):
@@ -193,8 +199,11 @@ def test_all_released_variables_are_options_in_any_spelling():
     released.remove("WEAVEMESH_HEALTH_ADDR")
     names = [name.removeprefix("WEAVEMESH_") for name in released]
     assert "IPALLOC_RANGE" in names
+    assert {name.lower() for name in names} <= OPTIONS.keys()
     for spelling in (str.upper, str.lower, lambda name: name.title().replace("_", "-")):
-        assert variables(options={spelling(name): "yes" for name in names}) == dict.fromkeys(names, "yes")
+        environment = agent(rendered(options={spelling(name): text for name, text in OPTIONS.items()}))["env"]
+        given = [(entry["name"], entry["value"]) for entry in environment if entry["name"] != "WEAVEMESH_HEALTH_ADDR"]
+        assert sorted(given) == sorted((variable(name), text) for name, text in OPTIONS.items())
 
 
 def test_released_forms_of_other_values_are_accepted():

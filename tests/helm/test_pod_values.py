@@ -86,7 +86,9 @@ def test_extra_variables_follow_those_of_the_chart():
 
 def test_an_extra_variable_replaces_a_fixed_one():
     names = {entry["name"] for entry in agent(plain())["env"]} - {"WEAVEMESH_HEALTH_ADDR", "WEAVEMESH_METRICS_ADDR"}
-    entries = [{"name": name, "value": "mine"} for name in sorted(names)]
+    entries = [
+        {"name": name, "valueFrom": {"configMapKeyRef": {"name": "mine", "key": name}}} for name in sorted(names)
+    ]
     assert [entry for entry in agent(rendered(extraEnv=entries))["env"] if entry["name"] in names] == entries
 
 

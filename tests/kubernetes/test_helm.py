@@ -1,4 +1,4 @@
-"""Helm never deletes the cluster secret, and accepts a namespace that exists. No agent runs in these tests."""
+"""The API server accepts the chart's values from Helm 4, which never deletes the cluster secret. No agent runs here."""
 
 import json
 import subprocess
@@ -9,13 +9,17 @@ from tests.kubernetes.administrator import GUIDE
 from tests.kubernetes.cluster import Cluster, cluster_name
 from tests.kubernetes.folder import PROJECT
 from tests.kubernetes.installer import INSTALLERS
+from tests.toolkit.chart_options import OPTIONS
 from tests.toolkit.pages import blocks
+from weavemesh.config.options import variable
 
 pytestmark = [pytest.mark.root, pytest.mark.timeout(600)]
 
 CHART = "deploy/kubernetes/chart/weavemesh"
 UNPROTECTED = "57387a49025a599004046f08215889f62596d7d3"
 """The commit of 0.5.0, the last release whose chart let Helm delete the namespace."""
+DUPLICATING = (PROJECT / "tests/released/0.6.0/commit").read_text().strip()
+"""The last release whose chart rendered some options as a second variable of the same name."""
 
 
 @pytest.fixture(scope="module")
@@ -34,14 +38,23 @@ def helm(administrator):
     return run
 
 
-@pytest.fixture(scope="module")
-def old_chart(tmp_path_factory):
-    folder = tmp_path_factory.mktemp("wm-chart")
-    packed = subprocess.run(["git", "-C", PROJECT, "archive", UNPROTECTED, CHART], capture_output=True, check=False)
+def chart_at(commit, folder):
+    packed = subprocess.run(["git", "-C", PROJECT, "archive", commit, CHART], capture_output=True, check=False)
     if packed.returncode:
-        pytest.skip(f"the history of this clone does not contain commit {UNPROTECTED}")
+        pytest.skip(f"the history of this clone does not contain commit {commit}")
     subprocess.run(["tar", "-x", "-C", folder], input=packed.stdout, check=True)
     return folder / CHART
+
+
+@pytest.fixture(scope="module")
+def old_chart(tmp_path_factory):
+    return chart_at(UNPROTECTED, tmp_path_factory.mktemp("wm-chart"))
+
+
+def variables(cluster):
+    """The agent's variables. Of two entries with one name, the kubelet uses the last."""
+    listed = cluster.kubectl("-n", "weavemesh", "get", "daemonset", "weavemesh", "-o", "jsonpath={..containers[0].env}")
+    return {entry["name"]: entry.get("value", "") for entry in json.loads(listed)}
 
 
 def create_secret(cluster, namespace):
@@ -112,4 +125,35 @@ def test_the_api_server_accepts_the_values_for_the_pods(cluster, administrator, 
     helm("upgrade", options=f"-f {tmp_path}/values.json")
     select = "jsonpath={.spec.updateStrategy.type} {..env[?(@.name=='WEAVEMESH_DATAPATH')].value}"
     assert cluster.kubectl("-n", "wm-values", "get", "daemonset", "weavemesh", "-o", select) == "OnDelete kernel"
+    administrator.run("helm uninstall weavemesh")
+
+
+@pytest.mark.parametrize("server_side", ["true", "false"])
+def test_all_options_can_be_added_and_rolled_back(cluster, administrator, helm, tmp_path, server_side):
+    (tmp_path / "values.json").write_text(json.dumps({"options": OPTIONS}))
+    helm("install", options=f"--server-side={server_side}")
+    defaults = variables(cluster)
+    helm("upgrade", options=f"-f {tmp_path}/values.json")
+    assert variables(cluster) == defaults | {variable(name): text for name, text in OPTIONS.items()}
+    administrator.run("helm rollback weavemesh")
+    assert variables(cluster) == defaults
+    administrator.run("helm uninstall weavemesh")
+
+
+def test_the_options_that_an_old_chart_had_twice_outlast_an_upgrade(cluster, administrator, helm, tmp_path):
+    """Like Helm 3, the installation is on the client side. Later upgrades keep that method."""
+    options = "--set options.datapath=userspace,options.metrics-addr=127.0.0.1:9000"
+    helm("install", chart_at(DUPLICATING, tmp_path), options=f"{options} --server-side=false")
+    installed = variables(cluster)
+    assert installed["WEAVEMESH_DATAPATH"] == "userspace"
+    assert "Warning" not in helm("upgrade", options=options)
+    assert variables(cluster) == installed
+    administrator.run("helm rollback weavemesh")
+    assert variables(cluster) == installed
+
+    changed = "--set options.datapath=kernel"
+    assert "run this upgrade once more" in helm("upgrade", options=changed)
+    assert "Warning" not in helm("upgrade", options=changed)
+    assert variables(cluster) == installed | {"WEAVEMESH_DATAPATH": "kernel", "WEAVEMESH_METRICS_ADDR": "0.0.0.0:6782"}
+    helm("upgrade", options=f"{changed} --server-side=true")
     administrator.run("helm uninstall weavemesh")

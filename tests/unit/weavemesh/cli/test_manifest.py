@@ -9,7 +9,8 @@ from tests.toolkit import api_server_addresses
 from weavemesh import NEXT_RELEASE
 from weavemesh.cli.main import main
 from weavemesh.cli.manifest import FOLDERS
-from weavemesh.config.options import environment_options
+from weavemesh.config import node_options
+from weavemesh.config.options import environment_options, flag_of
 from weavemesh.credentials.admin_key import AdminKey
 from weavemesh.credentials.cluster_secret import ClusterSecret
 
@@ -32,6 +33,11 @@ def refused(capsys, *words):
 def test_without_options_the_manifest_of_a_release_is_that_of_the_source(capsys, monkeypatch):
     monkeypatch.setattr("weavemesh.__version__", NEXT_RELEASE)
     assert printed(capsys) == (FOLDERS[-1] / "weavemesh.yaml").read_text()
+
+
+@pytest.mark.parametrize(("name", "reason"), (node_options.REFUSED | node_options.IGNORED).items())
+def test_an_option_that_a_node_cannot_take_is_refused_with_the_reason(capsys, name, reason):
+    assert f"{flag_of(name)} is refused: {reason}; leave it out" in refused(capsys, flag_of(name))
 
 
 def test_a_build_between_releases_names_its_own_image(capsys, monkeypatch):

@@ -6,12 +6,15 @@ from unittest.mock import Mock
 
 import pytest
 
+from tests.toolkit.chart_options import OPTIONS
 from tests.unit.weavemesh.kube.fake_cluster import FakeCluster, node
 from weavemesh.agent import fresh_start
 from weavemesh.base import logs
 from weavemesh.base.errors import UserError
 from weavemesh.base.state_directory import StateDirectory
-from weavemesh.config.options import Options
+from weavemesh.config import node_options
+from weavemesh.config.options import TYPES, Options, environment_options, variable
+from weavemesh.credentials.admin_key import AdminKey
 from weavemesh.credentials.cluster_secret import ENVIRONMENT, ClusterSecret
 from weavemesh.credentials.identity import Identity
 from weavemesh.kube import agent, cluster_api, first_start, state_origin
@@ -107,6 +110,30 @@ def test_the_first_agent_becomes_the_founder(tmp_path):
     assert host.done[0] == "executables"
     # The variable is still set, because only the agent itself removes it.
     assert ENVIRONMENT in host.environment
+
+
+def test_a_node_refuses_and_ignores_only_the_options_that_are_declared_so(tmp_path):
+    """The Helm chart and `weavemesh manifest` rely on these declarations."""
+    secret_file = tmp_path / "secret"
+    secret_file.touch(mode=0o600)
+    secret_file.write_text(ClusterSecret.generate().text())
+    texts = OPTIONS | {"secret_file": str(secret_file), "admin": str(AdminKey.generate().public)}
+    texts |= {"ipalloc_default_subnet": "10.32.0.0/16"}
+    refused, ignored = {}, set()
+    for name, kind in TYPES.items():
+        options = environment_options({variable(name): "yes" if kind is bool else texts[name]})
+        host = Host(tmp_path / name)
+        if name == "secret_file":
+            del host.environment[ENVIRONMENT]
+        try:
+            used = getattr(host.run(FakeCluster(*NODES), options).written, name)
+        except UserError as error:
+            refused[name] = error.sentence
+            continue
+        given = getattr(options, name)
+        if not (used == given or (name == "targets" and set(given) < set(used))):
+            ignored.add(name)
+    assert (refused, ignored) == (node_options.REFUSED, node_options.IGNORED.keys())
 
 
 def test_probes_are_answered_only_if_the_manifest_asks_for_it(tmp_path):

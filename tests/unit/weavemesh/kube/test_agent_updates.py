@@ -418,8 +418,10 @@ def test_a_missing_standard_plugin_is_a_problem_while_a_pod_needs_it(cluster, pl
 
 def test_policies_in_a_version_that_cannot_be_read_are_reported(cluster, monkeypatch):
     monkeypatch.setattr(policy_versions, "CHECK_S", 0.01)
-    other_kind = cluster_api.Resource(f"/apis/{cluster_api.POLICY_GROUP}/v1alpha1/adminnetworkpolicies")
+    # With the permissions of 0.6.0, the agent may not list the other kind of this API group.
+    other_kind = cluster_api.ADMIN_POLICIES["AdminNetworkPolicy"]
     cluster.put_other(other_kind, metadata={"name": "old"})
+    cluster.refused.add(other_kind)
     cluster.put_other(cluster_api.cluster_network_policies("v1beta1"), metadata={"name": "deny"})
     agent = begin(cluster)
     block_until(lambda: [problem.code for problem in agent.problems] == ["policy-version-unsupported"])
@@ -427,3 +429,29 @@ def test_policies_in_a_version_that_cannot_be_read_are_reported(cluster, monkeyp
     block_until(lambda: agent.cluster_policies)
     cluster.others[CLUSTER_NETWORK_POLICIES] = {}
     block_until(lambda: agent.problems == ())
+
+
+@pytest.mark.parametrize(("kind", "resource"), cluster_api.ADMIN_POLICIES.items())
+def test_an_admin_policy_is_a_problem_while_it_exists(cluster, monkeypatch, kind, resource):
+    monkeypatch.setattr(policy_versions, "CHECK_S", 0.01)
+    cluster.others[CLUSTER_NETWORK_POLICIES] = {}
+    agent = begin(cluster)
+    block_until(lambda: agent.cluster_policies)
+    cluster.put_other(resource, metadata={"name": "deny"})
+    block_until(lambda: [problem.code for problem in agent.problems] == ["admin-policy-ignored"])
+    assert agent.problems[0].sentence.endswith(f": {kind}/deny")
+    cluster.delete_other(resource, "deny")
+    block_until(lambda: agent.problems == ())
+
+
+@pytest.mark.parametrize("has_definition", [False, True])
+def test_a_missing_permission_for_admin_policies_is_logged_at_most_once(cluster, monkeypatch, caplog, has_definition):
+    monkeypatch.setattr(policy_versions, "CHECK_S", 0.01)
+    monkeypatch.setattr(cluster, "versions", Mock(wraps=cluster.versions))
+    cluster.refused.update(cluster_api.ADMIN_POLICIES.values())
+    if has_definition:
+        cluster.others[cluster_api.ADMIN_POLICIES["AdminNetworkPolicy"]] = {}
+    agent = begin(cluster)
+    block_until(lambda: agent.cluster_policies and cluster.versions.call_count > 3)
+    assert agent.problems == ()
+    assert sum("AdminNetworkPolicies" in str(vars(record)) for record in caplog.records) == has_definition

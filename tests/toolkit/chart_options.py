@@ -1,0 +1,41 @@
+"""A value that the Helm chart accepts for each name in its `options`."""
+
+from weavemesh.config.options import TYPES
+
+OPTIONS = {
+    **{name: "no" for name, kind in TYPES.items() if kind is bool},
+    "targets": "n1",
+    "ipalloc_range": "10.64.0.0/12",
+    "ipalloc_default_subnet": "10.64.0.0/16",
+    "ipalloc_range6": "fd00:10:32::/64",
+    "port": "7000",
+    "advertise": "198.51.100.7:7000",
+    "proxy": "http://user@proxy.example.org:3128",
+    "proxy_password_file": "/etc/weavemesh/password",
+    "dns_domain": "example.internal",
+    "node_network": "172.21.0.0/16",
+    "cluster_name": "west",
+    "policy": "observe",
+    "policy_from": "host1",
+    "route": "172.20.0.0/24=n1",
+    "nickname": "node",
+    "lease": "1h",
+    "initial_peers": "3",
+    "datapath": "userspace",
+    "interface": "wm1",
+    "mtu": "1380",
+    "rotate_key_every": "12h",
+    "secret_file": "/etc/weavemesh/other",
+    "log_level": "debug",
+    "metrics_addr": "127.0.0.1:9000",
+    "cni_socket": "/run/weavemesh/cni.sock",
+    "cni_tombstones": "/var/lib/cni/weavemesh-tombstones",
+    "no_advice": "1",
+    "pod_namespace": "weavemesh",
+    "proc_sys": "/host/proc/sys",
+    "run_dir": "/run/weavemesh",
+    "state_dir": "/var/lib/weavemesh/second",
+    # The agent takes an empty variable for an unset one. Some of these accept nothing else, and others are secrets.
+    **dict.fromkeys(("admin", "admin_key_file", "host_pipes", "invitation", "node_name", "proxy_password"), ""),
+    **dict.fromkeys(("report_fd", "secret", "service", "ssh"), ""),
+}

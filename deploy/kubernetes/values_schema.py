@@ -137,7 +137,7 @@ def restrictions() -> Schema:
             "the agents have permissions only in their own namespace", accepted="NAMESPACE", remedy="set `namespace`"
         ),
         "proc_sys": refusal("the pods mount the node's settings at /host/proc/sys", accepted="/host/proc/sys/?"),
-        "run_dir": refusal("the CNI plugin looks for the agent in /run/weavemesh", accepted="(/var)?/run/weavemesh/?"),
+        "run_dir": refusal("the CNI plugin looks for the agent in /run/weavemesh", accepted="/run/weavemesh/?"),
         "state_dir": refusal("the pods keep their state in /var/lib/weavemesh", accepted="/var/lib/weavemesh(/.*)?"),
     }
     ignored = dict.fromkeys(("cni_socket", "cni_tombstones", "host_pipes", "service", "ssh"), "no agent reads it")

@@ -47,7 +47,8 @@ missing after `helm upgrade --reuse-values` from an older chart.
   {{- $variables := dict -}}
   {{- range $name, $value := .Values.options -}}
     {{- if not (kindIs "invalid" $value) -}}
-      {{- $_ := set $variables (print "WEAVEMESH_" ($name | upper | replace "-" "_")) (include "weavemesh.text" $value) -}}
+      {{- $variable := print "WEAVEMESH_" ($name | upper | replace "-" "_") -}}
+      {{- $_ := set $variables $variable (include "weavemesh.text" $value) -}}
     {{- end -}}
   {{- end -}}
   {{- with include "weavemesh.text" .Values.apiServer -}}
@@ -80,7 +81,8 @@ missing after `helm upgrade --reuse-values` from an older chart.
 
 {{- /* The address of the metrics. The option metrics-addr takes precedence over the value metricsAddr. */ -}}
 {{- define "weavemesh.metricsAddr" -}}
-  {{- include "weavemesh.text" (dig "WEAVEMESH_METRICS_ADDR" .Values.metricsAddr (include "weavemesh.variables" . | fromJson)) -}}
+  {{- $variables := include "weavemesh.variables" . | fromJson -}}
+  {{- dig "WEAVEMESH_METRICS_ADDR" .Values.metricsAddr $variables | include "weavemesh.text" -}}
 {{- end -}}
 
 {{- /* Fails if a node cannot take one of the variables. No message quotes a value, because it may be a secret. */ -}}

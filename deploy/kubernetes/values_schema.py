@@ -1,22 +1,24 @@
-"""Generates the chart's values.schema.json from values.yaml and the agent's options. Run it with .venv/bin/python.
+"""Generates the chart's values.schema.json and restrictions.json from values.yaml and the agent's options.
 
-Helm ignores unknown values unless a schema refuses them. The schema checks names and types, and the agent checks the
-values themselves. It must accept every spelling that has worked in a released chart.
+Run it with .venv/bin/python. Helm ignores unknown values unless a schema refuses them. The schema checks names and
+types, but cannot give a reason, so the templates refuse what a node cannot take. The agent checks addresses and
+numbers. The chart must accept everything that has worked in a released chart.
 """
 
 import json
 from collections.abc import Mapping
 from pathlib import Path
-from typing import Any
+from typing import Any, get_args
 
 import yaml
 
 from weavemesh.base.types import CLUSTER_NAME
-from weavemesh.config.options import NO, TYPES, YES
+from weavemesh.config import node_options
+from weavemesh.config.agent_config import Datapath, LogLevel, PolicyMode
+from weavemesh.config.options import NO, TYPES, YES, variable
 from weavemesh.config.variables import NOT_OPTIONS
 
 CHART = Path(__file__).resolve().parent / "chart" / "weavemesh"
-PATH = CHART / "values.schema.json"
 
 Schema = dict[str, Any]
 
@@ -31,6 +33,7 @@ def one_of(*words: str) -> str:
     return rf"^\s*({'|'.join(map(any_spelling, words))})?\s*$"
 
 
+METRICS_ADDR = "none|.+:[0-9]+"
 SCALARS = ["string", "number", "boolean", "null"]
 DEFINITIONS: Mapping[str, Schema] = {
     "text": {"type": SCALARS},
@@ -53,8 +56,6 @@ def options() -> Schema:
     kinds |= dict.fromkeys(NOT_OPTIONS, "text")
     # The value healthPort sets this variable together with the probes.
     del kinds["health_addr"]
-    # The agent of a node refuses this option. Helm says so before any agent is replaced.
-    del kinds["ephemeral"]
     return {
         "type": ["object", "null"],
         "patternProperties": {f"^{any_spelling(name)}$": kind(kinds[name]) for name in kinds},
@@ -84,17 +85,18 @@ def pod_values() -> Mapping[str, Schema]:
         # The template refuses maxSurge, because it can give the reason.
         "rollingUpdate": optional(record({"maxUnavailable": count, "maxSurge": text})),
     }
+    toleration = dict.fromkeys(("key", "operator", "effect"), optional({"type": "string"}))
+    toleration |= {"value": text, "tolerationSeconds": optional({"type": "integer"})}
     return {
         "imagePullSecrets": list_of(record({"name": name}, "name") | {"type": ["object", "string"], "minLength": 1}),
         "podLabels": texts,
         "podAnnotations": texts,
         "nodeSelector": texts,
         "affinity": optional(record(dict.fromkeys(("nodeAffinity", "podAffinity", "podAntiAffinity"), any_map))),
-        "tolerations": list_of(
-            record(dict.fromkeys(("key", "operator", "value", "effect", "tolerationSeconds"), text))
-        ),
+        "tolerations": list_of(record(toleration)),
         "extraEnv": list_of(record({"name": name, "value": text, "valueFrom": any_map}, "name")),
         "updateStrategy": optional(record(strategy)),
+        "resources": optional(record({"requests": texts, "limits": texts, "claims": list_of({"type": "object"})})),
     }
 
 
@@ -106,22 +108,78 @@ def like(default: object, special: Mapping[str, Schema]) -> Schema:
     return {"type": ["object", "null"], "properties": properties, "additionalProperties": False}
 
 
-def generated() -> str:
-    """Return the content of values.schema.json."""
+def restrictions() -> Schema:
+    """Return what the templates refuse, and what the notes warn of, by the name of the agent's variable.
+
+    A variable is refused unless it matches `accepted`, in which NAMESPACE stands for the chart's namespace.
+    """
+
+    def refusal(reason: str, *, accepted: str = "", remedy: str = "remove it") -> Schema:
+        return {"accepted": rf"^\s*({accepted})?\s*$", "message": f"{reason}; {remedy}"}
+
+    off = "|".join(map(any_spelling, NO))
+    refused = {name: refusal(reason, accepted=off) for name, reason in node_options.REFUSED.items()}
+    for name, choices in (("datapath", Datapath), ("log_level", LogLevel), ("policy", PolicyMode)):
+        words = get_args(choices)
+        remedy = f"use one of {', '.join(words)}"
+        refused[name] = refusal("the agent has no such choice", accepted="|".join(words), remedy=remedy)
+    refused |= {
+        "invitation": refusal(
+            "a node does not use invitations, so the cluster would create a mesh of its own",
+            remedy="remove it, set `join`, and copy the mesh's cluster secret (docs/guides/clusters.md)",
+        ),
+        "metrics_addr": refusal(
+            "it is not an address with a port", accepted=METRICS_ADDR, remedy="write it like 0.0.0.0:6782, or none"
+        ),
+        "report_fd": refusal("only `weavemesh up` sets it, for the agent that it starts"),
+        "node_name": refusal("each agent needs the name of its own node"),
+        "pod_namespace": refusal(
+            "the agents have permissions only in their own namespace", accepted="NAMESPACE", remedy="set `namespace`"
+        ),
+        "proc_sys": refusal("the pods mount the node's settings at /host/proc/sys", accepted="/host/proc/sys/?"),
+        "run_dir": refusal("the CNI plugin looks for the agent in /run/weavemesh", accepted="/run/weavemesh/?"),
+        "state_dir": refusal("the pods keep their state in /var/lib/weavemesh", accepted="/var/lib/weavemesh(/.*)?"),
+    }
+    ignored = dict.fromkeys(("cni_socket", "cni_tombstones", "host_pipes", "service", "ssh"), "no agent reads it")
+    warnings = {
+        name: f"has no effect, because {why}; remove it" for name, why in (ignored | node_options.IGNORED).items()
+    }
+    for name, key in (("secret", "secret"), ("proxy_password", "proxy-password")):
+        warnings[name] = f"is visible to all who can read pods; move it to the key {key} of the Secret weavemesh"
+    return {
+        "$comment": "Generated by values_schema.py.",
+        "refused": {variable(name): rule for name, rule in refused.items()},
+        "warnings": {variable(name): warning for name, warning in warnings.items()},
+    }
+
+
+def schema() -> Schema:
+    """Return the schema of all values."""
     special: dict[str, Schema] = {
         **pod_values(),
         "options": options(),
         "apiServer": {"type": ["string", "null"]},
         "healthPort": {"type": ["integer", "null"], "minimum": 1, "maximum": 65535},
-        "resources": {"type": ["object", "null"]},
+        "namespace": {"type": ["string", "integer"], "minLength": 1},
+        "image": {"type": "string", "minLength": 1},
+        "metricsAddr": {"type": ["string", "null"], "pattern": rf"^\s*({METRICS_ADDR})?\s*$"},
         "clusterName": {"type": ["string", "integer", "null"], "pattern": f"^({CLUSTER_NAME.pattern})?$"},
     }
     values = like(yaml.safe_load((CHART / "values.yaml").read_text(encoding="utf-8")), special)
     # A parent chart passes `global` to its dependencies, and usually switches each one with `enabled`.
     values["properties"] |= {"global": {}, "enabled": {}}
+    # Helm removes a value that is set to null, and the templates cannot do without these.
+    values["required"] = ["namespace", "image", "agent", "wireguard"]
     head = {"$schema": "http://json-schema.org/draft-07/schema#", "$comment": "Generated by values_schema.py."}
-    return json.dumps({**head, **values, "definitions": DEFINITIONS}, indent=2) + "\n"
+    return {**head, **values, "definitions": DEFINITIONS}
+
+
+def generated() -> dict[Path, str]:
+    """Return the content of each generated file."""
+    files = {"values.schema.json": schema(), "restrictions.json": restrictions()}
+    return {CHART / name: json.dumps(content, indent=2) + "\n" for name, content in files.items()}
 
 
 if __name__ == "__main__":
-    PATH.write_text(generated(), encoding="utf-8")
+    for path, text in generated().items():
+        path.write_text(text, encoding="utf-8")

@@ -7,6 +7,7 @@ import errno
 import os
 import shlex
 import stat
+import sys
 import tempfile
 from contextlib import suppress
 from pathlib import Path
@@ -112,6 +113,13 @@ def overwrite_in_place(path: Path, content: bytes) -> None:
             os.fsync(file)
     except OSError as error:
         raise unwritable(path, error) from error
+
+
+def make_output_private() -> None:
+    """If standard output is a file, restrict it to its owner. A shell redirection usually makes it world-readable."""
+    with suppress(OSError):
+        if stat.S_ISREG(os.fstat(sys.stdout.fileno()).st_mode):
+            os.fchmod(sys.stdout.fileno(), 0o600)
 
 
 def size_bytes(path: Path) -> int:

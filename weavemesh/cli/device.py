@@ -1,10 +1,7 @@
 """`weavemesh device` adds, removes or lists the laptops and phones that join through this host."""
 
-import os
-import stat
 import sys
 from collections.abc import Sequence
-from contextlib import suppress
 
 import click
 from cryptography.hazmat.primitives.asymmetric.x25519 import X25519PrivateKey
@@ -15,6 +12,7 @@ from weavemesh.access.devices.config_file import config_text, parse_endpoint, qr
 from weavemesh.api.client import ApiClient
 from weavemesh.base.errors import UserError
 from weavemesh.base.formatting import abridged, duration, printable
+from weavemesh.base.private_file import make_output_private
 from weavemesh.base.table import Column, Cut, Drop, Table
 from weavemesh.base.terminal import width
 from weavemesh.base.types import PrivateKey, PublicKey
@@ -95,7 +93,7 @@ def add(
         has_ipv6=not no_ipv6,
         has_internet=internet,
     )
-    _make_output_private()
+    make_output_private()
     settings = cli.single_agent().ask(requests.ADD_DEVICE, request)
     try:
         config = config_text(replace(settings, dns=None) if no_dns else settings, private_key=private_key)
@@ -161,10 +159,3 @@ def list_devices(cli: Invocation) -> Output:
 def _hosts_with_devices(agent: ApiClient) -> str:
     hosts = {name.nickname or name.peer for name in ask_names(agent) if DEVICE_LABEL in name.labels}
     return printable(abridged(sorted(hosts), at_most=4))
-
-
-def _make_output_private() -> None:
-    """If standard output is a file, restrict it to its owner. A shell redirection usually makes it world-readable."""
-    with suppress(OSError):
-        if stat.S_ISREG(os.fstat(sys.stdout.fileno()).st_mode):
-            os.fchmod(sys.stdout.fileno(), 0o600)

@@ -15,6 +15,7 @@ import weavemesh
 from weavemesh.base import user_text
 from weavemesh.base.errors import UserError
 from weavemesh.base.host_port import API_SERVER_PORT, split_address
+from weavemesh.base.private_file import make_output_private
 from weavemesh.base.version import image_tag
 from weavemesh.cli.shared import completion
 from weavemesh.cli.shared.command import Command
@@ -148,6 +149,8 @@ def manifest(
         secret=secret,
         joins=bool(join) and not uninstall,
     )
+    if secret is not None:
+        make_output_private()
     return Result(text=[text])
 
 

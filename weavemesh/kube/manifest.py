@@ -30,6 +30,22 @@ _COPIED_SECRET_ADVICE: Final = """\
 #     kubectl -n weavemesh create secret generic weavemesh --from-file=secret=/dev/stdin
 """
 _INCLUDED_SECRET_ADVICE: Final = "# It contains the cluster secret, so keep it private.\n"
+_SECRET_OBJECT: Final = f"""\
+apiVersion: v1
+kind: Secret
+metadata:
+  name: weavemesh
+  namespace: {NAMESPACE}
+  # This may be the only copy, so Argo CD, Flux, k3s and RKE2 must keep it even if a later manifest lacks it.
+  annotations:
+    argocd.argoproj.io/sync-options: Prune=false,Delete=false
+    kustomize.toolkit.fluxcd.io/prune: disabled
+  labels:
+    app.kubernetes.io/name: weavemesh
+    objectset.rio.cattle.io/prune: "false"
+type: Opaque
+stringData:
+"""
 
 
 def render(
@@ -91,11 +107,7 @@ def _with_host_path(text: str, volume: str, path: str) -> str:
 
 def _with_secret(text: str, secret: str) -> str:
     head, namespace, rest = text.split(_SEPARATOR, 2)
-    secret_object = (
-        f"apiVersion: v1\nkind: Secret\nmetadata:\n  name: weavemesh\n  namespace: {NAMESPACE}\n"
-        "  labels:\n    app.kubernetes.io/name: weavemesh\n"
-        f"type: Opaque\nstringData:\n  secret: {json.dumps(secret)}\n"
-    )
+    secret_object = f"{_SECRET_OBJECT}  secret: {json.dumps(secret)}\n"
     return _SEPARATOR.join((head, namespace, secret_object, rest))
 
 

@@ -1,6 +1,8 @@
 """Tests `weavemesh manifest`."""
 
 import io
+import stat
+from contextlib import redirect_stdout
 
 import pytest
 import yaml
@@ -133,6 +135,18 @@ def test_the_secret_is_read_from_standard_input(capsys, monkeypatch):
     secret = ClusterSecret.generate().text()
     monkeypatch.setattr("sys.stdin", io.StringIO(secret + "\n"))
     assert secret in printed(capsys, "--encryption-secret", "-")
+
+
+@pytest.mark.parametrize(("words", "mode"), [(["--encryption-secret", "-"], 0o600), ([], 0o644)])
+def test_other_users_cannot_read_a_file_with_the_secret(tmp_path, monkeypatch, words, mode):
+    monkeypatch.setattr("sys.stdin", io.StringIO(ClusterSecret.generate().text()))
+    path = tmp_path / "weavemesh.yaml"
+    path.touch()
+    path.chmod(0o644)
+    with path.open("w") as output, redirect_stdout(output):
+        assert main(["manifest", *words]) == 0
+    assert "kind: DaemonSet" in path.read_text()
+    assert stat.S_IMODE(path.stat().st_mode) == mode
 
 
 def test_a_weak_secret_is_refused_unless_forced_and_never_shown(capsys, monkeypatch):

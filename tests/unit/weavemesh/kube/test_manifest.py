@@ -66,6 +66,15 @@ def test_the_secret_object_follows_its_namespace(secret):
     assert len(objects) == len(list(yaml.safe_load_all(PLAIN))) + 1
 
 
+def test_tools_that_prune_are_told_to_keep_the_secret():
+    _, secret, *_ = yaml.safe_load_all(render(PLAIN, secret="s"))
+    assert secret["metadata"]["labels"]["objectset.rio.cattle.io/prune"] == "false"
+    assert secret["metadata"]["annotations"] == {
+        "argocd.argoproj.io/sync-options": "Prune=false,Delete=false",
+        "kustomize.toolkit.fluxcd.io/prune": "disabled",
+    }
+
+
 def test_the_comments_stay():
     changed = render(PLAIN, namespace="net", image="x", variables={"WEAVEMESH_MTU": "1400"}, secret="s")
     objects = PLAIN.partition("---\n")[2]

@@ -153,7 +153,12 @@ ELSEWHERE: Final[Mapping[str, Mapping[str, Mapping[str, tuple[int, ...]]]]] = {
         "docs/guides/kubernetes.md": {"Uninstall with Helm": (1,)},
         "docs/guides/kubernetes-distributions.md": {"kind": (1,), "RKE2": (1,), "k0s": (1,)},
     },
-    "tests/kubernetes/test_talos.py": {"docs/guides/kubernetes-distributions.md": {"Talos Linux": (2,)}},
+    "tests/kubernetes/test_k3s.py": {
+        "docs/guides/kubernetes-distributions.md": {"One file with k3s or RKE2": (1, 2), "Remove k3s": (1,)},
+    },
+    "tests/kubernetes/test_talos.py": {
+        "docs/guides/kubernetes-distributions.md": {"Talos Linux": (2,), "One file with Talos": (1, 2)},
+    },
     "tests/kubernetes/test_secret.py": {
         "docs/guides/secrets.md": {"Rotate the secret on Kubernetes": (1, 2, 3), "Exclude a compromised node": (1,)},
     },

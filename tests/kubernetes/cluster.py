@@ -46,8 +46,8 @@ class Cluster:
     With `beside`, its machines are connected to the network of that running cluster, which must end after this one. If
     that cluster is in clouds, this one needs `clouds` of its own.
 
-    A security group allows the ports that the guide lists. With `is_bare`, it allows nothing, and the machines are only
-    prepared for kubeadm.
+    A security group allows the ports that the guide lists. With `is_bare`, it allows nothing, and the test creates the
+    cluster itself: with kubeadm, for which the machines are prepared, or with `control.start`.
     """
 
     control: ControlPlane
@@ -148,11 +148,12 @@ class Cluster:
         if not keep_disk:
             node.forget()
 
-    def start_node(self, name: str) -> Node:
+    def start_node(self, name: str, *, with_kubelet: bool = True) -> Node:
         """Start a node. If an earlier node of this name has left its disk, this one uses it."""
         node = self._make_node(name)
         node.start_runtime()
-        self.control.boot(node)
+        if with_kubelet:
+            self.control.boot(node)
         return node
 
     def switch_off(self) -> None:
@@ -191,7 +192,8 @@ class Cluster:
         self._say("containerd runs on each node")
         self.control = self._make_control_plane(nodes[0])
         if self._is_bare:
-            self.kubeadm.prepare(nodes)
+            if self.installer.runs_kubeadm:
+                self.kubeadm.prepare(nodes)
             return
         for cloud in self.clouds:
             if isinstance(cloud, OneToOneCloud):
@@ -238,8 +240,10 @@ class Cluster:
         services = Services(machine, self.folder / "log" / name)
         self._services.append(services)
         address, address6 = self._connect(machine)
-        self.nodes[name] = Node(name, machine, address, services, cgroup, folder, address6)
-        return self.nodes[name]
+        node = self.nodes[name] = Node(name, machine, address, services, cgroup, folder, address6)
+        if self.installer.has_external_ips and isinstance(self.cloud_of(name), OneToOneCloud):
+            node.external_address = self.public_address(name)
+        return node
 
     def _connect(self, machine: Machine) -> tuple[str, str | None]:
         """Connect the machine of a node. Returns its IPv4 address, and its IPv6 address if it has one."""

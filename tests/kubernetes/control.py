@@ -20,7 +20,7 @@ class ControlPlane(ABC):
     def __init__(self, machine: Machine, address: str, folder: Path, *, public_address: str | None) -> None:
         self.machine = machine
         self.address = address
-        """The address on the machine's interface, to which the Service `kubernetes` leads."""
+        """The address on the machine's interface. Without ExternalIPs, the Service `kubernetes` leads there."""
         self.public_address = public_address
         """The address of its 1:1 NAT, which kubelets and kubectl use; None without one."""
         self.kubeconfig = folder / "control" / "admin.kubeconfig"

@@ -32,6 +32,11 @@ class Installer:
     pod_range6: str | None = None
     service_range6: str | None = None
     """This range makes the cluster dual-stack, which needs kubeadm and one network."""
+    has_external_ips: bool = False
+    """Whether each node with a 1:1 NAT has `--node-external-ip`. That address becomes its ExternalIP, and the API
+    server advertises it instead of the private one."""
+    manifests_dir: str | None = None
+    """The directory whose manifests the server applies at each start."""
 
     @property
     def api_service_ip(self) -> str:
@@ -52,9 +57,13 @@ INSTALLERS = {
     # With `disableDefaultCNI: true` and the guide's `podSubnet`.
     "kind": Installer("10.32.0.0/12", "10.96.0.0/16", ("host-local", "loopback", "portmap", "ptp")),
     # With `--flannel-backend=none`. k3s uses CNI directories of its own only with Flannel.
-    "k3s": Installer("10.42.0.0/16", "10.43.0.0/16"),
+    "k3s": Installer(
+        "10.42.0.0/16", "10.43.0.0/16", has_external_ips=True, manifests_dir="/var/lib/rancher/k3s/server/manifests"
+    ),
     # With `cni: none`.
-    "rke2": Installer("10.42.0.0/16", "10.43.0.0/16"),
+    "rke2": Installer(
+        "10.42.0.0/16", "10.43.0.0/16", has_external_ips=True, manifests_dir="/var/lib/rancher/rke2/server/manifests"
+    ),
     # With `provider: custom` and the guide's `podCIDR`.
     "k0s": Installer("10.32.0.0/12", "10.96.0.0/12"),
     # The directories belong to the user `kube`. Kubespray's default, the IPVS mode of kube-proxy, is not imitated.

@@ -48,6 +48,8 @@ class Node:
     folder: Path
     address6: str | None = None
     """The second InternalIP of a node in a dual-stack cluster."""
+    external_address: str | None = None
+    """The ExternalIP of the node, if the installer gives it one."""
 
     @property
     def socket(self) -> Path:

@@ -11,10 +11,12 @@ from tests.kubernetes.node import Node, kubelet_settings
 from tests.kubernetes.pki import Authority
 from tests.kubernetes.programs import program
 from tests.kubernetes.service import Services
+from tests.kubernetes.waiting import wait_until
 from tests.toolkit.lab import Machine
 
 _LOCAL = "http://127.0.0.1:2379"
 _CONFIGURATIONS = ("kubeconfig", "authentication-kubeconfig", "authorization-kubeconfig")
+_UNINITIALIZED = "node.cloudprovider.kubernetes.io/uninitialized"
 
 
 class PlainControlPlane(ControlPlane):
@@ -52,6 +54,7 @@ class PlainControlPlane(ControlPlane):
 
     def start(self, nodes: Sequence[Node]) -> None:
         self.start_api_alone()
+        self._apply_manifests()
         for name, flags in (
             ("kube-controller-manager", self._controller_manager()),
             ("kube-scheduler", ["--leader-elect=false", "--bind-address=127.0.0.1"]),
@@ -67,8 +70,11 @@ class PlainControlPlane(ControlPlane):
         for path, text in self.node_files(node.name, node.address, cgroup_root=f"/{node.cgroup}").items():
             node.machine.write_file(path, text)
         node.wait_for_runtime()
-        node.services.start("kubelet", *kubelet_command(node.name, node.address))
+        provider = ["--cloud-provider=external"] if node.external_address else []
+        node.services.start("kubelet", *kubelet_command(node.name, node.address), *provider)
         node.services.start("kube-proxy", *proxy_command(node.name, self._installer))
+        if node.external_address:
+            self._initialize(node)
 
     def stop_api(self) -> None:
         self.services.stop("kube-apiserver")
@@ -76,6 +82,7 @@ class PlainControlPlane(ControlPlane):
     def start_api(self) -> None:
         self.services.start_again("kube-apiserver")
         self.wait_for_api()
+        self._apply_manifests()
 
     def kubeconfig_of(self, user: str, *, groups: Sequence[str] = ()) -> str:
         return self._authority.kubeconfig(user, groups=groups)
@@ -107,15 +114,32 @@ class PlainControlPlane(ControlPlane):
         }
         return {f"/etc/kubernetes/{file}": text for file, text in files.items()}
 
+    def _apply_manifests(self) -> None:
+        """Apply the installer's directory of manifests. Unlike k3s, this prunes nothing and watches no file."""
+        if directory := self._installer.manifests_dir:
+            for path in self.machine.run("find", directory, "-name", "*.yaml", check=False).stdout.split():
+                self.kubectl("apply", "-f", path)
+
+    def _initialize(self, node: Node) -> None:
+        """Once the node has registered, set its addresses and remove its taint, as the cloud controller of k3s does."""
+        addresses = {"InternalIP": node.address, "ExternalIP": node.external_address, "Hostname": node.name}
+        status = {"addresses": [{"type": kind, "address": address} for kind, address in addresses.items()]}
+        body = json.dumps({"status": status})
+        patch = ("patch", "node", node.name, "--subresource=status", "--type=merge", "-p", body)
+        wait_until(lambda: self.kubectl(*patch, check=False).returncode == 0, what=f"{node.name} to register")
+        # A node that boots again no longer has the taint.
+        self.kubectl("taint", "node", node.name, f"{_UNINITIALIZED}-", check=False)
+
     def _is_ready(self) -> bool:
         self.services.check()
         return super()._is_ready()
 
     def _api_server(self) -> list[str]:
         pki = self._authority.folder
+        advertised = self.public_address if self.public_address and self._installer.has_external_ips else self.address
         return [
             program("kube-apiserver"),
-            *(f"--etcd-servers={_LOCAL}", f"--bind-address={self.address}", f"--advertise-address={self.address}"),
+            *(f"--etcd-servers={_LOCAL}", f"--bind-address={self.address}", f"--advertise-address={advertised}"),
             *("--secure-port=6443", f"--service-cluster-ip-range={self._installer.service_range}", "--profiling=false"),
             *(f"--client-ca-file={pki}/ca.crt", f"--tls-cert-file={pki}/apiserver.crt"),
             f"--tls-private-key-file={pki}/apiserver.key",

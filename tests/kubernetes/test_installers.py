@@ -1,6 +1,6 @@
 """weavemesh is installed by the guide on clusters that are set up as the installers do.
 
-The recipe for k3s is in test_smoke.py, and that for kubeadm in test_kubeadm.py.
+The recipe for k3s is in test_smoke.py and test_k3s.py, and that for kubeadm in test_kubeadm.py.
 """
 
 import re

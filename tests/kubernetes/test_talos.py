@@ -1,11 +1,13 @@
-"""The manifest for Talos Linux works on nodes that are arranged like those of Talos. They do not run Talos."""
+"""Both recipes for Talos Linux work on nodes that are arranged like those of Talos. They do not run Talos."""
 
 import re
+import stat
 from functools import partial
 
 import pytest
+import yaml
 
-from tests.kubernetes.administrator import CREATE_SECRET, DISTRIBUTIONS
+from tests.kubernetes.administrator import CREATE_SECRET, DISTRIBUTIONS, Administrator
 from tests.kubernetes.cluster import Cluster, cluster_name
 from tests.kubernetes.folder import PROJECT
 from tests.kubernetes.image import BOX, name_of, project_image
@@ -66,8 +68,15 @@ class LikeTalos(Cluster):
         return node
 
 
+@pytest.fixture(scope="module", params=["from a release", "from one file"])
+def recipe(request):
+    return request.param
+
+
 @pytest.fixture(scope="module")
-def cluster(_can_run):
+def cluster(_can_run, recipe):
+    """Each recipe gets a cluster of its own."""
+    assert recipe
     with LikeTalos(2, name=cluster_name(), images=[project_image()], installer=TALOS) as cluster:
         for node in cluster.nodes.values():
             # Without kube-proxy, only KubePrism leads to the API server.
@@ -77,15 +86,34 @@ def cluster(_can_run):
         yield cluster
 
 
-@pytest.fixture(scope="module")
-def mesh(cluster):
-    """Installed by the commands of the guide. The kernel of this machine may have no WireGuard."""
+def install_from_a_release(cluster):
+    """The kernel of this machine may have no WireGuard."""
     text = render((MANIFESTS / "weavemesh-talos.yaml").read_text(), image=name_of(project_image()))
     machine = cluster.control.machine
     machine.write_file("/run/weavemesh-talos.yaml", text.replace("value: kernel", "value: auto"))
     _, recipe = blocks(DISTRIBUTIONS, "Talos Linux")
     script = recipe.text.replace("https://example.org/weavemesh", "/run") + CREATE_SECRET
     machine.run("sh", "-ec", f'kubectl() {{ {" ".join(cluster.control.kubectl_command())} "$@"; }}\n{script}')
+
+
+def install_from_one_file(cluster, folder):
+    """Talos creates the objects of the patch, and promises only that namespaces come first."""
+    administrator = Administrator(cluster, folder)
+    for block in blocks(DISTRIBUTIONS, "One file with Talos"):
+        administrator.run(f"umask 022\n{block.text}")
+    assert [stat.S_IMODE(path.stat().st_mode) for path in folder.glob("weavemesh*")] == [0o600] * 3
+    (inline,) = yaml.safe_load((folder / "weavemesh-patch.yaml").read_text())["cluster"]["inlineManifests"]
+    namespace, *others = yaml.safe_load_all(inline["contents"])
+    cluster.kubectl("create", "-f", "-", stdin=yaml.safe_dump_all([namespace, *reversed(others)]))
+
+
+@pytest.fixture(scope="module")
+def mesh(cluster, recipe, tmp_path_factory):
+    """Installed by the commands of the guide."""
+    if recipe == "from a release":
+        install_from_a_release(cluster)
+    else:
+        install_from_one_file(cluster, tmp_path_factory.mktemp("administrator"))
     mesh = Mesh(cluster)
     mesh.wait_for_rollout()
     return mesh

@@ -34,6 +34,13 @@ RUN apt-get download golang-golang.zx2c4-wireguard-dev \
     && GO111MODULE=off GOPATH=/go/usr/share/gocode CGO_ENABLED=0 GOARCH="$(cat /architecture)" \
         go build -trimpath -ldflags=-s -o /image/usr/bin/wireguard-go
 
+# The agent installs this CNI plugin on nodes that lack it.
+WORKDIR /portmap
+COPY deploy/image/portmap.sh deploy/image/portmap.patch ./
+# apt's setting for the package lists from which the plugin's source comes. They expire after a week.
+ARG CHECK_VALID_UNTIL=true
+RUN sh portmap.sh /image "$(cat /architecture)"
+
 # pip downloads only files whose hash is in constraints.txt: for the image, and for building weavemesh on this machine.
 WORKDIR /source
 COPY constraints.txt .

@@ -135,7 +135,7 @@ def _compiled_in(own_sbom: bytes) -> Iterator[Component]:
 def _debian_package(control: bytes, files: Files) -> Iterator[Component]:
     fields = message_from_bytes(control)
     name, version = fields["Package"], fields["Version"]
-    release = "distro=debian-12"
+    release = "distro=debian-13"
     source = fields.get("Source", name).replace(" (", "@").removesuffix(")")
     purl = f"pkg:deb/debian/{name}@{quote(version)}?arch={fields['Architecture']}&{release}&upstream={quote(source)}"
     notice = f"usr/share/doc/{name}/copyright"

@@ -6,7 +6,8 @@ FROM --platform=${BUILDPLATFORM:-linux} debian:trixie-slim AS build
 # Docker's classic builder does not set TARGETARCH.
 ARG TARGETARCH
 RUN echo "${TARGETARCH:-$(dpkg --print-architecture)}" >/architecture && dpkg --add-architecture "$(cat /architecture)" \
-    && apt-get update && apt-get install -y --no-install-recommends ca-certificates golang-go patch python3-pip python3-venv
+    && apt-get update && apt-get install -y --no-install-recommends \
+        ca-certificates golang-go patch python3-pip python3-venv xz-utils
 
 # The packages are unpacked, not installed: the image has no shell and no package manager. Scanners read status.d.
 WORKDIR /packages

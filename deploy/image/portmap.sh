@@ -1,9 +1,8 @@
 #!/bin/sh
 # Builds the CNI plugin portmap in the working directory, and adds it to the image: portmap.sh ROOT amd64|arm64
 #
-# No binary of Debian will do. Debian 13's version cannot use nft, and leaves UDP flows with a replaced pod. The newer
-# one needs glibc 2.34, which not every node has. So the source and three libraries come from Debian 14, and the
-# compiler and the other libraries from Debian 13.
+# No binary of Debian will do, because they need glibc 2.34, which not every node has. Debian 13's version also cannot
+# use nft. So the source and three libraries come from Debian 14, and the compiler and the rest from Debian 13.
 set -eu
 root=$1 architecture=$2 name=containernetworking-plugins
 

@@ -37,7 +37,8 @@ def remove_tools(cluster, node):
 
 def restore_tools(cluster, node):
     for tool in MISSING[node]:
-        cluster.nodes[node].machine.run("mv", f"/usr/sbin/wm-{tool}", f"/usr/sbin/{tool}")
+        with suppress(FileNotFoundError):
+            file_on(cluster, node, f"/usr/sbin/wm-{tool}").rename(file_on(cluster, node, f"/usr/sbin/{tool}"))
 
 
 @pytest.fixture(scope="module")
@@ -167,7 +168,7 @@ def test_only_our_own_portmap_is_replaced_and_removed(mesh):
     file_on(cluster, "n2", PORTMAP).write_bytes(ours + b"another release")
     restart_agents(mesh)
     assert [file_on(cluster, node, PORTMAP).read_bytes() for node in cluster.nodes] == [theirs, ours, ours]
-    for node in ("n1", "n2"):
+    for node in cluster.nodes:
         restore_tools(cluster, node)
     begin_uninstall(mesh)
     cluster.kubectl("-n", "kube-system", "delete", "deployment", "coredns")

@@ -12,7 +12,8 @@ printf "%s [arch=$(dpkg --print-architecture)] $mirror forky main\n" deb deb-src
 mkdir -p lists/partial
 newer() {
     apt-get -q -o Dir::Etc::SourceList="$PWD/forky.list" -o Dir::Etc::SourceParts=- -o Dir::State::Lists="$PWD/lists" \
-        -o Acquire::Languages=none -o Acquire::Check-Valid-Until="$CHECK_VALID_UNTIL" -o APT::Update::Error-Mode=any "$@"
+        -o Acquire::Languages=none -o Acquire::Check-Valid-Until="$CHECK_VALID_UNTIL" \
+        -o APT::Update::Error-Mode=any "$@"
 }
 newer update
 newer source --tar-only $name

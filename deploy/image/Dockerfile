@@ -6,8 +6,7 @@ FROM --platform=${BUILDPLATFORM:-linux} debian:trixie-slim AS build
 # Docker's classic builder does not set TARGETARCH.
 ARG TARGETARCH
 RUN echo "${TARGETARCH:-$(dpkg --print-architecture)}" >/architecture && dpkg --add-architecture "$(cat /architecture)" \
-    && apt-get update && apt-get install -y --no-install-recommends \
-        ca-certificates golang-go patch python3-pip python3-venv xz-utils
+    && apt-get update && apt-get install -y --no-install-recommends ca-certificates golang-go patch python3-pip python3-venv
 
 # The packages are unpacked, not installed: the image has no shell and no package manager. Scanners read status.d.
 WORKDIR /packages
@@ -34,13 +33,6 @@ RUN apt-get download golang-golang.zx2c4-wireguard-dev \
     && cd usr/share/gocode/src/golang.zx2c4.com/wireguard && patch --forward -p1 </go/wireguard-go.patch \
     && GO111MODULE=off GOPATH=/go/usr/share/gocode CGO_ENABLED=0 GOARCH="$(cat /architecture)" \
         go build -trimpath -ldflags=-s -o /image/usr/bin/wireguard-go
-
-# The agent installs this CNI plugin on nodes that lack it.
-WORKDIR /portmap
-COPY deploy/image/portmap.sh deploy/image/portmap.patch ./
-# apt's setting for the package lists from which the plugin's source comes. They expire after a week.
-ARG CHECK_VALID_UNTIL=true
-RUN sh portmap.sh /image "$(cat /architecture)"
 
 # pip downloads only files whose hash is in constraints.txt: for the image, and for building weavemesh on this machine.
 WORKDIR /source

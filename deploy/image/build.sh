@@ -43,10 +43,6 @@ base=$(run_buildah from scratch)
 run_buildah add --quiet "$base" "$work/base.tar" / >/dev/null
 run_buildah commit --quiet --rm "$base" debian:trixie-slim >/dev/null
 
-# A machine whose mirror is a snapshot has told apt to accept expired package lists. portmap.sh follows that setting.
-check_valid_until=true
-eval "$(apt-config shell check_valid_until Acquire::Check-Valid-Until/b)"
-
 cat >"$work/image-digests.txt" <<END
 # NAME@DIGEST: of the manifest. containerd and Podman show it, and it stays with skopeo copy --preserve-digests.
 # ID: of the configuration. podman images --no-trunc shows it, and it stays with every way to push.
@@ -60,7 +56,6 @@ for architecture; do
         --pull-never --isolation chroot --network host --file deploy/image/Dockerfile \
         --platform "linux/$architecture" --build-arg "BUILDPLATFORM=linux/$(dpkg --print-architecture)" \
         --build-arg "WEAVEMESH_BUILD_VERSION=$version" --identity-label=false \
-        --build-arg "CHECK_VALID_UNTIL=$check_valid_until" \
         --volume /etc/ssl/certs/ca-certificates.crt:/usr/local/share/ca-certificates/host.crt:ro \
         --tag "$architecture" . >"$work/log" 2>&1 || { tail -n 40 "$work/log" >&2; exit 1; }
     run_buildah push --quiet "$architecture" "oci:$work/$architecture"

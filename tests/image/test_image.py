@@ -10,9 +10,8 @@ from importlib.metadata import distributions
 import pytest
 
 from tests.toolkit.lab import PROJECT
-from weavemesh.containers.cni.installation import PORTMAP, PORTMAP_MAGIC, PORTMAP_SKIPPED
 
-UNPACKED_BYTES_MAX = 110 * 1000 * 1000
+UNPACKED_BYTES_MAX = 105 * 1000 * 1000
 PACKAGES = "usr/local/lib/python3.13/dist-packages"
 ELF_MACHINES = {"amd64": 62, "arm64": 183}
 
@@ -109,15 +108,6 @@ def test_all_machine_code_is_for_its_processor_and_has_its_libraries(image):
     assert needed <= {path.name for path in image.root.glob("**/lib/*-linux-gnu/*")}
 
 
-def test_portmap_needs_nothing_of_a_node_and_is_recognised_as_ours(image, run):
-    assert '"0.4.0"' in run(PORTMAP)
-    program = image.root / PORTMAP.relative_to("/")
-    assert "INTERP" not in subprocess.check_output(["readelf", "--program-headers", program], text=True)
-    assert PORTMAP_MAGIC in program.read_bytes()
-    assert f"/run/weavemesh/{PORTMAP_SKIPPED}".encode() in program.read_bytes()
-    assert "Apache-2" in (image.root / "usr/share/doc/containernetworking-plugins/copyright").read_text()
-
-
 def test_every_module_can_be_imported(run):
     run("/usr/bin/python3", "-c", IMPORT_ALL)
 
@@ -142,8 +132,7 @@ def test_image_is_small_and_has_no_shell(image):
 def test_scanners_find_the_version_and_the_packages(image):
     assert "ID=debian" in (image.root / "etc/os-release").read_text()
     debian = [HeaderParser().parsestr(path.read_text()) for path in (image.root / "var/lib/dpkg/status.d").iterdir()]
-    expected = {"containernetworking-plugins", "libc6", "libssl3t64", "python3.13-minimal", "wireguard-go"}
-    assert {package["Package"] for package in debian} >= expected
+    assert {package["Package"] for package in debian} >= {"libc6", "libssl3t64", "python3.13-minimal", "wireguard-go"}
     assert {package["Architecture"] for package in debian} == {image.architecture}
     python = {package.name: package.version for package in distributions(path=[str(image.root / PACKAGES)])}
     assert python["weavemesh"] == image.version

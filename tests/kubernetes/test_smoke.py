@@ -29,7 +29,6 @@ from tests.toolkit.pings import every_ping_answered
 pytestmark = [pytest.mark.root, pytest.mark.timeout(600)]
 
 METRICS_PORT = 6782
-HOST_PORT = 8090
 
 
 @pytest.fixture(scope="module")
@@ -54,8 +53,7 @@ def mesh(cluster, administrator):
 def pods(mesh):
     """A server in one cloud, a client in the other, and a stranger on the server's node."""
     placed = {"server": "n2", "client": "n3", "stranger": "n2"}
-    ports = {"server": HOST_PORT}
-    servers = [web(name, replicas=1, node=node, host_port=ports.get(name)) for name, node in placed.items()]
+    servers = [web(name, replicas=1, node=node) for name, node in placed.items()]
     return start_pods(mesh.cluster, *servers, service("server"))
 
 
@@ -72,13 +70,6 @@ def test_a_service_works_across_the_clouds(cluster, pods):
     address = cluster_ip(cluster, "server")
     wait_until_service(client, address, {server.name})
     assert client.get(address, CLIENT_PAGE, port=80) == client.address
-
-
-def test_a_host_port_works_without_a_portmap_of_the_node(cluster, pods):
-    server, client, stranger = pods
-    for place in (client.network, stranger.network, cluster.nodes["n2"].machine):
-        fetch = partial(try_get, place, cluster.nodes["n2"].address, "/hostname", port=HOST_PORT)
-        assert wait_until(fetch, what=f"the host port to answer {place}") == server.name
 
 
 def test_pods_and_hosts_of_both_clouds_reach_the_api_server(cluster, pods):

@@ -272,8 +272,7 @@ def test_sbom_lists_what_is_inside(folder, unpacked, kind, architecture):
     if kind is image:
         # Each Debian package brings a folder with its copyright.
         assert set(listed(f"pkg:deb/.*arch={architecture}")) >= {path.name for path in place.glob("usr/share/doc/lib*")}
-        expected = {"containernetworking-plugins", "libc6", "python3.13-minimal", "wireguard-go"}
-        assert expected <= set(listed(f"pkg:deb/.*arch={architecture}"))
+        assert {"libc6", "python3.13-minimal", "wireguard-go"} <= set(listed(f"pkg:deb/.*arch={architecture}"))
 
 
 def test_sbom_has_the_plugin_for_kubectl(folder):

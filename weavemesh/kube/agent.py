@@ -69,7 +69,6 @@ class Installer(Struct, frozen=True):
     configuration: Callable[[], None]
     missing_plugins: Collection[str] = ()
     """The standard CNI plugins that the configuration would chain, but that are not installed on the node."""
-    skips_host_ports: Callable[[], bool] = lambda: False
 
     def everything(self) -> None:
         self.executables()
@@ -138,7 +137,6 @@ def run_on_node(
         api_server=environment.get(api_server.HOST_VARIABLE, ""),
         api_service=str(api_server.service_address(environment) or ""),
         missing_plugins=installer.missing_plugins,
-        skips_host_ports=installer.skips_host_ports,
     )
     is_founder, founder_watch = False, None
     if saved is None:

@@ -68,8 +68,6 @@ class NodeSetup(Struct, frozen=True, kw_only=True):
     """The address of the Service `kubernetes`, at which pods reach the API server."""
     missing_plugins: Collection[str] = ()
     """The standard CNI plugins that are not installed on this node."""
-    skips_host_ports: Callable[[], bool] = lambda: False
-    """Returns whether `portmap` publishes nothing, because this node has neither `iptables` nor `nft`."""
 
     @property
     def api_addresses(self) -> tuple[str, str]:
@@ -251,21 +249,13 @@ class AgentUpdates:
         return ranges.collision_problem(self._setup.ranges, used)
 
     def _missing_plugins(self) -> Iterator[Problem]:
-        for plugin, (_, effect) in CHAINED_PLUGINS.items():
+        for plugin in self._setup.missing_plugins:
             pods = [pod.details for pod in self._pods.objects or () if plugin in pod.plugins]
-            if not (display_names := sorted(f"{pod.namespace}/{pod.name}" for pod in pods if not pod.is_finished)):
-                continue
-            affected = abridged(display_names, at_most=1)
-            if plugin in self._setup.missing_plugins:
+            if display_names := sorted(f"{pod.namespace}/{pod.name}" for pod in pods if not pod.is_finished):
+                affected = abridged(display_names, at_most=1)
                 yield CNI_PLUGIN_MISSING(
-                    f"this node lacks the CNI plugin {plugin}, so {effect}: {affected}",
+                    f"this node lacks the CNI plugin {plugin}, so {CHAINED_PLUGINS[plugin][1]}: {affected}",
                     remedy="install the standard CNI plugins on it, then restart the agent's pod and those pods",
-                    subject=plugin,
-                )
-            elif plugin == "portmap" and self._setup.skips_host_ports():
-                yield CNI_PLUGIN_MISSING(
-                    f"the CNI plugin portmap finds neither iptables nor nft on this node, so {effect}: {affected}",
-                    remedy="install the package iptables on the node, then restart those pods",
                     subject=plugin,
                 )
 

@@ -72,8 +72,6 @@ class WatchedPod(Struct, frozen=True):
     """The UID of the API object, which EndpointSlices refer to. For a static pod, it differs from `details.uid`."""
     plugins: frozenset[str]
     """The standard CNI plugins that the pod's spec relies on, such as `portmap` for host ports."""
-    has_run_portmap: bool
-    """Whether the pod has host ports and an address. A change makes the agent check whether they were published."""
 
 
 def read_pod(content: msgspec.Raw) -> WatchedPod | None:
@@ -95,5 +93,4 @@ def read_pod(content: msgspec.Raw) -> WatchedPod | None:
         nameservers=pod.spec.dns_config.nameservers,
     )
     needs = {"portmap": any(port.host_port for port in ports), "bandwidth": not BANDWIDTH.isdisjoint(annotations)}
-    plugins = frozenset(plugin for plugin, is_needed in needs.items() if is_needed)
-    return WatchedPod(details, pod.metadata.uid, plugins, has_run_portmap=needs["portmap"] and bool(pod.status.pod_ip))
+    return WatchedPod(details, pod.metadata.uid, frozenset(plugin for plugin, is_needed in needs.items() if is_needed))

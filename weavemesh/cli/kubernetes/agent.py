@@ -44,15 +44,12 @@ def agent(cli: Invocation, *, state_dir: str | None, bin_dir: str, conf_dir: str
     chain, missing = installation.chained_plugins(executables, in_container=True)
     installer = Installer(
         executables=lambda: print_steps(
-            installation.install_executables(executables)
-            + installation.install_loopback(executables)
-            + installation.install_portmap(executables)
+            installation.install_executables(executables) + installation.install_loopback(executables)
         ),
         configuration=lambda: print_steps(
             [*missing.values(), *installation.update_configuration(configurations, chain=chain)]
         ),
         missing_plugins=tuple(missing),
-        skips_host_ports=lambda: installation.skips_host_ports(executables, run_dir=folders.run),
     )
     restart = run_on_node(
         environment_options(os.environ),

@@ -58,10 +58,8 @@ def uninstall(
     left = asyncio.run(names_of_pods_left())
     print_steps(installation.remove_configuration(Path(conf_dir), force=True))
     print_steps(remove_from_host(Installed(cli, state_dir)))
-    (cli.run_dir / installation.PORTMAP_SKIPPED).unlink(missing_ok=True)
     if not left:
         print_steps(installation.remove_executables(Path(bin_dir)))
-        print_steps(installation.remove_portmap(Path(bin_dir), conf_dir=Path(conf_dir)))
         print_steps(installation.remove_results(installation.RESULTS))
     print_steps(["weavemesh is removed from this node"])
     if stay:

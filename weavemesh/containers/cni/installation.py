@@ -51,14 +51,6 @@ this plugin.
 """
 MAGIC = b"WMC1"
 """Protocol magic that every release of the CNI executable contains. It identifies our executables on disk."""
-PORTMAP = Path("/usr/lib/weavemesh/portmap")
-"""The image's static build of the standard plugin `portmap`. Other installations of weavemesh have none."""
-PORTMAP_MAGIC = b", modified for weavemesh"
-"""Phrase that deploy/image/portmap.patch adds to that build. It identifies the build of any release on disk."""
-PORTMAP_SKIPPED = "portmap-skipped"
-"""File in the run directory. That build creates it if it skips a pod's host ports because the node has neither
-`iptables` nor `nft`, and removes it when it next publishes a port.
-"""
 CHAINED_PLUGINS = {
     "portmap": ("portMappings", "published ports (hostPort, -p) have no effect"),
     "bandwidth": ("bandwidth", "bandwidth annotations of pods have no effect"),
@@ -153,49 +145,6 @@ def remove_loopback(bin_dir: Path, *, conf_dirs: Iterable[Path]) -> list[str]:
     except OSError as error:
         raise _unwritable(bin_dir, error) from error
     return [f"removed {path}"]
-
-
-def install_portmap(bin_dir: Path) -> list[str]:
-    """Install the image's `portmap` plugin unless the node has its own, and return messages that say what was done.
-
-    Call this after `install_executables`. Raises UserError if `bin_dir` cannot be written.
-    """
-    path = bin_dir / PORTMAP.name
-    try:
-        if not PORTMAP.is_file() or (os.path.lexists(path) and not _is_own_portmap(path)):
-            return []
-        return [_install_file(path, PORTMAP.read_bytes(), mode=0o755)]
-    except OSError as error:
-        raise _unwritable(bin_dir, error) from error
-
-
-def remove_portmap(bin_dir: Path, *, conf_dir: Path) -> list[str]:
-    """Remove weavemesh's `portmap` plugin, unless a network in `conf_dir` uses it.
-
-    Return messages that say what was done. Raises UserError if the file cannot be removed.
-    """
-    path = bin_dir / PORTMAP.name
-    try:
-        if not _is_own_portmap(path):
-            return []
-        for config in _configurations(conf_dir) if conf_dir.is_dir() else ():
-            if config.is_file() and b'"portmap"' in config.read_bytes():
-                return [f"kept {path}, which {config} uses"]
-        path.unlink()
-    except OSError as error:
-        raise _unwritable(bin_dir, error) from error
-    return [f"removed {path}"]
-
-
-def skips_host_ports(bin_dir: Path, *, run_dir: Path) -> bool:
-    """Return whether weavemesh's `portmap` plugin found neither `iptables` nor `nft` when a pod last needed them."""
-    with suppress(OSError):
-        return (run_dir / PORTMAP_SKIPPED).exists() and _is_own_portmap(bin_dir / PORTMAP.name)
-    return False
-
-
-def _is_own_portmap(path: Path) -> bool:
-    return not path.is_symlink() and path.is_file() and PORTMAP_MAGIC in path.read_bytes()
 
 
 def _build(bin_dir: Path) -> bytes:
@@ -304,14 +253,12 @@ def chained_plugins(bin_dir: Path, *, in_container: bool = False) -> tuple[list[
     plugins, keyed by plugin name.
 
     With `in_container`, any symbolic link is accepted as a plugin, because a container cannot follow links to other
-    directories of its host. The `portmap` that `install_portmap` will add then counts, too.
+    directories of its host.
     """
     present = [
         kind
         for kind in CHAINED_PLUGINS
-        if (bin_dir / kind).is_file()
-        or (in_container and (bin_dir / kind).is_symlink())
-        or (in_container and kind == PORTMAP.name and PORTMAP.is_file() and not os.path.lexists(bin_dir / kind))
+        if (bin_dir / kind).is_file() or (in_container and (bin_dir / kind).is_symlink())
     ]
     missing = {
         kind: f"{bin_dir} has no {kind}, so {effect}; copy it there from the package containernetworking-plugins or "

@@ -20,12 +20,11 @@ EXPOSE_FAILED = Code(
 CNI_PLUGIN_MISSING = Code(
     name="cni-plugin-missing",
     severity="fault",
-    meaning="A pod's bandwidth annotation or `hostPort` has no effect on its node.",
-    cause="The node lacks the standard CNI plugin `bandwidth`, for which the agent searches at startup. Or the plugin "
-    "`portmap` finds neither `iptables` nor `nft` (1.0.1 or newer) in the container runtime's `PATH`.",
-    remedy="For `bandwidth`, copy it to the CNI binary directory from the containernetworking-plugins or "
-    "kubernetes-cni package, and restart the agent's pod. For `portmap`, install the iptables package on the node. "
-    "Then restart the affected pods.",
+    meaning="A pod's `hostPort` or bandwidth annotation has no effect, because its node lacks the standard CNI plugin "
+    "`portmap` or `bandwidth`.",
+    cause="The agent searches the CNI binary directory at startup.",
+    remedy="Install the plugin there, for example from the containernetworking-plugins or kubernetes-cni package. "
+    "Restart the agent's pod, then the affected pods.",
 )
 LOAD_BALANCER_UNREACHABLE = Code(
     name="load-balancer-unreachable",

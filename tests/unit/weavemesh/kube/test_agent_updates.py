@@ -416,20 +416,6 @@ def test_a_missing_standard_plugin_is_a_problem_while_a_pod_needs_it(cluster, pl
     block_until(lambda: not agent.problems)
 
 
-def test_skipped_host_ports_are_reported_once_the_pod_has_started(cluster):
-    checks, is_skipped = [], False
-    agent = begin(cluster, NodeSetup(skips_host_ports=lambda: checks.append(is_skipped) or checks[-1]))
-    metadata = {"name": "web-1", "namespace": "shop", "uid": "u1"}
-    spec = {"containers": [{"ports": [{"containerPort": 80, "hostPort": 80}]}]}
-    cluster.put_other(PODS, metadata=metadata, spec=spec)
-    block_until(lambda: checks)
-    assert not agent.problems
-    is_skipped = True
-    cluster.put_other(PODS, metadata=metadata, spec=spec, status={"podIP": "10.32.0.9"})
-    block_until(lambda: [problem.code for problem in agent.problems] == ["cni-plugin-missing"])
-    assert "neither iptables nor nft" in agent.problems[0].sentence
-
-
 def test_policies_in_a_version_that_cannot_be_read_are_reported(cluster, monkeypatch):
     monkeypatch.setattr(policy_versions, "CHECK_S", 0.01)
     # With the permissions of 0.6.0, the agent may not list the other kind of this API group.

@@ -73,7 +73,7 @@ def test_a_service_works_across_the_clouds(cluster, pods):
 
 
 def test_pods_and_hosts_of_both_clouds_reach_the_api_server(cluster, pods):
-    """Its Service leads to the private address of n1."""
+    """Its Service leads to the public address of n1, as with k3s."""
     for place in (*(pod.network for pod in pods), *(node.machine for node in cluster.nodes.values())):
         wait_until(partial(api_answers, cluster, place), what=f"the API server to answer {place}")
 

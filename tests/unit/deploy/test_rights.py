@@ -78,8 +78,8 @@ def used():
     cluster = Cluster(cast("Any", recorder))
     record = FounderRecord(founder="f", node="n", cluster="u", version="1")
     resources = [one for one in vars(cluster_api).values() if isinstance(one, Resource)]
-    resources += [pods_on("n"), EXPORTED_SLICES]
-    only_listed = (cluster_api.SERVICES, cluster_api.SERVICE_CIDRS)
+    resources += [pods_on("n"), EXPORTED_SLICES, *cluster_api.ADMIN_POLICIES.values()]
+    only_listed = (cluster_api.SERVICES, cluster_api.SERVICE_CIDRS, *cluster_api.ADMIN_POLICIES.values())
     calls = {
         "nodes": lambda: cluster.nodes(),
         "list": lambda: [cluster.list(one) for one in (*resources, cluster_api.endpoint_slices("any"))],

@@ -17,6 +17,7 @@ class SampleDirectory(Directory):
 
     def __init__(self) -> None:
         self.held: dict[str, Entry] = {}
+        self.lost = frozenset()
         self.own_changed = Notifier("a name")
         self.own_name, self.is_node, self.domain = "sample", False, None
         self.clusters = SimpleNamespace(

@@ -8,6 +8,7 @@ import socket
 from ipaddress import ip_network
 from types import SimpleNamespace
 
+import msgspec
 import pytest
 
 from tests.toolkit.agent import addresses_of, codes_of, endpoint_of, leftovers, wait_for_code, wait_until_well
@@ -16,6 +17,9 @@ from tests.toolkit.nat import NatLab
 from tests.toolkit.node_agent import start_node, stop_node, tell_nodes
 from tests.toolkit.peer_address import seen_source
 from tests.toolkit.pings import every_ping_answered
+from weavemesh.mesh.directory.model import PodDetails
+from weavemesh.mesh.directory.requests import SET_PODS, PodsRequest
+from weavemesh.policy.requests import SET_CLUSTER_POLICIES, ClusterPoliciesRequest
 
 pytestmark = pytest.mark.root
 
@@ -125,6 +129,32 @@ def test_hosts_and_pods_reach_any_port_of_another_cloud_and_keep_their_address(c
             assert hub.answers(address) and pod.answers(address)
     assert wire.is_clean
     assert "Nodes: 3 through the mesh" in hub.weavemesh("status").stdout
+
+
+def test_an_ip_block_admits_the_kubelet_like_any_other_port(cluster):
+    hub, far, pod = cluster.hub, cluster.far, cluster.hub.add_netns("scraper")
+    pod.cni("ADD", CNI_ARGS="IgnoreUnknown=1;K8S_POD_NAMESPACE=monitoring;K8S_POD_NAME=scraper")
+    hub.agent.ask(SET_PODS, PodsRequest(pods=(PodDetails("monitoring", "scraper", {}, ()),)))
+    blocks = [{"ipBlock": {"cidr": network}} for network in (f"{cluster.site.lan}.0.0/16", "fd00:20::/64")]
+    policy = {
+        "apiVersion": "networking.k8s.io/v1",
+        "kind": "NetworkPolicy",
+        "metadata": {"name": "nodes", "namespace": "monitoring"},
+        "spec": {"podSelector": {}, "policyTypes": ["Egress"], "egress": [{"to": blocks}]},
+    }
+    objects = (msgspec.Raw(msgspec.json.encode(policy)),)
+    hub.agent.ask(SET_CLUSTER_POLICIES, ClusterPoliciesRequest(objects=objects, namespaces={"monitoring": {}}))
+    wait_until(lambda: not seen_source(pod, far, addresses_of(far)[0], KUBELET, timeout_s=1), what="the policy")
+    for address in cluster.addresses[far]:
+        for port in (EXPORTER, KUBELET):
+            assert seen_source(pod, far, address, port, listen=(address, port)), (address, port)
+    assert not hub.status()["kubelets"]
+
+
+def test_an_older_node_still_reaches_the_kubelet_at_the_mesh_address(cluster):
+    """Release 0.6.0 translates the kubelet's address although it has `--node-network`."""
+    far = cluster.far
+    assert seen_source(cluster.hub, far, addresses_of(far)[0], KUBELET, listen=(cluster.addresses[far][0], KUBELET))
 
 
 def test_a_service_leads_to_a_node_in_another_cloud(cluster):
@@ -254,7 +284,8 @@ def test_a_node_without_the_option_is_answered_outside_the_tunnel_and_named(clus
         assert "lookup 6783" not in near.ip("rule") and "table 6783" not in near.ip("route", "show", "table", "all")
         tell_nodes([near], addresses)
         assert seen_source(near, hub, addresses[hub][0], EXPORTER) == addresses[near][0]
-        assert seen_source(hub, near, addresses[near][0], KUBELET)
+        wait_until(lambda: [entry["node"] for entry in hub.status()["kubelets"]] == ["near"], what="the forwarding")
+        assert seen_source(hub, near, addresses[near][0], KUBELET, listen=(addresses[near][0], KUBELET))
         assert seen_source(hub, near, addresses[near][0], EXPORTER, timeout_s=1) is None
         assert "near" in wait_for_code(hub, "node-address-refused")["sentence"]
         advice = wait_for_code(near, "nodes-unreachable")
@@ -262,6 +293,8 @@ def test_a_node_without_the_option_is_answered_outside_the_tunnel_and_named(clus
         assert advice["remedy"].endswith(f"with --node-network {cluster.site.lan}.0.0/16")
     finally:
         restart(cluster, near)
+    tell_nodes([near], addresses)
+    wait_until(lambda: not hub.status()["kubelets"], what="the end of the forwarding")
 
 
 @pytest.mark.long

@@ -133,10 +133,7 @@ async def node():
         await agent.host.directory.set_pods(PodDetails("shop", name, {"app": name}, ()) for name in ("web", "db"))
         await (await host.start("ServiceNat")).finish_pod(None, None)
         await _list_nodes(host, near="172.21.0.11", far="172.22.0.12", edge="192.168.7.13")
-        forwarded = [
-            ForwardedKubelet(node="edge", address="192.168.7.13", mesh_address="10.36.0.1"),
-            ForwardedKubelet(node="far", address="172.22.0.12", mesh_address="10.40.0.1"),
-        ]
+        forwarded = [ForwardedKubelet(node="edge", address="192.168.7.13", mesh_address="10.36.0.1")]
         own = {agent.host.peers.own_address: ip_address("172.21.0.11")}
         host.tables.append(kubelets.table(forwarded, own=own, tunnel=host.config.interface))
         host.tables.append(_mirror(host, database, "shop/db to 10.40.0.2"))

@@ -105,9 +105,7 @@ def test_the_status_says_which_paths_are_direct_and_why_others_are_not(clouds):
 
 
 def test_kubectl_reaches_pods_behind_nats(clouds, administrator):
-    wait_until(
-        lambda: "Kubelets: 3 through the mesh" in clouds.mesh.run_on_node("n1", "status").stdout, what="kubelets"
-    )
+    wait_until(lambda: "Nodes: 3 through the mesh" in clouds.mesh.run_on_node("n1", "status").stdout, what="the nodes")
     for pod in clouds.pods:
         assert administrator.run(f"kubectl exec {pod.name} -- hostname").strip() == pod.name
         assert "serving at port" in administrator.run(f"kubectl logs {pod.name}")

@@ -98,7 +98,7 @@ def test_a_policy_admits_only_the_client(cluster, pods):
 
 
 def test_kubectl_reaches_nodes_behind_nats(mesh, pods, administrator):
-    wait_until(lambda: "Kubelets: 1 through the mesh" in mesh.run_on_node("n1", "status").stdout, what="the kubelets")
+    wait_until(lambda: "Nodes: 1 through the mesh" in mesh.run_on_node("n1", "status").stdout, what="the far node")
     for pod in pods:
         assert "serving at port" in administrator.run(f"kubectl logs {pod.name}")
     lines = [json.loads(line) for line in administrator.run("kubectl weavemesh status --json").splitlines()]

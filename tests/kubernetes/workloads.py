@@ -5,6 +5,7 @@ import json
 from contextlib import suppress
 from datetime import UTC, datetime
 from functools import partial
+from itertools import product
 from pathlib import Path
 
 import yaml
@@ -17,6 +18,7 @@ from tests.kubernetes.pod import (
     CLIENT_PAGE,
     apply,
     cluster_ip,
+    delete,
     look_up,
     network_policy,
     pods_of,
@@ -36,6 +38,7 @@ SETTLE_S = 420.0
 """One alert looks back five minutes, and so may a container wait for its restart."""
 _PORTS = {"weavemesh": 6782, "node": 9100}
 _NODE_PORT = 30002
+_KUBELET_PORT = 10250
 _PROGRAMS = ("prometheus", "prometheus-node-exporter")
 _ALERTS = PROJECT / "deploy" / "monitoring" / "alerts.yaml"
 
@@ -129,8 +132,25 @@ class Workloads:
             cloud, machine = self.cluster.cloud_of(name), self.cluster.nodes[name].machine
             assert not machine.ip("route", "show", "table", "all", "root", cloud.network, "dev", "wm0")
             status = partial(Mesh(self.cluster).run_on_node, name, "status")
-            line = f"Kubelets: {len(self.cluster.nodes) - len(cloud.hosts)} through the mesh"
+            line = f"Nodes: {len(self.cluster.nodes) - len(cloud.hosts)} through the mesh"
             wait_until(lambda status=status, line=line: line in status().stdout, what=f"{line} on {name}")
+            wait_until(lambda status=status: "Kubelets:" not in status().stdout, what=f"no forwarding on {name}")
+
+    def check_ip_block(self):
+        """A policy that admits the nodes' networks admits their kubelets, too."""
+        blocks = [{"ipBlock": {"cidr": cloud.network}} for cloud in self.cluster.clouds]
+        spec = {"podSelector": {"matchLabels": {"app": "web"}}, "policyTypes": ["Egress"], "egress": [{"to": blocks}]}
+        policy, pods = network_policy("nodes", spec), self.pods("web")
+        apply(self.cluster, policy)
+        try:
+            for pod, other in zip(pods, [*pods[1:], pods[0]], strict=True):
+                request = partial(try_get, pod.network, other.address, "/hostname")
+                wait_until(lambda request=request: not request(), what=f"the policy on {pod.node}")
+                for node, port in product(self.cluster.nodes.values(), (_PORTS["node"], _KUBELET_PORT)):
+                    connect = partial(_answers, pod.network, node.address, port)
+                    wait_until(connect, what=f"port {port} of {node.name} to answer a pod on {pod.node}")
+        finally:
+            delete(self.cluster, policy)
 
     def check_kubectl(self):
         for pod in self.pods("web"):
@@ -198,6 +218,11 @@ def _all_answer(client, address, names):
         if seen == names or "" in seen:
             break
     return seen == names
+
+
+def _answers(client, address, port):
+    """Whether a server answers an HTTP request, if only with an error as the kubelet does."""
+    return bool(client.run("curl", "-s", "--noproxy", "*", "-m", "5", f"http://{address}:{port}", check=False).stdout)
 
 
 def _is_after(text, time):

@@ -187,8 +187,8 @@ def build_services(mesh: Assembly, *, on_ready: Callable[[str], None]) -> tuple[
         domains=domains,
         groups=multicast,
     )
-    kubelets = KubeletService(host, kernel=kernel, probes=probes, addresses=pods.addresses)
     nodes = NodeService(host)
+    kubelets = KubeletService(host, kernel=kernel, probes=probes, addresses=pods.addresses, refused=nodes.refused)
     routes = RouteService(host, gateways=Gateways(host, probes=probes), tunnels=mesh.tunnels, pods=pods)
     overlap = OverlapService(host)
     dns = DnsService(host, addresses=pods.addresses, services=service_names)

@@ -6,6 +6,10 @@ from functools import cache
 from ipaddress import ip_address, ip_network
 from typing import Final
 
+import msgspec
+
+from weavemesh.access.kubelets import table as kubelets
+from weavemesh.access.kubelets.requests import ForwardedKubelet
 from weavemesh.api.client import ApiClient
 from weavemesh.base.errors import UserError
 from weavemesh.base.formatting import protocol_and_port
@@ -14,7 +18,7 @@ from weavemesh.kube.host_network import NodeEnd, find_node_end
 from weavemesh.kube.services import Backend, Port, Service, backends_of, find_service
 from weavemesh.mesh.directory.model import Labels
 from weavemesh.mesh.directory.requests import ask_names, names_called
-from weavemesh.operations.status.requests import BRIEF, STATUS
+from weavemesh.operations.status.requests import ALL_FIELDS, BRIEF, STATUS
 from weavemesh.operations.status.why import BACKENDS_MAX, explain
 from weavemesh.operations.status.why_service import is_export, wrong_port
 
@@ -122,7 +126,22 @@ class _Question:
             return [f"{address} is an address of the node {end.node}; add a port to see whether a tunnel leads there"]
         if port is None and not self._is_in_mesh(address):
             return [f"{address} is outside the mesh, so packets to it use no tunnel"]
+        if port == ("tcp", kubelets.PORT) and (kubelet := self._forwarded_kubelet(address)):
+            note = (
+                f"this node forwards the kubelet's port of {address} to {kubelet.mesh_address}, the mesh address of "
+                f"{kubelet.node}, so policies see that address"
+            )
+            return [note, *self._explain(kubelet.mesh_address, port, end)]
         return self._explain(address, port, end)
+
+    def _forwarded_kubelet(self, address: str) -> ForwardedKubelet | None:
+        """Return the kubelet at this address if the client is on this node, and its connections are redirected."""
+        status = self._agent.ask(ALL_FIELDS, BRIEF)
+        clients = names_called(self._names, self._client, domain=None)
+        if status["agent"]["name"] not in (self._source, *(client.peer for client in clients)):
+            return None
+        forwarded = msgspec.convert(status["kubelets"], list[ForwardedKubelet])
+        return next((kubelet for kubelet in forwarded if kubelet.address == address), None)
 
     def _explain(self, server: str | None, port: Port | None, end: NodeEnd | None = None) -> list[str]:
         return explain(self._agent, self._source, server, port, node_labels=end.labels if end else self._source_labels)

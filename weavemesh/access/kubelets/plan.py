@@ -4,6 +4,8 @@ Connections to a kubelet are forwarded only if the tunnel to its node works and 
 node's InternalIP addresses. If the endpoint is an InternalIP, the node is directly reachable. Its connections then
 bypass the mesh, so that `kubectl exec` on that node keeps working during a mesh outage.
 
+An address that `--node-network` carries at all ports is left alone, so that policies see the same address at each port.
+
 A node can write any address into its Node object. If several nodes claim an address, the address is forwarded to the
 node that claimed it first. If the first claimant is unknown, the address is not forwarded at all.
 """
@@ -46,24 +48,24 @@ def plan(
     direct: Collection[IPAddress],
     mesh: Collection[IPNetwork],
     before: Plan,
-    tunnelled: Collection[IPAddress] = (),
+    refused: Collection[IPAddress] = (),
 ) -> Plan:
     """Decide which kubelet addresses to forward through the mesh.
 
     `tunnels` is keyed by node name. `direct` lists the addresses that are never forwarded, such as this host's own.
-    `tunnelled` lists those that `weavemesh.access.nodes` keeps from being reached directly. They are forwarded all the
-    same, because agents without `--node-network` accept nothing else.
+    `refused` lists those that `weavemesh.access.nodes` sends into the tunnel although their node drops the packets, as
+    during the rolling update that adds `--node-network`. They cannot be reached directly, wherever the tunnel ends.
     """
     claims: dict[IPAddress, list[str]] = {}
     for name, node in sorted(nodes.items()):
         for address in map(ip_address, node.addresses):
             claims.setdefault(address, []).append(name)
     holders = first_claimants(claims, before=before.holders)
-    reached = {*direct, *(tunnel.endpoint for tunnel in tunnels.values() if tunnel.endpoint not in tunnelled)}
+    reached = {*direct, *(tunnel.endpoint for tunnel in tunnels.values() if tunnel.endpoint not in refused)}
     forwarded = (
         ForwardedKubelet(node=name, address=str(address), mesh_address=str(target))
         for name, tunnel in sorted(tunnels.items())
-        for address, target in _address_pairs(nodes[name], tunnel, tunnelled=tunnelled)
+        for address, target in _address_pairs(nodes[name], tunnel, refused=refused)
         if holders.get(address) == name and address not in reached and not any(address in network for network in mesh)
     )
     dialled = (address for node in nodes.values() for address in kubelet_addresses(node))
@@ -89,7 +91,7 @@ def kubelet_addresses(node: NodeAddresses) -> list[IPAddress]:
 
 
 def _address_pairs(
-    node: NodeAddresses, tunnel: Tunnel, *, tunnelled: Collection[IPAddress]
+    node: NodeAddresses, tunnel: Tunnel, *, refused: Collection[IPAddress]
 ) -> Iterator[tuple[IPAddress, IPAddress]]:
     """Yield each address of a node's kubelet with the mesh address to which connections to it are redirected.
 
@@ -97,5 +99,5 @@ def _address_pairs(
     """
     is_direct = tunnel.endpoint in map(ip_address, node.internal)
     for address in kubelet_addresses(node):
-        if address in tunnelled or not is_direct:
+        if address in refused or not is_direct:
             yield from ((address, target) for target in tunnel.mesh_addresses if target.version == address.version)

@@ -4,7 +4,7 @@ from msgspec import Struct
 
 
 class ForwardedKubelet(Struct, frozen=True, kw_only=True):
-    """A kubelet that this node reaches through the mesh."""
+    """A kubelet that this node reaches through the mesh, although `--node-network` does not carry its address."""
 
     node: str
     address: str

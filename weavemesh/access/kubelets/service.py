@@ -1,7 +1,7 @@
 """Watches the nodes and their tunnels, and maintains the nftables table that forwards kubelet connections."""
 
 import time
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import suppress
 from ipaddress import ip_address
 from itertools import islice
@@ -46,8 +46,17 @@ class KubeletService(Service):
     After the agent restarts, the existing nftables rules stay in place until the list of nodes is known.
     """
 
-    def __init__(self, host: Host, *, kernel: Kernel, probes: TunnelProbes, addresses: PodAddresses) -> None:
-        self._host, self._config = host, host.config
+    def __init__(
+        self,
+        host: Host,
+        *,
+        kernel: Kernel,
+        probes: TunnelProbes,
+        addresses: PodAddresses,
+        refused: Callable[[], set[IPAddress]],
+    ) -> None:
+        """`refused` returns the addresses in the networks of `--node-network` whose nodes do not accept them."""
+        self._host, self._config, self._refused = host, host.config, refused
         self._kernel, self._probes, self._addresses = kernel, probes, addresses
         self._table = NftTableGuard(claims.KUBELETS)
         self._peers: Mapping[str, NodePeer] = {}
@@ -57,10 +66,12 @@ class KubeletService(Service):
         self._probes.news.watch(self._on_tunnel_update)
         host.nodes.changed.watch(self._reconciler.wake)
         host.peers.routes.nodes_changed.watch(self._reconciler.wake)
+        if self._config.node_networks:
+            host.directory.extras_changed.watch(lambda _: self._reconciler.wake())
 
     @property
     def forwarded(self) -> tuple[ForwardedKubelet, ...]:
-        """The kubelets that this node reaches through the mesh."""
+        """The kubelets whose connections this node redirects to a mesh address."""
         return self._plan.forwarded
 
     def stop_forwarding(self, address: IPAddress) -> None:
@@ -117,13 +128,15 @@ class KubeletService(Service):
         self._peers = self._host.nodes.confirmed({name: node.peer for name, node in nodes.items()})
         own_node = nodes.get((self._config.node or "").partition("/")[2])
         own_kubelet = kubelet_addresses(own_node) if own_node else []
+        refused = self._refused()
+        carried = self._host.peers.routes.nodes.keys() - refused
         self._plan = plan(
             nodes,
             tunnels=dict(self._working_tunnels(device.peers if device and device.up else ())),
-            direct={*local, *own_kubelet, *self._direct},
+            direct={*local, *own_kubelet, *self._direct, *carried},
             mesh=self._addresses.mesh(),
             before=self._plan,
-            tunnelled=self._host.peers.routes.nodes,
+            refused=refused,
         )
         own: dict[IPAddress, IPAddress] = {
             mesh_address: address

@@ -1,7 +1,7 @@
 """Tells the other nodes which addresses this one accepts, and reports the listed addresses that do not work."""
 
 import time
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from itertools import islice
 from typing import Final
 
@@ -31,13 +31,25 @@ class Report:
         """A cache of the peers' attachments."""
         host.directory.extras_changed.watch(self._on_attachments_changed)
 
+    def announce(self, own: Iterable[IPAddress]) -> None:
+        """Tell the other nodes at which addresses this one accepts packets from the tunnel."""
+        self._host.directory.attach(ATTACHMENT, " ".join(map(str, own)).encode())
+
     def update(self, plan: Plan) -> None:
         """Take note of a plan that the kernel and the table of routes have."""
         self._plan = plan
-        self._host.directory.attach(ATTACHMENT, " ".join(map(str, plan.own)).encode())
+        self.announce(plan.own)
         routed = ((address, peer) for address, peer in self._host.peers.routes.nodes.items() if peer is not None)
         now = time.monotonic()
         self._routed_since = {route: self._routed_since.get(route, now) for route in routed}
+
+    def refused(self) -> set[IPAddress]:
+        """Return the tunnelled addresses that their nodes do not accept.
+
+        A node counts as accepting until its document has arrived, so that a restart of this agent changes no rule.
+        """
+        known = set(self._host.directory.hosts())
+        return {address for address, peer in self._routed_since if peer in known and not self._accepts(peer, address)}
 
     def problems(self) -> Iterator[Finding]:
         yield from islice(self._skipped(), LISTED_MAX)
@@ -47,7 +59,7 @@ class Report:
                 f"this node has no route that covers the other nodes at {abridged(addresses, at_most=LISTED_MAX)}",
                 remedy="give it a default route of that address family",
             )
-        yield Condition(code=codes.NODE_ADDRESS_REFUSED, durations_s=self._refused_for_s(), describe=self._refused)
+        yield Condition(code=codes.NODE_ADDRESS_REFUSED, durations_s=self._refused_for_s(), describe=self._refusal)
 
     def _skipped(self) -> Iterator[Problem]:
         for address, (node, reason) in self._plan.skipped.items():
@@ -73,20 +85,20 @@ class Report:
         return {
             address: now - since
             for (address, peer), since in self._routed_since.items()
-            if peer in reachable and str(address).encode() not in self._accepted_by(peer)
+            if peer in reachable and not self._accepts(peer, address)
         }
 
-    def _refused(self, addresses: list[IPAddress]) -> Problem:
+    def _refusal(self, addresses: list[IPAddress]) -> Problem:
         names = sorted({str(self._plan.tunnelled[address]) for address in addresses})
         return codes.NODE_ADDRESS_REFUSED(
             f"the agent on {abridged(names, at_most=LISTED_MAX)} drops packets to its node's InternalIP",
             remedy="finish the DaemonSet's rolling update, so that all agents have this release and --node-network",
         )
 
-    def _accepted_by(self, peer: PeerName) -> list[bytes]:
+    def _accepts(self, peer: PeerName, address: IPAddress) -> bool:
         if peer not in self._accepted:
             self._accepted[peer] = self._host.directory.attachment(peer, ATTACHMENT).split()
-        return self._accepted[peer]
+        return str(address).encode() in self._accepted[peer]
 
     def _on_attachments_changed(self, peer: PeerName) -> None:
         self._accepted.pop(peer, None)

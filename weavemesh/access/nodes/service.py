@@ -10,7 +10,7 @@ from typing import Final
 
 from gossip import PeerName
 from weavemesh.access.nodes import saved
-from weavemesh.access.nodes.plan import Plan, plan
+from weavemesh.access.nodes.plan import Plan, listed_addresses, plan
 from weavemesh.access.nodes.report import Report
 from weavemesh.access.nodes.requests import TunnelledNode
 from weavemesh.access.nodes.table import NodeFilter
@@ -49,6 +49,7 @@ class NodeService(Service):
 
     def __init__(self, host: Host) -> None:
         self._host, self._config = host, host.config
+        self._own_node = (host.config.node or "").partition("/")[2]
         self._networks = host.config.node_networks if host.config.node else ()
         self._saved = host.folder.load(state_files.NODES, saved.Saved) if self._networks else None
         self._autosave = Autosave(
@@ -66,6 +67,9 @@ class NodeService(Service):
         self._configured_api_servers: Collection[IPAddress] = ()
         if self._saved is not None:
             host.nodes.restore(self._saved.peers)
+            # The kernel has kept the rules, so the other nodes must not take a restart for a refusal.
+            if own := self._saved.nodes.get(self._own_node):
+                self._report.announce(listed_addresses(own, self._networks))
         host.nodes.changed.watch(self._reconciler.wake)
         host.peers.watch(self._reconciler.wake)
         self._table.replaced.watch(self._reconciler.wake)
@@ -92,6 +96,10 @@ class NodeService(Service):
     def has_rules(self) -> bool:
         """Return whether the kernel has the rules for the nodes, or needs none. The first rules need the API server."""
         return self._plan is not None or not self._networks
+
+    def refused(self) -> set[IPAddress]:
+        """Return the addresses that this node sends into the tunnel, but that their nodes do not accept."""
+        return self._report.refused()
 
     async def status(self) -> Mapping[str, object]:
         peers = self._host.peers.routes.nodes
@@ -153,7 +161,7 @@ class NodeService(Service):
         api_servers = tuple(self._api_servers()) or tuple(map(Endpoint.parse, before.api_servers))
         planned = plan(
             nodes,
-            own_node=(self._config.node or "").partition("/")[2],
+            own_node=self._own_node,
             networks=self._networks,
             host=self._own_networks,
             needed=self._needed,

@@ -43,8 +43,8 @@ def test_a_node_without_a_tunnel_or_in_the_same_network_is_not_forwarded(endpoin
     assert forwarded(planned({"n2": node(PRIVATE, "fd00::3")}, endpoints)) == {}
 
 
-def test_a_kubelet_that_the_node_networks_keep_from_being_reached_directly_is_forwarded():
-    result = planned({"n2": node(PRIVATE)}, {"n2": PRIVATE}, tunnelled={ip_address(PRIVATE)})
+def test_a_kubelet_whose_node_refuses_its_address_from_the_tunnel_is_forwarded_wherever_the_tunnel_ends():
+    result = planned({"n2": node(PRIVATE)}, {"n2": PRIVATE}, refused={ip_address(PRIVATE)})
     assert forwarded(result) == {PRIVATE: "10.32.0.2"}
 
 

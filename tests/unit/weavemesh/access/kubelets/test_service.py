@@ -20,16 +20,18 @@ FORWARDED = f"nat:10.32.0.200 wmv1 10.32.0.2 > eth0 {FAR} tcp/10250"
 DIRECT = f"accept wmv1 10.32.0.2 > eth0 {FAR} tcp/10250"
 
 
-async def check(rows, *, is_confirmed=True, answers_probes=True, session_age_s=0, is_up=True, local=(OWN,)):
+async def check(
+    rows, *, is_confirmed=True, answers_probes=True, session_age_s=0, is_up=True, local=(OWN,), listed=(), refused=()
+):
     """Check the verdicts on the node n1, whose tunnel to the node n2 ends at a NAT."""
     host = Mock()
-    host.config = SimpleNamespace(node="uid/n1", interface="wm0")
+    host.config = SimpleNamespace(node="uid/n1", interface="wm0", node_networks=())
     host.nodes.nodes = {
         "n1": NodeAddresses(peer="", internal=(OWN,), addresses=(OWN,)),
         "n2": NodeAddresses(peer=OTHER, internal=(FAR,), addresses=(FAR,)),
     }
     host.nodes.confirmed.return_value = {"n2": NodePeer(OTHER, "10.32.0.200", None)} if is_confirmed else {}
-    host.peers.routes.nodes = {}
+    host.peers.routes.nodes = dict.fromkeys(map(ip_address, listed), OTHER)
     host.peers.known.return_value = [SimpleNamespace(name=OTHER, public_key="key")]
     endpoint = SimpleNamespace(address=ip_address("203.0.113.9"))
     tunnel = SimpleNamespace(public_key="key", endpoint=endpoint, last_handshake=time.time() - session_age_s)
@@ -39,7 +41,9 @@ async def check(rows, *, is_confirmed=True, answers_probes=True, session_age_s=0
     )
     probes = Mock(health=lambda _: SimpleNamespace(is_alive=answers_probes))
     addresses = SimpleNamespace(address_of=lambda _: PodAddress(ip_address("10.32.0.1"), None), mesh=tuple)
-    service = KubeletService(host, kernel=kernel, probes=probes, addresses=addresses)
+    service = KubeletService(
+        host, kernel=kernel, probes=probes, addresses=addresses, refused=lambda: set(map(ip_address, refused))
+    )
     await service._reconcile()
     assert_verdicts(rows, service._table._declared, addresses={})
 
@@ -58,6 +62,11 @@ async def check(rows, *, is_confirmed=True, answers_probes=True, session_age_s=0
 )
 async def test_a_kubelet_is_reached_through_the_mesh_only_if_that_leads_to_its_node(facts, wanted):
     await check(wanted, **facts)
+
+
+async def test_a_kubelet_in_a_listed_network_is_forwarded_only_while_its_node_refuses_its_address():
+    await check(DIRECT, listed=[FAR])
+    await check(FORWARDED, listed=[FAR], refused=[FAR])
 
 
 async def test_a_node_forwards_members_only_to_a_kubelet_at_one_of_its_own_addresses():

@@ -27,3 +27,13 @@ def test_each_node_has_its_own_grace_period(monkeypatch):
 
     assert sentences_at(0, "old", "accepting") == sentences_at(29, *ADDRESSES) == []
     assert sentences_at(31, *ADDRESSES) == ["the agent on old drops packets to its node's InternalIP"]
+
+
+def test_only_a_node_whose_document_lacks_its_address_refuses_it():
+    host = Mock()
+    host.directory.hosts.return_value = "old", "accepting"
+    host.directory.attachment = lambda peer, _: b"10.1.0.3" if peer == "accepting" else b""
+    host.peers.routes.nodes = {address: name for name, address in ADDRESSES.items()}
+    nodes = report.Report(host)
+    nodes.update(Plan(tunnelled=host.peers.routes.nodes))
+    assert nodes.refused() == {ADDRESSES["old"]}

@@ -7,6 +7,7 @@ import pytest
 
 from tests.unit.weavemesh.directory_host import LIAR, OTHER
 from tests.unit.weavemesh.sample_agent import returning, running_agent
+from weavemesh.access.nodes.report import ATTACHMENT
 from weavemesh.base import state_files
 from weavemesh.mesh.directory.nodes import NodePeer
 from weavemesh.mesh.directory.requests import SET_NODES, NodeAddresses, NodesRequest
@@ -76,6 +77,13 @@ async def test_a_restart_changes_no_route_and_lets_no_other_node_take_an_address
         confirm(agent)
         await list_nodes(agent, n2=node(OTHER, FAR), n3=node(LIAR, FAR))
         assert agent.host.peers.routes.nodes == {FAR: OTHER}
+
+
+async def test_a_restarted_agent_accepts_its_address_from_its_first_document_on(tmp_path):
+    async with running_node(tmp_path) as agent:
+        await list_nodes(agent)
+    async with running_agent(tmp_path, node="uid/n1", node_networks=NETWORKS) as agent:
+        assert agent.host.directory.attachment(agent.host.identity.name, ATTACHMENT) == b"172.21.0.11"
 
 
 async def test_without_the_option_the_rules_and_the_stored_nodes_are_removed(tmp_path):

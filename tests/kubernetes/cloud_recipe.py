@@ -16,15 +16,20 @@ NODES = 4
 STEP_S = 900.0
 CREATE, _APPLY, _CHECK = (block.text for block in blocks(GUIDE, "Cloud machines"))
 INSTALL = _APPLY + CREATE_SECRET + _CHECK
+_ADVERTISE, _APPLY_SAME_RANGE = (block.text for block in blocks(GUIDE, "Two clouds with the same private range"))
+INSTALL_SAME_RANGE = _ADVERTISE + _APPLY_SAME_RANGE + CREATE_SECRET + _CHECK
 
 
 @contextmanager
 def created_by_recipe(
-    folder: Path, *, images: Sequence[Path] = (), nodes: int = NODES, commands: str = CREATE
+    folder: Path, *, images: Sequence[Path] = (), nodes: int = NODES, commands: str = CREATE, same_range: bool = False
 ) -> Iterator[tuple[Cluster, Administrator]]:
     """Open the security group and create the cluster, from a workstation on the internet. It has no pod network yet."""
     images = [project_image(), *monitoring_images(folder), *images]
-    with Cluster(nodes, name=cluster_name(), images=images, clouds=TWO_CLOUDS, is_bare=True) as cluster:
+    machines = Cluster(
+        nodes, name=cluster_name(), images=images, clouds=TWO_CLOUDS, same_range=same_range, is_bare=True
+    )
+    with machines as cluster:
         workstation, first = cluster.add_host("workstation"), cluster.cloud_of("n1")
         assert cluster.internet is not None and isinstance(first, OneToOneCloud)
         public = sorted(set(map(cluster.public_address, cluster.nodes)))

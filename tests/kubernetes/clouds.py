@@ -130,18 +130,23 @@ class OneToOneCloud(Cloud):
 
 
 class Clouds(Internet):
-    """The internet, with the routers `cloud1`, `cloud2` and so on. Their networks are 172.21.0.0/16 and following."""
+    """The internet, with the routers `cloud1`, `cloud2` and so on. Their networks are 172.21.0.0/16 and following.
 
-    def __init__(self, lab: Lab) -> None:
+    With `same_range`, all have the first of these networks.
+    """
+
+    def __init__(self, lab: Lab, *, same_range: bool = False) -> None:
         super().__init__(lab)
         self._clouds = 0
+        self._same_range = same_range
 
     def add_cloud(self, kind: CloudKind) -> Cloud | None:
         """Add a cloud without machines. The kind `none` needs no router, and gives None."""
         if kind == "none":
             return None
         self._clouds += 1
-        router, lan = self._lab.machine(f"cloud{self._clouds}", forwarding=True), f"172.{20 + self._clouds}"
+        router = self._lab.machine(f"cloud{self._clouds}", forwarding=True)
+        lan = "172.21" if self._same_range else f"172.{20 + self._clouds}"
         address = self.attach(router)
         if kind == "one-to-one":
             cloud = OneToOneCloud(router, address, "full-cone", True, lan, first_public=32 * (self._clouds - 1))

@@ -60,6 +60,7 @@ class Cluster:
         name: str,
         images: Sequence[Path] = (),
         clouds: Sequence[CloudKind] | None = None,
+        same_range: bool = False,
         beside: "Cluster | None" = None,
         installer: Installer = INSTALLERS["kubeadm"],
         report_s: int = 10,
@@ -77,6 +78,7 @@ class Cluster:
         self._count = nodes
         self._images = images
         self._kinds = clouds or ()
+        self._same_range = same_range
         self._is_bare = is_bare
         self._beside = beside
         self._port_before_first = 0
@@ -204,7 +206,7 @@ class Cluster:
         if self._beside is not None:
             self.network = self._beside.network
         else:
-            self.network = Clouds(self.lab) if self._kinds else Switch(self.lab)
+            self.network = Clouds(self.lab, same_range=self._same_range) if self._kinds else Switch(self.lab)
         if isinstance(self.network, Clouds):
             if not self._kinds or self._kinds[0] not in ("one-to-one", "none"):
                 raise LabError("the first cloud has the control plane, so its kind must be one-to-one or none")

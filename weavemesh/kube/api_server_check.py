@@ -4,6 +4,7 @@ The agent's own requests prove nothing, because they may use another address, an
 is bound to the node's mesh address is routed and masqueraded as a pod's is.
 """
 
+import os
 import socket
 import time
 from collections.abc import Callable, Collection, Iterable
@@ -14,6 +15,8 @@ from typing import Final
 from msgspec import Struct
 
 from weavemesh.access.nodes.advice import suggested_networks
+from weavemesh.access.nodes.reachability import subnets_of
+from weavemesh.base import api_server
 from weavemesh.base.grace import lasting, problem_after_grace
 from weavemesh.base.problem import Problem
 from weavemesh.base.types import Endpoint, IPAddress, IPNetwork, overlap
@@ -30,6 +33,7 @@ RETRY_S: Final = 10.0
 """Interval between checks while they fail, and while this node's addresses are unknown."""
 SERVERS_MAX: Final = 7
 """Maximum number of API servers that are checked one by one."""
+_KUBEADM_MANIFEST: Final = "/etc/kubernetes/manifests/kube-apiserver.yaml"
 
 
 class Facts(Struct, frozen=True, kw_only=True):
@@ -151,27 +155,59 @@ def _find_problem(facts: Facts, source: IPAddress) -> Problem | None:
 def _remedy(facts: Facts, server: Endpoint) -> str:
     nodes = facts.cluster.nodes
     firewalls = f"check that firewalls admit TCP from this node to {server.text()}"
-    name = next((name for name, node in nodes.items() if str(server.address) in node.internal), None)
-    if name is None:
+    names = [name for name, node in nodes.items() if str(server.address) in node.internal]
+    if not names:
         return f"{firewalls}, or give the API server an --advertise-address that all nodes reach"
-    if name == facts.node:
+    if names == [facts.node]:
         return f"check that this node's firewall admits TCP from pods to {server.text()}"
-    if listed := _networks_with(server.address, facts.node_networks):
-        own = map(ip_address, nodes[facts.node].internal if facts.node in nodes else ())
-        if any(_networks_with(address, listed) for address in own):
-            return f"{firewalls}; if {name} is in another cloud, give each cloud its own --node-network"
+    name = names[0] if len(names) == 1 else "the API server's node"
+    subnets = subnets_of(nodes.get(facts.node))
+    if len(names) == 1 and _is_tunnelled(facts, server.address, subnets=subnets):
         return f"run `weavemesh why {name}` to check the tunnel, and check that the firewall of {name} admits the mesh"
-    avoid = (*facts.ranges, *map(ip_network, facts.cluster.service_ranges), ip_network(facts.cluster.api_service))
-    suggested = suggested_networks(nodes, own=facts.node, apart=[name], avoid=avoid)
-    if not suggested:
-        return f"{firewalls}; if {name} is in another cloud, list the clouds' private networks with --node-network"
-    missing = [network for network in suggested if not any(overlap(network, given) for given in facts.node_networks)]
-    value = ",".join(map(str, (*facts.node_networks, *missing)))
+    if networks := _networks_to_list(facts, server.address, apart=names, subnets=subnets):
+        return (
+            f"if {name} is in another cloud, list the clouds' private networks, probably with `kubectl -n "
+            f"{facts.namespace} set env daemonset/weavemesh WEAVEMESH_NODE_NETWORK={','.join(map(str, networks))}`, "
+            f"and keep them in the manifest's --node-network (Helm: options.node-network); otherwise {firewalls}"
+        )
+    edit = f"s/--advertise-address=.*/--advertise-address={_public_address(facts, server) or 'ADDRESS'}/"
     return (
-        f"if {name} is in another cloud, list the clouds' private networks, probably with `kubectl -n "
-        f"{facts.namespace} set env daemonset/weavemesh WEAVEMESH_NODE_NETWORK={value}`, and keep them in the "
-        f"manifest's --node-network (Helm: options.node-network); otherwise {firewalls}"
+        f"if {name} is in another cloud with the same private range, let the API server advertise its public address: "
+        f"with kubeadm, run `sed -i '{edit}' {_KUBEADM_MANIFEST}` on {name}, and keep that across upgrades as "
+        f"docs/guides/kubernetes.md describes; otherwise {firewalls}"
     )
+
+
+def _is_tunnelled(facts: Facts, address: IPAddress, *, subnets: Iterable[IPNetwork]) -> bool:
+    """Return whether `--node-network` sends this node's packets for another node's address into the tunnel."""
+    listed = _networks_with(address, facts.node_networks)
+    own = facts.cluster.nodes.get(facts.node)
+    is_inside = own is not None and any(_networks_with(ip_address(text), listed) for text in own.internal)
+    return bool(listed) and not is_inside and not _networks_with(address, subnets)
+
+
+def _networks_to_list(
+    facts: Facts, address: IPAddress, *, apart: Collection[str], subnets: Collection[IPNetwork]
+) -> list[IPNetwork]:
+    """Return a value for `--node-network` that sends the address into the tunnel, or an empty list if none is found."""
+    avoid = (*facts.ranges, *map(ip_network, facts.cluster.service_ranges), ip_network(facts.cluster.api_service))
+    suggested = suggested_networks(facts.cluster.nodes, own=facts.node, apart=apart, avoid=avoid, subnets=subnets)
+    needed = next((network for network in suggested if address in network), None)
+    if needed is None:
+        return []
+    kept = [network for network in facts.node_networks if not overlap(network, needed)]
+    return kept + [network for network in suggested if not any(overlap(network, given) for given in kept)]
+
+
+def _public_address(facts: Facts, server: Endpoint) -> IPAddress | None:
+    """Return the address in `--api-server`, at which the agent reaches this API server, if it can be advertised."""
+    try:
+        address = ip_address(api_server.configured_host(os.environ) or "")
+    except ValueError:
+        return None
+    is_only_server = len(facts.cluster.api_servers) == 1 and api_server.configured_port(os.environ) == server.port
+    is_usable = address.version == server.address.version and address != server.address and not address.is_loopback
+    return address if is_only_server and is_usable else None
 
 
 def _networks_with(address: IPAddress, networks: Iterable[IPNetwork]) -> Collection[IPNetwork]:

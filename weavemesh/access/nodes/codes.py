@@ -31,7 +31,7 @@ NODE_ADDRESS_SKIPPED = Code(
     cause="The address is also in a local network of this node, or is its router, resolver or proxy. See `ip route get "
     "ADDRESS`.",
     remedy="Give the other node or the local network other addresses. If the address already leads to that node, "
-    "remove its network from the DaemonSet's `--node-network`.",
+    "or if two clouds share this subnet, remove its network from the DaemonSet's `--node-network`.",
 )
 NODE_ADDRESS_UNROUTED = Code(
     name="node-address-unrouted",

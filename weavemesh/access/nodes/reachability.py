@@ -7,6 +7,7 @@ network answers there, its kubelet no longer needs the mesh.
 
 import asyncio
 from collections.abc import Iterable
+from contextlib import suppress
 from ipaddress import ip_address, ip_network
 from typing import Final
 
@@ -18,7 +19,9 @@ from weavemesh.access.nodes.plan import listed_addresses
 from weavemesh.base.formatting import abridged
 from weavemesh.base.problem import Problem
 from weavemesh.base.service import Service
-from weavemesh.base.types import IPAddress
+from weavemesh.base.types import IPAddress, IPNetwork
+from weavemesh.linux.netlink.rtnetlink import RouteSocket
+from weavemesh.mesh.directory.requests import NodeAddresses
 from weavemesh.mesh.host import Host
 
 INTERVAL_S: Final = 10.0
@@ -34,6 +37,14 @@ NAMED_MAX: Final = 3
 """Maximum number of nodes that the problem names."""
 
 
+def subnets_of(own: NodeAddresses | None) -> list[IPNetwork]:
+    """Return the subnets of this node's InternalIP addresses, or none if they cannot be read. This function blocks."""
+    internal = set(map(ip_address, own.internal if own else ()))
+    with suppress(OSError), RouteSocket() as netlink:
+        return [entry.address.network for entry in netlink.addresses() if entry.address.ip in internal]
+    return []
+
+
 class ReachabilityCheck(Service):
     """Tests the nodes whose kubelet needs the mesh, unless all their ports are carried."""
 
@@ -42,6 +53,7 @@ class ReachabilityCheck(Service):
         self._own_node = (host.config.node or "").partition("/")[2]
         self._reached: set[IPAddress] = set()
         self._failures: dict[IPAddress, int] = {}
+        self._subnets: list[IPNetwork] = []
 
     async def run(self) -> None:
         while self._host.config.node is not None:
@@ -75,6 +87,8 @@ class ReachabilityCheck(Service):
         tested = list(self._doubtful())[:TESTED_MAX]
         self._failures = {address: self._failures.get(address, 0) for address in tested}
         due = [address for address in tested if retest or self._failures[address] < FAILURES_MIN]
+        if due:
+            self._subnets = await asyncio.to_thread(subnets_of, (self._host.nodes.nodes or {}).get(self._own_node))
         await asyncio.gather(*map(self._connect, due))
 
     async def _connect(self, address: IPAddress) -> None:
@@ -108,7 +122,9 @@ class ReachabilityCheck(Service):
         """Return the remedy, or None if no list of networks tells the nodes apart."""
         table = self._host.nodes
         avoid = (*self._host.pool.networks(), *map(ip_network, table.service_ranges))
-        networks = suggested_networks(table.nodes or {}, own=self._own_node, apart=names, avoid=avoid)
+        networks = suggested_networks(
+            table.nodes or {}, own=self._own_node, apart=names, avoid=avoid, subnets=self._subnets
+        )
         if not networks or set(networks) == set(self._host.config.node_networks):
             return None
         options = " ".join(f"--node-network {network}" for network in networks)

@@ -134,7 +134,8 @@ API_SERVER_UNREACHABLE = Code(
     cause="Usually the Service `kubernetes` leads to a private address in another cloud. `kubectl get endpointslice "
     "kubernetes` shows the address.",
     remedy="List the clouds' private networks with `weavemesh manifest --node-network` (Helm: options.node-network). "
-    "Within one network, check the firewalls and kube-proxy.",
+    "If the clouds have the same private range, give the API server a public `--advertise-address` instead. Within one "
+    "network, check the firewalls and kube-proxy.",
     follows=(NOT_READY, TUNNEL_DEVICE_DOWN),
     grace_s=40.0,
 )

@@ -121,20 +121,63 @@ def test_kube_proxy_is_blamed_if_only_the_service_fails(lab):
     assert SERVICE in lab.problem().sentence and "kube-proxy" in lab.problem().remedy
 
 
+@pytest.fixture
+def remedy_for(lab, monkeypatch):
+    """The API server has the address 172.21.0.11, and this is the node n2."""
+
+    def remedy(addresses, listed="", *, prefix=24, configured="203.0.113.11:6443", servers=("172.21.0.11",)):
+        first, own = addresses.split()
+        monkeypatch.setattr(api_server_check, "handshake", lambda *_: "no answer in time")
+        monkeypatch.setattr(api_server_check, "subnets_of", lambda _: [ip_network((own, prefix), strict=False)])
+        for name, value in zip(("HOST", "PORT"), configured.split(":"), strict=True):
+            monkeypatch.setenv(f"KUBERNETES_SERVICE_{name}", value)
+        lab.know(nodes=nodes_at(n1=first, n2=own), api_servers=servers, api_port=6443)
+        lab.facts = replace(lab.facts, node_networks=tuple(map(ip_network, listed.split())))
+        return lab.problem().remedy
+
+    return remedy
+
+
 @pytest.mark.parametrize(
     ("addresses", "listed", "remedy"),
     [
-        (("172.21.0.11", "172.22.0.12"), [], "WEAVEMESH_NODE_NETWORK=172.21.0.0/16,172.22.0.0/16`"),
-        (("172.21.0.11", "172.22.0.12"), ["172.22.0.0/20"], "WEAVEMESH_NODE_NETWORK=172.22.0.0/20,172.21.0.0/16`"),
-        (("172.21.0.11", "172.22.0.12"), ["172.21.0.0/16", "172.22.0.0/16"], "`weavemesh why n1`"),
-        (("172.21.0.11", "172.22.0.12"), ["172.16.0.0/12"], "its own --node-network"),
-        (("172.21.0.11", "172.21.0.12"), [], "check that firewalls admit TCP"),
-        (("172.21.0.99", "172.22.0.12"), [], "--advertise-address"),
-        (("172.21.0.99", "172.21.0.11"), [], "this node's firewall"),
+        ("172.21.0.11 172.22.0.12", "", "WEAVEMESH_NODE_NETWORK=172.21.0.0/16,172.22.0.0/16`"),
+        ("172.21.0.11 172.22.0.12", "172.22.0.0/20", "WEAVEMESH_NODE_NETWORK=172.22.0.0/20,172.21.0.0/16`"),
+        ("172.21.0.11 172.22.0.12", "172.21.9.0/24", "WEAVEMESH_NODE_NETWORK=172.21.0.0/16,172.22.0.0/16`"),
+        ("172.21.0.11 172.22.0.12", "172.16.0.0/12", "WEAVEMESH_NODE_NETWORK=172.21.0.0/16,172.22.0.0/16`"),
+        ("172.21.0.11 172.21.9.12", "172.21.0.0/16", "WEAVEMESH_NODE_NETWORK=172.21.0.0/24,172.21.9.0/24`"),
+        ("172.21.0.11 172.22.0.12", "172.21.0.0/16 172.22.0.0/16", "`weavemesh why n1`"),
+        ("172.21.0.99 172.22.0.12", "", "an --advertise-address that all nodes reach"),
+        ("172.21.0.99 172.21.0.11", "", "this node's firewall"),
     ],
 )
-def test_the_remedy_fits_the_networks(lab, monkeypatch, addresses, listed, remedy):
-    monkeypatch.setattr(api_server_check, "handshake", lambda *_: "no answer in time")
-    lab.know(nodes=nodes_at(n1=addresses[0], n2=addresses[1]), api_servers=("172.21.0.11",))
-    lab.facts = replace(lab.facts, node_networks=tuple(map(ip_network, listed)))
-    assert remedy in lab.problem().remedy
+def test_the_remedy_fits_the_networks(remedy_for, addresses, listed, remedy):
+    assert remedy in remedy_for(addresses, listed)
+
+
+@pytest.mark.parametrize(
+    ("own", "listed", "node"),
+    [
+        ("172.21.0.12", "", "n1"),
+        ("172.21.0.12", "172.21.0.0/16", "n1"),
+        ("172.21.9.12", "", "n1"),
+        ("172.21.9.12", "172.21.0.0/24 172.21.9.0/24", "n1"),
+        ("172.21.0.11", "", "the API server's node"),
+    ],
+)
+def test_an_api_server_in_the_own_subnet_must_advertise_its_public_address(remedy_for, own, listed, node):
+    remedy = remedy_for(f"172.21.0.11 {own}", listed, prefix=20)
+    assert f"--advertise-address=203.0.113.11/' /etc/kubernetes/manifests/kube-apiserver.yaml` on {node}," in remedy
+    assert "--node-network" not in remedy and "check that firewalls admit TCP" in remedy
+
+
+@pytest.mark.parametrize(
+    "facts",
+    [
+        *({"configured": text} for text in ("api.example.org:6443", "127.0.0.1:6443", "203.0.113.11:443", ":")),
+        {"configured": "172.21.0.11:6443"},
+        {"servers": ("172.21.0.11", "172.21.0.13")},
+    ],
+)
+def test_the_remedy_names_no_address_that_may_not_lead_to_this_api_server(remedy_for, facts):
+    assert "--advertise-address=ADDRESS/" in remedy_for("172.21.0.11 172.21.0.12", **facts)

@@ -8,7 +8,7 @@ from unittest.mock import Mock
 import pytest
 
 from weavemesh.access.kubelets.requests import ForwardedKubelet
-from weavemesh.access.nodes.reachability import FAILURES_MIN, ReachabilityCheck
+from weavemesh.access.nodes.reachability import FAILURES_MIN, ReachabilityCheck, subnets_of
 from weavemesh.mesh.directory.requests import NodeAddresses
 
 OWN = "172.21.0.11"
@@ -23,6 +23,7 @@ def tested(monkeypatch):
             return None, Mock()
 
         monkeypatch.setattr(asyncio, "open_connection", connect)
+        monkeypatch.setattr("weavemesh.access.nodes.reachability.subnets_of", lambda _: [ip_network("172.21.0.0/20")])
         addresses = {"own": OWN, "other": address}
         host = Mock(config=SimpleNamespace(node="cluster/own", port=6783, node_networks=[*map(ip_network, networks)]))
         host.nodes.nodes = {
@@ -59,6 +60,18 @@ async def test_clouds_with_the_same_subnet_get_only_a_note_and_keep_their_kubele
     result = await tested("172.21.0.12", answers=False, networks=["172.21.0.0/16"])
     assert not result.problems and result.notes
     result.kubelets.stop_forwarding.assert_not_called()
+
+
+async def test_smaller_networks_are_advised_only_for_a_node_outside_the_own_subnet(tested):
+    inside = await tested("172.21.9.12", answers=False)
+    assert not inside.problems and inside.notes
+    (problem,) = (await tested("172.21.16.12", answers=False)).problems
+    assert problem.remedy.endswith("--node-network 172.21.0.0/20 --node-network 172.21.16.0/20")
+
+
+def test_a_node_reads_its_subnet_from_the_interface_with_its_address():
+    assert subnets_of(NodeAddresses(peer="", internal=("127.0.0.1",), addresses=())) == [ip_network("127.0.0.0/8")]
+    assert subnets_of(None) == []
 
 
 async def test_a_kubelet_in_the_own_network_is_reached_without_the_mesh(tested):

@@ -59,6 +59,18 @@ async def test_the_port_of_an_earlier_login_stays_exempt_only_while_something_li
         assert host.guard.bypass.ssh_ports == (22, 2222)
 
 
+async def test_a_target_in_the_range_is_reached_outside_the_tunnel_only_until_the_host_has_joined(
+    tmp_path, monkeypatch
+):
+    target = Server("10.32.0.9", "tcp", 6783)
+    async with overlap_on(tmp_path, monkeypatch) as (service, host):
+        service._targets = (target,)
+        for has_joined in (False, True):
+            monkeypatch.setattr(type(host.pool.allocator), "ready", has_joined)
+            await service._plan()
+            assert (target in host.guard.bypass.servers) != has_joined
+
+
 @pytest.mark.parametrize("has_guard", [True, False])
 async def test_the_routing_rules_follow_the_guard_and_ssh_answers_even_if_that_fails(tmp_path, monkeypatch, has_guard):
     async with overlap_on(tmp_path, monkeypatch) as (service, host):

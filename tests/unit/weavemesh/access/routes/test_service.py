@@ -7,8 +7,9 @@ import pytest
 
 from tests.unit.weavemesh.directory_host import LIAR, OTHER
 from tests.unit.weavemesh.sample_agent import returning, running_agent
+from weavemesh.access.routes.cluster import ClusterAddresses
 from weavemesh.access.routes.decision import HostNetworks, HostRoute
-from weavemesh.access.routes.gateways import Gateways
+from weavemesh.access.routes.gateways import ATTACHMENT, Gateways
 from weavemesh.access.routes.requests import ADD_ROUTE, REMOVE_ROUTE
 from weavemesh.access.routes.saved import Route
 from weavemesh.access.routes.service import _delete_stale, _is_stale
@@ -257,3 +258,22 @@ async def test_a_host_that_sends_public_addresses_to_a_gateway_warns(tmp_path, n
         gateway = agent.host.identity.name if is_gateway else OTHER
         added = await agent.ask(ADD_ROUTE, network=network, gateways=(gateway,))
         assert any("public addresses" in sentence for sentence in added.sentences) == is_warned
+
+
+async def test_a_host_announces_and_opens_in_other_firewalls_only_the_routes_of_which_it_is_a_gateway(tmp_path):
+    async with running_agent(tmp_path) as agent:
+        own, routes = agent.host.identity.name, agent.services["RouteService"]
+        agent.patch.setattr(routes._router._firewalls, "declare_routes", declare := Mock())
+        await routes.set_signed({LAN: {"gateway": own}, OFFICE: {"gateway": OTHER}})
+        assert [*declare.call_args.args[0]] == [ip_network(LAN)]
+        assert agent.host.directory.attachment(own, ATTACHMENT) == LAN.encode()
+
+
+async def test_only_a_route_of_the_mesh_file_leaves_the_clusters_nodes_unencrypted(tmp_path):
+    async with running_agent(tmp_path) as agent:
+        routes = agent.services["RouteService"]
+        routes._router._cluster = ClusterAddresses(api_servers=("172.20.0.9",))
+        await agent.ask(ADD_ROUTE, network=OFFICE, gateways=(OTHER,))
+        agent.assert_verdicts("drop - lan > eth0 172.20.0.9")
+        await routes.set_signed({OFFICE: {"office": OTHER}})
+        agent.assert_verdicts("accept - lan > eth0 172.20.0.9")

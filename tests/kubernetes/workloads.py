@@ -18,7 +18,6 @@ from tests.kubernetes.pod import (
     CLIENT_PAGE,
     apply,
     cluster_ip,
-    delete,
     look_up,
     network_policy,
     pods_of,
@@ -140,8 +139,8 @@ class Workloads:
         """A policy that admits the nodes' networks admits their kubelets, too."""
         blocks = [{"ipBlock": {"cidr": cloud.network}} for cloud in self.cluster.clouds]
         spec = {"podSelector": {"matchLabels": {"app": "web"}}, "policyTypes": ["Egress"], "egress": [{"to": blocks}]}
-        policy, pods = network_policy("nodes", spec), self.pods("web")
-        apply(self.cluster, policy)
+        pods = self.pods("web")
+        apply(self.cluster, network_policy("nodes", spec))
         try:
             for pod, other in zip(pods, [*pods[1:], pods[0]], strict=True):
                 request = partial(try_get, pod.network, other.address, "/hostname")
@@ -150,7 +149,7 @@ class Workloads:
                     connect = partial(_answers, pod.network, node.address, port)
                     wait_until(connect, what=f"port {port} of {node.name} to answer a pod on {pod.node}")
         finally:
-            delete(self.cluster, policy)
+            self.cluster.kubectl("delete", "networkpolicy", "nodes")
 
     def check_kubectl(self):
         for pod in self.pods("web"):

@@ -21,7 +21,7 @@ PROGRAMS = frozenset(
     | {"ip", "ss", "wg", "nft", "conntrack", "sysctl", "firewall-cmd", "ufw", "modprobe", "lsmod", "dmesg"}
     | {f"{name}{kind}" for name in ("iptables", "ip6tables") for kind in ("", "-nft", "-legacy")}
     | {"chmod", "chown", "chattr", "lsattr", "mkdir", "rm", "mv", "df", "date", "which", "apt-get", "dnf"}
-    | {"ssh", "curl", "dig", "getent", "openssl", "tcpdump"}
+    | {"ssh", "curl", "dig", "getent", "openssl", "tcpdump", "sed"}
 )
 PLACEHOLDER = re.compile(
     r"\b(?:HOST|NODE|NAME|ID|ADDRESS|PORT|BLOCK|COUNT|BYTES|URL|USER|FILE|DIR|RANGE|CIDR|KEY|NETWORK)\b"

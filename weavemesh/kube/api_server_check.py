@@ -160,21 +160,21 @@ def _remedy(facts: Facts, server: Endpoint) -> str:
         return f"{firewalls}, or give the API server an --advertise-address that all nodes reach"
     if names == [facts.node]:
         return f"check that this node's firewall admits TCP from pods to {server.text()}"
-    name = names[0] if len(names) == 1 else "the API server's node"
-    subnets = subnets_of(nodes.get(facts.node))
-    if len(names) == 1 and _is_tunnelled(facts, server.address, subnets=subnets):
+    name, subnets = names[0], subnets_of(nodes.get(facts.node))
+    if _is_tunnelled(facts, server.address, subnets=subnets):
         return f"run `weavemesh why {name}` to check the tunnel, and check that the firewall of {name} admits the mesh"
+    where = name if len(names) == 1 else "the API server's node"
     if networks := _networks_to_list(facts, server.address, apart=names, subnets=subnets):
         return (
-            f"if {name} is in another cloud, list the clouds' private networks, probably with `kubectl -n "
+            f"if {where} is in another cloud, list the clouds' private networks, probably with `kubectl -n "
             f"{facts.namespace} set env daemonset/weavemesh WEAVEMESH_NODE_NETWORK={','.join(map(str, networks))}`, "
             f"and keep them in the manifest's --node-network (Helm: options.node-network); otherwise {firewalls}"
         )
     edit = f"s/--advertise-address=.*/--advertise-address={_public_address(facts, server) or 'ADDRESS'}/"
     return (
-        f"if {name} is in another cloud with the same private range, let the API server advertise its public address: "
-        f"with kubeadm, run `sed -i '{edit}' {_KUBEADM_MANIFEST}` on {name}, and keep that across upgrades as "
-        f"docs/guides/kubernetes.md describes; otherwise {firewalls}"
+        f"if {where} is in another cloud with the same private range, let the API server advertise its public "
+        f"address: with kubeadm, run `sed -i '{edit}' {_KUBEADM_MANIFEST}` on {where}, and keep that across upgrades "
+        f"as docs/guides/kubernetes.md describes; otherwise {firewalls}"
     )
 
 

@@ -4,7 +4,7 @@ from functools import partial
 
 import pytest
 
-from tests.toolkit.agent import codes_of, resolve, wait_for_code, wait_until_well
+from tests.toolkit.agent import codes_of, log_lines, resolve, wait_for_code, wait_for_only, wait_until_well
 from tests.toolkit.docker import IMAGE, dockerd
 from tests.toolkit.lab import wait_until
 from tests.toolkit.remedies import run_remedy
@@ -71,10 +71,54 @@ def test_containers_that_have_lost_their_addresses_work_after_a_restart(expired)
     server.ip("link", "set", "eth0", "up")
     wait_until(lambda: codes_of(worker) == ["address-reclaimed"], what="the host to rejoin")
     problem = wait_for_code(worker, "address-reclaimed")
-    assert f"web ({web[0]})" in problem["sentence"] and f"this host ({exposed})" in problem["sentence"]
+    assert f"web ({web[0]})" in problem["sentence"] and f"the exposed address ({exposed})" in problem["sentence"]
     exposed_now = run_remedy(worker, problem).stdout.split()[0]
     docker("restart", "web", "fixed")
     wait_until_usable(docker, database)
     assert docker.address("fixed") == FIXED and docker.address("web") != web[0]
     assert database.answers(exposed_now)
     wait_until_well(server, worker)
+
+
+def test_attached_containers_keep_their_rules_through_restarts_of_both_kinds(trio):
+    server, worker, _outside = trio
+    with dockerd(worker) as docker:
+        server.weavemesh("up")
+        worker.weavemesh("up", "192.0.2.1", "--ephemeral", "--lease", "1m")
+        database, _ = server.add_container("db")
+        worker.apply_policy("policies: {locked: {for: app=locked, out: [{to: app=db}]}}")
+        docker.start("stranger", network="bridge")
+        for name in ("running", "restarted"):
+            docker.start(name, network="bridge")
+            worker.weavemesh("attach", name, "--label", "app=locked")
+        [former] = resolve(database, "running")
+        assert docker.answers("stranger", "192.0.2.3")
+
+        def reaches_outside(name):
+            return docker("exec", name, "ping", "-c1", "-W1", "192.0.2.3", check=False).returncode == 0
+
+        def is_denied_by_name():
+            denied = worker.weavemesh("flows", "--denied").stdout
+            return not reaches_outside("running") and "running" in denied and "would allow" not in denied
+
+        server.ip("link", "set", "eth0", "down")
+        wait_for_code(worker, "lease-expired")
+        docker("restart", "-t0", "restarted")
+        wait_until(lambda: not reaches_outside("restarted"), what="the egress rules")
+        assert "container-failed" not in str(log_lines(worker))
+
+        heir = "attach", server.add_netns("heir").name, "--address", former
+        wait_until(lambda: not server.weavemesh(*heir, check=False).returncode, what="the takeover", seconds=400)
+        server.ip("link", "set", "eth0", "up")
+        [target] = wait_until(lambda: resolve(database, "db"), what="the name of db")
+        wait_until(partial(docker.answers, "restarted", target), what="the restarted container to be attached")
+        for _ in range(2):
+            worker.restart_agent()
+            wait_for_only("address-reclaimed", worker)
+            assert f"running ({former})" in wait_for_code(worker, "address-reclaimed")["sentence"]
+        wait_until(is_denied_by_name, what="the denial in `flows`")
+
+        docker("restart", "-t0", "running")
+        wait_until(partial(docker.answers, "running", target), what="the other container to be attached")
+        wait_until(lambda: not reaches_outside("running"), what="the egress rules")
+        wait_until_well(server, worker)

@@ -135,6 +135,6 @@ def _check_advice(machine, *, lost):
     assert sorted(pod["pod"] for pod in listed if pod["is_disconnected"]) == sorted(lost)
     assert "restart" in machine.weavemesh("ps").stdout.lower()
     problem = wait_for_code(machine, "address-reclaimed")
-    assert all(name in problem["sentence"] for name in lost) and "restart" in problem["remedy"]
+    assert all(name in problem["sentence"] for name in lost) and "`weavemesh attach`" in problem["remedy"]
     for name in lost:
         assert "do not arrive" in machine.weavemesh("why", name, machine.name).stdout

@@ -11,6 +11,7 @@ from weavemesh.base.logs import Event, log
 from weavemesh.base.problem import Problem
 from weavemesh.base.service import Service
 from weavemesh.base.types import DEVICE_IDENT, EXPOSED_IDENT, HOST_IDENT
+from weavemesh.containers.cni import manual_attachment
 from weavemesh.containers.pods.display_names import display_name_of
 from weavemesh.mesh.control.codes import ADDRESS_RECLAIMED
 from weavemesh.mesh.host import Host
@@ -45,8 +46,9 @@ class EphemeralNotes(Service):
             left = duration(max(0.0, allocator.expires_at - asyncio.get_running_loop().time()))
             yield "Note", f"this host reaches no permanent host; unless it does, it stops using its addresses in {left}"
         if self._lost_blocks:
-            blocks = abridged(self._lost_blocks, at_most=NAMED_MAX)
-            outcome = "it has rejoined" if self._not_owned(self._lost_blocks) else "it has since got them back"
+            missing = self._not_owned(self._lost_blocks)
+            blocks = abridged(missing or self._lost_blocks, at_most=NAMED_MAX)
+            outcome = "it has rejoined" if missing else "it has since got them back"
             yield "Note", f"this host was away for longer than its lease, and lost the addresses {blocks}; {outcome}"
         if allocator.is_expired and (holders := self._holders(allocator.unusable() - {HOST_IDENT, EXPOSED_IDENT})):
             yield "Note", f"disconnected until this host rejoins: {holders}"
@@ -65,11 +67,15 @@ class EphemeralNotes(Service):
             return "run `weavemesh expose` again"
         if display_name_of(ident, self._directory.own(ident)) == ident:
             return "repeat `weavemesh ipam allocate` for each reserved address"
-        return "restart these containers, or detach and attach them, to give them new addresses"
+        if ident.partition("/")[0] in manual_attachment.NETWORKS:
+            return "repeat `weavemesh attach` for the containers that it has connected"
+        return "restart these containers, or recreate those with a fixed address that is now taken"
 
     def _holders(self, idents: Iterable[str]) -> str:
         """List the containers, devices and others that have these idents, each with its address."""
         names = {ident: display_name_of(ident, self._directory.own(ident)) for ident in idents}
+        if EXPOSED_IDENT in names:
+            names[EXPOSED_IDENT] = "the exposed address"
         listed = sorted(f"{name} ({self._pool.address_of(ident)})" for ident, name in names.items())
         return abridged(listed, at_most=NAMED_MAX)
 

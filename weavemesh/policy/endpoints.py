@@ -12,7 +12,7 @@ from weavemesh.mesh.control.address_pool import AddressPool
 from weavemesh.mesh.directory.index import Owners
 from weavemesh.mesh.directory.model import DEVICE_LABEL, Entry, Labels
 from weavemesh.mesh.directory.nodes import NodeTable
-from weavemesh.mesh.directory.service import Directory
+from weavemesh.mesh.directory.service import Directory, Found
 from weavemesh.mesh.peers.ipv6 import embedded_address
 from weavemesh.mesh.peers.routes import WORKING_ROUTES
 from weavemesh.mesh.peers.table import PeerTable
@@ -79,7 +79,7 @@ class Endpoints:
 
     def at(self, address: IPAddress) -> Endpoint:
         """Return the endpoint that currently has this address."""
-        user = self._directory.user(address)
+        user = self._directory.user(address) or self._lost_container(address)
         is_mesh = any(address in network for network in self.networks())
         names, is_resolver = self._domains.sets.learned.names_at(address.packed), address in self._domains.resolvers
         node = None if is_mesh else self._node_names.get(address)
@@ -105,6 +105,13 @@ class Endpoints:
             owner=owner,
             has_unique_name=has_unique_name,
         )
+
+    def _lost_container(self, address: IPAddress) -> Found | None:
+        """Return the container at this Docker bridge address, if it has lost the mesh address that `in_mesh` needs."""
+        running = self._directory.pods_and_lost()
+        lost = (running[ident] for ident in self._directory.lost & running.keys())
+        entry = next((entry for entry in lost if any(interface.ip == address for interface in entry.bridged)), None)
+        return None if entry is None else (self._directory.own_name, entry)
 
     def in_mesh(self, address: IPAddress) -> IPAddress:
         """Translate a local container's Docker bridge address to its mesh address. Return other addresses unchanged."""

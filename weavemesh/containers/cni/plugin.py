@@ -142,10 +142,12 @@ class Plugin:
         netns_fd = self._pod_netns(request, call)
         await self.garbage_collector.free_requested_addresses(request)
         async with self._lock.take(host_ifname(request.ident)):
-            is_new = self._addresses.address_of(request.ident) is None
-            before = self._addresses.entry_of(request.ident)
+            held, before = self._addresses.address_of(request.ident), self._addresses.entry_of(request.ident)
             try:
                 address = await self._allocate(request)
+                if held is not None and held.ipv4 != address.ipv4:
+                    # An ephemeral host has lost the former address, so the interface that has it is of no use.
+                    await self._wiring.detach(host_ifname(request.ident))
                 pod = await self._wiring.attach(self._spec(request, netns_fd), address)
                 self._addresses.set_has_ipv6(request.ident, has_ipv6=pod.address.ipv6 is not None)
                 if request.network in manual_attachment.NETWORKS:
@@ -154,7 +156,7 @@ class Plugin:
                 if before is not None:
                     # Restore the pod's previous directory entry, because network policies depend on the labels in it.
                     self._addresses.restore(request.ident, before)
-                await self._clean_up(request, error, is_new=is_new)
+                await self._clean_up(request, error, is_new=held is None)
                 raise
         log(
             logging.INFO,

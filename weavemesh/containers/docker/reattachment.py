@@ -7,16 +7,18 @@ until `weavemesh detach` is run.
 import asyncio
 import logging
 import os
+import socket
 from collections.abc import Awaitable, Callable
 from contextlib import aclosing, suppress
 from pathlib import Path
 
+from weavemesh.base import supervision
 from weavemesh.base.logs import Event, log
 from weavemesh.containers.cni.frame import Answer, Call
 from weavemesh.containers.cni.manual_attachment import Attachment, docker_attachment
 from weavemesh.containers.docker import engine_api
 from weavemesh.containers.docker.engine_api import Container
-from weavemesh.containers.pods.model import WiringFailed
+from weavemesh.containers.pods.model import WiringFailed, host_ifname
 from weavemesh.containers.pods.service import PodService
 from weavemesh.mesh.directory.model import usable_labels
 
@@ -34,14 +36,30 @@ class Reattachment:
         """Track the containers in `pods`. `perform` executes the CNI calls that attach and detach them."""
         self._addresses, self._wiring, self._stopped = pods.addresses, pods.wiring, pods.stopped
         self._perform = perform
+        self._following = asyncio.Lock()
+        self._postponed: asyncio.Queue[str] = asyncio.Queue()
+        """The IDs of the containers that have started while the lease of this ephemeral host was expired."""
 
     async def run(self) -> None:
-        """Follow dockerd's events until cancelled, reconnecting whenever the stream ends."""
+        await supervision.supervise(self._follow_events, self._follow_postponed)
+
+    async def _follow_postponed(self) -> None:
+        while True:
+            container_id = await self._postponed.get()
+            await self._addresses.wait_for_lease()
+            # If dockerd does not respond, `_follow_events` looks at all containers when it is back.
+            with suppress(OSError, TimeoutError):
+                async with self._following:
+                    await self._follow(container_id)
+
+    async def _follow_events(self) -> None:
+        """Follow dockerd's events, reconnecting whenever the stream ends."""
         while True:
             with suppress(OSError, TimeoutError):
                 async with aclosing(engine_api.events("container", "start", "die", "destroy")) as events:
                     async for event in events:
-                        await self._follow(None if event is None else event.subject)
+                        async with self._following:
+                            await self._follow(None if event is None else event.subject)
             await asyncio.sleep(RETRY_S)
 
     async def _follow(self, container_id: str | None) -> None:
@@ -58,16 +76,23 @@ class Reattachment:
             if container is None:
                 environment, config = attachment.call("DEL")
                 await self._perform(Call(environment, config, None, None))
-            elif container.netns is not None:
-                await self._attach(attachment, container.netns, container)
-            else:
+            elif container.netns is None:
                 self._stopped[ident] = container.name
                 self._addresses.hide(ident)
+            elif container_id or self._addresses.is_usable(ident) or not _has_interface(ident):
+                # A disconnected container that keeps running is left alone, because it may be bound to its address.
+                await self._attach(attachment, container.netns, container)
 
     async def _attach(self, attachment: Attachment, netns: Path, container: Container) -> None:
         """Reattach a container unless its attachment is still intact. Failures are logged."""
         address = self._addresses.address_of(attachment.ident)
         if address is None:
+            return
+        if (entry := self._addresses.entry_of(attachment.ident)) is not None:
+            # Its egress rules must apply on Docker's bridge, however long it waits for its address.
+            self._addresses.restore(attachment.ident, entry)
+        if self._addresses.is_expired:
+            self._postponed.put_nowait(attachment.container_id)
             return
         try:
             netns_fd = os.open(netns, os.O_RDONLY | os.O_CLOEXEC)
@@ -89,3 +114,7 @@ class Reattachment:
             log(logging.WARNING, Event.CONTAINER_FAILED, container=attachment.ident, reason=error.reason)
         finally:
             os.close(netns_fd)
+
+
+def _has_interface(ident: str) -> bool:
+    return any(name == host_ifname(ident) for _, name in socket.if_nameindex())

@@ -116,8 +116,8 @@ class PodAddresses:
         return self._directory.own(ident)
 
     def restore(self, ident: str, entry: Entry) -> None:
-        """Put back the directory entry that the pod `ident` had before a failed attempt to attach it again."""
-        self._directory.put(ident, entry)
+        """Put back the name and labels that the pod `ident` had before it stopped, or before a failed attachment."""
+        self._directory.put(ident, replace(entry, address=self._pool.address_of(ident) or entry.address))
 
     def hide(self, ident: str) -> None:
         """Unpublish a stopped container. It keeps its address and its name for its next start."""
@@ -148,6 +148,18 @@ class PodAddresses:
         self._directory.withdraw(ident)
         if not self.is_reserved(ident):
             await self._pool.release(ident)
+
+    @property
+    def is_expired(self) -> bool:
+        """True while this host is ephemeral and may use none of its addresses."""
+        return self._pool.allocator.is_expired
+
+    async def wait_for_lease(self) -> None:
+        await self._pool.wait_until(lambda: not self.is_expired, deadline_s=inf)
+
+    def is_usable(self, ident: str) -> bool:
+        """Return False if this ephemeral host may not use the address of `ident`, for now or for good."""
+        return ident not in self._pool.allocator.unusable()
 
     def is_lost(self, ident: str) -> bool:
         """Return whether `ident` is a disconnected container whose address now belongs to another host."""

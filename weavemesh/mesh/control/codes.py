@@ -91,8 +91,8 @@ ADDRESS_RECLAIMED = Code(
     "An ephemeral host disconnects them.",
     cause="This host was removed or is ephemeral, and stayed silent beyond its lease. Or someone ran `weavemesh ipam "
     "yield`. `weavemesh status pods` lists the addresses.",
-    remedy="Restart these containers to give them new addresses. Detach and attach a network namespace, and repeat "
-    "`weavemesh expose` for an exposed address.",
+    remedy="Restart these containers to give them new addresses. On an ephemeral host, repeat `weavemesh attach` or "
+    "`weavemesh expose` if that gave the address.",
     node_note=node.DELETE_POD,
 )
 LEASE_EXPIRED = Code(

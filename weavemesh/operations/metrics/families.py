@@ -130,7 +130,8 @@ def _of_agent(report: StatusReport) -> Iterator[Metric]:
         "weavemesh_internal_errors", "Unexpected errors that the agent survived.", agent.internal_errors
     )
     yield _gauge("weavemesh_start_time_seconds", "Unix time at which the agent started.", agent.started_at)
-    yield _gauge("weavemesh_pods", "Pods of this host that have addresses.", len(report.pods))
+    connected = [pod for pod in report.pods if not pod.is_disconnected]
+    yield _gauge("weavemesh_pods", "Pods of this host that have addresses.", len(connected))
     if agent.mtu is not None:
         yield _gauge("weavemesh_mtu_bytes", "MTU of the tunnel device.", agent.mtu)
     if agent.conntrack_count is not None and agent.conntrack_max is not None:

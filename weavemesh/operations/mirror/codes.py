@@ -1,6 +1,7 @@
 """Problem codes for traffic mirroring."""
 
 from weavemesh.base.problem import Code
+from weavemesh.mesh.control.codes import ADDRESS_RECLAIMED, LEASE_EXPIRED
 
 MIRROR_FAILED = Code(
     name="mirror-failed",
@@ -15,6 +16,7 @@ MIRROR_INTERRUPTED = Code(
     meaning="A mirror's source or collector is gone, so nothing is copied. The mirror expires after ten minutes.",
     cause="`weavemesh ps --all` lists what is running.",
     remedy="Restart it, or run `weavemesh mirror NAME --stop`.",
+    follows=(LEASE_EXPIRED, ADDRESS_RECLAIMED),
     # A newly started agent has yet to learn where the collector runs.
     grace_s=5.0,
 )

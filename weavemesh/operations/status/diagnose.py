@@ -451,6 +451,8 @@ def _unreachable_sentence(peers: Sequence[PeerStatus], by_name: Mapping[str, Pee
     cause = causes.pop() if len(causes) == 1 else ""
     if len(peers) > 1:
         sentence = f"{join_display_names(peers)} are unreachable"
+        if all(peer.agent_is_stopped for peer in peers):
+            return f"{sentence}: their agents do not answer, but their tunnels work"
         if peers[0].has_vanished:
             sentence += f", last seen {duration(min(peer.last_seen_s or 0.0 for peer in peers))} ago or earlier"
         return sentence + (f": {cause}" if cause else "")

@@ -59,7 +59,7 @@ def advice_on_disconnected(report: StatusReport) -> str:
     """Return why this host has disconnected its containers, and what to do."""
     if not report.agent.ready:
         return "this ephemeral host's lease has ended; `weavemesh status` says what it needs to rejoin"
-    return "this ephemeral host has lost the address; restart the container, or detach and attach it, for a new one"
+    return "this host has lost the address; restart the container, or repeat `weavemesh attach` if that connected it"
 
 
 def _listed(peers: Sequence[PeerStatus]) -> str:

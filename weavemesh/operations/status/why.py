@@ -55,7 +55,9 @@ def explain(
     if destination and (transit := _transit(client, start, destination)):
         return transit
     if (lost := _lost_container(client, report, start, destination)) is not None:
-        return [printable(f"{lost} is disconnected, so packets do not arrive: {advice_on_disconnected(report)}")]
+        return [
+            printable(f"{lost} is disconnected, so packets in the mesh do not arrive: {advice_on_disconnected(report)}")
+        ]
     asker = None if any(start in (peer.name, peer.nickname) for peer in report.peers) else start
     resolution = (
         resolve_destination(client, destination, client=asker, domain=domain_of(report)) if destination else None

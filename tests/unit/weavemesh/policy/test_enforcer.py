@@ -67,7 +67,7 @@ class Rules(PolicyRules):
         kept = [pod for pod in self.pods.get(peer, ()) if int(pod.address) not in changed]
         return self.set_pods(peer, [*kept, *filter(None, changed.values())])
 
-    def set_own(self, own, *, lost):
+    def set_own(self, own, **_):
         self.own = own
 
     def set_noisy(self, blocks): ...

@@ -71,7 +71,7 @@ def test_hosts_that_are_cut_off_stop_using_their_addresses_and_rejoin(trio):
     # The policy of the disconnected container does not follow its address.
     wait_until(lambda: new.answers(vault, seconds=1), what="the new user of the address to answer")
     assert "do not arrive" not in one.weavemesh("why", "demo/new", vault, "tcp/80").stdout
-    one.weavemesh("attach", "vault", "--label", "app=vault")
+    one.weavemesh("attach", "vault", "--default-route", "--label", "app=vault")
     assert not new.answers(resolve(new, "vault")[0], seconds=1)
     for pod in (web, neighbour, far):
         pod.cni("DEL")

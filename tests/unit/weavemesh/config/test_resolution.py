@@ -5,8 +5,8 @@ from pathlib import Path
 import pytest
 
 from weavemesh.base.errors import UserError
-from weavemesh.config.options import LastStart, Options
-from weavemesh.config.resolution import Setting, Source, Sources, resolve
+from weavemesh.config.options import LastStart, Options, variable
+from weavemesh.config.resolution import ServiceUnit, Setting, Source, Sources, resolve
 from weavemesh.config.start_checks import PlannedStart
 
 
@@ -91,3 +91,21 @@ def test_all_invalid_values_are_found_and_none_shows_a_secret():
     obstacles = planned(file=file, uses_file=True).invalid_values()
     assert {f"WEAVEMESH_{obstacle.option.upper()}" for obstacle in obstacles} == set(file)
     assert not [obstacle for obstacle in obstacles if "hidden" in str(obstacle.error)]
+
+
+@pytest.mark.parametrize("source", ["environment", "service_environment", "file"])
+@pytest.mark.parametrize("name", ["nickname", "targets", "ephemeral", "port"])
+@pytest.mark.parametrize("start", ["abc\n", "abc ", "abc;", "abc\r\nexport ", ""])
+def test_a_value_that_has_run_into_the_secrets_line_is_never_shown(source, name, start):
+    start_of_agent = planned(**{source: {variable(name): f"{start}WEAVEMESH_SECRET=hunter2"}}, uses_file=True)
+    setting, [obstacle] = start_of_agent.resolved.settings[name], start_of_agent.invalid_values()
+    assert "line break is missing" in setting.fault
+    shown = setting, setting.text, obstacle, obstacle.error, start_of_agent.sources, start_of_agent.partial_config
+    assert not any("hunter2" in text for part in shown for text in (str(part), repr(part)))
+
+
+def test_the_variables_of_a_start_are_never_shown():
+    variables = {"WEAVEMESH_SECRET": "hunter2"}
+    assert "hunter2" not in repr(
+        (Sources(environment=variables), ServiceUnit(command=Options(), environment=variables))
+    )

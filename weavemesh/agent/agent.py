@@ -116,6 +116,7 @@ async def run_agent(config: AgentConfig, *, on_ready: Callable[[str], None], gat
 def build_services(mesh: Assembly, *, on_ready: Callable[[str], None]) -> tuple[list[Service], Lifecycle, AgentProcess]:
     """Return all services in start order, together with the `Lifecycle` and `AgentProcess` services.
 
+    The order has three phases: protect, connect, serve. The lists at the end of this function have them.
     `Lifecycle` tells the caller whether the agent may refuse to start, and `AgentProcess` when it should shut down.
     """
     host, kernel, probes = mesh.host, mesh.tunnels.kernel, mesh.paths.probes
@@ -223,18 +224,25 @@ def build_services(mesh: Assembly, *, on_ready: Callable[[str], None]) -> tuple[
     # (`PodAddresses.ready`). The container runtime may start the pod only after the following steps have completed too.
     pods.wiring.last_steps += [part.finish_pod for part in (pods, overlap, service_nat, multicast, docker.ports)]
 
-    services += [
-        # Order matters: the guard and the filters precede the tunnels and forwarding, and existing pods must have
-        # claimed their addresses before the mesh can give any addresses to other peers.
+    # Protect: the kernel gets its filters before any packet of the mesh can arrive or be forwarded.
+    protect = [
+        # The guard is first, because until then packets for the mesh leave unencrypted.
         host.guard,
+        # The tunnels turn forwarding on, and their routes would hide an overlapping router.
         mesh.transit,
         overlap,
+        # Policies apply before `pods` reconnects the running pods.
         sources,
         enforcer,
         domains,
         lost_files,
+        # Running pods claim their addresses before the mesh can give them to another host.
         pods,
-        *mesh.services,
+    ]
+    # Connect: the control links, the address ring, the tunnels and the directory.
+    connect = mesh.services
+    # Serve: all that needs the mesh. The API is last, so that a request finds every service running.
+    serve = [
         service_nat,
         LoadBalancerCheck(config, addresses=pods.addresses),
         cni,
@@ -276,6 +284,7 @@ def build_services(mesh: Assembly, *, on_ready: Callable[[str], None]) -> tuple[
         HealthService(config.health_addr, progress=process.progress, has_node_rules=nodes.has_rules),
         ApiServer(config.run_dir / SOCKET_NAME, services),
     ]
+    services += (*protect, *connect, *serve)
     return services, lifecycle, process
 
 

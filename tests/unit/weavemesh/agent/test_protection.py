@@ -127,10 +127,21 @@ async def test_a_docker_container_is_closed_on_all_networks_until_its_labels_are
         agent.assert_verdicts("drop veth1 lan > - internet \n drop veth1 public-lan > - internet")
 
 
-async def test_the_rules_and_the_addresses_of_running_pods_precede_the_tunnels_and_new_pods(tmp_path):
+async def test_the_agent_protects_then_connects_then_serves(tmp_path):
     async with running_agent(tmp_path) as agent:
-        wanted = ["Guard", "Enforcer", "LostFiles", "PodService", "Tunnels", "CniService"]
-        assert [name for name in agent.services if name in wanted] == wanted
+        names = list(agent.services)
+        protect, serve = names[: names.index("Tunnels")], names[names.index("Tunnels") + 1 :]
+        # The sample's transit filter is a plain `Service`.
+        assert protect == [
+            *("Guard", "Service", "OverlapService"),
+            *("PolicySources", "Enforcer", "DomainService", "LostFiles", "PodService"),
+        ]
+        assert {"CniService", "DockerService", "DnsService", "DeviceService", "RouteService"} <= set(serve)
+        assert serve[-1] == "ApiServer"
+
+
+async def test_a_new_pod_waits_for_its_filters(tmp_path):
+    async with running_agent(tmp_path) as agent:
         pods = agent.services["PodService"]
         last_steps = pods.finish_pod, agent.services["DockerService"].ports.finish_pod
         assert set(last_steps) <= set(pods.wiring.last_steps)

@@ -4,6 +4,7 @@ Its options are validated like those of `weavemesh up`. The cluster secret is re
 from an argument, because all users of a machine can see the arguments of a process.
 """
 
+import os
 import re
 from pathlib import Path
 from typing import Any, Final
@@ -171,9 +172,24 @@ def _api_server_variables(given: str) -> dict[str, str]:
 
 
 def _secret(file: str, *, force: bool) -> ClusterSecret:
+    try:
+        return _read_secret(file, force=force)
+    except UserError as error:
+        # `weavemesh set` would change the options of this machine, and not those in the manifest.
+        remedy = error.remedy.replace("`weavemesh set --force-weak-secret`", "--force-weak-secret")
+        raise UserError(error.sentence, remedy=remedy, exit_status=error.exit_status) from error
+
+
+def _read_secret(file: str, *, force: bool) -> ClusterSecret:
     if file == "-":
         content = user_text.standard_input(_STDIN_BYTES_MAX)
         return ClusterSecret.parse(user_text.decode(content, what="the cluster secret on standard input"), force=force)
+    if not os.path.lexists(file):
+        # The message does not quote the argument, because it may be the secret itself.
+        raise UserError(
+            "--encryption-secret names no file that this user can find",
+            remedy="name the file that has the secret, or write - and pipe the secret in",
+        )
     return ClusterSecret.load(Path(file), environment={}, force=force)
 
 

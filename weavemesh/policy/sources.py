@@ -115,7 +115,8 @@ class Source(Struct, frozen=True):
         problems += [
             codes.POLICY_UNSUPPORTED(
                 _unsupported(policy),
-                remedy=f"write the policy without {'it' if len(policy.unsupported) == 1 else 'them'}",
+                remedy=f"write the policy without {'it' if len(policy.unsupported) == 1 else 'them'}, and check that "
+                "it then allows no more than you intend",
                 subject=policy.name,
             )
             for policy in policies

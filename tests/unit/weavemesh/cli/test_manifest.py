@@ -137,6 +137,12 @@ def test_the_secret_is_read_from_a_private_file(tmp_path, capsys):
     assert secret.text() not in message
 
 
+@pytest.mark.parametrize("secret", ["q5Zb0kXr8mJ2vYwT7nLc3hGf9sDa1eUo4iPx6yRt/Bk=", "x" * 300, ""])
+def test_a_secret_in_place_of_the_file_is_not_repeated(capsys, secret):
+    message = refused(capsys, "--encryption-secret", secret)
+    assert "name the file" in message and (not secret or secret[:12] not in message)
+
+
 def test_the_secret_is_read_from_standard_input(capsys, monkeypatch):
     secret = ClusterSecret.generate().text()
     monkeypatch.setattr("sys.stdin", io.StringIO(secret + "\n"))
@@ -158,7 +164,7 @@ def test_other_users_cannot_read_a_file_with_the_secret(tmp_path, monkeypatch, w
 def test_a_weak_secret_is_refused_unless_forced_and_never_shown(capsys, monkeypatch):
     monkeypatch.setattr("sys.stdin", io.StringIO("hunter2"))
     message = refused(capsys, "--encryption-secret", "-")
-    assert "weak" in message
+    assert "weak" in message and "weavemesh set" not in message
     assert "hunter2" not in message
     monkeypatch.setattr("sys.stdin", io.StringIO("hunter2"))
     text = printed(capsys, "--encryption-secret", "-", "--force-weak-secret")

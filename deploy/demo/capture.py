@@ -17,8 +17,8 @@ import dpkt
 
 from tests.toolkit.lab import Machine, end, wait_until
 from weavemesh.base.host_port import RELAY_PORTS
-from weavemesh.mesh.connectivity.check_packet import CHECK_BYTES
-from weavemesh.mesh.connectivity.check_packet import MAGIC as CHECK_MAGIC
+from weavemesh.mesh.connectivity.datagrams.check_packet import CHECK_BYTES
+from weavemesh.mesh.connectivity.datagrams.check_packet import MAGIC as CHECK_MAGIC
 
 TLS_RECORD_TYPES = (20, 21, 22, 23)
 """change_cipher_spec, alert, handshake, application_data (RFC 8446 §5.1)."""

@@ -22,7 +22,11 @@ BREACHES = {
     "ipam_crdt logs": ("ipam_crdt/breach.py", "import logging\n"),
     "ipam_crdt imports the agent": ("ipam_crdt/breach.py", "import weavemesh\n"),
     "the tunnel plan starts a process": ("weavemesh/mesh/tunnel/plan.py", "import subprocess\n"),
-    "the path finder opens a socket": ("weavemesh/mesh/connectivity/path_finder.py", "import socket\n"),
+    "the path finder opens a socket": ("weavemesh/mesh/connectivity/finding/path_finder.py", "import socket\n"),
+    "the prober imports the path finder": (
+        "weavemesh/mesh/connectivity/probing/breach.py",
+        "import weavemesh.mesh.connectivity.finding.path_finder\n",
+    ),
     "tunnel imports pods": ("weavemesh/mesh/tunnel/breach.py", "import weavemesh.containers.pods.model\n"),
     "pods import the CNI plugin": ("weavemesh/containers/pods/breach.py", "import weavemesh.containers.cni.frame\n"),
     "domains import policies": ("weavemesh/policy/domains/breach.py", "import weavemesh.policy.model\n"),

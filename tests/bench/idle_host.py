@@ -22,7 +22,7 @@ from tests.bench.nebula import DAY_S, SETTLE_S, daily_mb, uplink_bytes
 from tests.bench.pair_pings import PairPings
 from tests.toolkit.agent import log_lines
 from tests.toolkit.bad_links import UDP, WIREGUARD, dropping, random_loss
-from weavemesh.mesh.connectivity.check_packet import MAGIC
+from weavemesh.mesh.connectivity.datagrams.check_packet import MAGIC
 
 LOSS_PERCENT = 12
 GROWTH_MAX = 2

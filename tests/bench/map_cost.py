@@ -31,7 +31,7 @@ from tests.toolkit.agent import file_of, share_secret
 from tests.toolkit.inventor import inventor
 from tests.toolkit.lab import BIN, Machine, Pod, running, wait_until
 from weavemesh.api.client import ApiClient
-from weavemesh.mesh.connectivity.probe_schedule import WATCHED_FOR_S
+from weavemesh.mesh.connectivity.probing.probe_schedule import WATCHED_FOR_S
 from weavemesh.mesh.directory.requests import NAMES
 from weavemesh.operations.flows.requests import FLOWS
 from weavemesh.operations.status.requests import BRIEF, STATUS

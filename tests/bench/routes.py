@@ -19,7 +19,7 @@ from tests.bench.nebula import DAY_S, link_value
 from tests.toolkit import office
 from tests.toolkit.agent import share_secret, wait_until_well
 from tests.toolkit.lab import running, wait_until
-from weavemesh.mesh.connectivity.tunnel_usage import USED_FOR_S
+from weavemesh.mesh.connectivity.probing.tunnel_usage import USED_FOR_S
 
 ROUTE = f"--route={office.NETWORK}=two,three"
 SETTLE_S, COUNTED_S = 45, 120

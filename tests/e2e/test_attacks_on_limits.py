@@ -44,7 +44,7 @@ def test_random_bytes_are_a_valid_secret(pair):
 
 PROBE = """
 import socket, sys
-from weavemesh.mesh.connectivity.probe_service import encode_probe
+from weavemesh.mesh.connectivity.probing.probe_service import encode_probe
 asker = socket.socket(socket.AF_INET, socket.SOCK_DGRAM)
 asker.settimeout(1)
 for _ in range(3):

@@ -8,7 +8,7 @@ from tests.toolkit.agent import bring_up, codes_of, peer_of, resolve, start_mesh
 from tests.toolkit.lab import wait_until
 from tests.toolkit.multicast import Member, listed, send, wait_until_served
 from tests.toolkit.remedies import run_remedy
-from weavemesh.mesh.connectivity.stopped_agents import DOWN_AFTER_S
+from weavemesh.mesh.connectivity.liveness.stopped_agents import DOWN_AFTER_S
 
 pytestmark = [pytest.mark.root, pytest.mark.long, pytest.mark.timeout(600)]
 

@@ -24,8 +24,8 @@ from weavemesh.containers.multicast.all_members import HostMembers
 from weavemesh.containers.multicast.model import Member
 from weavemesh.containers.multicast.own_pods import Pod
 from weavemesh.containers.pods.model import host_ifname
-from weavemesh.mesh.connectivity import relay_nftables
-from weavemesh.mesh.connectivity.relay import End
+from weavemesh.mesh.connectivity.relay_server import relay_nftables
+from weavemesh.mesh.connectivity.relay_server.relay import End
 from weavemesh.mesh.directory.model import DockerDetails, PodDetails
 from weavemesh.mesh.directory.nodes import NodePeer
 from weavemesh.mesh.directory.requests import SET_NODES, NodeAddresses, NodesRequest

@@ -4,7 +4,7 @@ import asyncio
 from ipaddress import IPv4Address
 
 from weavemesh.base.types import Endpoint
-from weavemesh.mesh.connectivity.endpoint_update import DeviceEndpointUpdater, EndpointUpdate
+from weavemesh.mesh.connectivity.device.endpoint_update import DeviceEndpointUpdater, EndpointUpdate
 
 
 def update_all(host, *updates, renew=()):

@@ -15,9 +15,9 @@ from weavemesh.base.host_port import RELAY_PORTS
 from weavemesh.base.types import Endpoint
 from weavemesh.linux import claims
 from weavemesh.linux.nftables import ruleset
-from weavemesh.mesh.connectivity.check_packet import MAGIC
-from weavemesh.mesh.connectivity.relay import End, Forwarding
-from weavemesh.mesh.connectivity.relay_nftables import KernelRelay, Traffic
+from weavemesh.mesh.connectivity.datagrams.check_packet import MAGIC
+from weavemesh.mesh.connectivity.relay_server.relay import End, Forwarding
+from weavemesh.mesh.connectivity.relay_server.relay_nftables import KernelRelay, Traffic
 
 A, B, C = PeerName("a"), PeerName("b"), PeerName("c")
 PORT = 6783
@@ -302,7 +302,7 @@ def test_a_restarted_agent_keeps_the_present_pairs_at_first(scene):
 
 
 def test_a_pair_that_is_not_renewed_after_a_restart_is_removed(scene, monkeypatch):
-    monkeypatch.setattr("weavemesh.mesh.connectivity.relay_nftables.ALLOCATIONS_REFRESHED_S", 0.1)
+    monkeypatch.setattr("weavemesh.mesh.connectivity.relay_server.relay_nftables.ALLOCATIONS_REFRESHED_S", 0.1)
     scene.forward(Forwarding(A, B, scene.end(0, FIRST), scene.end(1, SECOND)))
     scene.say(0, b"before", FIRST)
     assert scene.heard(1) is not None

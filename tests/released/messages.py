@@ -23,8 +23,10 @@ from weavemesh.containers.cni import frame as cni
 from weavemesh.containers.multicast import model as multicast
 from weavemesh.credentials.admin_key import AdminKey
 from weavemesh.credentials.identity import Identity
-from weavemesh.mesh.connectivity import check_packet, probe_service, signaling
+from weavemesh.mesh.connectivity.datagrams import check_packet
 from weavemesh.mesh.connectivity.events import SignalMessage
+from weavemesh.mesh.connectivity.finding import signaling
+from weavemesh.mesh.connectivity.probing import probe_service
 from weavemesh.mesh.control.transport import framing
 from weavemesh.mesh.directory import document as directory
 from weavemesh.mesh.directory.model import Entry, NamedPort

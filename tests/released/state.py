@@ -33,7 +33,7 @@ from weavemesh.containers.pods import delegated
 from weavemesh.containers.pods.model import GATEWAY_IPV4
 from weavemesh.credentials.identity import Identity
 from weavemesh.kube.cluster_cache import ClusterCache, load_cache
-from weavemesh.mesh.connectivity.answered_peers import read_answered
+from weavemesh.mesh.connectivity.liveness.answered_peers import read_answered
 from weavemesh.mesh.directory import service as names
 from weavemesh.mesh.guard import saved as saved_guard
 from weavemesh.operations.mirror import saved as saved_mirrors

@@ -5,9 +5,9 @@ from ipaddress import IPv4Address, IPv4Network
 
 from gossip import PeerName
 from tests.toolkit.simulator import Host, Simulator
-from weavemesh.mesh.connectivity import path_mtu
 from weavemesh.mesh.connectivity.events import TunnelsInUse
-from weavemesh.mesh.connectivity.tunnel_prober import ProbeAnswered, Prober, ProbeTargets
+from weavemesh.mesh.connectivity.probing import path_mtu
+from weavemesh.mesh.connectivity.probing.tunnel_prober import ProbeAnswered, Prober, ProbeTargets
 from weavemesh.mesh.tunnel.mtu import unproven_mtu
 
 SHORT_BYTES = 41

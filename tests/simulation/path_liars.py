@@ -11,9 +11,9 @@ from tests.simulation.path_simulator import PORT, RELAY_PORTS, PathHost, PathsAn
 from tests.toolkit.nat import NatKind
 from weavemesh.base.types import Endpoint
 from weavemesh.mesh.connectivity import events
-from weavemesh.mesh.connectivity.path_mtu import SendProbe
-from weavemesh.mesh.connectivity.relay import PAIRS_MAX, AllocationAnswer, AllocationRequested, End
-from weavemesh.mesh.connectivity.tunnel_prober import PathSet, ProbeAnswered
+from weavemesh.mesh.connectivity.probing.path_mtu import SendProbe
+from weavemesh.mesh.connectivity.probing.tunnel_prober import PathSet, ProbeAnswered
+from weavemesh.mesh.connectivity.relay_server.relay import PAIRS_MAX, AllocationAnswer, AllocationRequested, End
 from weavemesh.mesh.peers.peer import PathPeer
 
 MALLORY = IPv4Address("203.0.113.1")

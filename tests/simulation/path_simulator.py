@@ -21,13 +21,14 @@ from gossip import PeerName
 from tests.toolkit.nat import NatKind
 from tests.toolkit.simulator import Core, CoreSet, Host, Simulator
 from weavemesh.base.types import Endpoint, IPAddress
-from weavemesh.mesh.connectivity import events, tunnel_prober
-from weavemesh.mesh.connectivity import relay as relaying
-from weavemesh.mesh.connectivity.endpoint_update import SESSION_S
-from weavemesh.mesh.connectivity.networks import Network
-from weavemesh.mesh.connectivity.path_finder import PathFinder
-from weavemesh.mesh.connectivity.path_mtu import MtuChanged, PathMtus, SendProbe
-from weavemesh.mesh.connectivity.stream import DEVICE_PORT, OWN_ADDRESS
+from weavemesh.mesh.connectivity import events
+from weavemesh.mesh.connectivity.device.endpoint_update import SESSION_S
+from weavemesh.mesh.connectivity.finding.networks import Network
+from weavemesh.mesh.connectivity.finding.path_finder import PathFinder
+from weavemesh.mesh.connectivity.probing import tunnel_prober
+from weavemesh.mesh.connectivity.probing.path_mtu import MtuChanged, PathMtus, SendProbe
+from weavemesh.mesh.connectivity.relay_server import relay as relaying
+from weavemesh.mesh.connectivity.streams.stream import DEVICE_PORT, OWN_ADDRESS
 from weavemesh.mesh.connectivity.timing import RENEW_AFTER_S
 from weavemesh.mesh.limits.lineages import unrelated
 from weavemesh.mesh.peers.peer import PathPeer, is_stream_address

@@ -9,12 +9,12 @@ import pytest
 from tests.simulation.mtu_simulator import MtuSimulator
 from tests.toolkit.simulator import each_seed
 from weavemesh.base.types import Endpoint
-from weavemesh.mesh.connectivity.path_mtu import RAISE_INTERVAL_S
-from weavemesh.mesh.connectivity.tunnel_prober import PathSet
+from weavemesh.mesh.connectivity.probing.path_mtu import RAISE_INTERVAL_S
+from weavemesh.mesh.connectivity.probing.tunnel_prober import PathSet
 
 CAPACITIES = (8960, 8912, 1440, 1424, 1408, 1400, 1392, 1376, 1361, 1280, 1264, 1236, 1216, 1040, 700, 512)
 NARROWED_WITHIN_S = 1.4
-"""The third retransmission of TCP: see `weavemesh.mesh.connectivity.probe_schedule.USED_INTERVAL_S`."""
+"""The third retransmission of TCP: see `weavemesh.mesh.connectivity.probing.probe_schedule.USED_INTERVAL_S`."""
 
 
 def settled(*, used, host_count=2, seconds=30.0, device_mtu=1420, capacity=1440):

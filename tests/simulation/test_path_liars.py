@@ -11,9 +11,10 @@ from tests.simulation.path_liars import LiarSimulator, Lies
 from tests.simulation.path_simulator import PathsAndProbes
 from tests.toolkit.nat import NatKind
 from tests.toolkit.simulator import each_seed
-from weavemesh.mesh.connectivity import observed_endpoints, relay_selection, tunnel_state
 from weavemesh.mesh.connectivity.events import AddressesChanged
-from weavemesh.mesh.connectivity.relay import Relay
+from weavemesh.mesh.connectivity.finding import observed_endpoints, relay_selection
+from weavemesh.mesh.connectivity.probing import tunnel_state
+from weavemesh.mesh.connectivity.relay_server.relay import Relay
 from weavemesh.mesh.limits.timeouts import SharedTimeouts
 
 

@@ -26,7 +26,7 @@ from weavemesh.base.host_port import PROBE_PORT
 from weavemesh.base.ip_packet import checksum
 from weavemesh.base.types import Endpoint
 from weavemesh.credentials.identity import wireguard_key_of
-from weavemesh.mesh.connectivity import check_packet
+from weavemesh.mesh.connectivity.datagrams import check_packet
 from weavemesh.mesh.peers.summary import summary_in
 
 UNDERLAY = IPv4Network("198.18.0.0/16")

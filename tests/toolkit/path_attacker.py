@@ -20,8 +20,8 @@ from gossip import PeerName
 from tests.toolkit.inventor import PORT, Host, Inventor
 from weavemesh.base.host_port import RELAY_PORTS
 from weavemesh.credentials.identity import wireguard_key_of
-from weavemesh.mesh.connectivity.check_packet import CheckKey, CheckMessage, decode, sender_of
-from weavemesh.mesh.connectivity.relay import PAIRS_MAX
+from weavemesh.mesh.connectivity.datagrams.check_packet import CheckKey, CheckMessage, decode, sender_of
+from weavemesh.mesh.connectivity.relay_server.relay import PAIRS_MAX
 from weavemesh.mesh.peers.summary import summary_in
 
 PAUSE_S = 0.006

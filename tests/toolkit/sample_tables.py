@@ -25,8 +25,8 @@ from weavemesh.linux import claims
 from weavemesh.linux.firewalls.transit_table import Interfaces, Transit
 from weavemesh.linux.netlink import nfqueue
 from weavemesh.linux.nftables import rules as nft
-from weavemesh.mesh.connectivity import relay_nftables
-from weavemesh.mesh.connectivity.relay import End
+from weavemesh.mesh.connectivity.relay_server import relay_nftables
+from weavemesh.mesh.connectivity.relay_server.relay import End
 from weavemesh.mesh.directory.model import DockerDetails, Entry, NamedPort
 from weavemesh.mesh.guard import table as guard
 from weavemesh.mesh.guard.bypass import Bypass, Server

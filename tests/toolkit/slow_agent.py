@@ -14,7 +14,7 @@ from threading import Event
 from tests.toolkit.agent import addresses_of, log_lines
 from tests.toolkit.lab import CGROUPS, LabError, children_of, wait_until
 from weavemesh.base.host_port import CONTROL_PORT, RELAY_PORTS
-from weavemesh.mesh.connectivity.check_packet import MAGIC
+from weavemesh.mesh.connectivity.datagrams.check_packet import MAGIC
 
 QUOTA_PERIOD_US = 100_000
 DATAGRAM_BYTES, DATAGRAM_INTERVAL_S = 1000, 0.1

@@ -24,14 +24,14 @@ from weavemesh.credentials.identity import Identity
 from weavemesh.credentials.key_rotation import KeyRotation
 from weavemesh.linux.firewalls.transit import TransitFilter
 from weavemesh.linux.nftables import kernel_features
-from weavemesh.mesh.connectivity.absent_peers import AbsentPeers
-from weavemesh.mesh.connectivity.answered_peers import AnsweredPeers, read_answered
-from weavemesh.mesh.connectivity.endpoint_update import DeviceEndpointUpdater
-from weavemesh.mesh.connectivity.probe_service import TunnelProbes
+from weavemesh.mesh.connectivity.datagrams.udp_socket import refuse_taken_port
+from weavemesh.mesh.connectivity.device.endpoint_update import DeviceEndpointUpdater
+from weavemesh.mesh.connectivity.liveness.absent_peers import AbsentPeers
+from weavemesh.mesh.connectivity.liveness.answered_peers import AnsweredPeers, read_answered
+from weavemesh.mesh.connectivity.liveness.stopped_agents import StoppedAgents
+from weavemesh.mesh.connectivity.probing.probe_service import TunnelProbes
+from weavemesh.mesh.connectivity.probing.tunnel_prober import Prober
 from weavemesh.mesh.connectivity.service import ConnectivityService
-from weavemesh.mesh.connectivity.stopped_agents import StoppedAgents
-from weavemesh.mesh.connectivity.tunnel_prober import Prober
-from weavemesh.mesh.connectivity.udp_socket import refuse_taken_port
 from weavemesh.mesh.control.address_pool import RING_CHANNEL, AddressPool
 from weavemesh.mesh.control.initial_peers import electorate, resolve_all
 from weavemesh.mesh.control.keys import KeyService

@@ -27,7 +27,7 @@ from weavemesh.base.problem import Problem
 from weavemesh.base.service import Service
 from weavemesh.base.types import HOST_IDENT
 from weavemesh.mesh.connectivity.events import TunnelAlive
-from weavemesh.mesh.connectivity.probe_service import TunnelEvent, TunnelProbes
+from weavemesh.mesh.connectivity.probing.probe_service import TunnelEvent, TunnelProbes
 from weavemesh.mesh.control.address_pool import AllocationRefused
 from weavemesh.mesh.control.codes import INITIAL_PEERS_DIFFER, LEASE_EXPIRED, LEFT, NO_RING
 from weavemesh.mesh.control.mesh_merge import MeshMerge

@@ -39,7 +39,7 @@ from weavemesh.containers.pods.model import WiringFailed
 from weavemesh.containers.pods.wiring import list_pod_links
 from weavemesh.credentials.identity import Identity
 from weavemesh.linux.netlink.rtnetlink import in_thread
-from weavemesh.mesh.connectivity.answered_peers import read_answered
+from weavemesh.mesh.connectivity.liveness.answered_peers import read_answered
 from weavemesh.mesh.control import codes
 from weavemesh.mesh.control.address_pool import AddressPool
 from weavemesh.mesh.directory import saved

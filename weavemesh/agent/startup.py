@@ -29,8 +29,8 @@ from weavemesh.base.types import Endpoint, IPAddress
 from weavemesh.config.agent_config import AgentConfig
 from weavemesh.credentials.accepted_secrets import AcceptedSecrets
 from weavemesh.credentials.identity import Identity, verify
-from weavemesh.mesh.connectivity.path_mtu import PathMtus
-from weavemesh.mesh.connectivity.relay import Relay
+from weavemesh.mesh.connectivity.probing.path_mtu import PathMtus
+from weavemesh.mesh.connectivity.relay_server.relay import Relay
 from weavemesh.mesh.connectivity.service import relay_ports
 from weavemesh.mesh.control import codes
 from weavemesh.mesh.control.record_time import stated_time

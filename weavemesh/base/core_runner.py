@@ -1,7 +1,7 @@
 """Drives a sans-I/O core on the event loop: feeds it inputs and the time, performs its outputs, and runs its timer.
 
 A core has no access to a clock or an event loop. Examples are `gossip.Mesh` and
-`weavemesh.mesh.connectivity.tunnel_prober.Prober`.
+`weavemesh.mesh.connectivity.probing.tunnel_prober.Prober`.
 """
 
 import asyncio

@@ -184,7 +184,7 @@ ANSWERED: Final = StateFile(
     is_dispensable=True,
     predates_copies=True,
 )
-"""Owned by `weavemesh.mesh.connectivity.answered_peers`."""
+"""Owned by `weavemesh.mesh.connectivity.liveness.answered_peers`."""
 
 LAST_SEEN: Final = StateFile(
     name="last-seen",
@@ -194,7 +194,7 @@ LAST_SEEN: Final = StateFile(
     without_it="Without it, a silent host counts as last seen when it last renewed its lease.",
     is_dispensable=True,
 )
-"""Owned by `weavemesh.mesh.connectivity.absent_peers`."""
+"""Owned by `weavemesh.mesh.connectivity.liveness.absent_peers`."""
 
 RELAY: Final = StateFile(
     name="relay",

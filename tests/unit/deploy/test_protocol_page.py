@@ -22,12 +22,12 @@ from weavemesh.credentials.admin_key import AdminKey
 from weavemesh.credentials.certificates import MembershipAuthority
 from weavemesh.credentials.cluster_secret import ClusterSecret
 from weavemesh.credentials.identity import Identity, verify, wireguard_key_of
-from weavemesh.mesh.connectivity.check_packet import CheckKey, CheckMessage
+from weavemesh.mesh.connectivity.datagrams.check_packet import CheckKey, CheckMessage
 from weavemesh.mesh.connectivity.events import SignalMessage
-from weavemesh.mesh.connectivity.probe_service import encode_probe
+from weavemesh.mesh.connectivity.finding.signaling import encode_signal
+from weavemesh.mesh.connectivity.probing.probe_service import encode_probe
 from weavemesh.mesh.connectivity.service import PATH_CHANNEL
-from weavemesh.mesh.connectivity.signaling import encode_signal
-from weavemesh.mesh.connectivity.stream import Stream
+from weavemesh.mesh.connectivity.streams.stream import Stream
 from weavemesh.mesh.control.transport import framing
 from weavemesh.mesh.peers.summary import Summary
 

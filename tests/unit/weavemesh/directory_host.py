@@ -16,10 +16,10 @@ from tests.unit.weavemesh.mesh_pair import SECRETS, LinkedPeer, said
 from tests.unit.weavemesh.sample_pool import Disk, open_pool, running
 from weavemesh.base.state_directory import StateDirectory
 from weavemesh.mesh.connectivity.events import TunnelSilent
-from weavemesh.mesh.connectivity.path_mtu import PathMtus
-from weavemesh.mesh.connectivity.probe_service import TunnelProbes
-from weavemesh.mesh.connectivity.stopped_agents import StoppedAgents
-from weavemesh.mesh.connectivity.tunnel_prober import Prober, TunnelHealth
+from weavemesh.mesh.connectivity.liveness.stopped_agents import StoppedAgents
+from weavemesh.mesh.connectivity.probing.path_mtu import PathMtus
+from weavemesh.mesh.connectivity.probing.probe_service import TunnelProbes
+from weavemesh.mesh.connectivity.probing.tunnel_prober import Prober, TunnelHealth
 from weavemesh.mesh.control.address_pool import AddressPool
 from weavemesh.mesh.control.mesh_service import MeshService
 from weavemesh.mesh.directory import document

@@ -16,7 +16,7 @@ from weavemesh.config.agent_config import check
 from weavemesh.config.options import Options
 from weavemesh.credentials.accepted_secrets import AcceptedSecrets
 from weavemesh.credentials.cluster_secret import ClusterSecret
-from weavemesh.mesh.connectivity.stopped_agents import StoppedAgents
+from weavemesh.mesh.connectivity.liveness.stopped_agents import StoppedAgents
 from weavemesh.mesh.control.address_pool import AddressPool
 from weavemesh.mesh.control.membership import Membership
 from weavemesh.mesh.control.mesh_service import MeshService

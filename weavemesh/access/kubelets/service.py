@@ -23,7 +23,7 @@ from weavemesh.linux import claims
 from weavemesh.linux.nftables.table_guard import NftTableGuard
 from weavemesh.linux.wireguard.device import ObservedPeer
 from weavemesh.mesh.connectivity.events import TunnelAlive
-from weavemesh.mesh.connectivity.probe_service import TunnelEvent, TunnelProbes
+from weavemesh.mesh.connectivity.probing.probe_service import TunnelEvent, TunnelProbes
 from weavemesh.mesh.directory.nodes import NodePeer
 from weavemesh.mesh.host import Host
 from weavemesh.mesh.tunnel.apply import Kernel

@@ -18,7 +18,7 @@ from gossip import PeerName, is_peer_name
 from weavemesh.base.formatting import display_name
 from weavemesh.base.notifier import Notifier
 from weavemesh.base.types import IPNetwork
-from weavemesh.mesh.connectivity.probe_service import TunnelProbes
+from weavemesh.mesh.connectivity.probing.probe_service import TunnelProbes
 from weavemesh.mesh.host import Host
 
 ATTACHMENT: Final = "routes"

@@ -12,7 +12,7 @@ from weavemesh.access.routes.requests import RouteStatus
 from weavemesh.base.formatting import and_more
 from weavemesh.base.problem import Problem
 from weavemesh.base.types import IPNetwork
-from weavemesh.mesh.connectivity.networks import PRIVATE_RANGES
+from weavemesh.mesh.connectivity.finding.networks import PRIVATE_RANGES
 from weavemesh.mesh.peers.routes import LocalPrefix
 
 LISTED_MAX: Final = 3

@@ -32,24 +32,24 @@ from weavemesh.linux.netlink.rtnetlink import in_thread
 from weavemesh.linux.nftables import ruleset
 from weavemesh.linux.wireguard.device import DeviceError
 from weavemesh.mesh.connectivity import events
-from weavemesh.mesh.connectivity import relay as relaying
-from weavemesh.mesh.connectivity.check_packet import MAGIC, CheckKey, CheckMessage, decode, sender_of
-from weavemesh.mesh.connectivity.endpoint_queue import EndpointQueue
-from weavemesh.mesh.connectivity.endpoint_update import DeviceEndpointUpdater
+from weavemesh.mesh.connectivity.datagrams.check_packet import MAGIC, CheckKey, CheckMessage, decode, sender_of
+from weavemesh.mesh.connectivity.datagrams.raw_socket import RawPort
+from weavemesh.mesh.connectivity.device.endpoint_queue import EndpointQueue
+from weavemesh.mesh.connectivity.device.endpoint_update import DeviceEndpointUpdater
 from weavemesh.mesh.connectivity.events import PathInput, PathOutput, PathView
+from weavemesh.mesh.connectivity.finding.path_finder import PathFinder
+from weavemesh.mesh.connectivity.finding.signaling import decode_signal, encode_signal
 from weavemesh.mesh.connectivity.path import PathKind
-from weavemesh.mesh.connectivity.path_finder import PathFinder
-from weavemesh.mesh.connectivity.path_mtu import MtuChanged
-from weavemesh.mesh.connectivity.probe_service import TunnelEvent, TunnelProbes
-from weavemesh.mesh.connectivity.raw_socket import RawPort
-from weavemesh.mesh.connectivity.relay import Relay
-from weavemesh.mesh.connectivity.relay_forwarder import RelayForwarder
+from weavemesh.mesh.connectivity.probing.path_mtu import MtuChanged
+from weavemesh.mesh.connectivity.probing.probe_service import TunnelEvent, TunnelProbes
+from weavemesh.mesh.connectivity.probing.tunnel_prober import PathSet
+from weavemesh.mesh.connectivity.probing.tunnel_usage import TunnelUsage
+from weavemesh.mesh.connectivity.relay_server import relay as relaying
+from weavemesh.mesh.connectivity.relay_server.relay import Relay
+from weavemesh.mesh.connectivity.relay_server.relay_forwarder import RelayForwarder
 from weavemesh.mesh.connectivity.requests import WATCH_TUNNELS, WatchRequest
-from weavemesh.mesh.connectivity.signaling import decode_signal, encode_signal
-from weavemesh.mesh.connectivity.streams import Streams
+from weavemesh.mesh.connectivity.streams.streams import Streams
 from weavemesh.mesh.connectivity.timing import KEEPALIVE_DELAY_S
-from weavemesh.mesh.connectivity.tunnel_prober import PathSet
-from weavemesh.mesh.connectivity.tunnel_usage import TunnelUsage
 from weavemesh.mesh.control.mesh_service import MeshService
 from weavemesh.mesh.control.transport.dialer import TlsTransport
 from weavemesh.mesh.limits.lineages import shares

@@ -5,8 +5,8 @@ from collections.abc import Iterable
 from typing import Final
 
 from gossip import Mesh, PeerName
-from weavemesh.mesh.connectivity.probe_service import TunnelProbes
-from weavemesh.mesh.connectivity.stopped_agents import StoppedAgents
+from weavemesh.mesh.connectivity.liveness.stopped_agents import StoppedAgents
+from weavemesh.mesh.connectivity.probing.probe_service import TunnelProbes
 from weavemesh.mesh.peers.table import PeerTable
 
 START_GRACE_S: Final = 5.0

@@ -5,7 +5,7 @@ WIREGUARD_OVERHEAD_BYTES = 80
 MTU_MIN = 1280
 """The smallest MTU that IPv6 allows (RFC 8200 §5)."""
 UNPROVEN_MTU = 1420
-"""MTU assumed for a path until `mesh.connectivity.path_mtu` has measured it. It fits a 1500-byte underlay."""
+"""MTU assumed for a path until `mesh.connectivity.probing.path_mtu` has measured it. It fits a 1500-byte underlay."""
 UNPROVEN_MTU_OF_JUMBO = 1408
 """MTU assumed for an unmeasured path if the device's MTU exceeds 1420. WireGuard pads packets to a multiple of 16
 bytes, up to the device's MTU, so 1408 is then the largest size that still fits a 1500-byte underlay.

@@ -16,8 +16,8 @@ from weavemesh.config.agent_config import AgentConfig
 from weavemesh.credentials.identity import Identity
 from weavemesh.linux.netlink.host_monitor import HostWatch
 from weavemesh.linux.repair_counter import Repairs
-from weavemesh.mesh.connectivity.path_mtu import MtuChanged
-from weavemesh.mesh.connectivity.probe_service import TunnelEvent
+from weavemesh.mesh.connectivity.probing.path_mtu import MtuChanged
+from weavemesh.mesh.connectivity.probing.probe_service import TunnelEvent
 from weavemesh.mesh.connectivity.service import ConnectivityService
 from weavemesh.mesh.control.address_pool import AddressPool
 from weavemesh.mesh.limits.pace import Pace

@@ -14,7 +14,7 @@ from typing import Self, cast
 from weavemesh.base.host_port import PROBE_PORT
 from weavemesh.base.types import IPAddress
 from weavemesh.linux.netns import call_in
-from weavemesh.mesh.connectivity.probe_service import answered_nonce, encode_padded_response, encode_probe
+from weavemesh.mesh.connectivity.probing.probe_service import answered_nonce, encode_padded_response, encode_probe
 from weavemesh.mesh.limits.flood_guard import FloodGuard
 
 TRIES = 12

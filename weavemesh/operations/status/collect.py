@@ -21,11 +21,11 @@ from weavemesh.containers.pods.requests import PodStatus
 from weavemesh.credentials.accepted_secrets import AcceptedSecrets
 from weavemesh.credentials.identity import wireguard_key_of
 from weavemesh.linux.wireguard.device import ObservedPeer
-from weavemesh.mesh.connectivity.absence import has_vanished
 from weavemesh.mesh.connectivity.events import PathView
-from weavemesh.mesh.connectivity.path_mtu import PathMtus
-from weavemesh.mesh.connectivity.streams import Streams
-from weavemesh.mesh.connectivity.tunnel_prober import TunnelHealth
+from weavemesh.mesh.connectivity.liveness.absence import has_vanished
+from weavemesh.mesh.connectivity.probing.path_mtu import PathMtus
+from weavemesh.mesh.connectivity.probing.tunnel_prober import TunnelHealth
+from weavemesh.mesh.connectivity.streams.streams import Streams
 from weavemesh.mesh.control.address_pool import problem_of
 from weavemesh.mesh.control.codes import OTHER_RANGE
 from weavemesh.mesh.peers.clones import Clones

@@ -5,7 +5,7 @@ from collections.abc import Iterable, Mapping
 from ipaddress import ip_network
 
 from weavemesh.base.types import Endpoint, IPAddress
-from weavemesh.mesh.connectivity.networks import PRIVATE_RANGES, SITE_PREFIX_LENGTHS
+from weavemesh.mesh.connectivity.finding.networks import PRIVATE_RANGES, SITE_PREFIX_LENGTHS
 from weavemesh.mesh.peers.summary import Summary
 
 OWN_NAT = "behind NAT"

@@ -24,9 +24,9 @@ from weavemesh.containers.pods.requests import PodStatus
 from weavemesh.containers.pods.service import PodService
 from weavemesh.linux.codes import FIREWALL_DROPS, NFTABLES_FAILED
 from weavemesh.linux.nftables.ruleset import NftablesError
-from weavemesh.mesh.connectivity.absent_peers import AbsentPeers
+from weavemesh.mesh.connectivity.liveness.absent_peers import AbsentPeers
+from weavemesh.mesh.connectivity.liveness.stopped_agents import StoppedAgents
 from weavemesh.mesh.connectivity.service import ConnectivityService
-from weavemesh.mesh.connectivity.stopped_agents import StoppedAgents
 from weavemesh.mesh.host import Host
 from weavemesh.mesh.peers.clones import problem_of_original
 from weavemesh.mesh.peers.summary import Summary, summary_of

@@ -14,7 +14,7 @@ from weavemesh.config import emptied_file
 from weavemesh.config.options import Options
 from weavemesh.credentials.accepted_secrets import NEXT, beside, drop_leftover
 from weavemesh.credentials.cluster_secret import ClusterSecret
-from weavemesh.mesh.connectivity.answered_peers import read_answered
+from weavemesh.mesh.connectivity.liveness.answered_peers import read_answered
 from weavemesh.mesh.control.outside_resolvers import OutsideResolvers
 from weavemesh.mesh.peers.machine import Machine
 from weavemesh.policy.domains.address_file import AddressFile

@@ -32,14 +32,14 @@ from weavemesh.base.types import PublicKey
 from weavemesh.config.options import Options, save_options, saved_options
 from weavemesh.containers.pods.requests import EXPOSE, HIDE, ExposeRequest
 from weavemesh.linux.wireguard.userspace import Userspace
-from weavemesh.mesh.connectivity.absent_peers import AbsentPeers
-from weavemesh.mesh.connectivity.endpoint_update import DeviceEndpointUpdater
-from weavemesh.mesh.connectivity.path_mtu import PathMtus
-from weavemesh.mesh.connectivity.probe_service import TunnelProbes
-from weavemesh.mesh.connectivity.relay import Relay
+from weavemesh.mesh.connectivity.device.endpoint_update import DeviceEndpointUpdater
+from weavemesh.mesh.connectivity.liveness.absent_peers import AbsentPeers
+from weavemesh.mesh.connectivity.liveness.stopped_agents import StoppedAgents
+from weavemesh.mesh.connectivity.probing.path_mtu import PathMtus
+from weavemesh.mesh.connectivity.probing.probe_service import TunnelProbes
+from weavemesh.mesh.connectivity.probing.tunnel_prober import Prober
+from weavemesh.mesh.connectivity.relay_server.relay import Relay
 from weavemesh.mesh.connectivity.service import ConnectivityService
-from weavemesh.mesh.connectivity.stopped_agents import StoppedAgents
-from weavemesh.mesh.connectivity.tunnel_prober import Prober
 from weavemesh.mesh.control.keys import KeyService
 from weavemesh.mesh.control.requests import CONNECT, FORGET, ROTATE_KEY, ConnectRequest, ForgetRequest
 from weavemesh.mesh.control.targets import Targets

@@ -26,7 +26,7 @@ from weavemesh.config.options import Options
 from weavemesh.credentials.accepted_secrets import AcceptedSecrets
 from weavemesh.credentials.cluster_secret import ClusterSecret
 from weavemesh.credentials.identity import Identity, verify
-from weavemesh.mesh.connectivity.relay import AllocationRequested, End
+from weavemesh.mesh.connectivity.relay_server.relay import AllocationRequested, End
 from weavemesh.mesh.control.transport.failure import Failure, LinkFailed
 from weavemesh.mesh.limits.lineages import unrelated
 from weavemesh.mesh.tunnel.mtu import unproven_mtu

@@ -14,8 +14,8 @@ from weavemesh.base.errors import UserError
 from weavemesh.base.private_file import unwritable
 from weavemesh.base.state_directory import StateDirectory
 from weavemesh.base.types import HOST_IDENT
-from weavemesh.mesh.connectivity import stopped_agents
 from weavemesh.mesh.connectivity.events import TunnelAlive, TunnelSilent
+from weavemesh.mesh.connectivity.liveness import stopped_agents
 from weavemesh.mesh.directory import document, presence
 from weavemesh.mesh.directory.model import Entry, NamedPort, PodDetails, container_entry
 

@@ -10,8 +10,8 @@ import pytest
 
 from gossip import PeerName
 from tests.unit.weavemesh.directory_host import FAR, LIAR, LIARS_BLOCK, OTHER, Host
-from weavemesh.mesh.connectivity import stopped_agents
 from weavemesh.mesh.connectivity.events import TunnelSilent
+from weavemesh.mesh.connectivity.liveness import stopped_agents
 from weavemesh.mesh.directory import document, lookup, name_list, presence, service
 from weavemesh.mesh.directory.index import HostIndex, NameIndex, key_of
 from weavemesh.mesh.directory.model import Entry

@@ -14,7 +14,7 @@ from tests.unit.weavemesh.mesh_pair import SECRETS, LinkedPeer, running, said
 from tests.unit.weavemesh.recording_tunnel import RecordingTunnel
 from weavemesh.config.agent_config import check
 from weavemesh.config.options import Options
-from weavemesh.mesh.connectivity.path_mtu import MtuChanged, PathMtus
+from weavemesh.mesh.connectivity.probing.path_mtu import MtuChanged, PathMtus
 from weavemesh.mesh.control.address_pool import AddressPool
 from weavemesh.mesh.limits import pace
 from weavemesh.mesh.peers.routes import RoutedNetwork

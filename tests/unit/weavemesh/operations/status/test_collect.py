@@ -15,8 +15,8 @@ from weavemesh.credentials.accepted_secrets import AcceptedSecrets
 from weavemesh.linux.wireguard.device import ObservedPeer
 from weavemesh.mesh.connectivity.events import PathView
 from weavemesh.mesh.connectivity.path import Path, PathKind
-from weavemesh.mesh.connectivity.path_mtu import PathMtus
-from weavemesh.mesh.connectivity.tunnel_prober import TunnelHealth
+from weavemesh.mesh.connectivity.probing.path_mtu import PathMtus
+from weavemesh.mesh.connectivity.probing.tunnel_prober import TunnelHealth
 from weavemesh.mesh.limits.lineages import Lineages
 from weavemesh.mesh.peers.clones import Clones
 from weavemesh.mesh.peers.ipv6 import ula_prefix

@@ -1,0 +1,1 @@
+"""Sets the endpoints of the chosen paths on the WireGuard device."""

@@ -1,0 +1,126 @@
+"""Detects which tunnels carry traffic other than probes and WireGuard's own messages. This module does no I/O.
+
+A tunnel in use is probed once a second, and its path is replaced if it loses packets. The probes would cost far more
+than a *trickle* of traffic, such as a ping or a remote shell. But a trickle suffers from loss like any other traffic.
+So it counts as use only while the tunnel loses probes.
+"""
+
+from collections.abc import Callable, Mapping
+from math import ceil
+
+from msgspec import Struct
+
+from gossip import PeerName
+from weavemesh.mesh.connectivity.probing.path_mtu import PADDING_BYTES
+
+MESSAGE_BYTES = 32
+"""Number of bytes that WireGuard's traffic counters add for each packet, on top of the payload and its padding."""
+IDLE_BYTES_MAX = 420 + 1456
+"""Maximum number of bytes that an idle tunnel carries in `IDLE_S`: a handshake, its retry and a keepalive (2 * 148 + 92
++ 32 bytes), plus a full-size probe that has arrived but has not been read yet. One ping per second stays below this
+limit.
+"""
+IDLE_S = 5.0
+"""Length of the window over which a tunnel's traffic is measured to decide whether the tunnel is idle.
+
+WireGuard starts at most one handshake per window (WireGuard paper, §6.1). If two readings of the traffic counters are
+more than one window apart, the byte threshold for an idle tunnel is scaled up in proportion.
+"""
+USED_FOR_S = 15.0
+"""How long a tunnel counts as in use after it last carried traffic."""
+TRICKLE_BYTES_PER_SECOND_MIN = 50
+"""Rate from which traffic is a trickle. It lies between WireGuard's retries of a handshake (148 + 92 bytes in 5 s) and
+one unanswered ping per second (128 bytes).
+"""
+TRICKLE_WINDOW_S = 15.0
+"""Shortest time over which that rate is measured. In a shorter one, a single handshake would exceed it."""
+TRICKLE_LASTS_S = 30.0
+"""How long a trickle counts after the window that has shown it. That suffices to measure the loss and run a trial."""
+
+
+def counted_bytes(packet_bytes: int) -> int:
+    """Return the number of bytes that WireGuard adds to its counters for an inner packet of the given size.
+
+    >>> counted_bytes(41), counted_bytes(1420)
+    (80, 1456)
+    """
+    return ceil(packet_bytes / PADDING_BYTES) * PADDING_BYTES + MESSAGE_BYTES
+
+
+class _Reading(Struct, frozen=True):
+    """The counters of one tunnel at one time."""
+
+    packet_bytes: int
+    probe_bytes: int
+    at: float
+
+    def traffic_bytes_since(self, earlier: "_Reading") -> int:
+        """Return the bytes that the tunnel has carried since an earlier reading, apart from probes."""
+        # The counters restart from 0 when a tunnel is recreated.
+        packet_bytes = max(0, self.packet_bytes - earlier.packet_bytes)
+        return packet_bytes - (self.probe_bytes - earlier.probe_bytes)
+
+    def trickles_since(self, earlier: "_Reading") -> bool:
+        return self.traffic_bytes_since(earlier) > TRICKLE_BYTES_PER_SECOND_MIN * (self.at - earlier.at)
+
+
+class _Traffic(Struct):
+    """What the readings have shown about one tunnel."""
+
+    last: _Reading
+    window_start: _Reading
+    """The reading from which the current search for a trickle counts."""
+    previous_window_start: _Reading
+    used_until: float = 0.0
+    trickles_until: float = 0.0
+
+    def add(self, reading: _Reading) -> None:
+        idle_windows = max(1.0, (reading.at - self.last.at) / IDLE_S)
+        if reading.traffic_bytes_since(self.last) > IDLE_BYTES_MAX * idle_windows:
+            self.used_until = reading.at + USED_FOR_S
+        self.last = reading
+
+        if reading.at < self.window_start.at + TRICKLE_WINDOW_S:
+            return
+        # WireGuard counts probes that wait for a handshake only once it sends them. Those of the previous window would
+        # look like traffic in this one.
+        if reading.trickles_since(self.window_start) and reading.trickles_since(self.previous_window_start):
+            self.trickles_until = reading.at + TRICKLE_LASTS_S
+        self.previous_window_start = self.window_start
+        self.window_start = reading
+
+
+class TunnelUsage:
+    """Determines which tunnels are in use by comparing successive readings of WireGuard's byte counters."""
+
+    def __init__(self) -> None:
+        self._traffic: dict[PeerName, _Traffic] = {}
+        self.is_any_used = False
+        """True if at least one tunnel was in use when WireGuard's byte counters were last read."""
+
+    def update(
+        self,
+        packet_bytes: Mapping[PeerName, int],
+        probe_bytes: Callable[[PeerName], int],
+        now: float,
+        *,
+        has_recent_loss: Callable[[PeerName], bool] = lambda _: False,
+    ) -> set[PeerName]:
+        """Record a new reading of the counters, and return the peers whose tunnels are in use.
+
+        `packet_bytes` holds each peer's WireGuard counters, summed over both directions. For a given peer,
+        `probe_bytes` returns how many of those bytes were due to probes.
+        """
+        for name in [name for name in self._traffic if name not in packet_bytes]:
+            del self._traffic[name]
+        used = set()
+        for name, total in packet_bytes.items():
+            reading = _Reading(total, probe_bytes(name), now)
+            if name not in self._traffic:
+                self._traffic[name] = _Traffic(last=reading, window_start=reading, previous_window_start=reading)
+            traffic = self._traffic[name]
+            traffic.add(reading)
+            if now < traffic.used_until or (now < traffic.trickles_until and has_recent_loss(name)):
+                used.add(name)
+        self.is_any_used = bool(used)
+        return used

@@ -1,0 +1,1 @@
+"""This host as a relay for others: `relay` decides for whom, and `relay_forwarder` has their packets forwarded."""

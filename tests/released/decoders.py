@@ -54,6 +54,12 @@ def _revision(content: bytes) -> object:
     return read, read.tag, read.content(), read.is_authentic()
 
 
+def _signal(content: bytes) -> object:
+    """Release 0.6.0 tells an absent loss from a loss of 0."""
+    read = signaling.decode_signal(content)
+    return plain(read) | ({} if "loss" in msgspec.msgpack.decode(content) else {"loss": None})
+
+
 DECODERS: Mapping[str, Callable[[bytes], object]] = {
     "frame": wire.decode,
     "record": _record,
@@ -70,7 +76,7 @@ DECODERS: Mapping[str, Callable[[bytes], object]] = {
     "statement": lambda content: ring_wire.decode_statement(content, UNIVERSE),
     "block": lambda content: ring_wire.decode_message(content, UNIVERSE),
     "votes": votes.decode_votes,
-    "signal": signaling.decode_signal,
+    "signal": _signal,
     "check": lambda content: check_packet.decode(content, KEY),
     "probe": probe_service.encode_padded_response,
     "answer-to-probe": probe_service.answered_nonce,

@@ -95,7 +95,7 @@ class LiarSimulator(PathSimulator):
                 host.device[peer] = Tunnel(endpoint)
                 if send_keepalive:
                     host.core.prober.receive(PathSet(peer, endpoint), self.now)
-            case events.SendSignal(peer=peer) | AllocationAnswer(peer=peer) if is_ghost(peer):
+            case events.SendSignal(peer) | events.OpenStream(peer) | AllocationAnswer(peer=peer) if is_ghost(peer):
                 pass
             case _:
                 super().perform(host, output)

@@ -23,7 +23,6 @@ from tests.toolkit.simulator import Core, CoreSet, Host, Simulator
 from weavemesh.base.types import Endpoint, IPAddress
 from weavemesh.mesh.connectivity import events
 from weavemesh.mesh.connectivity.device.endpoint_update import SESSION_S
-from weavemesh.mesh.connectivity.finding.networks import Network
 from weavemesh.mesh.connectivity.finding.path_finder import PathFinder
 from weavemesh.mesh.connectivity.probing import tunnel_prober
 from weavemesh.mesh.connectivity.probing.path_mtu import MtuChanged, PathMtus, SendProbe
@@ -145,14 +144,13 @@ class PathHost(Host[PathsAndProbes]):
     name: PeerName
     nat: Nat
     forwards: bool
-    accepts_streams: bool = False
+    has_streams: bool = False
+    """False if the network lets no stream to or from this host succeed."""
     is_behind_firewall: bool = False
     """No UDP passes, and TCP only outwards."""
     has_open_relay_ports: bool = True
     lans: dict[Lan, IPAddress] = field(default_factory=dict)
     advertised: tuple[IPAddress, ...] = ()
-    ranks_networks: bool = True
-    """False for a host that behaves like release 0.5.0, to which all direct paths are equal."""
     is_powered: bool = True
     """The device works, with or without an agent."""
     is_polling: bool = False
@@ -236,7 +234,7 @@ class PathSimulator(Simulator[PathHost]):
             nat = Nat(kind, outside, inside, self.rng)
             willing = True if forwards is None else forwards[index]
             self.hosts.append(
-                PathHost(index=index, name=PeerName(f"p{index:02}"), nat=nat, forwards=willing, accepts_streams=streams)
+                PathHost(index=index, name=PeerName(f"p{index:02}"), nat=nat, forwards=willing, has_streams=streams)
             )
         self.by_name = {host.name: host for host in self.hosts}
         self.by_address: dict[IPAddress, PathHost] = {host.nat.outside: host for host in self.hosts}
@@ -262,10 +260,6 @@ class PathSimulator(Simulator[PathHost]):
             lineage_of=self.lineage_of,
             timeouts=prober.timeouts,
         )
-        if not host.ranks_networks:
-            paths._table.network_of = lambda *_: Network.OTHER
-            paths._rechecks._promising_endpoints = lambda _: []
-            paths._searches._may_be_better_network = lambda *_: False
         return PathsAndProbes(
             paths,
             prober,
@@ -372,10 +366,8 @@ class PathSimulator(Simulator[PathHost]):
                 components.get(other.index) == components[host.index],
                 own=own,
                 advertised=advertised,
-                on_vpns=on_vpns if other.ranks_networks else (),
-                ranks_networks=other.ranks_networks,
-                accepts_streams=host.accepts_streams and other.accepts_streams,
-                is_dialled=host.accepts_streams and self._has_dialled(host, other),
+                on_vpns=on_vpns,
+                is_dialled=host.has_streams and self._has_dialled(host, other),
             )
             host.device.setdefault(other.name, Tunnel())
         if not host.is_polling:
@@ -397,7 +389,8 @@ class PathSimulator(Simulator[PathHost]):
 
     def _open_stream(self, host: PathHost, other: PathHost) -> None:
         pair = frozenset((host.index, other.index))
-        if host.is_up and other.is_polling and other.can_be_dialled and pair not in self.streams:
+        is_possible = host.has_streams and other.has_streams and other.can_be_dialled
+        if is_possible and host.is_up and other.is_polling and pair not in self.streams:
             self.streams.add(pair)
             for end, far in ((host, other), (other, host)):
                 self.feed(end, events.StreamChanged(far.name, Endpoint(far.stream_address, DEVICE_PORT)))

@@ -160,7 +160,7 @@ def test_a_path_with_little_loss_is_kept(seed):
 def test_loss_that_all_paths_share_is_reported_and_causes_no_flapping(share, index, seed):
     sim, one, other = mesh(seed)
     # The simulated streams would not share the loss.
-    sim.hosts[index].accepts_streams = False
+    sim.hosts[index].has_streams = False
     for host in sim.hosts:
         sim.update_peers(host)
     sim.drops = lambda origin, *_: origin.index == index and sim.rng.random() < share

@@ -9,23 +9,17 @@ from tests.toolkit.simulator import each_seed
 from weavemesh.mesh.connectivity import timing
 
 ENDS = {"controlling end": 0, "other end": 1}
-RELEASES = {"same release": None, "0.5.0 controls": 0, "0.5.0 follows": 1}
 MOVE_S_MAX = 35
 """One interval between rechecks, and a trial."""
-SECOND_MOVE_S_MAX = 2 * MOVE_S_MAX + timing.AVOID_S_MIN
-"""Roaming may undo a move without a trial, so that it has to be repeated."""
 PUBLIC = None
 
 
 class Pair:
     """Two hosts with public addresses and a tunnel in use."""
 
-    def __init__(self, seed, *, release="same release", kinds=("none", "none")):
+    def __init__(self, seed, *, kinds=("none", "none")):
         self.sim = PathSimulator(seed=seed, kinds=kinds, streams=True)
-        self.move_s_max = SECOND_MOVE_S_MAX if release == "0.5.0 controls" else MOVE_S_MAX
         self.one, self.other = self.ends = self.sim.hosts[:2]
-        if RELEASES[release] is not None:
-            self.ends[RELEASES[release]].ranks_networks = False
 
     def add_lan(self, subnet="10.1.0.0/24", *, advertised_by=(), slowness=1.5, **traits):
         """Connect the hosts by another network. By default it is slower, so that it never answers first."""
@@ -66,8 +60,8 @@ class Pair:
                 return False
         return True
 
-    def assert_moves_to(self, lan, *, within_s=None):
-        self.sim.run_until(lambda: self.is_on(lan), at_most_s=within_s or self.move_s_max)
+    def assert_moves_to(self, lan, *, within_s=MOVE_S_MAX):
+        self.sim.run_until(lambda: self.is_on(lan), at_most_s=within_s)
         self.sim.run(3)
         self.assert_stays_on(lan)
 
@@ -90,14 +84,13 @@ def test_a_new_tunnel_takes_a_private_network_that_answers_last_without_a_trial(
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("release", RELEASES)
 @each_seed(10)
-def test_hosts_that_restart_while_their_private_network_is_down_return_to_it(release, seed):
-    pair = Pair(seed, release=release)
+def test_hosts_that_restart_while_their_private_network_is_down_return_to_it(seed):
+    pair = Pair(seed)
     private = pair.add_lan(advertised_by=pair.ends)
     pair.start()
     pair.send_data()
-    pair.sim.run_until(lambda: pair.is_on(private), at_most_s=pair.move_s_max)
+    pair.sim.run_until(lambda: pair.is_on(private), at_most_s=MOVE_S_MAX)
     private.is_up = False
     pair.restart(*pair.ends)
     pair.assert_moves_to(PUBLIC, within_s=10)
@@ -106,33 +99,31 @@ def test_hosts_that_restart_while_their_private_network_is_down_return_to_it(rel
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("release", RELEASES)
 @each_seed(5)
-def test_a_private_network_that_comes_up_much_later_is_taken_without_losing_a_packet(release, seed):
-    pair = Pair(seed, release=release)
+def test_a_private_network_that_comes_up_much_later_is_taken_without_losing_a_packet(seed):
+    pair = Pair(seed)
     private = pair.add_lan(is_up=False)
     pair.start(seconds=200)
     pair.send_data()
     private.is_up = True
     pair.sim.counts.clear()
-    pair.sim.run_until(lambda: pair.is_on(private), at_most_s=pair.move_s_max)
+    pair.sim.run_until(lambda: pair.is_on(private), at_most_s=MOVE_S_MAX)
     # One packet in each direction may be under way.
     assert pair.sim.counts["received"] >= pair.sim.counts["sent"] - 2
     pair.assert_moves_to(private)
-    assert release != "same release" or not pair.sim.counts["signals"]
+    assert not pair.sim.counts["signals"]
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("release", RELEASES)
 @pytest.mark.parametrize("slowness", [0.5, 1.5])
 @each_seed(5)
-def test_heavy_traffic_does_not_hold_a_tunnel_on_the_public_network(release, slowness, seed):
-    pair = Pair(seed, release=release)
+def test_heavy_traffic_does_not_hold_a_tunnel_on_the_public_network(slowness, seed):
+    pair = Pair(seed)
     private = pair.add_lan(is_up=False, slowness=slowness)
     pair.start(seconds=24)
     pair.sim.send_data(pair.one, pair.other, per_second=200)
     private.is_up = True
-    pair.sim.run(SECOND_MOVE_S_MAX if release == "0.5.0 controls" else 15)
+    pair.sim.run(15)
     pair.assert_stays_on(private, seconds=5)
 
 
@@ -192,10 +183,9 @@ def test_neither_a_restart_nor_a_new_address_takes_a_tunnel_off_its_private_netw
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("release", RELEASES)
 @each_seed(5)
-def test_a_lossy_private_network_is_left_until_it_has_recovered(release, seed):
-    pair = Pair(seed, release=release)
+def test_a_lossy_private_network_is_left_until_it_has_recovered(seed):
+    pair = Pair(seed)
     private = pair.add_lan(slowness=0.5)
     pair.start()
     pair.send_data()

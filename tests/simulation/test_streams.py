@@ -89,11 +89,6 @@ def test_blocked_hosts_reach_their_hub_and_all_hosts_behind_it():
     assert all_pass(sim) and needed(sim) == {(0, 2), (2, 0), (0, 3), (3, 0)}
 
 
-def test_an_older_host_is_reached_through_a_relay_and_never_dialled():
-    sim = mesh(["none"] * 3, blocked=[2], prepare=lambda sim: setattr(sim.hosts[0], "accepts_streams", False))
-    assert all_pass(sim) and sim.streams == {frozenset((1, 2))}
-
-
 def test_hosts_without_relays_and_without_common_links_dial_each_other():
     def prepare(sim):
         sim.cuts |= set(permutations(range(6), 2))

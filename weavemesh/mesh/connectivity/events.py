@@ -48,21 +48,14 @@ class SignalMessage(Struct, frozen=True):
     """True if the sender has no working path to the receiver, which suggests that the reverse path has failed too."""
     wants_reply: bool
     """True if the receiver should reply with its own `SignalMessage`, which lists its endpoints and relays."""
-    loss: float | None = None
-    """The heavy loss that the sender sees in a tunnel in use, or 0. Release 0.5.0 also states that of an idle tunnel.
-    None from earlier releases, which run no trials.
-    """
+    loss: float = 0.0
+    """The heavy loss that the sender sees in a tunnel in use, or 0."""
     carrier: str | None = None
     """The `Path.label` of the sender's path or of the candidate that it is testing, or "" if it has no path. None if
     the sender switches without trials.
     """
     step: TrialStep | None = None
     """The sender's step in a trial, or None if it is in none."""
-
-    @property
-    def runs_trials(self) -> bool:
-        """Whether the sender's release knows trials."""
-        return self.loss is not None
 
     @property
     def needs_trials(self) -> bool:

@@ -9,7 +9,7 @@ class WatchRequest(Struct, frozen=True, kw_only=True, omit_defaults=True):
     """Request to briefly raise the probe rate of all tunnels, so that a client that displays them gets fresh data."""
 
     sparing: bool = False
-    """True to raise the probe rate only slightly, for clients that watch for a long time. Release 0.1.0 ignores it."""
+    """True to raise the probe rate only slightly, for clients that watch for a long time."""
 
 
 WATCH_TUNNELS = Request("POST", "/v1/tunnels/watch", WatchRequest, Changed)

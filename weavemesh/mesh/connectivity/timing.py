@@ -83,8 +83,6 @@ RECHECKED_ENDPOINTS_MAX = 4
 RECHECKS_MAX = 64.0
 """Burst of these checks for all peers. Those over the limit wait for their next turn."""
 RECHECKS_PER_SECOND = 5.0
-UNTESTED_RETURN_AFTER_S = 30.0
-"""How long after a failure this host waits before it returns to a better network without a trial."""
 
 # -- switching to another path ------------------------------------------------------------------------
 

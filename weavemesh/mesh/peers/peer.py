@@ -38,13 +38,9 @@ class PathPeer(Struct, frozen=True):
     """True if the peer is currently reachable over control links."""
     own: tuple[Endpoint, ...] = ()
     """Endpoints on the peer's own interfaces. A peer that responds at one of them is not behind a NAT."""
-    accepts_streams: bool = False
-    """True if the peer accepts streams. Releases before 0.4 would mistake a stream for a second control link."""
     is_dialled: bool = False
     """True if this host has dialled a control link to the peer, so dialling a stream will probably succeed too."""
     advertised: tuple[Endpoint, ...] = ()
     """The endpoints that the peer's operator has given with `--advertise`."""
     on_vpns: tuple[Endpoint, ...] = ()
     """Those of its own endpoints that belong to the tunnels of other software."""
-    ranks_networks: bool = False
-    """True if the peer moves its tunnels to better networks. Releases up to 0.5.0 keep any direct path that works."""

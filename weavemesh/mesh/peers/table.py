@@ -363,11 +363,9 @@ def path_peer(view: PeerView, summary: Summary) -> PathPeer:
         summary.relaying(),
         reachable=view.reachable,
         own=own,
-        accepts_streams=summary.tcp_paths is not None,
         is_dialled=view.linked is not None and view.linked.outbound,
         advertised=summary.advertised_endpoints()[:ENDPOINTS_USED_MAX],
         on_vpns=summary.vpn_endpoints(),
-        ranks_networks=summary.on_vpns is not None,
     )
 
 

@@ -71,8 +71,6 @@ class Decision(Enum):
     """The candidate is the current path, which therefore still works."""
     SWITCH = auto()
     """Make the candidate the current path, and point WireGuard at it."""
-    FORCE = auto()
-    """Switch, and start a new session, so that packets on the old path cannot make WireGuard roam back."""
     ADOPT = auto()
     """Make the candidate the current path. WireGuard is already using it."""
     START_TRIAL = auto()
@@ -201,18 +199,10 @@ def _move_to_better_network(table: PathTable, path: PeerPath, candidate: Path, r
     if path.is_first_path_open(now):
         # Both ends are getting their first responses. A trial for each new pair would overload a large mesh.
         return Decision.SWITCH
-    has_failed_before = path.history.needs_trials
-    if not has_failed_before and now < path.since + timing.NEW_PATH_S:
+    if not path.history.needs_trials and now < path.since + timing.NEW_PATH_S:
         # A trial would now start a new session, which loses packets. A recheck follows.
         return Decision.IGNORE
-    is_trial_possible = path.signal.runs_trials and (table.is_controlling(path) or path.peer.ranks_networks)
-    if is_trial_possible:
-        return _trial_if_due(table, path, candidate, rtt_s, now)
-    # The peer's release would lead no such trial, but it follows when WireGuard roams.
-    if has_failed_before:
-        return Decision.SWITCH if now >= path.since + timing.UNTESTED_RETURN_AFTER_S else Decision.IGNORE
-    # Nothing has failed, so only heavy traffic can have undone an earlier move.
-    return Decision.FORCE if path.history.has_moved_recently(now) else Decision.SWITCH
+    return _trial_if_due(table, path, candidate, rtt_s, now)
 
 
 def _trial_if_due(table: PathTable, path: PeerPath, candidate: Path, rtt_s: float, now: float) -> Decision:

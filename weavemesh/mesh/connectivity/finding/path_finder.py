@@ -175,9 +175,6 @@ class PathFinder:
                 self._table.confirm(path)
             case Decision.SWITCH:
                 self._table.use(path, offer.candidate, now)
-            case Decision.FORCE:
-                self._table.use(path, offer.candidate, now)
-                self._table.set_endpoint(path, renew_session=True)
             case Decision.ADOPT:
                 is_new = offer.candidate != path.current
                 self._table.use(path, offer.candidate, now, is_on_device=True)

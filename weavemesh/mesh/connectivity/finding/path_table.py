@@ -266,7 +266,7 @@ def _replace_current(path: PeerPath, new: Path, now: float) -> None:
     history = path.history
     if path.current is not None:
         _schedule_reapplying(path, now)
-        if not path.works and path.signal.runs_trials:
+        if not path.works:
             history.require_trials()
     has_failed = not path.works or path.trial is not None
     if path.kind is PathKind.DIRECT and has_failed and not path.has_former_endpoint:

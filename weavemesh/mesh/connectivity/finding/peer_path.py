@@ -31,8 +31,8 @@ ENDPOINTS_SHOWN_MAX = 4
 TOTAL_LOSS: Final = 1.0
 """The loss of a *blocked* tunnel, which carries nothing although its path answers checks."""
 
-_NO_SIGNAL: Final = SignalMessage((), (), (), has_no_path=False, wants_reply=False, loss=0.0)
-"""What a peer is assumed to say until its first signal: all is well, and its release runs trials."""
+_NO_SIGNAL: Final = SignalMessage((), (), (), has_no_path=False, wants_reply=False)
+"""What a peer is assumed to say until its first signal: all is well."""
 
 
 class TunnelReport(Struct):
@@ -235,10 +235,6 @@ class PathHistory(Struct):
 
     def require_trials(self) -> None:
         self.needs_trials = True
-
-    def waive_trials(self) -> None:
-        """Switch without trials again, because the peer's release knows none."""
-        self.needs_trials = False
 
     def note_failed_screening(self, now: float) -> None:
         """Postpone the next trial by as long as screenings have been failing, so that the pause keeps doubling.

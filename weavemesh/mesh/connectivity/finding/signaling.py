@@ -26,6 +26,7 @@ class _Signal(msgspec.Struct, frozen=True, omit_defaults=True):
     lost: bool
     reply: bool
     loss: Annotated[float, msgspec.Meta(ge=0, le=1)] | None = None
+    """Always sent, even if it is 0. Release 0.6.0 runs no trials with a peer that omits it."""
     carrier: Annotated[str, msgspec.Meta(max_length=64)] | None = None
     step: TrialStep | None = None
 
@@ -66,7 +67,7 @@ def decode_signal(content: bytes) -> SignalMessage | None:
         allocations=tuple(PeerName(relay) for relay in signal.use),
         has_no_path=signal.lost,
         wants_reply=signal.reply,
-        loss=signal.loss,
+        loss=signal.loss or 0.0,
         carrier=signal.carrier,
         step=signal.step,
     )

@@ -68,7 +68,7 @@ class StreamDemand:
         A peer without an outbound control link may well be behind a firewall. It is dialled only as a last resort, or
         to restore a stream that carried its tunnel.
         """
-        if path.stream is not None or not path.peer.accepts_streams or not path.peer.reachable:
+        if path.stream is not None or not path.peer.reachable:
             return False
         dials = path.dials
         if dials.not_before is not None and now < dials.not_before:

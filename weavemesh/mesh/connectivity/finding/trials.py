@@ -60,11 +60,6 @@ class Trials:
 
     def signal_received(self, path: PeerPath, now: float) -> None:
         signal = path.signal
-        if not signal.runs_trials:
-            # Releases before 0.5 take any better path that answers a check, so this host must do the same.
-            path.history.waive_trials()
-            self._table.end_trial(path, now)
-            return
         if signal.needs_trials:
             path.history.require_trials()
         if self._table.is_controlling(path):

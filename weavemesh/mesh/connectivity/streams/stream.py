@@ -64,7 +64,7 @@ PADDING_BYTES: Final = 2400
 
 _PORTS: Final = struct.Struct(">HH")
 _PADDING: Final = _PORTS.pack(0, 0) + bytes(PADDING_BYTES)
-"""A frame between ports that no socket can have. All releases drop it."""
+"""A frame between ports that no socket can have. The receiver drops it."""
 
 
 class StreamContext(Struct, frozen=True, kw_only=True):

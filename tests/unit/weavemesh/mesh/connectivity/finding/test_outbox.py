@@ -53,7 +53,7 @@ def test_signals_are_merged_and_need_a_reachable_peer():
     outbox.signal(A)
     outbox.signal(B)
     outbox.send_signals(paths, 0.0)
-    assert outbox.outputs() == [SendSignal(A, SignalMessage((AT,), (), (), has_no_path=True, wants_reply=True, loss=0))]
+    assert outbox.outputs() == [SendSignal(A, SignalMessage((AT,), (), (), has_no_path=True, wants_reply=True))]
 
 
 @pytest.mark.parametrize(("late_s", "signals"), [(0, range(800, 950)), (3, range(100, 120))], ids=["idle", "busy"])
@@ -76,9 +76,7 @@ def test_each_signal_names_our_relay_allocations():
     path.relays.allocations = {relay: RelayAllocation(AT, started_at=0.0, next_at=0.0) for relay in (C, B)}
     outbox.signal(A, wants_reply=True)
     outbox.send_signals({A: path}, 0.0)
-    assert outbox.outputs() == [
-        SendSignal(A, SignalMessage((), (), (B, C), has_no_path=False, wants_reply=True, loss=0))
-    ]
+    assert outbox.outputs() == [SendSignal(A, SignalMessage((), (), (B, C), has_no_path=False, wants_reply=True))]
 
 
 def test_nonces_for_relays_follow_the_clock():

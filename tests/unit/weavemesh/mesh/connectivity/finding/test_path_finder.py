@@ -51,9 +51,9 @@ def test_all_endpoints_are_checked_together_and_a_silent_peer_is_signalled():
         events.ConnectivityCheck(PEER, FIRST, 101),
         events.ConnectivityCheck(PEER, SECOND, 102),
     ]
-    assert events.SendSignal(
-        PEER, events.SignalMessage((), (), (), has_no_path=True, wants_reply=True, loss=0.0)
-    ) in run(paths, until=timing.ROUND_INTERVAL_S_MIN * 1.5)
+    assert events.SendSignal(PEER, events.SignalMessage((), (), (), has_no_path=True, wants_reply=True)) in run(
+        paths, until=timing.ROUND_INTERVAL_S_MIN * 1.5
+    )
 
 
 def test_a_peer_that_answers_at_once_is_not_signalled():
@@ -82,14 +82,14 @@ def among_silent_peers(count, *, answer_s):
         timeouts.answered(answer_s)
     timeouts.timer_fired(None, 0.0)
     paths = PathFinder(name=US, nonce=100, timeouts=timeouts)
-    peer = PathPeer((FIRST,), range(0), reachable=True, accepts_streams=True, is_dialled=True)
+    peer = PathPeer((FIRST,), range(0), reachable=True, is_dialled=True)
     names = [PEER, *(PeerName(f"silent{number}") for number in range(count))]
     paths.receive(events.PathPeers(dict.fromkeys(names, peer)), 0.0)
     return paths
 
 
 def reactions_to_a_peer_without_a_path(paths, now):
-    signal = events.SignalMessage((), (), (), has_no_path=True, wants_reply=True, loss=0.0)
+    signal = events.SignalMessage((), (), (), has_no_path=True, wants_reply=True)
     paths.receive(events.SignalReceived(PEER, signal), now)
     return {type(output) for output in paths.outputs()} & {events.SendSignal, events.OpenStream}
 
@@ -273,13 +273,15 @@ def test_a_missing_path_is_reported_only_while_the_peer_answers():
     assert paths.indirect() == []
 
 
-def test_an_earlier_release_gets_no_trial():
-    for loss in (None, 0.0):
-        paths = with_direct_path()
-        paths.receive(events.TunnelAlive(PEER, 0.01, loss=0.5, lost_at=5.0), 5.0)
-        paths.receive(events.SignalReceived(PEER, events.SignalMessage((), (), (), False, False, loss)), 5.0)
-        steps = {output.signal.step for output in run(paths, until=6.0) if isinstance(output, events.SendSignal)}
-        assert steps == {None if loss is None else events.TrialStep.SCREENING}
+def test_heavy_loss_starts_a_trial_once_the_peer_has_signalled():
+    def steps(until):
+        return {output.signal.step for output in run(paths, until=until) if isinstance(output, events.SendSignal)}
+
+    paths = with_direct_path()
+    paths.receive(events.TunnelAlive(PEER, 0.01, loss=0.5, lost_at=5.0), 5.0)
+    assert steps(until=6.0) == {None}
+    paths.receive(events.SignalReceived(PEER, events.SignalMessage((), (), (), False, False)), 6.0)
+    assert steps(until=7.0) == {events.TrialStep.SCREENING}
 
 
 def test_a_removed_peer_is_forgotten():

@@ -29,6 +29,11 @@ def test_decoding_returns_the_encoded_signal():
     assert decode_signal(content) == SIGNAL
 
 
+def test_the_loss_is_sent_even_if_there_is_none():
+    """Release 0.6.0 would otherwise run no trials with this host."""
+    assert msgspec.msgpack.decode(encode_signal(SIGNAL))["loss"] == 0
+
+
 @given(st.binary(max_size=300))
 def test_garbage_is_rejected(content):
     assert decode_signal(content) is None
@@ -54,7 +59,7 @@ def test_unknown_fields_are_ignored():
 
 @pytest.mark.parametrize("handles_checks", [False, True])
 async def test_a_host_exchanges_signals_only_once_it_handles_checks(handles_checks):
-    signal = SignalMessage((), (), (), has_no_path=True, wants_reply=True, loss=0.0)
+    signal = SignalMessage((), (), (), has_no_path=True, wants_reply=True)
     service = Mock(_device_was_read=Mock(is_set=lambda: handles_checks))
     ConnectivityService._send_signal(service, "peer", signal)
     ConnectivityService._receive_signal(service, Mock(source="peer", payload=encode_signal(signal)))

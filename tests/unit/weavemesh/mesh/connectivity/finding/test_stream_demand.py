@@ -35,14 +35,14 @@ def test_dials_in_a_minute_to_a_hundred_hosts_without_a_path(late_s, answer_s, d
 @pytest.mark.parametrize(("direct_paths", "seconds"), [(0, range(2, 4)), (8, range(2, 4)), (28, range(11, 13))])
 def test_a_host_with_many_direct_paths_gives_a_new_peer_the_time_to_dial(direct_paths, seconds):
     endpoint = Endpoint(IPv4Address("198.51.100.1"), 6783)
-    peer = PathPeer((endpoint,), range(0), reachable=True, accepts_streams=True, is_dialled=True)
+    peer = PathPeer((endpoint,), range(0), reachable=True, is_dialled=True)
     finder = PathFinder(name="host", nonce=0)
     finder.receive(events.PathPeers(dict.fromkeys(["new", *map(str, range(direct_paths))], peer)), 0.0)
     finder.tick(0.0)
     for check in finder.outputs():
         if check.peer != "new":
             finder.receive(events.CheckAnswered(check.peer, check.nonce, endpoint), 0.0)
-    no_path = events.SignalMessage((), (), (), has_no_path=True, wants_reply=False, loss=0.0)
+    no_path = events.SignalMessage((), (), (), has_no_path=True, wants_reply=False)
     for now in range(1, 60):
         finder.receive(events.SignalReceived("new", no_path), now)
         if events.OpenStream("new") in finder.outputs():

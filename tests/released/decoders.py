@@ -55,9 +55,17 @@ def _revision(content: bytes) -> object:
 
 
 def _signal(content: bytes) -> object:
-    """Release 0.6.0 tells an absent loss from a loss of 0."""
-    read = signaling.decode_signal(content)
-    return plain(read) | ({} if "loss" in msgspec.msgpack.decode(content) else {"loss": None})
+    """Releases up to 0.6.0 have recorded a signal with its flags packed into its values, as on the wire."""
+    read = plain(signaling.decode_signal(content))
+    if "carrier" in read:
+        return read
+    has_loss = "loss" in msgspec.msgpack.decode(content)
+    share = read["heavy_loss"]["share"] if read["heavy_loss"] else 0.0
+    return read | {
+        "relays": [[name, 10 * distance["stream_legs"] + distance["rtt_s"]] for name, distance in read["relays"]],
+        "loss": share if has_loss else None,
+        "carrier": (read["path_label"] or "") if read["needs_trials"] else None,
+    }
 
 
 DECODERS: Mapping[str, Callable[[bytes], object]] = {

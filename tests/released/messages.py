@@ -24,7 +24,7 @@ from weavemesh.containers.multicast import model as multicast
 from weavemesh.credentials.admin_key import AdminKey
 from weavemesh.credentials.identity import Identity
 from weavemesh.mesh.connectivity.datagrams import check_packet
-from weavemesh.mesh.connectivity.events import SignalMessage
+from weavemesh.mesh.connectivity.events import Loss, RelayDistance, SignalMessage, TrialStep
 from weavemesh.mesh.connectivity.finding import signaling
 from weavemesh.mesh.connectivity.probing import probe_service
 from weavemesh.mesh.control.transport import framing
@@ -110,6 +110,15 @@ def samples() -> dict[str, bytes]:
     kinds = (*directory.SERVICE_KINDS, directory.PROJECT_KIND, *directory.EXPORT_KINDS)
     services = [directory.Group(kind, "east", {}, (), ((0x0A200007, "web.shop"),)) for kind in kinds]
     services.append(msgspec.structs.replace(services[-1], ports=(NamedPort("sql", "TCP", 5432),), hostnames=("db-0",)))
+    signal = SignalMessage((endpoint,), ((bob.name, RelayDistance(0.5)),), (bob.name,), True, True)
+    in_trial = msgspec.structs.replace(
+        signal,
+        relays=((bob.name, RelayDistance(0.5, stream_legs=1)),),
+        heavy_loss=Loss(0.25),
+        needs_trials=True,
+        path_label=bob.name,
+        step=TrialStep.TESTING,
+    )
     return {
         **{f"frame {type(one).__name__}": wire.encode(one) for one in frames},
         "record": msgspec.msgpack.encode(sealed),
@@ -135,7 +144,8 @@ def samples() -> dict[str, bytes]:
         "block request": ring_wire.encode_message(ring_wire.Request(b"r" * 16, 0x0A200007, *UNIVERSE, 11)),
         "block denied": ring_wire.encode_message(ring_wire.Deny(b"r" * 16, None, ring_wire.DenyReason.FULL, 11)),
         "votes": votes.encode_votes([vote]),
-        "signal": signaling.encode_signal(SignalMessage((endpoint,), ((bob.name, 0.5),), (bob.name,), True, True)),
+        "signal": signaling.encode_signal(signal),
+        "signal in a trial": signaling.encode_signal(in_trial),
         "check": checked.encode(KEY),
         "check answer": msgspec.structs.replace(checked, observed_endpoint=endpoint).encode(KEY),
         "probe": probe,

@@ -109,7 +109,8 @@ class LiarSimulator(PathSimulator):
             self.at(self.now + self._lies.answer_after_s, partial(self.feed, host, answer))
 
     def _signal(self, host: PathHost) -> None:
-        signal = events.SignalMessage((), ((self.hosts[0].name, 0.001),), (), has_no_path=True, wants_reply=True)
+        relays = ((self.hosts[0].name, events.RelayDistance(0.001)),)
+        signal = events.SignalMessage((), relays, (), has_no_path=True, wants_reply=True)
         self.feed(host, events.SignalReceived(self.rng.choice(self._ghosts), signal))
 
     def _request_allocations(self, relay: PathHost) -> None:

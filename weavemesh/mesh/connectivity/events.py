@@ -8,6 +8,7 @@ and the peer named in the check.
 
 from collections.abc import Mapping
 from enum import IntEnum
+from typing import Final
 
 from msgspec import Struct
 
@@ -26,6 +27,36 @@ class TrialStep(IntEnum):
     PASSED = 4
 
 
+class Loss(Struct, frozen=True, order=True):
+    """A loss of packets that speaks against a path. A sound path has None in its place."""
+
+    share: float
+    """The share of the probes or checks that were lost: above 0, and at most 1."""
+
+    @property
+    def is_total(self) -> bool:
+        return self == TOTAL_LOSS
+
+
+TOTAL_LOSS: Final = Loss(1.0)
+"""The loss of a *blocked* tunnel, which carries nothing although its path answers checks."""
+
+
+class RelayDistance(Struct, frozen=True):
+    """How far a relay is from one end of a path, or from both ends together."""
+
+    rtt_s: float
+    stream_legs: int = 0
+    """Number of these ends that reach the relay over a stream."""
+
+    @property
+    def uses_stream(self) -> bool:
+        return self.stream_legs > 0
+
+    def __add__(self, other: "RelayDistance") -> "RelayDistance":
+        return RelayDistance(self.rtt_s + other.rtt_s, self.stream_legs + other.stream_legs)
+
+
 class SignalMessage(Struct, frozen=True):
     """A message with which two peers coordinate their search for a path to each other.
 
@@ -34,10 +65,8 @@ class SignalMessage(Struct, frozen=True):
 
     endpoints: tuple[Endpoint, ...]
     """The sender's server-reflexive endpoints: the source addresses that other peers see on its packets."""
-    relays: tuple[tuple[PeerName, float], ...]
-    """Relays that the sender reaches directly, each with its round-trip time in seconds. The penalty
-    `timing.STREAM_COST_S` is added to the time of a relay that is reached over a stream.
-    """
+    relays: tuple[tuple[PeerName, RelayDistance], ...]
+    """Relays that the sender reaches directly or over a stream."""
     allocations: tuple[PeerName, ...]
     """Relays at which the sender holds an allocation, starting with the relay in use.
 
@@ -48,19 +77,16 @@ class SignalMessage(Struct, frozen=True):
     """True if the sender has no working path to the receiver, which suggests that the reverse path has failed too."""
     wants_reply: bool
     """True if the receiver should reply with its own `SignalMessage`, which lists its endpoints and relays."""
-    loss: float = 0.0
-    """The heavy loss that the sender sees in a tunnel in use, or 0."""
-    carrier: str | None = None
-    """The `Path.label` of the sender's path or of the candidate that it is testing, or "" if it has no path. None if
-    the sender switches without trials.
+    heavy_loss: Loss | None = None
+    """The heavy loss that the sender sees in a tunnel in use, or None."""
+    needs_trials: bool = False
+    """True if the sender leaves a working path only after a trial."""
+    path_label: str | None = None
+    """The `Path.label` of the sender's path, or of the candidate that it is testing. Only a sender that needs trials
+    and has a path names it.
     """
     step: TrialStep | None = None
     """The sender's step in a trial, or None if it is in none."""
-
-    @property
-    def needs_trials(self) -> bool:
-        """Whether the sender leaves a working path only after a trial."""
-        return self.carrier is not None
 
 
 # -- inputs -------------------------------------------------------------------------------------------
@@ -110,8 +136,8 @@ class TunnelAlive(Struct, frozen=True):
     rtt_s: float
     is_first: bool = False
     """True if this is the peer's first response, or its first since the tunnel went silent."""
-    loss: float = 0.0
-    """The tunnel's loss if that is heavy and the tunnel is in use, and otherwise 0."""
+    heavy_loss: Loss | None = None
+    """None unless the tunnel is in use and its loss is heavy."""
     lost_at: float | None = None
     """When the last lost probe was sent, or None if no probe was lost."""
 
@@ -271,5 +297,5 @@ class PathView(Struct, frozen=True):
     """Monotonic time in seconds at which the path came into use. None until a path has been found."""
     reason: str = ""
     """Explanation of why the path is not direct. Empty for a direct path."""
-    direct_loss: float = 0.0
-    """The heavy loss of a direct path that answers checks, or 0. It is 1 if only WireGuard's packets are dropped."""
+    direct_loss: float | None = None
+    """The `Loss.share` of a direct path that answers checks, as `weavemesh status --json` gives it."""

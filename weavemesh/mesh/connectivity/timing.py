@@ -125,10 +125,7 @@ RELAYS_ANNOUNCED_MAX = 8
 STREAM_RELAYS_ANNOUNCED_MAX = 4
 """Number of further relays to announce that either end reaches over a stream. They may be the only common ones."""
 STREAM_COST_S = 10.0
-"""Penalty on the round-trip time of a relay that is reached over a stream. It is announced, so all releases obey it.
-
-It exceeds any real round-trip time. So `relay_selection` can also tell from a time whether it includes a stream.
-"""
+"""What each stream adds to a relay's round-trip time when relays are ranked. It exceeds any real round-trip time."""
 RELAY_AVOIDED_S = 30.0
 """How long a relay that has failed for a path is not tried for it, while there are others."""
 RELAY_FAILURE_KEPT_S = 600.0

@@ -183,7 +183,7 @@ def _peer_status(
         why_no_stream=_why_no_stream(inputs, view, summary) if path and state != "live" and view.reachable else None,
         port=summary.port if summary else None,
         is_lossy=health is not None and health.is_lossy,
-        direct_loss=(path.direct_loss or None) if path else None,
+        direct_loss=path.direct_loss if path else None,
         has_vanished=state != "live" and has_vanished(view, last_seen_s),
     )
 

@@ -100,7 +100,7 @@ def candidate_to_test(table: PathTable, path: PeerPath, sound: Mapping[Path, flo
     `sound` has the round-trip time of each candidate that has passed this end's screening. Any of them is better than a
     path that loses packets. If the loss has ceased, only a preferred one is.
     """
-    is_lossy = path.worst_loss(now) > 0
+    is_lossy = path.worst_loss(now) is not None
     eligible = []
     for candidate, rtt_s in sound.items():
         # The peer has dropped its allocations at the relays that failed its own screening.

@@ -137,19 +137,17 @@ class Outbox:
     ) -> SignalMessage:
         """Return the whole state of the path to a peer as a signal, since any earlier signal may have been lost."""
         path = paths[peer]
-        if not path.history.needs_trials:
-            carrier = None
-        elif path.works and path.carrier is not None:
-            carrier = path.carrier.label(seen_as=path.checked)
-        else:
-            carrier = ""
+        path_label = None
+        if path.history.needs_trials and path.works and path.carrier is not None:
+            path_label = path.carrier.label(seen_as=path.checked)
         return SignalMessage(
             endpoints=self._observed_endpoints(),
             relays=direct_relays(paths, exclude=peer, lineage_of=self._lineage_of),
             allocations=path.allocated_relays()[: timing.CONCURRENT_RELAYS_MAX],
             has_no_path=not path.works,
             wants_reply=wants_reply,
-            loss=path.own_loss(now),
-            carrier=carrier,
+            heavy_loss=path.own_loss(now),
+            needs_trials=path.history.needs_trials,
+            path_label=path_label,
             step=None if path.trial is None else path.trial.step,
         )

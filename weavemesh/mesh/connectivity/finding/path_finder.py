@@ -26,7 +26,7 @@ from weavemesh.mesh.connectivity.finding.networks import Network, OwnNetworks
 from weavemesh.mesh.connectivity.finding.observed_endpoints import ObservedEndpoints
 from weavemesh.mesh.connectivity.finding.outbox import AnsweredCheck, Outbox
 from weavemesh.mesh.connectivity.finding.path_table import PathTable
-from weavemesh.mesh.connectivity.finding.peer_path import TOTAL_LOSS, PeerPath, TunnelReport
+from weavemesh.mesh.connectivity.finding.peer_path import PeerPath, TunnelReport
 from weavemesh.mesh.connectivity.finding.rechecks import Rechecks
 from weavemesh.mesh.connectivity.finding.relay_client import RelayClient
 from weavemesh.mesh.connectivity.finding.roaming import Reaction, react_to_roaming
@@ -133,7 +133,7 @@ class PathFinder:
         """
         relays: set[PeerName] = set()
         for path in self._paths.values():
-            if path.tunnel.loss and path.tunnel.is_alive and path.name in self._table.used:
+            if path.tunnel.heavy_loss is not None and path.tunnel.is_alive and path.name in self._table.used:
                 relays.update(path.relays.failed_at)
                 if path.relay is not None:
                     relays.add(path.relay)
@@ -144,7 +144,8 @@ class PathFinder:
 
     def suspects_full_link(self, peer: PeerName, now: float) -> bool:
         """Return whether a trial is running because of a loss that a full link could explain."""
-        return self.is_on_trial(peer) and 0 < self._paths[peer].worst_loss(now) < screening.FULL_LINK_LOSS_MAX
+        loss = self._paths[peer].worst_loss(now) if self.is_on_trial(peer) else None
+        return loss is not None and loss.share < screening.FULL_LINK_LOSS_MAX
 
     def indirect(self) -> list[PeerName]:
         """Return the peers that are reached indirectly, or not at all although their agents answer."""
@@ -319,10 +320,10 @@ class PathFinder:
                 assert_never(event)
 
     def _tunnel_answered(self, path: PeerPath, event: events.TunnelAlive, now: float) -> None:
-        if event.loss and not path.tunnel.loss:
+        if event.heavy_loss is not None and path.tunnel.heavy_loss is None:
             # The search finds candidates, and its signals tell the peer about the loss. A signal then starts a trial.
             self._table.restart_search(path, now)
-        path.tunnel = TunnelReport(is_alive=True, loss=event.loss, lost_at=event.lost_at)
+        path.tunnel = TunnelReport(is_alive=True, heavy_loss=event.heavy_loss, lost_at=event.lost_at)
         if not path.works:
             self._offer_device_endpoint(path, now)
         path.rtt_s = event.rtt_s
@@ -338,7 +339,7 @@ class PathFinder:
         if not path.works:
             return
         if event.is_blocked and not path.tunnel.is_blocked:
-            path.tunnel = TunnelReport(loss=TOTAL_LOSS)
+            path.tunnel = TunnelReport(heavy_loss=events.TOTAL_LOSS)
             # Even a path that has lost packets is better than this one.
             path.history.avoided.clear()
             self._table.restart_search(path, now)
@@ -351,7 +352,7 @@ class PathFinder:
         if not path.works and not path.has_signalled_since_failure:
             # The peer now counts as `indirect`.
             self._outbox.emit(events.PathsChanged())
-        if signal.loss and not path.signal.loss:
+        if signal.heavy_loss is not None and path.signal.heavy_loss is None:
             # The peer may be the only end that sees the loss, or the traffic that suffers from it.
             path.history.forget_failed_screenings()
         path.signal = signal

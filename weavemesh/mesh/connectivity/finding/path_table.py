@@ -12,7 +12,7 @@ from weavemesh.mesh.connectivity import events, timing
 from weavemesh.mesh.connectivity.finding import networks
 from weavemesh.mesh.connectivity.finding.networks import Network, OwnNetworks
 from weavemesh.mesh.connectivity.finding.outbox import Outbox
-from weavemesh.mesh.connectivity.finding.peer_path import TOTAL_LOSS, PeerPath, Search, Trial
+from weavemesh.mesh.connectivity.finding.peer_path import PeerPath, Search, Trial
 from weavemesh.mesh.connectivity.path import Path, PathKind
 from weavemesh.mesh.connectivity.timers import earliest
 from weavemesh.mesh.limits.lineages import LineageOf
@@ -135,7 +135,7 @@ class PathTable:
 
     def _begin_direct_path(self, path: PeerPath, endpoint: Endpoint, now: float) -> None:
         history = path.history
-        history.direct_loss = 0.0
+        history.direct_loss = None
         if history.former is not None and self.is_better_network(path, endpoint, than=history.former):
             # The tunnel would not return there.
             history.former = None
@@ -155,7 +155,7 @@ class PathTable:
         relay = to_relay.name
         for path in self.paths.values():
             has_lost_relay = path.relay == relay and (not path.works or path.kind is PathKind.RELAYED_STREAM)
-            has_failed_to_escape = path.tunnel.loss > 0 and relay in path.relays.failed_at
+            has_failed_to_escape = path.tunnel.heavy_loss is not None and relay in path.relays.failed_at
             if has_lost_relay or has_failed_to_escape:
                 path.relays.forget_failure(relay)
                 self.restart_search(path, now)
@@ -241,7 +241,7 @@ class PathTable:
         if trial.tested is not None:
             _schedule_reapplying(path, now)
             # A lossy path might lose the handshake, so it takes over the session of the test.
-            is_lossy = 0 < trial.loss_before < TOTAL_LOSS
+            is_lossy = trial.loss_before is not None and not trial.loss_before.is_total
             self.set_endpoint(path, send_keepalive=True, renew_session=trial.renews_session and not is_lossy)
         if trial.tested is not None or self.is_controlling(path):
             self.outbox.signal(path.name)

@@ -12,7 +12,7 @@ from msgspec import Struct, field
 from gossip import PeerName
 from weavemesh.base.types import Endpoint, IPAddress
 from weavemesh.mesh.connectivity import timing
-from weavemesh.mesh.connectivity.events import PathView, SignalMessage, TrialStep
+from weavemesh.mesh.connectivity.events import TOTAL_LOSS, Loss, PathView, RelayDistance, SignalMessage, TrialStep
 from weavemesh.mesh.connectivity.finding.path_state import PathState
 from weavemesh.mesh.connectivity.path import Path, PathKind
 from weavemesh.mesh.connectivity.timers import earliest
@@ -28,8 +28,6 @@ FAILED_RELAYS_MAX = 8
 """Maximum number of failed relays to remember for one path. The newest are kept."""
 ENDPOINTS_SHOWN_MAX = 4
 """Maximum number of unanswered endpoints that `weavemesh status` names."""
-TOTAL_LOSS: Final = 1.0
-"""The loss of a *blocked* tunnel, which carries nothing although its path answers checks."""
 
 _NO_SIGNAL: Final = SignalMessage((), (), (), has_no_path=False, wants_reply=False)
 """What a peer is assumed to say until its first signal: all is well."""
@@ -40,14 +38,14 @@ class TunnelReport(Struct):
 
     is_alive: bool = False
     """True if the tunnel answers, which it may do over another path than the current one."""
-    loss: float = 0.0
-    """The tunnel's loss if that is heavy and the tunnel is in use, or if it is blocked. Otherwise 0."""
+    heavy_loss: Loss | None = None
+    """None unless the tunnel is blocked, or is in use and its loss is heavy."""
     lost_at: float | None = None
     """When the last lost probe was sent. None if none was lost, or if the tunnel is blocked and loses all."""
 
     @property
     def is_blocked(self) -> bool:
-        return self.loss == TOTAL_LOSS
+        return self.heavy_loss == TOTAL_LOSS
 
     def note_silence(self) -> None:
         """Count the tunnel as silent until its next response."""
@@ -55,7 +53,7 @@ class TunnelReport(Struct):
 
     def forget_loss(self) -> None:
         """Forget the loss of a path that the tunnel has left."""
-        self.loss = 0.0
+        self.heavy_loss = None
 
 
 class Search(Struct):
@@ -93,11 +91,14 @@ class RelayAllocation(Struct):
 class Relays(Struct):
     """The relays that could carry the path to one peer. `relay_client` keeps this."""
 
-    announced: dict[PeerName, float] = field(default_factory=dict)
-    """The peer's round-trip time to each relay that it reaches, from its last signal."""
+    announced: dict[PeerName, RelayDistance] = field(default_factory=dict)
+    """The peer's distance to each relay that it reaches, from its last signal."""
     allocations: dict[PeerName, RelayAllocation] = field(default_factory=dict)
     failed_at: dict[PeerName, float] = field(default_factory=dict)
     """The time of each relay's last failure, oldest first."""
+
+    def is_announced_over_stream(self, relay: PeerName) -> bool:
+        return relay in self.announced and self.announced[relay].uses_stream
 
     def note_failure(self, relay: PeerName, now: float) -> None:
         """Record that a relay has failed, and drop its allocation."""
@@ -171,8 +172,8 @@ class Trial(Struct):
     """The round-trip time of each answered check, by nonce."""
     tested: Path | None = None
     """The candidate that carries the tunnel for now, or None before the test."""
-    loss_before: float = 0.0
-    """The heavy loss of the current path when the test began, or 0 if the trial only looks for a preferred path."""
+    loss_before: Loss | None = None
+    """The heavy loss of the current path when the test began. None if the trial only seeks a preferred path."""
     renews_session: bool = False
     """True if this end has started a new WireGuard session for the test."""
 
@@ -224,8 +225,8 @@ class PathHistory(Struct):
     """When a trial has last ended without a new path, or None if none has."""
     failed_screenings: FailedScreenings | None = None
     """None unless a screening has failed since the path or its circumstances last changed."""
-    direct_loss: float = 0.0
-    """The loss because of which the direct path was left or rejected, or 0. `weavemesh status` shows it."""
+    direct_loss: Loss | None = None
+    """The loss because of which the direct path was left or rejected, or None. `weavemesh status` shows it."""
     former: Endpoint | None = None
     """The direct endpoint that failed first, or None. It was once the fastest, so it may be worth returning to."""
     failed_test: Path | None = None
@@ -384,7 +385,7 @@ class PeerPath(Struct):
     @property
     def is_settled(self) -> bool:
         """Whether there is no better path to search for."""
-        return self.works_directly and not self.tunnel.loss and not self.has_former_endpoint
+        return self.works_directly and self.tunnel.heavy_loss is None and not self.has_former_endpoint
 
     @property
     def enters_stream(self) -> bool:
@@ -427,26 +428,25 @@ class PeerPath(Struct):
 
     # -- loss -----------------------------------------------------------------------------------------
 
-    def own_loss(self, now: float) -> float:
-        """Return the heavy loss that this end sees, or 0.
+    def own_loss(self, now: float) -> Loss | None:
+        """Return the heavy loss that this end sees, if any.
 
         The prober's figure covers half a minute, so it stays high long after a burst of loss. It would make a trial
         leave a path that has recovered. So once a whole screening has passed without a lost probe, the loss is over.
         """
         is_screened = self.trial is not None and self.trial.step is TrialStep.SCREENED
         has_ceased = self.tunnel.lost_at is not None and now > self.tunnel.lost_at + timing.LOSS_CEASED_AFTER_S
-        return 0.0 if is_screened and has_ceased else self.tunnel.loss
+        return None if is_screened and has_ceased else self.tunnel.heavy_loss
 
-    def worst_loss(self, now: float) -> float:
-        """Return the heavy loss that either end sees, or 0. Only the sender notices if just large packets are lost."""
-        if self.signal.loss and self.has_recent_signal(now):
-            return max(self.own_loss(now), self.signal.loss)
-        return self.own_loss(now)
+    def worst_loss(self, now: float) -> Loss | None:
+        """Return the heavy loss that either end sees. Only the sender notices if just large packets are lost."""
+        peer_loss = self.signal.heavy_loss if self.has_recent_signal(now) else None
+        return max((loss for loss in (self.own_loss(now), peer_loss) if loss is not None), default=None)
 
     def is_trial_postponed(self, now: float) -> bool:
         """Return whether failed screenings hold back the next trial. A blocked tunnel cannot afford to wait."""
         failed = self.history.failed_screenings
-        return failed is not None and now < failed.retry_at and self.worst_loss(now) < TOTAL_LOSS
+        return failed is not None and now < failed.retry_at and self.worst_loss(now) != TOTAL_LOSS
 
     # -- the peer's endpoints -------------------------------------------------------------------------
 
@@ -506,17 +506,17 @@ class PeerPath(Struct):
 
     def view(self, own: Collection[IPAddress]) -> PathView:
         """Return a snapshot for `weavemesh status`. `own` holds this host's addresses, or is empty if unknown."""
-        if self.works_directly:
-            return PathView(self.current, self.since, direct_loss=self.tunnel.loss)
-        return PathView(self.current, self.since, self._why_not_direct(own), self.history.direct_loss)
+        reason = "" if self.works_directly else self._why_not_direct(own)
+        loss = self.tunnel.heavy_loss if self.works_directly else self.history.direct_loss
+        return PathView(self.current, self.since, reason, direct_loss=None if loss is None else loss.share)
 
     def _why_not_direct(self, own: Collection[IPAddress]) -> str:
         if self.kind is PathKind.DIRECT:
             return "the direct path no longer answers"
         if self.history.direct_loss == TOTAL_LOSS:
             return "its UDP port is open, but WireGuard's packets are dropped"
-        if self.history.direct_loss:
-            return f"it lost {100 * self.history.direct_loss:.0f} % of the packets"
+        if self.history.direct_loss is not None:
+            return f"it lost {100 * self.history.direct_loss.share:.0f} % of the packets"
         tried = self.endpoints_to_check()
         if not tried:
             return "it announces no endpoint, and has not reached this host"

@@ -48,19 +48,19 @@ class RelayClient:
         relay = next(iter(ranked), None)
         if relay is None or relay not in path.relays.announced:
             return
-        kind = PathKind.RELAYED_STREAM if relay_selection.includes_stream(ranked[relay]) else PathKind.RELAYED
+        kind = PathKind.RELAYED_STREAM if ranked[relay].uses_stream else PathKind.RELAYED
         if path.history.is_avoided(kind, now) and not path.signal.has_no_path:
             return
         # The port at the relay is not known yet, but the comparison ignores a relayed candidate's endpoint.
         assert path.endpoint is not None
-        if choice.is_preferred(self._table, path, Path(kind, path.endpoint, relay), ranked[relay], now):
+        if choice.is_preferred(self._table, path, Path(kind, path.endpoint, relay), ranked[relay].rtt_s, now):
             self._allocate(path, relay, now)
 
     def try_sound(self, path: PeerPath, now: float) -> None:
         """At the controlling end, try the best relays for a lossy path, except those to which the way is lossy too."""
         for relay in self._ranked(path, now):
             has_room = len(path.relays.allocations) < timing.CONCURRENT_RELAYS_MAX
-            if has_room and not self._paths[relay].tunnel.loss:
+            if has_room and self._paths[relay].tunnel.heavy_loss is None:
                 self._allocate(path, relay, now)
 
     def follow_peer(self, path: PeerPath, now: float) -> None:
@@ -70,7 +70,7 @@ class RelayClient:
         for relay in path.signal.allocations[: timing.CONCURRENT_RELAYS_MAX]:
             self._allocate(path, relay, now)
 
-    def _ranked(self, path: PeerPath, now: float) -> dict[PeerName, float]:
+    def _ranked(self, path: PeerPath, now: float) -> dict[PeerName, events.RelayDistance]:
         return relay_selection.common_relays(self._paths, path.name, now, self._table.lineage_of)
 
     def _allocate(self, path: PeerPath, relay: PeerName, now: float) -> None:
@@ -103,9 +103,8 @@ class RelayClient:
 
     def signal_received(self, path: PeerPath) -> None:
         """Remember which relays the peer reaches."""
-        for relay, rtt_s in path.signal.relays:
-            had_stream = relay_selection.includes_stream(path.relays.announced.get(relay, 0.0))
-            if relay_selection.includes_stream(rtt_s) and not had_stream:
+        for relay, distance in path.signal.relays:
+            if distance.uses_stream and not path.relays.is_announced_over_stream(relay):
                 # The relay may only have failed because the peer could not reach it before.
                 path.relays.forget_failure(relay)
         path.relays.announced = dict(path.signal.relays)

@@ -6,7 +6,8 @@ from gossip import FairShare, PeerName
 from weavemesh.base.host_port import RELAY_PORTS
 from weavemesh.base.types import Endpoint
 from weavemesh.mesh.connectivity import timing
-from weavemesh.mesh.connectivity.finding.peer_path import PeerPath
+from weavemesh.mesh.connectivity.events import RelayDistance
+from weavemesh.mesh.connectivity.finding.peer_path import PeerPath, Relays
 from weavemesh.mesh.connectivity.path import PathKind
 from weavemesh.mesh.limits.lineages import LineageOf, common_prefix_length, shares, unrelated
 from weavemesh.mesh.peers.peer import is_stream_address
@@ -17,34 +18,29 @@ BETTER_RELAY_BY_S = 0.01
 """Minimum reduction in round-trip time that justifies switching to another relay."""
 
 
-def includes_stream(rtt_s: float) -> bool:
-    """Return whether the round-trip time to or through a relay has the penalty for a stream."""
-    return rtt_s >= timing.STREAM_COST_S
-
-
-def without_stream_cost(rtt_s: float) -> float:
-    """Return the measured part of the round-trip time that a peer has announced for a relay."""
-    return rtt_s % timing.STREAM_COST_S
-
-
 # -- ranking ------------------------------------------------------------------------------------------
+
+
+def _cost_s(distance: RelayDistance) -> float:
+    """Return the time by which relays are ranked. A relay that needs fewer streams comes first, however slow it is."""
+    return distance.stream_legs * timing.STREAM_COST_S + distance.rtt_s
 
 
 def common_relays(
     paths: Mapping[PeerName, PeerPath], peer: PeerName, now: float, lineage_of: LineageOf = unrelated
-) -> dict[PeerName, float]:
-    """Return the relays that are worth trying for a peer, with their total round-trip times, fastest first."""
+) -> dict[PeerName, RelayDistance]:
+    """Return the relays that are worth trying for a peer, with their distances from both ends, best first."""
     path = paths[peer]
-    rtts = _reached_by_both(paths, path)
-    for relay in _avoided(path, rtts, now):
-        del rtts[relay]
-    relays = _least_related_to_failed(path, rtts, now, lineage_of)
-    relays.sort(key=lambda relay: (rtts[relay], relay))
-    return {relay: rtts[relay] for relay in relays}
+    distances = _reached_by_both(paths, path)
+    for relay in _avoided(path, distances, now):
+        del distances[relay]
+    relays = _least_related_to_failed(path, distances, now, lineage_of)
+    relays.sort(key=lambda relay: (_cost_s(distances[relay]), relay))
+    return {relay: distances[relay] for relay in relays}
 
 
-def _reached_by_both(paths: Mapping[PeerName, PeerPath], path: PeerPath) -> dict[PeerName, float]:
-    """Return the relays that both ends appear to reach, with the sum of their round-trip times to each."""
+def _reached_by_both(paths: Mapping[PeerName, PeerPath], path: PeerPath) -> dict[PeerName, RelayDistance]:
+    """Return the relays that both ends appear to reach, with the sum of their distances to each."""
     announced = path.relays.announced
     reached = _reached({relay: paths[relay] for relay in announced if relay in paths})
     # A full announcement may have omitted the relays that the ends have in common.
@@ -52,22 +48,22 @@ def _reached_by_both(paths: Mapping[PeerName, PeerPath], path: PeerPath) -> dict
     if not announced or may_be_omitted:
         reached = _reached(paths)
     reached.pop(path.name, None)
-    # Where the peer's round-trip time is unknown, it is taken to be the same as this host's.
-    return {relay: rtt_s + announced.get(relay, rtt_s) for relay, rtt_s in reached.items()}
+    # Where the peer's distance is unknown, it is taken to be the same as this host's.
+    return {relay: own + announced.get(relay, own) for relay, own in reached.items()}
 
 
-def _avoided(path: PeerPath, rtts: Mapping[PeerName, float], now: float) -> list[PeerName]:
+def _avoided(path: PeerPath, distances: Mapping[PeerName, RelayDistance], now: float) -> list[PeerName]:
     """Return those of the relays that have just failed for this path."""
     failed_at = path.relays.failed_at
-    avoided = [relay for relay in failed_at if relay in rtts and now < failed_at[relay] + timing.RELAY_AVOIDED_S]
-    if len(avoided) == len(rtts) and not path.works:
+    avoided = [relay for relay in failed_at if relay in distances and now < failed_at[relay] + timing.RELAY_AVOIDED_S]
+    if len(avoided) == len(distances) and not path.works:
         # Nothing else is left, so the relay that failed first gets another chance.
         return avoided[1:]
     return avoided
 
 
 def _least_related_to_failed(
-    path: PeerPath, rtts: Mapping[PeerName, float], now: float, lineage_of: LineageOf
+    path: PeerPath, distances: Mapping[PeerName, RelayDistance], now: float, lineage_of: LineageOf
 ) -> list[PeerName]:
     """Return the relay in use, and the relays whose lineages have the least in common with those that have failed.
 
@@ -76,35 +72,38 @@ def _least_related_to_failed(
     """
     failed_at = path.relays.failed_at
     failed = [lineage_of(relay) for relay in failed_at if now < failed_at[relay] + timing.RELAY_FAILURE_KEPT_S]
-    kinship = {relay: sum(common_prefix_length(lineage_of(relay), lineage) for lineage in failed) for relay in rtts}
+    kinship = {
+        relay: sum(common_prefix_length(lineage_of(relay), lineage) for lineage in failed) for relay in distances
+    }
 
     # Only a relay that would improve the path sets the bar. Otherwise a useless one could exclude all useful ones.
-    useful = list(rtts)
-    over_udp = [relay for relay in useful if not includes_stream(rtts[relay])]
+    useful = list(distances)
+    over_udp = [relay for relay in useful if not distances[relay].uses_stream]
     if path.works and over_udp:
         useful = over_udp
-    if path.tunnel.loss or path.signal.loss:
+    if path.tunnel.heavy_loss is not None or path.signal.heavy_loss is not None:
         useful = [relay for relay in useful if relay != path.relay]
     if not useful:
-        return list(rtts)
+        return list(distances)
 
     least = min(kinship[relay] for relay in useful)
     in_use = path.relay if path.works else None
-    return [relay for relay in rtts if kinship[relay] <= least or relay == in_use]
+    return [relay for relay in distances if kinship[relay] <= least or relay == in_use]
 
 
 def is_better_relay(
     paths: Mapping[PeerName, PeerPath], peer: PeerName, relay: PeerName, now: float, lineage_of: LineageOf = unrelated
 ) -> bool:
     """Return whether `relay` is sufficiently faster than the current relay to justify switching."""
-    rtts = common_relays(paths, peer, now, lineage_of)
-    if relay not in rtts:
+    distances = common_relays(paths, peer, now, lineage_of)
+    if relay not in distances:
         return False
     current = paths[peer].relay
-    if current not in rtts:
+    if current not in distances:
         # One end no longer reaches the current relay, or it has just failed.
         return True
-    return rtts[relay] < min(rtts[current] * BETTER_RELAY_FACTOR, rtts[current] - BETTER_RELAY_BY_S)
+    current_s = _cost_s(distances[current])
+    return _cost_s(distances[relay]) < min(current_s * BETTER_RELAY_FACTOR, current_s - BETTER_RELAY_BY_S)
 
 
 # -- announcing ---------------------------------------------------------------------------------------
@@ -112,8 +111,8 @@ def is_better_relay(
 
 def direct_relays(
     paths: Mapping[PeerName, PeerPath], *, exclude: PeerName, lineage_of: LineageOf = unrelated
-) -> tuple[tuple[PeerName, float], ...]:
-    """Return the relays to announce to the peer `exclude`, with their round-trip times in seconds, fastest first.
+) -> tuple[tuple[PeerName, RelayDistance], ...]:
+    """Return the relays to announce to the peer `exclude`, with their distances, best first.
 
     These are the relays that this host reaches directly. If there are too many, half of the list is filled with the
     fastest relays. The other half is filled with relays from the smallest lineages, so that Sybil hosts, which share a
@@ -121,14 +120,14 @@ def direct_relays(
     """
     reached = _reached(paths)
     reached.pop(exclude, None)
-    relays = sorted(reached, key=lambda relay: (reached[relay], relay))
+    relays = sorted(reached, key=lambda relay: (_cost_s(reached[relay]), relay))
     if len(relays) > timing.RELAYS_ANNOUNCED_MAX:
         half = timing.RELAYS_ANNOUNCED_MAX // 2
         fastest = relays[:half]
         weights = shares(relays, lineage_of)
         least_related = sorted(relays[half:], key=lambda relay: -weights[relay])[:half]
-        theirs = paths[exclude].relays.announced if exclude in paths else {}
-        streamed = [relay for relay in relays if includes_stream(max(reached[relay], theirs.get(relay, 0.0)))]
+        theirs = paths[exclude].relays if exclude in paths else Relays()
+        streamed = [relay for relay in relays if reached[relay].uses_stream or theirs.is_announced_over_stream(relay)]
         kept = {*fastest, *least_related, *streamed[: timing.STREAM_RELAYS_ANNOUNCED_MAX]}
         relays = [relay for relay in relays if relay in kept]
     return tuple((relay, reached[relay]) for relay in relays)
@@ -137,16 +136,16 @@ def direct_relays(
 # -- the way to a relay -------------------------------------------------------------------------------
 
 
-def _reached(paths: Mapping[PeerName, PeerPath]) -> dict[PeerName, float]:
-    """Map each relay that this host can use to its round-trip time, plus a penalty if it is reached over a stream."""
+def _reached(paths: Mapping[PeerName, PeerPath]) -> dict[PeerName, RelayDistance]:
+    """Map each relay that this host can use to its distance."""
     reached = {}
     for relay, path in paths.items():
         if not path.peer.relay_ports or not path.peer.reachable:
             continue
         if path.stream is not None and path.relay_address == path.stream.endpoint.address:
-            reached[relay] = timing.STREAM_COST_S + (path.rtt_s or 0.0)
+            reached[relay] = RelayDistance(path.rtt_s or 0.0, stream_legs=1)
         elif path.rtt_s is not None and path.works_directly:
-            reached[relay] = path.rtt_s
+            reached[relay] = RelayDistance(path.rtt_s)
     return reached
 
 

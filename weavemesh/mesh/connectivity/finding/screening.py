@@ -7,6 +7,7 @@ first rules out the candidates that lose even checks.
 from msgspec import Struct
 
 from weavemesh.mesh.connectivity import timing
+from weavemesh.mesh.connectivity.events import Loss
 from weavemesh.mesh.connectivity.finding.peer_path import PeerPath, Trial
 from weavemesh.mesh.connectivity.path import Path, PathKind
 
@@ -40,7 +41,7 @@ def candidates(path: PeerPath) -> list[Path]:
 
 def named_candidate(path: PeerPath) -> Path | None:
     """Return the candidate that the peer's last signal names as its path, or None if this end does not know it."""
-    return next((candidate for candidate in candidates(path) if candidate.label() == path.signal.carrier), None)
+    return next((candidate for candidate in candidates(path) if candidate.label() == path.signal.path_label), None)
 
 
 def results(path: PeerPath, trial: Trial) -> list[Screened]:
@@ -55,6 +56,8 @@ def results(path: PeerPath, trial: Trial) -> list[Screened]:
     return screened
 
 
-def loss_max(current_loss: float) -> float:
+def loss_max(current_loss: Loss | None) -> float:
     """Return the most that a candidate may lose, in the screening and in the test, given the current path's loss."""
-    return max(SOUND_LOSS_MAX, current_loss / LOSS_REDUCTION)
+    if current_loss is None:
+        return SOUND_LOSS_MAX
+    return max(SOUND_LOSS_MAX, current_loss.share / LOSS_REDUCTION)

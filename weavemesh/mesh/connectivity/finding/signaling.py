@@ -2,6 +2,8 @@
 
 A signal is a MessagePack map keyed by field name, so later releases can add fields. Signals that cannot be decoded are
 dropped, and the sender repeats them.
+
+Three fields of the map hold both a value and a flag. This module packs and unpacks them, so that no other has to.
 """
 
 from typing import Annotated, Final
@@ -10,10 +12,11 @@ import msgspec
 
 from gossip import PeerName
 from weavemesh.base.types import Endpoint
-from weavemesh.mesh.connectivity.events import SignalMessage, TrialStep
+from weavemesh.mesh.connectivity.events import Loss, RelayDistance, SignalMessage, TrialStep
 
 SIGNAL_BYTES_MAX: Final = 4096
 _RTT_S_MAX: Final = 60.0
+_STREAM_OFFSET_S: Final = 10.0
 
 _Text = Annotated[str, msgspec.Meta(min_length=1, max_length=64)]
 _Seconds = Annotated[float, msgspec.Meta(ge=0, le=_RTT_S_MAX)]
@@ -22,27 +25,29 @@ _Seconds = Annotated[float, msgspec.Meta(ge=0, le=_RTT_S_MAX)]
 class _Signal(msgspec.Struct, frozen=True, omit_defaults=True):
     endpoints: Annotated[tuple[_Text, ...], msgspec.Meta(max_length=8)]
     relays: Annotated[tuple[tuple[_Text, _Seconds], ...], msgspec.Meta(max_length=16)]
+    """Each relay's round-trip time, plus `_STREAM_OFFSET_S` if it is reached over a stream."""
     use: Annotated[tuple[_Text, ...], msgspec.Meta(max_length=4)]
     lost: bool
     reply: bool
     loss: Annotated[float, msgspec.Meta(ge=0, le=1)] | None = None
-    """Always sent, even if it is 0. Release 0.6.0 runs no trials with a peer that omits it."""
+    """0 if there is no heavy loss. It is sent even then, or release 0.6.0 would run no trials with this host."""
     carrier: Annotated[str, msgspec.Meta(max_length=64)] | None = None
+    """Present if the sender needs trials, and empty if it has no path."""
     step: TrialStep | None = None
 
 
 def encode_signal(signal: SignalMessage) -> bytes:
     """Serialize a signal into at most SIGNAL_BYTES_MAX bytes."""
     endpoints = tuple(endpoint.text() for endpoint in signal.endpoints)
-    relays = tuple((str(relay), min(_RTT_S_MAX, rtt_s)) for relay, rtt_s in signal.relays)
+    relays = tuple((str(relay), _pack_distance(distance)) for relay, distance in signal.relays)
     wire = _Signal(
         endpoints,
         relays,
         use=signal.allocations,
         lost=signal.has_no_path,
         reply=signal.wants_reply,
-        loss=signal.loss,
-        carrier=signal.carrier,
+        loss=0.0 if signal.heavy_loss is None else signal.heavy_loss.share,
+        carrier=(signal.path_label or "") if signal.needs_trials else None,
         step=signal.step,
     )
     return msgspec.msgpack.encode(wire)
@@ -63,11 +68,21 @@ def decode_signal(content: bytes) -> SignalMessage | None:
         return None
     return SignalMessage(
         endpoints,
-        relays=tuple((PeerName(relay), rtt_s) for relay, rtt_s in signal.relays),
+        relays=tuple((PeerName(relay), _unpack_distance(seconds)) for relay, seconds in signal.relays),
         allocations=tuple(PeerName(relay) for relay in signal.use),
         has_no_path=signal.lost,
         wants_reply=signal.reply,
-        loss=signal.loss or 0.0,
-        carrier=signal.carrier,
+        heavy_loss=Loss(signal.loss) if signal.loss else None,
+        needs_trials=signal.carrier is not None,
+        path_label=signal.carrier or None,
         step=signal.step,
     )
+
+
+def _pack_distance(distance: RelayDistance) -> float:
+    return min(_RTT_S_MAX, distance.stream_legs * _STREAM_OFFSET_S + distance.rtt_s)
+
+
+def _unpack_distance(seconds: float) -> RelayDistance:
+    stream_legs, rtt_s = divmod(seconds, _STREAM_OFFSET_S)
+    return RelayDistance(rtt_s, int(stream_legs))

@@ -49,7 +49,7 @@ def at_controlling_end(path: PeerPath, now: float) -> Action:
         return compare_steps(path.trial, path.signal)
     # A peer that is still in the last trial must leave it first.
     is_peer_ready = path.signal.step is None
-    if path.works and is_peer_ready and path.worst_loss(now) > 0 and not path.is_trial_postponed(now):
+    if path.works and is_peer_ready and path.worst_loss(now) is not None and not path.is_trial_postponed(now):
         return Action.START
     return Action.WAIT
 
@@ -76,7 +76,7 @@ def at_other_end(trial: Trial | None, signal: SignalMessage) -> Action:
         return Action.START if signal.step is TrialStep.SCREENING else Action.WAIT
     if signal.step is None:
         # The controlling end has finished, and the path that it names shows the result.
-        has_kept_candidate = trial.tested is not None and trial.tested.label() == signal.carrier
+        has_kept_candidate = trial.tested is not None and trial.tested.label() == signal.path_label
         return Action.KEEP if has_kept_candidate else Action.END
     if signal.step is TrialStep.TESTING and trial.tested is None:
         return Action.TEST_NAMED

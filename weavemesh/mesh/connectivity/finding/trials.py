@@ -13,12 +13,11 @@ from collections.abc import Callable
 from typing import assert_never
 
 from weavemesh.mesh.connectivity import events, timing
-from weavemesh.mesh.connectivity.events import TrialStep
+from weavemesh.mesh.connectivity.events import TOTAL_LOSS, Loss, TrialStep
 from weavemesh.mesh.connectivity.finding import choice, screening, trial_protocol
 from weavemesh.mesh.connectivity.finding.path_table import PathTable
-from weavemesh.mesh.connectivity.finding.peer_path import TOTAL_LOSS, PeerPath, Trial
+from weavemesh.mesh.connectivity.finding.peer_path import PeerPath, Trial
 from weavemesh.mesh.connectivity.finding.relay_client import RelayClient
-from weavemesh.mesh.connectivity.finding.relay_selection import without_stream_cost
 from weavemesh.mesh.connectivity.finding.stream_demand import StreamDemand
 from weavemesh.mesh.connectivity.finding.trial_protocol import Action
 from weavemesh.mesh.connectivity.path import Path, PathKind
@@ -55,7 +54,7 @@ class Trials:
             self._outbox.signal(path.name, wants_reply=True)
         else:
             self._relays.follow_peer(path, now)
-        if path.worst_loss(now) > 0:
+        if path.worst_loss(now) is not None:
             self._add_ways_around_loss(path, now)
 
     def signal_received(self, path: PeerPath, now: float) -> None:
@@ -65,7 +64,7 @@ class Trials:
         if self._table.is_controlling(path):
             self._act(path, trial_protocol.at_controlling_end(path, now), now)
         elif path.works:
-            if signal.step is None and signal.carrier in signal.allocations:
+            if signal.step is None and signal.path_label in signal.allocations:
                 # The peer uses a relay, which is a candidate only once this end has an allocation there.
                 self._relays.follow_peer(path, now)
             self._act(path, trial_protocol.at_other_end(path.trial, signal), now)
@@ -159,7 +158,7 @@ class Trials:
             if self._is_screened_here(path, candidate, now):
                 nonce = self._send_check(path, candidate, now)
                 trial.checks.setdefault(candidate.endpoint, []).append(nonce)
-        if path.tunnel.loss and trial.rounds % timing.SCREENING_ROUNDS_PER_PROBE == 0:
+        if path.tunnel.heavy_loss is not None and trial.rounds % timing.SCREENING_ROUNDS_PER_PROBE == 0:
             self._outbox.emit(events.ProbeTunnel(path.name))
         trial.rounds += 1
         trial.next_at = now + timing.SCREENING_INTERVAL_S
@@ -191,7 +190,7 @@ class Trials:
             if screened.loss <= loss_max:
                 sound[screened.candidate] = screened.rtt_s
             elif screened.candidate.kind is PathKind.DIRECT:
-                path.history.direct_loss = screened.loss
+                path.history.direct_loss = Loss(screened.loss)
         return sound
 
     def _drop_lossy_relays(self, path: PeerPath, trial: Trial, now: float) -> None:
@@ -232,7 +231,7 @@ class Trials:
 
     def _keep(self, path: PeerPath, trial: Trial, now: float) -> None:
         assert path.current is not None and trial.tested is not None
-        if trial.loss_before:
+        if trial.loss_before is not None:
             self._avoid(path, path.current, now)
             if path.works_directly:
                 path.history.direct_loss = trial.loss_before
@@ -259,7 +258,7 @@ def _running(path: PeerPath) -> Trial:
     return path.trial
 
 
-def _needs_new_session(path: PeerPath, candidate: Path, loss: float, now: float) -> bool:
+def _needs_new_session(path: PeerPath, candidate: Path, loss: Loss | None, now: float) -> bool:
     """Return whether a test begins with a new WireGuard session.
 
     With the old session, a candidate that drops only handshakes would pass, and fail at the next rekeying. Packets that
@@ -271,19 +270,19 @@ def _needs_new_session(path: PeerPath, candidate: Path, loss: float, now: float)
     is_current_new = path.works_directly and path.since is not None and now < path.since + timing.NEW_PATH_S
     # The last move to a better network may have been undone by roaming.
     is_repeated_move = path.works_directly and path.history.has_moved_recently(now)
-    return loss > 0 or has_lost_packets_before or is_current_new or is_repeated_move
+    return loss is not None or has_lost_packets_before or is_current_new or is_repeated_move
 
 
 def _expected_rtt_s(path: PeerPath, trial: Trial, candidate: Path) -> float:
     """Return a generous round-trip time for the test, so that slow probes do not count as lost."""
     rtt_s = max([path.rtt_s or 0.0, *trial.rtts.values()])
-    if candidate.relay is not None:
+    if candidate.relay is not None and candidate.relay in path.relays.announced:
         # The screening has only measured the leg to the relay.
-        rtt_s += without_stream_cost(path.relays.announced.get(candidate.relay, 0.0))
+        rtt_s += path.relays.announced[candidate.relay].rtt_s
     return rtt_s
 
 
-def _warm_up_s(loss: float, rtt_s: float) -> float:
+def _warm_up_s(loss: Loss | None, rtt_s: float) -> float:
     """Return how long the tunnel gets to come up on the candidate, before lost probes count."""
     # A tunnel that carries nothing can afford to wait for a second handshake.
     handshake_s = 2 * timing.RENEW_AFTER_S if loss == TOTAL_LOSS else 2 * rtt_s

@@ -418,7 +418,7 @@ class Prober:
         history = tunnel.history
         # Loss harms nobody on an idle tunnel. On a weak uplink, the search for better paths would never end.
         is_harmful = history.is_loss_heavy and tunnel.name in self._schedule.used
-        heavy_loss = history.loss if is_harmful else 0.0
+        heavy_loss = events.Loss(history.loss) if is_harmful else None
         self._outputs.append(
-            events.TunnelAlive(tunnel.name, rtt_s, is_first=is_first, loss=heavy_loss, lost_at=history.lost_at)
+            events.TunnelAlive(tunnel.name, rtt_s, is_first=is_first, heavy_loss=heavy_loss, lost_at=history.lost_at)
         )

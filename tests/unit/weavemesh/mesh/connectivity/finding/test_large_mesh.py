@@ -65,7 +65,7 @@ def test_a_check_from_the_newcomer_is_returned_at_once(established):
 
 def test_a_newcomer_that_signals_gets_a_reply_and_a_relay_at_once(established):
     run(established, until=JOINED_AT + 2)
-    signal = events.SignalMessage((), (("p7", 0.01),), (), has_no_path=True, wants_reply=True)
+    signal = events.SignalMessage((), (("p7", events.RelayDistance(0.01)),), (), has_no_path=True, wants_reply=True)
     established.receive(events.SignalReceived(NEWCOMER, signal), JOINED_AT + 2)
     outputs = run(established, until=JOINED_AT + 2)
     assert sent(events.SendSignal, outputs) and sent(events.ConnectivityCheck, outputs)

@@ -7,6 +7,7 @@ from msgspec.structs import replace
 
 from weavemesh.base.types import Endpoint
 from weavemesh.mesh.connectivity import timing
+from weavemesh.mesh.connectivity.events import Loss
 from weavemesh.mesh.connectivity.finding import choice
 from weavemesh.mesh.connectivity.finding.choice import CheckPassed, Decision, NamedByPeer, RelayReady, TunnelAnswers
 from weavemesh.mesh.connectivity.finding.outbox import Outbox
@@ -151,7 +152,7 @@ def test_a_trial_tests_the_best_kind_that_both_ends_have_found_sound():
     table, path = path_over(LAN)
     sound = {STREAM: 0.01, RELAYED: 0.02}
     assert choice.candidate_to_test(table, path, sound, 0.0) is None
-    path.tunnel.loss = 0.5
+    path.tunnel.heavy_loss = Loss(0.5)
     assert choice.candidate_to_test(table, path, sound, 0.0) == STREAM
     path.signal = replace(path.signal, allocations=("relay",))
     assert choice.candidate_to_test(table, path, sound, 0.0) == RELAYED

@@ -4,6 +4,7 @@ from ipaddress import IPv4Address
 
 from gossip import PeerName
 from weavemesh.base.types import Endpoint
+from weavemesh.mesh.connectivity.events import RelayDistance
 from weavemesh.mesh.connectivity.finding import relay_selection
 from weavemesh.mesh.connectivity.finding.peer_path import PeerPath, RelayAllocation
 from weavemesh.mesh.connectivity.path import Path, PathKind
@@ -36,8 +37,15 @@ def paths():
 def test_the_relay_with_the_shortest_round_trip_time_comes_first():
     known = paths()
     assert list(relay_selection.common_relays(known, A, 0.0)) == [S, T, R]
-    known[A].relays.announced = {R: 0.001, S: 0.5}
+    known[A].relays.announced = {R: RelayDistance(0.001), S: RelayDistance(0.5)}
     assert list(relay_selection.common_relays(known, A, 0.0)) == [R, S]
+
+
+def test_a_slow_relay_over_udp_comes_before_a_fast_one_over_a_stream():
+    known = paths()
+    known[A].relays.announced = {R: RelayDistance(2.0), S: RelayDistance(0.001, stream_legs=1)}
+    ranked = relay_selection.common_relays(known, A, 0.0)
+    assert [(relay, distance.uses_stream) for relay, distance in ranked.items()] == [(R, False), (S, True)]
 
 
 def test_unusable_relays_are_left_out():
@@ -73,7 +81,7 @@ def test_a_relay_is_replaced_only_by_a_much_faster_one():
 def test_announced_relays_are_limited_and_exclude_the_receiver():
     known = {PeerName(f"p{n:02}"): direct(n, n / 1000) for n in range(1, 30)}
     told = relay_selection.direct_relays(known, exclude=PeerName("p01"))
-    assert told[0] == (PeerName("p02"), 0.002) and len(told) == 8
+    assert told[0] == (PeerName("p02"), RelayDistance(0.002)) and len(told) == 8
 
 
 def test_each_allocation_has_its_own_port():

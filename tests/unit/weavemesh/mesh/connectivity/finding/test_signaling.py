@@ -7,16 +7,17 @@ import msgspec
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
+from msgspec.structs import replace
 
 from gossip import PeerName
 from weavemesh.base.types import Endpoint
-from weavemesh.mesh.connectivity.events import SignalMessage
+from weavemesh.mesh.connectivity.events import TOTAL_LOSS, Loss, RelayDistance, SignalMessage
 from weavemesh.mesh.connectivity.finding.signaling import SIGNAL_BYTES_MAX, decode_signal, encode_signal
 from weavemesh.mesh.connectivity.service import ConnectivityService
 
 SIGNAL = SignalMessage(
     endpoints=(Endpoint(IPv4Address("198.51.100.1"), 20000), Endpoint(IPv6Address("2001:db8::1"), 6783)),
-    relays=((PeerName("r"), 0.012),),
+    relays=((PeerName("r"), RelayDistance(0.012)),),
     allocations=(PeerName("r"),),
     has_no_path=True,
     wants_reply=False,
@@ -27,6 +28,25 @@ def test_decoding_returns_the_encoded_signal():
     content = encode_signal(SIGNAL)
     assert len(content) <= SIGNAL_BYTES_MAX
     assert decode_signal(content) == SIGNAL
+
+
+@pytest.mark.parametrize(
+    ("fields", "on_wire"),
+    [
+        ({"relays": (("r", RelayDistance(0.25)),)}, {"relays": [["r", 0.25]]}),
+        ({"relays": (("r", RelayDistance(0.25, stream_legs=1)),)}, {"relays": [["r", 10.25]]}),
+        ({"heavy_loss": Loss(0.3)}, {"loss": 0.3}),
+        ({"heavy_loss": TOTAL_LOSS}, {"loss": 1.0}),
+        ({"needs_trials": False}, {"carrier": None}),
+        ({"needs_trials": True}, {"carrier": ""}),
+        ({"needs_trials": True, "path_label": "tcp"}, {"carrier": "tcp"}),
+    ],
+)
+def test_flags_travel_within_the_values_of_the_wire_format(fields, on_wire):
+    signal = replace(SIGNAL, **fields)
+    content = encode_signal(signal)
+    assert {key: msgspec.msgpack.decode(content).get(key) for key in on_wire} == on_wire
+    assert decode_signal(content) == signal
 
 
 def test_the_loss_is_sent_even_if_there_is_none():

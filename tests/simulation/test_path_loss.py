@@ -6,7 +6,7 @@ import pytest
 
 from tests.simulation.path_simulator import DIRECT, Lan, PathSimulator
 from tests.toolkit.simulator import each_seed
-from weavemesh.mesh.connectivity.path import PathKind
+from weavemesh.mesh.connectivity.candidate import PathKind
 
 CHECKS = ("check", "answer")
 ENDS = ("controlling end", "other end")

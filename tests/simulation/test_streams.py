@@ -1,4 +1,4 @@
-"""Path finders where UDP is blocked: streams are the last path, serve relays, and go when UDP returns."""
+"""Candidate finders where UDP is blocked: streams are the last path, serve relays, and go when UDP returns."""
 
 import random
 from functools import partial
@@ -10,7 +10,7 @@ from tests.simulation.path_simulator import PathSimulator
 from tests.toolkit.nat import KINDS, is_direct_possible
 from tests.toolkit.simulator import each_seed
 from weavemesh.mesh.connectivity import timing
-from weavemesh.mesh.connectivity.path import PathKind
+from weavemesh.mesh.connectivity.candidate import PathKind
 
 QUIET_S = 120.0
 """Three of the longest intervals between searches, and the time after which an idle stream closes."""

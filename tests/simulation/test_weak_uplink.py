@@ -5,7 +5,7 @@ import pytest
 from tests.simulation.path_simulator import DIRECT, PathSimulator
 from tests.toolkit.simulator import each_seed
 from weavemesh.mesh.connectivity import timing
-from weavemesh.mesh.connectivity.path import PathKind
+from weavemesh.mesh.connectivity.candidate import PathKind
 
 SMALL_PACKET_BYTES = 130
 """Roughly a check, a short probe, an echo or a handshake on the wire."""

@@ -5,7 +5,7 @@
     finding/  probing/  relay_server/  device/    which path to use; whether it works; forwarding for others; WireGuard
     datagrams/                                    the format of checks, and sockets
     events                                        the inputs and outputs of the path finder
-    path  requests  timers  timing                what the parts share
+    candidate  requests  timers  timing           what the parts share
 
 Read `finding.path_state` first. It has the terms, the states of a path, and examples.
 """

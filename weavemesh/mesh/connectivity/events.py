@@ -14,7 +14,7 @@ from msgspec import Struct
 
 from gossip import PeerName
 from weavemesh.base.types import Endpoint, IPAddress, IPInterface
-from weavemesh.mesh.connectivity.path import Path
+from weavemesh.mesh.connectivity.candidate import Candidate
 from weavemesh.mesh.peers.peer import PathPeer
 
 
@@ -32,10 +32,6 @@ class Loss(Struct, frozen=True, order=True):
 
     share: float
     """The share of the probes or checks that were lost: above 0, and at most 1."""
-
-    @property
-    def is_total(self) -> bool:
-        return self == TOTAL_LOSS
 
 
 TOTAL_LOSS: Final = Loss(1.0)
@@ -82,7 +78,7 @@ class SignalMessage(Struct, frozen=True):
     needs_trials: bool = False
     """True if the sender leaves a working path only after a trial."""
     path_label: str | None = None
-    """The `Path.label` of the sender's path, or of the candidate that it is testing. Only a sender that needs trials
+    """The `Candidate.label` of the sender's path, or of the one that it is testing. Only a sender that needs trials
     and has a path names it.
     """
     step: TrialStep | None = None
@@ -291,7 +287,7 @@ PathOutput = (
 class PathView(Struct, frozen=True):
     """A snapshot of the path to one peer, as shown by `weavemesh status`."""
 
-    path: Path | None
+    path: Candidate | None
     """The path in use, even if it is suspected to have failed. None until a path has been found."""
     since: float | None
     """Monotonic time in seconds at which the path came into use. None until a path has been found."""

@@ -32,6 +32,7 @@ from weavemesh.linux.netlink.rtnetlink import in_thread
 from weavemesh.linux.nftables import ruleset
 from weavemesh.linux.wireguard.device import DeviceError
 from weavemesh.mesh.connectivity import events
+from weavemesh.mesh.connectivity.candidate import PathKind
 from weavemesh.mesh.connectivity.datagrams.check_packet import MAGIC, CheckKey, CheckMessage, decode, sender_of
 from weavemesh.mesh.connectivity.datagrams.raw_socket import RawPort
 from weavemesh.mesh.connectivity.device.endpoint_queue import EndpointQueue
@@ -39,7 +40,6 @@ from weavemesh.mesh.connectivity.device.endpoint_update import DeviceEndpointUpd
 from weavemesh.mesh.connectivity.events import PathInput, PathOutput, PathView
 from weavemesh.mesh.connectivity.finding.path_finder import PathFinder
 from weavemesh.mesh.connectivity.finding.signaling import decode_signal, encode_signal
-from weavemesh.mesh.connectivity.path import PathKind
 from weavemesh.mesh.connectivity.probing.path_mtu import MtuChanged
 from weavemesh.mesh.connectivity.probing.probe_service import TunnelEvent, TunnelProbes
 from weavemesh.mesh.connectivity.probing.tunnel_prober import PathSet
@@ -309,7 +309,7 @@ class ConnectivityService(Service):
 
     def _send_late_keepalive(self, peer: PeerName, endpoint: Endpoint) -> None:
         """Send the delayed keepalive to a newly chosen endpoint, unless the path has changed in the meantime."""
-        if (path := self.paths.carrier(peer)) is not None and path.endpoint == endpoint:
+        if (carrier := self.paths.carrier(peer)) is not None and carrier.endpoint == endpoint:
             self._endpoints.add(peer, endpoint, send_keepalive=True)
 
     def _perform_relay(self, output: relaying.RelayOutput) -> None:
@@ -426,13 +426,13 @@ class ConnectivityService(Service):
             self._runner.feed(events.CheckReceived(message.sender, source))
 
     def _keepalive_sent(self, peer: PeerName, endpoint: Endpoint) -> None:
-        path = self.paths.working(peer)
+        current = self.paths.working(peer)
         log(
             INFO,
             Event.PATH_CHANGED,
             peer=peer,
-            via=path and path.via,
-            transport=path and path.transport,
+            via=current and current.via,
+            transport=current and current.transport,
             endpoint=endpoint.text(),
         )
         self.probes.feed(PathSet(peer, endpoint))
@@ -457,8 +457,8 @@ class ConnectivityService(Service):
                 events.DeviceEndpoints({name: peer.endpoint for name, peer in peers if peer.endpoint is not None})
             )
             for name, _ in peers:
-                if (path := self.paths.carrier(name)) is not None:
-                    self._peers.choose(name, path.endpoint)
+                if (carrier := self.paths.carrier(name)) is not None:
+                    self._peers.choose(name, carrier.endpoint)
 
     async def _poll_device(self) -> None:
         await self._has_peers.wait()
@@ -547,7 +547,8 @@ class ConnectivityService(Service):
 
         If there are too many peers to report, those at the end of `indirect` are omitted.
         """
-        over_tcp = {name: path.kind for name in indirect if (path := self.paths.working(name)) and path.uses_tcp}
+        working = {name: self.paths.working(name) for name in indirect}
+        over_tcp = {name: current.kind for name, current in working.items() if current and current.uses_tcp}
         by_kind = sorted(over_tcp, key=lambda name: over_tcp[name])
         tcp_paths = tuple(sorted(by_kind[:TCP_PATHS_MAX]))
         if tcp_paths != self._mesh.own.tcp_paths:

@@ -20,44 +20,44 @@ from typing import assert_never
 from msgspec import Struct
 
 from weavemesh.mesh.connectivity import timing
+from weavemesh.mesh.connectivity.candidate import Candidate, PathKind
 from weavemesh.mesh.connectivity.finding import relay_selection
 from weavemesh.mesh.connectivity.finding.networks import Network
 from weavemesh.mesh.connectivity.finding.path_state import PathState
 from weavemesh.mesh.connectivity.finding.path_table import PathTable
 from weavemesh.mesh.connectivity.finding.peer_path import PeerPath
-from weavemesh.mesh.connectivity.path import Path, PathKind
 
 
 class CheckPassed(Struct, frozen=True):
     """The peer has answered a check over a direct path, or over the stream to it."""
 
-    candidate: Path
+    candidate: Candidate
     rtt_s: float
 
 
 class RelayReady(Struct, frozen=True):
     """A relay has answered that both ends hold an allocation there."""
 
-    candidate: Path
+    candidate: Candidate
     is_used_by_peer: bool
 
 
 class TunnelAnswers(Struct, frozen=True):
     """The tunnel answers probes although no path is known to work. The candidate is where WireGuard last sent."""
 
-    candidate: Path
+    candidate: Candidate
 
 
 class NamedByPeer(Struct, frozen=True):
     """The controlling end says outside a trial that it uses the candidate."""
 
-    candidate: Path
+    candidate: Candidate
 
 
 class TrialPassed(Struct, frozen=True):
     """The candidate has carried the tunnel in a test, and both ends have found it sound."""
 
-    candidate: Path
+    candidate: Candidate
 
 
 Offer = CheckPassed | RelayReady | TunnelAnswers | NamedByPeer | TrialPassed
@@ -94,7 +94,9 @@ def choose(table: PathTable, path: PeerPath, offer: Offer, now: float) -> Decisi
             assert_never(offer)
 
 
-def candidate_to_test(table: PathTable, path: PeerPath, sound: Mapping[Path, float], now: float) -> Path | None:
+def candidate_to_test(
+    table: PathTable, path: PeerPath, sound: Mapping[Candidate, float], now: float
+) -> Candidate | None:
     """Return the candidate that a trial should test, or None if none is worth it.
 
     `sound` has the round-trip time of each candidate that has passed this end's screening. Any of them is better than a
@@ -108,7 +110,7 @@ def candidate_to_test(table: PathTable, path: PeerPath, sound: Mapping[Path, flo
         if is_sound_for_peer and (is_lossy or is_preferred(table, path, candidate, rtt_s, now)):
             eligible.append(candidate)
 
-    def order(candidate: Path) -> tuple[PathKind, bool, Network, float]:
+    def order(candidate: Candidate) -> tuple[PathKind, bool, Network, float]:
         # A private network that passes checks but fails each test must not keep the other direct paths from theirs.
         has_failed = candidate == path.history.failed_test
         is_direct = candidate.kind is PathKind.DIRECT
@@ -118,7 +120,7 @@ def candidate_to_test(table: PathTable, path: PeerPath, sound: Mapping[Path, flo
     return min(eligible, key=order, default=None)
 
 
-def is_preferred(table: PathTable, path: PeerPath, candidate: Path, rtt_s: float, now: float) -> bool:
+def is_preferred(table: PathTable, path: PeerPath, candidate: Candidate, rtt_s: float, now: float) -> bool:
     """Return whether a candidate is preferable to the current path if neither loses packets.
 
     Between two direct paths, the network decides. Speed alone decides nothing, because the tunnel would follow each
@@ -138,7 +140,7 @@ def is_preferred(table: PathTable, path: PeerPath, candidate: Path, rtt_s: float
     return not path.rtt_s or rtt_s <= path.rtt_s + timing.RETURN_RTT_MARGIN_S
 
 
-def _after_response(table: PathTable, path: PeerPath, candidate: Path, rtt_s: float, now: float) -> Decision:
+def _after_response(table: PathTable, path: PeerPath, candidate: Candidate, rtt_s: float, now: float) -> Decision:
     """Decide about a candidate that has just answered, after `rtt_s`."""
     match path.state:
         case PathState.NO_PATH | PathState.DOWN:
@@ -152,7 +154,7 @@ def _after_response(table: PathTable, path: PeerPath, candidate: Path, rtt_s: fl
             return _rival_of_working_path(table, path, candidate, rtt_s, now)
 
 
-def _may_take_over(table: PathTable, path: PeerPath, candidate: Path, now: float) -> bool:
+def _may_take_over(table: PathTable, path: PeerPath, candidate: Candidate, now: float) -> bool:
     """Return whether a candidate that has just answered replaces a path that is down, or is the first path.
 
     Any path is better than none, so the first response usually wins. A doubtful candidate is refused for a short time,
@@ -174,7 +176,9 @@ def _may_take_over(table: PathTable, path: PeerPath, candidate: Path, now: float
     return True
 
 
-def _rival_of_working_path(table: PathTable, path: PeerPath, candidate: Path, rtt_s: float, now: float) -> Decision:
+def _rival_of_working_path(
+    table: PathTable, path: PeerPath, candidate: Candidate, rtt_s: float, now: float
+) -> Decision:
     if _has_peer_moved(table, path, candidate):
         return Decision.SWITCH
     if not is_preferred(table, path, candidate, rtt_s, now):
@@ -189,7 +193,9 @@ def _rival_of_working_path(table: PathTable, path: PeerPath, candidate: Path, rt
     return _trial_if_due(table, path, candidate, rtt_s, now)
 
 
-def _move_to_better_network(table: PathTable, path: PeerPath, candidate: Path, rtt_s: float, now: float) -> Decision:
+def _move_to_better_network(
+    table: PathTable, path: PeerPath, candidate: Candidate, rtt_s: float, now: float
+) -> Decision:
     """Decide how a tunnel gets from a working direct path to a better network.
 
     It normally takes a trial, even if no failure is known: the agent may have restarted since it left that network, and
@@ -205,7 +211,7 @@ def _move_to_better_network(table: PathTable, path: PeerPath, candidate: Path, r
     return _trial_if_due(table, path, candidate, rtt_s, now)
 
 
-def _trial_if_due(table: PathTable, path: PeerPath, candidate: Path, rtt_s: float, now: float) -> Decision:
+def _trial_if_due(table: PathTable, path: PeerPath, candidate: Candidate, rtt_s: float, now: float) -> Decision:
     """Start a trial for a preferred candidate, unless that is up to the peer or earlier failures hold it back."""
     if not table.is_controlling(path) or path.history.is_avoided(candidate.kind, now):
         return Decision.IGNORE
@@ -219,7 +225,7 @@ def _trial_if_due(table: PathTable, path: PeerPath, candidate: Path, rtt_s: floa
     return Decision.START_TRIAL
 
 
-def _has_peer_moved(table: PathTable, path: PeerPath, candidate: Path) -> bool:
+def _has_peer_moved(table: PathTable, path: PeerPath, candidate: Candidate) -> bool:
     """Return whether WireGuard has followed the peer from one direct endpoint to another, which is the candidate.
 
     Packets from the endpoint that has failed before prove nothing, so a return to it needs a trial. Neither do the late
@@ -251,7 +257,7 @@ def _after_relay_is_ready(table: PathTable, path: PeerPath, offer: RelayReady, n
     return Decision.SWITCH if offer.is_used_by_peer or has_roamed else Decision.IGNORE
 
 
-def _carries_tunnel(table: PathTable, path: PeerPath, candidate: Path) -> bool:
+def _carries_tunnel(table: PathTable, path: PeerPath, candidate: Candidate) -> bool:
     """Return whether the tunnel's responses prove that the candidate works.
 
     A response does not say which way it came, and the device's endpoint is read only now and then. While a stream is
@@ -267,7 +273,7 @@ def _carries_tunnel(table: PathTable, path: PeerPath, candidate: Path) -> bool:
     return not has_lost_stream and relay_selection.is_relay_direct(table.paths, path)
 
 
-def _has_missed_switch(path: PeerPath, named: Path, now: float) -> bool:
+def _has_missed_switch(path: PeerPath, named: Candidate, now: float) -> bool:
     """Return whether the controlling end has moved to another path, and this end has lost the signals about that.
 
     If this end has only just switched, it is more likely that the controlling end has yet to notice a failure.

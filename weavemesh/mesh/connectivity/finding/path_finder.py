@@ -19,6 +19,7 @@ from typing import assert_never
 from gossip import PeerName
 from weavemesh.base.types import Endpoint, IPAddress
 from weavemesh.mesh.connectivity import events
+from weavemesh.mesh.connectivity.candidate import Candidate, PathKind
 from weavemesh.mesh.connectivity.finding import choice, relay_selection, screening
 from weavemesh.mesh.connectivity.finding.choice import Decision
 from weavemesh.mesh.connectivity.finding.fallback import Fallback
@@ -33,7 +34,6 @@ from weavemesh.mesh.connectivity.finding.roaming import Reaction, react_to_roami
 from weavemesh.mesh.connectivity.finding.search import Searches
 from weavemesh.mesh.connectivity.finding.stream_demand import StreamDemand
 from weavemesh.mesh.connectivity.finding.trials import Trials
-from weavemesh.mesh.connectivity.path import Path, PathKind
 from weavemesh.mesh.connectivity.timers import Timers, earliest
 from weavemesh.mesh.limits.lineages import LineageOf, unrelated
 from weavemesh.mesh.limits.timeouts import SharedTimeouts
@@ -116,12 +116,12 @@ class PathFinder:
         """Return a snapshot of the path to a peer, or None if the peer is unknown."""
         return self._paths[peer].view(self._table.own.addresses) if peer in self._paths else None
 
-    def working(self, peer: PeerName) -> Path | None:
+    def working(self, peer: PeerName) -> Candidate | None:
         """Return the path to this peer, or None unless it works. A blocked path counts as working."""
         path = self._paths.get(peer)
         return path.current if path is not None and path.works else None
 
-    def carrier(self, peer: PeerName) -> Path | None:
+    def carrier(self, peer: PeerName) -> Candidate | None:
         """Return the path that WireGuard should use now, which may have failed or be under test."""
         return self._paths[peer].carrier if peer in self._paths else None
 
@@ -194,7 +194,7 @@ class PathFinder:
             self._offer(path, choice.TunnelAnswers(path.current), now)
         elif endpoint is not None and not relay_selection.is_indirect(self._paths, endpoint):
             # Another relay's port would be no candidate, because this host holds no allocation there.
-            self._offer(path, choice.TunnelAnswers(Path(PathKind.DIRECT, endpoint)), now)
+            self._offer(path, choice.TunnelAnswers(Candidate(PathKind.DIRECT, endpoint)), now)
 
     # -- the mesh and this host -----------------------------------------------------------------------
 
@@ -398,7 +398,7 @@ class PathFinder:
         if is_udp:
             self._peer_answered_directly(path, check, event.observed_endpoint, now)
         elif path.stream is not None and path.stream.endpoint == check.endpoint:
-            self._offer(path, choice.CheckPassed(Path(PathKind.STREAM, check.endpoint), check.rtt_s), now)
+            self._offer(path, choice.CheckPassed(Candidate(PathKind.STREAM, check.endpoint), check.rtt_s), now)
 
     def _observe(self, path: PeerPath, check: AnsweredCheck, observed: Endpoint, now: float) -> None:
         if path.works_directly and check.endpoint != path.endpoint:
@@ -409,7 +409,7 @@ class PathFinder:
 
     def _peer_answered_directly(self, path: PeerPath, check: AnsweredCheck, observed: Endpoint, now: float) -> None:
         path.note_answer(check.endpoint, observed=observed)
-        self._offer(path, choice.CheckPassed(Path(PathKind.DIRECT, check.endpoint), check.rtt_s), now)
+        self._offer(path, choice.CheckPassed(Candidate(PathKind.DIRECT, check.endpoint), check.rtt_s), now)
         if check.endpoint == path.endpoint:
             path.rtt_s = check.rtt_s
             self._table.detect_nat(path, check.endpoint)

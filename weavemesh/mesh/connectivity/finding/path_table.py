@@ -9,11 +9,11 @@ from collections.abc import Container
 from gossip import FairBucket, PeerName
 from weavemesh.base.types import Endpoint
 from weavemesh.mesh.connectivity import events, timing
+from weavemesh.mesh.connectivity.candidate import Candidate, PathKind
 from weavemesh.mesh.connectivity.finding import networks
 from weavemesh.mesh.connectivity.finding.networks import Network, OwnNetworks
 from weavemesh.mesh.connectivity.finding.outbox import Outbox
 from weavemesh.mesh.connectivity.finding.peer_path import PeerPath, Search, Trial
-from weavemesh.mesh.connectivity.path import Path, PathKind
 from weavemesh.mesh.connectivity.timers import earliest
 from weavemesh.mesh.limits.lineages import LineageOf
 from weavemesh.mesh.limits.timeouts import SharedTimeouts
@@ -54,7 +54,7 @@ class PathTable:
     def is_better_network(self, path: PeerPath, endpoint: Endpoint, *, than: Endpoint) -> bool:
         return self.network_of(path, endpoint) < self.network_of(path, than)
 
-    def improves_network(self, path: PeerPath, candidate: Path) -> bool:
+    def improves_network(self, path: PeerPath, candidate: Candidate) -> bool:
         """Return whether a candidate and the current path are both direct, and the candidate's network is better."""
         if path.current is None or path.kind is not PathKind.DIRECT or candidate.kind is not PathKind.DIRECT:
             return False
@@ -86,7 +86,7 @@ class PathTable:
 
     # -- a path comes into use ------------------------------------------------------------------------
 
-    def use(self, path: PeerPath, new: Path, now: float, *, is_on_device: bool = False) -> None:
+    def use(self, path: PeerPath, new: Candidate, now: float, *, is_on_device: bool = False) -> None:
         """Make `new` the working path. With `is_on_device`, WireGuard is already using it.
 
         The peer may itself be the relay of other paths, so this can also fail those, or restart their searches.
@@ -126,7 +126,7 @@ class PathTable:
             # UDP may work after all: the peer has ignored the earlier checks if it did not know this host yet.
             self.restart_search(path, now)
 
-    def _limit_next_move(self, path: PeerPath, new: Path, now: float) -> None:
+    def _limit_next_move(self, path: PeerPath, new: Candidate, now: float) -> None:
         """Note how soon a better network may replace `new`, which is about to become the current path."""
         if path.current is None and path.device_endpoint is None:
             path.open_until = now + self.timeouts.extend(timing.FIRST_PATH_OPEN_S)
@@ -222,7 +222,7 @@ class PathTable:
         path.trial = Trial(next_at=now)
         path.history.require_trials()
 
-    def begin_test(self, path: PeerPath, candidate: Path, now: float) -> None:
+    def begin_test(self, path: PeerPath, candidate: Candidate, now: float) -> None:
         """Move the tunnel to the candidate of a trial. The current path stays what it is, in case the test fails."""
         assert path.trial is not None
         path.trial.tested = candidate
@@ -241,7 +241,7 @@ class PathTable:
         if trial.tested is not None:
             _schedule_reapplying(path, now)
             # A lossy path might lose the handshake, so it takes over the session of the test.
-            is_lossy = trial.loss_before is not None and not trial.loss_before.is_total
+            is_lossy = trial.loss_before is not None and trial.loss_before != events.TOTAL_LOSS
             self.set_endpoint(path, send_keepalive=True, renew_session=trial.renews_session and not is_lossy)
         if trial.tested is not None or self.is_controlling(path):
             self.outbox.signal(path.name)
@@ -261,7 +261,7 @@ class PathTable:
             self.set_endpoint(path)
 
 
-def _replace_current(path: PeerPath, new: Path, now: float) -> None:
+def _replace_current(path: PeerPath, new: Candidate, now: float) -> None:
     """Replace the current path, and remember what its end says about the paths to this peer."""
     history = path.history
     if path.current is not None:

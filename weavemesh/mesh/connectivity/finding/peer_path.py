@@ -1,7 +1,7 @@
 """What `path_finder` remembers about the path to one peer. `path_state` has the overview.
 
-`PeerPath` holds the current path, and one part for each activity. Each part names the module that keeps it. In
-this package, a variable called `path` is a `PeerPath`, and one way to reach a peer (a `Path`) is a `candidate`.
+`PeerPath` holds the `Candidate` that is the current path, and one part for each activity. Each part names the
+module that keeps it.
 """
 
 from collections.abc import Collection
@@ -12,9 +12,9 @@ from msgspec import Struct, field
 from gossip import PeerName
 from weavemesh.base.types import Endpoint, IPAddress
 from weavemesh.mesh.connectivity import timing
+from weavemesh.mesh.connectivity.candidate import Candidate, PathKind
 from weavemesh.mesh.connectivity.events import TOTAL_LOSS, Loss, PathView, RelayDistance, SignalMessage, TrialStep
 from weavemesh.mesh.connectivity.finding.path_state import PathState
-from weavemesh.mesh.connectivity.path import Path, PathKind
 from weavemesh.mesh.connectivity.timers import earliest
 from weavemesh.mesh.peers.peer import PathPeer, is_stream_address
 
@@ -82,10 +82,10 @@ class RelayAllocation(Struct):
     other_uses_stream: bool = False
     """True if the peer reaches the relay over a stream."""
 
-    def path(self, relay: PeerName) -> Path:
-        """Return the path that this allocation provides."""
+    def candidate(self, relay: PeerName) -> Candidate:
+        """Return the candidate that this allocation provides."""
         uses_tcp = self.other_uses_stream or is_stream_address(self.endpoint.address)
-        return Path(PathKind.RELAYED_STREAM if uses_tcp else PathKind.RELAYED, self.endpoint, relay)
+        return Candidate(PathKind.RELAYED_STREAM if uses_tcp else PathKind.RELAYED, self.endpoint, relay)
 
 
 class Relays(Struct):
@@ -170,7 +170,7 @@ class Trial(Struct):
     """The nonces of the checks that were sent to each candidate."""
     rtts: dict[int, float] = field(default_factory=dict)
     """The round-trip time of each answered check, by nonce."""
-    tested: Path | None = None
+    tested: Candidate | None = None
     """The candidate that carries the tunnel for now, or None before the test."""
     loss_before: Loss | None = None
     """The heavy loss of the current path when the test began. None if the trial only seeks a preferred path."""
@@ -229,7 +229,7 @@ class PathHistory(Struct):
     """The loss because of which the direct path was left or rejected, or None. `weavemesh status` shows it."""
     former: Endpoint | None = None
     """The direct endpoint that failed first, or None. It was once the fastest, so it may be worth returning to."""
-    failed_test: Path | None = None
+    failed_test: Candidate | None = None
     """The candidate that has last failed its test in the tunnel, or None if none has."""
     hold_down: Avoidance | None = None
     """The period after the last move to a better network, in which no other follows. None before the first move."""
@@ -278,7 +278,7 @@ class PeerPath(Struct):
     peer: PathPeer
 
     # These fields are the state of the path. The transitions of `PathTable` change them.
-    current: Path | None = None
+    current: Candidate | None = None
     """The path in use, even if it is down. None if no path has been found."""
     down_since: float | None = 0.0
     """When the current path failed, or the peer appeared or returned. None while the path works."""
@@ -371,7 +371,7 @@ class PeerPath(Struct):
         return self.works and self.kind is PathKind.STREAM
 
     @property
-    def carrier(self) -> Path | None:
+    def carrier(self) -> Candidate | None:
         """The path that WireGuard should use now: the one under test, or else the current one."""
         if self.trial is not None and self.trial.tested is not None:
             return self.trial.tested

@@ -9,10 +9,10 @@ follows. Relays are never reached through other relays, so there can be no loops
 from gossip import FairBucket, PeerName
 from weavemesh.base.types import Endpoint
 from weavemesh.mesh.connectivity import events, timing
+from weavemesh.mesh.connectivity.candidate import Candidate, PathKind
 from weavemesh.mesh.connectivity.finding import choice, relay_selection
 from weavemesh.mesh.connectivity.finding.path_table import PathTable
 from weavemesh.mesh.connectivity.finding.peer_path import PeerPath, RelayAllocation
-from weavemesh.mesh.connectivity.path import Path, PathKind
 from weavemesh.mesh.connectivity.timers import earliest
 from weavemesh.mesh.peers.peer import is_stream_address
 
@@ -53,7 +53,7 @@ class RelayClient:
             return
         # The port at the relay is not known yet, but the comparison ignores a relayed candidate's endpoint.
         assert path.endpoint is not None
-        if choice.is_preferred(self._table, path, Path(kind, path.endpoint, relay), ranked[relay].rtt_s, now):
+        if choice.is_preferred(self._table, path, Candidate(kind, path.endpoint, relay), ranked[relay].rtt_s, now):
             self._allocate(path, relay, now)
 
     def try_sound(self, path: PeerPath, now: float) -> None:
@@ -120,7 +120,7 @@ class RelayClient:
         allocation.next_at = now + timing.REFRESH_AFTER_SCREENING_S
         return self._outbox.send_check(relay, allocation.endpoint, now, allocate_for=path.name)
 
-    def answered(self, path: PeerPath, event: events.CheckAnswered, endpoint: Endpoint, now: float) -> Path | None:
+    def answered(self, path: PeerPath, event: events.CheckAnswered, endpoint: Endpoint, now: float) -> Candidate | None:
         """Handle a relay's response to a request that went to `endpoint`. Return the path through it if it is ready."""
         relay = event.peer
         allocation = path.relays.allocations.get(relay)
@@ -133,7 +133,7 @@ class RelayClient:
         allocation.both_allocated = event.both_allocated
         allocation.other_uses_stream = event.other_uses_stream
         if event.both_allocated and relay_selection.is_reached(self._paths, relay, endpoint):
-            return allocation.path(relay)
+            return allocation.candidate(relay)
         return None
 
     # -- requests -------------------------------------------------------------------------------------

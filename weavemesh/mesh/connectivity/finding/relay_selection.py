@@ -6,9 +6,9 @@ from gossip import FairShare, PeerName
 from weavemesh.base.host_port import RELAY_PORTS
 from weavemesh.base.types import Endpoint
 from weavemesh.mesh.connectivity import timing
+from weavemesh.mesh.connectivity.candidate import PathKind
 from weavemesh.mesh.connectivity.events import RelayDistance
 from weavemesh.mesh.connectivity.finding.peer_path import PeerPath, Relays
-from weavemesh.mesh.connectivity.path import PathKind
 from weavemesh.mesh.limits.lineages import LineageOf, common_prefix_length, shares, unrelated
 from weavemesh.mesh.peers.peer import is_stream_address
 

@@ -7,9 +7,9 @@ first rules out the candidates that lose even checks.
 from msgspec import Struct
 
 from weavemesh.mesh.connectivity import timing
+from weavemesh.mesh.connectivity.candidate import Candidate, PathKind
 from weavemesh.mesh.connectivity.events import Loss
 from weavemesh.mesh.connectivity.finding.peer_path import PeerPath, Trial
-from weavemesh.mesh.connectivity.path import Path, PathKind
 
 SOUND_LOSS_MAX = 0.08
 """Loss up to which a candidate always passes. It is half of the loss at which a path is left."""
@@ -24,22 +24,22 @@ CHECKS_MIN = timing.SCREENING_ROUNDS // 2
 class Screened(Struct, frozen=True):
     """The result of the screening for a candidate that has answered."""
 
-    candidate: Path
+    candidate: Candidate
     loss: float
     rtt_s: float
     """The shortest round-trip time."""
 
 
-def candidates(path: PeerPath) -> list[Path]:
+def candidates(path: PeerPath) -> list[Candidate]:
     """Return the direct endpoints that have answered checks, the relays with an allocation, and any open stream."""
-    paths = [Path(PathKind.DIRECT, endpoint) for endpoint in path.checked]
-    paths += [allocation.path(relay) for relay, allocation in path.relays.allocations.items()]
+    known = [Candidate(PathKind.DIRECT, endpoint) for endpoint in path.checked]
+    known += [allocation.candidate(relay) for relay, allocation in path.relays.allocations.items()]
     if path.stream is not None:
-        paths.append(Path(PathKind.STREAM, path.stream.endpoint))
-    return paths
+        known.append(Candidate(PathKind.STREAM, path.stream.endpoint))
+    return known
 
 
-def named_candidate(path: PeerPath) -> Path | None:
+def named_candidate(path: PeerPath) -> Candidate | None:
     """Return the candidate that the peer's last signal names as its path, or None if this end does not know it."""
     return next((candidate for candidate in candidates(path) if candidate.label() == path.signal.path_label), None)
 

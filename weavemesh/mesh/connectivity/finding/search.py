@@ -18,11 +18,11 @@ from random import Random
 from gossip import PeerName
 from weavemesh.base.types import Endpoint
 from weavemesh.mesh.connectivity import timing
+from weavemesh.mesh.connectivity.candidate import Candidate, PathKind
 from weavemesh.mesh.connectivity.finding.fallback import Fallback
 from weavemesh.mesh.connectivity.finding.path_table import PathTable
 from weavemesh.mesh.connectivity.finding.peer_path import CANDIDATES_MAX, PeerPath, Search
 from weavemesh.mesh.connectivity.finding.stream_demand import StreamDemand
-from weavemesh.mesh.connectivity.path import Path, PathKind
 from weavemesh.mesh.limits.fair_queue import FairQueue
 from weavemesh.mesh.limits.lineages import is_unproven
 from weavemesh.mesh.peers.peer import PathPeer, is_stream_address
@@ -81,7 +81,7 @@ class Searches:
         """Return whether a check from `source` may be the other end's recheck, on which only this end can act."""
         if not self._table.is_controlling(path) or is_stream_address(source.address) or source == path.endpoint:
             return False
-        return source not in path.checked or self._table.improves_network(path, Path(PathKind.DIRECT, source))
+        return source not in path.checked or self._table.improves_network(path, Candidate(PathKind.DIRECT, source))
 
     # -- timers ---------------------------------------------------------------------------------------
 

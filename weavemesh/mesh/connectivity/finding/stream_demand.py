@@ -11,9 +11,9 @@ succeed, and that peer can often relay packets to all the others.
 from gossip import FairBucket, PeerName
 from weavemesh.base.types import Endpoint
 from weavemesh.mesh.connectivity import events, timing
+from weavemesh.mesh.connectivity.candidate import PathKind
 from weavemesh.mesh.connectivity.finding.path_table import PathTable
 from weavemesh.mesh.connectivity.finding.peer_path import Dials, OpenedStream, PeerPath
-from weavemesh.mesh.connectivity.path import PathKind
 
 
 class StreamDemand:

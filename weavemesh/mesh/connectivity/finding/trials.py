@@ -13,6 +13,7 @@ from collections.abc import Callable
 from typing import assert_never
 
 from weavemesh.mesh.connectivity import events, timing
+from weavemesh.mesh.connectivity.candidate import Candidate, PathKind
 from weavemesh.mesh.connectivity.events import TOTAL_LOSS, Loss, TrialStep
 from weavemesh.mesh.connectivity.finding import choice, screening, trial_protocol
 from weavemesh.mesh.connectivity.finding.path_table import PathTable
@@ -20,7 +21,6 @@ from weavemesh.mesh.connectivity.finding.peer_path import PeerPath, Trial
 from weavemesh.mesh.connectivity.finding.relay_client import RelayClient
 from weavemesh.mesh.connectivity.finding.stream_demand import StreamDemand
 from weavemesh.mesh.connectivity.finding.trial_protocol import Action
-from weavemesh.mesh.connectivity.path import Path, PathKind
 
 
 class Trials:
@@ -167,7 +167,7 @@ class Trials:
             slowest_s = max(trial.rtts.values(), default=0.0)
             trial.next_at += self._table.timeouts.extend(slowest_s)
 
-    def _is_screened_here(self, path: PeerPath, candidate: Path, now: float) -> bool:
+    def _is_screened_here(self, path: PeerPath, candidate: Candidate, now: float) -> bool:
         """Return whether this end sends checks to a candidate.
 
         A check to the peer covers the whole path, so the controlling end alone screens direct paths and streams. A
@@ -177,12 +177,12 @@ class Trials:
             return False
         return candidate.relay is not None or self._table.is_controlling(path)
 
-    def _send_check(self, path: PeerPath, candidate: Path, now: float) -> int:
+    def _send_check(self, path: PeerPath, candidate: Candidate, now: float) -> int:
         if candidate.relay is None:
             return self._outbox.send_check(path.name, candidate.endpoint, now)
         return self._relays.screen(path, candidate.relay, now)
 
-    def _sound_candidates(self, path: PeerPath, trial: Trial, now: float) -> dict[Path, float]:
+    def _sound_candidates(self, path: PeerPath, trial: Trial, now: float) -> dict[Candidate, float]:
         """Return the candidates that have passed, with their round-trip times. Note the loss of a failed direct one."""
         loss_max = screening.loss_max(path.worst_loss(now))
         sound = {}
@@ -211,7 +211,7 @@ class Trials:
             self._test(path, trial, candidate, now)
 
     def _test(
-        self, path: PeerPath, trial: Trial, candidate: Path, now: float, *, has_roamed_back: bool = False
+        self, path: PeerPath, trial: Trial, candidate: Candidate, now: float, *, has_roamed_back: bool = False
     ) -> None:
         """Move the tunnel to a candidate, and ask the prober to measure its loss there."""
         loss = path.worst_loss(now)
@@ -246,7 +246,7 @@ class Trials:
             self._avoid(path, trial.tested, now)
         self._table.end_trial(path, now)
 
-    def _avoid(self, path: PeerPath, lossy: Path, now: float) -> None:
+    def _avoid(self, path: PeerPath, lossy: Candidate, now: float) -> None:
         if lossy.relay is not None:
             path.relays.note_failure(lossy.relay, now)
         if self._table.is_controlling(path):
@@ -258,7 +258,7 @@ def _running(path: PeerPath) -> Trial:
     return path.trial
 
 
-def _needs_new_session(path: PeerPath, candidate: Path, loss: Loss | None, now: float) -> bool:
+def _needs_new_session(path: PeerPath, candidate: Candidate, loss: Loss | None, now: float) -> bool:
     """Return whether a test begins with a new WireGuard session.
 
     With the old session, a candidate that drops only handshakes would pass, and fail at the next rekeying. Packets that
@@ -273,7 +273,7 @@ def _needs_new_session(path: PeerPath, candidate: Path, loss: Loss | None, now: 
     return loss is not None or has_lost_packets_before or is_current_new or is_repeated_move
 
 
-def _expected_rtt_s(path: PeerPath, trial: Trial, candidate: Path) -> float:
+def _expected_rtt_s(path: PeerPath, trial: Trial, candidate: Candidate) -> float:
     """Return a generous round-trip time for the test, so that slow probes do not count as lost."""
     rtt_s = max([path.rtt_s or 0.0, *trial.rtts.values()])
     if candidate.relay is not None and candidate.relay in path.relays.announced:

@@ -7,7 +7,7 @@ All sizes refer to IP packets inside the tunnel. Responses are short, so each en
 padded. The prober retries an unanswered probe without padding, so a tunnel whose MTU has shrunk is not mistaken for
 dead.
 
-*Check.* If a full-size probe is lost although the agent answers a later one, probes of the current MTU and of all
+*Lower.* If a full-size probe is lost although the agent answers a later one, probes of the current MTU and of all
 smaller common sizes are sent together. The largest size that is answered becomes the new MTU, provided that all its
 copies are answered. Otherwise the path is congested or down, and the MTU is left unchanged.
 
@@ -53,13 +53,13 @@ RAISE_JITTER = (0.9, 1.1)
 COPIES = 2
 """Number of probes of each size that one MTU measurement sends, to tolerate random packet loss."""
 EXTRA_CURRENT_PROBES = 2
-"""How many more times a check includes the current size, so that heavy loss does not lower the MTU."""
+"""How many more times an attempt to lower the MTU includes the current size, so that heavy loss does not lower it."""
 RAISES_MAX = 2
 """Number of consecutive failed attempts to raise the MTU after which attempts pause for `RAISE_INTERVAL_S`."""
 ROUND_S = 2.0
 """Maximum duration of a round of MTU probes."""
-CHECK_INTERVAL_MIN_S = 2.0
-"""Minimum interval between the checks of one path. On a lossy path, each lost probe would otherwise start one."""
+LOWER_INTERVAL_MIN_S = 2.0
+"""Minimum interval between attempts to lower a path's MTU. On a lossy path, each lost probe would start one."""
 LAST_ANSWERS_S = 0.03
 """How long an MTU measurement waits for further responses once its smallest probe, which is sent last, is answered."""
 SHORT_PROBES_BETWEEN = 15
@@ -146,7 +146,9 @@ class _Round(Struct):
         return _RoundResult.RAISE_FAILED if self.largest_sent > mtu else _RoundResult.CONFIRMED
 
 
-class _Path(Struct):
+class _MtuState(Struct):
+    """What is known about the MTU of the path to one peer."""
+
     address: IPv4Address
     mtu: int
     is_proven: bool = False
@@ -155,16 +157,16 @@ class _Path(Struct):
     """Number of consecutive attempts to raise this path's MTU in which none of the larger probes was answered."""
     no_raise_before: float | None = None
     """When the pause after failed attempts to raise the MTU ends, or None if there has been no pause at this MTU."""
-    no_check_before: float | None = None
-    """When the next check may start, or None if this path has not been checked."""
+    no_lower_before: float | None = None
+    """When the next attempt to lower the MTU may start, or None if there has been none on this path."""
     short_probes: int = 0
     """Number of unpadded probes sent since the last probe that was padded to the path's MTU."""
 
     def may_raise(self, now: float) -> bool:
         return self.no_raise_before is None or now >= self.no_raise_before
 
-    def may_check(self, now: float) -> bool:
-        return self.no_check_before is None or now >= self.no_check_before
+    def may_lower(self, now: float) -> bool:
+        return self.no_lower_before is None or now >= self.no_lower_before
 
 
 def common_sizes(device_mtu: int) -> tuple[int, ...]:
@@ -201,7 +203,7 @@ class PathMtus:
         self._rng = rng
         self._adopted = {network: min(packet_bytes, device_mtu) for network, packet_bytes in adopted.items()}
         self._adopted_lengths = sorted({network.prefixlen for network in adopted}, reverse=True)
-        self._paths: dict[PeerName, _Path] = {}
+        self._states: dict[PeerName, _MtuState] = {}
         self._rounds: dict[PeerName, _Round] = {}
         """Maps each peer whose path MTU is being measured to the probes that were sent for that measurement."""
         self.used: frozenset[PeerName] = frozenset()
@@ -219,25 +221,25 @@ class PathMtus:
         For a peer that is not being probed yet, its blocks (`ranges`) are used to look up the MTU from before the agent
         restarted.
         """
-        if (path := self._paths.get(name)) is not None:
-            return path.mtu
+        if (state := self._states.get(name)) is not None:
+            return state.mtu
         return next((self._adopted[network] for network in ranges if network in self._adopted), self._unproven)
 
     def proven(self, name: PeerName) -> int | None:
         """Return the path MTU to a peer, or None if it has not been confirmed on the current path."""
-        path = self._paths.get(name)
-        return path.mtu if path is not None and path.is_proven else None
+        state = self._states.get(name)
+        return state.mtu if state is not None and state.is_proven else None
 
     # -- calls of the prober ----------------------------------------------------------------------------
 
     def next_probe_bytes(self, name: PeerName) -> int:
         """Return the size to which the next regular probe is padded, or 0 for no padding."""
-        path = self._paths[name]
-        if path.is_proven and name not in self.used and path.short_probes < SHORT_PROBES_BETWEEN:
-            path.short_probes += 1
+        state = self._states[name]
+        if state.is_proven and name not in self.used and state.short_probes < SHORT_PROBES_BETWEEN:
+            state.short_probes += 1
             return 0
-        path.short_probes = 0
-        return path.mtu
+        state.short_probes = 0
+        return state.mtu
 
     def tick(self, now: float) -> None:
         for name, ongoing in list(self._rounds.items()):
@@ -253,7 +255,7 @@ class PathMtus:
         return outputs
 
     def add(self, name: PeerName, address: IPv4Address) -> None:
-        self._paths[name] = _Path(address, self._initial_mtu(address))
+        self._states[name] = _MtuState(address, self._initial_mtu(address))
 
     def _initial_mtu(self, address: IPv4Address) -> int:
         """Return the adopted MTU of the smallest block that contains `address`, or else the default."""
@@ -264,33 +266,33 @@ class PathMtus:
         return self._unproven
 
     def remove(self, name: PeerName) -> None:
-        del self._paths[name]
+        del self._states[name]
         self._rounds.pop(name, None)
 
     def path_changed(self, name: PeerName) -> None:
         """Forget what was measured on the old path. Its MTU is assumed until the new path is measured."""
-        old = self._paths[name]
-        self._paths[name] = _Path(old.address, old.mtu)
+        old = self._states[name]
+        self._states[name] = _MtuState(old.address, old.mtu)
         self._rounds.pop(name, None)
 
     def probe_passed(self, name: PeerName, packet_bytes: int, now: float) -> None:
         """Handle the response to one of the prober's own probes. A full-size probe confirms the MTU."""
-        path = self._paths[name]
-        if packet_bytes == path.mtu:
-            path.is_proven = True
+        state = self._states[name]
+        if packet_bytes == state.mtu:
+            state.is_proven = True
             if name not in self._rounds:
-                self._raise(name, path, now)
+                self._raise(name, state, now)
 
     def probe_lost(self, name: PeerName, packet_bytes: int, now: float) -> None:
-        """Handle the loss of one of the prober's own probes. The loss of a full-size probe starts a check."""
-        path = self._paths[name]
-        if packet_bytes != path.mtu or name in self._rounds or not path.may_check(now):
+        """Handle the loss of one of the prober's own probes. If it was full-size, try to lower the MTU."""
+        state = self._states[name]
+        if packet_bytes != state.mtu or name in self._rounds or not state.may_lower(now):
             return
-        path.is_proven = False
-        path.no_check_before = now + CHECK_INTERVAL_MIN_S
-        current = [path.mtu] * EXTRA_CURRENT_PROBES
-        smaller = [size for size in self._sizes if size < path.mtu]
-        self._start_round(name, path, current + smaller, now)
+        state.is_proven = False
+        state.no_lower_before = now + LOWER_INTERVAL_MIN_S
+        current = [state.mtu] * EXTRA_CURRENT_PROBES
+        smaller = [size for size in self._sizes if size < state.mtu]
+        self._start_round(name, state, current + smaller, now)
 
     def answered(self, name: PeerName, nonce: int, now: float) -> None:
         """Handle a response that may belong to a round."""
@@ -308,45 +310,45 @@ class PathMtus:
 
     # -- rounds ---------------------------------------------------------------------------------------
 
-    def _start_round(self, name: PeerName, path: _Path, others: Iterable[int], now: float) -> None:
+    def _start_round(self, name: PeerName, state: _MtuState, others: Iterable[int], now: float) -> None:
         """Start measuring a path's MTU by sending probes of its current MTU and of each size in `others`.
 
         If that would exceed the rate limit on MTU probes, nothing is sent. The next regular probe that is padded to the
         MTU triggers another attempt.
         """
-        sizes = sorted([path.mtu, *others], reverse=True) * COPIES
+        sizes = sorted([state.mtu, *others], reverse=True) * COPIES
         packets = self._used_packets if name in self.used else self._idle_packets
         if not packets.take(self._lineage_of(name), now, count=len(sizes)):
             return
         probes = {self._rng.getrandbits(NONCE_BITS): packet_bytes for packet_bytes in sizes}
         self._rounds[name] = _Round(probes, now + ROUND_S)
-        self._outputs += [SendProbe(path.address, nonce, packet_bytes) for nonce, packet_bytes in probes.items()]
+        self._outputs += [SendProbe(state.address, nonce, packet_bytes) for nonce, packet_bytes in probes.items()]
 
-    def _raise(self, name: PeerName, path: _Path, now: float) -> None:
+    def _raise(self, name: PeerName, state: _MtuState, now: float) -> None:
         """Try to raise a path's MTU by sending larger probes.
 
         Nothing is sent if the path already has the tunnel device's MTU, or during the pause that follows repeated
         failures.
         """
-        if path.mtu < self.device_mtu and path.may_raise(now):
-            self._start_round(name, path, [size for size in self._sizes if size > path.mtu], now)
+        if state.mtu < self.device_mtu and state.may_raise(now):
+            self._start_round(name, state, [size for size in self._sizes if size > state.mtu], now)
 
     def _end_round(self, name: PeerName, now: float) -> None:
-        path = self._paths[name]
+        state = self._states[name]
         ended = self._rounds.pop(name)
-        result = ended.result(path.mtu)
+        result = ended.result(state.mtu)
         if result is _RoundResult.INCONCLUSIVE:
             return
-        path.is_proven = True
+        state.is_proven = True
         if result is _RoundResult.CHANGED:
-            path.mtu = ended.largest_passed
-            path.failed_raises = 0
-            path.no_raise_before = None
-            self._outputs.append(MtuChanged(name, path.mtu))
+            state.mtu = ended.largest_passed
+            state.failed_raises = 0
+            state.no_raise_before = None
+            self._outputs.append(MtuChanged(name, state.mtu))
         elif result is _RoundResult.RAISE_FAILED:
-            path.failed_raises += 1
-            if path.failed_raises >= RAISES_MAX:
-                path.failed_raises = 0
-                path.no_raise_before = now + RAISE_INTERVAL_S * self._rng.uniform(*RAISE_JITTER)
+            state.failed_raises += 1
+            if state.failed_raises >= RAISES_MAX:
+                state.failed_raises = 0
+                state.no_raise_before = now + RAISE_INTERVAL_S * self._rng.uniform(*RAISE_JITTER)
         # Random loss may have hidden a larger size, so the larger sizes are tried again.
-        self._raise(name, path, now)
+        self._raise(name, state, now)

@@ -13,8 +13,8 @@ from weavemesh.base.types import HOST_IDENT, Endpoint
 from weavemesh.containers.pods.model import PodLink
 from weavemesh.credentials.accepted_secrets import AcceptedSecrets
 from weavemesh.linux.wireguard.device import ObservedPeer
+from weavemesh.mesh.connectivity.candidate import Candidate, PathKind
 from weavemesh.mesh.connectivity.events import PathView
-from weavemesh.mesh.connectivity.path import Path, PathKind
 from weavemesh.mesh.connectivity.probing.path_mtu import PathMtus
 from weavemesh.mesh.connectivity.probing.tunnel_prober import TunnelHealth
 from weavemesh.mesh.limits.lineages import Lineages
@@ -213,7 +213,7 @@ def test_relayed_path_has_a_reason():
         known(
             peer,
             path=PathView(
-                Path(PathKind.RELAYED, Endpoint.parse("192.0.2.9:26783"), "relay"),
+                Candidate(PathKind.RELAYED, Endpoint.parse("192.0.2.9:26783"), "relay"),
                 NOW - 5,
                 "no answer from 198.51.100.7:6783",
             ),

@@ -6,10 +6,10 @@ import pytest
 
 from gossip import PeerName
 from weavemesh.base.types import Endpoint
+from weavemesh.mesh.connectivity.candidate import Candidate, PathKind
 from weavemesh.mesh.connectivity.events import ConnectivityCheck, SendSignal, SignalMessage
 from weavemesh.mesh.connectivity.finding.outbox import Outbox
 from weavemesh.mesh.connectivity.finding.peer_path import PeerPath, RelayAllocation
-from weavemesh.mesh.connectivity.path import Path, PathKind
 from weavemesh.mesh.connectivity.timing import CHECK_TIMEOUT_S
 from weavemesh.mesh.limits.timeouts import SharedTimeouts
 from weavemesh.mesh.peers.peer import PathPeer
@@ -72,7 +72,7 @@ def test_a_busy_host_sends_fewer_signals_in_a_minute(late_s, signals):
 def test_each_signal_names_our_relay_allocations():
     outbox = Outbox(lambda: (), SharedTimeouts(), nonce=0)
     path = PeerPath("a", PathPeer((), range(0), reachable=True))
-    path.current, path.down_since = Path(PathKind.RELAYED, AT, B), None
+    path.current, path.down_since = Candidate(PathKind.RELAYED, AT, B), None
     path.relays.allocations = {relay: RelayAllocation(AT, started_at=0.0, next_at=0.0) for relay in (C, B)}
     outbox.signal(A, wants_reply=True)
     outbox.send_signals({A: path}, 0.0)

@@ -7,6 +7,7 @@ from msgspec.structs import replace
 
 from weavemesh.base.types import Endpoint
 from weavemesh.mesh.connectivity import timing
+from weavemesh.mesh.connectivity.candidate import Candidate, PathKind
 from weavemesh.mesh.connectivity.events import Loss
 from weavemesh.mesh.connectivity.finding import choice
 from weavemesh.mesh.connectivity.finding.choice import CheckPassed, Decision, NamedByPeer, RelayReady, TunnelAnswers
@@ -15,16 +16,15 @@ from weavemesh.mesh.connectivity.finding.path_state import PathState
 from weavemesh.mesh.connectivity.finding.path_table import PathTable
 from weavemesh.mesh.connectivity.finding.peer_path import PeerPath, RelayAllocation
 from weavemesh.mesh.connectivity.finding.roaming import Reaction, react_to_roaming
-from weavemesh.mesh.connectivity.path import Path, PathKind
 from weavemesh.mesh.limits.lineages import unrelated
 from weavemesh.mesh.limits.timeouts import SharedTimeouts
 from weavemesh.mesh.peers.peer import PathPeer
 
-LAN = Path(PathKind.DIRECT, Endpoint(IPv4Address("198.51.100.1"), 6783))
-VPN = Path(PathKind.DIRECT, Endpoint(IPv4Address("198.51.100.2"), 6783))
-TO_RELAY = Path(PathKind.DIRECT, Endpoint(IPv4Address("198.51.100.3"), 6783))
-RELAYED = Path(PathKind.RELAYED, Endpoint(TO_RELAY.endpoint.address, 26783), "relay")
-STREAM = Path(PathKind.STREAM, Endpoint(IPv4Address("127.87.1.1"), 6784))
+LAN = Candidate(PathKind.DIRECT, Endpoint(IPv4Address("198.51.100.1"), 6783))
+VPN = Candidate(PathKind.DIRECT, Endpoint(IPv4Address("198.51.100.2"), 6783))
+TO_RELAY = Candidate(PathKind.DIRECT, Endpoint(IPv4Address("198.51.100.3"), 6783))
+RELAYED = Candidate(PathKind.RELAYED, Endpoint(TO_RELAY.endpoint.address, 26783), "relay")
+STREAM = Candidate(PathKind.STREAM, Endpoint(IPv4Address("127.87.1.1"), 6784))
 
 
 def path_over(*used, is_controlling=True):

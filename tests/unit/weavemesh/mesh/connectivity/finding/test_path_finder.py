@@ -8,9 +8,9 @@ import pytest
 from gossip import UNPROVEN, PeerName
 from weavemesh.base.types import Endpoint
 from weavemesh.mesh.connectivity import events, timing
+from weavemesh.mesh.connectivity.candidate import Candidate, PathKind
 from weavemesh.mesh.connectivity.finding.path_finder import PathFinder
 from weavemesh.mesh.connectivity.finding.peer_path import PeerPath
-from weavemesh.mesh.connectivity.path import Path, PathKind
 from weavemesh.mesh.limits.timeouts import SharedTimeouts
 from weavemesh.mesh.peers.peer import PathPeer
 
@@ -128,7 +128,7 @@ def test_the_first_endpoint_that_answers_is_set_on_the_device():
     paths.receive(events.CheckAnswered(PEER, 101, OURS), 0.03)
     assert paths.outputs() == []
     view = paths.view(PEER)
-    assert view is not None and (view.path, view.reason) == (Path(PathKind.DIRECT, SECOND), "")
+    assert view is not None and (view.path, view.reason) == (Candidate(PathKind.DIRECT, SECOND), "")
     assert paths.working(PEER).kind is PathKind.DIRECT
     assert paths.observed.endpoints() == (OURS,)
 
@@ -246,7 +246,7 @@ def test_an_answer_over_the_unchanged_endpoint_restores_a_failed_path():
     paths.receive(events.TunnelSilent(PEER), 5.0)
     assert paths.working(PEER) is None and "no longer answers" in paths.view(PEER).reason
     paths.receive(events.TunnelAlive(PEER, 0.01), 5.1)
-    assert paths.working(PEER) == Path(PathKind.DIRECT, FIRST)
+    assert paths.working(PEER) == Candidate(PathKind.DIRECT, FIRST)
 
 
 def test_after_wireguard_has_left_a_direct_path_only_a_check_keeps_it():

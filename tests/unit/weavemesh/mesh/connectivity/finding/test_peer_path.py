@@ -4,8 +4,8 @@ from ipaddress import IPv4Address, IPv6Address
 
 from gossip import PeerName
 from weavemesh.base.types import Endpoint
+from weavemesh.mesh.connectivity.candidate import Candidate, PathKind
 from weavemesh.mesh.connectivity.finding.peer_path import CANDIDATES_MAX, LEARNED_MAX, PeerPath, RelayAllocation
-from weavemesh.mesh.connectivity.path import Path, PathKind
 from weavemesh.mesh.peers.peer import PathPeer
 
 OWN = (IPv4Address("192.0.2.1"),)
@@ -24,7 +24,7 @@ def test_candidates_begin_with_the_endpoint_in_use_and_the_newest():
     assert path.learn(at(3)) and path.learn(at(4))
     assert not path.learn(at(3)) and not path.learn(at(1))
     assert path.endpoints_to_check() == [at(1), at(3), at(4), at(2)]
-    path.current, path.down_since = Path(PathKind.DIRECT, at(4)), None
+    path.current, path.down_since = Candidate(PathKind.DIRECT, at(4)), None
     assert path.endpoints_to_check() == [at(4), at(1), at(3), at(2)]
 
 
@@ -43,7 +43,7 @@ def test_the_relay_in_use_comes_first_then_the_newest():
         PeerName(name): RelayAllocation(at(1), started_at=0.0, next_at=0.0) for name in ("used", "older", "newer")
     }
     assert path.allocated_relays() == ("newer", "older", "used")
-    path.current = Path(PathKind.RELAYED, at(1), PeerName("used"))
+    path.current = Candidate(PathKind.RELAYED, at(1), PeerName("used"))
     assert path.allocated_relays() == ("used", "newer", "older")
 
 
@@ -52,7 +52,7 @@ def test_each_path_that_is_not_direct_has_a_reason():
     assert "announces no endpoint" in path.view(OWN).reason
     path = new_path(1, 2, 3, 4, 5)
     assert "no answer from 198.51.100.1:6783, " in path.view(OWN).reason and "others" in path.view(OWN).reason
-    path.current, path.down_since = Path(PathKind.DIRECT, at(1)), None
+    path.current, path.down_since = Candidate(PathKind.DIRECT, at(1)), None
     assert path.view(OWN).reason == ""
     path.down_since = 6.0
     assert "no longer answers" in path.view(OWN).reason

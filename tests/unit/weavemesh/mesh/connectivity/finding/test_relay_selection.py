@@ -4,10 +4,10 @@ from ipaddress import IPv4Address
 
 from gossip import PeerName
 from weavemesh.base.types import Endpoint
+from weavemesh.mesh.connectivity.candidate import Candidate, PathKind
 from weavemesh.mesh.connectivity.events import RelayDistance
 from weavemesh.mesh.connectivity.finding import relay_selection
 from weavemesh.mesh.connectivity.finding.peer_path import PeerPath, RelayAllocation
-from weavemesh.mesh.connectivity.path import Path, PathKind
 from weavemesh.mesh.peers.peer import PathPeer
 
 A, R, S, T = (PeerName(name) for name in "arst")
@@ -20,7 +20,7 @@ def at(number, port=6783):
 
 def direct(number, rtt_s, *, ports=PORTS):
     path = PeerPath("a", PathPeer((at(number),), ports, reachable=True))
-    path.current, path.down_since = Path(PathKind.DIRECT, at(number)), None
+    path.current, path.down_since = Candidate(PathKind.DIRECT, at(number)), None
     path.rtt_s = rtt_s
     return path
 
@@ -72,7 +72,7 @@ def test_relays_that_are_related_to_a_failed_one_wait():
 
 def test_a_relay_is_replaced_only_by_a_much_faster_one():
     known = paths()
-    known[A].current = Path(PathKind.RELAYED, at(1), T)
+    known[A].current = Candidate(PathKind.RELAYED, at(1), T)
     assert relay_selection.is_better_relay(known, A, S, 0.0)
     known[S] = direct(2, 0.018)
     assert not relay_selection.is_better_relay(known, A, S, 0.0)
@@ -98,15 +98,15 @@ def test_each_allocation_has_its_own_port():
 def test_a_relay_behind_a_relay_is_not_direct():
     known = paths()
     assert relay_selection.is_relay_direct(known, known[A])
-    known[A].current = Path(PathKind.RELAYED, at(1), R)
+    known[A].current = Candidate(PathKind.RELAYED, at(1), R)
     assert relay_selection.is_relay_direct(known, known[A])
-    known[R].current = Path(PathKind.RELAYED, at(1), S)
+    known[R].current = Candidate(PathKind.RELAYED, at(1), S)
     assert not relay_selection.is_relay_direct(known, known[A])
 
 
 def test_the_port_of_a_silent_path_stays_reserved():
     known = paths()
-    known[A].current, known[A].down_since = Path(PathKind.RELAYED, at(1, PORTS[0]), R), None
+    known[A].current, known[A].down_since = Candidate(PathKind.RELAYED, at(1, PORTS[0]), R), None
     known[A].down_since = 5.0
     assert relay_selection.free_relay_port(known, R, peer=S) == at(1, PORTS[1])
     assert relay_selection.free_relay_port(known, R, peer=A) == at(1, PORTS[0])

@@ -1,4 +1,4 @@
-"""Types that describe a path to a peer."""
+"""Types that describe one way to reach a peer."""
 
 from collections.abc import Mapping
 from enum import IntEnum, auto
@@ -24,8 +24,8 @@ class PathKind(IntEnum):
     """Packets travel through a relay that at least one end reaches over a TCP connection."""
 
 
-class Path(Struct, frozen=True):
-    """One way to reach a peer."""
+class Candidate(Struct, frozen=True):
+    """One way to reach a peer. As in ICE, the one in use is a candidate too."""
 
     kind: PathKind
     endpoint: Endpoint

@@ -3,8 +3,9 @@
 WireGuard has one endpoint for each peer, and sends there whether or not anything arrives. So this host keeps one
 *current* path to each peer, and looks for *candidates* to replace it. It has two ways to test a path:
 
-- A *check* is a datagram outside the tunnel. It can test any candidate without disturbing the traffic, but it needs the
-  peer's agent, and a firewall may pass it while it drops WireGuard's packets.
+- A *check* is a datagram outside the tunnel. A raw socket sends it from WireGuard's own port (`raw_socket`), so it
+  opens and uses the very NAT mappings that the tunnel will use. It can test any candidate without disturbing the
+  traffic, but it needs the peer's agent, and a firewall may pass it while it drops WireGuard's packets.
 - A *probe* travels inside the tunnel (`tunnel_prober`). It shows what real packets meet, but only on the path that
   WireGuard is using. The peer's kernel answers for a slow agent.
 
@@ -26,7 +27,8 @@ Each transition is a method of `PathTable`. What leaves WORKING can also leave V
     use          NO_PATH, DOWN → WORKING  a candidate answers a check, or the tunnel answers by itself
     use          WORKING → WORKING        a better candidate answers, or the peer has switched
     use          ON_TRIAL → WORKING       the candidate has passed the test at both ends
-    begin_trial  WORKING → ON_TRIAL       the loss is heavy, or a better candidate answers and has to prove itself
+    begin_trial  WORKING → ON_TRIAL       a signal arrives while either end sees heavy loss, or a better candidate
+                                          answers and has to prove itself. The other end joins when it is signalled.
     end_trial    ON_TRIAL → WORKING       the trial has failed, and the old path stays
     verify       WORKING → VERIFYING      probes cannot judge a direct path: WireGuard has left it, or it is blocked
     confirm      VERIFYING → WORKING      that path has answered a check
@@ -53,13 +55,23 @@ Terms:
     blocked          a path that answers checks while its tunnel carries nothing. It counts as WORKING with total loss.
     lineage          the peers through which a peer got its addresses. Shared limits count them together.
 
-Four examples, in a small mesh:
+Six examples, in a small mesh:
 
-- *A cut.* After a second the tunnel is silent, and the path is DOWN. After 0.3 s more both ends ask a relay, and the
-  path is WORKING through it. The search goes on, so within about 20 s of the repair the direct path answers a check.
-  It has failed before, so the controlling end starts a trial, which takes the tunnel back within about 4 s.
+- *Two NATs.* Each host's checks to a public peer are answered with the address and port that its NAT has given to
+  WireGuard's port. The hosts tell each other these endpoints, and send checks there. The first is dropped by the far
+  NAT, but has opened the near one, so the peer's next check gets in. Its response makes the path WORKING, and WireGuard
+  uses the same mappings. A symmetric NAT has another port for each destination, so the checks may all fail. The
+  signals of both ends then say that they have no path, and both ask a relay.
+- *A cut.* A tunnel in use is silent after about a second, and the path is DOWN. An idle tunnel takes until its next
+  probe, which is minutes away in a large mesh (`probe_schedule`). After 0.3 s more both ends ask a relay, and the path
+  is WORKING through it. The search goes on, so within about 20 s of the repair the direct path answers a check. It has
+  failed before, so the controlling end starts a trial, which takes the tunnel back within about 4 s.
+- *Heavy loss.* A tunnel in use loses 30 % of its probes. The path stays WORKING, but the search starts again, and its
+  signals state the loss and ask for replies. The next signal that reaches the controlling end starts a trial, so the
+  loss starts none while the peer's agent is silent. A relay passes the screening and the test, and the path is WORKING
+  through it. Direct paths are avoided for 30 s, and then need a trial. If all paths share the loss, the tunnel stays.
 - *A firewall that drops only WireGuard.* The first check is answered, and the path is WORKING. After 7 s of silence it
-  is blocked. Its total loss starts a trial, which moves the tunnel to a relay. Later trials of the direct path pass
+  is blocked. That counts as heavy loss, so a trial moves the tunnel to a relay. Later trials of the direct path pass
   the screening and fail the test, so it is avoided ever longer.
 - *A restart on a relay.* The kernels keep forwarding, while the new agent is in NO_PATH. It finds a relay's port on the
   device, and concludes that the direct path was left for a reason. So it refuses that path for 3 s, in which it asks

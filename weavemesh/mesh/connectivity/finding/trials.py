@@ -1,9 +1,9 @@
 """Replaces a working path only with one that has proven better in the tunnel. This module does no I/O.
 
-A *trial* starts if a path in use loses packets, or if a preferred path answers after an earlier failure. It *screens*
-all candidates with checks, and then *tests* the best one with probes through the tunnel. A failed test loses packets,
-so that kind of path is avoided ever longer. A failed screening loses none, but sends hundreds of checks. So its
-repetitions become ever rarer too, until something changes.
+A *trial* starts if a signal arrives while either end sees heavy loss, or if a preferred path answers and has to prove
+itself. It *screens* all candidates with checks, and then *tests* the best one with probes through the tunnel. A failed
+test loses packets, so that kind of path is avoided ever longer. A failed screening loses none, but sends hundreds of
+checks. So its repetitions become ever rarer too, until something changes.
 
 This module acts. `trial_protocol` decides what each end does next, `screening` evaluates the checks, and `choice` picks
 the candidate.

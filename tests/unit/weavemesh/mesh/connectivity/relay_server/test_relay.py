@@ -80,7 +80,7 @@ def test_an_old_allocation_that_was_never_used_starts_no_path(relay):
 
 
 def test_an_end_that_takes_another_port_of_the_relay_keeps_the_earlier_one():
-    """Agents of release 0.1.0 move to another relay port whenever the other end restarts."""
+    """WireGuard goes on sending to the earlier port until its endpoint has been changed."""
     relay = forwarding_relay()
     next_port = Endpoint(LOCAL.address, LOCAL.port + 1)
     for nonce in (2, 3):

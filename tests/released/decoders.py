@@ -21,11 +21,18 @@ from weavemesh.base.types import PresharedKey
 from weavemesh.containers.cni import frame as cni
 from weavemesh.containers.multicast import model as multicast
 from weavemesh.credentials.identity import verify
-from weavemesh.mesh.connectivity import check_packet, probe_service, signaling
 from weavemesh.mesh.control.transport import framing
 from weavemesh.mesh.directory import document as directory
 from weavemesh.mesh.peers.summary import Summary
 from weavemesh.operations.check import messages as check
+
+try:
+    from weavemesh.mesh.connectivity.datagrams import check_packet
+    from weavemesh.mesh.connectivity.finding import signaling
+    from weavemesh.mesh.connectivity.probing import probe_service
+except ModuleNotFoundError:
+    # Release 0.6.0 has these modules in one directory.
+    from weavemesh.mesh.connectivity import check_packet, probe_service, signaling
 
 UNIVERSE = Block(0x0A200000, 12)
 KEY = check_packet.CheckKey.of(PresharedKey(bytes(32)))
@@ -47,6 +54,20 @@ def _revision(content: bytes) -> object:
     return read, read.tag, read.content(), read.is_authentic()
 
 
+def _signal(content: bytes) -> object:
+    """Releases up to 0.6.0 have recorded a signal with its flags packed into its values, as on the wire."""
+    read = plain(signaling.decode_signal(content))
+    if "carrier" in read:
+        return read
+    has_loss = "loss" in msgspec.msgpack.decode(content)
+    share = read["heavy_loss"]["share"] if read["heavy_loss"] else 0.0
+    return read | {
+        "relays": [[name, 10 * distance["stream_legs"] + distance["rtt_s"]] for name, distance in read["relays"]],
+        "loss": share if has_loss else None,
+        "carrier": (read["path_label"] or "") if read["needs_trials"] else None,
+    }
+
+
 DECODERS: Mapping[str, Callable[[bytes], object]] = {
     "frame": wire.decode,
     "record": _record,
@@ -63,7 +84,7 @@ DECODERS: Mapping[str, Callable[[bytes], object]] = {
     "statement": lambda content: ring_wire.decode_statement(content, UNIVERSE),
     "block": lambda content: ring_wire.decode_message(content, UNIVERSE),
     "votes": votes.decode_votes,
-    "signal": signaling.decode_signal,
+    "signal": _signal,
     "check": lambda content: check_packet.decode(content, KEY),
     "probe": probe_service.encode_padded_response,
     "answer-to-probe": probe_service.answered_nonce,

@@ -11,9 +11,9 @@ from tests.simulation.path_simulator import PORT, RELAY_PORTS, PathHost, PathsAn
 from tests.toolkit.nat import NatKind
 from weavemesh.base.types import Endpoint
 from weavemesh.mesh.connectivity import events
-from weavemesh.mesh.connectivity.path_mtu import SendProbe
-from weavemesh.mesh.connectivity.relay import PAIRS_MAX, AllocationAnswer, AllocationRequested, End
-from weavemesh.mesh.connectivity.tunnel_prober import PathSet, ProbeAnswered
+from weavemesh.mesh.connectivity.probing.path_mtu import SendProbe
+from weavemesh.mesh.connectivity.probing.tunnel_prober import PathSet, ProbeAnswered
+from weavemesh.mesh.connectivity.relay_server.relay import PAIRS_MAX, AllocationAnswer, AllocationRequested, End
 from weavemesh.mesh.peers.peer import PathPeer
 
 MALLORY = IPv4Address("203.0.113.1")
@@ -95,7 +95,7 @@ class LiarSimulator(PathSimulator):
                 host.device[peer] = Tunnel(endpoint)
                 if send_keepalive:
                     host.core.prober.receive(PathSet(peer, endpoint), self.now)
-            case events.SendSignal(peer=peer) | AllocationAnswer(peer=peer) if is_ghost(peer):
+            case events.SendSignal(peer) | events.OpenStream(peer) | AllocationAnswer(peer=peer) if is_ghost(peer):
                 pass
             case _:
                 super().perform(host, output)
@@ -109,7 +109,8 @@ class LiarSimulator(PathSimulator):
             self.at(self.now + self._lies.answer_after_s, partial(self.feed, host, answer))
 
     def _signal(self, host: PathHost) -> None:
-        signal = events.SignalMessage((), ((self.hosts[0].name, 0.001),), (), has_no_path=True, wants_reply=True)
+        relays = ((self.hosts[0].name, events.RelayDistance(0.001)),)
+        signal = events.SignalMessage((), relays, (), has_no_path=True, wants_reply=True)
         self.feed(host, events.SignalReceived(self.rng.choice(self._ghosts), signal))
 
     def _request_allocations(self, relay: PathHost) -> None:

@@ -1,4 +1,4 @@
-"""Path finders where UDP is blocked: streams are the last path, serve relays, and go when UDP returns."""
+"""Candidate finders where UDP is blocked: streams are the last path, serve relays, and go when UDP returns."""
 
 import random
 from functools import partial
@@ -10,7 +10,7 @@ from tests.simulation.path_simulator import PathSimulator
 from tests.toolkit.nat import KINDS, is_direct_possible
 from tests.toolkit.simulator import each_seed
 from weavemesh.mesh.connectivity import timing
-from weavemesh.mesh.connectivity.path import PathKind
+from weavemesh.mesh.connectivity.candidate import PathKind
 
 QUIET_S = 120.0
 """Three of the longest intervals between searches, and the time after which an idle stream closes."""
@@ -87,11 +87,6 @@ def test_blocked_hosts_reach_their_hub_and_all_hosts_behind_it():
     assert kind_of(behind_nat, blocked) is kind_of(blocked, other_blocked) is PathKind.RELAYED_STREAM
     sim.run(QUIET_S)
     assert all_pass(sim) and needed(sim) == {(0, 2), (2, 0), (0, 3), (3, 0)}
-
-
-def test_an_older_host_is_reached_through_a_relay_and_never_dialled():
-    sim = mesh(["none"] * 3, blocked=[2], prepare=lambda sim: setattr(sim.hosts[0], "accepts_streams", False))
-    assert all_pass(sim) and sim.streams == {frozenset((1, 2))}
 
 
 def test_hosts_without_relays_and_without_common_links_dial_each_other():

@@ -17,7 +17,7 @@
 # make dist             builds the wheel, the sdist and the wheel of the plugin for kubectl in dist/
 # make deb              builds the Debian package in dist/
 # make box              builds the Vagrant box and the Debian package in dist/, for the demo in deploy/vagrant
-# make release          makes dist/release with all of these, for a web server (URL, KEY, VERSION, IMAGE: docs/guides/automation.md)
+# make release          makes dist/release with all of these, for a web server (URL, KEY, VERSION, IMAGE: docs/guides/own-release.md)
 # make docs             generates docs/reference from the code
 # make golden           writes the listings of three typical hosts in tests/golden
 # make screenshots      takes the pictures in docs/images with Chromium

@@ -30,7 +30,7 @@ COMMANDS = """\
 # Commands
 
 `weavemesh help COMMAND` shows the same text. Most commands need root. All take `--run-dir` to choose the agent and
-[`--on`](../guides/troubleshooting.md#which-commands-run-where) to run on one or several other hosts, and
+[`--on`](../guides/other-hosts.md#which-commands-run-where) to run on one or several other hosts, and
 [most](json.md) take `--json`.
 
 The exit status is 0 if all is well, 1 if there is a problem, 2 for a usage error, and 3 if no agent is running.

@@ -1,4 +1,4 @@
-# The agent of this host: docs/guides/install.md. Its options are in /etc/weavemesh/options.
+# The agent of this host: docs/guides/container-hosts.md. Its options are in /etc/weavemesh/options.
 services:
   weavemesh:
     image: localhost/weavemesh:current

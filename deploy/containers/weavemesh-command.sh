@@ -1,5 +1,5 @@
 #!/bin/sh
-# The command `weavemesh` for a host that runs only containers: docs/guides/install.md.
+# The command `weavemesh` for a host that runs only containers: docs/guides/container-hosts.md.
 #
 # It runs each command in a new container. That container cannot start or stop the agent's container, so it asks this
 # script through two pipes (weavemesh/linux/container_host.py).
@@ -94,7 +94,7 @@ for engine in $engines; do
     errors="$errors$engine: $(echo "$id" | tail -n 1); " id=
 done
 [ -n "$id" ] || fail "${errors}this command needs $(echo "$engines" | sed 's/ / or /') with the image $image:" \
-    "see docs/guides/install.md#container-only-hosts"
+    "see docs/guides/container-hosts.md"
 
 (umask 077; mkdir -p /etc/weavemesh /var/lib/weavemesh /var/lib/cni)
 if [ "${1-} ${2-}" = "cni install" ]; then mkdir -p /opt/cni/bin /etc/cni/net.d; fi

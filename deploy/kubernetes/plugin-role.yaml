@@ -1,4 +1,4 @@
-# What a user of `kubectl weavemesh` needs (docs/guides/troubleshooting.md). It gives nothing to anybody until you bind it:
+# What a user of `kubectl weavemesh` needs (docs/guides/other-hosts.md). It gives nothing to anybody until you bind it:
 #   kubectl -n weavemesh create rolebinding weavemesh-plugin --role weavemesh-plugin --user alice
 # It amounts to root on all nodes: it runs any command in the agents' pods, which can write programs that the nodes run.
 apiVersion: rbac.authorization.k8s.io/v1

@@ -12,7 +12,7 @@ try_key() {
     if [ -z "${GPG_TTY:-}" ] && [ -t 0 ]; then GPG_TTY=$(tty) && export GPG_TTY; fi
     gpg --list-secret-keys -- "$KEY" >/dev/null 2>&1 ||
         fail "gpg has no secret key '$KEY' in $(gpgconf --list-dirs homedir). \`gpg --list-secret-keys\` lists the keys," \
-            "GNUPGHOME names another folder, and docs/guides/automation.md says how to make a key"
+            "GNUPGHOME names another folder, and docs/guides/own-release.md says how to make a key"
     echo trial | gpg --local-user "$KEY" --sign >"$work/trial" ||
         fail "the key '$KEY' cannot sign, see above. Give its passphrase in a terminal, extend it if it has expired" \
             "(\`gpg --quick-set-expire\`), or name another key"

@@ -57,7 +57,7 @@ def join(east, west):
     for mesh in (first, second):
         corefile = mesh.cluster.kubeadm.corefile()
         mesh.cluster.kubeadm.write_corefile(
-            f"{corefile}\n{blocks('docs/guides/dns-and-multicast.md', 'Kubernetes')[0].text}"
+            f"{corefile}\n{blocks('docs/guides/dns.md', 'Kubernetes')[0].text}"
         )
         mesh.install()
         mesh.wait()

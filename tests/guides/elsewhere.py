@@ -30,7 +30,7 @@ ELSEWHERE: Final[Mapping[str, Mapping[str, Mapping[str, tuple[int, ...]]]]] = {
         "docs/start/hosts.md": {"Install": (1,), "Create the mesh": (1,)},
     },
     "tests/platforms/test_container_hosts.py": {
-        "docs/guides/install.md": {
+        "docs/guides/container-hosts.md": {
             "Load the image": (1,),
             "Install the command": (1,),
             "The secret and the options": (1, 2),
@@ -54,7 +54,7 @@ ELSEWHERE: Final[Mapping[str, Mapping[str, Mapping[str, tuple[int, ...]]]]] = {
         "docs/guides/automation.md": {"cloud-init": (1,), "Autoscaling": (1,), "Ansible": (1, 2)}
     },
     "tests/platforms/test_release.py": {
-        "docs/guides/automation.md": {
+        "docs/guides/own-release.md": {
             "Build a release": (1,),
             "Verify a release": (1,),
             "Use a release with pip or Helm": (1,),
@@ -66,7 +66,7 @@ ELSEWHERE: Final[Mapping[str, Mapping[str, Mapping[str, tuple[int, ...]]]]] = {
     ".ci/run": {"README.md": {"weavemesh": (1,)}},
     # make test-system
     "tests/guides/test_home_and_office.py": {
-        "docs/guides/routes.md": {"Names for a home or an office": (1, 2)},
+        "docs/guides/dns.md": {"Names for a home or an office": (1, 2)},
         "docs/guides/devices.md": {"The internet through your host": (1,)},
     },
     "tests/guides/test_containers.py": {"docs/guides/self-hosting.md": {"nginx in a Compose project": (1,)}},
@@ -129,15 +129,15 @@ ELSEWHERE: Final[Mapping[str, Mapping[str, Mapping[str, tuple[int, ...]]]]] = {
             "Rotate the secret": (1,),
             "Leave": (1,),
         },
-        "docs/guides/dns-and-multicast.md": {"Kubernetes": (1,), "Reverse names in Kubernetes": (1,)},
+        "docs/guides/dns.md": {"Kubernetes": (1,), "Reverse names in Kubernetes": (1,)},
     },
     "tests/kubernetes/test_helm.py": {"docs/guides/kubernetes.md": {"Flux and Argo CD": (1,)}},
     "tests/kubernetes/test_mesh_file.py": {"docs/guides/mesh-file.md": {"Kubernetes": (1, 2)}},
     "tests/kubernetes/test_plugin.py": {
-        "docs/guides/troubleshooting.md": {"Use the kubectl plugin": (1,), "Grant access to the plugin": (1,)},
+        "docs/guides/other-hosts.md": {"Use the kubectl plugin": (1,), "Grant access to the plugin": (1,)},
     },
     "tests/kubernetes/test_policy.py": {"docs/guides/network-policy.md": {"Nodes": (1,)}},
-    "tests/kubernetes/test_reset.py": {"docs/guides/clusters.md": {"Reset a node": (1,)}},
+    "tests/kubernetes/test_reset.py": {"docs/guides/nodes.md": {"Reset a node": (1,)}},
     "tests/kubernetes/test_smoke.py": {"docs/guides/kubernetes-distributions.md": {"k3s": (1,)}},
     "tests/kubernetes/test_cloud_recipe.py": {"docs/guides/kubernetes.md": {"Cloud machines": (1, 2, 3)}},
     "tests/kubernetes/test_cloud_same_range.py": {
@@ -180,7 +180,7 @@ ELSEWHERE: Final[Mapping[str, Mapping[str, Mapping[str, tuple[int, ...]]]]] = {
         # Nor do they have the Prometheus Operator, and Debian's Prometheus cannot discover pods.
         "docs/guides/monitoring.md": {"Prometheus on Kubernetes": (1, 2, 3)},
         # Debian has no Hazelcast.
-        "docs/guides/dns-and-multicast.md": {"Hazelcast": (1,)},
+        "docs/guides/multicast.md": {"Hazelcast": (1,)},
     },
 }
 """Where they are tried, their page, the heading above them, and their numbers under this heading."""

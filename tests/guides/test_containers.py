@@ -126,7 +126,7 @@ def test_the_block_for_compose(guide, dockers, mesh):
     dockers[0]("rm", "-f", "shop-api-1")
 
 
-@follows("docs/guides/dns-and-multicast.md", "Hosts")
+@follows("docs/guides/dns.md", "Hosts")
 def test_names(guide, host1):
     host1.add_container("web")
     guide.repeat("dig")

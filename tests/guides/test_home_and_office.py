@@ -23,7 +23,7 @@ from tests.toolkit.skips import require
 
 pytestmark = [pytest.mark.root, pytest.mark.timeout(900)]
 
-PAGE = "docs/guides/routes.md"
+PAGE = "docs/guides/dns.md"
 HEADING = "Names for a home or an office"
 ROUTER, OFFICE_DNS, PUBLIC, PUBLIC6 = "192.0.2.3", "172.20.0.53", "203.0.113.10", "2001:db8:ffff::10"
 

@@ -19,7 +19,7 @@ from tests.toolkit.skips import require
 
 pytestmark = [pytest.mark.long, pytest.mark.root, pytest.mark.timeout(600)]
 
-PAGE = "docs/guides/dns-and-multicast.md"
+PAGE = "docs/guides/multicast.md"
 SYSTEM_PYTHON = "/usr/bin/python3"
 
 
@@ -35,7 +35,7 @@ def frames(host, file):
     return [line.split()[-1] for line in listed.splitlines() if not line.startswith("#")]
 
 
-@follows("docs/guides/dns-and-multicast.md", "A video feed")
+@follows("docs/guides/multicast.md", "A video feed")
 def test_a_video_arrives_whole_on_three_hosts(guide, hosts):
     require("ffmpeg")
     first, *others = hosts.values()
@@ -54,7 +54,7 @@ def test_a_video_arrives_whole_on_three_hosts(guide, hosts):
         assert " ".join(film) in " ".join(frames(host, "clip.ts")), host.name
 
 
-@follows("docs/guides/dns-and-multicast.md", "ROS 2")
+@follows("docs/guides/multicast.md", "ROS 2")
 def test_participants_of_dds_find_each_other(guide, mesh):
     require("ddsperf")
     host1, host2 = mesh
@@ -73,7 +73,7 @@ def test_participants_of_dds_find_each_other(guide, mesh):
             terminal.wait_for(" mean ")
 
 
-@follows("docs/guides/dns-and-multicast.md", "mDNS")
+@follows("docs/guides/multicast.md", "mDNS")
 def test_zeroconf_finds_a_service_on_another_host(guide, mesh):
     if subprocess.run([SYSTEM_PYTHON, "-c", "import zeroconf"], capture_output=True, check=False).returncode:
         pytest.skip("needs the package python3-zeroconf: see CONTRIBUTING.md")
@@ -88,7 +88,7 @@ def test_zeroconf_finds_a_service_on_another_host(guide, mesh):
         found.wait_for(f"office._ipp._tcp.local. ['{address}']")
 
 
-@follows("docs/guides/dns-and-multicast.md", "Network policies")
+@follows("docs/guides/multicast.md", "Network policies")
 def test_the_rule_allows_answers_to_a_search(guide, mesh):
     host1, host2 = mesh
     (player, _), (speaker, _) = host1.add_container("player"), host2.add_container("speaker")
@@ -112,7 +112,7 @@ def test_the_rule_allows_answers_to_a_search(guide, mesh):
         wait_until(is_answered, what="an answer")
 
 
-@follows("docs/guides/dns-and-multicast.md", "If packets do not arrive")
+@follows("docs/guides/multicast.md", "If packets do not arrive")
 def test_status_and_why(guide, mesh):
     host1, host2 = mesh
     with Member(add(guide, host2, "screen"), "239.1.1.1") as member:

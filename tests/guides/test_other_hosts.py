@@ -11,8 +11,8 @@ pytestmark = [pytest.mark.root, pytest.mark.long, pytest.mark.timeout(600)]
 
 
 @follows(
-    "docs/guides/troubleshooting.md",
-    "Run commands on other hosts",
+    "docs/guides/other-hosts.md",
+    "Over ssh",
     "From a laptop",
     "What ssh needs",
     "Which commands run where",

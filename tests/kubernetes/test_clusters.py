@@ -34,7 +34,7 @@ MOUNTED_S = 240.0
 def clusters(_can_run):
     with two_clusters() as (east, west):
         headings = ("Kubernetes", "Reverse names in Kubernetes")
-        added = "".join(blocks("docs/guides/dns-and-multicast.md", heading)[0].text for heading in headings)
+        added = "".join(blocks("docs/guides/dns.md", heading)[0].text for heading in headings)
         for cluster in (east, west):
             cluster.kubeadm.write_corefile(f"{cluster.kubeadm.corefile()}\n{added}")
         yield east, west

@@ -59,7 +59,7 @@ def mesh(cluster, tmp_path_factory):
     administrator = Administrator(cluster, tmp_path_factory.mktemp("administrator"))
     cluster.kubectl("taint", "node", "n1", f"{TAINT}:NoSchedule")
     cluster.kubeadm.write_corefile(
-        cluster.kubeadm.corefile() + blocks("docs/guides/dns-and-multicast.md", "Kubernetes")[0].text
+        cluster.kubeadm.corefile() + blocks("docs/guides/dns.md", "Kubernetes")[0].text
     )
     (apply_manifest,) = (command.line for command in blocks(DISTRIBUTIONS, "kubeadm")[0].commands())
     if cluster.installer.service_range6:

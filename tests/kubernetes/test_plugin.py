@@ -33,7 +33,7 @@ from weavemesh.cli.commands import PLUGIN_COMMANDS
 
 pytestmark = [pytest.mark.root, pytest.mark.timeout(900)]
 
-PAGE = "docs/guides/troubleshooting.md"
+PAGE = "docs/guides/other-hosts.md"
 DOMAIN = "eu.example.com"
 N1, N2, N3 = ALL = [f"n{number}.{DOMAIN}" for number in (1, 2, 3)]
 DENIED_PORT = 5432

@@ -67,7 +67,7 @@ def test_commands_for_plain_hosts_leave_the_agent_alone(mesh):
 
 def test_a_node_that_is_reset_by_the_guide_joins_as_a_new_host(cluster, mesh, administrator):
     former = peer_of(mesh, "n1")
-    (commands,) = blocks("docs/guides/clusters.md", "Reset a node")
+    (commands,) = blocks("docs/guides/nodes.md", "Reset a node")
     administrator.run(commands.text)
     wait_for_new_peers(mesh, {"n1": former})
     assert "identity.key" in cluster.nodes["n1"].machine.run("ls", f"{STATE}/former/1").stdout

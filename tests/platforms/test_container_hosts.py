@@ -1,4 +1,4 @@
-"""The agent runs from its image on hosts without Python, in each way of docs/guides/install.md."""
+"""The agent runs from its image on hosts without Python, in each way of docs/guides/container-hosts.md."""
 
 import json
 import re
@@ -17,7 +17,7 @@ from tests.toolkit.pages import blocks
 
 pytestmark = [pytest.mark.root, pytest.mark.timeout(1800)]
 
-PAGE = "docs/guides/install.md"
+PAGE = "docs/guides/container-hosts.md"
 RELEASE = "/srv/release"
 PACKAGES = "docker.io docker-cli docker-compose podman crun iptables nftables dbus iproute2 curl"
 

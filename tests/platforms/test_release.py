@@ -1,4 +1,4 @@
-"""`make release` makes a folder that works from a web server, by the commands of docs/guides/automation.md.
+"""`make release` makes a folder that works from a web server, by the commands of docs/guides/own-release.md.
 
 The tests with `refuses` in their names build nothing. The others share one release, which takes minutes.
 """
@@ -28,7 +28,7 @@ from tests.toolkit.pages import blocks
 
 pytestmark = [pytest.mark.root, pytest.mark.timeout(3600)]
 
-PAGE = "docs/guides/automation.md"
+PAGE = "docs/guides/own-release.md"
 CONTENTS = "docs/internals/releasing.md"
 VERSION, DEBIAN_VERSION, TAG = "0.9.1.dev1+g1a2b3c4", "0.9.1~dev1+g1a2b3c4", "0.9.1-dev.1.g1a2b3c4"
 """It is not the version in the source, and has characters that are special in an address."""

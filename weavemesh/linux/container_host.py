@@ -30,7 +30,7 @@ def start_agent() -> None:
     if status != 0:
         raise UserError(
             f"the agent's container does not start: {program_error(output, status=status)}",
-            remedy="set it up as in docs/guides/install.md#container-only-hosts",
+            remedy="set it up as in docs/guides/container-hosts.md",
         )
 
 

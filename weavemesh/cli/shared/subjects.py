@@ -28,7 +28,7 @@ SUBJECTS: Final = (
         ("dns", "names"),
         "Each agent resolves the hosts and containers of the whole mesh, such as web.mesh.internal, at 169.254.1.1. "
         "`weavemesh ps --all` lists the names.",
-        "guides/dns-and-multicast.md",
+        "guides/dns.md",
     ),
     Subject(
         ("mtu",),
@@ -156,7 +156,7 @@ SUBJECTS: Final = (
         ("mdns",),
         "Multicast reaches the containers of all hosts, and `weavemesh status multicast` lists the groups. The guide "
         "has a recipe for mDNS.",
-        "guides/dns-and-multicast.md",
+        "guides/multicast.md",
     ),
     Subject(
         ("k3s", "rke2", "k0s", "talos"),

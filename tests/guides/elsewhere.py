@@ -60,8 +60,10 @@ ELSEWHERE: Final[Mapping[str, Mapping[str, Mapping[str, tuple[int, ...]]]]] = {
             "Use a release with pip or Helm": (1,),
         },
     },
-    # It compares them with blocks that `make test-kubernetes` runs.
-    "tests/guides/test_coverage.py": {"README.md": {"Kubernetes across two clouds": (1, 2)}},
+    # It compares them with blocks of the guides, which other tests run.
+    "tests/guides/test_coverage.py": {
+        "README.md": {"Compose across hosts": (1,), "Kubernetes across two clouds": (1,)}
+    },
     # It runs `make test`, and a test in this folder `make demo`.
     ".ci/run": {"README.md": {"weavemesh": (1,)}},
     # make test-system

@@ -45,10 +45,17 @@ def test_the_list_names_only_blocks_and_tests_that_exist():
 def test_the_readme_installs_on_kubernetes_with_blocks_that_run_on_clusters():
     """The guide has the command for the secret only once, and the tests on clusters insert it into the recipe."""
     guide = "docs/guides/kubernetes.md"
-    manifest, secret, *_ = (block.text for block in blocks(guide, "Install"))
+    _, secret, *_ = (block.text for block in blocks(guide, "Install"))
     _, for_clouds, check = (block.text for block in blocks(guide, "Cloud machines"))
-    shown = {block.text for block in blocks("README.md", "Kubernetes across two clouds")}
-    assert shown == {manifest + secret, for_clouds + secret + check}
+    (shown,) = blocks("README.md", "Kubernetes across two clouds")
+    assert shown.text == for_clouds + secret + check
+
+
+def test_the_readme_starts_a_compose_project_as_the_guide_does():
+    _, in_guide = blocks("docs/guides/docker.md", "Compose")
+    *starting, _ = ((command.host, command.line) for command in in_guide.commands())
+    (shown,) = blocks("README.md", "Compose across hosts")
+    assert [(command.host, command.line) for command in shown.commands()] == starting
 
 
 @pytest.mark.parametrize(

@@ -56,9 +56,7 @@ def join(east, west):
     second = Mesh(west, *cloud_options(west), *joining, secret=first.secret)
     for mesh in (first, second):
         corefile = mesh.cluster.kubeadm.corefile()
-        mesh.cluster.kubeadm.write_corefile(
-            f"{corefile}\n{blocks('docs/guides/dns.md', 'Kubernetes')[0].text}"
-        )
+        mesh.cluster.kubeadm.write_corefile(f"{corefile}\n{blocks('docs/guides/dns.md', 'Kubernetes')[0].text}")
         mesh.install()
         mesh.wait()
         apply(mesh.cluster, *shop())

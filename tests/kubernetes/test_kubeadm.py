@@ -58,9 +58,7 @@ def mesh(cluster, tmp_path_factory):
     """weavemesh is installed while n1 has the taint that kubeadm gives it. CoreDNS has the block of the DNS guide."""
     administrator = Administrator(cluster, tmp_path_factory.mktemp("administrator"))
     cluster.kubectl("taint", "node", "n1", f"{TAINT}:NoSchedule")
-    cluster.kubeadm.write_corefile(
-        cluster.kubeadm.corefile() + blocks("docs/guides/dns.md", "Kubernetes")[0].text
-    )
+    cluster.kubeadm.write_corefile(cluster.kubeadm.corefile() + blocks("docs/guides/dns.md", "Kubernetes")[0].text)
     (apply_manifest,) = (command.line for command in blocks(DISTRIBUTIONS, "kubeadm")[0].commands())
     if cluster.installer.service_range6:
         (apply_manifest,) = commands_in_the_text("weavemesh manifest --ipalloc-range6")

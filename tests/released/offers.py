@@ -250,7 +250,7 @@ def complaint(kind: str, recorded: Mapping[str, Table], present: Table) -> str:
     """What is not as in these releases, and how to deprecate it instead. Empty if all is there."""
     lines = [f"{release}: {sentence}" for release, table in recorded.items() for sentence in broken(table, present)]
     advice = (
-        "A released interface stays in every later release (docs/compatibility.md). To deprecate one, "
+        "A released interface stays in every later release (docs/reference/compatibility.md). To deprecate one, "
         f"{HOW_TO_DEPRECATE[kind]}, and name its successor in CHANGELOG.md. If only the code has moved, adapt "
         "tests/released, but never the recorded files."
     )

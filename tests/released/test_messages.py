@@ -13,7 +13,7 @@ from tests.released.record import neighbour, recorded
 
 ADVICE = """\
 A message may get new fields at its end, with defaults. Any other change needs a new format or feature, which is sent
-only to peers that have announced it (docs/compatibility.md)."""
+only to peers that have announced it (docs/reference/compatibility.md)."""
 
 NOT_MESSAGEPACK = (
     "api-request", "api-answer", "directory", "groups", "services", "grant", "check", "probe", "answer-to-probe", "cni"

@@ -5,26 +5,23 @@ real interfaces, and call the same builders.
 """
 
 import tempfile
-from contextlib import asynccontextmanager, nullcontext
+from contextlib import asynccontextmanager
 from ipaddress import IPv4Address, ip_address, ip_interface, ip_network
 from pathlib import Path
 from types import SimpleNamespace
 from unittest.mock import MagicMock
 
 import pytest
-from msgspec.structs import replace
 
 from gossip import PeerName
 from tests.toolkit.waiting import let_tasks_run
 from tests.unit.weavemesh.sample_agent import ULA, forever, returning, running_agent
-from weavemesh.access.overlap.surroundings import Surroundings
-from weavemesh.access.routes.decision import HostNetworks, HostRoute
 from weavemesh.base.types import PublicKey
 from weavemesh.containers.dns import fallback, redirect
 from weavemesh.containers.multicast import reports
 from weavemesh.containers.pods.model import GATEWAY_IPV4, host_ifname
 from weavemesh.linux.firewalls.transit_table import Interfaces, Transit
-from weavemesh.linux.host import LOCAL_BRIDGES
+from weavemesh.linux.host_view import role_of
 from weavemesh.linux.netlink import rtnetlink
 from weavemesh.linux.netlink.routing_rules import RoutingRule
 from weavemesh.linux.netlink.rtnetlink import LOCAL_TABLE, MAIN_TABLE, KernelRoute
@@ -37,7 +34,7 @@ RANGE = ip_network("10.32.0.0/12")
 OWN_BLOCK = ip_network("10.32.0.0/14")
 RESOLVER = ip_address("198.51.100.53")
 MTU = 1420
-_KERNEL, _BOOT, _DEFAULT_TABLE = 2, 3, 253
+_KERNEL, _DEFAULT_TABLE = 2, 253
 _KERNEL_RULES = tuple(
     RoutingRule(version=version, priority=priority, table=table, is_ours=False)
     for version in (4, 6)
@@ -84,26 +81,27 @@ class SampleHost:
     def __init__(self, agent, addresses, routers):
         self.agent, self.services, self.config = agent, agent.services, agent.host.config
         self.pods = agent.services["PodService"].addresses
-        self.interfaces = {1: "lo"}
-        """The name of each interface, by index."""
-        self.tables, self.rules, self.routes = [], [*_KERNEL_RULES], []
-        """These are complete after `finish`."""
+        self.tables, self.rules = [], [*_KERNEL_RULES]
+        """These and `routes` are complete after `finish`."""
         self.peers = {}
         """The directory entries of each peer."""
         self._addresses = {ip_interface(text): name for name, texts in addresses.items() for text in texts}
-        self._add_own_routes(map(ip_address, routers))
-        self._answer_for_kernel()
+        self._add_own_networks(map(ip_address, routers))
+        agent.patch.setattr(rtnetlink, "in_thread", returning())
         directory, own_users = agent.host.directory, agent.host.directory.users
         agent.patch.setattr(directory, "hosts", lambda: (agent.host.identity.name, *self.peers))
         agent.patch.setattr(directory, "users", lambda peer: self.peers.get(peer) or own_users(peer))
         agent.host.peers.set_ranges({agent.host.identity.name: (OWN_BLOCK,)})
         agent.patch.setattr(agent.host.pool.allocator, "owned", lambda _: (OWN_BLOCK,))
 
+    @property
+    def interfaces(self):
+        """The name of each interface, by index."""
+        return {link.index: link.name for link in self.agent.kernel.links()}
+
     def index(self, name):
         """Return the index of an interface, which exists from now on."""
-        if name not in self.interfaces.values():
-            self.interfaces[len(self.interfaces) + 1] = name
-        return next(index for index, known in self.interfaces.items() if known == name)
+        return self.agent.kernel.add_link(name)
 
     def add_peer(self, name, block, **containers):
         """Add a peer that owns `block`, with containers that have these labels. Return its peer name."""
@@ -130,7 +128,7 @@ class SampleHost:
 
     def add_transit(self, *versions):
         """The agent has enabled forwarding in these address families."""
-        closed = Interfaces(frozenset(name for name in self._addresses.values() if not LOCAL_BRIDGES.fullmatch(name)))
+        closed = Interfaces(frozenset(name for name in self._addresses.values() if role_of(name) == "own"))
         like_docker = frozenset(name for name in self.interfaces.values() if name.startswith("br-"))
         self.tables.append(Transit(families=dict.fromkeys(versions, closed), like_docker=like_docker).table())
 
@@ -166,58 +164,16 @@ class SampleHost:
         await self.services["PodService"].wait_filtered()
         self.tables += filter(None, self.agent.tables.values())
 
-    def _add_own_routes(self, routers):
+    def _add_own_networks(self, routers):
+        kernel = self.agent.kernel
+        kernel.flush()
+        del kernel.interfaces["eth9"]
         for address, name in self._addresses.items():
-            source, metric = (address.ip, 0) if address.version == 4 else (None, 256)
-            self.routes.append(
-                KernelRoute(address.network, "unicast", MAIN_TABLE, self.index(name), source, metric, _KERNEL)
-            )
+            kernel.add_address(name, address)
         for router in routers:
-            everywhere, metric = ("0.0.0.0/0", 0) if router.version == 4 else ("::/0", 1024)
-            route = KernelRoute(ip_network(everywhere), "unicast", MAIN_TABLE, self.index("eth0"), None, metric, _BOOT)
-            self.routes.append(replace(route, gateway=router))
-        self._own_routes, self._own_interfaces = tuple(self.routes), dict(self.interfaces)
-
-    def _answer_for_kernel(self):
-        netlink = SimpleNamespace(
-            others_routes=lambda _: self._own_routes,
-            addresses=lambda: [SimpleNamespace(address=address) for address in self._addresses],
-        )
-
-        async def in_thread(function):
-            return function(netlink)
-
-        for name, stand_in in {
-            "access.overlap.service.in_thread": in_thread,
-            "access.overlap.surroundings.read": self._surroundings,
-            "access.routes.host_routes.read": self._networks,
-            "linux.internet.RouteSocket": lambda: nullcontext(netlink),
-            "linux.netlink.rtnetlink.in_thread": in_thread,
-        }.items():
-            self.agent.patch.setattr(f"weavemesh.{name}", stand_in)
-
-    def _networks(self, networks, **_):
-        routes = []
-        for route in self._own_routes:
-            name = self.interfaces[route.index]
-            is_bridge = bool(LOCAL_BRIDGES.fullmatch(name))
-            routes.append(
-                HostRoute(route.destination, name, route.gateway, is_container_bridge=is_bridge, table=route.table)
-            )
-        inside = {own.ip: name for own, name in self._addresses.items() if any(own in net for net in networks)}
-        return HostNetworks(tuple(routes), inside)
-
-    def _surroundings(self, *_, **__):
-        to_pods = (route for route in self.routes if route not in self._own_routes and route.destination.version == 4)
-        return Surroundings(
-            addresses={address.ip: name for address, name in self._addresses.items()},
-            routes=tuple(route for route in self._own_routes if route.gateway is None),
-            defaults=tuple(route for route in self._own_routes if route.gateway),
-            rules=_KERNEL_RULES,
-            to_containers=tuple(route for route in to_pods if self.interfaces[route.index].startswith("wmv")),
-            routers=tuple(route.gateway for route in self._own_routes if route.gateway),
-            names=self._own_interfaces,
-        )
+            kernel.add_route("eth0", "0.0.0.0/0" if router.version == 4 else "::/0", via=router)
+        kernel.held_rules = _KERNEL_RULES
+        self.routes = kernel.held_routes
 
     async def _plan_own_traffic(self):
         overlap = self.services["OverlapService"]

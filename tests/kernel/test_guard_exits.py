@@ -1,7 +1,10 @@
 """The guard's stored exceptions hold where they were made, and the boot form is safe in any state of the host."""
 
+import fcntl
 import socket
+import struct
 from contextlib import suppress
+from functools import partial
 from ipaddress import ip_network
 
 import pytest
@@ -9,11 +12,11 @@ from msgspec.structs import replace
 
 from tests.toolkit.lab import wait_until
 from tests.toolkit.leaks import COUNTING, PORT, leaked, leaves
-from weavemesh.access.overlap import surroundings
 from weavemesh.access.overlap.plan import Needs, plan
+from weavemesh.access.overlap.surroundings import surroundings_in
 from weavemesh.access.routes import host_routes
 from weavemesh.access.routes.decision import Facts, decide
-from weavemesh.linux.netlink.rtnetlink import RouteSocket
+from weavemesh.linux.host_view import HostViewer
 from weavemesh.linux.nftables import ruleset
 from weavemesh.mesh.guard.bypass import Bypass
 from weavemesh.mesh.guard.table import Destinations, Protected, of_routes
@@ -21,6 +24,7 @@ from weavemesh.mesh.guard.table import Destinations, Protected, of_routes
 pytestmark = pytest.mark.root
 both_forms = pytest.mark.parametrize("at_boot", [False, True])
 
+TUNSETIFF, IFF_TUN = 0x400454CA, 1
 RANGE = ip_network("10.32.0.0/12")
 GUARDED = Destinations(tunnel="wm0", ranges=(Protected(str(RANGE)),), spares_bridged=True)
 UPLINK = "ip link add eth0 up type veth peer name wire; ip link set wire up"
@@ -42,7 +46,7 @@ def install(machine, destinations, *, at_boot):
 def with_route(machine, network, *, is_gateway=False):
     """Return what the agent stores for a route to the network, where the machine is now."""
     network = ip_network(network)
-    host = machine.call(lambda: host_routes.read([network], tunnel="wm0"))
+    host = machine.call(lambda: host_routes.read(HostViewer("wm0"), [network]))
     routed = tuple(of_routes([decide(Facts(network=network, is_gateway=is_gateway), host).routed]))
     exits = {prefix: host.exits(ip_network(prefix)) for protected in routed for prefix, _ in protected.exceptions}
     return replace(GUARDED, routed=routed, exits={prefix: known for prefix, known in exits.items() if known})
@@ -99,10 +103,13 @@ def test_a_bridged_container_keeps_a_local_part_until_its_host_moves(lab, machin
 @both_forms
 def test_a_vpn_keeps_its_local_part_with_any_address(machine, at_boot):
     vpn = "ip address add 100.64.{0}.2/30 dev eth0; ip route add 172.20.1.0/24 via 100.64.{0}.1"
-    shell(machine, "ip tuntap add eth0 mode tun; ip link set eth0 up", vpn.format(1))
-    install(machine, with_route(machine, "172.20.0.0/16"), at_boot=at_boot)
-    shell(machine, FLUSH, vpn.format(2))
-    assert leaves(machine, "172.20.1.9")
+    # A TUN device has a carrier only while a process has it open.
+    with machine.call(partial(open, "/dev/net/tun", "r+b", buffering=0)) as device:
+        fcntl.ioctl(device, TUNSETIFF, struct.pack("16sH22x", b"eth0", IFF_TUN))
+        shell(machine, "ip link set eth0 up", vpn.format(1))
+        install(machine, with_route(machine, "172.20.0.0/16"), at_boot=at_boot)
+        shell(machine, FLUSH, vpn.format(2))
+        assert leaves(machine, "172.20.1.9")
 
 
 def test_every_next_hop_of_a_multipath_route_stays_usable(machine):
@@ -116,8 +123,7 @@ def test_every_next_hop_of_a_multipath_route_stays_usable(machine):
 
 def test_a_router_and_a_resolver_in_the_range_stay_behind_at_boot(machine):
     def stored():
-        with RouteSocket() as netlink:
-            host = surroundings.read(netlink, tunnel="wm0", ranges=[RANGE], gateways=())
+        host = surroundings_in(HostViewer("wm0").read("all"), ranges=[RANGE], gateways=())
         return plan(Needs(ranges=(RANGE,), resolvers=(RANGE[53],)), host).bypass
 
     def resolves():

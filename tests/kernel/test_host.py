@@ -2,36 +2,30 @@
 
 import socket
 from ipaddress import IPv4Network
-from typing import TypeVar
 
 import pytest
 
-from weavemesh.access.overlap import surroundings
 from weavemesh.access.overlap.plan import Needs, plan
+from weavemesh.access.overlap.surroundings import surroundings_in
 from weavemesh.linux import host as host_module
-from weavemesh.linux.netlink.rtnetlink import RouteSocket
+from weavemesh.linux.host_view import HostKernel, HostViewer
 
 pytestmark = pytest.mark.root
-T = TypeVar("T")
 UNIVERSE = IPv4Network("10.32.0.0/12")
 
 
-def ask(host, question):
-    def answer():
-        with RouteSocket() as netlink:
-            return question(netlink)
-
-    return host.call(answer)
+def view_of(host, routes="default"):
+    return host.call(lambda: HostViewer("wm0").read(routes))
 
 
 def overlapping(host):
-    around = ask(host, lambda netlink: surroundings.read(netlink, tunnel="wm0", ranges=[UNIVERSE], gateways=()))
+    around = surroundings_in(view_of(host, "all"), ranges=[UNIVERSE], gateways=())
     return tuple(sorted(map(around.describe, plan(Needs(ranges=(UNIVERSE,)), around).overlapping)))
 
 
 def described(host):
-    addresses = ask(host, lambda netlink: host_module.host_addresses(netlink, "wm0"))
-    return [str(address) for address in addresses], ask(host, lambda netlink: host_module.underlay_mtu(netlink, "wm0"))
+    view = view_of(host)
+    return [str(address) for address in host_module.host_addresses(view)], host_module.underlay_mtu(view)
 
 
 def test_overlapping_routes_of_other_programs_are_listed_once(host):
@@ -108,23 +102,30 @@ def test_the_addresses_of_tunnels_belong_to_no_lan(host):
     host.run("ip", "tuntap", "add", "tun0", "mode", "tun")
     host.run("ip", "address", "add", "10.8.0.2/24", "dev", "tun0")
     host.run("ip", "address", "add", "10.1.0.2/24", "dev", "eth0")
-    addresses = ask(host, lambda netlink: host_module.host_addresses(netlink, "wm0"))
-    on_lans = ask(host, lambda netlink: host_module.lan_addresses(netlink, addresses))
+    addresses = host_module.host_addresses(view_of(host))
+    on_lans = host_module.lan_addresses(view_of(host, "none"), addresses)
     assert "10.8.0.2" in map(str, addresses)
     assert [str(address) for address in on_lans if str(address).startswith("10.")] == ["10.1.0.2/24"]
 
 
-@pytest.mark.parametrize("is_new", [True, False])
-def test_a_cni_bridge_that_changes_during_the_read_is_no_network_of_the_host(machine, monkeypatch, is_new):
+@pytest.mark.parametrize("moment", ["before", "after"])
+@pytest.mark.parametrize("change", ["add", "delete"])
+def test_a_cni_bridge_that_changes_during_the_read_is_no_network_of_the_host(machine, change, moment):
     """Otherwise the host would give up its mesh address, which the bridge has too."""
     gateway = UNIVERSE[1]
-    for name, address in (("wmlan", "192.0.2.1/24"), ("wmbr0", f"{gateway}/13")):
+    for name in ("wmlan", "wmbr0"):
         machine.ip("link", "add", name, "up", "type", "bridge")
-        machine.ip("address", "add", address, "dev", name)
-    bridges, is_visible = host_module.bridges, iter([not is_new, is_new])
-    monkeypatch.setattr(host_module, "bridges", lambda *args, **kw: bridges(*args, **kw) if next(is_visible) else ())
-    around = ask(
-        machine, lambda netlink: surroundings.read(netlink, tunnel="wm0", ranges=[UNIVERSE], gateways=[gateway.packed])
-    )
+    machine.ip("address", "add", "192.0.2.1/24", "dev", "wmlan")
+    if change == "delete":
+        machine.ip("address", "add", f"{gateway}/13", "dev", "wmbr0")
+
+    class Changing(HostKernel):
+        def routes(self, networks, *, tunnel):
+            earlier = super().routes(networks, tunnel=tunnel)
+            machine.ip("address", change, f"{gateway}/13", "dev", "wmbr0")
+            return earlier if moment == "after" else super().routes(networks, tunnel=tunnel)
+
+    view = machine.call(lambda: HostViewer("wm0", kernel=Changing()).read([UNIVERSE]))
+    around = surroundings_in(view, ranges=[UNIVERSE], gateways=[gateway.packed])
     assert "wmlan" in around.addresses.values() and gateway not in around.addresses
     assert not around.bridges and not plan(Needs(ranges=(UNIVERSE,)), around).has_overlap

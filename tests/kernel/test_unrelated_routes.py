@@ -2,9 +2,11 @@
 
 import asyncio
 from ipaddress import ip_network
+from operator import attrgetter
 
 import pytest
 
+from weavemesh.linux.host_view import HostViewer
 from weavemesh.linux.netlink.host_monitor import HostWatch
 from weavemesh.linux.netlink.rtnetlink import RouteSocket
 
@@ -45,12 +47,11 @@ def test_only_related_routes_are_read(router):
         router.ip("route", "add", *route.split())
 
     def read(networks):
-        with RouteSocket() as netlink:
-            return {route.destination for route in netlink.others_routes(networks)}
+        return {route.destination for route in HostViewer("wm0").read(networks).routes}
 
     related = router.call(lambda: read(NETWORKS))
     assert related >= destinations(RELATED)
-    assert router.call(lambda: read(None)) - related == destinations(UNRELATED)
+    assert router.call(lambda: read("all")) - related == destinations(UNRELATED)
 
 
 @pytest.mark.parametrize(
@@ -85,12 +86,43 @@ def test_only_changes_of_related_routes_are_reported(router, kind, unreported, r
     router.call_async(scenario)
 
 
-def test_veths_are_told_from_other_interfaces(router):
-    router.ip("link", "add", "wm-bridge", "type", "bridge")
+def test_a_follower_hears_only_of_its_own_networks_and_outlives_the_one_that_reads_the_socket(router):
+    async def scenario():
+        viewer, heard = HostViewer("wm0"), asyncio.Queue()
+
+        def follow(name, networks):
+            return group.create_task(viewer.follow(lambda: heard.put_nowait(name), networks=lambda: networks))
+
+        async def expect(*names):
+            assert [await heard.get() for _ in names] == [*names] and heard.empty()
+
+        async with asyncio.timeout(60), asyncio.TaskGroup() as group:
+            first, second = follow("first", NETWORKS), follow("second", [ip_network("10.48.0.0/16")])
+            await expect("first", "second")
+            router.ip("route", "add", "10.48.0.0/24", "via", "192.0.2.2")
+            await expect("second")
+            router.ip("route", "add", "10.47.0.0/24", "via", "192.0.2.2")
+            await expect("first")
+            router.ip("rule", "add", "table", "7")
+            await expect("first", "second")
+            first.cancel()
+            await expect("second")
+            router.ip("route", "add", "10.48.1.0/24", "via", "192.0.2.2")
+            await expect("second")
+            second.cancel()
+
+    router.call_async(scenario)
+
+
+def test_the_details_of_a_raw_link_are_those_of_a_decoded_one(router):
+    router.ip("link", "add", "wm-bridge", "mtu", "1400", "type", "bridge")
+    router.ip("link", "set", "wm-down", "down", "master", "wm-bridge")
 
     def read():
         with RouteSocket() as netlink:
-            return netlink.veth_indexes(), {netlink.link(name).index for name in ("wm-up", "wm-down")}
+            return [(raw, netlink.link(raw.name)) for raw in netlink.raw_links()]
 
-    listed, expected = router.call(read)
-    assert listed == expected
+    pairs, details = router.call(read), attrgetter("index", "kind", "mtu", "up", "master")
+    assert [details(raw) for raw, _ in pairs] == [details(link) for _, link in pairs]
+    carriers = {raw.name: raw.has_carrier for raw, _ in pairs}
+    assert carriers.items() >= {"lo": True, "wm-up": False, "wm-down": False, "wm-bridge": False}.items()

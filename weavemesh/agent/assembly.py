@@ -23,6 +23,7 @@ from weavemesh.credentials.cluster_secret import DEFAULT_FILE
 from weavemesh.credentials.identity import Identity
 from weavemesh.credentials.key_rotation import KeyRotation
 from weavemesh.linux.firewalls.transit import TransitFilter
+from weavemesh.linux.host_view import HostViewer
 from weavemesh.linux.nftables import kernel_features
 from weavemesh.mesh.connectivity.absent_peers import AbsentPeers
 from weavemesh.mesh.connectivity.answered_peers import AnsweredPeers, read_answered
@@ -83,7 +84,10 @@ async def assemble(config: AgentConfig, stack: AsyncExitStack) -> Assembly:
         config.secret_file or DEFAULT_FILE, force=config.force_weak_secret, state_dir=config.state_dir
     )
     proxy = ProxyClient.of(config.proxy, os.environ, run_dir=config.run_dir)
-    transit = TransitFilter(config.run_dir, interface=config.interface, mesh=config.ranges, is_node=bool(config.node))
+    viewer = HostViewer(config.interface)
+    transit = TransitFilter(
+        config.run_dir, viewer=viewer, interface=config.interface, mesh=config.ranges, is_node=bool(config.node)
+    )
     kernel = await _open_kernel(config, transit, stack)
     # Probe the kernel's features in a thread now. The result is cached, so later calls do not block.
     await asyncio.to_thread(kernel_features.missing)
@@ -203,6 +207,7 @@ async def assemble(config: AgentConfig, stack: AsyncExitStack) -> Assembly:
         directory=directory,
         nodes=nodes,
         guard=guard,
+        viewer=viewer,
     )
     services = [mesh, machine, keys, targets, pool, tunnels, paths, answered, absent_peers]
     services += [directory, nodes, clusters]

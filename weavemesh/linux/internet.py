@@ -4,7 +4,7 @@ from ipaddress import ip_network
 from typing import Final
 
 from weavemesh.base.types import SPECIFIC_PREFIX_LENGTH_MIN, IPNetwork
-from weavemesh.linux.netlink.rtnetlink import RouteSocket
+from weavemesh.linux.host_view import HostView
 
 NOT_PUBLIC: Final = tuple(
     ip_network(text)
@@ -19,15 +19,10 @@ NOT_PUBLIC: Final = tuple(
 )
 
 
-def non_public_networks() -> tuple[IPNetwork, ...]:
-    """Return the private and reserved networks, plus the public networks that are directly attached to this host.
-
-    This call blocks. Raises OSError if the host's routes or addresses cannot be read.
-    """
-    with RouteSocket() as netlink:
-        unicast = (route for route in netlink.others_routes(()) if route.kind == "unicast")
-        local = {route.destination for route in unicast if route.gateway is None}
-        local |= {entry.address.network for entry in netlink.addresses()}
+def non_public_networks(view: HostView) -> tuple[IPNetwork, ...]:
+    """Return the private and reserved networks, plus the public networks that are directly attached to this host."""
+    local = {route.destination for route in view.others_routes() if route.gateway is None}
+    local |= {entry.address.network for entry in view.addresses}
     public = (
         network
         for network in local

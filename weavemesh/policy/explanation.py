@@ -16,6 +16,7 @@ from weavemesh.base.own_pod import WORKLOAD
 from weavemesh.base.types import IPAddress, IPNetwork
 from weavemesh.linux import name_lookup
 from weavemesh.linux.firewalls.iptables import DNS_SERVER
+from weavemesh.linux.host_view import HostViewer
 from weavemesh.linux.internet import NOT_PUBLIC, non_public_networks
 from weavemesh.linux.netlink import conntrack
 from weavemesh.linux.resolv_conf import has_route
@@ -84,7 +85,7 @@ class Explanation:
             client = self._endpoints.at(self._endpoints.in_mesh(client.address))
         if client.entry is not None and client.is_device and INTERNET_LABEL in client.entry.labels:
             with suppress(OSError):
-                self._closed = await asyncio.to_thread(non_public_networks)
+                self._closed = await HostViewer(None).ask(non_public_networks, routes=())
         if (name := await self._domain()) is not None:
             return await self._explain_domain(client, name)
         server = replace(await self._endpoint(self._request.server), node_labels=self._request.node_labels)

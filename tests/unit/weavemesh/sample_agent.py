@@ -4,7 +4,7 @@ import asyncio
 import errno
 import os
 from contextlib import asynccontextmanager, nullcontext
-from ipaddress import IPv6Network, ip_interface, ip_network
+from ipaddress import IPv6Network, ip_network
 from types import SimpleNamespace
 from unittest.mock import Mock
 
@@ -14,8 +14,8 @@ from msgspec.structs import replace
 from tests.toolkit.nft_evaluator import assert_verdicts
 from tests.toolkit.waiting import let_tasks_run
 from tests.unit.weavemesh import sample_host
+from tests.unit.weavemesh.fake_kernel import FakeKernel
 from tests.unit.weavemesh.sample_pool import UNIVERSE, Disk, open_pool, running
-from weavemesh.access.routes.decision import HostNetworks, HostRoute
 from weavemesh.agent.agent import build_services
 from weavemesh.base.private_file import unwritable
 from weavemesh.base.service import Service
@@ -49,6 +49,11 @@ class Tunnels(Service):
 class Agent:
     def __init__(self, patch):
         self.patch, self.guests = patch, Guests()
+        self.kernel = FakeKernel()
+        """The host's own networks."""
+        self.kernel.add_route("eth0", "192.168.1.0/24")
+        self.kernel.add_address("eth9", "203.0.113.1/24")
+        self.kernel.add_route("eth9", "2001:db8:1::/64")
         self.tables = {}
         """The nftables tables that the kernel would have, by their name without the prefix."""
         self.rejected = set()
@@ -91,17 +96,12 @@ class Agent:
 
         idle = SimpleNamespace(run=forever, changed=forever, close=list, begin=returning(), check_host=list)
         device_kernel = SimpleNamespace(apply=apply_devices, close=returning(), observe=returning())
-        link = SimpleNamespace(address=ip_interface("203.0.113.1/24"))
-        route = SimpleNamespace(destination=ip_network("2001:db8:1::/64"), kind="unicast", gateway=None)
-        netlink = SimpleNamespace(others_routes=lambda _: [route], addresses=lambda: [link])
-        lan = HostNetworks((HostRoute(ip_network("192.168.1.0/24"), "eth0"),))
         return {
             "access.devices.service.udp_port_is_taken": lambda _: False,
             "access.devices.tunnel.choose": returning(),
             "access.devices.tunnel.Kernel": lambda *_, **__: device_kernel,
             "access.devices.tunnel.DeviceTunnel._remove_interface": lambda _: apply_devices(),
             "mesh.dependencies.find": returning({}),
-            "access.routes.host_routes.read": lambda *_, **__: lan,
             "access.routes.router.GATEWAY_WAIT_S": 0,
             "containers.multicast.service.MulticastService.wait_applied": returning(),
             "containers.pods.service.exposed_address": SimpleNamespace(expose=id, hide=id),
@@ -110,7 +110,6 @@ class Agent:
             "containers.pods.service.PodRecovery": lambda *_, **__: idle,
             "containers.pods.wiring.PodWiring.repair": returning(),
             "linux.firewalls.other_firewalls.OtherFilters.run": forever,
-            "linux.internet.RouteSocket": lambda: nullcontext(netlink),
             "linux.netlink.conntrack.delete": lambda _: 0,
             "linux.netlink.host_monitor.HostWatch.open": lambda *_, **__: idle,
             "linux.nftables.kernel_features.missing": tuple,
@@ -138,7 +137,7 @@ async def running_agent(path, *, tables=(), **config):
         if not secret.exists():
             ClusterSecret.generate().write(secret)
         patch.setattr(sample_host, "AcceptedSecrets", lambda _: AcceptedSecrets.load(secret, force=False))
-        with sample_host.lone_host(path, pool=pool) as host:
+        with sample_host.lone_host(path, pool=pool, kernel=agent.kernel) as host:
             agent.host = host = replace(host, config=replace(host.config, secret_file=secret, **config))
             host.peers.own_address = ADDRESSES["host"][0]
             host.peers.set_ranges({host.identity.name: (ip_network("10.32.0.0/25"),)})

@@ -9,6 +9,7 @@ import gossip
 from ipam_crdt import Allocator, Electorate, Owner
 from tests.toolkit.memory_links import MemoryNetwork
 from tests.unit.weavemesh.directory_host import Probes
+from tests.unit.weavemesh.fake_kernel import FakeKernel
 from tests.unit.weavemesh.mesh_pair import LinkedPeer, said
 from weavemesh.api.readiness import ReadinessLog
 from weavemesh.base.state_directory import StateDirectory
@@ -16,6 +17,7 @@ from weavemesh.config.agent_config import check
 from weavemesh.config.options import Options
 from weavemesh.credentials.accepted_secrets import AcceptedSecrets
 from weavemesh.credentials.cluster_secret import ClusterSecret
+from weavemesh.linux.host_view import HostViewer
 from weavemesh.mesh.connectivity.stopped_agents import StoppedAgents
 from weavemesh.mesh.control.address_pool import AddressPool
 from weavemesh.mesh.control.membership import Membership
@@ -31,7 +33,7 @@ from weavemesh.mesh.peers.table import PeerTable
 
 
 @contextmanager
-def lone_host(path, *, pool=None):
+def lone_host(path, *, pool=None, kernel=None):
     """`path` is its state and run directory. Needs a running event loop."""
     peer = LinkedPeer(MemoryNetwork(), "one")
     peer.driver.feed(gossip.PublishSummary(b"invalid"))
@@ -71,4 +73,5 @@ def lone_host(path, *, pool=None):
             ),
             nodes=nodes,
             guard=guard,
+            viewer=HostViewer(config.interface, kernel=kernel or FakeKernel()),
         )

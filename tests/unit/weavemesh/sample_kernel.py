@@ -34,9 +34,6 @@ class SampleKernel:
         patch.setattr(NetlinkSocket, "close", lambda _: None)
         patch.setattr(NetlinkSocket, "attempt", lambda _, requests: list(map(self._perform, requests)))
         patch.setattr(RouteSocket, "link", lambda _, name: self.links.get(name))
-        patch.setattr(
-            RouteSocket, "veth_indexes", lambda _: {link.index for link in self.links.values() if link.kind == "veth"}
-        )
         patch.setattr(RouteSocket, "routes", lambda _: tuple(self.routes))
         patch.setattr(routing_rules, "read", lambda _: [])
         patch.setattr(ruleset, "tables", self.table_names)

@@ -2,7 +2,6 @@
 
 import asyncio
 from collections.abc import Collection
-from contextlib import closing
 from ipaddress import IPv4Address
 from typing import Final
 
@@ -17,7 +16,6 @@ from weavemesh.linux import claims
 from weavemesh.linux.codes import TUNNEL_DEVICE_FAILED
 from weavemesh.linux.failures import problem_of
 from weavemesh.linux.internet import non_public_networks
-from weavemesh.linux.netlink.host_monitor import HostWatch
 from weavemesh.linux.nftables import rules as nft
 from weavemesh.linux.nftables.elements import Group, address_of, element, group_of
 from weavemesh.linux.nftables.table_guard import NftTableGuard
@@ -65,11 +63,11 @@ class DeviceFirewall:
         example when the router reconnects.
         """
         await self._internet_changed.wait_until(lambda: self._with_internet)
-        with closing(HostWatch.open(self._host.config.interface, "routes", networks=lambda: ())) as watch:
-            while True:
-                if self._with_internet:
-                    self._wake()
-                await watch.changed()
+        await self._host.viewer.follow(self._on_host_changed, networks=tuple)
+
+    def _on_host_changed(self) -> None:
+        if self._with_internet:
+            self._wake()
 
     async def apply(self, *, is_enabled: bool, with_internet: Collection[IPv4Address] = ()) -> tuple[Problem, ...]:
         """Install or remove the nftables table. Return the problems if that fails."""
@@ -109,7 +107,7 @@ class DeviceFirewall:
         )
         problems: tuple[Problem, ...] = ()
         try:
-            non_public = await asyncio.to_thread(non_public_networks) if self._with_internet else None
+            non_public = await self._host.viewer.ask(non_public_networks, routes=()) if self._with_internet else None
         except OSError as error:
             non_public, problems = None, (problem_of(TUNNEL_DEVICE_FAILED, "listing this host's networks", error),)
         chains = DeviceFilter(

@@ -3,7 +3,7 @@
 import asyncio
 import os
 from collections.abc import Collection, Iterable, Iterator, Mapping
-from contextlib import closing, suppress
+from contextlib import suppress
 from functools import partial
 from ipaddress import ip_address
 from typing import Final
@@ -27,7 +27,6 @@ from weavemesh.base.types import Endpoint, IPAddress, IPNetwork
 from weavemesh.linux import claims
 from weavemesh.linux.codes import ROUTE_FAILED
 from weavemesh.linux.failures import problem_of
-from weavemesh.linux.netlink.host_monitor import HostWatch
 from weavemesh.linux.nftables.table_guard import NftTableGuard
 from weavemesh.mesh import dependencies
 from weavemesh.mesh.directory.nodes import NodePeer
@@ -120,11 +119,11 @@ class NodeService(Service):
         )
 
     async def _watch_host(self) -> None:
-        with closing(HostWatch.open(self._config.interface, "routes", networks=lambda: self._networks)) as watch:
-            while True:
-                await watch.changed()
-                self._is_host_changed = True
-                self._reconciler.wake()
+        await self._host.viewer.follow(self._on_host_changed, networks=lambda: self._networks)
+
+    def _on_host_changed(self) -> None:
+        self._is_host_changed = True
+        self._reconciler.wake()
 
     async def _keep_looking_up(self) -> None:
         while True:
@@ -153,7 +152,7 @@ class NodeService(Service):
         return problems
 
     async def _follow_host(self) -> None:
-        self._own_networks = await asyncio.to_thread(host_routes.read, self._networks, tunnel=self._config.interface)
+        self._own_networks = await asyncio.to_thread(host_routes.read, self._host.viewer, self._networks)
 
     async def _follow_nodes(self, nodes: Mapping[str, NodeAddresses]) -> None:
         before = self._saved or saved.Saved(nodes={})

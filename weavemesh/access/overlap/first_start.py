@@ -7,15 +7,15 @@ from functools import partial
 from ipaddress import IPv4Network, ip_network
 from typing import Final
 
-from weavemesh.access.overlap import surroundings
 from weavemesh.access.overlap.report import bridge_problem
-from weavemesh.access.overlap.surroundings import Surroundings
+from weavemesh.access.overlap.surroundings import Surroundings, surroundings_in
 from weavemesh.base import state_files
 from weavemesh.base.errors import UserError
 from weavemesh.base.types import IPNetwork, overlap, within
 from weavemesh.config.agent_config import AgentConfig
 from weavemesh.containers.pods.delegated import stored_gateways
 from weavemesh.linux.host import tunnel_device
+from weavemesh.linux.host_view import HostViewer
 from weavemesh.linux.netlink.rtnetlink import in_thread
 from weavemesh.mesh import dependencies
 from weavemesh.mesh.control.codes import RANGE_OVERLAP
@@ -80,9 +80,8 @@ async def _read_if_new(config: AgentConfig) -> Surroundings | None:
         if await in_thread(partial(tunnel_device, interface=config.interface)) is not None:
             return None
         gateways = await asyncio.to_thread(stored_gateways, config.state_dir)
-        return await in_thread(
-            partial(surroundings.read, tunnel=config.interface, ranges=config.ranges, gateways=gateways)
-        )
+        reader = partial(surroundings_in, ranges=config.ranges, gateways=gateways)
+        return await HostViewer(config.interface).ask(reader, routes="all")
     return None
 
 

@@ -18,7 +18,7 @@ from weavemesh.access.routes.decision import HostNetworks, HostRoute
 from weavemesh.base.host_port import DNS_PORT
 from weavemesh.base.types import IPAddress, IPNetwork, overlap, within
 from weavemesh.linux import claims
-from weavemesh.linux.host import LOCAL_BRIDGES
+from weavemesh.linux.host_view import role_of
 from weavemesh.linux.netlink.routing_rules import RoutingRule, selectors
 from weavemesh.linux.netlink.rtnetlink import KernelRoute
 from weavemesh.mesh.guard.bypass import Bypass, Server
@@ -107,9 +107,7 @@ def plan(needs: Needs, host: Surroundings) -> Plan:
 def _addresses(host: Surroundings, ipv4_range: IPNetwork) -> Iterator[IPAddress]:
     """Yield the host's addresses at which other machines reach it, and all that lie in the range."""
     yield from (own for own in host.addresses if own in ipv4_range)
-    others = [
-        own for own, name in host.addresses.items() if own not in ipv4_range and not LOCAL_BRIDGES.fullmatch(name)
-    ]
+    others = [own for own, name in host.addresses.items() if own not in ipv4_range and role_of(name) != "containers"]
     for version in (4, 6):
         yield from [own for own in others if own.version == version][:ITEMS_MAX]
 

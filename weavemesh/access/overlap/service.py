@@ -2,16 +2,16 @@
 
 import asyncio
 from collections.abc import Iterable, Mapping
-from contextlib import closing, suppress
+from contextlib import suppress
 from functools import partial
 from ipaddress import IPv4Address, ip_address
 from typing import Final
 
-from weavemesh.access.overlap import kernel, report, surroundings
+from weavemesh.access.overlap import kernel, report
 from weavemesh.access.overlap.plan import Needs, Plan, plan
 from weavemesh.access.overlap.requests import OVERLAP, OverlapQuery
 from weavemesh.access.overlap.resolvers import Resolvers
-from weavemesh.access.overlap.surroundings import Surroundings
+from weavemesh.access.overlap.surroundings import Surroundings, surroundings_in
 from weavemesh.base import supervision
 from weavemesh.base.host_port import split_address
 from weavemesh.base.problem import Problem
@@ -23,7 +23,6 @@ from weavemesh.containers.pods.model import AttachmentSpec, WiredPod, host_ifnam
 from weavemesh.linux import tcp_sockets
 from weavemesh.linux.codes import ROUTE_FAILED
 from weavemesh.linux.failures import problem_of
-from weavemesh.linux.netlink.host_monitor import HostWatch
 from weavemesh.linux.netlink.rtnetlink import in_thread
 from weavemesh.linux.nftables import kernel_features
 from weavemesh.linux.resolv_conf import host_resolvers
@@ -116,10 +115,7 @@ class OverlapService(Service):
             self._reconciler.wake()
 
     async def _watch_host(self) -> None:
-        with closing(HostWatch.open(self._host.config.interface, "routes", networks=self._networks)) as watch:
-            while True:
-                self._reconciler.wake()
-                await watch.changed()
+        await self._host.viewer.follow(self._reconciler.wake, networks=self._networks)
 
     def _networks(self) -> tuple[IPNetwork, ...]:
         return *self._ranges, *(route.network for route in self._host.peers.routes)
@@ -182,14 +178,11 @@ class OverlapService(Service):
     async def _plan(self) -> Plan:
         """Make a plan, and hand its parts to the guard, the tunnels and the allocator."""
         host = self._host
-        tunnel = host.config.interface
         gateways = await asyncio.to_thread(stored_gateways, host.config.state_dir)
         # The plan must be for the networks whose routes were read. If they change meanwhile, another pass follows.
         ranges, routed = self._ranges, tuple(host.peers.routes)
-        networks = [route.network for route in routed]
-        around = await in_thread(
-            partial(surroundings.read, tunnel=tunnel, ranges=ranges, gateways=gateways, routed=networks)
-        )
+        networks = *ranges, *(route.network for route in routed)
+        around = await host.viewer.ask(partial(surroundings_in, ranges=ranges, gateways=gateways), routes=networks)
         needs = Needs(
             ranges=ranges,
             routed=routed,

@@ -1,16 +1,14 @@
-"""Reads the addresses and routes that this host has apart from the mesh."""
+"""Picks from a view the addresses and routes that this host has apart from the mesh. This module does no I/O."""
 
-import socket
 from collections.abc import Collection, Mapping, Sequence
 
 from msgspec import Struct
 
 from weavemesh.base.types import SPECIFIC_PREFIX_LENGTH_MIN, IPAddress, IPNetwork, within
-from weavemesh.linux import host
-from weavemesh.linux.interface_names import DEVICES_INTERFACE, POD_LINK
-from weavemesh.linux.netlink import routing_rules
+from weavemesh.linux.host import GLOBAL_SCOPE
+from weavemesh.linux.host_view import HostView
 from weavemesh.linux.netlink.routing_rules import RoutingRule
-from weavemesh.linux.netlink.rtnetlink import MAIN_TABLE, PROTOCOL, KernelRoute, RawAddress, RouteSocket
+from weavemesh.linux.netlink.rtnetlink import MAIN_TABLE, KernelRoute
 
 
 class Surroundings(Struct, frozen=True, kw_only=True):
@@ -34,50 +32,27 @@ class Surroundings(Struct, frozen=True, kw_only=True):
         return f"{route.destination} on {self.names[route.index or 0]}"
 
 
-def read(
-    netlink: RouteSocket,
-    *,
-    tunnel: str,
-    ranges: Sequence[IPNetwork],
-    gateways: Collection[bytes],
-    routed: Collection[IPNetwork] | None = None,
-) -> Surroundings:
-    """Read the surroundings. `gateways` identifies the bridges of other CNI plugins, which are part of the mesh.
-
-    If the `routed` networks are given, routes that bear neither on them nor on `ranges` are left out.
-    This function blocks. Raises OSError if a netlink request fails.
-    """
-    bridges = host.bridges(netlink, tunnel, ranges, gateways=gateways)
-    interfaces = dict(socket.if_nameindex())
-    local = {index for index, name in interfaces.items() if name in bridges or POD_LINK.fullmatch(name)}
-    ignored = tunnel, DEVICES_INTERFACE, host.IPVS
-    names = {index: name for index, name in interfaces.items() if index not in local and name not in ignored}
-
-    def is_own(raw: RawAddress) -> bool:
-        return raw.index in names and raw.scope == host.GLOBAL_SCOPE and not raw.is_transient
-
-    unicast = netlink.unicast_routes_on({*names, *local}, networks=None if routed is None else (*ranges, *routed))
-    entries = list(netlink.addresses(wanted=is_own))
-    # A CNI plugin may have given a new bridge or veth the host's mesh address since the bridges were listed. The host
-    # would take that for a collision, and give up the address.
-    bridges = host.bridges(netlink, tunnel, ranges, gateways=gateways)
-    local |= {index for index, name in names.items() if name in bridges}
-    names = {index: name for index, name in names.items() if index not in local}
-    routes = [route for route in unicast if route.index in names and route.protocol != PROTOCOL]
+def surroundings_in(view: HostView, *, ranges: Sequence[IPNetwork], gateways: Collection[bytes]) -> Surroundings:
+    """Return the surroundings. `gateways` identifies the bridges of other CNI plugins, which are part of the mesh."""
+    pods = (index for index, role in view.roles.items() if role == "pod")
+    local = {*pods, *view.cni_bridges(ranges, gateways=gateways)}
+    others = view.names(without=("tunnel", "devices", "services"))
+    names = {index: name for index, name in others.items() if index not in local}
+    routes = [route for route in view.others_routes() if route.index in names]
     defaults = [route for route in routes if route.destination.prefixlen < SPECIFIC_PREFIX_LENGTH_MIN]
-    to_containers = (route for route in unicast if route.index in local and within(route.destination, ranges[0]))
+    to_containers = (route for route in view.routes if route.index in local and within(route.destination, ranges[0]))
     uplinks = {route.index for route in defaults}
-    entries = sorted((entry for entry in entries if entry.index in names), key=lambda entry: entry.index not in uplinks)
-    addresses = {entry.address.ip: names[entry.index] for entry in entries if not entry.address.is_link_local}
-    in_range = {entry.index: entry.address.ip for entry in entries if any(entry.address.ip in mesh for mesh in ranges)}
-    links = {index: netlink.link(names[index]) for index in in_range.keys() - uplinks}
+    lasting = (entry for entry in view.addresses if entry.scope == GLOBAL_SCOPE and not entry.is_transient)
+    entries = sorted((entry for entry in lasting if entry.index in names), key=lambda entry: entry.index not in uplinks)
+    addresses = [(entry.index, entry.address.ip) for entry in entries]
+    in_range = {index: own for index, own in addresses if index not in uplinks and any(own in mesh for mesh in ranges)}
     return Surroundings(
-        addresses=addresses,
+        addresses={own: names[index] for index, own in addresses if not own.is_link_local},
         routes=tuple(route for route in routes if route.destination.prefixlen >= SPECIFIC_PREFIX_LENGTH_MIN),
         defaults=tuple(defaults),
-        rules=tuple(rule for rule in routing_rules.read(netlink) if not rule.is_ours),
+        rules=tuple(view.rules),
         to_containers=tuple(route for route in to_containers if route.table == MAIN_TABLE),
         routers=tuple(dict.fromkeys(route.gateway for route in routes if route.gateway is not None)),
         names=names,
-        bridges={link.name: in_range[index] for index, link in links.items() if link and link.kind == "bridge"},
+        bridges={names[index]: own for index, own in in_range.items() if view.links[index].kind == "bridge"},
     )

@@ -4,7 +4,6 @@ a gateway, or does neither. Other services read the result from the table of rou
 
 import asyncio
 from collections.abc import Collection, Iterable, Mapping
-from contextlib import closing, suppress
 from functools import partial
 from ipaddress import ip_address, ip_network
 from logging import INFO
@@ -26,7 +25,6 @@ from weavemesh.base.problem import Problem
 from weavemesh.base.reconciler import Reconciler
 from weavemesh.base.types import IPAddress, IPNetwork, overlap, within
 from weavemesh.linux.firewalls.other_firewalls import OtherFilters
-from weavemesh.linux.netlink.host_monitor import HostWatch
 from weavemesh.linux.resolv_conf import host_resolvers
 from weavemesh.mesh import dependencies
 from weavemesh.mesh.host import Host
@@ -71,11 +69,12 @@ class Router:
         self._signed_file = saved.RouteFile(host.folder, file=state_files.SIGNED_ROUTES)
         self._followed = networks = frozenset((*self.local, *self.signed))
         """The networks for which the host's routes are read. None is dropped, as a command may be about to add it."""
-        self._networks = host_routes.read(networks, tunnel=host.config.interface) if networks else HostNetworks()
+        self._networks = host_routes.read(host.viewer, networks) if networks else HostNetworks()
         self._resolvers = host_resolvers()
         self.statuses: dict[IPNetwork, RouteStatus] = {}
         self.problems: list[Problem] = []
         self._reconciler = Reconciler(self._reconcile, interval_s=INTERVAL_S)
+        self._host_reader = Reconciler(self._follow_host, interval_s=0.0)
         self._decide()
         for notifier in (gateways.changed, host.nodes.changed, firewalls.checked):
             notifier.watch(self._reconciler.wake)
@@ -111,9 +110,8 @@ class Router:
         await local.save_now()
         await self._host.peers.routes.changed.wait_until(lambda: self.routes)
         try:
-            await supervision.supervise(
-                self._reconciler.run, self._gateways.run, self._watch_host, self._check_safety, local.run, signed.run
-            )
+            loops = self._reconciler.run, self._gateways.run, self._watch_host, self._host_reader.run
+            await supervision.supervise(*loops, self._check_safety, local.run, signed.run)
         finally:
             await asyncio.gather(local.save_now(), signed.save_now())
 
@@ -193,19 +191,18 @@ class Router:
 
     async def _read_host(self, new: Collection[IPNetwork] = ()) -> None:
         self._followed = self._followed.union(self.routes, new)
-        self._networks = await asyncio.to_thread(host_routes.read, self._followed, tunnel=self._host.config.interface)
+        self._networks = await asyncio.to_thread(host_routes.read, self._host.viewer, self._followed)
         self._resolvers = host_resolvers()
 
     async def _watch_host(self) -> None:
-        with closing(HostWatch.open(self._host.config.interface, "routes", networks=lambda: self._followed)) as watch:
-            while True:
-                await self._read_host()
-                self._reconciler.wake()
-                has_overlap = any(problem.code == codes.ROUTE_OVERLAP.name for problem in self.problems)
-                has_moved = any(self._has_moved(network, route) for network, route in self.routes.items())
-                with suppress(TimeoutError):
-                    async with asyncio.timeout(RESYNC_S if has_overlap or has_moved else None):
-                        await watch.changed()
+        await self._host.viewer.follow(self._host_reader.wake, networks=lambda: self._followed)
+
+    async def _follow_host(self) -> None:
+        await self._read_host()
+        self._reconciler.wake()
+        has_overlap = any(problem.code == codes.ROUTE_OVERLAP.name for problem in self.problems)
+        has_moved = any(self._has_moved(network, route) for network, route in self.routes.items())
+        self._host_reader.resync_s = RESYNC_S if has_overlap or has_moved else None
 
     async def _check_safety(self) -> None:
         """Keep checking new routes until the host has joined the mesh."""

@@ -24,8 +24,8 @@ from weavemesh.linux.firewalls.accept_rules import RuleCache, Table
 from weavemesh.linux.firewalls.iptables import COMMENT, Variant, Version
 from weavemesh.linux.firewalls.needed_packets import CLIENT_PORT, Need, Packet, Traffic, prefixes
 from weavemesh.linux.host import host_addresses
+from weavemesh.linux.host_view import HostViewer
 from weavemesh.linux.interface_names import DEVICES_INTERFACE
-from weavemesh.linux.netlink.rtnetlink import RouteSocket
 from weavemesh.linux.netlink.sockets import NFGENMSG_BYTES, KernelError, NetlinkSocket, raw_attributes
 from weavemesh.linux.nftables import ruleset
 from weavemesh.linux.nftables.rules import HOOKS
@@ -173,12 +173,9 @@ def _from_devices(port: int) -> Iterator[Packet]:
 
     There is one packet for each of this host's externally reachable addresses.
     """
-    names = dict(socket.if_nameindex())
-    with RouteSocket() as netlink:
-        addresses = host_addresses(netlink, DEVICES_INTERFACE)
-        packed = {address.packed for address in addresses}
-        entries = netlink.addresses(wanted=lambda raw: raw.packed in packed)
-    for entry in entries:
+    view = HostViewer(DEVICES_INTERFACE).read("default")
+    names, packed = view.names(), {address.packed for address in host_addresses(view)}
+    for entry in (entry for entry in view.addresses if entry.packed in packed):
         if not (name := names.get(entry.index, "wm")).startswith("wm"):
             yield Packet(entry.address.ip, entry.address.ip, (CLIENT_PORT, port), in_interface=name)
 

@@ -1,25 +1,24 @@
 """Drops transit traffic wherever the agent has enabled forwarding, and follows the host's interfaces for that."""
 
 import asyncio
-import re
-import socket
 from collections.abc import Iterable, Mapping, Sequence
-from contextlib import closing
 from pathlib import Path
 from typing import Final
+
+from msgspec.structs import replace
 
 from weavemesh.base import supervision
 from weavemesh.base.problem import Problem
 from weavemesh.base.reconciler import Reconciler
 from weavemesh.base.service import Service
 from weavemesh.base.types import IPNetwork
-from weavemesh.linux import claims, codes, host, original_settings
+from weavemesh.linux import claims, codes, original_settings
 from weavemesh.linux.failures import problem_of
 from weavemesh.linux.firewalls import transit_table
 from weavemesh.linux.firewalls.transit_table import Interfaces, Transit
-from weavemesh.linux.interface_names import DEVICES_INTERFACE, POD_LINK
-from weavemesh.linux.netlink.host_monitor import HostWatch
-from weavemesh.linux.netlink.rtnetlink import Link, RouteSocket
+from weavemesh.linux.host_view import HostView, HostViewer, Role, role_of
+from weavemesh.linux.interface_names import DEVICES_INTERFACE
+from weavemesh.linux.netlink.rtnetlink import RawLink
 from weavemesh.linux.nftables import kernel_features as features
 from weavemesh.linux.nftables.table_guard import NftTableGuard
 from weavemesh.linux.original_settings import Enabled
@@ -32,13 +31,17 @@ PASS_INTERVAL_S: Final = 0.5
 
 _NIC_KINDS: Final = ("", "bond", "team", "vlan", "dsa", "ipoib")
 """Link types that lead to a physical network. They are closed even if they appear later, as a USB adapter does."""
-_LIBVIRT_BRIDGE: Final = re.compile(r"virbr\d+")
+_NEED_FORWARDING: Final[tuple[Role, ...]] = ("pod", "containers", "guests")
+"""The roles of the interfaces that lead to containers or guests, whose software would have enabled forwarding."""
 
 
 class TransitFilter(Service):
     """Maintains the table of `transit_table`, which stays in the kernel until `weavemesh down`."""
 
-    def __init__(self, run_dir: Path, *, interface: str, mesh: Sequence[IPNetwork], is_node: bool) -> None:
+    def __init__(
+        self, run_dir: Path, *, viewer: HostViewer, interface: str, mesh: Sequence[IPNetwork], is_node: bool
+    ) -> None:
+        self._viewer = viewer
         self._run_dir, self._interface, self._mesh, self._is_node = run_dir, interface, mesh, is_node
         self._table = NftTableGuard(claims.TRANSIT)
         self._reconciler = Reconciler(self._reconcile, interval_s=PASS_INTERVAL_S)
@@ -79,11 +82,11 @@ class TransitFilter(Service):
         return await self._table.wait_attempted() or not self.rules.families
 
     async def _follow_host(self) -> None:
-        with closing(HostWatch.open(self._interface, "routes", networks=lambda: self._mesh)) as watch:
-            while True:
-                if self._enabled:
-                    self._reconciler.wake()
-                await watch.changed()
+        await self._viewer.follow(self._on_host_changed, networks=lambda: self._mesh)
+
+    def _on_host_changed(self) -> None:
+        if self._enabled:
+            self._reconciler.wake()
 
     async def _poll(self) -> None:
         while True:
@@ -107,28 +110,32 @@ class TransitFilter(Service):
         return ()
 
     def _read_interfaces(self) -> Transit:
-        with RouteSocket() as netlink:
-            ours = {"lo", self._interface, DEVICES_INTERFACE, *host.bridges(netlink, self._interface, self._mesh)}
-            others = {
-                index: name for index, name in socket.if_nameindex() if name not in ours and not _needs_forwarding(name)
-            }
-            # A veth that came later is never closed, and a host can have thousands.
-            skipped = netlink.veth_indexes().difference(*(enabled.interfaces for enabled in self._enabled.values()))
-            names = (name for index, name in others.items() if index not in skipped)
-            links = [link for link in map(netlink.link, names) if link is not None]
-        families = {}
-        for version, enabled in self._enabled.items():
-            own = {name for name in _own_interfaces(enabled, links) - ours if not _needs_forwarding(name)}
-            families[version] = Interfaces(frozenset(own - enabled.forwarding), enabled.forwarding)
-        closed = {name for family in families.values() for name in family.closed}
-        return Transit(
-            tunnel=self._interface,
-            families=families,
-            bridges=frozenset(link.name for link in links if link.kind == "bridge" and link.name in closed),
-            like_docker=frozenset(name for name in (*others.values(), *ours) if name.startswith("br-")),
-            has_conntrack=features.has(features.CT),
-            has_counters=features.has(features.COUNTER),
-        )
+        view = self._viewer.read("none")
+        # Only the bridges of other CNI plugins depend on routes, and most hosts have no such bridge.
+        if view.cni_bridges(self._mesh):
+            view = self._viewer.read("default")
+        rules = transit_in(view, self._enabled, tunnel=self._interface, mesh=self._mesh)
+        return replace(rules, has_conntrack=features.has(features.CT), has_counters=features.has(features.COUNTER))
+
+
+def transit_in(view: HostView, enabled: Mapping[int, Enabled], *, tunnel: str, mesh: Sequence[IPNetwork]) -> Transit:
+    """Return the interfaces that must not forward, for each IP version in which the agent has `enabled` forwarding."""
+    ours = {"lo", tunnel, DEVICES_INTERFACE, *view.cni_bridges(mesh).values()}
+    links = [view.links[index] for index, name in view.names(without=_NEED_FORWARDING).items() if name not in ours]
+    # A veth that came later is never closed, and a host can have thousands.
+    earlier = {index for state in enabled.values() for index in state.interfaces}
+    closable = [link for link in links if link.index in earlier or link.kind != "veth"]
+    families = {}
+    for version, state in enabled.items():
+        own = {name for name in _own_interfaces(state, closable) - ours if role_of(name) not in _NEED_FORWARDING}
+        families[version] = Interfaces(frozenset(own - state.forwarding), state.forwarding)
+    closed = {name for family in families.values() for name in family.closed}
+    return Transit(
+        tunnel=tunnel,
+        families=families,
+        bridges=frozenset(link.name for link in closable if link.name in closed and link.kind == "bridge"),
+        like_docker=frozenset(name for name in (*ours, *(link.name for link in links)) if name.startswith("br-")),
+    )
 
 
 def remedy(*versions: int) -> str:
@@ -137,12 +144,7 @@ def remedy(*versions: int) -> str:
     return f"to make it a router, add {lines} to a file in /etc/sysctl.d"
 
 
-def _needs_forwarding(name: str) -> bool:
-    """Return whether an interface leads to containers or guests, whose software would have enabled forwarding."""
-    return any(pattern.fullmatch(name) for pattern in (POD_LINK, host.LOCAL_BRIDGES, _LIBVIRT_BRIDGE))
-
-
-def _own_interfaces(enabled: Enabled, links: Sequence[Link]) -> set[str]:
+def _own_interfaces(enabled: Enabled, links: Sequence[RawLink]) -> set[str]:
     """Return the earlier and current names of the interfaces that the host had, and of those that take their place."""
     own = [link for link in links if link.index in enabled.interfaces or link.kind in _NIC_KINDS]
     # An address moves to the bridge that its interface joins.

@@ -70,8 +70,10 @@ class HostWatch:
         self._kind = kind
         self._networks = networks
         self._concerns = concerning(None)
-        self._index = _index_of(interface)
+        self._index = index_of(interface)
         self._returned_at: float | None = None
+        self._reported: list[RawMessage] | None = None
+        """The notifications of the last reported change, or None if the kernel has dropped some."""
         self.by: str | None = None
         """Name of the process that made the last reported change. None if it has exited or did not use netlink."""
 
@@ -110,25 +112,33 @@ class HostWatch:
                 self._returned_at = loop.time()
                 return
 
+    def bears_on(self, networks: Collection[IPNetwork]) -> bool:
+        """Return whether the last change would also have been reported for only these of the watched networks."""
+        if self._reported is None:
+            return True
+        self._concerns = concerning(networks)
+        return any(self._kind in self._kinds(message, self._index) for message in self._reported)
+
     def close(self) -> None:
         """Stop watching for changes and close the netlink socket."""
         self._socket.close()
 
     def _has_changed(self) -> bool:
         """Read all pending netlink notifications, and return whether any is of the kind that was passed to `open`."""
-        before, self._index = self._index, _index_of(self._interface)
-        self.by, has_changed = None, False
+        before, self._index = self._index, index_of(self._interface)
         self._concerns = concerning(self._networks())
+        reported: list[RawMessage] = []
         try:
             while True:
-                for message in raw_messages(self._socket.recv(_RECEIVE_BYTES)):
-                    if not has_changed and self._kind in self._kinds(message, before):
-                        self.by, has_changed = _process_name(message.port), True
+                messages = raw_messages(self._socket.recv(_RECEIVE_BYTES))
+                reported += (message for message in messages if self._kind in self._kinds(message, before))
         except BlockingIOError:
-            return has_changed
+            self._reported = reported
         # ENOBUFS means that the kernel dropped notifications, so anything may have changed.
         except OSError:
-            return True
+            self._reported = None
+        self.by = _process_name(reported[0].port) if reported else None
+        return self._reported != []
 
     def _kinds(self, message: RawMessage, index_before: int) -> Iterator[Kind]:
         if message.kind not in (rtnl.RTM_NEWROUTE, rtnl.RTM_DELROUTE):
@@ -192,7 +202,7 @@ class HostWatch:
             pass
 
 
-def _index_of(interface: str) -> int:
+def index_of(interface: str) -> int:
     """Return the index of an interface, or -1 if it does not exist. The kernel does not reuse indexes."""
     try:
         return socket.if_nametoindex(interface)

@@ -5,6 +5,7 @@ pyroute2 silently ignores unknown attribute names, so each function is tested in
 
 import asyncio
 import errno
+import os
 import socket
 import struct
 import sys
@@ -51,14 +52,14 @@ _KINDS: Final[dict[int, RouteKind]] = {
 }
 _NUMBERS: Final = {name: number for number, name in _KINDS.items()}
 _SCOPE_UNIVERSE, _SCOPE_LINK, _SCOPE_HOST, _SCOPE_ANY = 0, 253, 254, 255
-_UP: Final = 0x1  # IFF_UP
+_UP, _CARRIER = 0x1, 0x10000  # IFF_UP, IFF_LOWER_UP
 _SKIP_STATISTICS: Final = 8  # RTEXT_FILTER_SKIP_STATS
 _NO_LINK_LOCAL: Final = 1  # IN6_ADDR_GEN_MODE_NONE
 _TEMPORARY, _NODAD, _DEPRECATED, _TENTATIVE = 0x01, 0x02, 0x20, 0x40  # IFA_F_*
 _ONLINK, _CLONED = 0x4, 0x200  # RTNH_F_ONLINK, RTM_F_CLONED
 _PERMANENT: Final = 0x80  # NUD_PERMANENT
-_LINK_HEADER: Final = struct.Struct("=4xi8x")  # ifinfomsg: index
-_IFLA_LINKINFO, _IFLA_INFO_KIND = 18, 1
+_LINK_HEADER: Final = struct.Struct("=4xiI4x")  # ifinfomsg: index, flags
+_IFLA_IFNAME, _IFLA_MTU, _IFLA_MASTER, _IFLA_LINKINFO, _IFLA_INFO_KIND = 3, 4, 10, 18, 1
 _ADDRESS_HEADER: Final = struct.Struct("=BBBBI")  # ifaddrmsg
 _IFA_ADDRESS, _IFA_LOCAL = 1, 2
 _RTMSG = struct.Struct("=BB2xBBBBI")
@@ -95,6 +96,29 @@ class Link(Struct, frozen=True):
     """Whether a TUN device's packets have the header that segmentation offload needs. None for other interfaces."""
 
 
+class RawLink(Struct, frozen=True):
+    """A network interface whose details are decoded on access, because a host can have thousands. See `Link`."""
+
+    index: int
+    name: str
+    up: bool
+    has_carrier: bool
+    message: memoryview
+
+    @property
+    def kind(self) -> str:
+        information = memoryview(raw_attribute(self.message, _LINK_HEADER.size, _IFLA_LINKINFO) or b"")
+        return _text(raw_attribute(information, 0, _IFLA_INFO_KIND))
+
+    @property
+    def mtu(self) -> int:
+        return _number(raw_attribute(self.message, _LINK_HEADER.size, _IFLA_MTU)) or 0
+
+    @property
+    def master(self) -> int | None:
+        return _number(raw_attribute(self.message, _LINK_HEADER.size, _IFLA_MASTER))
+
+
 class LinkAddress(Struct, frozen=True):
     """An IP address assigned to an interface."""
 
@@ -126,6 +150,14 @@ class RawAddress(Struct, frozen=True):
             if packed := raw_attribute(self.message, _ADDRESS_HEADER.size, kind):
                 return packed
         return b""
+
+    @property
+    def version(self) -> int:
+        return 4 if self.message[0] == socket.AF_INET else 6
+
+    @property
+    def address(self) -> IPInterface:
+        return ip_interface((self.packed, self.message[1]))
 
 
 class KernelRoute(Struct, frozen=True):
@@ -222,15 +254,16 @@ class RouteSocket(NetlinkSocket):
                 return None
             raise
 
-    def veth_indexes(self) -> set[int]:
-        """Return the indexes of all veths. This takes a small part of the time that `link` needs for each."""
+    def raw_links(self) -> list[RawLink]:
+        """Return all interfaces. As with if_nameindex(3), the dump is not repeated if they change meanwhile."""
         query = _link(attrs=[("IFLA_EXT_MASK", _SKIP_STATISTICS)])
-        indexes: set[int] = set()
-        for link in self.dump_raw(request("list interfaces", query, rtnl.RTM_GETLINK)):
-            information = raw_attribute(link.content, _LINK_HEADER.size, _IFLA_LINKINFO) or b""
-            if raw_attribute(memoryview(information), 0, _IFLA_INFO_KIND) == b"veth\0":
-                indexes.update(_LINK_HEADER.unpack_from(link.content))
-        return indexes
+        links = []
+        for message in self.dump_raw(request("list interfaces", query, rtnl.RTM_GETLINK), may_change=True):
+            content = message.content
+            index, flags = _LINK_HEADER.unpack_from(content)
+            name = _text(raw_attribute(content, _LINK_HEADER.size, _IFLA_IFNAME))
+            links.append(RawLink(index, name, bool(flags & _UP), bool(flags & _CARRIER), content))
+        return links
 
     def peer_of(self, link: Link) -> tuple[str, bool] | None:
         """Return the MAC address of a veth's other end and whether IPv6 is enabled there, or None if it is gone."""
@@ -327,33 +360,38 @@ class RouteSocket(NetlinkSocket):
         messages = self.dump(request("list addresses", query, rtnl.RTM_GETADDR), wanted=choose)
         return tuple(map(_decode_address, messages))
 
+    def raw_addresses(self) -> list[RawAddress]:
+        """Return the IPv4 and IPv6 addresses of all interfaces, without decoding them."""
+        addresses = []
+        for message in self.dump_raw(request("list addresses", ifaddrmsg(), rtnl.RTM_GETADDR)):
+            content = message.content
+            family, _, flags, scope, index = _ADDRESS_HEADER.unpack_from(content)
+            if family in (socket.AF_INET, socket.AF_INET6):
+                addresses.append(RawAddress(index, scope, flags, content))
+        return addresses
+
     def routes(self, *, protocol: int | None = PROTOCOL) -> tuple[KernelRoute, ...]:
         """Return the IPv4 and IPv6 routes with the given protocol number (any if None), from all tables."""
         # Filter again, because kernels before Linux 4.20 ignore the protocol in the request.
         return tuple(route for route in self._routes(protocol or 0) if protocol in (None, route.protocol))
 
-    def others_routes(self, networks: Collection[IPNetwork] | None = None) -> tuple[KernelRoute, ...]:
-        """Return the routes `concerning` the networks that weavemesh did not add, from all tables.
+    def others_routes(self) -> tuple[KernelRoute, ...]:
+        """Return the routes that weavemesh did not add, from all tables, without decoding any other routes."""
+        return tuple(self._routes(0, wanted=lambda message: message[5] != PROTOCOL))
 
-        Our own routes are skipped without being decoded, because a large mesh has many.
+    def unicast_routes(self, networks: Collection[IPNetwork] | None, *, tunnel: int) -> tuple[KernelRoute, ...]:
+        """Return the unicast routes `concerning` the networks, from all tables.
+
+        Our own routes through the interface `tunnel` are skipped without being decoded, because a large mesh has many.
         """
-        concerns = concerning(networks)
-        return tuple(self._routes(0, wanted=lambda message: message[5] != PROTOCOL and concerns(message)))
-
-    def unicast_routes_on(
-        self, indexes: Collection[int], *, networks: Collection[IPNetwork] | None
-    ) -> tuple[KernelRoute, ...]:
-        """Return the unicast routes `concerning` the networks through these interfaces, from all tables."""
         concerns = concerning(networks)
 
         def choose(message: memoryview) -> bool:
-            if not concerns(message):
+            if message[5] == PROTOCOL and _number(raw_attribute(message, _RTMSG.size, _RTA_OIF)) == tunnel:
                 return False
-            index = _number(raw_attribute(message, _RTMSG.size, _RTA_OIF))
-            return index is None or index in indexes
+            return concerns(message)
 
-        routes = self._routes(0, is_unicast=True, wanted=choose)
-        return tuple(route for route in routes if route.kind == "unicast" and route.index in indexes)
+        return tuple(route for route in self._routes(0, is_unicast=True, wanted=choose) if route.kind == "unicast")
 
     def own_routes_in(self, tables: Collection[int]) -> tuple[KernelRoute, ...]:
         """Return our routes in these tables, whose numbers are above 255, without decoding any other routes."""
@@ -806,3 +844,7 @@ def _decode_route(content: memoryview) -> KernelRoute:
 
 def _number(attribute: bytes | None) -> int | None:
     return int.from_bytes(attribute, sys.byteorder) if attribute else None
+
+
+def _text(attribute: bytes | None) -> str:
+    return os.fsdecode((attribute or b"").rstrip(b"\0"))

@@ -234,8 +234,13 @@ class NetlinkSocket:
             for message in self.dump_raw(request, wanted=lambda message: wanted(message.content))
         ]
 
-    def dump_raw(self, request: Request, *, wanted: Callable[[RawMessage], bool] = lambda _: True) -> list[RawMessage]:
-        """Run a dump request and return the undecoded messages that `wanted` accepts. Raises KernelError on failure."""
+    def dump_raw(
+        self, request: Request, *, wanted: Callable[[RawMessage], bool] = lambda _: True, may_change: bool = False
+    ) -> list[RawMessage]:
+        """Run a dump request and return the undecoded messages that `wanted` accepts. Raises KernelError on failure.
+
+        With `may_change`, the result is accepted even if the data changed during the dump.
+        """
         packed = self._pack(request, nl.NLM_F_DUMP)
         for _ in range(DUMP_ATTEMPTS):
             self._socket.send(packed)
@@ -252,7 +257,7 @@ class NetlinkSocket:
                         responses.append(message)
             if failure := _failure(request, end):
                 raise failure
-            if not is_interrupted:
+            if may_change or not is_interrupted:
                 return responses
         raise KernelError(errno.EBUSY, "this changes faster than it can be read", request.what)
 

@@ -27,8 +27,8 @@ from weavemesh.base.service import Answers, Service
 from weavemesh.base.types import Endpoint
 from weavemesh.config.agent_config import AgentConfig
 from weavemesh.linux.host import lan_addresses
+from weavemesh.linux.host_view import HostViewer
 from weavemesh.linux.netlink.host_monitor import HostWatch
-from weavemesh.linux.netlink.rtnetlink import in_thread
 from weavemesh.linux.nftables import ruleset
 from weavemesh.linux.wireguard.device import DeviceError
 from weavemesh.mesh.connectivity import events
@@ -512,7 +512,7 @@ class ConnectivityService(Service):
 
     async def _read_addresses(self) -> events.AddressesChanged:
         addresses = await self._tunnel.host_addresses()
-        on_lans = await in_thread(lambda netlink: lan_addresses(netlink, addresses))
+        on_lans = await HostViewer(self._interface).ask(lambda view: lan_addresses(view, addresses), routes="none")
         return events.AddressesChanged(addresses, on_lans)
 
     def _announce_addresses(self, change: events.AddressesChanged) -> None:

@@ -29,6 +29,7 @@ from weavemesh.base.problem import Problem
 from weavemesh.base.types import IPAddress, IPNetwork
 from weavemesh.linux import claims, codes, host
 from weavemesh.linux.failures import FAILURES, problem_of
+from weavemesh.linux.host_view import HostViewer
 from weavemesh.linux.netlink import rtnetlink
 from weavemesh.linux.netlink.rtnetlink import (
     MAIN_TABLE,
@@ -193,7 +194,7 @@ class Kernel:
 
     async def host_addresses(self) -> tuple[IPAddress, ...]:
         """Return the addresses at which other hosts may be able to reach this host, most likely first."""
-        return await in_thread(lambda netlink: host.host_addresses(netlink, self._interface))
+        return await HostViewer(self._interface).ask(host.host_addresses, routes="default")
 
     async def bridges(self, networks: Sequence[IPNetwork], *, gateways: frozenset[bytes]) -> tuple[str, ...]:
         """Return the bridges and veths of other CNI plugins (see `host.bridges`).
@@ -204,7 +205,7 @@ class Kernel:
 
     async def underlay_mtu(self) -> int:
         """Return the MTU in bytes of the underlay network that carries the tunnels."""
-        return await in_thread(lambda netlink: host.underlay_mtu(netlink, self._interface))
+        return await HostViewer(self._interface).ask(host.underlay_mtu, routes="default")
 
     def invalidate(self) -> None:
         self._is_invalid = True

@@ -18,7 +18,7 @@ from weavemesh.base.own_pod import WORKLOAD
 from weavemesh.base.problem import Problem
 from weavemesh.base.types import IPNetwork, overlap
 from weavemesh.linux import claims
-from weavemesh.linux.host import inside
+from weavemesh.linux.host_view import inside
 from weavemesh.linux.interface_names import POD_LINK
 from weavemesh.linux.netlink.rtnetlink import MAIN_TABLE, RouteSocket
 from weavemesh.linux.sysctl import FORWARDING, Settings

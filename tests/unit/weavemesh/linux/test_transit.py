@@ -9,10 +9,12 @@ from types import SimpleNamespace
 import pytest
 
 from tests.toolkit.nft_evaluator import assert_verdicts
-from tests.unit.weavemesh.sample_agent import ADDRESSES, forever
+from tests.unit.weavemesh.fake_kernel import FakeKernel
+from tests.unit.weavemesh.sample_agent import ADDRESSES
 from tests.unit.weavemesh.sample_kernel import SampleKernel
 from weavemesh.linux import original_settings, sysctl
 from weavemesh.linux.firewalls.transit import TransitFilter
+from weavemesh.linux.host_view import HostViewer
 from weavemesh.linux.netlink.rtnetlink import RouteSocket
 from weavemesh.linux.nftables.table_guard import NftTableGuard
 from weavemesh.linux.sysctl import FORWARDING
@@ -26,6 +28,8 @@ class Host(SampleKernel):
     def __init__(self, path, patch):
         super().__init__(patch)
         self.path = path
+        self.networks = FakeKernel()
+        self.networks.interfaces = self.links
         self.table = None
         self.is_rejecting = False
         self.forwarding_file = None
@@ -33,10 +37,7 @@ class Host(SampleKernel):
         """The names of the interfaces that have a route."""
         for name, kind in {"eth0": "", "eth1": "", "docker0": "bridge"}.items():
             self.add_link(name, kind)
-        idle = SimpleNamespace(changed=forever, close=list)
-        patch.setattr("weavemesh.linux.netlink.host_monitor.HostWatch.open", lambda *_, **__: idle)
         patch.setattr("weavemesh.linux.nftables.ruleset.watch", lambda *_: nullcontext())
-        patch.setattr("weavemesh.linux.host.bridges", lambda *_: ())
         patch.setattr(NftTableGuard, "_apply", self._apply)
         patch.setattr(RouteSocket, "others_routes", self._routes)
         patch.setattr(original_settings, "_forwarding_file", lambda _: self.forwarding_file)
@@ -54,7 +55,8 @@ class Host(SampleKernel):
 
     @asynccontextmanager
     async def running(self):
-        transit = TransitFilter(self.path, interface="wm0", mesh=(), is_node=False)
+        viewer = HostViewer("wm0", kernel=self.networks)
+        transit = TransitFilter(self.path, viewer=viewer, interface="wm0", mesh=(), is_node=False)
         async with asyncio.timeout(60), asyncio.TaskGroup() as group:
             task = group.create_task(transit.run())
             yield transit
@@ -91,7 +93,9 @@ async def test_a_later_network_card_is_closed_too_but_a_later_vpn_server_is_not(
         host.add_link("br0", "bridge")
         host.add_link("usb0", "", master=host.links["br0"].index)
         host.add_link("tun0", "tun")
-        await transit.ready()
+        host.networks.notify()
+        await transit._reconciler.passes.wait_until(lambda: "usb0" in transit.rules.families[4].closed)
+        await transit._table.wait_attempted()
         host.check("""
             drop   usb0 lan > eth0 internet
             drop   br0  lan > eth0 internet

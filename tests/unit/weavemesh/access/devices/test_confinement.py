@@ -68,7 +68,7 @@ async def test_a_device_reaches_neither_hosts_nor_their_lans(tmp_path, has_inter
         """)
         private = "10.255.0.1", "100.127.0.1", "168.63.129.16", "169.254.9.9", "172.31.0.1", "198.19.0.1", "64:ff9b::1"
         agent.assert_verdicts("\n".join(f"drop wmdevices laptop > eth0 {address}" for address in private))
-        agent.patch.setattr("weavemesh.linux.internet.RouteSocket", Mock(side_effect=OSError))
+        agent.kernel.error = OSError()
         agent.host.directory.withdraw("net/pod/eth0")
         before = agent.tables["devices"]
         await until(lambda: agent.tables["devices"].groups != before.groups)

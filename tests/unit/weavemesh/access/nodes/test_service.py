@@ -9,7 +9,6 @@ from tests.toolkit.nft_evaluator import assert_verdicts
 from tests.unit.weavemesh.directory_host import LIAR, OTHER
 from tests.unit.weavemesh.sample_agent import ULA, returning, running_agent
 from weavemesh.access.nodes.report import ATTACHMENT
-from weavemesh.access.routes.decision import HostNetworks
 from weavemesh.base import state_files
 from weavemesh.mesh.directory.nodes import NodePeer
 from weavemesh.mesh.directory.requests import SET_NODES, NodeAddresses, NodesRequest
@@ -31,14 +30,14 @@ def no_routing_rules(monkeypatch):
 
 
 @asynccontextmanager
-async def running_node(path, *, networks=NETWORKS, rejected=(), local=None):
+async def running_node(path, *, networks=NETWORKS, rejected=(), own=()):
     """Run the agent of the node n1, until its service for nodes is ready."""
     async with running_agent(path, node="uid/n1", node_networks=networks) as agent:
         blocks = {OTHER: (ip_network("10.32.0.128/26"),), LIAR: (ip_network("10.32.0.192/26"),)}
         agent.host.peers.set_ranges({**agent.host.peers.ranges, **blocks})
         agent.rejected.update(rejected)
-        if local:
-            agent.patch.setattr("weavemesh.access.routes.host_routes.read", lambda *_, **__: local)
+        for address in own:
+            agent.kernel.add_address("eth0", address)
         agent.start(agent.services["NodeService"])
         await agent.services["NodeService"].ready()
         yield agent
@@ -69,8 +68,8 @@ async def test_only_the_clusters_nodes_and_pods_reach_this_nodes_address(tmp_pat
     addresses = {name: (address, ULA[int(ip_address(address))]) for name, address in in_mesh.items()}
     addresses |= {"own": ("172.21.0.11", "fd21::11"), "second": ("172.21.0.50", "fd21::50")}
     addresses["neighbour"] = "172.21.0.13", "fd21::13"
-    local = HostNetworks(addresses={ip_address(text): "eth0" for text in (*addresses["own"], *addresses["second"])})
-    async with running_node(tmp_path, networks=(*NETWORKS, ip_network("fd21::/64")), local=local) as agent:
+    own = *addresses["own"], *addresses["second"]
+    async with running_node(tmp_path, networks=(*NETWORKS, ip_network("fd21::/64")), own=own) as agent:
         agent.host.nodes.restore({"n2": NodePeer(OTHER, in_mesh["node"], None)})
         own = node(agent.host.identity.name, *addresses["own"])
         await list_nodes(agent, n1=own, n2=node(OTHER, FAR), n3=node(LIAR, *addresses["neighbour"]))

@@ -6,10 +6,10 @@ from unittest.mock import AsyncMock, MagicMock, Mock
 
 import pytest
 
+from tests.unit.weavemesh.fake_kernel import FakeKernel
 from tests.unit.weavemesh.sample_host import lone_host
 from weavemesh.access.overlap import resolvers
 from weavemesh.access.overlap.service import OverlapService
-from weavemesh.access.overlap.surroundings import Surroundings
 from weavemesh.linux.tcp_sockets import Sockets
 from weavemesh.mesh.guard.bypass import Bypass, Server
 
@@ -20,23 +20,17 @@ TESTER_PORT = 40053
 @asynccontextmanager
 async def overlap_on(path, patch, *, listed=(), listeners=None, stored_ports=(), stored_resolvers=None):
     """Yield the opened service and its host, which has the address 10.32.0.7 outside the mesh and sshd at port 22."""
-
-    async def in_thread(work):
-        return work(None)
-
+    kernel = FakeKernel()
+    kernel.add_address("eth0", "10.32.0.7/32")
     stand_ins = {
-        "access.overlap.service.in_thread": in_thread,
         "access.overlap.service.host_resolvers": lambda: listed,
-        "access.overlap.surroundings.read": Mock(
-            return_value=Surroundings(addresses={ip_address("10.32.0.7"): "eth0"})
-        ),
         "access.overlap.resolvers._open": lambda: MagicMock(getsockname=lambda: ("", TESTER_PORT)),
         "linux.tcp_sockets.read": lambda **_: Sockets(listeners or {}, set()),
         "mesh.dependencies.ssh_ports": AsyncMock(return_value={22}),
     }
     for name, stand_in in stand_ins.items():
         patch.setattr(f"weavemesh.{name}", stand_in)
-    with lone_host(path) as host:
+    with lone_host(path, kernel=kernel) as host:
         host.guard.set_bypass(Bypass(ssh_ports=stored_ports), resolvers=stored_resolvers or {})
         service = OverlapService(host)
         await service.open()

@@ -8,7 +8,6 @@ import pytest
 from tests.unit.weavemesh.directory_host import LIAR, OTHER
 from tests.unit.weavemesh.sample_agent import returning, running_agent
 from weavemesh.access.routes.cluster import ClusterAddresses
-from weavemesh.access.routes.decision import HostNetworks, HostRoute
 from weavemesh.access.routes.gateways import ATTACHMENT, Gateways
 from weavemesh.access.routes.requests import ADD_ROUTE, REMOVE_ROUTE
 from weavemesh.access.routes.saved import Route
@@ -166,17 +165,15 @@ async def test_an_id_in_an_option_is_never_taken_for_a_name(tmp_path, monkeypatc
 
 
 async def test_a_host_that_has_moved_encrypts_again_what_it_needed_only_where_it_was(tmp_path):
-    def networks_in(subnet):
-        network = ip_network(subnet)
-        return HostNetworks((HostRoute(network, "eth0"), HostRoute(ip_network("0.0.0.0/0"), "eth0", network[1])))
-
     async with running_agent(tmp_path) as agent:
         routes = agent.services["RouteService"]
         needed = {ip_address("172.20.0.53"): dependencies.RESOLVER, ip_address("172.20.0.9"): dependencies.PROXY}
         agent.patch.setattr("weavemesh.mesh.dependencies.find", returning(needed))
         agent.patch.setattr("weavemesh.access.routes.router.host_resolvers", frozenset)
         for subnet, wanted in ((LAN, {"172.20.0.53", "172.20.0.9"}), ("192.168.9.0/24", {"172.20.0.9"})):
-            agent.patch.setattr("weavemesh.access.routes.host_routes.read", Mock(return_value=networks_in(subnet)))
+            agent.kernel.flush()
+            agent.kernel.add_route("eth0", subnet)
+            agent.kernel.add_route("eth0", "0.0.0.0/0", via=ip_network(subnet)[1])
             await routes._router.set_signed({ip_network(OFFICE): Route(gateways={"office": OTHER})})
             await routes._wait_applied()
             (route,) = agent.host.peers.routes

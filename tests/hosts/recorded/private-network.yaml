@@ -1,0 +1,149 @@
+links:
+- index=1 name=lo mtu=65536 up=1 has_carrier=1
+- index=2 name=eth0 kind=veth mtu=1500 up=1 has_carrier=1
+- index=3 name=eth1 kind=veth mtu=1500 up=1 has_carrier=1
+- index=4 name=eth2 kind=veth mtu=1500 up=1 has_carrier=1
+- index=5 name=wm0 kind=tun mtu=1420 up=1 has_carrier=1
+- index=6 name=wmva8f4f801f0 kind=veth mtu=1420 up=1 has_carrier=1
+addresses:
+- index=1 address=127.0.0.1/8 scope=254
+- index=2 address=192.0.2.10/24
+- index=3 address=192.168.7.1/24
+- index=5 address=10.47.240.0/32
+- index=1 address=::1/128 scope=254
+- index=2 address=2001:db8::10/64
+- index=2 address=fe80::5042:55ff:fe15:3c78/64 scope=253
+- index=3 address=fe80::8c59:7cff:feb4:92fd/64 scope=253
+- index=4 address=fd07::1/64
+- index=4 address=fe80::474:e7ff:feb7:4f60/64 scope=253
+- index=5 address=fdcc:22c2:1888::a2f:f000/128
+routes:
+- destination=0.0.0.0/0 table=6784 index=2 protocol=87 gateway=192.0.2.1
+- destination=10.47.240.1/32 table=6785 index=6 protocol=87
+- destination=0.0.0.0/0 table=254 index=2 protocol=3 gateway=192.0.2.1
+- destination=10.32.0.0/13 table=254 index=5 source=10.47.240.0 protocol=87
+- destination=10.40.0.0/14 table=254 index=5 source=10.47.240.0 protocol=87
+- destination=10.44.0.0/15 table=254 index=5 source=10.47.240.0 protocol=87
+- destination=10.46.0.0/16 table=254 index=5 source=10.47.240.0 protocol=87
+- destination=10.47.0.0/17 table=254 index=5 source=10.47.240.0 protocol=87
+- destination=10.47.128.0/18 table=254 index=5 source=10.47.240.0 protocol=87
+- destination=10.47.192.0/19 table=254 index=5 source=10.47.240.0 protocol=87
+- destination=10.47.224.0/20 table=254 index=5 source=10.47.240.0 protocol=87
+- destination=10.47.240.1/32 table=254 index=6 protocol=87
+- destination=192.0.2.0/24 table=254 index=2 source=192.0.2.10 protocol=2
+- destination=192.168.7.0/24 table=254 index=3 source=192.168.7.1 protocol=2
+- destination=2001:db8::/64 table=254 index=2 metric=256 protocol=2
+- destination=fd07::/64 table=254 index=4 metric=256 protocol=2
+- destination=fdcc:22c2:1888::a20:0/109 table=254 index=5 source=fdcc:22c2:1888::a2f:f000 metric=1024
+  protocol=87
+- destination=fdcc:22c2:1888::a28:0/110 table=254 index=5 source=fdcc:22c2:1888::a2f:f000 metric=1024
+  protocol=87
+- destination=fdcc:22c2:1888::a2c:0/111 table=254 index=5 source=fdcc:22c2:1888::a2f:f000 metric=1024
+  protocol=87
+- destination=fdcc:22c2:1888::a2e:0/112 table=254 index=5 source=fdcc:22c2:1888::a2f:f000 metric=1024
+  protocol=87
+- destination=fdcc:22c2:1888::a2f:0/113 table=254 index=5 source=fdcc:22c2:1888::a2f:f000 metric=1024
+  protocol=87
+- destination=fdcc:22c2:1888::a2f:8000/114 table=254 index=5 source=fdcc:22c2:1888::a2f:f000
+  metric=1024 protocol=87
+- destination=fdcc:22c2:1888::a2f:c000/115 table=254 index=5 source=fdcc:22c2:1888::a2f:f000
+  metric=1024 protocol=87
+- destination=fdcc:22c2:1888::a2f:e000/116 table=254 index=5 source=fdcc:22c2:1888::a2f:f000
+  metric=1024 protocol=87
+- destination=fdcc:22c2:1888::a2f:f000/128 table=254 index=5 metric=256 protocol=2
+- destination=fdcc:22c2:1888::a2f:f001/128 table=254 index=6 metric=1024 protocol=87
+- destination=fe80::/64 table=254 index=2 metric=256 protocol=2
+- destination=fe80::/64 table=254 index=3 metric=256 protocol=2
+- destination=fe80::/64 table=254 index=4 metric=256 protocol=2
+rules:
+- version=4 table=255 action=1
+- version=4 priority=32761 table=6785 action=1 source=192.0.2.10/32 is_ours=1
+- version=4 priority=32761 table=6785 action=1 source=192.168.7.1/32 is_ours=1
+- version=4 priority=32765 table=6784 action=1 source=192.168.7.1/32 destination=10.32.0.0/12
+  selectors=16:00002000,22:01 is_ours=1
+- version=4 priority=32765 table=6784 action=1 source=192.0.2.10/32 destination=10.32.0.0/12
+  selectors=16:00002000,22:11,23:44004400,24:43004300 is_ours=1
+- version=4 priority=32765 table=6784 action=1 source=192.168.7.1/32 destination=10.32.0.0/12
+  selectors=16:00002000,22:11,23:44004400,24:43004300 is_ours=1
+- version=4 priority=32765 table=6784 action=1 source=192.168.7.1/32 destination=10.32.0.0/12
+  selectors=16:00002000,22:06,23:16001600 is_ours=1
+- version=4 priority=32765 table=6784 action=1 source=192.0.2.10/32 destination=10.32.0.0/12
+  selectors=16:00002000,22:06,23:16001600 is_ours=1
+- version=4 priority=32765 table=6784 action=1 source=0.0.0.0/32 destination=10.32.0.0/12 selectors=16:00002000,22:11,23:44004400,24:43004300
+  is_ours=1
+- version=4 priority=32765 table=6784 action=1 source=192.0.2.10/32 destination=10.32.0.0/12
+  selectors=16:00002000,22:01 is_ours=1
+- version=4 priority=32766 table=254 action=1
+- version=4 priority=32767 table=253 action=1
+- version=6 table=255 action=1
+- version=6 priority=32766 table=254 action=1
+containers: []
+sources:
+- 192.0.2.10
+- 2001:db8::10
+plans:
+  advertised: 192.0.2.10 2001:db8::10 192.168.7.1 fd07::1
+  on LANs: 192.0.2.10/24 192.168.7.1/24 2001:db8::10/64 fd07::1/64
+  MTU: 1500
+  CNI bridges: ''
+  not the internet: 192.0.2.0/24 2001:db8::/64
+  transit:
+    closed for IPv4: eth0
+    closed for IPv6: eth0 eth1 eth2
+    bridges: ''
+    like Docker's: ''
+  first start:
+    addresses: 192.0.2.10%eth0 2001:db8::10%eth0 192.168.7.1%eth1 fd07::1%eth2
+    routes:
+    - 192.0.2.0/24 on eth0
+    - 192.168.7.0/24 on eth1
+    - 2001:db8::/64 on eth0
+    - fd07::/64 on eth2
+    routers: 192.0.2.1
+    bridges: ''
+  routes:
+    172.20.0.0/24:
+    - (routed=(network=172.20.0.0/24 role=client prefixes=[172.20.0.0/24]))
+    - (routed=(network=172.20.0.0/24 role=gateway))
+    - (interfaces=[eth0] subnets=[192.0.2.0/24] routers=[192.0.2.0/24])
+    192.168.0.0/16:
+    - (routed=(network=192.168.0.0/16 role=client prefixes=[192.168.0.0/22 192.168.4.0/23 192.168.6.0/24
+      192.168.8.0/21 192.168.16.0/20 192.168.32.0/19 192.168.64.0/18 192.168.128.0/17] exceptions=[(prefix=192.168.7.0/24
+      interface=eth1)]))
+    - (routed=(network=192.168.0.0/16 role=gateway paths=[(prefix=192.168.7.0/24 interface=eth1)]))
+    - (interfaces=[eth0 eth1] subnets=[192.0.2.0/24 192.168.7.0/24] routers=[192.0.2.0/24])
+    fd07::/48:
+    - (routed=(network=fd07::/48 role=client prefixes=[fd07:0:0:1::/64 fd07:0:0:2::/63 fd07:0:0:4::/62
+      fd07:0:0:8::/61 fd07:0:0:10::/60 fd07:0:0:20::/59 fd07:0:0:40::/58 fd07:0:0:80::/57 fd07:0:0:100::/56
+      fd07:0:0:200::/55 fd07:0:0:400::/54 fd07:0:0:800::/53 fd07:0:0:1000::/52 fd07:0:0:2000::/51
+      fd07:0:0:4000::/50 fd07:0:0:8000::/49] exceptions=[(prefix=fd07::/64 interface=eth2)]))
+    - (routed=(network=fd07::/48 role=gateway paths=[(prefix=fd07::/64 interface=eth2)]))
+    - (interfaces=[eth2] subnets=[fd07::/64])
+  overlap:
+    bypass: (addresses=[192.0.2.10 192.168.7.1 2001:db8::10 fd07::1] servers=[(address=10.32.0.0/12
+      protocol=udp port=67 source_port=68)] ssh_ports=[22] client_networks=[172.20.0.0/24])
+    rules:
+    - '32761: from 192.0.2.10 lookup 6785 proto 87'
+    - '32761: from 192.168.7.1 lookup 6785 proto 87'
+    - '32765: from 0.0.0.0 to 10.32.0.0/12 fwmark 0/0x200000 ipproto udp sport 68 dport 67 lookup
+      6784 proto 87'
+    - '32765: from 192.0.2.10 to 10.32.0.0/12 fwmark 0/0x200000 ipproto icmp lookup 6784 proto
+      87'
+    - '32765: from 192.0.2.10 to 10.32.0.0/12 fwmark 0/0x200000 ipproto tcp sport 22 lookup
+      6784 proto 87'
+    - '32765: from 192.0.2.10 to 10.32.0.0/12 fwmark 0/0x200000 ipproto udp sport 68 dport 67
+      lookup 6784 proto 87'
+    - '32765: from 192.0.2.10 to 172.20.0.0/24 fwmark 0/0x200000 lookup 6784 proto 87'
+    - '32765: from 192.168.7.1 to 10.32.0.0/12 fwmark 0/0x200000 ipproto icmp lookup 6784 proto
+      87'
+    - '32765: from 192.168.7.1 to 10.32.0.0/12 fwmark 0/0x200000 ipproto tcp sport 22 lookup
+      6784 proto 87'
+    - '32765: from 192.168.7.1 to 10.32.0.0/12 fwmark 0/0x200000 ipproto udp sport 68 dport
+      67 lookup 6784 proto 87'
+    - '32765: from 192.168.7.1 to 172.20.0.0/24 fwmark 0/0x200000 lookup 6784 proto 87'
+    routes:
+    - default via 192.0.2.1 dev eth0 table 6784 proto 87 onlink
+    - 10.47.240.1 dev wmva8f4f801f0 table 6785 proto 87 scope link
+    overlapping: []
+    shadowed: ''
+    colliding: {}

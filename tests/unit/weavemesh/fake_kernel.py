@@ -1,0 +1,185 @@
+"""A host's links, addresses, routes and rules in memory, which `HostViewer` takes in place of the kernel.
+
+A test builds them, or loads a recording of a real kernel. That has a line of `name=value` words for each entry.
+"""
+
+import asyncio
+from ipaddress import IPv4Interface, IPv6Interface, ip_address, ip_interface, ip_network
+
+from msgspec import Struct
+
+from weavemesh.linux.host_view import HostKernel
+from weavemesh.linux.netlink import rtnetlink
+from weavemesh.linux.netlink.routing_rules import RoutingRule
+from weavemesh.linux.netlink.rtnetlink import MAIN_TABLE, PROTOCOL, KernelRoute, RouteSocket
+
+_KERNEL, _BOOT = 2, 3  # RTPROT_KERNEL, RTPROT_BOOT
+
+
+class FakeLink(Struct, frozen=True):
+    index: int
+    name: str
+    kind: str = ""
+    mtu: int = 1500
+    up: bool = False
+    has_carrier: bool = False
+    master: int | None = None
+
+
+class FakeAddress(Struct, frozen=True):
+    index: int
+    address: IPv4Interface | IPv6Interface
+    scope: int = 0
+    is_transient: bool = False
+
+    @property
+    def packed(self):
+        return self.address.packed
+
+    @property
+    def version(self):
+        return self.address.version
+
+
+class FakeKernel:
+    def __init__(self):
+        self.interfaces = {}
+        """The links by name."""
+        self.held_addresses, self.held_routes, self.held_rules, self.held_sources = [], [], [], []
+        self.behind = {}
+        """The addresses at the other end of each veth, by its name."""
+        self.error = None
+        """What each dump of the addresses raises."""
+        self._changed = asyncio.Event()
+        self.add_link("lo")
+
+    @classmethod
+    def recorded(cls, dumps):
+        kernel, empty = cls(), {"kind": "unicast", "index": None, "source": None, "metric": 0, "protocol": 0}
+        kernel.interfaces = {link["name"]: FakeLink(**link) for link in _entries(dumps["links"])}
+        kernel.held_addresses = [FakeAddress(**entry) for entry in _entries(dumps["addresses"])]
+        kernel.held_routes = [KernelRoute(**empty | route) for route in _entries(dumps["routes"], source=ip_address)]
+        rules = _entries(dumps["rules"], source=ip_network)
+        kernel.held_rules = [RoutingRule(**{"priority": 0, "is_ours": False} | rule) for rule in rules]
+        kernel.held_sources = list(map(ip_address, dumps["sources"]))
+        for container in _entries(dumps["containers"]):
+            kernel.behind.setdefault(container["name"], []).append(container["address"].ip)
+        return kernel
+
+    # What another program does. A follower learns of it only after `notify`.
+
+    def add_link(self, name, kind="", **fields):
+        """Add an interface that is up, unless it exists. Return its index."""
+        link = FakeLink(len(self.interfaces) + 1, name, kind, **{"up": True, "has_carrier": True} | fields)
+        return self.interfaces.setdefault(name, link).index
+
+    def add_address(self, name, text):
+        """Add an address, with the route that the kernel adds for its subnet."""
+        address, index = ip_interface(text), self.add_link(name)
+        source, metric = (address.ip, 0) if address.version == 4 else (None, 256)
+        self.held_addresses.append(FakeAddress(index, address))
+        self.held_routes.append(KernelRoute(address.network, "unicast", MAIN_TABLE, index, source, metric, _KERNEL))
+
+    def add_route(self, name, text, *, via=None):
+        network, index = ip_network(text), self.add_link(name)
+        metric, router = 0 if network.version == 4 else 1024, via and ip_address(via)
+        self.held_routes.append(KernelRoute(network, "unicast", MAIN_TABLE, index, None, metric, _BOOT, gateway=router))
+
+    def flush(self):
+        """Remove all addresses and routes."""
+        self.held_addresses, self.held_routes = [], []
+
+    def notify(self):
+        self._changed.set()
+
+    # The methods of `HostKernel`.
+
+    def links(self):
+        return tuple(self.interfaces.values())
+
+    def addresses(self):
+        if self.error:
+            raise self.error
+        return tuple(self.held_addresses)
+
+    def default_routes(self):
+        return [route for route in self.held_routes if route.destination.prefixlen == 0]
+
+    def routes(self, networks, *, tunnel):
+        concerns, to_peers = rtnetlink.concerning(networks), self.interfaces.get(tunnel)
+        return [
+            route
+            for route in self.held_routes
+            if not (to_peers and (route.protocol, route.index) == (PROTOCOL, to_peers.index))
+            and (route.is_multipath or concerns(memoryview(rtnetlink._route(route))))
+        ]
+
+    def rules(self):
+        return tuple(self.held_rules)
+
+    def addresses_behind(self, veth):
+        return self.behind.get(veth, ())
+
+    def sources(self):
+        return self.held_sources
+
+    def watch(self, _networks):
+        return _Watch(self._changed)
+
+
+class _Watch:
+    def __init__(self, event):
+        self._event = event
+
+    async def changed(self):
+        await self._event.wait()
+        self._event.clear()
+
+    def bears_on(self, _networks):
+        return True
+
+    def close(self):
+        pass
+
+
+def dumps_of_this_host():
+    """Return a recording of the real kernel."""
+    kernel = HostKernel()
+    ports = [link.name for link in kernel.links() if link.kind == "veth" and link.master]
+    with RouteSocket() as netlink:
+        routes = [route for route in netlink.routes(protocol=None) if route.kind == "unicast"]
+    return {
+        "links": _lines(kernel.links(), FakeLink),
+        "addresses": _lines(kernel.addresses(), FakeAddress),
+        "routes": _lines(routes, KernelRoute, without=("kind", "has_routers")),
+        "rules": _lines(kernel.rules(), RoutingRule),
+        "containers": [f"name={port} address={address}" for port in ports for address in kernel.addresses_behind(port)],
+        "sources": list(map(str, kernel.sources())),
+    }
+
+
+def _lines(entries, form, *, without=()):
+    """Return a line for each entry, with those fields of the class `form` that are not empty."""
+
+    def text(value):
+        if isinstance(value, frozenset):
+            return ",".join(f"{kind}:{content.hex()}" for kind, content in sorted(value))
+        return int(value) if isinstance(value, bool) else value
+
+    names = [name for name in form.__struct_fields__ if name not in without]
+    return [" ".join(f"{name}={text(value)}" for name in names if (value := getattr(entry, name))) for entry in entries]
+
+
+def _entries(lines, **parsers):
+    """Yield the fields of each line. A value is a number, unless its field has a parser."""
+    parsers |= {"name": str, "kind": str, "address": ip_interface, "destination": ip_network, "gateway": ip_address}
+    parsers |= dict.fromkeys(("up", "has_carrier", "is_transient", "is_multipath", "is_inverted", "is_ours"), bool)
+    parsers["selectors"] = _selectors
+    for line in lines:
+        words = (word.split("=") for word in line.split())
+        yield {name: parsers.get(name, int)(value) for name, value in words}
+
+
+def _selectors(text):
+    pairs = (selector.split(":") for selector in text.split(","))
+    return frozenset((int(kind), bytes.fromhex(content)) for kind, content in pairs)

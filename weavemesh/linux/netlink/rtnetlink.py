@@ -146,6 +146,7 @@ class RawAddress(Struct, frozen=True):
     @property
     def packed(self) -> bytes:
         """The IP address in packed form (4 or 16 bytes)."""
+        # Prefer IFA_LOCAL, because IFA_ADDRESS is the remote end's address on a point-to-point interface.
         for kind in (_IFA_LOCAL, _IFA_ADDRESS):
             if packed := raw_attribute(self.message, _ADDRESS_HEADER.size, kind):
                 return packed
@@ -344,30 +345,22 @@ class RouteSocket(NetlinkSocket):
     ) -> tuple[LinkAddress, ...]:
         """Return the addresses of all interfaces, or only of the interface `index`.
 
-        Only addresses that `wanted` accepts are decoded, because decoding takes 0.2 ms each and a host may have
-        thousands.
+        Only addresses that `wanted` accepts are decoded, because a host may have thousands.
         """
+        chosen = filter(wanted, self.raw_addresses(index))
+        return tuple(LinkAddress(raw.index, raw.address, raw.scope, raw.is_transient) for raw in chosen)
 
-        def choose(message: memoryview) -> bool:
-            _, _, flags, scope, link_index = _ADDRESS_HEADER.unpack_from(message)
-            if index not in (None, link_index):
-                return False
-            return wanted is None or wanted(RawAddress(link_index, scope, flags, message))
-
+    def raw_addresses(self, index: int | None = None) -> list[RawAddress]:
+        """Return the IPv4 and IPv6 addresses of all interfaces, or only of the interface `index`, undecoded."""
         query = ifaddrmsg()
         # Since Linux 5.0, the kernel filters the dump by this index.
         query["index"] = index or 0
-        messages = self.dump(request("list addresses", query, rtnl.RTM_GETADDR), wanted=choose)
-        return tuple(map(_decode_address, messages))
-
-    def raw_addresses(self) -> list[RawAddress]:
-        """Return the IPv4 and IPv6 addresses of all interfaces, without decoding them."""
         addresses = []
-        for message in self.dump_raw(request("list addresses", ifaddrmsg(), rtnl.RTM_GETADDR)):
+        for message in self.dump_raw(request("list addresses", query, rtnl.RTM_GETADDR)):
             content = message.content
-            family, _, flags, scope, index = _ADDRESS_HEADER.unpack_from(content)
-            if family in (socket.AF_INET, socket.AF_INET6):
-                addresses.append(RawAddress(index, scope, flags, content))
+            family, _, flags, scope, link_index = _ADDRESS_HEADER.unpack_from(content)
+            if family in (socket.AF_INET, socket.AF_INET6) and index in (None, link_index):
+                addresses.append(RawAddress(link_index, scope, flags, content))
         return addresses
 
     def routes(self, *, protocol: int | None = PROTOCOL) -> tuple[KernelRoute, ...]:
@@ -799,19 +792,6 @@ def _has_ipv6(families: Message | None) -> bool:
     family = sockets.attributes(families, "AF_INET6").get("AF_INET6") if families else None
     settings = sockets.attributes(family, "IFLA_INET6_CONF").get("IFLA_INET6_CONF") if family else None
     return settings is not None and not settings["disable_ipv6"]
-
-
-def _decode_address(message: Message) -> LinkAddress:
-    values = sockets.attributes(message)
-    # Prefer IFA_LOCAL, because IFA_ADDRESS is the remote end's address on a point-to-point interface.
-    address = values.get("IFA_LOCAL") or values.get("IFA_ADDRESS")
-    flags = values.get("IFA_FLAGS") or message["flags"]
-    return LinkAddress(
-        index=message["index"],
-        address=ip_interface(f"{address}/{message['prefixlen']}"),
-        scope=message["scope"],
-        is_transient=message["family"] == socket.AF_INET6 and bool(flags & (_TEMPORARY | _DEPRECATED | _TENTATIVE)),
-    )
 
 
 def _decode_route(content: memoryview) -> KernelRoute:

@@ -374,7 +374,6 @@ class Allocator:
             gone={owner: self._reclaim.free_in_s(owner) for owner in self.gone()},
             ephemeral=frozenset(filter(self.is_ephemeral, self.owners())),
             awaited=self._reclaim.awaited(),
-            awaits_upgrade=self._reclaim.awaits_upgrade(),
             unusable=self.unusable(),
         )
 
@@ -549,7 +548,7 @@ class Allocator:
             return
         self._rejected.clear(source)
         if is_new and source != self._owner and event.is_member:
-            wall, ahead_s = statement.clock or (signed_at(source, statement), None)
+            wall, ahead_s = statement.clock or (signed_at(source, statement), 0)
             reading = Reading(wall - self._now, statement.lease_s, ahead_s)
             self._clock.record_reading(source, reading, written_at=statement.written_at)
         if statement.written_at > self._clock.latest and source != self._owner:

@@ -36,10 +36,8 @@ class Reading(NamedTuple):
     It is too low by the time that passed between the peer writing its statement and our receiving it.
     """
     lease_s: int
-    ahead_s: int | None
-    """Seconds by which the peer's wall clock is ahead of the clock that it uses for leases and block transfers. None if
-    the peer runs release 0.1.0.
-    """
+    ahead_s: int
+    """Seconds by which the peer's wall clock is ahead of the clock that it uses for leases and block transfers."""
 
     def agrees_with(self, offset: float) -> bool:
         """Return whether a clock that is `offset` seconds ahead of our monotonic clock agrees with the peer's wall
@@ -58,10 +56,6 @@ class WrongClock(NamedTuple):
     """Seconds by which the clock is ahead; negative if it is behind."""
     is_certain: bool = True
     """False if only two clocks were compared, in which case either could be the wrong one."""
-    is_old_release: bool = False
-    """True if the peer runs release 0.1.0. That release does not publish its time as soon as its clock is corrected, so
-    the warning may be out of date.
-    """
 
 
 class Clock:
@@ -151,9 +145,7 @@ class Clock:
         False if no reachable peer has reported its time.
         """
         readings = self._reachable_readings().values()
-        return bool(readings) and all(
-            self.now + reading.offset - (reading.ahead_s or 0) >= unix for reading in readings
-        )
+        return bool(readings) and all(self.now + reading.offset - reading.ahead_s >= unix for reading in readings)
 
     def is_confirmed(self) -> bool:
         """Return whether the clock that we use for leases agrees with our wall clock and with the wall clock of at
@@ -169,11 +161,11 @@ class Clock:
         """
         present = self._reachable_readings()
         disagreeing = {peer: reading for peer, reading in present.items() if not reading.agrees_with(self.wall_offset)}
-        self_reported = {peer for peer, reading in disagreeing.items() if abs(reading.ahead_s or 0) > STEP_S_MAX}
+        self_reported = {peer for peer, reading in disagreeing.items() if abs(reading.ahead_s) > STEP_S_MAX}
         is_alone = len(disagreeing) == len(present)
         # Downtime also looks like a jump until a peer confirms it, so a peer's larger jump is the likelier cause.
         has_jumped = bool(self.ahead_s) and any(
-            abs(reading.ahead_s or 0) <= abs(self.ahead_s) + STEP_S_MAX for reading in disagreeing.values()
+            abs(reading.ahead_s) <= abs(self.ahead_s) + STEP_S_MAX for reading in disagreeing.values()
         )
         if disagreeing and is_alone and (has_jumped or len(disagreeing.keys() - self_reported) > 1):
             return [
@@ -184,13 +176,8 @@ class Clock:
                 )
             ]
         return [
-            WrongClock(
-                peer, reading.offset - self.wall_offset, not is_alone or peer in self_reported, reading.ahead_s is None
-            )
+            WrongClock(peer, reading.offset - self.wall_offset, not is_alone or peer in self_reported)
             for peer, reading in disagreeing.items()
-            # Do not report a peer of release 0.1.0 as being behind. After a restart, such a peer serves its old
-            # statement, with an old timestamp, for a few seconds.
-            if reading.ahead_s is not None or reading.offset > self.wall_offset
         ]
 
     def _reachable_readings(self) -> dict[Owner, Reading]:

@@ -129,11 +129,8 @@ def wrong_clock(clock: WrongClock, title: Title) -> Reason:
         sentence = f"the clock of this host is {differs} those of the other hosts"
         return Reason(Kind.WRONG_CLOCK, sentence, f"correct it, {SET_CLOCK}")
     compare = "run `date -u` on both hosts and correct the wrong clock"
-    if clock.is_old_release:
-        verb, remedy = "is or was", f"{compare}, then upgrade weavemesh on {title(clock.peer)}"
-    else:
-        verb, remedy = "is", f"correct it there, {SET_CLOCK}" if clock.is_certain else compare
-    sentence = f"the clock of {title(clock.peer)} {verb} {differs} that of this host"
+    remedy = f"correct it there, {SET_CLOCK}" if clock.is_certain else compare
+    sentence = f"the clock of {title(clock.peer)} is {differs} that of this host"
     return Reason(Kind.WRONG_CLOCK, sentence, remedy, (clock.peer,))
 
 

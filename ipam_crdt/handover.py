@@ -10,8 +10,8 @@
 
 A peer that has accepted an offer does not leave until the blocks have arrived, so many peers can leave concurrently.
 
-If no peer accepts, as happens when all others run release 0.1.0, the peer leaves with its blocks and its successors
-reclaim them (`reclaim.py`). The successors also reclaim any blocks that the leaving peer was not allowed to use.
+If no peer accepts, the peer leaves with its blocks and its successors reclaim them (`reclaim.py`). The successors also
+reclaim any blocks that the leaving peer was not allowed to use.
 """
 
 from math import inf

@@ -51,8 +51,8 @@ class Joining:
         ring_id = _most_common(ring.ring_id for ring in self._rings.values())
         rings = [ring for ring in self._rings.values() if ring.ring_id == ring_id]
         ownerships = _majority_values(rings[0].universe, [OwnershipMap(ring) for ring in rings])
-        # Rings from release 0.1.0 do not record the former owners of blocks, so ignore those rings when choosing the
-        # former owners that most rings agree on.
+        # A ring that dates from release 0.1.0 may not record the former owners of blocks, so ignore such rings when
+        # choosing the former owners that most rings agree on.
         donors = [ring.donors for ring in rings if any(lineage for _, lineage in ring.donors)]
         return Ring(
             ring_id, rings[0].universe, ownerships, _majority_values(rings[0].universe, donors) if donors else ()

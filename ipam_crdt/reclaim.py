@@ -303,13 +303,6 @@ class Reclaim:
         formers = (former for former, _ in self._state.reclaimed.values())
         return self.absences.missing if any(map(self._has_vanished, (*self.gone(), *formers))) else ()
 
-    def awaits_upgrade(self) -> bool:
-        """Return whether all permanent peers run releases that do not reclaim the blocks of ephemeral peers."""
-        if not self._state.is_ephemeral or self._state.ring is None:
-            return False
-        permanent = set(filter(self._statements.is_permanent, self._ring.owners())).difference(self.gone())
-        return bool(permanent) and not any(map(self._statements.knows_ephemeral_peers, permanent))
-
     def _has_vanished(self, owner: Owner) -> bool:
         """Return whether a peer that is gone was ephemeral and did not leave, so that `ephemeral.py` applies."""
         return self._statements.is_ephemeral(owner) and not self._statements.has_left(owner)

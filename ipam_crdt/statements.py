@@ -137,7 +137,10 @@ class Statements:
         return not self.is_ephemeral(owner) and not self.has_left(owner)
 
     def knows_ephemeral_peers(self, owner: Owner) -> bool:
-        """Return whether another peer's release reclaims the blocks of ephemeral peers."""
+        """Return whether another peer has stated that it reclaims the blocks of ephemeral peers.
+
+        That is not so before its statement arrives, or if it has been silent since it ran a release up to 0.5.0.
+        """
         return owner in self._latest and self._latest[owner].is_ephemeral is not None
 
     def may_be_trimmed(self, source: Owner) -> bool:

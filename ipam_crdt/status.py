@@ -55,6 +55,6 @@ class IpamStatus(Struct, frozen=True):
     awaited: tuple[Owner, ...] = ()
     """The unreachable permanent peers that keep the addresses of ephemeral peers from being reused."""
     awaits_upgrade: bool = False
-    """True if all permanent peers run releases that do not reclaim the blocks of ephemeral peers."""
+    """Always False, because every release that can be in the mesh reclaims the blocks of ephemeral peers."""
     unusable: frozenset[str] = frozenset()
     """The idents of this ephemeral peer that must not use their addresses."""

@@ -62,7 +62,7 @@ class Successors:
         The peers that gave us our blocks come first. Their statements already have entries for the blocks, so any
         number of ephemeral peers can come and go without filling a statement.
 
-        Releases up to 0.5.0 do not reclaim the blocks of ephemeral peers, so they are named only if no other peer is
+        A peer that has not stated that it reclaims the blocks of ephemeral peers is named only if no other is
         available.
         """
         state, statements = self._state, self._statements

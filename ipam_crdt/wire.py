@@ -76,10 +76,14 @@ class Statement(Struct, frozen=True):
     """The publishing peer's wall clock in Unix seconds, and how many seconds that is ahead of the clock with which the
     peer measures leases (`clock.py`).
 
-    None if the peer runs release 0.1.0.
+    None in a statement that release 0.1.0 wrote, which can outlast its author.
     """
     is_ephemeral: bool | None = None
-    """True if the peer is gone as soon as its lease has expired (`ephemeral.py`). None for releases up to 0.5.0."""
+    """True if the peer is gone as soon as its lease has expired (`ephemeral.py`).
+
+    None in a statement that a release up to 0.5.0 wrote. Release 0.6.0 takes None to mean that the author does not
+    reclaim the blocks of ephemeral peers, so a permanent peer states False.
+    """
 
 
 class DenyReason(Enum):
@@ -110,7 +114,7 @@ class Request(Struct, frozen=True, array_like=True, tag="request"):
 
     @classmethod
     def offer(cls, ring: Ring) -> "Request":
-        """Return an offer of our blocks. Release 0.1.0 reads it as a request for a reserved address and denies it."""
+        """Return an offer of our blocks. The fields of a request are required, so they get placeholder values."""
         return cls(ring.ring_id, ring.universe.start, *ring.universe, 0, is_offer=True)
 
     @property
@@ -162,8 +166,8 @@ class _WireRing(Struct, array_like=True):
     names: Annotated[list[str], msgspec.Meta(max_length=2**DIVISIONS_MAX)]
     blocks: Annotated[list[_WireBlock], msgspec.Meta(max_length=2**DIVISIONS_MAX)]
     donors: Annotated[list[_WireDonors], msgspec.Meta(max_length=2**DIVISIONS_MAX)] = []
-    """The former owners of the ring's blocks, with one item for each group of blocks that has the same history. Release
-    0.1.0 neither sends nor reads this field.
+    """The former owners of the ring's blocks, with one item for each group of blocks that has the same history. A ring
+    that release 0.1.0 has stored lacks this field.
     """
 
 

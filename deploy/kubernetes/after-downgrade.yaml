@@ -1,5 +1,6 @@
 # Removes from all nodes what a later release has left, after going back to 0.2.0 or 0.1.0. Later agents do this
-# themselves. The image must be that of the release to which you went back (docs/internals/old-releases.md).
+# themselves. Replace EARLIER_IMAGE with the image of the release to which you went back, apply this in the namespace
+# weavemesh, and delete the DaemonSet once it has rolled out.
 apiVersion: apps/v1
 kind: DaemonSet
 metadata:

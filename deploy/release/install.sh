@@ -251,18 +251,9 @@ link_for_sudo() {
 }
 
 install_guard() {
-    if [ -e $PREFIX/bin/weavemesh-guard ]; then
-        # The second module stores the guard for the next boot, because a stopped agent does not.
-        for module in agent.guard_units mesh.guard.upgrade; do
-            $PREFIX/bin/python -P -m weavemesh.$module || say "the next boot may be unguarded; run \`weavemesh up --enable\`" >&2
-        done
-        return
-    fi
-    # Release 0.5.0 has one unit and no loader. Earlier ones have no guard.
-    units=/etc/systemd/system
-    rm -f $units/weavemesh-guard-shutdown.service $units/nftables.service.d/weavemesh-guard.conf
-    for guard in "$PREFIX"/lib/python3*/site-packages/weavemesh/share/weavemesh-guard.service; do
-        if [ -e "$guard" ]; then cp "$guard" $units; else rm -f "$units/${guard##*/}" "$units"/*.wants/weavemesh-guard.service; fi
+    # The second module stores the guard for the next boot, because a stopped agent does not.
+    for module in agent.guard_units mesh.guard.upgrade; do
+        $PREFIX/bin/python -P -m weavemesh.$module || say "the next boot may be unguarded; run \`weavemesh up --enable\`" >&2
     done
 }
 
@@ -302,10 +293,10 @@ install_wheel() {
     mkdir -p /usr/local/bin /etc/weavemesh
     ln -sf $PREFIX/bin/weavemesh /usr/local/bin/
     link_for_sudo /usr/bin /etc/sudoers /etc/sudoers.d/*
-    # Copies, because zsh complains at each start about a link that leads nowhere. Release 0.1.0 has no such files.
+    # Copies, because zsh complains at each start about a link that leads nowhere.
     for script in bash-completion/completions/weavemesh.bash zsh/site-functions/_weavemesh \
         fish/vendor_completions.d/weavemesh.fish; do
-        if [ -e $PREFIX/share/$script ]; then install -D -m 644 $PREFIX/share/$script /usr/local/share/$script; fi
+        install -D -m 644 $PREFIX/share/$script /usr/local/share/$script
     done
     if [ -d /etc/systemd/system ]; then
         if [ ! -e $unit ] || [ "$(cat $unit)" = "$old_unit" ]; then

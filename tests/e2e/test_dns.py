@@ -13,7 +13,6 @@ import time
 import pytest
 from dns.message import from_wire, make_query
 
-from tests.toolkit import agent
 from tests.toolkit.agent import (
     SECRET_FILE,
     addresses_of,
@@ -273,12 +272,6 @@ def test_another_name_server_starts_before_or_after_the_agent(pair):
     one.nft("flush ruleset")
     wait_until(lambda: "weavemesh-dns" in one.nft("list tables"), what="the table")
     finds(pod, "bound.mesh.internal", pod.ipv4)
-    kill_agent(one)
-    agent.kill_stand_in(one)
-    with running(one.start(*dnsmasq, "--bind-interfaces", f"--listen-address={SERVER}")):
-        wait_until(lambda: one.run("ss", "-Hltn", "sport = :53").stdout, what="dnsmasq")
-        for transport in ("+notcp", "+tcp"):
-            assert dig(pod, transport, "nas.lan") == ["192.0.2.9"], "an agent of an older release listens there"
 
 
 @pytest.mark.long

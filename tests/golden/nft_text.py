@@ -58,7 +58,7 @@ _CT = {
     22: Value("ip6 daddr", "address6", 16),
 }
 _RT = {1: Value("rt ip nexthop", "address"), 2: Value("rt ip6 nexthop", "address6", 16), 3: Value("rt mtu", "host", 2)}
-_SOCKET = {0: Value("socket transparent", "host", 1), 2: Value("socket wildcard", "host", 1)}
+_SOCKET = {0: Value("socket transparent", "host", 1)}
 _PORTS = {(0, 2): ("sport", "number"), (2, 2): ("dport", "number")}
 _HEADERS = {
     "ether": {(0, 6): ("daddr", "ether"), (6, 6): ("saddr", "ether")},

@@ -1,4 +1,4 @@
-"""install.sh upgrades the boot guard of 0.5.0, and a downgrade with that release's own script harms no boot."""
+"""install.sh upgrades the boot guard of 0.5.0."""
 
 import subprocess
 
@@ -34,7 +34,7 @@ def install(host, address, options=""):
 
 
 @pytest.mark.parametrize("way", ["package", "wheel"])
-def test_upgrade_of_a_stopped_agent_and_downgrade(roots, publisher, old_release, way):
+def test_upgrade_of_a_stopped_agent(roots, publisher, old_release, way):
     root, new_release = roots(12), publisher.publish("guard", NEW, key=None)
     with disks(root, count=2) as folders:
         with power_on(root, folders) as hosts:
@@ -52,16 +52,7 @@ def test_upgrade_of_a_stopped_agent_and_downgrade(roots, publisher, old_release,
             assert "weavemesh-guard.conf" in host("systemctl show -p DropInPaths nftables")
             host("systemctl is-active weavemesh-guard-shutdown")
             wait_until(lambda: "all is well" in host("weavemesh status || :"), what="a good status")
-            install(host, old_release, "--downgrade")
-            host("systemctl reload nftables; systemctl restart nftables")
-
-        # This also asserts that no unit has failed.
-        with power_on(root, folders) as hosts:
-            host = hosts.host1
-            assert not leaked_at_boot(host)
             remove_sender(host)
-            install(host, new_release)
-            wait_until(lambda: "all is well" in host("weavemesh status || :"), what="a good status")
             host(blocks("docs/guides/install.md", "Uninstall")[way == "wheel"].text)
             host("systemctl restart nftables")
             assert leftovers(host) == ["/var/lib/weavemesh-admin"], "only the admin key of `--init` stays"

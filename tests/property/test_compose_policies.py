@@ -83,7 +83,7 @@ def test_only_the_members_of_a_network_reach_each_other(projects):
     documents = applied(text for _, (text,), *_ in results)
     assert documents == applied(["".join(text for _, (text,), *_ in results)])
     assert documents == applied(msgspec.json.encode(value).decode() for value, *_ in results)
-    assert not any(map(selects_pods, documents.values())), "release 0.4.0 would reject that"
+    assert not any(map(selects_pods, documents.values())), "the policies of a project concern only containers"
     enforced = Policies(tuple(read(document, is_local=True)[0] for document in documents.values()))
 
     def reaches(client, server):

@@ -1,4 +1,4 @@
-"""Each command line does what it did in 0.2.0, and `--on` works between that release and this source."""
+"""Each command line does what it did in 0.2.0, and `--on` works between releases."""
 
 import json
 import os
@@ -11,7 +11,7 @@ import sys
 import pytest
 
 from tests.released.command_lines import observe, parsed_by
-from tests.released.record import recorded
+from tests.released.record import neighbour, recorded
 from tests.toolkit.lab import PROJECT
 from weavemesh.api.agent_process import SOCKET_NAME
 from weavemesh.cli import kubectl, main
@@ -57,9 +57,8 @@ def test_a_host_with_the_release_understands_the_words_that_it_gets(observed, ol
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("old_source", [RELEASE], indirect=True)
-@pytest.mark.parametrize("old", ["caller", "host"])
-def test_on_works_between_the_release_and_this_source(tmp_path_factory, old_source, old):
+@pytest.mark.parametrize(("old", "old_source"), [("caller", RELEASE), ("host", neighbour())], indirect=["old_source"])
+def test_on_works_between_a_release_and_this_source(tmp_path_factory, old_source, old):
     """Requests and whole commands both pass through `weavemesh stdio`."""
     caller, host = (old_source, PROJECT) if old == "caller" else (PROJECT, old_source)
 
@@ -80,7 +79,7 @@ def test_on_works_between_the_release_and_this_source(tmp_path_factory, old_sour
 
     assert [json.loads(line)["answer"]["ok"] for line in output("--on n2,n3 status --json").splitlines()] == [True] * 2
     assert output("--on n2 policy apply -f a").endswith(" created\n")
-    assert (json.loads(output("--json --on n2 version"))["answer"]["version"] == RELEASE) == (old == "host")
+    assert (json.loads(output("--json --on n2 version"))["answer"]["version"] == neighbour()) == (old == "host")
     assert "fingerprint" in output("secret --write new --on n2")
 
 

@@ -8,9 +8,7 @@ import pytest
 
 from tests.released import state
 from tests.released.record import FOLDER, neighbour, releases
-from tests.toolkit.agent import codes_of, file_of, wait_until_well
-from tests.toolkit.lab import wait_until
-from tests.toolkit.login import install, ssh_server
+from tests.toolkit.agent import file_of, wait_until_well
 from weavemesh.base.state_directory import seal, unseal
 
 pytestmark = [pytest.mark.long, pytest.mark.root]
@@ -89,20 +87,3 @@ def test_each_command_works_with_the_agent_of_another_release(lab, old, release,
         wait_until_well(one)
     released = json.loads((FOLDER / release / "outputs.json").read_text())
     assert state.outputs(one, only=released).keys() == released.keys()
-
-
-@pytest.mark.slow
-@pytest.mark.parametrize("old_source", ["0.2.0"], indirect=True)
-def test_expel_changes_nothing_while_a_host_that_stays_is_too_old(trio, old_source):
-    one, two, three = trio
-    install({one: "192.0.2.1", two: "192.0.2.2"})
-    two.environment["PYTHONPATH"] = str(old_source)
-    one.weavemesh("up")
-    for machine in (two, three):
-        machine.weavemesh("up", "192.0.2.1")
-    wait_until(lambda: codes_of(one) == ["versions-apart"], what="the old release as the only problem")
-    assert "0.2.0" in one.weavemesh("status", check=False).stdout
-    with ssh_server(two, client=one):
-        refused = one.weavemesh("expel", "three", "--keep=two", "--yes", check=False)
-    assert refused.returncode == 1 and "nothing was changed, because of two" in refused.stderr
-    assert one.run("ls", "/etc/weavemesh").stdout == "secret\n"

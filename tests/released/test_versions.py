@@ -1,49 +1,31 @@
-"""Real agents show each other's versions, and name the differences that matter."""
-
-import shutil
+"""A real agent reports a host whose release is not adjacent."""
 
 import pytest
 
-from tests.released import state
-from tests.toolkit.agent import codes_of, wait_until_well
-from tests.toolkit.lab import PROJECT, wait_until
+from tests.released.record import releases
+from tests.toolkit.agent import restart_from, wait_for_only, wait_until_well
+from tests.toolkit.lab import PROJECT
+from weavemesh import __version__
 
-pytestmark = [
-    pytest.mark.long,
-]
+pytestmark = [pytest.mark.long, pytest.mark.root]
 
-
-def source_called(version, folder):
-    """The present source with another version."""
-    for package in ("weavemesh", "gossip", "ipam_crdt"):
-        shutil.copytree(PROJECT / package, folder / package)
-    (folder / "weavemesh" / "version.txt").write_text(version)
-    return str(folder)
+TOO_OLD = releases()[0], releases()[-2]
+"""The first and the last release that is not adjacent."""
 
 
 def shown(machine):
     return [line.split()[-1] for line in machine.weavemesh("status", "peers", check=False).stdout.splitlines()[1:3]]
 
 
-@pytest.mark.parametrize("old_source", ["0.1.0"], indirect=True)
-def test_a_neighbouring_release_is_a_problem_only_for_what_it_lacks(pair, old_source, tmp_path):
+@pytest.mark.parametrize(("release", "old_source"), [(name, name) for name in TOO_OLD], indirect=["old_source"])
+def test_a_host_that_is_too_old_is_reported_until_it_is_upgraded(pair, release, old_source):
     new, old = pair
-    neighbour = "0.2.0.dev1234+g1a2b3c4.dirty"
-    new.environment["PYTHONPATH"] = source_called(neighbour, tmp_path / "neighbour")
     old.environment["PYTHONPATH"] = str(old_source)
     old.weavemesh("up")
     new.weavemesh("up", "192.0.2.2")
-    new.add_container("web", {f"label{number}": "yes" for number in range(65)})
-    wait_until_well(new, old)
-    assert shown(new) == [neighbour, "0.1.0"]
-    assert [peer["version"] for peer in old.status()["peers"]] == ["0.1.0", neighbour]
-
-    old.apply_policy(state.POLICIES)
-    wait_until(lambda: codes_of(new) == ["host-too-old"], what="the old host to be named")
-
-    old.weavemesh("stop")
-    old.environment["PYTHONPATH"] = source_called("0.4.0", tmp_path / "later")
-    old.weavemesh("up")
-    wait_until(lambda: codes_of(new) == codes_of(old) == ["versions-apart"], what="both hosts to name the difference")
-    assert shown(new) == [neighbour, "0.4.0"]
+    wait_for_only("versions-apart", new)
+    assert shown(new) == [__version__, release]
     assert new.weavemesh("status", check=False).returncode == 1
+
+    restart_from(old, PROJECT)
+    wait_until_well(new, old)

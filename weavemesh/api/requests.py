@@ -8,9 +8,9 @@ from weavemesh.base.problem import Problem
 from weavemesh.base.request import Changed, Nothing, Poll, Request
 
 BUILD_HEADER: Final = "Weavemesh-Build"
-"""Response header with the agent's version. Release 0.2.0 sends a checksum instead, and 0.1.0 omits the header."""
+"""Response header with the agent's version. The agent that an upgrade stops may send a checksum, or nothing."""
 WORK_HEADER: Final = "Weavemesh-Work"
-"""Response header with the CPU time that the agent spent on the request, in microseconds. Release 0.1.0 omits it."""
+"""Response header with the CPU time that the agent spent on the request, in microseconds."""
 
 
 class StopRequest(Struct, frozen=True, kw_only=True):

@@ -16,7 +16,7 @@ from weavemesh.base.declarations import declared
 from weavemesh.base.own_pod import is_in_pod, with_node_note
 
 UNKNOWN: Final = "unknown"
-"""Placeholder code for problems reported by earlier releases, which send no code."""
+"""Placeholder code for a problem that arrives without one, as from an agent of 0.1.0 that an upgrade stops."""
 
 Severity = Literal["open", "fatal", "overload", "fault", "warning"]
 
@@ -97,7 +97,7 @@ def all_codes() -> tuple[Code, ...]:
 def severity_of(name: str) -> Severity:
     """Return the severity of the code with this name.
 
-    An unknown code counts as a fault. Release 0.1.0 sends no codes, and a later release may have new ones.
+    An unknown code counts as a fault. A later release may have new codes.
     """
     return next((code.severity for code in all_codes() if code.name == name), "fault")
 

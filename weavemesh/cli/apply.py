@@ -22,13 +22,7 @@ from weavemesh.cli.shared.admin import REVISION_CAP, applied_revision, ask_state
 from weavemesh.cli.shared.command import Command
 from weavemesh.cli.shared.confirmation import confirm
 from weavemesh.cli.shared.invocation import Invocation
-from weavemesh.cli.shared.policy_files import (
-    family_warnings,
-    nothing_found,
-    read_into,
-    require_host_peers,
-    require_pod_selectors,
-)
+from weavemesh.cli.shared.policy_files import family_warnings, nothing_found, read_into, require_host_peers
 from weavemesh.cli.shared.render import print_note
 from weavemesh.cli.shared.result import Result, plain
 from weavemesh.containers.dns.requests import REPLICAS, ReplicasQuery
@@ -41,7 +35,7 @@ from weavemesh.operations.status.explain import domain_of
 from weavemesh.operations.status.report import PeerStatus, StatusReport
 from weavemesh.operations.status.requests import BRIEF, STATUS, STATUS_AFTER_CHANGE
 from weavemesh.operations.status.versions import without_wildcard_names
-from weavemesh.policy.formats.read import named_hosts, read, selects_pods
+from weavemesh.policy.formats.read import named_hosts, read
 from weavemesh.policy.ineffective import empty_values, ineffective_rules
 
 PROPAGATION_TIMEOUT_S: Final = 10.0
@@ -52,7 +46,7 @@ _MISSING: Final = {
     "behind": "it is not applied on {} yet; if this lasts, run `weavemesh status` there",
     "no-key": "it does not apply on {}, where no admin key is trusted; run `weavemesh admin trust KEY` there",
     "other-key": "it does not apply on {}, where another admin key is trusted; see `weavemesh status`",
-    "too-old": "it does not apply on {}, because that needs release 0.4",
+    "too-old": "it does not apply on {}, where the release is too old; upgrade weavemesh there",
 }
 _EXAMPLE = """\
 apply mesh.yaml
@@ -166,16 +160,15 @@ def _show(agent: ApiClient) -> Result:
 
 
 def _check_releases(before: Content, after: Content, *, report: StatusReport) -> None:
-    """Raise UserError if the file begins to select pods or to name hosts although a host cannot read that."""
-    for uses_feature, require in ((selects_pods, require_pod_selectors), (named_hosts, require_host_peers)):
-        try:
-            if any(map(uses_feature, after.policies.values())):
-                require(report)
-        except UserError as error:
-            if not any(map(uses_feature, before.policies.values())):
-                raise
-            # That host's containers are closed already, and it must not keep the admin from taking access away.
-            print_note(f"warning: {error}")
+    """Raise UserError if the file begins to name hosts although a host cannot read that."""
+    try:
+        if any(map(named_hosts, after.policies.values())):
+            require_host_peers(report)
+    except UserError as error:
+        if not any(map(named_hosts, before.policies.values())):
+            raise
+        # That host's containers are closed already, and it must not keep the admin from taking access away.
+        print_note(f"warning: {error}")
 
 
 def _load_key(path: Path, *, state: requests.MeshFileState) -> AdminKey:

@@ -1,10 +1,8 @@
 """`weavemesh check` sends test packets between pods and to the outside, and shows where they are lost."""
 
 import click
-from msgspec.structs import replace
 
 from weavemesh.api.client import ApiClient
-from weavemesh.base.problem import by_severity
 from weavemesh.base.table import Column, Cut, Table
 from weavemesh.base.terminal import Styled
 from weavemesh.cli.shared import completion
@@ -43,8 +41,6 @@ def check(cli: Invocation, peers: tuple[str, ...]) -> Output:
     def ask(agent: ApiClient) -> Result:
         settled_status(agent, brief=True)
         report = agent.ask(CHECK, CheckRequest(peers=peers))
-        # Agents up to 0.5.0 do not sort these problems.
-        report = replace(report, problems=by_severity(report.problems))
         return Result(report, [_text(report)], status=0 if report.ok else 1)
 
     # Check from one host at a time. Each check needs a test pod on every host, and each host allows only a few test

@@ -100,8 +100,6 @@ def add(
     except ValueError as error:
         raise UserError("the agent has sent invalid settings", remedy="remove the device, and report this") from error
     text, notes = config, list(map(printable, settings.notes))
-    if internet and not settings.has_internet:
-        notes.append("that host's release ignores --internet; upgrade it, remove the device, and add it again")
     if internet and no_ipv6:
         notes.append("warning: the device's IPv6 traffic bypasses the tunnel; disable IPv6 there, or omit --no-ipv6")
     if internet and (no_dns or not settings.dns):

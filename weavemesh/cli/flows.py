@@ -141,10 +141,7 @@ def _resolve(client: ApiClient, text: str, *, domain: str | None) -> dict[str, s
 
     As in DNS, a name that the mesh file defines takes precedence over a pod or host with the same name.
     """
-    signed: Sequence[str] = ()
-    # Agents of earlier releases do not support this request.
-    with suppress(UserError):
-        signed = client.ask(REPLICAS, ReplicasQuery(name=text)).addresses or ()
+    signed = client.ask(REPLICAS, ReplicasQuery(name=text)).addresses or ()
     names = ask_names(client, *signed or (text,))
     return dict.fromkeys(signed) | {
         address: f"{name.namespace}/{name.name}".removeprefix("/") if name.kind in ("pod", "container") else None

@@ -15,13 +15,13 @@ from weavemesh.base.terminal import paragraphs
 from weavemesh.cli.shared import completion
 from weavemesh.cli.shared.command import Group
 from weavemesh.cli.shared.invocation import Invocation
-from weavemesh.cli.shared.policy_files import family_warnings, nothing_found, read_into, require_pod_selectors
+from weavemesh.cli.shared.policy_files import family_warnings, nothing_found, read_into
 from weavemesh.cli.shared.polling import endpoint, updates
 from weavemesh.cli.shared.result import Output, Result, plain, sentences
 from weavemesh.operations.status.requests import BRIEF, STATUS
 from weavemesh.policy import requests
 from weavemesh.policy.formats.files import PolicyFiles
-from weavemesh.policy.formats.read import read, selects_pods
+from weavemesh.policy.formats.read import read
 from weavemesh.policy.model import DIRECTIONS
 from weavemesh.policy.twins import networks_of
 
@@ -94,9 +94,6 @@ def apply(cli: Invocation, *, files: Sequence[str], recursive: bool, filename: S
     request = _read([*files, *filename], is_recursive=recursive)
 
     def ask(agent: ApiClient) -> Result:
-        if any(map(selects_pods, request.documents)):
-            # An older host that names this one in --policy-from would skip the policy.
-            require_pod_selectors(agent.ask(STATUS, BRIEF))
         applied = agent.ask(requests.APPLY, request)
         applied = replace(applied, problems=by_severity((*applied.problems, *_family_warnings(agent, request))))
         lines = [f"policy/{name} {outcome}" for name, outcome in applied.policies.items()]

@@ -31,7 +31,6 @@ from weavemesh.cli.shared.result import Output, Result
 from weavemesh.config.options import Options, environment_options, saved_options
 from weavemesh.config.proxy import PASSWORD_FILE, PASSWORD_VARIABLE
 from weavemesh.credentials.cluster_secret import DEFAULT_FILE, ENVIRONMENT, NEXT
-from weavemesh.operations.status.order import sorted_fields
 from weavemesh.operations.status.requests import REPORT
 
 LOG_NAMES = ("agent.log", "agent.log.1")
@@ -61,8 +60,6 @@ def report(cli: Invocation, state_dir: str | None) -> Output:
     except UserError as error:
         status = error.exit_status if isinstance(error, AgentNotRunning) else 1
         failure = str(error)
-    if agent and isinstance(fields := agent.get("status"), dict):
-        agent["status"] = sorted_fields(fields)
     secrets = [*filter(None, _secrets(state))]
     text = json_text(
         {

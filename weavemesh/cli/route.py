@@ -79,7 +79,7 @@ def list_routes(cli: Invocation) -> Output:
                 ",".join(status.gateways),
                 Styled(status.state, "bad" if status.state == "no-gateway" else None),
                 status.gateway or "-",
-                ", ".join(_SOURCES.get(source, source) for source in _sources(status)),
+                ", ".join(_SOURCES.get(source, source) for source in status.sources),
                 status.reason,
             )
             for status in routes
@@ -89,8 +89,3 @@ def list_routes(cli: Invocation) -> Output:
         return Result(routes, [Table(_COLUMNS, rows)], if_empty=empty_note)
 
     return cli.ask(ask)
-
-
-def _sources(status: requests.RouteStatus) -> Sequence[str]:
-    """Return where the route was configured. Agents of release 0.3.0 report only whether it came from `--route`."""
-    return status.sources or ("option" if status.is_option else "local",)

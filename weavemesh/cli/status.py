@@ -20,7 +20,6 @@ from weavemesh.operations.remote.codes import NO_ACCESS
 from weavemesh.operations.remote.hosts import Hosts
 from weavemesh.operations.status import text
 from weavemesh.operations.status.mesh_text import HostRow, mesh_status
-from weavemesh.operations.status.order import sorted_fields
 from weavemesh.operations.status.peer_view import peer_view
 from weavemesh.operations.status.report import StatusReport
 from weavemesh.operations.status.requests import ALL_FIELDS
@@ -54,7 +53,7 @@ def status(cli: Invocation, part: str | None, *, details: bool) -> Output:
     def ask(agent: ApiClient) -> Result:
         report = settled_status(agent, brief=part in (None, "targets", "pods", "multicast"))
         if part is None and cli.as_json:
-            fields = sorted_fields(agent.ask(ALL_FIELDS))
+            fields = agent.ask(ALL_FIELDS)
             return Result(fields, status=0 if fields["ok"] else 1)
         if part is None:
             result = Result(text=[text.overview(report) if details else peer_view(report)])

@@ -59,7 +59,6 @@ from weavemesh.linux import namespace_lock
 from weavemesh.linux.wireguard.datapath import data_path_change
 from weavemesh.mesh.control.codes import OTHER_RANGE, RANGE_OVERLAP
 from weavemesh.mesh.control.requests import CONNECT, ConnectRequest
-from weavemesh.operations.status.order import sorted_report
 from weavemesh.operations.status.requests import BRIEF, STATUS
 
 _CAP_NET_ADMIN = 12
@@ -662,7 +661,7 @@ def _not_ready(start: _Start, pid: int, waiting_for: str, *, waited_s: float) ->
 def _first_problem(start: _Start) -> Problem | None:
     """Return the agent's most important problem, if any. It is often more informative than the pending startup step."""
     try:
-        report = sorted_report(start.cli.agent().ask(STATUS, BRIEF))
+        report = start.cli.agent().ask(STATUS, BRIEF)
     except UserError:
         return None
     # A wrong range explains the other problems, such as overlaps with that range.

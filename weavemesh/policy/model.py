@@ -35,8 +35,7 @@ NAMESPACE_NAME: Final = "kubernetes.io/metadata.name"
 CLUSTER_NODES: Final = "cluster.nodes"
 """The value of NAMESPACE_NAME that selects the cluster's nodes.
 
-No namespace has a dot in its name, and the API server owns this label. So nobody can claim the value, not even where
-an older agent takes it for the name of a namespace.
+No namespace has a dot in its name, and the API server owns this label. So nobody can claim the value.
 """
 ALL_HOSTS: Final = "*"
 PROTOCOLS: Final[tuple[Protocol, ...]] = ("tcp", "udp", "sctp")

@@ -118,7 +118,7 @@ class ClusterFailuresRequest(Struct, frozen=True, kw_only=True):
 
     problems: tuple[Problem, ...] = ()
     sentences: tuple[str, ...] = ()
-    """Messages that release 0.1.0 sends instead of `problems`. Each includes its remedy."""
+    """Messages that a program written for release 0.1.0 sends instead of `problems`. Each includes its remedy."""
 
 
 class ApplyRequest(Struct, frozen=True, kw_only=True):
@@ -207,7 +207,7 @@ class PolicyStatus(Struct, frozen=True, kw_only=True):
     hosts: Mapping[str, str] = {}
     """The ID of each host that `--policy-from` names."""
     fingerprint: str | None = None
-    """Hash of the policies, equal on hosts with the same policies. None if the agent is too old to report it."""
+    """Hash of the policies, equal on hosts with the same policies."""
     mesh_file_selects_pods: bool = False
     """Whether a rule of the mesh file names a Kubernetes namespace or cluster."""
     mesh_file_names_hosts: bool = False

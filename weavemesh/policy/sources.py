@@ -88,7 +88,7 @@ class Source(Struct, frozen=True):
     """Labels of each Kubernetes namespace, by its name."""
     nodes: Mapping[str, NodeDetails] = {}
     resolvers: tuple[str, ...] = ()
-    """Addresses of the cluster's DNS servers. Release 0.1.0 ignores this field and `nodes` in the state file."""
+    """Addresses of the cluster's DNS servers."""
 
     def read(self, name: str, *, parsed: Parsed | None = None) -> Reading:
         """Parse these policies, and return the usable ones together with any problems.
@@ -145,10 +145,7 @@ class _Saved(Struct, frozen=True):
     hosts: Mapping[str, PeerName] = {}
     """Maps each host name or nickname given in `--policy-from` to the peer name that it was resolved to."""
     more_labels: Mapping[str, Labels] = {}
-    """Maps each Kubernetes namespace to its excess labels, if it has more labels than release 0.1.0 accepts.
-
-    They are stored separately, so that the state file stays readable after a downgrade.
-    """
+    """Maps each Kubernetes namespace to the labels that `split_labels` separates from its first ones."""
     node_peers: Mapping[str, NodePeer] = {}
     """The peer of each node, so that rules that select nodes work after a restart, before the peers reconnect."""
 
@@ -169,7 +166,7 @@ class _Saved(Struct, frozen=True):
     def source(self, name: str) -> Source:
         """Return the saved policies that came from `name`, such as "local" or "kubernetes".
 
-        Namespace labels that were stored separately for compatibility with release 0.1.0 are merged back in.
+        The namespace labels in `more_labels` are merged back in.
         """
         first = self.sources[name].namespaces
         namespaces = {namespace: labels | self.more_labels.get(namespace, {}) for namespace, labels in first.items()}
@@ -312,7 +309,7 @@ class PolicySources(Service):
         if self._directory.clusters.of(peer):
             return "gets its policies from its Kubernetes cluster"
         if config is None or config.fingerprint is None:
-            return "runs an older release"
+            return "has not stated its policies"
         for policies in (Policies(), Policies(self.by_source.get(MESH_FILE, ())), self.without_twins):
             if policies.fingerprint == config.fingerprint:
                 return self._as_enforced_on(peer, policies)

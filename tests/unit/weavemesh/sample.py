@@ -9,8 +9,9 @@ from msgspec.structs import replace
 from tests.unit.weavemesh.sample_flow_api import SampleFlowApi
 from tests.unit.weavemesh.sample_policy_api import SamplePolicyApi
 from tests.unit.weavemesh.sample_ring import SampleRing
-from weavemesh.access.devices.requests import ADD_DEVICE, DeviceSettings
+from weavemesh.access.devices.requests import ADD_DEVICE, LIST_DEVICES, DeviceSettings
 from weavemesh.access.invitations.requests import INVITE, Invited
+from weavemesh.access.overlap.requests import OVERLAP
 from weavemesh.access.routes.requests import LIST_ROUTES
 from weavemesh.api.http_server import Answer
 from weavemesh.api.readiness import ReadinessLog
@@ -19,6 +20,7 @@ from weavemesh.base.errors import UserError
 from weavemesh.base.problem import Problem
 from weavemesh.base.request import Changed
 from weavemesh.base.service import Service
+from weavemesh.containers.dns.requests import REPLICAS, Replicas
 from weavemesh.containers.pods.requests import PodStatus
 from weavemesh.mesh.connectivity.requests import WATCH_TUNNELS
 from weavemesh.mesh.control.codes import NO_FREE_ADDRESS
@@ -30,7 +32,7 @@ from weavemesh.operations.status import report
 from weavemesh.operations.status.codes import TARGET_UNREACHABLE
 from weavemesh.operations.status.diagnose import Snapshot, diagnose
 from weavemesh.operations.status.report import IpamStatus, PeerStatus, RouterStatus, StatusReport
-from weavemesh.operations.status.requests import REPORT, STATUS
+from weavemesh.operations.status.requests import REPORT, STATED, STATUS, TRANSIT
 from weavemesh.policy.requests import PolicyStatus
 
 A, B, C, D = "a" * 16, "b" * 16, "c" * 16, "d" * 16
@@ -349,6 +351,12 @@ class SampleAgent(Service):
     async def invite(self, _):
         return Invited(id="1", invitation="wmi1-sample", options=(), notes=())
 
+    async def replicas(self, _):
+        return Replicas(addresses=None)
+
+    async def empty_list(self, _):
+        return []
+
     def answers(self):
         return {
             STATUS: self.status,
@@ -358,6 +366,8 @@ class SampleAgent(Service):
             NAMES: self.names,
             LIST_ROUTES: self.routes,
             ADD_DEVICE: self.add_device,
+            REPLICAS: self.replicas,
+            **dict.fromkeys((LIST_DEVICES, OVERLAP, STATED, TRANSIT), self.empty_list),
             READY: self.ready,
             STOP: self.stop,
             RESET: self.reset,

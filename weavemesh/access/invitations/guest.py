@@ -132,8 +132,8 @@ def _exchange_messages(connection: socket.socket, channel: TlsChannel, invitatio
             for frame in decoder.feed(channel.receive(chunk)):
                 if frame.is_message:
                     channel.write(framing.encode_message(framing.Hello((SEALED_FEATURE,))))
-                # The response is normally encrypted with a key derived from the invitation. Release 0.3.0 does not do
-                # that, so use the response as it is if it cannot be decrypted.
+                # The response is normally encrypted with a key derived from the invitation. A host that has just
+                # deleted the invitation lacks that key, and sends its refusal as it is.
                 elif (answer := decode_answer(invitation.unseal(frame.content) or frame.content)) is not None:
                     return answer
             connection.sendall(channel.outgoing())

@@ -22,7 +22,7 @@ class Record(Struct, frozen=True, kw_only=True):
     is_outdated: bool = False
     """True if the cluster secret has changed since the invitation was created.
 
-    `is_revoked` is then set too, because release 0.3.0 understands only that field.
+    `is_revoked` is then set too.
     """
     port: int | None = None
     """This host's port when the invitation was created, if that was recorded."""

@@ -240,7 +240,7 @@ class InvitationService(Service):
             route=tuple(routes),
             policy_from=tuple(self._policies.hosts.get(name, name) for name in config.policy_from),
             # The new host already gets the admin key when it redeems the invitation. Pass the key as an option too, so
-            # that an old release, which cannot apply the mesh file, rejects the unknown option instead of joining.
+            # that the operator sees who gets power over the new host.
             admin=None if self._admin.is_empty else self._anchor(),
             force_weak_secret=config.force_weak_secret,
         )

@@ -28,7 +28,7 @@ VARIABLE: Final = "WEAVEMESH_INVITATION"
 TARGETS_MAX: Final = 3
 SEALED_FEATURE: Final = "sealed-answer"
 """Feature flag with which a joining host tells the inviting host that it can decrypt a response that is encrypted with
-a key derived from the invitation. Release 0.3.0 does not send it.
+a key derived from the invitation. Release 0.6.0 encrypts its response only if it gets this flag.
 """
 _CHECKSUM_BYTES: Final = 4
 _NONCE_BYTES: Final = 12

@@ -30,7 +30,7 @@ class RouteStatus(Struct, frozen=True, kw_only=True):
     is_option: bool = False
     """True if the route comes from `--route`."""
     sources: tuple[Source, ...] = ()
-    """Where the route was configured. `local` means `route add` or an invitation. Empty for release 0.3.0 agents."""
+    """Where the route was configured. `local` means `route add` or an invitation."""
     exceptions: tuple[str, ...] = ()
     """The parts of the network that bypass the mesh here, such as this host's LAN, routers or containers."""
 

@@ -18,13 +18,12 @@ from weavemesh.cli.shared.render import print_note
 from weavemesh.operations.status.config_drift import members
 from weavemesh.operations.status.diagnose import join_display_names
 from weavemesh.operations.status.report import StatusReport
-from weavemesh.operations.status.versions import twin_problems, without_host_peers, without_pod_selectors
+from weavemesh.operations.status.versions import twin_problems, without_host_peers
 from weavemesh.policy.family_gaps import family_gaps
 from weavemesh.policy.formats.files import PolicyFiles
 from weavemesh.policy.model import Policy
 
 _SUFFIXES = (".json", ".yaml", ".yml")
-_UPGRADE_FIRST = "upgrade weavemesh there first; if a host is gone for good, remove it with `weavemesh rmpeer`"
 _FILE_BYTES_MAX = 64 << 20
 """Maximum size of an input file. Even a large rendered Helm chart is only a few MiB."""
 
@@ -45,21 +44,12 @@ def read_into(files: PolicyFiles, names: Sequence[str], *, is_recursive: bool) -
         print_note(note)
 
 
-def require_pod_selectors(report: StatusReport) -> None:
-    """Raise UserError if a known host, even one that is off, would reject a policy that selects pods."""
-    if old := without_pod_selectors(members(report)):
-        raise UserError(
-            printable(f"selecting pods needs release 0.5, but an older one runs on {join_display_names(old)}"),
-            remedy=_UPGRADE_FIRST,
-        )
-
-
 def require_host_peers(report: StatusReport) -> None:
     """Raise UserError if a known host, even one that is off, would reject a policy that names hosts."""
     if old := without_host_peers(members(report)):
         raise UserError(
             printable(f"`host:` needs release 0.7, but an older one runs on {join_display_names(old)}"),
-            remedy=_UPGRADE_FIRST,
+            remedy="upgrade weavemesh there first; if a host is gone for good, remove it with `weavemesh rmpeer`",
         )
 
 

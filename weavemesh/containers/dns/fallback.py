@@ -62,7 +62,7 @@ def table(
         # larger would fill that whole network, so a container could appear to be 127.0.0.1.
         return None
     question = nft.daddr(_GATEWAY), nft.saddr(pods), nft.no(nft.iifname("lo"))
-    absent: list[Rule] = [(nft.jump("older-agent"),)]
+    absent: list[Rule] = []
     for field in _FIELDS.values():
         absent.append(
             (
@@ -81,11 +81,8 @@ def table(
         chains = _to_elsewhere(resolver)
     questions = tuple((*question, nft.match(field, DNS_PORT), nft.goto("absent")) for field in _FIELDS.values())
     first = nft.base_chain(claims.FALLBACK_QUERIES, questions), Chain("absent", tuple(absent))
-    # Leave the query alone if an agent of release 0.1.0 is listening on port 53. Such an agent binds the gateway
-    # address, whereas other name servers bind the wildcard address.
-    older = Chain("older-agent", ((nft.SOCKET_WILDCARD_1, nft.RETURN), (nft.SOCKET_TRANSPARENT_0, nft.ACCEPT)))
     no_cookies = Chain("cookies", tuple(cookies.hiding_rules(datagram_bytes_max=_BYTES_MAX)))
-    return Table(claims.FALLBACK.name, (*first, older, no_cookies, *chains, *_sorting(domains, names, mesh)))
+    return Table(claims.FALLBACK.name, (*first, no_cookies, *chains, *_sorting(domains, names, mesh)))
 
 
 def _to_elsewhere(resolver: IPv4Address) -> tuple[Chain, ...]:
@@ -101,11 +98,10 @@ def _to_loopback(resolver: IPv4Address, pods: IPv4Network) -> tuple[Chain, ...]:
     inwards = nft.move("ip saddr", pods, last), nft.move("ip daddr", _GATEWAY, server)
     outwards = nft.move("ip daddr", last, pods), nft.move("ip saddr", server, _GATEWAY)
     question = nft.daddr(_GATEWAY), nft.no(nft.iifname("lo"))
-    queries = ((*question, nft.match(field, DNS_PORT), nft.goto("inwards")) for field in _FIELDS.values())
+    queries = ((*question, nft.match(field, DNS_PORT), *inwards) for field in _FIELDS.values())
     responses = ((nft.saddr(server), nft.match(field, DNS_PORT), *outwards) for field in _FIELDS)
     return (
         nft.base_chain(claims.FALLBACK_INPUT, queries),
-        Chain("inwards", ((nft.jump("older-agent"),), inwards)),
         nft.base_chain(claims.FALLBACK_OUTPUT, responses),
     )
 

@@ -177,11 +177,9 @@ class DelegatedPods:
         """Return whether the bridges must keep their routes to the whole range.
 
         Pods that weavemesh 0.1.0 has attached depend on these routes, because that release does not add a route for
-        each pod. The routes are needed while any such pod remains. They are also needed while this host owns the whole
-        range, because release 0.1.0 can then still attach pods.
+        each pod. The routes are needed while any such pod remains.
         """
-        host = self._addresses.host()
-        if host is None or self._addresses.subnet_prefixlen(host.ipv4) == self._addresses.mesh()[0].prefixlen:
+        if self._addresses.host() is None:
             return True
         return any(ident.startswith(IPAM_PREFIX) and ident not in self._pods for ident in self._addresses.idents())
 

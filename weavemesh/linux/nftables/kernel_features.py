@@ -74,7 +74,6 @@ COUNTER: Final = Feature("nft_counter", f"{_NO_POLICIES}; no multicast, and no r
 LOG: Final = Feature("nft_log or nfnetlink_log", _NO_LOG, _probe_chain(nft.log(0, "", packet_bytes=1)))
 LIMIT: Final = Feature("nft_limit", f"{_NO_LOG}; {_NO_FALLBACK}; {_NO_SHARING}", _probe_chain(nft.limit(1)))
 SOCKET: Final = Feature("nft_socket", f"{_NO_FALLBACK}, and {_NO_SHARING}", _probe_chain(nft.SOCKET_TRANSPARENT_0))
-SOCKET_WILDCARD: Final = Feature("socket wildcard (Linux 5.10)", _NO_FALLBACK, _probe_chain(nft.SOCKET_WILDCARD_1))
 CT_ZONES: Final = Feature("CONFIG_NF_CONNTRACK_ZONES", _NO_FALLBACK, _probe_chain(nft.set_ct_zone(1)))
 DUP: Final = Feature("nft_dup_netdev", "no multicast and no mirrors", _probe_chain(nft.dup(1)), "netdev")
 FWD: Final = Feature("nft_fwd_netdev", "no mirrors", _probe_chain(nft.fwd(1)), "netdev")
@@ -85,9 +84,9 @@ CT_NETLINK: Final = Feature(
 
 _NFTABLES_FEATURES: Final = (
     *(NF_TABLES, CT, NAT, MASQUERADE, REJECT, FIB, CT_MARK, COUNTER),
-    *(LOG, LIMIT, SOCKET, SOCKET_WILDCARD, CT_ZONES, DUP, FWD),
+    *(LOG, LIMIT, SOCKET, CT_ZONES, DUP, FWD),
 )
-_PARENTS: Final = {SOCKET_WILDCARD: SOCKET, CT_MARK: CT, CT_ZONES: CT}
+_PARENTS: Final = {CT_MARK: CT, CT_ZONES: CT}
 
 
 @cache

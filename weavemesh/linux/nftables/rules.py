@@ -755,8 +755,6 @@ REJECT_ADMIN_PROHIBITED: Final[Part] = (Expression("reject", {"TYPE": 2, "ICMP_C
 REJECT_WITH_TCP_RESET: Final[Part] = (Expression("reject", {"TYPE": 1, "ICMP_CODE": 0}),)
 SOCKET_TRANSPARENT_0: Final = (expr.load("socket", 0), expr.compare(b"\0"))
 """Matches packets that a non-transparent local socket would receive."""
-SOCKET_WILDCARD_1: Final = (expr.load("socket", 2), expr.compare(b"\1"))
-"""Matches packets that a socket bound to the wildcard address would receive. Requires Linux 5.10."""
 TCP_FLAGS_ACK: Final = match("tcp flags", 0x10, mask=0x10)
 TCP_FLAGS_SYN: Final = match("tcp flags", 0x02, mask=0x02 | 0x04)
 """Matches TCP segments that have SYN set and RST clear."""

@@ -22,7 +22,6 @@ from weavemesh.base.notifier import Notifier
 from weavemesh.base.problem import Problem
 from weavemesh.base.service import Service
 from weavemesh.base.state_directory import StateDirectory
-from weavemesh.base.version import release_of
 from weavemesh.mesh.directory import codes
 from weavemesh.mesh.directory.model import CLUSTER_LABEL, Entry
 from weavemesh.mesh.directory.nodes import NodeTable
@@ -118,13 +117,6 @@ class Clusters(Service):
         """Return the name of a host's cluster, or None if it has none."""
         cluster = self.of(peer)
         return cluster and cluster.name
-
-    def nodes_older_than(self, release: tuple[int, int, int]) -> Iterator[PeerName]:
-        """Yield the nodes of this host's cluster whose agent has an earlier release. A plain host yields none."""
-        for peer in self._owners - {self._peers.own_name} if self.own else ():
-            view = self._mesh.peer(peer) if self.of(peer) == self.own else None
-            if view and (summary := summary_of(view)) and (release_of(summary.version) or release) < release:
-                yield peer
 
     def unknown(self, names: set[str]) -> set[str]:
         """Return the values of CLUSTER_LABEL that this host gives to no pod, because no cluster has that name."""

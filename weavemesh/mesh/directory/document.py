@@ -5,7 +5,7 @@ A document consists of up to three parts, each compressed separately with zlib:
 1. The host's entries, in MessagePack. Entries that differ only in name and address form one group, because the pods of
    a deployment share their labels.
 2. The network policies that were applied on the host. Only hosts that adopt these policies read this part.
-3. The *attachments*: named data that other parts of the agent publish to all hosts. Release 0.1.0 ignores this part.
+3. The *attachments*: named data that other parts of the agent publish to all hosts.
 """
 
 import zlib
@@ -43,26 +43,22 @@ ATTACHMENT_BYTES_MAX: Final = 20 * 1024
 """Maximum compressed size of one attachment."""
 
 STOPPED: Final = "stopped"
-"""The `kind` under which a document lists containers that are stopped or whose labels are not known yet.
-
-Release 0.1.0 ignores this kind.
-"""
+"""The `kind` under which a document lists containers that are stopped or whose labels are not known yet."""
 SERVICE_KINDS: Final = ("service", "service-unready")
 """The `kind` values under which a document lists the service names of healthy and of unhealthy Docker containers.
 
-For these kinds, the `namespace` field holds the Compose project. Releases before 0.3.0 ignore them.
+For these kinds, the `namespace` field holds the Compose project.
 """
 PROJECT_KIND: Final = "project-name"
 """The `kind` under which a document lists a Compose project's service names, even those without a running container.
 
 For this kind, the `namespace` field holds the project, and every name is paired with the publishing host's address.
-Releases before 0.4.0 ignore this kind.
 """
 EXPORT_KINDS: Final = ("export-ipv4", "export-dual")
 """Group kinds for exported Kubernetes Services without and with IPv6, in that order.
 
 Each entry in the group is a ready pod, listed under the name "service.namespace". The namespace of the group is the
-name of the cluster, if it has one. Releases before 0.4.0 ignore these kinds.
+name of the cluster, if it has one.
 """
 _SERVICE_KIND_BYTES: Final = tuple(kind.encode() for kind in (*SERVICE_KINDS, *EXPORT_KINDS))
 _KEYS_PER_SERVICE: Final = 3
@@ -107,15 +103,12 @@ class Group(Struct, frozen=True, array_like=True):
     ports: Annotated[Ports, Meta(max_length=FIRST_MAX)]
     members: tuple[tuple[_Address, Name], ...]
     more_labels: Labels = {}
-    """The labels of these pods or containers that do not fit into `labels`, whose size release 0.1.0 limits.
-
-    Release 0.1.0 ignores this field and all that follow it.
-    """
+    """The labels of these pods or containers that do not fit into `labels`."""
     more_ports: Ports = ()
     is_described: bool = True
     has_ipv6: bool = True
     hostnames: tuple[_Hostname | None, ...] = ()
-    """For exports, the `Endpoint.hostname` of each of the `members`, if any has one. Release 0.4.0 ignores this."""
+    """For exports, the `Endpoint.hostname` of each of the `members`, if any has one."""
 
     @classmethod
     def of(cls, entry: Entry, members: Sequence[tuple[int, str]] = ()) -> Self:

@@ -76,11 +76,10 @@ class Exports:
         if service not in self._targets and (entries := self._lookup.resolve_as("export", service)):
             peers = filter(None, {self._owner(entry.address) for entry in entries})
             pods = {pod.address: pod for peer in peers for pod in self._published(peer) if service in pod.services}
-            may_alias = self._lookup.all_nodes_resolve_aliases()
             targets = []
             for pod in filter(None, (pods.get(int(entry.address)) for entry in entries)):
                 name = (pod.names or pod.services)[-1]
-                if may_alias and pod.names and not name.endswith(f".{service}"):
+                if pod.names and not name.endswith(f".{service}"):
                     name = self._lookup.alias(name) or name
                 targets.append(_Target(name, bool(pod.names), pod.ports))
             self._targets[service] = targets

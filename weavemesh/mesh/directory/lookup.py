@@ -35,8 +35,6 @@ UNCACHED_HOSTS_MAX: Final = 32
 Selecting addresses from 1,000 hosts takes 1 ms.
 """
 CACHE_TTL_S: Final = 1.0
-_ALIASES_SINCE: Final = (0, 6, 0)
-"""The first release that resolves POD.CLUSTER.SERVICE.NAMESPACE.svc."""
 
 _Address = tuple[int, bool]
 """An IPv4 address, and whether its entry also has an IPv6 address."""
@@ -130,10 +128,6 @@ class Lookup:
 
     def _has_alias(self, cluster: str, *, namespace: str) -> bool:
         return self._hosts.is_cluster(cluster) and not self._hosts.is_cluster(namespace)
-
-    def all_nodes_resolve_aliases(self) -> bool:
-        """Return whether a client can resolve an `alias` although CoreDNS may send its next query to another node."""
-        return not any(map(self._presence.is_up, self._clusters.nodes_older_than(_ALIASES_SINCE)))
 
     def _may_name_pod(self, name: str) -> bool:
         """SERVICE.NAMESPACE.CLUSTER.svc is never read as POD.SERVICE.NAMESPACE.svc, even without a ready pod."""

@@ -27,7 +27,7 @@ LabelValue = Annotated[str, Meta(max_length=VALUE_CHARACTERS_MAX)]
 Labels = dict[LabelKey, LabelValue]
 
 DEVICE_LABEL: Final = "weavemesh.io/device"
-"""Label that marks devices such as laptops and phones. Their entries have the kind `container`, because older releases
+"""Label that marks devices such as laptops and phones. Their entries have the kind `container`, because release 0.6.0
 would ignore a new kind.
 """
 
@@ -49,9 +49,9 @@ they know of.
 """
 
 FIRST_MAX: Final = 64
-"""Maximum number of labels, and of ports, that release 0.1.0 accepts for one pod or container.
+"""Maximum number of labels, and of ports, in the fields `labels` and `ports` of a document or a state file.
 
-Documents and state files store any further labels and ports in separate fields, which that release ignores.
+Any further labels and ports go into separate fields. Release 0.6.0 rejects a document that has more in the first ones.
 """
 
 
@@ -78,7 +78,7 @@ def usable_labels(labels: Mapping[str, str]) -> Labels:
 
 
 def split_labels(labels: Mapping[str, str]) -> tuple[Mapping[str, str], Mapping[str, str]]:
-    """Split the labels into as many as release 0.1.0 accepts, taken in key order, and the rest."""
+    """Split the labels into the first FIRST_MAX, taken in key order, and the rest."""
     if len(labels) <= FIRST_MAX:
         return labels, {}
     pairs = sorted(labels.items())
@@ -187,7 +187,7 @@ class Entry(Struct, frozen=True):
     Maps each Service's name to whether the Service has IPv6. Set only for pods on this host.
     """
     endpoints: Mapping[str, Endpoint] = {}
-    """More about each of the `exports`. The field is separate, so that release 0.4.0 can read the state file."""
+    """More about each of the `exports`. The field is separate, because the format of the state file is fixed."""
     engine: EngineDetails | None = None
     """None unless the entry is a container of Podman or nerdctl on this host."""
 

@@ -104,8 +104,7 @@ def ask_names(client: ApiClient, *texts: str, added: bool = False) -> list[NameS
         return f"{name.namespace}/{name.name}" if name.namespace else name.name, address
 
     names = client.ask(NAMES, NamesQuery(called=texts, added=added))
-    # Filter for user-added names here in the client too, because an agent of release 0.1.0 ignores the query's filters.
-    return sorted((name for name in names if name.kind in ("custom", "export", "mesh-file") or not added), key=order)
+    return sorted(names, key=order)
 
 
 def names_called(names: Sequence[NameStatus], text: str, *, domain: str | None) -> list[NameStatus]:

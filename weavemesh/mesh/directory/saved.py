@@ -10,11 +10,7 @@ from weavemesh.mesh.directory.model import FIRST_MAX, Entry, NamedPort, split_la
 
 
 class _Overflow(msgspec.Struct, frozen=True):
-    """The labels and ports of a pod or container that exceed the number that release 0.1.0 accepts.
-
-    They are stored separately, so that after a downgrade, release 0.1.0 does not load more labels and ports than it can
-    publish.
-    """
+    """The labels and ports of a pod or container beyond FIRST_MAX, which the state file has in separate fields."""
 
     more_labels: Mapping[str, str] = {}
     more_ports: tuple[NamedPort, ...] = ()

@@ -29,13 +29,11 @@ class ConfigSummary(Struct, frozen=True, kw_only=True):
     has_local_policies: bool = False
     """Whether any of the host's network policies come from `policy apply` or `--policy-from`."""
     fingerprint: Token | None = None
-    """A hash of the host's network policies, or empty while its kernel rejects them. None on Kubernetes nodes, and for
-    releases before 0.5.
-    """
+    """A hash of the host's network policies, or empty while its kernel rejects them. None on Kubernetes nodes."""
     has_routes: bool = False
     """Whether the host has any route to a network outside the mesh."""
     routes: Token | None = None
-    """A hash of the networks of these routes, or empty if there are none. None for releases before 0.5."""
+    """A hash of the networks of these routes, or empty if there are none. None if the host does not say."""
     file_routes: Token = ""
     """The same hash for the routes of the mesh file alone."""
     file_has_dns: bool = False

@@ -88,7 +88,10 @@ class Summary(msgspec.Struct, frozen=True, kw_only=True):
     seen_as: Annotated[tuple[ShortText, ...], msgspec.Meta(max_length=ENDPOINTS_MAX)] = ()
     """The source endpoints that other peers observe on this peer's WireGuard packets."""
     on_vpns: Annotated[tuple[ShortText, ...], msgspec.Meta(max_length=ENDPOINTS_MAX)] | None = None
-    """Those of `endpoints` that belong to the tunnels of other software. None for releases up to 0.5.0."""
+    """Those of `endpoints` that belong to the tunnels of other software.
+
+    Release 0.6.0 takes None to mean that the peer does not rank networks, so this host always sends a list.
+    """
     relay_ports: tuple[Port, Port] | None = None
     """The first and last UDP port of the peer's relay, or None if the peer is not a relay."""
 
@@ -107,13 +110,16 @@ class Summary(msgspec.Struct, frozen=True, kw_only=True):
     """
 
     config: ConfigSummary | None = None
-    """The peer's admin key and mesh file revision. None for releases before 0.4."""
+    """The peer's admin key and mesh file revision. None until its agent has read them."""
 
     cluster: ShortText | None = None
-    """The name of the peer's Kubernetes cluster. None if the cluster is unnamed, and for releases before 0.4."""
+    """The name of the peer's Kubernetes cluster. None if the cluster is unnamed."""
 
     tcp_paths: Annotated[tuple[ShortText, ...], msgspec.Meta(max_length=TCP_PATHS_MAX)] | None = None
-    """Names of the peers that this peer reaches over TCP. None for releases before 0.4, which do not accept streams."""
+    """Names of the peers that this peer reaches over TCP.
+
+    Release 0.6.0 takes None to mean that the peer accepts no streams, so this host always sends a list.
+    """
 
     expects_tcp: bool = False
     """True if the peer runs with `--expect-tcp`, so that its tunnels can fall back to TCP without being reported as a

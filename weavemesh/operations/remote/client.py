@@ -21,8 +21,6 @@ START_S: Final = 20.0
 """Timeout for ssh or kubectl to log in and for `weavemesh stdio` to start."""
 TRANSFER_S: Final = 15.0
 """Time allowed for transferring a request and its response, in addition to the time that the agent may take."""
-_USAGE_STATUS: Final = 2
-"""Exit status of a usage error, which is how a release without `weavemesh stdio` fails."""
 _EXIT_STATUSES: Final = range(4)
 _SSH_STATUS: Final = 255
 """Exit status with which ssh reports its own errors, such as a failed login."""
@@ -226,8 +224,6 @@ def _error(failure: SessionFailed, login: Login, *, has_logged_in: bool) -> User
             "lead"
         )
         return UserError(str(failure), remedy=remedy, code=codes.NO_ACCESS)
-    if failure.status == _USAGE_STATUS:
-        return UserError("its weavemesh is too old for --on", remedy="upgrade it", code=codes.NO_ACCESS)
     remedy = (
         (failure.is_pod_gone and login.remedy_if_gone) or (has_logged_in and login.remedy_after_login) or login.remedy
     )

@@ -34,7 +34,7 @@ class Question(Struct, frozen=True, kw_only=True):
     command: tuple[str, ...] = ()
     """The command's arguments, without the leading `weavemesh`. Empty for an API request."""
     stdin: str = ""
-    """The complete standard input of the command. Release 0.2.0 ignores this field."""
+    """The complete standard input of the command."""
 
 
 class Reply(Struct, frozen=True, kw_only=True):

@@ -95,8 +95,7 @@ PACKET_LOSS = Code(
     cause="A link is saturated or faulty, or UDP is rate-limited. If all paths are affected, it is this host's uplink. "
     "`weavemesh why NAME` shows the path. An idle tunnel is probed rarely, so the warning can outlast the loss by "
     "minutes.",
-    remedy="Fix that link, or add a host that both reach as a relay. Upgrade hosts older than 0.5.0, which never leave "
-    "a lossy path.",
+    remedy="Fix that link, or add a host that both reach as a relay.",
 )
 UDP_BLOCKED = Code(
     name="udp-blocked",
@@ -152,14 +151,15 @@ EXPORTS_OUTDATED = Code(
 )
 VERSIONS_APART = Code(
     name="versions-apart",
-    severity="warning",
-    meaning="Hosts run non-adjacent releases, such as 0.2 and 0.4. That may work, but is untested and unsupported.",
+    severity="open",
+    meaning="Hosts run non-adjacent releases, such as 0.5 and 0.7, which is untested and unsupported. The older hosts "
+    "may ignore policies and routes, so that their containers are open and routed traffic leaves unencrypted.",
     cause="`weavemesh status peers` shows each host's version.",
     remedy="Upgrade the oldest hosts, and restart their agents.",
 )
 HOST_TOO_OLD = Code(
     name="host-too-old",
-    # The feature may be the mesh file, with its policies.
+    # The feature may be part of a policy.
     severity="open",
     meaning="Another host's release lacks a feature that this host uses.",
     cause="`weavemesh status peers` shows each host's version.",

@@ -227,8 +227,6 @@ def _endpoint(inputs: StatusInputs, tunnel: ObservedPeer | None) -> str | None:
 def _why_no_stream(inputs: StatusInputs, view: PeerView, summary: Summary | None) -> str | None:
     if inputs.streams is None or summary is None:
         return None
-    if summary.tcp_paths is None:
-        return "only release 0.4.0 and later can use TCP"
     if view.name in inputs.streams.by_peer:
         return "a stream is open, but that agent may be paused, or a firewall may drop UDP on the loopback interface"
     failure = inputs.streams.failures.get(view.name)
@@ -456,7 +454,6 @@ def ipam_status(
         ),
         has_left=ring.has_left,
         awaited=ring.awaited,
-        awaits_upgrade=ring.awaits_upgrade,
         disconnected=tuple(map(str, disconnected)),
     )
 

@@ -11,7 +11,6 @@ from weavemesh.access.admin import codes
 from weavemesh.base.node_remedies import GIVE_ADMIN_KEY
 from weavemesh.base.problem import Code, Problem
 from weavemesh.mesh.peers.config_summary import ConfigSummary
-from weavemesh.operations.status.codes import HOST_TOO_OLD
 from weavemesh.operations.status.diagnose import departed_peers, join_display_names
 from weavemesh.operations.status.report import PeerStatus, StatusReport
 
@@ -37,7 +36,7 @@ def members(report: StatusReport) -> list[PeerStatus]:
 def difference(own: ConfigSummary, other: ConfigSummary | None) -> Difference | None:
     """Return how another host's configuration differs from `own`, or None if it matches.
 
-    `own` must have an admin key.
+    `own` must have an admin key. `status` reports a host that is too old as `versions-apart`.
     """
     if other is None:
         return "too-old"
@@ -78,16 +77,14 @@ def keyless_nodes(file: ConfigSummary, hosts: Sequence[PeerStatus]) -> Iterator[
     groups: dict[bool, list[PeerStatus]] = {}
     for peer in filter(is_keyless_node, hosts):
         config = peer.config or ConfigSummary()
-        # A node may have the same routes as options. Earlier releases say only whether they have any.
+        # A node may have the same routes as options.
         differs = file.file_routes not in ("", config.routes)
         if differs or file.file_has_dns:
-            groups.setdefault(differs and not (config.routes is None and config.has_routes), []).append(peer)
+            groups.setdefault(differs, []).append(peer)
     for is_at_risk, nodes in groups.items():
         sentence = f"the routes, names and resolvers of the mesh file do not apply on {join_display_names(nodes)}"
         sentence += ", so pods' packets for its routes may leave unencrypted" if is_at_risk else ""
-        is_old = any(peer.config is None or peer.config.routes is None for peer in nodes)
-        remedy = f"upgrade weavemesh there, and {GIVE_ADMIN_KEY}" if is_old else GIVE_ADMIN_KEY
-        yield codes.ADMIN_KEY_MISSING(sentence, remedy=remedy, peers=[peer.name for peer in nodes]), is_at_risk
+        yield codes.ADMIN_KEY_MISSING(sentence, remedy=GIVE_ADMIN_KEY, peers=[peer.name for peer in nodes]), is_at_risk
 
 
 def exceptions(hosts: Sequence[PeerStatus]) -> Iterator[str]:
@@ -122,12 +119,6 @@ def _with_key(own: ConfigSummary, hosts: Sequence[PeerStatus]) -> Iterator[tuple
     if "no-key" in groups:
         sentence = "the mesh file does not apply on {}, where no admin key is trusted"
         yield problem(codes.ADMIN_KEY_MISSING, "no-key", sentence, f"there, run {_TRUST} here"), not own.is_empty
-    if "too-old" in groups:
-        sentence = "the mesh file does not apply on {}, because that needs release 0.4"
-        yield (
-            problem(HOST_TOO_OLD, "too-old", sentence, f"upgrade weavemesh there, and run {_TRUST} here"),
-            not own.is_empty,
-        )
     if "behind" in groups:
         sentence = f"revision {own.revision} of the mesh file is not applied on {{}}"
         yield problem(codes.REVISION_BEHIND, "behind", sentence, "if this persists, run `weavemesh status` there"), True

@@ -41,11 +41,6 @@ def notes(peers: Sequence[PeerStatus], ipam: IpamStatus) -> Iterator[str]:
         yield f"{len(silent)} ephemeral hosts are silent, and are removed when their leases end: {_listed(silent)}"
     if replaced := [*filter(Replacements(peers).of, silent)]:
         yield f"running hosts have taken over these names: {_listed(replaced)}"
-    if ipam.awaits_upgrade:
-        yield (
-            "all permanent hosts run release 0.5.0 or earlier, so they neither remove a silent ephemeral host nor "
-            "reuse its addresses; upgrade them"
-        )
     if ipam.awaited:
         names = {peer.name: peer.display_name for peer in peers}
         awaited = abridged([names.get(name, name) for name in ipam.awaited], at_most=NAMED_MAX)

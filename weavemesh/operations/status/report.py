@@ -297,7 +297,7 @@ class PeerStatus(msgspec.Struct, frozen=True, kw_only=True, gc=False):
     dial_problem: Problem | None = None
     """The `dial_failure`, with its code and remedy."""
     config: ConfigSummary | None = None
-    """The admin key and mesh file revision that the peer reports. None for releases before 0.4."""
+    """The admin key and mesh file revision that the peer reports, if any."""
     cluster: str | None = None
     """The name of the peer's Kubernetes cluster, or else the start of its ID. None unless the mesh spans several
     clusters.
@@ -404,7 +404,7 @@ class IpamStatus(msgspec.Struct, frozen=True, kw_only=True):
     awaited: tuple[str, ...] = ()
     """The IDs of the unreachable permanent hosts that keep the addresses of ephemeral hosts from being reused."""
     awaits_upgrade: bool = False
-    """Whether all permanent hosts run releases that do not take over the addresses of ephemeral hosts."""
+    """Always false, because every release that can be in the mesh takes over the addresses of ephemeral hosts."""
     disconnected: tuple[str, ...] = ()
     """The IPv4 addresses that this ephemeral host may not use, because its lease has expired or it has lost them."""
 

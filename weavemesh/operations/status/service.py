@@ -42,8 +42,7 @@ from weavemesh.operations.status.problem_log import ProblemLog
 from weavemesh.operations.status.ranking import Ranking
 from weavemesh.operations.status.report import PeerStatus, RelayedStatus, RouterStatus, SeenStatus, StatusReport
 from weavemesh.operations.status.requests import REPORT, SET_ABSENT_NODES, STATUS, AbsentNodesRequest, StatusQuery
-from weavemesh.operations.status.versions import host_peer_problems, pod_selector_problems, version_problems
-from weavemesh.policy.requests import PolicyStatus
+from weavemesh.operations.status.versions import host_peer_problems, version_problems
 
 PROTOCOL = "weavemesh/1"
 CHECK_INTERVAL_S = 60.0
@@ -160,7 +159,9 @@ class StatusService(Service):
         )
         findings += filter(None, [self._host.readiness.refusal, *self._peers.excess.problems()])
         marked_peers = mark_namesakes(peers, yielding=yielding_peers(peers, ipam))
-        findings += self._version_problems(marked_peers, fields.get("policy"))
+        findings += version_problems(marked_peers)
+        if (policy := fields.get("policy")) and policy.mesh_file_names_hosts:
+            findings += host_peer_problems(marked_peers)
         lines = tuple(line for service in self._services for line in service.status_lines())
         report = diagnose(state, findings)
         report = replace(report, dns=fields.get("dns"), policy=fields.get("policy"), lines=(*lines, *report.lines))
@@ -254,21 +255,6 @@ class StatusService(Service):
         for service in self._services:
             problems += problems_after_grace(await service.problems())
         return problems
-
-    def _version_problems(self, peers: Sequence[PeerStatus], policy: PolicyStatus | None) -> list[Problem]:
-        directory = self._host.directory
-
-        def has_policies(peer: str) -> bool:
-            # Assume that the peer has network policies if this host has any, because hosts share the same policies in
-            # Kubernetes and with `--policy-from`.
-            return bool((policy and policy.policies) or directory.policies(PeerName(peer)))
-
-        problems = version_problems(peers, pods=directory.pods().values(), has_policies=has_policies)
-        return [
-            *problems,
-            *pod_selector_problems(peers if policy and policy.mesh_file_selects_pods else ()),
-            *host_peer_problems(peers if policy and policy.mesh_file_names_hosts else ()),
-        ]
 
     async def _disk_problems(self, findings: Sequence[Problem]) -> list[Problem]:
         """Return a problem if the agent cannot save its state or the disk is full.

@@ -6,7 +6,6 @@ from typing import Final
 from weavemesh.api.client import ApiClient
 from weavemesh.mesh.connectivity.requests import WATCH_TUNNELS
 from weavemesh.operations.status.connecting import TUNNEL_S, is_connecting
-from weavemesh.operations.status.order import sorted_report
 from weavemesh.operations.status.report import StatusReport
 from weavemesh.operations.status.requests import STATUS, StatusQuery
 
@@ -24,4 +23,4 @@ def settled_status(client: ApiClient, *, brief: bool = False) -> StatusReport:
         client.ask(WATCH_TUNNELS)
         time.sleep(_PAUSE_S)
         report = client.ask(STATUS, StatusQuery(brief=brief))
-    return sorted_report(report)
+    return report

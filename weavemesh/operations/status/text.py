@@ -325,12 +325,7 @@ def peers(report: StatusReport) -> list[str | Table]:
         ]
         for peer in report.peers
     ]
-    # Agents of older releases do not report which peers a problem concerns.
-    about_peers = [
-        problem
-        for problem in report.problems
-        if problem.peers or (problem.code == UNKNOWN and problem not in report.own_problems)
-    ]
+    about_peers = [problem for problem in report.problems if problem.peers]
     return [Table(columns, rows), problem_lines(about_peers), _indirect(report, names)]
 
 
@@ -514,19 +509,14 @@ def ipam(report: StatusReport) -> list[str | Table]:
     )
     rows = [_ipam_row(entry, names, is_removed=entry.peer in removed) for entry in order]
     lines = [f"{wait.title or wait.ident} waits for an address: {wait.reason}" for wait in report.ipam.pending]
-    lines += [f"{names.unambiguous(gone.peer)} was removed; {_reuse(gone, report.ipam)}" for gone in report.ipam.gone]
+    for gone in report.ipam.gone:
+        reuse = f"others use its addresses in {duration(gone.free_in_s)} at the earliest"
+        lines.append(f"{names.unambiguous(gone.peer)} was removed; {reuse}")
     problems = report.ipam.findings
     if report.ipam.has_left:
         # Only open access stands before the problem that says that this host has left.
         problems = tuple(problem for problem in report.problems if problem.severity != "open")[:1]
     return [paragraphs([head]), Table(columns, rows), paragraphs(lines), problem_lines(problems)]
-
-
-def _reuse(gone: model.IpamGone, ipam: model.IpamStatus) -> str:
-    """Say when the addresses of a removed host are used again."""
-    if ipam.awaits_upgrade and any(entry.peer == gone.peer and entry.is_ephemeral for entry in ipam.entries):
-        return "its addresses stay reserved until a permanent host is upgraded"
-    return f"others use its addresses in {duration(gone.free_in_s)} at the earliest"
 
 
 def _ipam_row(entry: model.IpamEntry, names: _Names, *, is_removed: bool) -> list[Cell]:

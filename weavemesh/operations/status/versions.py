@@ -3,11 +3,10 @@
 A peer can report any text as its version, so messages quote only the numbers parsed from it. This module does no I/O.
 """
 
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 
 from weavemesh.base.problem import Problem
 from weavemesh.base.version import release_of
-from weavemesh.mesh.directory.model import FIRST_MAX, Entry
 from weavemesh.operations.status import codes
 from weavemesh.operations.status.diagnose import join_display_names
 from weavemesh.operations.status.report import PeerStatus
@@ -18,15 +17,10 @@ Series = tuple[int, int]
 """The major and minor numbers of a version. Releases that differ only in the patch number use the same formats."""
 
 
-def version_problems(
-    peers: Iterable[PeerStatus], *, pods: Iterable[Entry], has_policies: Callable[[str], bool]
-) -> Iterator[Problem]:
-    """Yield the problems caused by hosts that run different releases.
+def version_problems(peers: Iterable[PeerStatus]) -> Iterator[Problem]:
+    """Yield a problem if the oldest and the newest release in the mesh are not adjacent.
 
-    One problem is reported if the oldest and newest releases are not adjacent. Another is reported if a host enforces
-    policies with release 0.1, and a local pod has more labels or named ports than that release can see.
-
-    `pods` are the pods on this host. `has_policies` returns whether policies are known to apply on a peer.
+    This is the only report of such hosts. The other checks in this module concern the adjacent release.
     """
     hosts: dict[Series, list[PeerStatus]] = {}
     for peer in peers:
@@ -42,30 +36,6 @@ def version_problems(
             "releases are sure to work together",
             remedy="upgrade the older hosts",
             peers=[peer.name for peer in (*hosts[oldest], *hosts[newest])],
-        )
-    large = [pod.display_name for pod in pods if max(len(pod.labels), len(pod.ports)) > FIRST_MAX]
-    if large and (old := [peer for peer in hosts.get((0, 1), ()) if has_policies(peer.name)]):
-        yield codes.HOST_TOO_OLD(
-            f"{_running(old, (0, 1))}, whose network policies see only {FIRST_MAX} of the labels and of the named "
-            f"ports of {min(large)}",
-            remedy="upgrade weavemesh there",
-            peers=[peer.name for peer in old],
-        )
-
-
-def without_pod_selectors(peers: Iterable[PeerStatus]) -> list[PeerStatus]:
-    """Return the plain hosts that reject a policy which selects pods. Nodes do not read such policies."""
-    return [peer for peer in peers if peer.node is None and (release_of(peer.version or "") or (0, 5)) < (0, 5)]
-
-
-def pod_selector_problems(peers: Iterable[PeerStatus]) -> Iterator[Problem]:
-    """Yield a problem for the hosts that cannot read a mesh file which selects pods."""
-    if old := without_pod_selectors(peer for peer in peers if peer.reachable and peer.config and peer.config.revision):
-        yield codes.HOST_TOO_OLD(
-            f"the mesh file selects pods, which needs release 0.5, so containers on {join_display_names(old)} lack "
-            "these policies and are isolated instead",
-            remedy="upgrade weavemesh there",
-            peers=[peer.name for peer in old],
         )
 
 

@@ -219,8 +219,8 @@ def _overlaps(client: ApiClient, *ends: str | None) -> list[str]:
     """Return a sentence for each end that is an address both in the mesh's range and in this host's own networks."""
     sentences: list[str] = []
     for end in filter(None, ends):
-        # ValueError means that the end is a name. Agents of older releases do not know the request.
-        with suppress(ValueError, UserError):
+        # ValueError means that the end is a name.
+        with suppress(ValueError):
             answer = client.ask(OVERLAP, OverlapQuery(str(ip_address(end))))
             sentences += answer
     return [printable(sentence) for sentence in sentences]
@@ -228,8 +228,8 @@ def _overlaps(client: ApiClient, *ends: str | None) -> list[str]:
 
 def _transit(client: ApiClient, start: str, destination: str) -> list[str]:
     """Return a sentence if the ends are addresses in two of this host's networks, and it does not route for them."""
-    # ValueError means that an end is a name. Agents of older releases do not know the request.
-    with suppress(ValueError, UserError):
+    # ValueError means that an end is a name.
+    with suppress(ValueError):
         if ip_address(start).version == ip_address(destination).version:
             query = ObstacleQuery(client=start, server=destination, protocol="", port=0)
             return [printable(sentence) for sentence in client.ask(TRANSIT, query)]
@@ -287,7 +287,7 @@ def _obstacles(
     # Another host's packets to the outside need not pass this host, even if it is one of their gateways.
     is_involved = source.ourselves or target is not None
     for agent in filter(None, (client, other) if is_involved else ()):
-        # Agents of older releases cannot report which firewalls block a connection, so ignore their error.
+        # If the other host does not answer, what it has stated about its firewalls is used instead.
         with suppress(UserError):
             answer = agent.ask(OBSTACLES, query)
             sentences += answer
@@ -300,7 +300,7 @@ def _obstacles(
     crossed = [] if is_answered else crossed
     crossed.append((source, {"output" if start in source.addresses else "forward"}))
     for peer, kinds in crossed if port else ():
-        stated = _stated(client, peer)
+        stated = client.ask(STATED, HostQuery(peer=peer.name))
         # Most firewalls close the host's own ports, so assume that of a host that states nothing.
         if not (peer.ourselves and is_involved) and kinds & set(stated if "checked" in stated else ["input"]):
             name = peer.display_name
@@ -343,13 +343,6 @@ def _route_to(report: StatusReport, names: Sequence[NameStatus], text: str) -> R
     )
 
 
-def _stated(client: ApiClient, peer: PeerStatus) -> list[str]:
-    """Return what another host states about its firewalls and routes. Agents of older releases cannot tell."""
-    with suppress(UserError):
-        return client.ask(STATED, HostQuery(peer=peer.name))
-    return []
-
-
 def _through_route(
     client: ApiClient, report: StatusReport, start: str, route: RouteStatus, address: str | None
 ) -> list[str]:
@@ -359,7 +352,7 @@ def _through_route(
         return [f"the route to {route.network} serves only the hosts and pods of the mesh"]
     if not host.ourselves:
         name = host.display_name
-        if route.network in _stated(client, host):
+        if route.network in client.ask(STATED, HostQuery(peer=host.name)):
             return [f"{name} reports a working route to {route.network}"]
         return [f"{name} decides by its own routes; run the same command there, or with `--on all`"]
     for part in route.exceptions:

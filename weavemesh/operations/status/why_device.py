@@ -18,7 +18,7 @@ SESSION_S: Final = 180
 def device_notes(agent: ApiClient, client: str, server: IPAddress | None) -> list[str]:
     """Return sentences about the ends that are devices of this agent. `server` is None for a domain."""
     notes = []
-    # Agents of older releases have no devices.
+    # The agent may be that of another host, and an explanation must not fail because that host does not answer.
     with suppress(UserError):
         for device in agent.ask(LIST_DEVICES):
             notes += [_state(device)] if {client, str(server)} & {*device.addresses} else []
@@ -35,16 +35,13 @@ def needs_hairpin(agent: ApiClient, report: StatusReport, client: str, server: I
     endpoints = (sighting.endpoint for sighting in report.router.seen_as)
     if server not in (Endpoint.parse(endpoint).address for endpoint in endpoints):
         return []
-    # Agents of older releases have no devices.
-    with suppress(UserError):
-        for device in agent.ask(LIST_DEVICES):
-            if device.has_internet and client in (device.name, *device.addresses):
-                warning = (
-                    f"{server} is the public address of this host's NAT, so {device.name} reaches it only if that NAT "
-                    "supports hairpinning; if not, point the site's name to its container under `names` in the "
-                    "mesh file"
-                )
-                return [printable(warning)]
+    for device in agent.ask(LIST_DEVICES):
+        if device.has_internet and client in (device.name, *device.addresses):
+            warning = (
+                f"{server} is the public address of this host's NAT, so {device.name} reaches it only if that NAT "
+                "supports hairpinning; if not, point the site's name to its container under `names` in the mesh file"
+            )
+            return [printable(warning)]
     return []
 
 

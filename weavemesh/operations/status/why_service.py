@@ -63,11 +63,10 @@ def resolve_destination(agent: ApiClient, name: str, *, client: str | None, doma
         raise UserError(f"no ready pod has the name {name}", remedy=remedy)
     project, answer = "", Replicas(addresses=None)
     if is_dns_name(relative(name, domain)) and not name.rpartition(".")[2].isdigit():
-        # Errors are ignored, because the client may not be a container, and older agents do not support the request.
+        # Errors are ignored, because the client may not be a container.
         with suppress(UserError):
             project = (client and _project_of(agent, client)) or ""
-        with suppress(UserError):
-            answer = agent.ask(REPLICAS, ReplicasQuery(name=name, project=project))
+        answer = agent.ask(REPLICAS, ReplicasQuery(name=name, project=project))
     if answer.addresses is None:
         return None
     source = answer.source and printable(f"{name} {answer.source}")

@@ -47,7 +47,7 @@ def read(document: Mapping[str, Any], *, is_local: bool = False, is_mesh_file: b
 
 
 def selects_pods(document: Mapping[str, Any]) -> bool:
-    """Return whether a valid document names a namespace or cluster in a rule, which releases before 0.5 reject."""
+    """Return whether a valid document names a namespace or cluster in a rule."""
     try:
         policies = _read(document, is_strict=True, is_mesh_file=True)
     except PolicyInvalid:

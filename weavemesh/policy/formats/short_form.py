@@ -66,7 +66,7 @@ class _Fields(Struct, frozen=True, forbid_unknown_fields=True): ...
 
 
 class _PodPeer(_Fields, frozen=True):
-    """Kubernetes pods. This is a table because release 0.4.0 would take most texts for the labels of containers."""
+    """Kubernetes pods. This is a table, because most texts would be taken for the labels of containers."""
 
     namespace: _Texts | UnsetType = UNSET
     cluster: _Texts | UnsetType = UNSET

@@ -19,7 +19,7 @@ def test_cause_hides_its_effect_unless_their_subjects_differ():
 
 def test_codes_that_mean_open_access():
     assert {code.name for code in all_codes() if code.severity == "open"} == {
-        *("admin-key-differs", "admin-key-missing", "host-too-old"),
+        *("admin-key-differs", "admin-key-missing", "host-too-old", "versions-apart"),
         *("revision-behind", "revision-missing", "revision-overridden"),
         *("policies-outdated", "policy-host-ambiguous", "policy-host-unknown"),
         *("admin-policy-ignored", "policy-invalid", "policy-version-unsupported"),

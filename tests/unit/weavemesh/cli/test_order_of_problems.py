@@ -1,6 +1,5 @@
-"""Tests that every output lists open access first, even if an agent of an earlier release lists it last."""
+"""Tests that every output lists open access first."""
 
-import json
 from types import SimpleNamespace
 from unittest.mock import Mock
 
@@ -16,11 +15,10 @@ from weavemesh.base.errors import UserError
 from weavemesh.cli import up
 from weavemesh.containers.multicast.requests import GROUPS, Dropped, Groups
 from weavemesh.operations.check import diagnose as check
-from weavemesh.operations.check.requests import CHECK, CheckLine, CheckReport
 from weavemesh.operations.flows.requests import Flows
 from weavemesh.operations.status import mesh_text
 from weavemesh.operations.status.codes import NO_TUNNEL, UDP_BLOCKED
-from weavemesh.operations.status.order import sorted_fields
+from weavemesh.operations.status.diagnose import with_findings
 from weavemesh.operations.ui import view
 from weavemesh.operations.ui.answers import Answers, HostAnswer, MeshAnswer
 from weavemesh.policy.requests import APPLY, Applied
@@ -38,12 +36,8 @@ def faults(count):
     return [NO_TUNNEL(f"fault {number}", remedy="") for number in range(count)]
 
 
-class EarlierAgent(sample.SampleAgent):
+class UnsortedAgent(sample.SampleAgent):
     def answers(self):
-        async def check(_):
-            line = CheckLine(destination="a pod on n2", ok=False, sentence="packets stop")
-            return CheckReport(ok=False, lines=(line,), problems=UNSORTED)
-
         async def groups(_):
             dropped = Dropped(**dict.fromkeys(Dropped.__struct_fields__, 0))
             return Groups(groups=(), dropped=dropped, problems=UNSORTED)
@@ -51,28 +45,16 @@ class EarlierAgent(sample.SampleAgent):
         async def apply(_):
             return Applied(policies={}, problems=UNSORTED)
 
-        return super().answers() | {CHECK: check, GROUPS: groups, APPLY: apply}
+        return super().answers() | {GROUPS: groups, APPLY: apply}
 
 
-@pytest.mark.parametrize(
-    "command",
-    [
-        *("status", "status --details", "status --json", "status peers", "status multicast"),
-        *("check", "check --json", "report --state-dir .", "policy apply policy.yaml"),
-    ],
-)
+@pytest.mark.parametrize("command", ["status multicast", "policy apply policy.yaml"])
 def test_command(tmp_path, monkeypatch, capsys, command):
     monkeypatch.chdir(tmp_path)
     (tmp_path / "policy.yaml").write_text("policies: {a: {for: any, in: none}}")
-    run(tmp_path, EarlierAgent(state=report_with(*UNSORTED)), *command.split())
+    run(tmp_path, UnsortedAgent(), *command.split())
     shown = "".join(capsys.readouterr())
     assert shown.index(OPEN.sentence) < shown.index(WARNING.sentence)
-
-
-@pytest.mark.parametrize("problems", [[{"sentence": "b"}, {"sentence": "a"}], [2, {"code": []}, None], "text"])
-def test_json_without_codes_stays_as_it_is(problems):
-    fields = {"problems": problems, "field_of_another_release": 1}
-    assert json.dumps(sorted_fields(fields)) == json.dumps(fields)
 
 
 def test_up_sorts_its_own_problem_among_those_of_the_agent(monkeypatch, tmp_path):
@@ -80,8 +62,10 @@ def test_up_sorts_its_own_problem_among_those_of_the_agent(monkeypatch, tmp_path
     start = SimpleNamespace(state_dir=tmp_path, is_first=False, cli=Mock())
     start.cli.agent().ask.return_value = Readiness(ready=True, steps=(), known=0, failures=UNSORTED)
     assert list(up._ready(start, ["ready"]).notes) == [f"warning: {OPEN}", "the disk is full", f"warning: {WARNING}"]
-    start.cli.agent().ask.return_value = report_with(*UNSORTED)
-    assert up._first_problem(start) == OPEN
+
+
+def test_the_agent_sorts_its_report():
+    assert with_findings(report_with(WARNING), [OPEN], []).problems == (OPEN, WARNING)
 
 
 def test_status_of_all_hosts_sorts_before_it_cuts():

@@ -93,16 +93,8 @@ async def test_only_the_manifest_decides_which_key_is_trusted(tmp_path):
             assert bool((await agent.ask(REPLICAS, name="wiki.example.com")).addresses) == applies
 
 
-@pytest.mark.parametrize(
-    ("config", "is_problem", "is_old"),
-    [
-        (None, True, True),
-        (ConfigSummary(), True, True),
-        (ConfigSummary(has_routes=True), False, True),
-        (ConfigSummary(has_routes=True, routes="other"), True, False),
-    ],
-)
-def test_nodes_of_older_releases_or_with_other_routes_are_named(config, is_problem, is_old):
+@pytest.mark.parametrize("config", [None, ConfigSummary(), ConfigSummary(has_routes=True, routes="other")])
+def test_nodes_without_the_routes_of_the_file_are_named(config):
     node = SimpleNamespace(name="b" * 16, display_name="n1", node="uid/n1", config=config)
     ((problem, matters),) = keyless_nodes(ConfigSummary(file_routes="some"), [node])
-    assert (problem.peers, matters, "upgrade" in problem.remedy) == ((node.name,), is_problem, is_old)
+    assert (problem.peers, matters) == ((node.name,), True)

@@ -88,7 +88,7 @@ async def test_a_rotation_that_began_without_an_agent_ends_an_invitation_for_goo
         async with running_agent(tmp_path) as agent:
             assert await redeem(agent, invitation) == "secret-changed"
             (record,) = agent.host.folder.load(state_files.INVITATIONS, dict[str, service.Record]).values()
-    assert record.is_revoked, "release 0.3.0 reads only this field"
+    assert record.is_revoked, "release 0.6.0 stores it so too"
 
 
 async def test_a_full_disk_stops_a_use_but_not_a_revocation(tmp_path):

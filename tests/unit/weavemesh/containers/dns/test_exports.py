@@ -6,10 +6,8 @@ import dns.message
 import dns.rcode
 import pytest
 
-from tests.unit.weavemesh import directory_host
 from tests.unit.weavemesh.directory_host import FAR, LIAR, LIARS_BLOCK, OTHER, OTHER_BLOCK, OWN_BLOCK, ULA, Host
 from tests.unit.weavemesh.sample_pool import UNIVERSE
-from weavemesh import __version__
 from weavemesh.containers.dns.service_names import ServiceNames
 from weavemesh.containers.dns.wire import encode_truncated
 from weavemesh.containers.dns.zone import Zone
@@ -34,10 +32,10 @@ class Mesh:
         self.directory = directory
         self.zone = Zone(directory, services=ServiceNames(directory), domain="mesh.internal", mesh=lambda: (UNIVERSE,))
 
-    def publish(self, peer, cluster, *pods, cluster_id=None, version=__version__):
+    def publish(self, peer, cluster, *pods):
         host = self.host
-        host.documents.members[peer], host.documents.versions[peer] = "n1", version
-        host.documents.clusters[peer] = Cluster(cluster_id or peer, cluster or None)
+        host.documents.members[peer] = "n1"
+        host.documents.clusters[peer] = Cluster(peer, cluster or None)
         host.table.answered(peer)
         host.table.changed(peer)
         host.table._call_watchers()
@@ -144,19 +142,10 @@ def test_clusters_with_different_target_ports_get_a_record_each(play):
     play(scenario)
 
 
-@pytest.mark.parametrize(
-    ("cluster_id", "version", "target"),
-    [
-        (directory_host.CLUSTER, "0.5.0", "db-0.db.shop.west"),
-        (directory_host.CLUSTER, "0.6.0.dev1+g1a2b3c4", "db-0.west.db.shop"),
-        ("another", "0.5.0", "db-0.west.db.shop"),
-    ],
-)
-def test_a_target_resolves_on_every_node_that_coredns_may_ask(play, cluster_id, version, target):
+def test_the_target_of_a_pod_in_another_cluster_is_its_alias(play):
     def scenario(mesh):
-        mesh.publish(OTHER, "west", pod(FAR, db="db-0"), version="0.5.0")
-        mesh.publish(LIAR, "east", cluster_id=cluster_id, version=version)
-        assert mesh.find("_sql._tcp.db.shop", "SRV") == [f"0 1 5432 {target}"]
+        mesh.publish(OTHER, "west", pod(FAR, db="db-0"))
+        assert mesh.find("_sql._tcp.db.shop", "SRV") == ["0 1 5432 db-0.west.db.shop"]
         assert mesh.find("db-0.west.db.shop") == mesh.find("db-0.db.shop.west") == [str(FAR)]
 
     play(scenario, is_node=True, cluster_name="east")

@@ -90,13 +90,11 @@ def test_hosts_with_one_nickname_are_told_apart(mesh):
 
 def test_each_failure_is_named_with_its_remedy_and_a_remedy_only_once(mesh):
     mesh.login_script("stopped", "")
-    mesh.login_script("old", "exit 2")
     mesh.login_script("plain", "echo 'sudo: a password is required' >&2; exit 1")
-    status, output, notes = mesh.run("--on n1,stopped,old,plain,off1,off2 ps")
+    status, output, notes = mesh.run("--on n1,stopped,plain,off1,off2 ps")
     said = {line.split(": ")[1]: line for line in notes.splitlines()}
-    assert (status, output.splitlines()[1].split()[0], len(said)) == (1, "n1", 5)
+    assert (status, output.splitlines()[1].split()[0], len(said)) == (1, "n1", 4)
     assert "no weavemesh agent runs" in said["stopped"]
-    assert said["old"].endswith("too old for --on; upgrade it")
     assert "a password is required; " in said["plain"]
     assert "`sudo -n weavemesh`" in said["plain"]
     assert (notes.count("Could not resolve"), notes.count("~/.ssh/config")) == (2, 1)

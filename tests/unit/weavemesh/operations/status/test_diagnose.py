@@ -1,6 +1,5 @@
 """Tests which problems are diagnosed in a status report. `test_wording.py` tests their text."""
 
-import msgspec
 import pytest
 from msgspec.structs import replace
 
@@ -20,7 +19,7 @@ from weavemesh.mesh.limits.codes import SENDS_TOO_MUCH
 from weavemesh.mesh.peers.codes import COPIED_HOST, DUPLICATE_IDENTITY, WRONG_CLOCK
 from weavemesh.operations.status import codes, explain, text
 from weavemesh.operations.status.diagnose import PROBLEMS_MAX
-from weavemesh.operations.status.report import IpamGone, IpamPending, StatusReport
+from weavemesh.operations.status.report import IpamGone, IpamPending
 from weavemesh.policy.codes import POLICIES_OUTDATED
 
 OURS, SECOND, THIRD = sample.peers()
@@ -104,9 +103,9 @@ def test_hidden_problems_are_not_counted_as_more_problems():
 
 
 def test_severity_orders_the_problems_and_a_fatal_one_leaves_only_local_faults():
-    findings = [code("it fails", remedy="") for code in (codes.VERSIONS_APART, linux.NO_IPV6, SENDS_TOO_MUCH)]
+    findings = [code("it fails", remedy="") for code in (codes.UDP_BLOCKED, linux.NO_IPV6, SENDS_TOO_MUCH)]
     peers = [OURS, SECOND, sample.silent_peer()]
-    assert codes_of(peers=peers, findings=findings) == ["sends-too-much", "no-ipv6", "no-tunnel", "versions-apart"]
+    assert codes_of(peers=peers, findings=findings) == ["sends-too-much", "no-ipv6", "no-tunnel", "udp-blocked"]
     findings.append(COPIED_HOST("it is a copy", remedy=""))
     assert codes_of(peers=peers, findings=findings) == ["copied-host", "no-ipv6"]
 
@@ -197,14 +196,6 @@ def test_problems_with_addresses():
     assert codes_of(ipam=sample.starved_ipam())[-1] == "no-free-address"
     lost = tuple(replace(entry, reachable=False) for entry in sample.ipam().entries)
     assert codes_of(ipam=replace(sample.ipam(), entries=lost)) == ["owner-unreachable"]
-
-
-def test_report_of_an_earlier_release_shows_the_problems_of_peers():
-    fields = msgspec.to_builtins(report_of(peers=(OURS, SECOND, sample.lost_peer())))
-    (problem,) = fields["problems"]
-    fields["problems"] = [{"sentence": problem["sentence"], "remedy": problem["remedy"]}]
-    report = msgspec.convert(fields | {"field_of_another_release": 1}, StatusReport)
-    assert problem["sentence"] in text.overview(report) and problem["sentence"] in as_text(text.peers(report))
 
 
 def test_removed_peer_may_be_unreachable():

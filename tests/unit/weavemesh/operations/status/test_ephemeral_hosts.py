@@ -77,11 +77,8 @@ def test_the_note_names_the_permanent_hosts_that_keep_addresses_reserved():
     assert "waits for n2" in notes_of(report_with(gone=GONE, awaited=(SECOND.name,)))
 
 
-def test_no_time_is_promised_while_all_permanent_hosts_are_too_old():
+def test_the_status_says_when_the_addresses_of_a_removed_host_are_used_again():
     assert "at the earliest" in str(text.ipam(report_with(gone=GONE)))
-    report = report_with(gone=GONE, awaits_upgrade=True)
-    assert "at the earliest" not in str(text.ipam(report))
-    assert "upgrade" in notes_of(report)
 
 
 def test_why_says_that_a_disconnected_container_gets_no_packets():

@@ -1,14 +1,11 @@
 """Tests which version differences between hosts are problems, and how a peer's untrusted version is displayed."""
 
-from ipaddress import IPv4Address
-
 import pytest
 from msgspec.structs import replace
 
 from tests.unit.weavemesh import sample
 from tests.unit.weavemesh.operations.status.parts import as_text
 from tests.unit.weavemesh.operations.status.reports import report_of
-from weavemesh.mesh.directory.model import Entry, NamedPort
 from weavemesh.mesh.peers.config_summary import ConfigSummary
 from weavemesh.operations.status import text
 from weavemesh.operations.status.versions import host_peer_problems, version_problems
@@ -20,8 +17,8 @@ def running(*versions):
     return [replace(peer, version=version) for peer, version in zip(sample.peers(), versions, strict=False)]
 
 
-def problems(peers, *, pods=(), with_policies=()):
-    return [*version_problems(peers, pods=pods, has_policies=lambda peer: peer in with_policies)]
+def problems(peers):
+    return [*version_problems(peers)]
 
 
 @pytest.mark.parametrize(
@@ -69,24 +66,11 @@ def test_a_version_of_an_unknown_form_is_shown():
     assert [line.split()[-1] for line in lines] == ["VERSION", "0.2.0", "2027.1", "-"]
 
 
-def pod(*, labels=0, ports=0):
-    named = tuple(NamedPort(f"p{number}", "TCP", 80) for number in range(ports))
-    return Entry(IPv4Address("10.32.0.7"), "web", "pod", "shop", {f"k{number}": "" for number in range(labels)}, named)
-
-
-@pytest.mark.parametrize(
-    ("version", "entry", "with_policies", "is_too_old"),
-    [
-        ("0.1.0", pod(labels=65), [sample.B], True),
-        ("0.1.0", pod(ports=65), [sample.B], True),
-        ("0.1.0", pod(labels=64, ports=64), [sample.B], False),
-        ("0.1.0", pod(labels=65), [sample.C], False),
-        ("0.3.0", pod(labels=65), [sample.B], False),
-    ],
-)
-def test_a_host_is_too_old_if_its_policies_cannot_see_all_of_a_pod(version, entry, with_policies, is_too_old):
-    found = problems(running("0.2.0", version, "0.2.0"), pods=[entry], with_policies=with_policies)
-    assert [(problem.code, problem.peers) for problem in found] == [("host-too-old", (sample.B,))] * is_too_old
+@pytest.mark.parametrize("version", ["0.1.0", "0.2.0", "0.3.0", "0.4.0", "0.5.0"])
+def test_a_host_that_is_too_old_counts_as_open_access(version):
+    """It may ignore the mesh file or misread a policy, and no other problem says so."""
+    (problem,) = problems(running("0.7.0", "0.6.0", version))
+    assert (problem.code, problem.severity) == ("versions-apart", "open") and sample.C in problem.peers
 
 
 def test_a_host_that_joins_with_an_older_release_cannot_read_rules_that_name_hosts():

@@ -71,7 +71,7 @@ FEATURES: tuple[str, ...] = (DOCUMENTS_FEATURE,)
 
 DIRECT_FEATURE = "direct"
 """Listed with the features in a Hello if the sender uses no proxy on this link, so that TCP acknowledgements come from
-its own kernel. Releases before 0.5 never list it.
+its own kernel.
 """
 
 LONG_HEARTBEAT_FEATURE = "long-heartbeat"

@@ -253,7 +253,8 @@ link_for_sudo() {
 install_guard() {
     # The second module stores the guard for the next boot, because a stopped agent does not.
     for module in agent.guard_units mesh.guard.upgrade; do
-        $PREFIX/bin/python -P -m weavemesh.$module || say "the next boot may be unguarded; run \`weavemesh up --enable\`" >&2
+        $PREFIX/bin/python -P -m weavemesh.$module ||
+            say "the next boot may be unguarded; run \`weavemesh up --enable\`" >&2
     done
 }
 

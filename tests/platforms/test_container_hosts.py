@@ -236,7 +236,7 @@ def test_commands_work_as_on_other_hosts(mesh):
     assert_nothing_stays(mesh)
 
 
-def test_the_unit_gets_the_boot_guard_with_an_upgrade_and_loses_it_with_a_downgrade(root, archive):
+def test_the_unit_gets_the_boot_guard_with_an_upgrade(root, archive):
     def switch_to(image, host):
         shutil.copy(image, host.host.path(_ARCHIVE))
         host(f"mount --make-rshared /; {_PUBLISH}")
@@ -271,10 +271,6 @@ def test_the_unit_gets_the_boot_guard_with_an_upgrade_and_loses_it_with_a_downgr
             host("systemctl unmask weavemesh-guard-shutdown")
             host.replace_container()
             assert len(host(guard_files).split()) == 4, "the three files, and the link that enables one"
-            switch_to(old_image, host)
-            host.replace_container()
-            host.agent()
-            assert host(guard_files) == ""
 
 
 def assert_secret_is_only_in_its_file(host):

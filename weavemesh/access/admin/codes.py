@@ -50,7 +50,7 @@ ADMIN_KEY_MISSING = Code(
     severity="open",
     meaning="A host trusts no admin key, so the mesh file's policies and routes do not apply there.",
     cause="It joined with a copied secret and without `--admin`, or was down when the mesh adopted its key. A "
-    "Kubernetes node needs release 0.5, and the key in its manifest or chart.",
+    "Kubernetes node needs the key in its manifest or chart.",
     remedy="Run `weavemesh admin show` on a trusted host, and pass its output to `weavemesh admin trust` on the "
     "affected host. On Kubernetes, set it as the DaemonSet's WEAVEMESH_ADMIN.",
 )

@@ -47,9 +47,7 @@ def needs_hairpin(agent: ApiClient, report: StatusReport, client: str, server: I
 
 def is_device(agent: ApiClient, text: str) -> bool:
     """Return whether a device of this agent has this name or address."""
-    with suppress(UserError):
-        return any(text in (device.name, *device.addresses) for device in agent.ask(LIST_DEVICES))
-    return False
+    return any(text in (device.name, *device.addresses) for device in agent.ask(LIST_DEVICES))
 
 
 def _state(device: DeviceStatus) -> str:

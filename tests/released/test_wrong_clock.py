@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.toolkit.agent import wait_until_connected, wait_until_well
+from tests.toolkit.agent import codes_of, wait_until_connected, wait_until_well
 from tests.toolkit.lab import wait_until
 from tests.toolkit.wall_clock import WallClock
 
@@ -17,9 +17,6 @@ def test_upgrade_of_the_donor_brings_the_blocks_back(trio, old_source, tmp_path)
     def owners(machine):
         return {entry["nickname"]: entry["ips"] for entry in machine.status()["ipam"]["entries"]}
 
-    def remedies():
-        return " ".join(finding["remedy"] for finding in asker.status()["ipam"]["findings"])
-
     donor, asker, old = trio
     clock = WallClock(donor, tmp_path)
     donor.environment["PYTHONPATH"] = f"{old_source}:{clock.folder}"
@@ -32,7 +29,7 @@ def test_upgrade_of_the_donor_brings_the_blocks_back(trio, old_source, tmp_path)
     assert asker.weavemesh("ipam", "claim", "lost", "10.32.0.9", check=False).returncode != 0
     clock.set(ahead_s=0)
     assert owners(donor)["two"] == owners(asker)["two"] + 1 == owners(old)["two"] + 1
-    wait_until(lambda: "upgrade weavemesh" in remedies(), what="the advice")
+    wait_until(lambda: {"versions-apart", "wrong-clock"} <= {*codes_of(asker)}, what="the advice to upgrade")
 
     donor.weavemesh("stop")
     del donor.environment["PYTHONPATH"]

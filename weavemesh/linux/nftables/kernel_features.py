@@ -47,7 +47,7 @@ def _probe_chain(*parts: nft.Part) -> nft.Chain:
 
 _NO_PODS: Final = f"no {WORKLOAD}s can be attached"
 _NO_POLICIES: Final = "network policies cannot be enforced"
-_NO_FALLBACK: Final = "containers resolve no names while the agent is stopped"
+_NO_FALLBACK: Final = "containers resolve no names while neither the agent nor its stand-in runs"
 _NO_LOG: Final = "no multicast, no domains in policies, and no list of denied connections"
 _NO_SHARING: Final = "no other DNS server can share port 53"
 

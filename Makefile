@@ -7,6 +7,7 @@
 # make test             for each edit: lint, the tests that need no root, and a small mesh of real agents
 # make check            the part of `make test` that needs no root
 # make test-all         before a release: all tests, in parts that can resume (PARTS); CONTRIBUTING.md lists their targets
+# make test-status      prints which of these parts have passed on this source
 # make coverage         reports the branch coverage of `make test`, or of the targets in COVER
 # make audit            looks for known vulnerabilities in the pinned Python packages
 # make bench            benchmarks; bench-kernel runs them in a virtual machine, bench-kubernetes on a cluster
@@ -27,7 +28,7 @@
 	test-long test-histories constraints clean test-all coverage audit setup-system setup-long test-image test-guests \
 	setup-kubernetes setup-kubernetes-suite test-kubernetes-clusters test-kubernetes-emulated bench-apps test-docker \
 	test-kubernetes-suite test-kubernetes-recipe test-kubernetes-upgrade test-hosts test-boot test-wireguard-go test-fleet \
-	test-containers
+	test-containers test-status test-system-and-long current-image setup-builds setup-kubernetes-smoke
 
 BIN := .venv/bin
 
@@ -46,6 +47,11 @@ setup-system: setup
 
 setup-long: setup
 	@sh scripts/setup-system.sh long
+
+# With these, the image and the guests' kernel can be built while apt installs other packages.
+setup-builds: setup
+	@sh scripts/packages.sh git:git buildah:buildah /usr/lib/podman/netavark:netavark mmdebstrap:mmdebstrap \
+		bc:bc bison:bison flex:flex xz:xz-utils patch:patch
 
 install:
 	@sh scripts/install.sh
@@ -105,11 +111,17 @@ build/collected: .venv/.made-from
 
 .venv/.made-from: | setup
 
+# IN selects directories.
+IN := $(SYSTEM) $(QUICK)
 test-system: setup-system
-	@$(BY_FILE) -m 'not quick and not smoke and not long' $(call shard,$(SYSTEM) $(QUICK))
+	@$(BY_FILE) -m 'not quick and not smoke and not long' $(call shard,$(IN))
 
 test-long: setup-long
-	@$(BY_FILE) -m long $(call shard,$(SYSTEM) $(QUICK),ephemeral_fleet)
+	@$(BY_FILE) -m long $(call shard,$(IN),ephemeral_fleet)
+
+# In one run, the tests of a file start their shared mesh only once.
+test-system-and-long: setup-long
+	@$(BY_FILE) -m 'not quick and not smoke or long' $(call shard,$(IN),ephemeral_fleet)
 
 # The 200 hosts of this test would starve the tests beside it.
 test-fleet: setup
@@ -123,12 +135,15 @@ test-docker: setup-system
 
 # The other targets use the host's wireguard-go. This one uses Debian 12's (old), Debian 13's (current) and the image's.
 WIREGUARD_GO := old current image
-TUNNELS := $(foreach name,userspace endpoint_update,tests/kernel/test_$(name).py) \
-	$(foreach name,mesh nat ipv6 tcp_fallback mtu lossy_paths netem moved_hosts second_network attacks_on_paths \
-		stopped_agent multicast wireguard_go,tests/e2e/test_$(name).py)
-test-wireguard-go: setup-long $(filter image,$(WIREGUARD_GO))
+repeated = $(BIN)/python -m tests.all.repeated $(1) $(sort $(call shard,tests/e2e tests/kernel))
+test-wireguard-go: setup-long $(if $(filter image,$(WIREGUARD_GO)),current-image)
 	@for version in $(WIREGUARD_GO); do \
-		WM_TEST_WIREGUARD_GO=$$version $(BY_FILE) $(call shard,$(TUNNELS)) || exit; done
+		tests=$$($(call repeated,$$version)) && WM_TEST_WIREGUARD_GO=$$version $(BY_FILE) $$tests || exit; done
+
+# Unlike `make image`, this does nothing if dist/ has the image of this source.
+current-image: setup
+	@sh scripts/packages.sh git:git
+	@$(BIN)/python -m tests.toolkit.current_image
 
 # HOSTS selects rows and histories of the table of ordinary hosts, as `pytest -k` does.
 test-hosts: setup-system
@@ -145,7 +160,10 @@ test-boot: setup
 	@$(BIN)/pytest -q tests/boot -k '$(CASES)'
 
 test-all: setup
-	@$(BIN)/python -m tests.all $(PARTS)
+	@$(BIN)/python -m tests.all run $(PARTS)
+
+test-status: setup
+	@$(BIN)/python -m tests.all status $(PARTS)
 
 test-image: setup-long
 	@$(BIN)/pytest -q tests/image
@@ -171,21 +189,17 @@ test-histories: setup-system
 	@$(if $(KERNEL),$(BIN)/python -m tests.vm run -m 2048 -t $$((60 * $(MINUTES) + 1800)) --) \
 		$(BIN)/python -m tests.histories --minutes $(MINUTES) $(if $(SEED),--seed $(SEED)) --steps '$(STEPS)'
 
-# PLATFORMS selects tests, as `pytest -k` does. WITHOUT=installing leaves out test_installing.py.
+# PLATFORMS selects tests, as `pytest -k` does. ONLY=installing runs test_installing.py, and WITHOUT leaves files out.
+# With SPLIT=loadfile or worksteal, two tests run at a time, as with that `--dist` of pytest.
 test-platforms: setup
 	@sh scripts/packages.sh mmdebstrap:mmdebstrap git:git gpg:gnupg $(if $(PLATFORMS),,qemu-aarch64:qemu-user)
 	@$(BIN)/pip install -q --disable-pip-version-check --require-hashes --no-deps -r tests/platforms/requirements.txt
-	@$(BIN)/pytest -q $(call shard,tests/platforms,$(WITHOUT)) -k '$(PLATFORMS)'
+	@$(BIN)/pytest -q $(SPLIT:%=-n 2 --dist %) -k '$(PLATFORMS)' \
+		$(or $(ONLY:%=tests/platforms/test_%.py),$(call shard,tests/platforms,$(WITHOUT)))
 
 test-guests: setup-system
 	@$(BIN)/python -m tests.vm kernel
 	@$(BIN)/pytest -q --ignore tests/vm/test_vagrantfile.py tests/vm
-
-# These files test nothing that depends on the implementation of WireGuard, so the guests do not repeat them.
-ANY_DATAPATH := admin_key benchmark_logs chaos compose_files dns_problems docker_compose docker_hosts docker_names \
-	docker_addresses docker_removal docker_services domain_explanations ephemeral_fleet flow_rates invented_askers \
-	invitations joining libcni messages names_of_invented_hosts nat_lab ordinary_hosts other_hosts policy_commands \
-	protocol_client removed_host restored_backup runtime shared_name status_with_invented_hosts ui ui_page wrong_clock
 
 # Each guest needs a CPU and 2 GiB. Guests cannot write to this directory, so each would compile all modules again.
 GUESTS := 2
@@ -193,7 +207,7 @@ test-kernel: setup-long
 	@$(BIN)/python -m tests.vm kernel
 	@$(BIN)/python -m tests.vm.downloads
 	@$(BIN)/python -m compileall -q -x '/(kubernetes|mypyc?)/' weavemesh gossip ipam_crdt tests/toolkit .venv/lib
-	@$(BIN)/python -m tests.vm.files --guests $(GUESTS) $(call shard,tests/e2e tests/kernel,$(ANY_DATAPATH))
+	@tests=$$($(call repeated,kernel)) && $(BIN)/python -m tests.vm.files --guests $(GUESTS) $$tests
 
 test-kernel-smoke: setup
 	@timeout 1800 $(BIN)/python -m tests.vm kernel
@@ -206,14 +220,17 @@ test-helm: setup
 	@$(BIN)/pytest -q tests/helm
 
 # These need root, Debian's apt and micromamba.
-test-kubernetes-smoke: setup-system image
+test-kubernetes-smoke: setup-builds
+	@$(MAKE) --no-print-directory --jobs=2 --output-sync -o setup current-image setup-kubernetes-smoke
 	@WEAVEMESH_TEST_IMAGES=dist $(BIN)/pytest -q -m 'not long' tests/image
-	@$(BIN)/python -m tests.kubernetes install
 	@timeout --verbose --kill-after=30 20m $(BIN)/pytest -q -x tests/kubernetes/test_smoke.py
+
+setup-kubernetes-smoke: setup-system
+	@$(BIN)/python -m tests.kubernetes install
 
 test-kubernetes: test-helm test-kubernetes-clusters test-kubernetes-recipe test-kubernetes-upgrade test-kubernetes-suite test-kubernetes-emulated
 
-setup-kubernetes: setup image
+setup-kubernetes: setup current-image
 	@sh scripts/packages.sh openssl:openssl socat:socat dnsmasq:dnsmasq-base \
 		dropbear:dropbear-bin ssh:openssh-client /usr/lib/sftp-server:openssh-sftp-server \
 		qemu-system-x86_64:qemu-system-x86 depmod:kmod cpio:cpio mke2fs:e2fsprogs apparmor_parser:apparmor \
@@ -235,7 +252,7 @@ test-kubernetes-upgrade: setup-kubernetes
 	@$(BIN)/pytest -q tests/kubernetes/test_cloud_upgrade.py
 
 # The servers of Kubernetes' own suite have readiness probes of one second, which fail beside other clusters.
-test-kubernetes-suite: setup-kubernetes
+test-kubernetes-suite: setup-kubernetes setup-kubernetes-suite
 	@$(BIN)/pytest -q tests/kubernetes/test_network_policy_suite.py
 
 test-kubernetes-emulated: setup-kubernetes
@@ -250,7 +267,7 @@ bench-kubernetes: setup image
 FUZZ_S := 120
 fuzz: setup
 	@$(BIN)/pip install -q --disable-pip-version-check --require-hashes --no-deps -r tests/fuzz/requirements.txt
-	@for target in mesh ring handshake invitation dns; do $(BIN)/python -m tests.fuzz.frames $$target $(FUZZ_S) || exit 1; done
+	@printf '%s\n' mesh ring handshake invitation dns | xargs -P $$(nproc) -I % $(BIN)/python -m tests.fuzz.frames % $(FUZZ_S)
 
 # Users run these targets, so they do not depend on `setup`, which installs the tools of the tests.
 dist:
@@ -281,8 +298,10 @@ test-vagrant: setup box
 release:
 	@sh deploy/release/build.sh
 
+# The other tests of these files do not depend on the matrix.
 test-nat: setup
-	@WEAVEMESH_NAT_MATRIX=all $(BIN)/pytest -q tests/kernel/test_nat_lab.py tests/e2e/test_nat.py
+	@WEAVEMESH_NAT_MATRIX=all $(BIN)/pytest -q -n $(WORKERS) -k 'each_pair_of_nats or hole_punching' \
+		tests/kernel/test_nat_lab.py tests/e2e/test_nat.py
 
 bench: setup
 	@sh scripts/packages.sh mmdebstrap:mmdebstrap dnsperf:dnsperf dnsmasq:dnsmasq-base dockerd:docker.io

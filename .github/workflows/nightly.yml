@@ -11,14 +11,16 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        parts: [quick system fleet, long, docker hosts nat histories fuzz, wireguard-go, image platforms, boot, kernel, kubernetes, vagrant]
+        parts: [quick manual simulation released containers fleet, system, docker hosts nat histories fuzz, wireguard-go, image platforms, boot, kernel, kubernetes, vagrant]
     steps:
       - uses: actions/checkout@v4
         with:
           fetch-depth: 0
           persist-credentials: false
       - uses: ./.github/actions/setup
-      - run: sudo WEAVEMESH_VM_CACHE="$RUNNER_TEMP/guest-kernel" make test-all PARTS='${{ matrix.parts }}'
+      # Each night repeats all parts, with other seeds.
+      - run: rm -rf tests/all/passed
+      - run: sudo WEAVEMESH_FIRST_SEED=$((GITHUB_RUN_NUMBER * 100000)) WEAVEMESH_VM_CACHE="$RUNNER_TEMP/guest-kernel" make test-all PARTS='${{ matrix.parts }}'
       - uses: actions/upload-artifact@v4
         if: failure()
         with:

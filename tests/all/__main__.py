@@ -1,37 +1,47 @@
-"""Runs all tests, or the parts whose names begin with the arguments: `make test-all [PARTS='…']`."""
+"""Runs the parts that have not passed on this source, or prints which have: python -m tests.all run|status [PART…]
 
-import hashlib
+A PART is the beginning of a name. Without one, all parts are meant.
+"""
+
 import os
-import subprocess
 import sys
 from pathlib import Path
 
 from tests.all.parts import PART_MINUTES_MAX, PARTS
-from tests.all.runner import run
+from tests.all.records import RECORDS
+from tests.all.runner import report, run
+from tests.toolkit.cache import git
+
+PROJECT = Path(__file__).resolve().parents[2]
 
 
-def source_name():
-    """Return the commit, followed by a hash of any uncommitted changes. Results hold only for the same name."""
-
-    def git(*words):
-        return subprocess.check_output(["git", "--no-optional-locks", "--git-dir=.git", "--work-tree=.", *words])
-
-    untracked = map(Path, os.fsdecode(git("ls-files", "-zo", "--exclude-standard")).split("\0"))
-    changes = git("diff", "HEAD") + b"".join(path.read_bytes() for path in untracked if path.suffix == ".py")
-    return git("rev-parse", "HEAD").decode()[:12] + (f"-{hashlib.sha256(changes).hexdigest()[:8]}" if changes else "")
-
-
-def main(prefixes):
+def main(verb="", *prefixes):
+    if verb not in ("run", "status"):
+        return __doc__
     if unknown := [prefix for prefix in prefixes if not any(name.startswith(prefix) for name in PARTS)]:
         return f"no part begins with {unknown[0]}; choose from: {' '.join(PARTS)}"
-    if os.geteuid() != 0 or not Path(".git").exists():
-        return "these tests need namespaces and the earlier releases; run them as root in a git clone"
-    parts = {name: command for name, command in PARTS.items() if name.startswith(prefixes or "")}
+    if not (PROJECT / ".git").exists():
+        return "these tests need the commits of this source and of the earlier releases; use a git clone"
+    parts = {name: part for name, part in PARTS.items() if name.startswith(prefixes or "")}
+    if verb == "status":
+        return _status(parts)
+    if os.geteuid() != 0:
+        return "these tests need namespaces; run them as root"
     try:
-        return int(not run(parts, Path("build/test-all", source_name()), limit_s=60 * PART_MINUTES_MAX))
+        return int(not run(PROJECT, parts, limit_s=60 * PART_MINUTES_MAX))
     except KeyboardInterrupt:
         return "interrupted; the same command resumes"
+    finally:
+        if git(PROJECT, "status", "--porcelain", "--", RECORDS):
+            print(f"Commit {RECORDS}, so that other clones know these results.")
+
+
+def _status(parts):
+    if report(PROJECT, parts) != {"passed"}:
+        return "not every part has passed on this source; `make test-all` runs the others"
+    print("Every part" if parts == PARTS else "Each of these parts", "has passed on this source.")
+    return 0
 
 
 if __name__ == "__main__":
-    sys.exit(main(tuple(sys.argv[1:])))
+    sys.exit(main(*sys.argv[1:]))

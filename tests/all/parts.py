@@ -1,43 +1,99 @@
-"""The parts of `make test-all`. A part that comes near the time limit needs more shards."""
+"""The parts of `make test-all`, and the paths that each depends on.
 
-PART_MINUTES_MAX = 30
+tests/architecture/test_parts.py fails if a part imports or names a file that it does not list.
+"""
+
+from dataclasses import dataclass
+
+PART_MINUTES_MAX = 90
+"""A part that takes longer has hung, or needs more shards."""
+
+EVERYTHING = "."
+SHARED_TEST_CODE = ("tests/conftest.py", "tests/toolkit")
 
 
-def _shards(name, count, *variables):
-    command = " ".join((f"make test-{name}", *variables))
-    return {f"{name}-{number}": f"{command} SHARD={number}/{count}" for number in range(1, count + 1)}
+@dataclass(frozen=True)
+class Part:
+    """A command, and what can change its outcome."""
 
+    command: str
+    paths: tuple[str, ...]
+    """Its tests and the pages that they read. The product, its build and SHARED_TEST_CODE always count."""
+
+    def depends_on(self, name):
+        """A page that is only copied into a package does not count. The part platforms-release covers that."""
+        if EVERYTHING in self.paths or not (name.startswith(("docs/", "tests/")) or name.endswith(".md")):
+            return True
+        if name.endswith(".md") and not name.startswith("docs/"):
+            return name in self.paths
+        return f"{name}/".startswith(tuple(f"{path}/" for path in (*self.paths, *SHARED_TEST_CODE)))
+
+
+def _part(arguments, *paths):
+    return Part(f"make {arguments}", tuple(" ".join(paths).split()))
+
+
+def _shards(name, count, arguments, *paths):
+    return {f"{name}-{number}": _part(f"{arguments} SHARD={number}/{count}", *paths) for number in range(1, count + 1)}
+
+
+def _guides(names):
+    return " ".join(f"docs/guides/{name}.md" for name in names.split())
+
+
+_SAMPLES = "tests/unit"
+_AGENTS = f"tests/e2e tests/kernel tests/bench tests/hosts {_SAMPLES} " + _guides(
+    "docker nat-and-firewalls network-policy routes"
+)
+_REPEATED = f"{_AGENTS} tests/all/repeated.py"
+_RELEASES = f"tests/released {_SAMPLES}"
+_PLATFORMS = "tests/platforms README.md " + _guides("docker install")
+_KUBERNETES = f"tests/kubernetes {_RELEASES} " + _guides("kubernetes kubernetes-distributions network-policy")
+_CLUSTERS = f"{_KUBERNETES} tests/guides docs/start/kubernetes.md " + _guides(
+    "clusters dns-and-multicast mesh-file migrating-from-weave-net monitoring secrets troubleshooting"
+)
 
 PARTS = {
-    "quick": "make demo test",
-    **_shards("system", 4),
-    **_shards("long", 9),
-    "fleet": "make test-fleet",
-    "docker": "make test-docker",
-    "hosts-1": "make test-hosts HOSTS='founds or joins'",
-    "hosts-2": "make test-hosts HOSTS='not founds and not joins'",
-    "boot-1": "make test-boot CASES='reboot or power_cut or firewall'",
-    "boot-2": "make test-boot CASES='not reboot and not power_cut and not firewall'",
-    "nat": "make test-nat",
-    "wireguard-go-old": "make test-wireguard-go WIREGUARD_GO=old",
-    "wireguard-go-current": "make test-wireguard-go WIREGUARD_GO=current",
-    "wireguard-go-image": "make test-wireguard-go WIREGUARD_GO=image",
-    "histories": "make test-histories",
-    "fuzz": "make fuzz",
-    "image": "make test-image",
-    **_shards("platforms", 6, "WITHOUT=installing"),
-    "platforms-debian12": "make test-platforms PLATFORMS='test_installing.py and debian12 and not python'",
-    "platforms-debian13": "make test-platforms PLATFORMS='test_installing.py and not debian12 and not python'",
-    "platforms-pythons": "make test-platforms PLATFORMS='test_installing.py and python'",
-    "kernel-guests": "make test-guests test-kernel-smoke",
-    **_shards("kernel", 8),
-    "kernel-histories": "make test-histories KERNEL=1",
-    "kubernetes-helm": "make test-helm",
-    "kubernetes-build": "make setup-kubernetes-suite",
-    **_shards("kubernetes-clusters", 4),
-    "kubernetes-recipe": "make test-kubernetes-recipe",
-    "kubernetes-upgrade": "make test-kubernetes-upgrade",
-    "kubernetes-suite": "make test-kubernetes-suite",
-    "kubernetes-emulated": "make test-kubernetes-emulated",
-    "vagrant": "make test-vagrant",
+    "quick": _part("demo test", EVERYTHING),
+    "manual": _part("test-system-and-long IN='tests/guides tests/unit tests/architecture tests/golden'", EVERYTHING),
+    "simulation": _part(
+        "test-system-and-long IN='tests/simulation tests/property'", "tests/simulation tests/property", _SAMPLES
+    ),
+    "released": _part("test-system-and-long IN=tests/released", _RELEASES, "docs CHANGELOG.md"),
+    "containers": _part("test-system-and-long IN=tests/containers", "tests/containers docs"),
+    **_shards(
+        "system", 3, "test-system-and-long IN='tests/e2e tests/histories tests/kernel'", _AGENTS, "tests/histories"
+    ),
+    "fleet": _part("test-fleet", "tests/e2e"),
+    "docker": _part(
+        "test-docker",
+        _AGENTS,
+        "tests/guides docs/reference/compose.md",
+        _guides("container-runtimes dns-and-multicast self-hosting"),
+    ),
+    "hosts": _part("test-hosts", "tests/hosts", _RELEASES),
+    "boot": _part("test-boot", "tests/boot tests/platforms"),
+    "nat": _part("test-nat", "tests/e2e tests/kernel"),
+    "wireguard-go": _part("test-wireguard-go", _REPEATED),
+    "histories": _part("test-histories", "tests/histories"),
+    "fuzz": _part("fuzz", "tests/fuzz", _SAMPLES),
+    "image": _part("test-image", "tests/image deploy/image/README.md"),
+    "platforms-installing": _part("test-platforms ONLY=installing SPLIT=worksteal", _PLATFORMS),
+    "platforms-others": _part(
+        "test-platforms WITHOUT='installing release' SPLIT=loadfile",
+        _PLATFORMS,
+        _RELEASES,
+        "tests/guides tests/kubernetes docs/start/hosts.md docs/guides/automation.md",
+    ),
+    "platforms-release": _part("test-platforms ONLY=release", EVERYTHING),
+    "kernel-guests": _part("test-guests test-kernel-smoke", _AGENTS, "tests/vm"),
+    **_shards("kernel", 3, "test-kernel", _REPEATED, "tests/vm"),
+    "kernel-histories": _part("test-histories KERNEL=1", "tests/histories tests/vm"),
+    "kubernetes-helm": _part("test-helm", EVERYTHING),
+    **_shards("kubernetes-clusters", 2, "test-kubernetes-clusters", _CLUSTERS),
+    "kubernetes-recipe": _part("test-kubernetes-recipe", _KUBERNETES),
+    "kubernetes-upgrade": _part("test-kubernetes-upgrade", _KUBERNETES),
+    "kubernetes-suite": _part("test-kubernetes-suite", _KUBERNETES),
+    "kubernetes-emulated": _part("test-kubernetes-emulated", _KUBERNETES),
+    "vagrant": _part("test-vagrant", "tests/vagrant tests/vm tests/platforms deploy/vagrant/README.md"),
 }

@@ -1,9 +1,8 @@
-"""Runs parts one after another, stores each result so that a run can resume, and prints one table."""
+"""Runs the parts that have not passed on this source, records each result, and prints one table."""
 
-import json
 import os
+import platform
 import re
-import secrets
 import signal
 import subprocess
 import time
@@ -11,48 +10,109 @@ from collections import Counter
 
 from tabulate import tabulate
 
+from tests.all import records
+
+ATTEMPTS = "build/test-all"
+"""Has the logs, and the last attempt at each part in this checkout."""
+
 _COUNTS = ("passed", "failed", "skipped", "retries")
 _SUMMARY = re.compile(r"^(?:\d+ \w+,? )+in [\d.]+s", re.MULTILINE)
 _TIMED_OUT = 124
+_UNCOMMITTED = "passed, uncommitted"
+_SELECTING = re.compile(
+    r"WM_TEST_\w+|WEAVEMESH_(SEED|TEST_IMAGES|VM_KERNEL)|MAKEFLAGS|PYTEST_ADDOPTS|"
+    r"CASES|HOSTS|KERNEL|ONLY|PLATFORMS|SPLIT|STEPS|WITHOUT"
+)
+"""With one of these variables, a part would pass with other tests or another product."""
 
 
-def run(parts, directory, *, limit_s):
-    """Run the parts that have not passed according to the directory, and return whether all have passed now."""
-    directory.mkdir(parents=True, exist_ok=True)
-    path = directory / "results.json"
-    # A resumed run keeps its seed, so that a failure cannot go away by drawing another.
-    seed = os.environ.get("WEAVEMESH_FIRST_SEED") or str(secrets.randbelow(10**9))
-    seed, results = json.loads(path.read_text()) if path.exists() else (seed, {})
-
-    def store(name, **changes):
-        results.setdefault(name, {}).update(changes)
-        path.with_suffix(".new").write_text(json.dumps([seed, results]))
-        path.with_suffix(".new").replace(path)
-
-    variables = {"WEAVEMESH_FIRST_SEED": seed, "WEAVEMESH_SEEDS": "100", "WEAVEMESH_STRICT_SKIPS": "1"}
-    print(settings := " ".join(map("=".join, variables.items())), flush=True)
+def run(project, parts, *, limit_s):
+    """Return whether all parts have passed, even if only with uncommitted changes."""
     try:
-        for name, command in parts.items():
-            if results.get(name, {}).get("result") != "passed":
-                attempt = results.pop(name, {}).get("attempt", 0) + 1
-                log = directory / f"{name}.{attempt}.log"
-                print(f"{name}: {command} > {log}", flush=True)
-                store(name, attempt=attempt, result="interrupted")
-                store(name, **_run_part(command, log, variables, limit_s=limit_s))
+        for name, part in parts.items():
+            done = ("passed",) if records.clean_commit(project) else ("passed", _UNCOMMITTED)
+            if _state(project, name, part)["result"] not in done:
+                _attempt(project, name, part, limit_s=limit_s)
     finally:
-        print(f"\n{_table(parts, results)}\n\n{settings}\nTo start again with new seeds, remove {directory}")
-    return all(results[name]["result"] == "passed" for name in parts)
+        outcomes = report(project, parts)
+    return outcomes <= {"passed", _UNCOMMITTED}
 
 
-def _run_part(command, log, variables, *, limit_s):
+def report(project, parts):
+    """Print the state of the parts, and return the set of their results."""
+    states = {name: _state(project, name, part) for name, part in parts.items()}
+    rows = [
+        [
+            name,
+            state["result"],
+            (state.get("commit") or "")[:8],
+            state.get("seed"),
+            *(state.get(column, 0) for column in ("minutes", *_COUNTS)),
+        ]
+        for name, state in states.items()
+    ]
+    _, outcomes, _, _, *numbers = zip(*rows, strict=True)
+    rows.append(["total", f"{outcomes.count('passed')} of {len(parts)}", "", None, *map(sum, numbers)])
+    headers = ("part", "result", "commit", "seed", "minutes", *_COUNTS)
+    print("\n" + tabulate(rows, headers, floatfmt=".1f", disable_numparse=[2]) + "\n")
+    for name, state in states.items():
+        if state["result"] == "outdated" and (
+            changed := records.changed_files(project, parts[name], commit=state["commit"])
+        ):
+            print(f"{name} is outdated by {changed[0]}" + f" and {len(changed) - 1} more" * (len(changed) > 1))
+    if _UNCOMMITTED in outcomes:
+        print("A part is recorded only if it passes without uncommitted changes. Commit them, and run it again.")
+    return set(outcomes)
+
+
+def _state(project, name, part):
+    source, record = records.source_of(project, part), records.read(project / records.RECORDS, name)
+    if record.get("source") == source:
+        return record
+    attempt = records.read(project / ATTEMPTS, name)
+    # Whoever removes a record wants to repeat the part.
+    if attempt.get("source") == source and attempt["result"] != "passed":
+        return attempt
+    return {"result": "outdated", "commit": record["commit"]} if record else {"result": "not run"}
+
+
+def _attempt(project, name, part, *, limit_s):
+    source, commit = records.source_of(project, part), records.clean_commit(project)
+    earlier = records.read(project / ATTEMPTS, name)
+    is_retry = earlier.get("source") == source and not earlier["result"].startswith("passed")
+    retries = earlier["retries"] + 1 if is_retry else 0
+    # The seed follows from the source, so that a failure cannot go away by drawing another, on any machine.
+    seed = int(os.environ.get("WEAVEMESH_FIRST_SEED") or int(source, 16) % 10**9)
+    result = {"result": "interrupted", "commit": commit, "source": source, "seed": seed, "retries": retries}
+    records.write(project / ATTEMPTS, name, result)
+
+    log = project / ATTEMPTS / f"{name}.{retries + 1}.log"
+    variables = {"WEAVEMESH_FIRST_SEED": str(seed), "WEAVEMESH_SEEDS": "100", "WEAVEMESH_STRICT_SKIPS": "1"}
+    print(f"{name}:", *map("=".join, variables.items()), part.command, ">", log.relative_to(project), flush=True)
+    result |= _execute(project, part.command, log, variables, limit_s=limit_s)
+    result["retries"] += retries
+    result["machine"] = f"Linux {platform.release()}, {platform.freedesktop_os_release()['PRETTY_NAME']}"
+
+    if records.source_of(project, part) != source:
+        result["result"] = "changed meanwhile"
+    elif result["result"] == "passed" and commit is None:
+        result["result"] = _UNCOMMITTED
+    if result["result"] == "passed":
+        records.write(project / records.RECORDS, name, result)
+    records.write(project / ATTEMPTS, name, result)
+
+
+def _execute(project, command, log, variables, *, limit_s):
     # SIGINT lets pytest clean up. `timeout` sends it to the whole process group.
     limited = ["timeout", "--signal=INT", "--kill-after=60", str(limit_s), "sh", "-c", command]
-    # A selection or colours in the caller's environment would change what is counted.
-    environment = os.environ | variables | dict.fromkeys(("MAKEFLAGS", "PYTEST_ADDOPTS", "WEAVEMESH_SEED"), "")
-    environment["PY_COLORS"] = "0"
+    environment = {name: value for name, value in os.environ.items() if not _SELECTING.fullmatch(name)}
+    # Colours would hide the summaries.
+    environment |= variables | {"PY_COLORS": "0"}
     began = time.monotonic()
     with log.open("w") as output:
-        process = subprocess.Popen(limited, stdin=subprocess.DEVNULL, stdout=output, stderr=output, env=environment)
+        process = subprocess.Popen(
+            limited, cwd=project, stdin=subprocess.DEVNULL, stdout=output, stderr=output, env=environment
+        )
         try:
             process.wait()
         finally:
@@ -63,15 +123,5 @@ def _run_part(command, log, variables, *, limit_s):
     for count, outcome in re.findall(r"(\d+) (\w+)", " ".join(_SUMMARY.findall(text))):
         counts["failed" if outcome.startswith("error") else outcome] += int(count)
     result = {0: "passed", _TIMED_OUT: "timed out"}.get(process.returncode, "failed")
-    return {"result": result, "minutes": (time.monotonic() - began) / 60, **counts}
-
-
-def _table(parts, results):
-    rows = []
-    for name in parts:
-        result = Counter(results.get(name, {"result": "not run", "attempt": 1}))
-        result["retries"] += result["attempt"] - 1
-        rows.append([name, result["result"], result["minutes"], *(result[column] for column in _COUNTS)])
-    _, outcomes, *numbers = zip(*rows, strict=True)
-    rows.append(["total", f"{outcomes.count('passed')} of {len(parts)}", *map(sum, numbers)])
-    return tabulate(rows, ("part", "result", "minutes", *_COUNTS), floatfmt=".1f")
+    minutes = round((time.monotonic() - began) / 60, 1)
+    return {"result": result, "minutes": minutes, **{column: counts[column] for column in _COUNTS}}

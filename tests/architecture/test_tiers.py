@@ -1,4 +1,4 @@
-"""No test passes by omission: `make test-all` runs every file, counts what happened, and refuses unexpected skips."""
+"""No test passes by omission: `make test-all` runs every file and refuses unexpected skips."""
 
 import os
 import re
@@ -9,12 +9,11 @@ import pytest
 import yaml
 
 from tests.all.parts import PARTS
-from tests.all.runner import run
 from tests.toolkit.lab import PROJECT
 
 
 def test_each_test_file_is_in_a_part():
-    script = "unset MAKEFLAGS;" + ";".join(f"{command} --dry-run" for command in PARTS.values())
+    script = "unset MAKEFLAGS;" + ";".join(f"{part.command} --dry-run" for part in PARTS.values())
     named = {PROJECT / word for word in subprocess.check_output(["sh", "-ec", script], cwd=PROJECT, text=True).split()}
     assert not [path for path in PROJECT.glob("tests/**/test_*.py") if not (named - {PROJECT}) & {path, *path.parents}]
 
@@ -31,22 +30,6 @@ def test_ci_keeps_a_test_of_each_law_and_capability():
         text = min(PROJECT.glob(f"tests/*/test_{name}.py")).read_text()
         assert text.count("def test_") > text.count("@pytest.mark.long"), name
         assert not re.search(r"pytestmark = [^@(]*mark.long", text), name
-
-
-def test_a_run_resumes_with_its_seed_and_counts_retries(tmp_path, capsys, monkeypatch):
-    monkeypatch.chdir(tmp_path)
-    monkeypatch.delenv("WEAVEMESH_FIRST_SEED", raising=False)
-    parts = {
-        "flaky": "echo $WEAVEMESH_FIRST_SEED >>seeds; test -e once || ! echo 1 failed, 2 errors in 1s",
-        "good": "mkdir once && echo 3 passed, 2 skipped in 0.5s && echo starting again in a new guest",
-    }
-    for has_passed, totals in ((False, "3 3 2 1"), (True, "3 0 2 2")):
-        assert run(parts, tmp_path, limit_s=200) == has_passed
-        (seed,) = set((tmp_path / "seeds").read_text().split())
-        assert f"{totals} WEAVEMESH_FIRST_SEED={seed} " in " ".join(capsys.readouterr().out.split())
-    assert not run({"hung": "sleep 200"}, tmp_path / "new", limit_s=0.1)
-    printed = capsys.readouterr().out
-    assert "timed out" in printed and f"={seed} " not in printed
 
 
 @pytest.mark.slow

@@ -16,11 +16,6 @@ def cache_folder() -> Path:
     return folder.resolve()
 
 
-def suite_folder() -> Path:
-    """The programs of Kubernetes' own network tests."""
-    return _made("bin")
-
-
 def images_folder() -> Path:
     """Image stores of containerd."""
     return _made("images")

@@ -1,43 +1,41 @@
 """Builds Kubernetes' own network tests and their image's program from Debian's source package of Kubernetes 1.20.
 
-conda-forge has neither. The build takes some ten minutes and 6 GB of disk space, and its result is kept in the cache.
+conda-forge has neither. The build takes some ten minutes and 6 GB of disk space, and its result is kept in the cache
+until one of its inputs changes.
 """
 
-import fcntl
 import os
 import shutil
 import subprocess
 import venv
 from pathlib import Path
 
-from tests.kubernetes.folder import HERE, cache_folder, suite_folder
+from tests.kubernetes.folder import HERE, cache_folder
 from tests.kubernetes.source import KUBERNETES, prepare
+from tests.toolkit.cache import built_once, digest_of_files
 from tests.toolkit.lab import LabError
 
 VERSION = "1.20.2"
 PROGRAMS = {"agnhost": "test/images/agnhost", "e2e": str(HERE / "e2e.go")}
 """The programs, and where they are: a package of Kubernetes or a file of ours."""
+_INPUTS = ("e2e.go", "requirements.txt", "source.py", "suite_build.py")
 
 
 def suite_program(name: str) -> Path:
     """The path of one of the programs. The first call builds them. Raises LabError if this machine cannot."""
-    with (suite_folder() / "lock").open("w") as lock:
-        fcntl.flock(lock, fcntl.LOCK_EX)
-        _build_missing()
-    return suite_folder() / name
+    return built_once("kubernetes-suite", _build, inputs=[digest_of_files(HERE, _INPUTS)]) / name
 
 
-def _build_missing() -> None:
-    missing = [name for name in PROGRAMS if not (suite_folder() / name).exists()]
-    if not missing:
-        return
-    work = cache_folder() / "build"
+def _build(output: Path) -> None:
+    # After an interruption, the next build from the same inputs continues here.
+    work = cache_folder() / f"build-{digest_of_files(HERE, _INPUTS)}"
     work.mkdir(exist_ok=True)
     environment = _go(work)
     source = prepare(work, environment)
-    for name in missing:
-        _compile(name, source, work, environment)
-    shutil.rmtree(work, ignore_errors=True)
+    for name in PROGRAMS:
+        _compile(name, source, output, environment)
+    for directory in cache_folder().glob("build*"):
+        shutil.rmtree(directory, ignore_errors=True)
 
 
 def _go(work: Path) -> dict[str, str]:
@@ -63,10 +61,10 @@ def _go(work: Path) -> dict[str, str]:
     }
 
 
-def _compile(name: str, source: Path, work: Path, environment: dict[str, str]) -> None:
+def _compile(name: str, source: Path, output: Path, environment: dict[str, str]) -> None:
     package = os.path.join(KUBERNETES, PROGRAMS[name])  # an absolute path stays as it is
     done = subprocess.run(
-        ["nice", "-n", "10", "go", "build", "-ldflags", _link_flags(), "-o", str(work / name), package],
+        ["nice", "-n", "10", "go", "build", "-ldflags", _link_flags(), "-o", str(output / name), package],
         cwd=source,
         env={**os.environ, **environment, "PWD": str(source)},
         capture_output=True,
@@ -75,7 +73,6 @@ def _compile(name: str, source: Path, work: Path, environment: dict[str, str]) -
     )
     if done.returncode != 0:
         raise LabError(f"{name} does not compile:\n{done.stderr[-2000:]}")
-    (work / name).rename(suite_folder() / name)
 
 
 def _link_flags() -> str:

@@ -12,6 +12,7 @@ import pytest
 
 from tests.platforms.debian import boot, copy_project, make_root
 from tests.platforms.releases import publishing
+from tests.toolkit.cache import built_once, git
 
 
 @pytest.fixture(scope="session")
@@ -21,7 +22,14 @@ def roots():
         pytest.skip("needs root: namespaces")
     with tempfile.TemporaryDirectory(prefix="wm") as folder:
         project = copy_project(Path(folder, "project"))
-        subprocess.run([sys.executable, "-m", "build", "--quiet", "--no-isolation"], cwd=project, check=True)
+
+        def build(output):
+            command = [sys.executable, "-m", "build", "--quiet", "--no-isolation", "--outdir", output]
+            # A build leaves files in its source, which hosts must not have on the first run only.
+            subprocess.run(command, cwd=shutil.copytree(project, Path(folder, "building")), check=True)
+
+        inputs = git(project, "rev-parse", "HEAD"), sys.version, os.environ.get("WEAVEMESH_BUILD_VERSION")
+        shutil.copytree(built_once("wheel", build, inputs=inputs), project / "dist")
         yield cache(lambda release: make_root(release, Path(folder, str(release)), project=project))
 
 

@@ -3,6 +3,7 @@
 Their network ends in the lab. Only commands that install something use the network of the real host.
 """
 
+import inspect
 import os
 import re
 import shutil
@@ -13,9 +14,12 @@ from collections.abc import Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass
+from datetime import date
+from functools import partial
 from pathlib import Path
 from typing import Literal
 
+from tests.toolkit.cache import built_once, source_files
 from tests.toolkit.lab import PROJECT, Lab, LabError, Machine, wait_until
 from tests.toolkit.pages import Block, Clipboard, blocks
 from tests.toolkit.systemd import control_group
@@ -140,28 +144,37 @@ class Hosts:
 
 
 def copy_project(folder: Path) -> Path:
-    """Copy the project's files as they are now, without what was built. The copy is a git repository."""
-    listed = subprocess.check_output(["git", "ls-files", "-zco", "--exclude-standard"], cwd=PROJECT, text=True)
-    for name in listed.split("\0"):
-        if (PROJECT / name).is_file():
-            (folder / name).parent.mkdir(parents=True, exist_ok=True)
-            shutil.copy(PROJECT / name, folder / name)
+    """Copy the project's files as they are now, without what was built. The copy is a git repository.
+
+    Its commit has a fixed date, so copies of the same files have the same version.
+    """
+    for name in source_files(PROJECT):
+        (folder / name).parent.mkdir(parents=True, exist_ok=True)
+        shutil.copy(PROJECT / name, folder / name)
     commit = "git init -q && git add -A && git -c user.name=wm -c user.email=wm@localhost commit -qm copy"
-    subprocess.run(["sh", "-c", commit], cwd=folder, check=True)
+    dates = dict.fromkeys(("GIT_AUTHOR_DATE", "GIT_COMMITTER_DATE"), "2025-01-01T00:00:00Z")
+    subprocess.run(["sh", "-c", commit], cwd=folder, env=os.environ | dates, check=True)
     return folder
+
+
+def _apt_settings() -> list[str]:
+    return subprocess.check_output(["apt-config", "dump", "--no-empty", *_APT_SETTINGS], text=True).splitlines()
 
 
 def bootstrap(release: int, folder: Path, *, packages: Sequence[str]) -> None:
     """Install a minimal Debian with these packages."""
-    settings = subprocess.check_output(["apt-config", "dump", "--no-empty", *_APT_SETTINGS], text=True)
-    options = [f"--aptopt={line}" for line in settings.splitlines()]
+    options = [f"--aptopt={line}" for line in _apt_settings()]
     selection = ("--variant=minbase", f"--include={','.join(packages)}")
     subprocess.run(["mmdebstrap", "--quiet", *selection, *options, RELEASES[release], folder], check=True)
 
 
 def make_root(release: int, folder: Path, *, project: Path) -> Path:
     """Install the smallest Debian that has systemd and sshd. Unlike a real host, it lacks `ip` and `ping`."""
-    bootstrap(release, folder, packages=("systemd-sysv", "openssh-server"))
+    packages = ("systemd-sysv", "openssh-server")
+    # The week stands for the versions of Debian's packages.
+    inputs = packages, inspect.getsource(bootstrap), _apt_settings(), date.today().strftime("%G-%V")
+    minimal = built_once(f"debian-{release}", partial(bootstrap, release, packages=packages), inputs=inputs)
+    subprocess.run(["cp", "-aT", minimal, folder], check=True)
     subprocess.run(["chroot", folder, "sh", "-ec", _PREPARE], check=True)
     names = "".join(f"{address} {name}\n" for name, address in ADDRESSES.items())
     (folder / "etc/hosts").write_text(f"127.0.0.1 localhost\n{names}")

@@ -13,6 +13,7 @@ from pathlib import Path
 from socketserver import ThreadingTCPServer
 
 from tests.platforms.debian import ADDRESSES, Host
+from tests.toolkit.cache import built_once, digest_of_files
 
 PAGE_ADDRESS = "https://example.org/weavemesh"
 """Stands for the address of a release in the pages."""
@@ -45,6 +46,8 @@ class Publisher:
 
     def __init__(self, project: Path, folder: Path, address: str) -> None:
         self._project, self._folder, self.address = project, folder, address
+        names = (path.relative_to(project) for path in project.rglob("*") if path.is_file())
+        self._source = digest_of_files(project, (name for name in names if ".git" not in name.parts))
         self.key = self.new_key()
 
     def new_key(self) -> str:
@@ -59,9 +62,11 @@ class Publisher:
 
         `url` is the script's default address, if that is not the returned one.
         """
-        built = self._folder / "built" / version
-        if not built.exists():
-            self.run(_BUILD, folder=str(built), python=sys.executable, WEAVEMESH_BUILD_VERSION=version)
+
+        def build(output: Path) -> None:
+            self.run(_BUILD, folder=str(output), python=sys.executable, WEAVEMESH_BUILD_VERSION=version)
+
+        built = built_once(f"release-{version}", build, inputs=(self._source, _BUILD, sys.version))
         shutil.rmtree(self.path(name), ignore_errors=True)
         shutil.copytree(built, self.path(name))
         address, folder = f"{self.address}/{name}", str(self.path(name))

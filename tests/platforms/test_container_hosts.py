@@ -12,6 +12,7 @@ from tests.kubernetes.release import released_image
 from tests.platforms.debian import Host, boot, disks, power_on
 from tests.platforms.early_packets import leaked_at_boot, send_at_boot
 from tests.toolkit.containerimage import build_root
+from tests.toolkit.current_image import current_image
 from tests.toolkit.lab import CNI_CONFIG, PROJECT, wait_until
 from tests.toolkit.pages import blocks
 
@@ -97,19 +98,9 @@ class ContainerHost:
 
 @pytest.fixture(scope="module")
 def archive():
-    """The image. One in dist/ is used if no source is newer, because a build takes minutes."""
     if subprocess.check_output(["dpkg", "--print-architecture"], text=True) != "amd64\n":
         pytest.skip("needs amd64, which the page names")
-    sources = ["git", "ls-files", "weavemesh", "gossip", "ipam_crdt", "deploy/image", "constraints.txt"]
-    names = subprocess.check_output(sources, cwd=PROJECT, text=True).split()
-    changed = max((PROJECT / name).stat().st_mtime for name in names)
-
-    def fresh():
-        return [path for path in PROJECT.glob("dist/weavemesh-image-*-amd64.tar") if path.stat().st_mtime > changed]
-
-    if not fresh():
-        subprocess.run(["sh", "deploy/image/build.sh"], cwd=PROJECT, check=True)
-    return fresh()[0]
+    return current_image()
 
 
 @pytest.fixture(scope="module")

@@ -197,16 +197,17 @@ def test_docker_and_podman_of_the_release_work_also_after_uninstalling(hosts, re
     host("podman run --rm --cap-add NET_RAW box ping -c1 -w60 192.0.2.2")
 
 
-@pytest.mark.parametrize("version", ["3.11", "3.12", "3.13", "3.14"], ids="python{}".format)
+@pytest.mark.parametrize("version", ["3.12", "3.14"], ids="python{}".format)
 @pytest.mark.parametrize("release", [13], ids="debian{}".format)
 def test_python_of_conda_forge(hosts, version):
+    """The other tests run Debian's 3.11 and 3.13. What conda-forge's builds lack is the same in all versions."""
     add_micromamba(hosts)
     python = re.sub(r"python=[\d.]+", f"python={version}", commands(INSTALL, "Another Python"))
     hosts.install(f"{python}apt-get update\n{TOOLS} wireguard-go\n{commands(INSTALL, 'sdist')}")
     for host in hosts:
         assert json.loads(host("weavemesh version --json"))["python"].startswith(f"{version}.")
-        if version == "3.13":
-            host.path("/opt/weavemesh/lib/python3.13/site-packages/wm.pth").write_text(LACKING)
+        if version == "3.12":
+            host.path("/opt/weavemesh/lib/python3.12/site-packages/wm.pth").write_text(LACKING)
     assert_hosts_connect(hosts)
     assert_service_runs(hosts)
 

@@ -1,5 +1,6 @@
 """Runs each test file in a guest of its own, several at a time: python -m tests.vm.files [--guests N] FILE…
 
+Arguments such as FILE::TEST select tests, and those of one file share a guest.
 A guest has one CPU, and all tests take hours. This way they use more CPUs, and a guest that hangs costs only one file.
 A file that passes gets one line, unless PYTEST_ADDOPTS is set, for example to `--durations=5`.
 """
@@ -51,15 +52,19 @@ def main() -> int:
     for number in range(options.guests):
         free_cpus.put(cpus[number % len(cpus)])
 
+    selections: dict[str, list[str]] = {}
+    for argument in options.files:
+        selections.setdefault(argument.partition("::")[0], []).append(argument)
+
     began, results = time.monotonic(), []
     pool = ThreadPoolExecutor(options.guests)
     try:
-        for run in as_completed([pool.submit(_run, file, free_cpus) for file in options.files]):
+        for run in as_completed([pool.submit(_run, *selection, free_cpus) for selection in selections.items()]):
             results.append(result := run.result())
             if not result.is_clean or os.environ.get("PYTEST_ADDOPTS"):
                 # The indentation keeps `make test-all` from counting this summary as well as the total.
                 print(textwrap.indent(result.output.rstrip(), "  "))
-            print(f"[{len(results)}/{len(options.files)}] {result.file}: {result.summary}", flush=True)
+            print(f"[{len(results)}/{len(selections)}] {result.file}: {result.summary}", flush=True)
     finally:
         pool.shutdown(cancel_futures=True)
 
@@ -71,9 +76,9 @@ def main() -> int:
     return 1 if failed else 0
 
 
-def _run(file: str, free_cpus: SimpleQueue[int]) -> Result:
+def _run(file: str, tests: list[str], free_cpus: SimpleQueue[int]) -> Result:
     cpu = free_cpus.get()
-    in_a_guest = [sys.executable, "-m", "tests.vm", "pytest", f"-m{MEMORY_MIB}", "--", "-q", "--color=no", file]
+    in_a_guest = [sys.executable, "-m", "tests.vm", "pytest", f"-m{MEMORY_MIB}", "--", "-q", "--color=no", *tests]
     try:
         done = subprocess.run(
             ["taskset", "--cpu-list", str(cpu), *in_a_guest],

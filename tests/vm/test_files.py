@@ -31,6 +31,14 @@ def test_each_file_has_its_own_guest(tmp_path, monkeypatch):
     assert lines[-1].startswith("3 passed in ")
 
 
+def test_selected_tests_of_one_file_share_a_guest(tmp_path, monkeypatch):
+    monkeypatch.delenv("PYTEST_ADDOPTS", raising=False)
+    path = tmp_path / "test_a.py"
+    path.write_text("def test_one(): pass\ndef test_two(): pass\ndef test_omitted(): assert False")
+    command = [sys.executable, "-m", "tests.vm.files", f"{path}::test_one", f"{path}::test_two"]
+    assert subprocess.check_output(command, cwd=PROJECT, text=True).startswith(f"[1/1] {path}: 2 passed in ")
+
+
 def test_a_failure_is_shown_and_fails_the_run(tmp_path):
     status, lines = run(tmp_path, test_a=ALONE, test_b=f"{ALONE}\ndef test_fails(): assert 1 == 2")
     assert status == 1

@@ -8,6 +8,7 @@ import os
 import shutil
 import subprocess
 import venv
+from functools import partial
 from pathlib import Path
 
 from tests.kubernetes.folder import HERE, cache_folder
@@ -23,19 +24,20 @@ _INPUTS = ("e2e.go", "requirements.txt", "source.py", "suite_build.py")
 
 def suite_program(name: str) -> Path:
     """The path of one of the programs. The first call builds them. Raises LabError if this machine cannot."""
-    return built_once("kubernetes-suite", _build, inputs=[digest_of_files(HERE, _INPUTS)]) / name
-
-
-def _build(output: Path) -> None:
+    inputs = digest_of_files(HERE, _INPUTS)
     # After an interruption, the next build from the same inputs continues here.
-    work = cache_folder() / f"build-{digest_of_files(HERE, _INPUTS)}"
+    work = cache_folder() / f"build-{inputs}"
+    programs = built_once("kubernetes-suite", partial(_build, work), inputs=[inputs])
+    shutil.rmtree(work, ignore_errors=True)
+    return programs / name
+
+
+def _build(work: Path, output: Path) -> None:
     work.mkdir(exist_ok=True)
     environment = _go(work)
     source = prepare(work, environment)
     for name in PROGRAMS:
         _compile(name, source, output, environment)
-    for directory in cache_folder().glob("build*"):
-        shutil.rmtree(directory, ignore_errors=True)
 
 
 def _go(work: Path) -> dict[str, str]:

@@ -267,7 +267,8 @@ bench-kubernetes: setup image
 FUZZ_S := 120
 fuzz: setup
 	@$(BIN)/pip install -q --disable-pip-version-check --require-hashes --no-deps -r tests/fuzz/requirements.txt
-	@printf '%s\n' mesh ring handshake invitation dns | xargs -P $$(nproc) -I % $(BIN)/python -m tests.fuzz.frames % $(FUZZ_S)
+	@printf '%s\n' mesh ring handshake invitation dns | \
+		xargs -P $$(nproc) -I % $(BIN)/python -m tests.fuzz.frames % $(FUZZ_S)
 
 # Users run these targets, so they do not depend on `setup`, which installs the tools of the tests.
 dist:

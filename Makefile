@@ -28,7 +28,7 @@
 	test-long test-histories constraints clean test-all coverage audit setup-system setup-long test-image test-guests \
 	setup-kubernetes setup-kubernetes-suite test-kubernetes-clusters test-kubernetes-emulated bench-apps test-docker \
 	test-kubernetes-suite test-kubernetes-recipe test-kubernetes-upgrade test-hosts test-boot test-wireguard-go test-fleet \
-	test-containers test-status test-system-and-long current-image setup-builds setup-kubernetes-smoke
+	test-containers test-status test-system-and-long current-image
 
 BIN := .venv/bin
 
@@ -47,11 +47,6 @@ setup-system: setup
 
 setup-long: setup
 	@sh scripts/setup-system.sh long
-
-# With these, the image and the guests' kernel can be built while apt installs other packages.
-setup-builds: setup
-	@sh scripts/packages.sh git:git buildah:buildah /usr/lib/podman/netavark:netavark mmdebstrap:mmdebstrap \
-		bc:bc bison:bison flex:flex xz:xz-utils patch:patch
 
 install:
 	@sh scripts/install.sh
@@ -220,13 +215,10 @@ test-helm: setup
 	@$(BIN)/pytest -q tests/helm
 
 # These need root, Debian's apt and micromamba.
-test-kubernetes-smoke: setup-builds
-	@$(MAKE) --no-print-directory --jobs=2 --output-sync -o setup current-image setup-kubernetes-smoke
+test-kubernetes-smoke: setup-system current-image
 	@WEAVEMESH_TEST_IMAGES=dist $(BIN)/pytest -q -m 'not long' tests/image
-	@timeout --verbose --kill-after=30 20m $(BIN)/pytest -q -x tests/kubernetes/test_smoke.py
-
-setup-kubernetes-smoke: setup-system
 	@$(BIN)/python -m tests.kubernetes install
+	@timeout --verbose --kill-after=30 20m $(BIN)/pytest -q -x tests/kubernetes/test_smoke.py
 
 test-kubernetes: test-helm test-kubernetes-clusters test-kubernetes-recipe test-kubernetes-upgrade test-kubernetes-suite test-kubernetes-emulated
 

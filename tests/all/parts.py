@@ -50,7 +50,7 @@ _RELEASES = f"tests/released {_SAMPLES}"
 _PLATFORMS = "tests/platforms README.md " + _guides("docker install")
 _KUBERNETES = f"tests/kubernetes {_RELEASES} " + _guides("kubernetes kubernetes-distributions network-policy")
 _CLUSTERS = f"{_KUBERNETES} tests/guides docs/start/kubernetes.md " + _guides(
-    "clusters dns-and-multicast mesh-file migrating-from-weave-net monitoring secrets troubleshooting"
+    "clusters dns mesh-file migrating-from-weave-net monitoring nodes other-hosts secrets troubleshooting"
 )
 
 PARTS = {
@@ -69,7 +69,7 @@ PARTS = {
         "test-docker",
         _AGENTS,
         "tests/guides docs/reference/compose.md",
-        _guides("container-runtimes dns-and-multicast self-hosting"),
+        _guides("container-runtimes dns self-hosting"),
     ),
     "hosts": _part("test-hosts", "tests/hosts", _RELEASES),
     "boot": _part("test-boot", "tests/boot tests/platforms"),
@@ -83,7 +83,8 @@ PARTS = {
         "test-platforms WITHOUT='installing release' SPLIT=loadfile",
         _PLATFORMS,
         _RELEASES,
-        "tests/guides tests/kubernetes docs/start/hosts.md docs/guides/automation.md",
+        "tests/guides tests/kubernetes docs/start/hosts.md",
+        _guides("automation container-hosts"),
     ),
     "platforms-release": _part("test-platforms ONLY=release", EVERYTHING),
     "kernel-guests": _part("test-guests test-kernel-smoke", _AGENTS, "tests/vm"),

@@ -172,15 +172,6 @@ def _api_server_variables(given: str) -> dict[str, str]:
 
 
 def _secret(file: str, *, force: bool) -> ClusterSecret:
-    try:
-        return _read_secret(file, force=force)
-    except UserError as error:
-        # `weavemesh set` would change the options of this machine, and not those in the manifest.
-        remedy = error.remedy.replace("`weavemesh set --force-weak-secret`", "--force-weak-secret")
-        raise UserError(error.sentence, remedy=remedy, exit_status=error.exit_status) from error
-
-
-def _read_secret(file: str, *, force: bool) -> ClusterSecret:
     if file == "-":
         content = user_text.standard_input(_STDIN_BYTES_MAX)
         return ClusterSecret.parse(user_text.decode(content, what="the cluster secret on standard input"), force=force)

@@ -135,8 +135,9 @@ class ClusterSecret:
             raise UserError(
                 "the cluster secret is weak: `weavemesh secret` did not make it, and it is not 32 random bytes in "
                 "hex or base64",
-                remedy="if the mesh already uses it, accept it with `weavemesh set --force-weak-secret`; for a new "
-                "mesh, replace it with the output of `weavemesh secret`",
+                remedy="if the mesh already uses it, accept it with `weavemesh set --force-weak-secret`, or add that "
+                "option to the command that prints a manifest; for a new mesh, replace it with the output of "
+                "`weavemesh secret`",
                 code=SECRET_UNUSABLE,
             )
         return cls(text)

@@ -164,7 +164,7 @@ def test_other_users_cannot_read_a_file_with_the_secret(tmp_path, monkeypatch, w
 def test_a_weak_secret_is_refused_unless_forced_and_never_shown(capsys, monkeypatch):
     monkeypatch.setattr("sys.stdin", io.StringIO("hunter2"))
     message = refused(capsys, "--encryption-secret", "-")
-    assert "weak" in message and "weavemesh set" not in message
+    assert "weak" in message and "prints a manifest" in " ".join(message.split())
     assert "hunter2" not in message
     monkeypatch.setattr("sys.stdin", io.StringIO("hunter2"))
     text = printed(capsys, "--encryption-secret", "-", "--force-weak-secret")

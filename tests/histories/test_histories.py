@@ -28,7 +28,8 @@ HISTORIES = {
         policy app=web both 7; outlast-lease host1""",
     "the only permanent host is cut off": """route office host2; dns on; device phone host2 internet
         policy app=db in 2; outlast-leases host1""",
-    "the agent of an ephemeral host is stopped": "route office host2; policy app=db both 7; stop-ephemeral host2",
+    "the agent of an ephemeral host is stopped": """route office host2; policy app=db both 7; stop-ephemeral host2
+        link-down host2 disabled""",
     "lossy UDP": "route office host2,host3; lose-udp host2; rotate-key host2; stop host1; up host1; allow-udp host2",
 }
 IN_CI = ("gateways and devices", "transitions")

@@ -51,7 +51,7 @@ class EphemeralNotes(Service):
             outcome = "it has rejoined" if missing else "it has since got them back"
             yield "Note", f"this host was away for longer than its lease, and lost the addresses {blocks}; {outcome}"
         if allocator.is_expired and (holders := self._holders(allocator.unusable() - {HOST_IDENT, EXPOSED_IDENT})):
-            yield "Note", f"disconnected until this host rejoins: {holders}"
+            yield "Note", f"disconnected from the mesh: {holders}"
 
     async def problems(self) -> Iterable[Problem]:
         """Return one problem for all that has lost its address, except the host and the devices, which ask again."""

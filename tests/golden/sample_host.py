@@ -12,6 +12,7 @@ from types import SimpleNamespace
 from unittest.mock import MagicMock
 
 import pytest
+from msgspec.structs import replace
 
 from gossip import PeerName
 from tests.toolkit.waiting import let_tasks_run
@@ -20,6 +21,7 @@ from weavemesh.base.types import PublicKey
 from weavemesh.containers.dns import fallback, redirect
 from weavemesh.containers.multicast import reports
 from weavemesh.containers.pods.model import GATEWAY_IPV4, host_ifname
+from weavemesh.linux.claims import PREFIX
 from weavemesh.linux.firewalls.transit_table import Interfaces, Transit
 from weavemesh.linux.host_view import role_of
 from weavemesh.linux.netlink import rtnetlink
@@ -55,10 +57,9 @@ async def sample_host(addresses, *, routers, **config):
             "containers.pods.service_nat.APPLY_DEADLINE_S": 60,
             "linux.netlink.nfqueue.PacketQueue": MagicMock(),
             "linux.netlink.sockets.open_socket": _refuse_socket,
+            "linux.nftables.kernel_features.missing": tuple,
             "linux.nftables.kernel_features._version": lambda: (6, 12),
             "linux.nftables.ruleset.check": lambda *_, **__: None,
-            "linux.nftables.ruleset.tables": lambda *_: [],
-            "linux.nftables.table_guard.NftTableGuard.delete_stale": returning(),
             "linux.resolv_conf.host_resolvers": lambda: frozenset({RESOLVER}),
             "policy.domains.follower.APPLY_S": 60,
             "policy.domains.follower.PacketLog": MagicMock(),
@@ -162,7 +163,8 @@ class SampleHost:
         self.agent.host.readiness.finish("ready")
         await self.services["PodService"].update_filter()
         await self.services["PodService"].wait_filtered()
-        self.tables += filter(None, self.agent.tables.values())
+        # The letter in the name of the policies' table depends on how often it was replaced.
+        self.tables += (replace(table, name=PREFIX + name) for name, table in self.agent.tables.items())
 
     def _add_own_networks(self, routers):
         kernel = self.agent.kernel

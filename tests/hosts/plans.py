@@ -16,7 +16,7 @@ from weavemesh.access.routes import host_routes
 from weavemesh.access.routes.decision import Facts, decide
 from weavemesh.linux import host
 from weavemesh.linux.firewalls.transit import transit_in
-from weavemesh.linux.host_view import HostKernel, HostViewer
+from weavemesh.linux.host_view import HostViewer, NetworkReader
 from weavemesh.linux.internet import NOT_PUBLIC, non_public_networks
 from weavemesh.linux.original_settings import Enabled
 
@@ -114,7 +114,7 @@ def _recording():
     while True:
         before = dumps_of_this_host()
         time.sleep(2)
-        planned = plans(HostKernel())
+        planned = plans(NetworkReader())
         if dumps_of_this_host() == before:
             return {**before, "plans": planned}
 

@@ -10,6 +10,7 @@ import pytest
 from weavemesh.agent.cleanup import remove_everything
 from weavemesh.containers.pods import exposed_address
 from weavemesh.containers.pods.model import PodAddress
+from weavemesh.linux.host_kernel import HostKernel
 from weavemesh.linux.wireguard.userspace import SOCKET_DIR
 
 pytestmark = pytest.mark.root
@@ -97,7 +98,7 @@ def test_an_interface_of_another_kind_with_the_name_stays(ends):
 def test_the_exposed_address_is_removed(ends):
     one = ends[0]
     address = PodAddress(IPv4Address("10.32.0.9"), IPv6Address("fd57::a20:9"))
-    one.call(lambda: exposed_address.expose(address))
+    one.call(lambda: exposed_address.expose(HostKernel(), address))
     assert "10.32.0.9" in one.run("ip", "route", "show", "table", "local").stdout
     assert remove(one) == ["removed 2 routes"]
     assert "10.32.0.9" not in one.run("ip", "route", "show", "table", "local").stdout

@@ -19,6 +19,7 @@ from weavemesh.containers.docker.plugin import Plugin
 from weavemesh.containers.pods.addresses import PodAddresses
 from weavemesh.containers.pods.model import AttachmentSpec, PodAddress
 from weavemesh.containers.pods.wiring import PodWiring
+from weavemesh.linux.host_kernel import HostKernel
 
 pytestmark = [pytest.mark.root, pytest.mark.timeout(90)]
 
@@ -29,7 +30,7 @@ CONTAINERS_END = "wmd02420a000001"
 def play(machine, scenario, *, reserved=()):
     async def main():
         async with running(open_pool(Disk(), ipv6_range=IPv6Network("fd57::/96"))) as pool:
-            wiring = PodWiring()
+            wiring = PodWiring(HostKernel())
             addresses = PodAddresses(pool, SampleDirectory(), SampleEnforcer())
             docker = Plugin(addresses=addresses, wiring=wiring, lock=KeyedLock(), mtu=1420, before_start=AsyncMock())
 
@@ -112,7 +113,7 @@ def test_a_network_must_have_the_address_range_of_the_mesh(machine):
 
 def test_a_name_is_not_lost_while_the_interfaces_are_being_listed(machine):
     async def main():
-        wiring = PodWiring()
+        wiring = PodWiring(HostKernel())
         spec = AttachmentSpec(ident="_docker/web/eth", netns_fd=-1, ifname=CONTAINERS_END, mtu=1420, mac=MAC)
         await wiring.attach_host_end(spec, PodAddress(UNIVERSE[7], None))
         await wiring.list_pod_links()

@@ -15,6 +15,7 @@ from pyroute2.netlink.nfnetlink.nfctsocket import IPCTNL_MSG_CT_DELETE
 from tests.toolkit.policy_exchange import MESH, PodHost
 from weavemesh.base.supervision import supervise
 from weavemesh.linux import claims
+from weavemesh.linux.host_kernel import HostKernel
 from weavemesh.linux.netlink import conntrack, sockets
 from weavemesh.linux.nftables.table_guard import NftTableGuard
 from weavemesh.mesh.directory.model import Entry
@@ -78,7 +79,7 @@ class Agent:
     def __init__(self, site):
         self._site, self._rules = site, PolicyRules(is_enforced=True)
         self.sets = DomainSets(site.folder, table=claims.POLICY.name, clock=lambda: site.now)
-        self.guard = NftTableGuard(claims.POLICY, live=self.sets.live)
+        self.guard = NftTableGuard(claims.POLICY, kernel=HostKernel(), live=self.sets.live)
         self._rules.set_mesh((MESH,))
         self._rules.set_own({site.entry.address: site.entry})
 

@@ -6,6 +6,7 @@ import pytest
 
 from weavemesh.containers.pods import exposed_address
 from weavemesh.containers.pods.model import PodAddress
+from weavemesh.linux.host_kernel import HostKernel
 
 pytestmark = pytest.mark.root
 
@@ -19,15 +20,15 @@ def answers(machine):
 def test_a_second_expose_or_hide_does_nothing(machine):
     assert answers(machine) == [False, False]
     for _ in range(2):
-        machine.call(lambda: exposed_address.expose(ADDRESS))
+        machine.call(lambda: exposed_address.expose(HostKernel(), ADDRESS))
         assert answers(machine) == [True, True]
     for _ in range(2):
-        machine.call(lambda: exposed_address.hide(ADDRESS))
+        machine.call(lambda: exposed_address.hide(HostKernel(), ADDRESS))
         assert answers(machine) == [False, False]
 
 
 def test_a_host_without_ipv6_is_exposed_with_ipv4(machine):
     machine.run("sysctl", "-qw", "net.ipv6.conf.all.disable_ipv6=1")
-    machine.call(lambda: exposed_address.expose(ADDRESS))
+    machine.call(lambda: exposed_address.expose(HostKernel(), ADDRESS))
     assert answers(machine)[0]
-    machine.call(lambda: exposed_address.hide(ADDRESS))
+    machine.call(lambda: exposed_address.hide(HostKernel(), ADDRESS))

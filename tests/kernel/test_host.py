@@ -8,7 +8,7 @@ import pytest
 from weavemesh.access.overlap.plan import Needs, plan
 from weavemesh.access.overlap.surroundings import surroundings_in
 from weavemesh.linux import host as host_module
-from weavemesh.linux.host_view import HostKernel, HostViewer
+from weavemesh.linux.host_view import HostViewer, NetworkReader
 
 pytestmark = pytest.mark.root
 UNIVERSE = IPv4Network("10.32.0.0/12")
@@ -119,7 +119,7 @@ def test_a_cni_bridge_that_changes_during_the_read_is_no_network_of_the_host(mac
     if change == "delete":
         machine.ip("address", "add", f"{gateway}/13", "dev", "wmbr0")
 
-    class Changing(HostKernel):
+    class Changing(NetworkReader):
         def routes(self, networks, *, tunnel):
             earlier = super().routes(networks, tunnel=tunnel)
             machine.ip("address", change, f"{gateway}/13", "dev", "wmbr0")

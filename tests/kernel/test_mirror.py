@@ -12,6 +12,7 @@ from tests.unit.weavemesh.directory_host import FAR, LIAR, OTHER, Host
 from weavemesh.base.grace import problems_after_grace
 from weavemesh.base.types import HOST_IDENT
 from weavemesh.containers.pods.model import host_ifname
+from weavemesh.linux.host_kernel import HostKernel
 from weavemesh.linux.nftables import ruleset as nftables
 from weavemesh.mesh.directory.model import Entry
 from weavemesh.operations.mirror import mirrors as service
@@ -57,7 +58,7 @@ def with_mirrors(machine, host, play):
         directory.put("web", WEB)
         host.say(OTHER, COLLECTOR)
         async with asyncio.TaskGroup() as group:
-            mirrors = Mirrors(directory=directory, pool=pool, folder=host.state)
+            mirrors = Mirrors(kernel=HostKernel(), directory=directory, pool=pool, folder=host.state)
             running = group.create_task(mirrors.run())
             await play(mirrors)
             running.cancel()

@@ -13,6 +13,7 @@ from weavemesh.containers.pods import service_nat
 from weavemesh.containers.pods.model import PodAddress
 from weavemesh.containers.pods.packet_filter import PodFilter
 from weavemesh.linux import claims
+from weavemesh.linux.host_kernel import HostKernel
 from weavemesh.linux.netlink import conntrack
 from weavemesh.linux.nftables.table_guard import NftTableGuard
 
@@ -81,7 +82,7 @@ def test_flow_that_began_without_the_table_is_translated(router, rules, source, 
 
     async def main():
         conntrack.delete(lambda _: True)
-        guard = NftTableGuard(claims.OwnTable(table.name, "", takes_over=False))
+        guard = NftTableGuard(claims.OwnTable(table.name, "", takes_over=False), kernel=HostKernel())
         async with asyncio.TaskGroup() as group, asyncio.timeout(30):
             running = group.create_task(guard.run())
             guard.declare(table, is_stale=missed_nat)

@@ -8,6 +8,7 @@ import pytest
 from tests.toolkit.waiting import until
 from weavemesh.base.logs import Event
 from weavemesh.linux import claims
+from weavemesh.linux.host_kernel import HostKernel
 from weavemesh.linux.nftables import ruleset as nftables
 from weavemesh.linux.nftables.elements import element, group_of
 from weavemesh.linux.nftables.rules import ACCEPT, DROP, INET_SERVICE, IPV4_ADDR, MARK, Chain, Map, Set, Table, jump
@@ -23,7 +24,7 @@ OTHER = Table(NAME, (Chain("other", ()),))
 
 def with_guard(machine, play, *, mark_mask=0):
     async def main():
-        guard = NftTableGuard(claims.OwnTable(NAME, "", takes_over=False, mark_mask=mark_mask))
+        guard = NftTableGuard(claims.OwnTable(NAME, "", takes_over=False, mark_mask=mark_mask), kernel=HostKernel())
         async with asyncio.TaskGroup() as group, asyncio.timeout(60):
             running = group.create_task(guard.run())
             await play(guard)

@@ -7,6 +7,7 @@ import pytest
 
 from tests.toolkit.waiting import until
 from weavemesh.linux.firewalls import iptables, other_firewalls
+from weavemesh.linux.host_kernel import HostKernel
 
 pytestmark = [pytest.mark.root, pytest.mark.timeout(90)]
 
@@ -24,7 +25,7 @@ def test_rules_without_a_problem_are_read_only_after_a_change(machine, monkeypat
     monkeypatch.setattr(iptables, "legacy_versions", list)
 
     async def main():
-        filters = other_firewalls.OtherFilters("wm0")
+        filters = other_firewalls.OtherFilters("wm0", kernel=HostKernel())
         filters.declare((ip_network("10.32.0.0/12"),), host=None, has_dns=True)
         async with asyncio.TaskGroup() as group:
             running = group.create_task(filters.run())

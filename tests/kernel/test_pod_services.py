@@ -11,8 +11,7 @@ from tests.unit.weavemesh.sample_pool import Disk, open_pool, running
 from weavemesh.base.request import Changed, Nothing
 from weavemesh.config.options import Options
 from weavemesh.containers.pods.requests import EXPOSE, HIDE, ExposeRequest
-from weavemesh.linux import host
-from weavemesh.linux.netlink.rtnetlink import in_thread
+from weavemesh.linux.host_kernel import HostKernel
 
 pytestmark = [pytest.mark.root, pytest.mark.timeout(90)]
 
@@ -22,11 +21,7 @@ ULA = IPv6Network("fd57::/96")
 def play(machine, scenario, *, masquerade=True):
     async def main():
         async with running(open_pool(Disk(), ipv6_range=ULA)) as pool:
-
-            async def bridges(networks, *, gateways):
-                return await in_thread(lambda netlink: host.bridges(netlink, "wm0", networks, gateways=gateways))
-
-            pods = pod_service(pool, bridges=bridges, options=Options(no_masquerade=not masquerade))
+            pods = pod_service(pool, kernel=HostKernel(), options=Options(no_masquerade=not masquerade))
             async with asyncio.timeout(60), asyncio.TaskGroup() as group:
                 tasks = group.create_task(pods._guard.table.run()), group.create_task(pods.run())
                 await scenario(pods)

@@ -24,6 +24,7 @@ from tests.toolkit.policy_product import entries_of, judged, policies_of
 from tests.toolkit.simulator import each_seed
 from weavemesh.base.supervision import supervise
 from weavemesh.linux import claims
+from weavemesh.linux.host_kernel import HostKernel
 from weavemesh.linux.nftables.table_guard import NftTableGuard
 from weavemesh.mesh.peers.ipv6 import embedded_network
 from weavemesh.policy.domains.patterns import plain_name
@@ -81,7 +82,7 @@ def _enforcing(lab, host, folder):
     rules = PolicyRules(is_enforced=True)
     rules.set_mesh((MESH, embedded_network(IPV6_PREFIX, MESH)))
     domains = DomainSets(folder, table=claims.POLICY.name)
-    guard = NftTableGuard(claims.POLICY, live=domains.live)
+    guard = NftTableGuard(claims.POLICY, kernel=HostKernel(), live=domains.live)
     started = SimpleQueue[tuple[asyncio.AbstractEventLoop, asyncio.Task[None]]]()
 
     async def run():

@@ -17,6 +17,7 @@ import pytest
 from gossip import PeerName
 from tests.toolkit.policy_exchange import MESH, PodHost, exchange_under_load, from_pods, network_policy
 from weavemesh.linux import claims
+from weavemesh.linux.host_kernel import HostKernel
 from weavemesh.linux.netlink import conntrack
 from weavemesh.linux.nftables import ruleset as nftables
 from weavemesh.linux.nftables.table_guard import NftTableGuard
@@ -62,7 +63,7 @@ class Scene:
         self.rules.set_own({entry.address: entry for entry in entries})
 
         async def main():
-            guard = NftTableGuard(claims.POLICY)
+            guard = NftTableGuard(claims.POLICY, kernel=HostKernel())
             running = asyncio.ensure_future(guard.run())  # noqa: TID251
             guard.declare(self.rules.table())
             await guard.wait_applied()
@@ -130,7 +131,7 @@ def test_an_idle_connection_is_judged_again_when_the_number_of_the_rules_repeats
     scene.enforce(FOR_WEB)
 
     async def main():
-        guard = NftTableGuard(claims.POLICY)
+        guard = NftTableGuard(claims.POLICY, kernel=HostKernel())
         running = asyncio.ensure_future(guard.run())  # noqa: TID251
         guard.declare(scene.rules.table())
         await guard.wait_applied()

@@ -7,6 +7,7 @@ import pytest
 
 from weavemesh.containers.pods.model import AttachmentSpec, PodAddress, host_ifname
 from weavemesh.containers.pods.wiring import PodWiring
+from weavemesh.linux.host_kernel import HostKernel
 
 IDENT = "weavemesh/one/eth0"
 ADDRESS = PodAddress(IPv4Address("10.32.0.5"), IPv6Address("fd57::a20:5"))
@@ -29,7 +30,7 @@ def test_routes_and_neighbours_of_a_pod_are_restored(machine, disabled):
         return [line for command in commands for line in sorted(machine.ip(*command).splitlines())]
 
     async def scenario():
-        wiring = PodWiring()
+        wiring = PodWiring(HostKernel())
         netns = os.open(f"/proc/{machine.init_pid}/root/run/netns/pod", os.O_RDONLY)
         try:
             await wiring.attach(AttachmentSpec(ident=IDENT, netns_fd=netns, ifname="eth0", mtu=1420, mac=MAC), ADDRESS)

@@ -13,6 +13,7 @@ from tests.toolkit.waiting import until
 from weavemesh.linux import claims
 from weavemesh.linux.firewalls import checks
 from weavemesh.linux.firewalls.needed_packets import Traffic
+from weavemesh.linux.host_kernel import HostKernel
 from weavemesh.linux.nftables import messages, ruleset
 from weavemesh.linux.nftables import rules as nft
 from weavemesh.linux.nftables.table_guard import NftTableGuard
@@ -139,7 +140,10 @@ def test_a_table_that_was_never_declared_is_removed_unless_an_earlier_agent_left
 
     async def main():
         async with asyncio.TaskGroup() as group:
-            running = [group.create_task(NftTableGuard(claims.OwnTable(name, "")).run()) for name in (earlier, unused)]
+            running = [
+                group.create_task(NftTableGuard(claims.OwnTable(name, ""), kernel=HostKernel()).run())
+                for name in (earlier, unused)
+            ]
             await until(lambda: is_watched(machine))
             machine.nft(f"add chain inet {earlier} one; table inet {unused}-a")
             await until(lambda: ruleset.tables() == [earlier])

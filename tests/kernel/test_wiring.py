@@ -11,6 +11,7 @@ import pytest
 from tests.toolkit.lab import Pod
 from weavemesh.containers.pods import wiring as pods_wiring
 from weavemesh.containers.pods.model import DEFAULT_ROUTES, AttachmentSpec, PodAddress, PodLink, host_ifname, pod_mac
+from weavemesh.linux.host_kernel import HostKernel
 
 pytestmark = pytest.mark.root
 
@@ -77,7 +78,7 @@ def test_detaching_removes_the_interface_and_its_routes(container):
     assert "fd57::a20:5" not in container.machine.ip("-6", "route")
     assert check(container) == (f"the host's interface {NAME} is missing",)
     assert container.machine.call(lambda: pods_wiring.detach(NAME)) is False
-    assert container.machine.call(lambda: pods_wiring.list_pod_links({})) == {}
+    assert container.machine.call(lambda: pods_wiring.list_pod_links(HostKernel(), {})) == {}
 
 
 def test_the_interfaces_get_no_other_address(container):
@@ -89,7 +90,7 @@ def test_the_interfaces_get_no_other_address(container):
 def test_links_are_found_with_their_idents_and_labels(container):
     attach(container, label="shop/web")
     container.machine.ip("link", "add", "wmv0123456789", "type", "veth", "peer", "name", "wmvother")
-    wiring = pods_wiring.PodWiring()
+    wiring = pods_wiring.PodWiring(HostKernel())
     found = container.machine.call_async(wiring.list_pod_links)
     asyncio.run(wiring.close())
     mac = pod_mac("net/c1/eth0")

@@ -15,6 +15,7 @@ from msgspec import Struct
 from gossip import PeerName
 from tests.toolkit.lab import Lab, Machine, interrupt
 from weavemesh.linux import claims
+from weavemesh.linux.host_kernel import HostKernel
 from weavemesh.linux.nftables.table_guard import NftTableGuard
 from weavemesh.mesh.directory.model import Entry
 from weavemesh.policy.enforce.rules import PolicyRules
@@ -110,7 +111,7 @@ def exchange_under_load(lab: Lab, exchanges: int) -> Outcome:
     async def main() -> None:
         compiled = PolicyRules(is_enforced=True)
         compiled.set_mesh((MESH,))
-        guard = NftTableGuard(claims.POLICY)
+        guard = NftTableGuard(claims.POLICY, kernel=HostKernel())
         async with asyncio.TaskGroup() as group:
             running = group.create_task(guard.run())
             for number, (policies, entries) in enumerate(islice(cycle(_states(host)), exchanges + 1)):

@@ -129,6 +129,7 @@ def build_services(mesh: Assembly, *, on_ready: Callable[[str], None]) -> tuple[
         directory,
         host.peers,
         pool,
+        kernel=host.kernel,
         folder=host.folder.path,
         tunnel=config.interface,
         policy_table=claims.POLICY.name,
@@ -148,6 +149,7 @@ def build_services(mesh: Assembly, *, on_ready: Callable[[str], None]) -> tuple[
         sources,
         endpoints,
         domains,
+        kernel=host.kernel,
         directory=directory,
         peers=host.peers,
         mesh=host.mesh.core,
@@ -158,18 +160,20 @@ def build_services(mesh: Assembly, *, on_ready: Callable[[str], None]) -> tuple[
         config,
         pool=pool,
         directory=directory,
-        kernel=kernel,
+        kernel=host.kernel,
+        viewer=host.viewer,
         enforcer=enforcer,
         routes=host.peers.routes,
         guard=host.guard,
         readiness=host.readiness,
         mtu=host.mesh.own.mtu,
     )
-    service_nat = ServiceNat(config, pool=pool, addresses=pods.addresses)
+    service_nat = ServiceNat(config, kernel=host.kernel, pool=pool, addresses=pods.addresses)
     cni = CniService(config, folder=host.folder, pods=pods, directory=directory)
     service_names = ServiceNames(directory)
     docker = DockerService(
         pods,
+        kernel=host.kernel,
         directory=directory,
         enforcer=enforcer,
         routes=host.peers.routes,
@@ -259,7 +263,7 @@ def build_services(mesh: Assembly, *, on_ready: Callable[[str], None]) -> tuple[
             domain=config.dns_domain,
         ),
         FlowService(host, pods=pods, policy=policy),
-        MirrorService(directory=directory, pool=pool, folder=host.folder, policy=policy),
+        MirrorService(kernel=host.kernel, directory=directory, pool=pool, folder=host.folder, policy=policy),
         multicast,
         policy,
         kubelets,
@@ -268,7 +272,7 @@ def build_services(mesh: Assembly, *, on_ready: Callable[[str], None]) -> tuple[
         routes,
         admin,
         InvitationService(host, guests=mesh.guests, routes=routes, policies=sources, admin=admin),
-        DeviceService(host, pods=pods, enforcer=enforcer),
+        DeviceService(host, interface=mesh.device_interface, pods=pods, enforcer=enforcer),
         ObstacleService(host, firewalls=pods.other_filters, transit=mesh.transit),
         Leftovers(pods=pods, enforcer=enforcer),
         StartObstacles(host),

@@ -10,6 +10,7 @@ from typing import NamedTuple
 
 from msgspec.structs import replace
 
+from weavemesh.access.devices.interface import DeviceInterface
 from weavemesh.access.overlap import first_start
 from weavemesh.agent import saved_tables, startup
 from weavemesh.agent.lost_ring import LostRing, was_member
@@ -18,11 +19,13 @@ from weavemesh.base import state_files
 from weavemesh.base.service import Service
 from weavemesh.base.state_directory import StateDirectory
 from weavemesh.config.agent_config import AgentConfig
+from weavemesh.containers.pods.delegated import stored_gateways
 from weavemesh.credentials.accepted_secrets import AcceptedSecrets
 from weavemesh.credentials.cluster_secret import DEFAULT_FILE
 from weavemesh.credentials.identity import Identity
 from weavemesh.credentials.key_rotation import KeyRotation
 from weavemesh.linux.firewalls.transit import TransitFilter
+from weavemesh.linux.host_kernel import HostKernel
 from weavemesh.linux.host_view import HostViewer
 from weavemesh.linux.nftables import kernel_features
 from weavemesh.mesh.connectivity.datagrams.udp_socket import refuse_taken_port
@@ -71,6 +74,7 @@ class Assembly(NamedTuple):
     lost_ring: LostRing | None
     guests: Guests
     transit: TransitFilter
+    device_interface: DeviceInterface
     is_member: bool
     """True if this host had joined or created a mesh before this start."""
 
@@ -84,9 +88,16 @@ async def assemble(config: AgentConfig, stack: AsyncExitStack) -> Assembly:
         config.secret_file or DEFAULT_FILE, force=config.force_weak_secret, state_dir=config.state_dir
     )
     proxy = ProxyClient.of(config.proxy, os.environ, run_dir=config.run_dir)
-    viewer = HostViewer(config.interface)
+    host_kernel = HostKernel()
+    viewer = HostViewer(config.interface, kernel=host_kernel)
     transit = TransitFilter(
-        config.run_dir, viewer=viewer, interface=config.interface, mesh=config.ranges, is_node=bool(config.node)
+        config.run_dir,
+        kernel=host_kernel,
+        viewer=viewer,
+        interface=config.interface,
+        mesh=config.ranges,
+        gateways=partial(stored_gateways, config.state_dir),
+        is_node=bool(config.node),
     )
     kernel = await _open_kernel(config, transit, stack)
     # Probe the kernel's features in a thread now. The result is cached, so later calls do not block.
@@ -108,7 +119,7 @@ async def assemble(config: AgentConfig, stack: AsyncExitStack) -> Assembly:
         await first_start.check(config, creates_mesh=is_alone)
 
     clock, started_at = asyncio.get_running_loop().time, time.time()
-    guard = Guard(config, peer=identity.name)
+    guard = Guard(config, peer=identity.name, kernel=host_kernel)
     # The stored guard gets the new epoch first, or a power cut between the two writes would outdate it.
     await guard.enter_epoch(folder.coming_epoch(started_at))
     epoch = folder.next_epoch(started_at)
@@ -167,6 +178,7 @@ async def assemble(config: AgentConfig, stack: AsyncExitStack) -> Assembly:
         relay=relay,
         relay_autosave=relay_autosave,
         tunnel=DeviceEndpointUpdater(kernel.device, kernel.host_addresses, applying=kernel.applying),
+        viewer=viewer,
     )
     tunnels = TunnelService(config, identity, peers, pool, paths=paths, kernel=kernel)
     rotation = KeyRotation(identity, folder.path, settle=tunnels.wait_for_device, announce=mesh.publish_key)
@@ -207,6 +219,7 @@ async def assemble(config: AgentConfig, stack: AsyncExitStack) -> Assembly:
         directory=directory,
         nodes=nodes,
         guard=guard,
+        kernel=host_kernel,
         viewer=viewer,
     )
     services = [mesh, machine, keys, targets, pool, tunnels, paths, answered, absent_peers]
@@ -222,6 +235,7 @@ async def assemble(config: AgentConfig, stack: AsyncExitStack) -> Assembly:
         lost_ring,
         transport.guests,
         transit,
+        DeviceInterface(config.datapath),
         was_member(folder),
     )
 

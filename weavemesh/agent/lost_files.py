@@ -28,7 +28,7 @@ class LostFiles(Service):
     """A service that reports the files that were lost from this host's state directory."""
 
     def __init__(self, host: Host, *, sources: policy_sources.PolicySources) -> None:
-        self._folder, self._mesh, self._sources = host.folder, host.mesh, sources
+        self._folder, self._mesh, self._kernel, self._sources = host.folder, host.mesh, host.kernel, sources
         self._had_policies = _has_published_policies(host.mesh.core.document(host.identity.name))
 
     async def open(self) -> None:
@@ -78,7 +78,7 @@ class LostFiles(Service):
         # `weavemesh.access.admin` handles.
         config = self._mesh.own.config
         has_mesh_file = policy_sources.MESH_FILE in self._sources.by_source or (config and config.admin_key)
-        if is_lost or (not has_mesh_file and await asyncio.to_thread(kernel_table.is_present)):
+        if is_lost or (not has_mesh_file and await asyncio.to_thread(kernel_table.is_present, self._kernel)):
             self._sources.apply([{"policies": {DEFAULT_DENY_POLICY: policy_sources.CLOSING_RULES}}])
             await self._sources.save()
 

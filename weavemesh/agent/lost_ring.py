@@ -38,6 +38,7 @@ from weavemesh.containers.pods.delegated import stored_addresses
 from weavemesh.containers.pods.model import WiringFailed
 from weavemesh.containers.pods.wiring import list_pod_links
 from weavemesh.credentials.identity import Identity
+from weavemesh.linux.host_kernel import HostKernel
 from weavemesh.linux.netlink.rtnetlink import in_thread
 from weavemesh.mesh.connectivity.liveness.answered_peers import read_answered
 from weavemesh.mesh.control import codes
@@ -226,7 +227,7 @@ async def _held(config: AgentConfig, folder: StateDirectory, own: IPv4Address | 
         routes = await in_thread(lambda netlink: netlink.routes())
         local = (route.destination.network_address for route in routes if route.kind == "local")
         claims += [(EXPOSED_IDENT, address) for address in local if address.version == 4]
-        links = await asyncio.to_thread(list_pod_links, {})
+        links = await asyncio.to_thread(list_pod_links, HostKernel(), {})
         claims += [(link.ident, link.ipv4) for link in links.values() if link.ident and link.ipv4]
     if own is not None:
         claims.append((HOST_IDENT, own))

@@ -11,6 +11,7 @@ from weavemesh.base.service import Service
 from weavemesh.linux import codes
 from weavemesh.linux.claims import PREFIX
 from weavemesh.linux.firewalls import marks
+from weavemesh.linux.host_kernel import HostKernel
 from weavemesh.linux.nftables import kernel_features, ruleset
 from weavemesh.linux.nftables.ruleset import NftablesError
 from weavemesh.linux.nftables.saved_ruleset import RulesetFile, SavedRuleset
@@ -41,7 +42,7 @@ class RulesetCheck(Service):
         problems = [_problem(path, file) for path, file in self._saved.files.items() if file.our_lines]
         with suppress(NftablesError, OSError):
             self._unloadable = _unloadable_tables()
-            problems += marks.conflicts() if kernel_table.is_present() else ()
+            problems += marks.conflicts() if kernel_table.is_present(HostKernel()) else ()
         return problems
 
     def status_lines(self) -> Iterator[tuple[str, str]]:

@@ -8,10 +8,9 @@ from collections import Counter
 from collections.abc import Collection
 from typing import Final
 
-from weavemesh.base.types import IPAddress, IPInterface, IPNetwork
-from weavemesh.linux.host_view import HostView, HostViewer, with_gateway_address
+from weavemesh.base.types import IPAddress, IPInterface
+from weavemesh.linux.host_view import HostView
 from weavemesh.linux.interface_names import POD_LINK
-from weavemesh.linux.netlink.host_monitor import index_of
 from weavemesh.linux.netlink.rtnetlink import Link, RawAddress, RouteSocket
 
 DEFAULT_MTU: Final = 1500
@@ -79,19 +78,6 @@ def underlay_mtu(view: HostView) -> int:
     uplinks = view.uplinks() or {entry.index for entry in view.addresses if entry.scope == GLOBAL_SCOPE}
     links = (view.links[index] for index in view.names(without=("loopback", "tunnel", "pod")) if index in uplinks)
     return min((link.mtu for link in links if link.up), default=DEFAULT_MTU)
-
-
-def bridges(
-    netlink: RouteSocket, interface: str, networks: Collection[IPNetwork], *, gateways: Collection[bytes] = ()
-) -> tuple[str, ...]:
-    """Return the sorted `HostView.cni_bridges`.
-
-    Each new pod waits for this. Most hosts have no such interface, and are spared reading their interfaces and routes.
-    """
-    addresses = netlink.raw_addresses()
-    if not with_gateway_address(addresses, tunnel=index_of(interface), ranges=networks, gateways=gateways):
-        return ()
-    return tuple(sorted(HostViewer(interface).read("default").cni_bridges(networks, gateways=gateways).values()))
 
 
 def alias_of_device(interface: str) -> str:

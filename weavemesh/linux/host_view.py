@@ -9,6 +9,7 @@ import re
 import socket
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import closing, suppress
+from functools import partial
 from ipaddress import ip_address
 from typing import Final, Literal, TypeVar
 
@@ -18,7 +19,7 @@ from weavemesh.base import supervision
 from weavemesh.base.types import IPAddress, IPNetwork, overlap
 from weavemesh.linux.interface_names import DEVICES_INTERFACE, POD_LINK
 from weavemesh.linux.netlink import routing_rules
-from weavemesh.linux.netlink.host_monitor import HostWatch, Networks, index_of
+from weavemesh.linux.netlink.host_monitor import SETTLE_S, HostWatch, Kind, Networks, index_of
 from weavemesh.linux.netlink.routing_rules import RoutingRule
 from weavemesh.linux.netlink.rtnetlink import PROTOCOL, KernelRoute, RawAddress, RawLink, RouteSocket
 
@@ -119,8 +120,11 @@ def inside(networks: Collection[IPNetwork]) -> Callable[[bytes], bool]:
     return is_inside
 
 
-class HostKernel:
-    """All that `HostViewer` asks of the kernel, in the calling thread's network namespace. Tests pass a fake."""
+class NetworkReader:
+    """The part of `HostKernel` that `HostViewer` needs."""
+
+    def index_of(self, interface: str) -> int:
+        return index_of(interface)
 
     def links(self) -> Sequence[RawLink]:
         with RouteSocket() as netlink:
@@ -154,18 +158,19 @@ class HostKernel:
                 probe.connect((remote, 9))
                 yield ip_address(probe.getsockname()[0])
 
-    def watch(self, networks: Networks) -> HostWatch:
-        return HostWatch.open("", "routes", networks=networks)
+    def watch(self, interface: str, kind: Kind, *, networks: Networks = lambda: None) -> HostWatch:
+        return HostWatch.open(interface, kind, networks=networks)
 
 
 class HostViewer:
     """Reads views of the host, and tells its followers when another process changes the host's networks."""
 
-    def __init__(self, tunnel: str | None, *, kernel: HostKernel | None = None) -> None:
+    def __init__(self, tunnel: str | None, *, kernel: NetworkReader | None = None) -> None:
         """Create a viewer. `tunnel` names the tunnel device, and may be None if no reader depends on its role."""
-        self._tunnel, self._kernel = tunnel, kernel or HostKernel()
-        self._followers: list[tuple[Callable[[], object], Callable[[], Collection[IPNetwork]]]] = []
-        self._watching = asyncio.Lock()
+        self._tunnel, self._kernel = tunnel, kernel or NetworkReader()
+        self._routes = _SharedWatch(partial(self._kernel.watch, "", "routes"), settle_s=SETTLE_S)
+        # The pods of another CNI plugin are cut off until their filter knows of its new bridge.
+        self._addresses = _SharedWatch(partial(self._kernel.watch, tunnel or "", "addresses"), settle_s=0)
 
     async def ask(self, reader: Callable[[HostView], T], *, routes: Routes, with_containers: bool = False) -> T:
         """Apply `reader` to a new view, in a thread. Raises OSError if a netlink request fails."""
@@ -200,11 +205,46 @@ class HostViewer:
             containers={index: tuple(self._containers_on(index, links.values())) for index in bridges},
         )
 
+    def cni_bridges(self, ranges: Collection[IPNetwork], *, gateways: Collection[bytes]) -> tuple[str, ...]:
+        """Return the sorted `HostView.cni_bridges`. This call blocks. Raises OSError if a netlink request fails.
+
+        Each new pod waits for this. Most hosts have no such interface, and are spared reading a whole view.
+        """
+        tunnel = self._kernel.index_of(self._tunnel or "")
+        if not with_gateway_address(self._kernel.addresses(), tunnel=tunnel, ranges=ranges, gateways=gateways):
+            return ()
+        return tuple(sorted(self.read("default").cni_bridges(ranges, gateways=gateways).values()))
+
     async def follow(self, act: Callable[[], object], *, networks: Callable[[], Collection[IPNetwork]]) -> None:
         """Call `act` now, and after each change of an interface, a rule or a route that bears on `networks`.
 
-        This runs until it is cancelled. All followers share one netlink socket, which one of them reads for all.
+        This runs until it is cancelled.
         """
+        await self._routes.follow(act, networks)
+
+    async def follow_addresses(self, act: Callable[[], object]) -> None:
+        """Call `act` now, and after each change of an address or a default route, until cancelled.
+
+        Changes are reported at once, so a follower that wants a burst to settle must wait for that itself.
+        """
+        await self._addresses.follow(act, tuple)
+
+    def _containers_on(self, bridge: int, links: Iterable[RawLink]) -> Iterator[IPAddress]:
+        """Yield the addresses of the containers on a bridge. Asking the kernel works for any container engine."""
+        for link in links:
+            if link.master == bridge and link.kind == "veth" and role_of(link.name) != "pod":
+                yield from self._kernel.addresses_behind(link.name)
+
+
+class _SharedWatch:
+    """Lets several followers share one netlink socket, which one of them reads for all."""
+
+    def __init__(self, open_watch: Callable[..., HostWatch], *, settle_s: float) -> None:
+        self._open_watch, self._settle_s = open_watch, settle_s
+        self._followers: list[tuple[Callable[[], object], Callable[[], Collection[IPNetwork]]]] = []
+        self._watching = asyncio.Lock()
+
+    async def follow(self, act: Callable[[], object], networks: Callable[[], Collection[IPNetwork]]) -> None:
         follower = act, networks
         self._followers.append(follower)
         try:
@@ -219,21 +259,15 @@ class HostViewer:
         def followed() -> set[IPNetwork]:
             return {network for _, networks in self._followers for network in networks()}
 
-        with closing(self._kernel.watch(followed)) as watch:
+        with closing(self._open_watch(networks=followed)) as watch:
             # Anything may have changed while no socket was open.
             concerned = [act for act, _ in self._followers]
             while True:
                 for act in concerned:
                     with supervision.contained("a change of the host's networks"):
                         act()
-                await watch.changed()
+                await watch.changed(settle_s=self._settle_s)
                 concerned = [act for act, networks in self._followers if watch.bears_on(networks())]
-
-    def _containers_on(self, bridge: int, links: Iterable[RawLink]) -> Iterator[IPAddress]:
-        """Yield the addresses of the containers on a bridge. Asking the kernel works for any container engine."""
-        for link in links:
-            if link.master == bridge and link.kind == "veth" and role_of(link.name) != "pod":
-                yield from self._kernel.addresses_behind(link.name)
 
 
 def _enclosing(routes: Iterable[KernelRoute], networks: Collection[IPNetwork]) -> set[int]:

@@ -6,6 +6,7 @@ from weavemesh.api.readiness import ReadinessLog
 from weavemesh.base.state_directory import StateDirectory
 from weavemesh.config.agent_config import AgentConfig
 from weavemesh.credentials.identity import Identity
+from weavemesh.linux.host_kernel import HostKernel
 from weavemesh.linux.host_view import HostViewer
 from weavemesh.mesh.control.address_pool import AddressPool
 from weavemesh.mesh.control.membership import Membership
@@ -33,4 +34,5 @@ class Host(Struct, frozen=True, kw_only=True):
     directory: Directory
     nodes: NodeTable
     guard: Guard
+    kernel: HostKernel
     viewer: HostViewer

@@ -1,14 +1,23 @@
-"""A host's links, addresses, routes and rules in memory, which `HostViewer` takes in place of the kernel.
+"""A kernel in memory, which the agent's services take in place of `HostKernel`.
 
-A test builds them, or loads a recording of a real kernel. That has a line of `name=value` words for each entry.
+A test builds the host's networks, or loads a recording of a real kernel. That has a line of `name=value` words for each
+entry.
 """
 
 import asyncio
+import errno
+import re
+from collections import defaultdict
+from contextlib import nullcontext
 from ipaddress import IPv4Interface, IPv6Interface, ip_address, ip_interface, ip_network
+from types import SimpleNamespace
 
 from msgspec import Struct
 
-from weavemesh.linux.host_view import HostKernel
+from tests.toolkit.waiting import let_tasks_run
+from weavemesh.linux.claims import PREFIX
+from weavemesh.linux.firewalls.checks import Findings
+from weavemesh.linux.host_view import NetworkReader
 from weavemesh.linux.netlink import rtnetlink
 from weavemesh.linux.netlink.routing_rules import RoutingRule
 from weavemesh.linux.netlink.rtnetlink import MAIN_TABLE, PROTOCOL, KernelRoute, RouteSocket
@@ -50,7 +59,13 @@ class FakeKernel:
         """The addresses at the other end of each veth, by its name."""
         self.error = None
         """What each dump of the addresses raises."""
-        self._changed = asyncio.Event()
+        self.tables = {}
+        """The nftables tables, by their name in the kernel."""
+        self.rejected = set()
+        """The `short_name` of each table that the kernel refuses."""
+        self.connections = []
+        """The entries of connection tracking."""
+        self._changed = defaultdict(asyncio.Event)
         self.add_link("lo")
 
     @classmethod
@@ -90,9 +105,13 @@ class FakeKernel:
         self.held_addresses, self.held_routes = [], []
 
     def notify(self):
-        self._changed.set()
+        for kind in ("routes", "addresses"):
+            self._changed[kind].set()
 
     # The methods of `HostKernel`.
+
+    def index_of(self, interface):
+        return self.interfaces[interface].index if interface in self.interfaces else -1
 
     def links(self):
         return tuple(self.interfaces.values())
@@ -123,15 +142,72 @@ class FakeKernel:
     def sources(self):
         return self.held_sources
 
-    def watch(self, _networks):
-        return _Watch(self._changed)
+    def watch(self, _interface, kind, **_):
+        return _Watch(self._changed[kind])
+
+    def interface_names(self):
+        return [(link.index, link.name) for link in self.links()]
+
+    def route_socket(self):
+        """The socket accepts every request, and knows no veth of a pod."""
+        return nullcontext(SimpleNamespace(perform=lambda *_, **__: None, link=lambda _: None))
+
+    def sysctl(self, _name):
+        return "0"
+
+    def udp_port_is_taken(self, _port):
+        return False
+
+    def has_nftables(self):
+        return True
+
+    def table_names(self, family="inet"):
+        return [name for name, table in self.tables.items() if table.family == family]
+
+    async def apply_table(self, table, _before=None):
+        # The delay exposes callers that do not wait for the kernel.
+        await let_tasks_run()
+        if short_name(table.name) in self.rejected:
+            raise OSError(errno.EINVAL, "refused")
+        self.tables[table.name] = table
+
+    create_table = take_over_table = apply_table
+
+    async def remove_tables(self, *names, family="inet"):
+        await let_tasks_run()
+        for name in names:
+            assert self.tables.pop(name).family == family
+
+    def watch_tables(self, _name, _changed):
+        return nullcontext()
+
+    def check_firewalls(self, _traffic):
+        return Findings([], drops_pods=False)
+
+    def open_packet_log(self, _group):
+        """The log never delivers a packet."""
+        return nullcontext(SimpleNamespace(receive=asyncio.Event().wait))
+
+    def clear_marks(self, _mask, _flag):
+        pass
+
+    def delete_connections(self, wanted):
+        before, self.connections = self.connections, [entry for entry in self.connections if not wanted(entry)]
+        return len(before) - len(self.connections)
+
+
+def short_name(table):
+    """Return the name of a table without our prefix, and without the letter that a replacement gives it."""
+    return re.sub(r"-[a-z]$", "", table.removeprefix(PREFIX))
 
 
 class _Watch:
+    by = None
+
     def __init__(self, event):
         self._event = event
 
-    async def changed(self):
+    async def changed(self, **_):
         await self._event.wait()
         self._event.clear()
 
@@ -144,7 +220,7 @@ class _Watch:
 
 def dumps_of_this_host():
     """Return a recording of the real kernel."""
-    kernel = HostKernel()
+    kernel = NetworkReader()
     ports = [link.name for link in kernel.links() if link.kind == "veth" and link.master]
     with RouteSocket() as netlink:
         routes = [route for route in netlink.routes(protocol=None) if route.kind == "unicast"]

@@ -1,9 +1,8 @@
-"""A `Host` that is alone in its mesh. It has the agent's own parts, with links in memory and without a kernel."""
+"""A `Host` that is alone in its mesh. It has the agent's own parts, with links in memory and a fake kernel."""
 
 from contextlib import contextmanager
 from ipaddress import IPv4Network
 from random import Random
-from unittest.mock import patch
 
 import gossip
 from ipam_crdt import Allocator, Electorate, Owner
@@ -35,6 +34,7 @@ from weavemesh.mesh.peers.table import PeerTable
 @contextmanager
 def lone_host(path, *, pool=None, kernel=None):
     """`path` is its state and run directory. Needs a running event loop."""
+    kernel = kernel or FakeKernel()
     peer = LinkedPeer(MemoryNetwork(), "one")
     peer.driver.feed(gossip.PublishSummary(b"invalid"))
     secrets = AcceptedSecrets(ClusterSecret.generate())
@@ -56,9 +56,6 @@ def lone_host(path, *, pool=None, kernel=None):
     with StateDirectory.open(path) as folder:
         nodes = NodeTable(peer.mesh, peers, pool, own_node=None)
         clusters = Clusters(peer.mesh, peers, nodes, folder, own=None)
-        # Listing the kernel's tables needs root.
-        with patch("weavemesh.linux.nftables.ruleset.is_available", return_value=False):
-            guard = Guard(config, peer=peer.identity.name)
         yield Host(
             config=config,
             identity=peer.identity,
@@ -72,6 +69,7 @@ def lone_host(path, *, pool=None, kernel=None):
                 mesh, peers, pool, presence, folder, clusters=clusters, nickname="one", domain=config.dns_domain
             ),
             nodes=nodes,
-            guard=guard,
-            viewer=HostViewer(config.interface, kernel=kernel or FakeKernel()),
+            guard=Guard(config, peer=peer.identity.name, kernel=kernel),
+            kernel=kernel,
+            viewer=HostViewer(config.interface, kernel=kernel),
         )

@@ -4,6 +4,7 @@ from ipaddress import ip_network
 
 from msgspec.structs import replace
 
+from tests.unit.weavemesh.fake_kernel import FakeKernel
 from tests.unit.weavemesh.local_api import sample_config
 from weavemesh.base.grace import problems_after_grace
 from weavemesh.linux import claims
@@ -68,10 +69,18 @@ class NoGroups:
 class PolicyParts:
     """The real policy components, wired as in the agent. They need a running `directory_host.Host`."""
 
-    def __init__(self, host, directory, pool, **options):
+    def __init__(self, host, directory, pool, *, kernel=None, **options):
+        kernel = kernel or FakeKernel()
         config, peers, mesh = replace(sample_config(), **options), host.table, host.documents.core
         self.domains = DomainService(
-            directory, peers, pool, folder=host.folder, tunnel="wm0", policy_table=claims.POLICY.name, mesh_dns=None
+            directory,
+            peers,
+            pool,
+            kernel=kernel,
+            folder=host.folder,
+            tunnel="wm0",
+            policy_table=claims.POLICY.name,
+            mesh_dns=None,
         )
         self.peers, self.pool = peers, pool
         self.nodes = NodeTable(mesh, peers, pool, own_node=config.node)
@@ -80,7 +89,7 @@ class PolicyParts:
         )
         endpoints = Endpoints(directory, peers, pool, self.domains, nodes=self.nodes)
         parts = {"sources": self.sources, "endpoints": endpoints, "domains": self.domains, "directory": directory}
-        self.enforcer = Enforcer(**parts, peers=peers, mesh=mesh, is_enforced=config.policy == "enforce")
+        self.enforcer = Enforcer(**parts, kernel=kernel, peers=peers, mesh=mesh, is_enforced=config.policy == "enforce")
         self.service = PolicyService(
             **parts, own_name=peers.own_name, pool=pool, enforcer=self.enforcer, groups=NoGroups()
         )

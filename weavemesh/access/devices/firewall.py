@@ -41,7 +41,7 @@ class DeviceFirewall:
         """
         self._with_internet: Collection[IPv4Address] = ()
         self._internet_changed = Notifier[()]("a change of the devices")
-        self._guard = NftTableGuard(claims.DEVICES)
+        self._guard = NftTableGuard(claims.DEVICES, kernel=host.kernel)
         self._reconciler = Reconciler(self._reconcile, interval_s=INTERVAL_S)
         host.directory.users_changed.watch(self._on_users_changed)
         host.peers.routes.changed.watch(self._wake)

@@ -14,6 +14,7 @@ from cryptography.hazmat.primitives.asymmetric.x25519 import X25519PrivateKey, X
 from msgspec.structs import replace
 
 from weavemesh.access.devices import requests, saved
+from weavemesh.access.devices.interface import DeviceInterface
 from weavemesh.access.devices.requests import PORT
 from weavemesh.access.devices.saved import Device
 from weavemesh.access.devices.tunnel import DeviceTunnel
@@ -28,7 +29,6 @@ from weavemesh.base.service import Answers, Service
 from weavemesh.base.types import DEVICE_IDENT, KEY_BYTES, IPAddress, IPNetwork, PresharedKey, PublicKey
 from weavemesh.config.routes import parse_network
 from weavemesh.containers.pods.service import ALLOCATION_DEADLINE_S, PodService
-from weavemesh.linux.host import udp_port_is_taken
 from weavemesh.mesh.control.address_pool import AllocationRefused, NotDurable
 from weavemesh.mesh.control.initial_peers import resolve, resolve_all
 from weavemesh.mesh.directory.model import DEVICE_LABEL, usable_labels
@@ -53,9 +53,11 @@ class DeviceService(Service):
     Each request handler raises UserError if the request is invalid or cannot be applied.
     """
 
-    def __init__(self, host: Host, *, pods: PodService, enforcer: Enforcer) -> None:
+    def __init__(self, host: Host, *, interface: DeviceInterface, pods: PodService, enforcer: Enforcer) -> None:
         self._host, self._addresses = host, pods.addresses
-        self._tunnel = DeviceTunnel(host, saved=saved.read(host.folder), pods=pods, enforcer=enforcer)
+        self._tunnel = DeviceTunnel(
+            host, interface=interface, saved=saved.read(host.folder), pods=pods, enforcer=enforcer
+        )
         self._host_key = X25519PrivateKey.from_private_bytes(bytes(self._tunnel.saved.host_key))
         self._changing = asyncio.Lock()
         self._is_removal = False
@@ -259,7 +261,7 @@ class DeviceService(Service):
             raise UserError(f"something else in the mesh is called {name}", remedy="choose another name")
         if len(self._devices) >= DEVICES_MAX:
             raise UserError(f"this host already has {DEVICES_MAX} devices", remedy="add it on another host")
-        if not self._devices and udp_port_is_taken(PORT):
+        if not self._devices and self._host.kernel.udp_port_is_taken(PORT):
             raise UserError(f"UDP port {PORT} is taken", remedy="free it, or add the device on another host")
 
     def _public_key(self, text: str) -> PublicKey:

@@ -5,15 +5,15 @@ after its address, name and firewall rules are in place. Removal happens in the 
 """
 
 import asyncio
-import errno
 from collections.abc import Iterable, Mapping
-from contextlib import closing, suppress
+from contextlib import suppress
 from ipaddress import ip_network
 from math import inf
 from typing import Final
 
 from weavemesh.access.devices import codes
 from weavemesh.access.devices.firewall import DeviceFirewall
+from weavemesh.access.devices.interface import DeviceInterface
 from weavemesh.access.devices.requests import MTU, PORT
 from weavemesh.access.devices.saved import Device, Saved
 from weavemesh.base import node_remedies, supervision
@@ -26,16 +26,12 @@ from weavemesh.containers.pods.model import PodAddress
 from weavemesh.containers.pods.service import PodService
 from weavemesh.linux.codes import TUNNEL_DEVICE_FAILED
 from weavemesh.linux.failures import FAILURES, problem_of
+from weavemesh.linux.host_kernel import HostKernel
 from weavemesh.linux.interface_names import DEVICES_INTERFACE
-from weavemesh.linux.netlink import conntrack, rtnetlink
-from weavemesh.linux.netlink.host_monitor import HostWatch
-from weavemesh.linux.wireguard.datapath import choose
 from weavemesh.linux.wireguard.device import ObservedPeer
-from weavemesh.linux.wireguard.userspace import Userspace
 from weavemesh.mesh.control.address_pool import AllocationRefused, NotDurable
 from weavemesh.mesh.directory.model import DEVICE_LABEL, INTERNET_LABEL, Entry
 from weavemesh.mesh.host import Host
-from weavemesh.mesh.tunnel.apply import Kernel
 from weavemesh.mesh.tunnel.state import DesiredState, Route, WireGuardPeer
 from weavemesh.policy.enforce.enforcer import Enforcer
 
@@ -49,11 +45,13 @@ class DeviceTunnel:
     may connect through this host.
     """
 
-    def __init__(self, host: Host, *, saved: Saved, pods: PodService, enforcer: Enforcer) -> None:
+    def __init__(
+        self, host: Host, *, interface: DeviceInterface, saved: Saved, pods: PodService, enforcer: Enforcer
+    ) -> None:
         self._host, self._pods, self._addresses, self._enforcer = host, pods, pods.addresses, enforcer
         self.saved = saved
         self._firewall = DeviceFirewall(host)
-        self._kernel: Kernel | None = None
+        self._interface = interface
         self._admitted: dict[str, Device] = {}
         self._blocked: dict[str, Problem] = {}
         self._own_address = host.peers.own_address
@@ -88,9 +86,7 @@ class DeviceTunnel:
 
     async def close(self) -> None:
         """Close the netlink sockets."""
-        if self._kernel is not None:
-            await self._kernel.close()
-            self._kernel = None
+        await self._interface.close()
 
     async def apply(self, full_name: str = "") -> None:
         """Wait until the kernel is configured for the current list of laptops and phones.
@@ -105,28 +101,22 @@ class DeviceTunnel:
 
     async def peers(self) -> Mapping[PublicKey, ObservedPeer]:
         """Return the WireGuard peers by public key. Raises UserError if the interface cannot be read."""
-        observed = await self._kernel.observe(with_routes=False) if self._kernel else None
-        return {peer.public_key: peer for peer in observed.peers} if observed else {}
+        return {peer.public_key: peer for peer in await self._interface.peers()}
 
     async def release_removed(self) -> None:
         """Delete the conntrack entries of removed devices and release their addresses. Call this after `apply`."""
         for ident in self._addresses.idents():
             is_gone = ident.startswith(DEVICE_IDENT) and ident.removeprefix(DEVICE_IDENT) not in self.saved.devices
             if is_gone and (address := self._addresses.address_of(ident)):
-                await asyncio.to_thread(_delete_connections, address)
+                await asyncio.to_thread(_delete_connections, self._host.kernel, address)
                 # Ignore a failure to write the freed address to disk. The address is released again when the agent next
                 # starts.
                 with suppress(NotDurable):
                     await self._addresses.release(ident)
 
     async def _watch_interface(self) -> None:
-        await self._reconciler.passes.wait_until(lambda: self._kernel)
-        with closing(HostWatch.open(DEVICES_INTERFACE, "tunnel")) as watch:
-            while True:
-                await watch.changed()
-                if self._kernel is not None:
-                    self._kernel.invalidate()
-                    self._reconciler.wake()
+        await self._reconciler.passes.wait_until(lambda: self._interface.is_open)
+        await self._interface.follow(self._reconciler.wake)
 
     async def _reconcile(self) -> Iterable[Problem]:
         devices = self.saved.devices
@@ -143,7 +133,7 @@ class DeviceTunnel:
         )
         try:
             if not devices:
-                await self._remove_interface()
+                await self._interface.remove()
                 return await self._firewall.apply(is_enabled=False)
             with_internet = [device.address for device in self.saved.devices.values() if device.has_internet]
             if with_internet and not self._host.config.masquerade:
@@ -155,10 +145,10 @@ class DeviceTunnel:
                 )
                 with_internet, self._blocked["--internet"] = [], codes.DEVICE_BLOCKED(sentence, remedy=remedy)
             if problems := await self._firewall.apply(is_enabled=True, with_internet=with_internet):
-                await self._remove_interface()
+                await self._interface.remove()
                 return problems
             await self._pods.update_filter()
-            return (await (await self._open()).apply(self._plan())).problems
+            return await self._interface.apply(self._plan())
         except FAILURES as error:
             return (problem_of(TUNNEL_DEVICE_FAILED, f"configuring {DEVICES_INTERFACE}", error),)
 
@@ -200,27 +190,12 @@ class DeviceTunnel:
         routes = tuple(Route(network, "device", sources.get(network.version)) for network in networks)
         return DesiredState(DEVICES_INTERFACE, MTU, self.saved.host_key, PORT, (), peers, routes)
 
-    async def _open(self) -> Kernel:
-        if self._kernel is None:
-            # The `held` datapath relies on a separate process to run wireguard-go. That process serves only the main
-            # mesh interface, so choose a datapath automatically for this one.
-            datapath = self._host.config.datapath
-            device = await choose(DEVICES_INTERFACE, "auto" if datapath == "held" else datapath)
-            self._kernel = Kernel(DEVICES_INTERFACE, device, is_primary=False)
-        return self._kernel
 
-    async def _remove_interface(self) -> None:
-        await self.close()
-        request = rtnetlink.delete_link(DEVICES_INTERFACE)
-        await rtnetlink.in_thread(lambda netlink: netlink.perform(request, allowed=(errno.ENODEV,)))
-        await Userspace(DEVICES_INTERFACE).wait_until_gone()
-
-
-def _delete_connections(address: PodAddress) -> None:
+def _delete_connections(kernel: HostKernel, address: PodAddress) -> None:
     """Delete an address's conntrack entries, so that the next pod or device with this address does not inherit them.
 
     Errors are ignored, because some kernels cannot delete entries.
     """
     packed = {ip.packed for ip in address.all()}
     with suppress(OSError):
-        conntrack.delete(lambda connection: connection.client in packed or connection.server in packed)
+        kernel.delete_connections(lambda connection: connection.client in packed or connection.server in packed)

@@ -58,7 +58,7 @@ class KubeletService(Service):
         """`refused` returns the addresses in the networks of `--node-network` whose nodes do not accept them."""
         self._host, self._config, self._refused = host, host.config, refused
         self._kernel, self._probes, self._addresses = kernel, probes, addresses
-        self._table = NftTableGuard(claims.KUBELETS)
+        self._table = NftTableGuard(claims.KUBELETS, kernel=host.kernel)
         self._peers: Mapping[str, NodePeer] = {}
         self._plan = Plan()
         self._direct: set[IPAddress] = set()

@@ -55,7 +55,7 @@ class NodeService(Service):
             lambda: state_files.NODES.encode(self._saved), partial(host.folder.write, state_files.NODES)
         )
         self._autosave.mark_loaded()
-        self._table = NftTableGuard(claims.NODES)
+        self._table = NftTableGuard(claims.NODES, kernel=host.kernel)
         self._reconciler = Reconciler(self._reconcile, interval_s=INTERVAL_S)
         self._report = Report(host)
         self._plan: Plan | None = None

@@ -25,8 +25,8 @@ from weavemesh.base.service import Answers, Service
 from weavemesh.base.types import HOST_IDENT, IPNetwork, overlap
 from weavemesh.config.routes import check_addition, parse_gateways, parse_network
 from weavemesh.containers.pods.service import PodService
+from weavemesh.linux.host_kernel import HostKernel
 from weavemesh.linux.netlink import conntrack
-from weavemesh.linux.netlink.rtnetlink import RouteSocket
 from weavemesh.linux.resolv_conf import host_resolvers
 from weavemesh.mesh.host import Host
 from weavemesh.mesh.peers.routes import RoutedNetwork
@@ -43,7 +43,7 @@ class RouteService(Service):
         self._pool, self._gateways, self._tunnels, self._pods = host.pool, gateways, tunnels, pods
         self._router = Router(host, gateways=gateways, kernel=tunnels.kernel, firewalls=pods.other_filters)
         self._changing = asyncio.Lock()
-        self._peers, self._mesh = host.peers, pods.addresses.mesh
+        self._kernel, self._peers, self._mesh = host.kernel, host.peers, pods.addresses.mesh
 
     async def open(self) -> None:
         await self._router.open()
@@ -64,7 +64,7 @@ class RouteService(Service):
                 await self._wait_applied()
             # Ignore errors, because some kernels cannot delete conntrack entries.
             with suppress(OSError):
-                await asyncio.to_thread(_delete_stale, before=before, now=now, mesh=self._mesh())
+                await asyncio.to_thread(_delete_stale, self._kernel, before=before, now=now, mesh=self._mesh())
             before = now
 
     def answers(self) -> Answers:
@@ -183,12 +183,15 @@ def _tunnelled(routes: Iterable[RoutedNetwork]) -> frozenset[IPNetwork]:
     return frozenset(prefix for route in routes for prefix in route.prefixes)
 
 
-def _delete_stale(*, before: Iterable[IPNetwork], now: Iterable[IPNetwork], mesh: Iterable[IPNetwork]) -> None:
+def _delete_stale(
+    kernel: HostKernel, *, before: Iterable[IPNetwork], now: Iterable[IPNetwork], mesh: Iterable[IPNetwork]
+) -> None:
     """Delete the conntrack entries that a route change has made stale. This call blocks."""
     # A tunnelled prefix may contain addresses of this host, but flows to those take no route.
-    with RouteSocket() as netlink:
-        own = {entry.address.ip.packed for entry in netlink.addresses()}
-    conntrack.delete(lambda flow: flow.server not in own and _is_stale(flow, before=before, now=now, mesh=mesh))
+    own = {entry.packed for entry in kernel.addresses()}
+    kernel.delete_connections(
+        lambda flow: flow.server not in own and _is_stale(flow, before=before, now=now, mesh=mesh)
+    )
 
 
 def _is_stale(

@@ -3,19 +3,21 @@
 import asyncio
 import socket
 from collections.abc import Collection, Iterable, Mapping
-from contextlib import closing, suppress
+from contextlib import suppress
 from functools import partial
 from ipaddress import IPv4Address
 from logging import WARNING
 from typing import Final, NamedTuple
 
 from gossip import NO_ADDRESSES, Lineage
+from weavemesh.base import supervision
 from weavemesh.base.autosave import warnings
 from weavemesh.base.errors import UserError
 from weavemesh.base.host_port import DNS_PORT
 from weavemesh.base.logs import Event, log
 from weavemesh.base.notifier import Notifier
 from weavemesh.base.problem import Problem
+from weavemesh.base.reconciler import Reconciler
 from weavemesh.base.request import Changed
 from weavemesh.base.service import Answers, Service
 from weavemesh.base.types import EXPOSED_IDENT, IPAddress
@@ -43,7 +45,6 @@ from weavemesh.containers.pods import exposed_address
 from weavemesh.containers.pods.addresses import PodAddresses
 from weavemesh.containers.pods.model import GATEWAY_IPV4, PodAddress, WiringFailed
 from weavemesh.linux import claims
-from weavemesh.linux.netlink.host_monitor import HostWatch
 from weavemesh.linux.nftables import ruleset
 from weavemesh.linux.nftables.rules import Table
 from weavemesh.linux.nftables.ruleset import NftablesError
@@ -103,12 +104,12 @@ class DnsService(Service):
         self.responded = self._server.responded
         self._standby = standby.Standby(config.run_dir)
         self._socket_problems: dict[IPv4Address, Problem] = {}
-        self._table = NftTableGuard(claims.DNS)
+        self._table = NftTableGuard(claims.DNS, kernel=host.kernel)
         self._can_redirect: bool | None = None
         """True if the kernel accepts the nftables rules that redirect port 53 to the DNS server, or None until they are
         tried.
         """
-        self._fallback = NftTableGuard(claims.FALLBACK)
+        self._fallback = NftTableGuard(claims.FALLBACK, kernel=host.kernel)
         self._can_fall_back: bool | None = None
         """True if the kernel accepts the nftables rules that divert containers' DNS queries while no agent is running.
         None until the rules are tried, which first happens when the host has a container.
@@ -403,11 +404,13 @@ class DnsService(Service):
         """Watch the host's addresses and routes, and have the route for the pods' gateway address added again after
         each change. Another process may have removed that route.
         """
-        with closing(HostWatch.open(self._interface, "addresses")) as watch:
-            while True:
-                await watch.changed(settle_s=GATEWAY_SETTLE_S)
-                self._is_gateway_due = True
-                self._changed.set()
+
+        async def restore() -> None:
+            self._is_gateway_due = True
+            self._changed.set()
+
+        restorer = Reconciler(restore, delay=partial(asyncio.sleep, GATEWAY_SETTLE_S))
+        await supervision.supervise(restorer.run, partial(self._host.viewer.follow_addresses, restorer.wake))
 
     async def _listen(self, group: asyncio.TaskGroup) -> None:
         """Open and close sockets so that the DNS server listens on the pods' gateway address and the host's mesh
@@ -498,7 +501,7 @@ class DnsService(Service):
         """Make the host accept packets for the pods' gateway address, which is not assigned to any device."""
         self._is_gateway_due = False
         try:
-            await asyncio.to_thread(exposed_address.expose, PodAddress(GATEWAY_IPV4, None))
+            await asyncio.to_thread(exposed_address.expose, self._host.kernel, PodAddress(GATEWAY_IPV4, None))
         except WiringFailed as error:
             self._is_gateway_due = True
             log(WARNING, Event.KERNEL_FAILED, reason=f"{GATEWAY_IPV4}: {error.reason}")

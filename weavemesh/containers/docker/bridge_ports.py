@@ -25,6 +25,7 @@ from weavemesh.containers.docker import bridge_addresses, codes, cutoff, cutoff_
 from weavemesh.containers.docker.driver import problem_of
 from weavemesh.containers.pods.model import AttachmentSpec, WiredPod, host_ifname
 from weavemesh.linux import claims
+from weavemesh.linux.host_kernel import HostKernel
 from weavemesh.linux.netlink.veths import bridge_ports_beside, veths
 from weavemesh.linux.netns import visit
 from weavemesh.linux.nftables import rules as nft
@@ -89,11 +90,16 @@ class BridgePorts:
     """Keeps the nftables tables for Docker's bridges in sync with the containers and the policies."""
 
     def __init__(
-        self, directory: Directory, *, enforcer: Enforcer, wait_filtered: Callable[[], Awaitable[object]]
+        self,
+        directory: Directory,
+        *,
+        kernel: HostKernel,
+        enforcer: Enforcer,
+        wait_filtered: Callable[[], Awaitable[object]],
     ) -> None:
         self._directory, self._enforcer, self._wait_filtered = directory, enforcer, wait_filtered
-        self._guard = NftTableGuard(claims.BRIDGE_PORTS)
-        self._inbound = NftTableGuard(claims.BRIDGE_ADDRESSES)
+        self._guard = NftTableGuard(claims.BRIDGE_PORTS, kernel=kernel)
+        self._inbound = NftTableGuard(claims.BRIDGE_ADDRESSES, kernel=kernel)
         self._starting: dict[str, set[str]] = {}
         """Maps the ident of each starting container, until its labels and addresses are known, to the veths that
         existed for other containers when it started. Any other bridge port could be the new container's, and is blocked

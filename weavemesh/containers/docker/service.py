@@ -23,6 +23,7 @@ from weavemesh.containers.docker.reattachment import Reattachment
 from weavemesh.containers.docker.reservations import reservation_collector
 from weavemesh.containers.pods.service import PodService
 from weavemesh.linux.firewalls import bridges
+from weavemesh.linux.host_kernel import HostKernel
 from weavemesh.mesh.directory.service import Directory
 from weavemesh.mesh.peers.routes import RouteTable
 from weavemesh.policy.enforce.enforcer import Enforcer
@@ -35,6 +36,7 @@ class DockerService(Service):
         self,
         pods: PodService,
         *,
+        kernel: HostKernel,
         directory: Directory,
         enforcer: Enforcer,
         routes: RouteTable,
@@ -48,7 +50,7 @@ class DockerService(Service):
         self._containers, self._directory = Containers(), directory
         self._publisher = Publisher(self._containers, pods=pods, directory=directory, service_names=service_names)
         self._routes = ContainerRoutes(self._containers, directory=directory, routes=routes)
-        self.ports = BridgePorts(directory, enforcer=enforcer, wait_filtered=pods.wait_filtered)
+        self.ports = BridgePorts(directory, kernel=kernel, enforcer=enforcer, wait_filtered=pods.wait_filtered)
         plugin = Plugin(
             addresses=pods.addresses, wiring=pods.wiring, mtu=pods.mtu, lock=pods.lock, before_start=self._before_start
         )

@@ -63,8 +63,8 @@ class Forwarder:
         self._host, self._members, self._pods = host, members, pods
         self._enforcer, self._other_filters = enforcer, other_filters
         self._planner = plan.Planner(interface=host.config.interface, is_enforced=enforcer.is_enforced)
-        self.admitting = NftTableGuard(claims.ADMISSION)
-        self.copying = NftTableGuard(claims.COPIES)
+        self.admitting = NftTableGuard(claims.ADMISSION, kernel=host.kernel)
+        self.copying = NftTableGuard(claims.COPIES, kernel=host.kernel)
         self._facts: plan.Facts | None = None
         """The inputs from which the current multicast nftables tables were built, or None if there are no such tables.
         """

@@ -87,7 +87,7 @@ class OwnMembers:
         self._refused: list[IPv4Address] = []
         """The pods that have joined more groups than this host's limits allow."""
         self._log_problem: Problem | None = None
-        self._guard = NftTableGuard(claims.REPORTS)
+        self._guard = NftTableGuard(claims.REPORTS, kernel=host.kernel)
         self._guard.replaced.watch(self._on_reports_lost)
         self._file = Autosave(
             lambda: model.encode(self.members, self._slots.quarantined), partial(host.folder.write, state_files.GROUPS)

@@ -9,27 +9,27 @@ from collections.abc import Sequence
 from typing import Final
 
 from weavemesh.containers.pods.model import PodAddress, WiringFailed
+from weavemesh.linux.host_kernel import HostKernel
 from weavemesh.linux.netlink import rtnetlink
-from weavemesh.linux.netlink.rtnetlink import RouteSocket
 from weavemesh.linux.netlink.sockets import Request
 
 _NO_IPV6: Final = (errno.EACCES, errno.EAFNOSUPPORT, errno.EOPNOTSUPP, errno.EINVAL)
 
 
-def expose(address: PodAddress) -> None:
+def expose(kernel: HostKernel, address: PodAddress) -> None:
     """Add the local routes for `address`, unless they exist. Raises WiringFailed if the kernel rejects them."""
-    _perform([rtnetlink.add_route(rtnetlink.local_route(ip), replace=True) for ip in address.all()])
+    _perform(kernel, [rtnetlink.add_route(rtnetlink.local_route(ip), replace=True) for ip in address.all()])
 
 
-def hide(address: PodAddress) -> None:
+def hide(kernel: HostKernel, address: PodAddress) -> None:
     """Remove the local routes for `address`, if they exist. Raises WiringFailed if the kernel refuses."""
-    _perform([rtnetlink.remove_route(rtnetlink.local_route(ip)) for ip in address.all()])
+    _perform(kernel, [rtnetlink.remove_route(rtnetlink.local_route(ip)) for ip in address.all()])
 
 
-def _perform(requests: Sequence[Request]) -> None:
+def _perform(kernel: HostKernel, requests: Sequence[Request]) -> None:
     """Send an IPv4 request and an optional IPv6 request, ignoring the errors of a host without IPv6."""
     try:
-        with RouteSocket() as netlink:
+        with kernel.route_socket() as netlink:
             for allowed, request in zip(((), _NO_IPV6), requests, strict=False):
                 netlink.perform(request, allowed=(errno.ESRCH, *allowed))
     except OSError as error:

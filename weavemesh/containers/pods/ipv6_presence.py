@@ -8,7 +8,6 @@ backoff.
 import asyncio
 from collections.abc import Mapping
 from contextlib import suppress
-from functools import partial
 from ipaddress import IPv6Address
 from typing import Final
 
@@ -17,9 +16,8 @@ from msgspec import Struct
 from weavemesh.base.types import DEVICE_IDENT, HOST_IDENT
 from weavemesh.containers.pods.addresses import PodAddresses
 from weavemesh.containers.pods.model import host_ifname
-from weavemesh.linux.netlink import rtnetlink
+from weavemesh.linux.host_kernel import HostKernel
 from weavemesh.linux.netlink.rtnetlink import Link, RouteSocket
-from weavemesh.linux.sysctl import Settings
 from weavemesh.mesh.directory.model import Entry
 from weavemesh.mesh.directory.service import Directory
 
@@ -37,7 +35,8 @@ class _Schedule(Struct):
 class Ipv6Presence:
     """Polls this host's pods for their IPv6 addresses, and records the results in the directory."""
 
-    def __init__(self, directory: Directory, addresses: PodAddresses, *, interface: str) -> None:
+    def __init__(self, directory: Directory, addresses: PodAddresses, *, kernel: HostKernel, interface: str) -> None:
+        self._kernel = kernel
         self._directory, self._addresses, self._interface = directory, addresses, interface
         self._schedules: dict[str, _Schedule] = {}
         self._links: dict[str, Link] = {}
@@ -57,7 +56,7 @@ class Ipv6Presence:
             if due := self._take_due(now):
                 # Ignore errors, because each pod's IPv6 address is looked up again at its next scheduled poll.
                 with suppress(OSError):
-                    for ident, has_ipv6 in (await rtnetlink.in_thread(partial(_check_pods, due, self._links))).items():
+                    for ident, has_ipv6 in (await asyncio.to_thread(self._check, due)).items():
                         self._directory.set_has_ipv6(ident, has_ipv6=has_ipv6 and is_enabled)
             await asyncio.sleep(INTERVAL_S_MIN)
             next_at = min((schedule.due for schedule in self._schedules.values()), default=None)
@@ -67,9 +66,13 @@ class Ipv6Presence:
 
     def check_host(self) -> bool:
         """Return whether this host has IPv6 enabled, and record the result in the directory."""
-        is_enabled = _is_enabled(self._interface)
+        is_enabled = _is_enabled(self._kernel, self._interface)
         self._directory.set_has_ipv6(HOST_IDENT, has_ipv6=is_enabled)
         return is_enabled
+
+    def _check(self, addresses: Mapping[str, IPv6Address]) -> dict[str, bool]:
+        with self._kernel.route_socket() as netlink:
+            return _check_pods(addresses, self._links, netlink)
 
     def _take_due(self, now: float) -> dict[str, IPv6Address]:
         """Select the pods to poll for their IPv6 address now, and schedule their next poll. Return the addresses by
@@ -110,8 +113,7 @@ def _check_pods(addresses: Mapping[str, IPv6Address], links: dict[str, Link], ne
     return present
 
 
-def _is_enabled(interface: str) -> bool:
+def _is_enabled(kernel: HostKernel, interface: str) -> bool:
     """Return whether IPv6 is enabled on the tunnel device. A device that does not exist yet counts as enabled."""
-    settings = Settings()
-    is_in_kernel = bool(settings.read("net/ipv6/conf/all/disable_ipv6"))
-    return is_in_kernel and settings.read(f"net/ipv6/conf/{interface}/disable_ipv6") != "1"
+    is_in_kernel = bool(kernel.sysctl("net/ipv6/conf/all/disable_ipv6"))
+    return is_in_kernel and kernel.sysctl(f"net/ipv6/conf/{interface}/disable_ipv6") != "1"

@@ -43,6 +43,8 @@ from weavemesh.containers.pods.wiring import PodWiring
 from weavemesh.linux import claims
 from weavemesh.linux.codes import NFTABLES_FAILED
 from weavemesh.linux.firewalls.other_firewalls import OtherFilters
+from weavemesh.linux.host_kernel import HostKernel
+from weavemesh.linux.host_view import HostViewer
 from weavemesh.linux.netlink.host_monitor import HostWatch
 from weavemesh.linux.nftables import kernel_features as features
 from weavemesh.linux.nftables.table_guard import NftTableGuard
@@ -52,7 +54,6 @@ from weavemesh.mesh.directory.service import Directory
 from weavemesh.mesh.guard.service import Guard
 from weavemesh.mesh.peers.ipv6 import embedded_network
 from weavemesh.mesh.peers.routes import RouteTable
-from weavemesh.mesh.tunnel.apply import Kernel
 from weavemesh.policy.enforce.enforcer import Enforcer, NotEnforced
 
 CHECK_INTERVAL_S = 30.0
@@ -75,7 +76,8 @@ class PodService(Service):
         *,
         pool: AddressPool,
         directory: Directory,
-        kernel: Kernel,
+        kernel: HostKernel,
+        viewer: HostViewer,
         enforcer: Enforcer,
         routes: RouteTable,
         guard: Guard,
@@ -84,10 +86,10 @@ class PodService(Service):
     ) -> None:
         self._config, self._pool, self._directory = config, pool, directory
         self._interface, self._owner = config.interface, Owner(directory.own_name)
-        self._kernel, self._routes = kernel, routes
+        self._kernel, self._viewer, self._routes = kernel, viewer, routes
         self._guard, self._enforcer, self._readiness = guard, enforcer, readiness
         self.mtu = mtu
-        self.wiring = PodWiring()
+        self.wiring = PodWiring(kernel)
         self.addresses = PodAddresses(pool, directory, enforcer, protect=self._protect)
         self.lock = KeyedLock()
         """Holds one lock for each pod interface. All code must take that lock while it adds or deletes the interface.
@@ -99,15 +101,15 @@ class PodService(Service):
         """The search domain for containers that use this host's DNS server, or None if containers do not use it."""
         self._recovery = PodRecovery(self.addresses, self.wiring, repair=self._repair)
         self._is_recovered, self._is_reconnected = asyncio.Event(), asyncio.Event()
-        self._ipv6 = Ipv6Presence(directory, self.addresses, interface=self._interface)
+        self._ipv6 = Ipv6Presence(directory, self.addresses, kernel=kernel, interface=self._interface)
         self._has_fib = features.has(features.FIB)
         # The table is updated in place, because packets can miss rules while a whole table is being replaced.
-        self._table = NftTableGuard(claims.PODS)
+        self._table = NftTableGuard(claims.PODS, kernel=kernel)
         self._filtered: tuple[IPNetwork, ...] = ()
         """The mesh ranges for which the pods' nftables table was last built."""
         self._reconciler = Reconciler(self._reconcile, resync_s=CHECK_INTERVAL_S)
         self._nat_problem = features.problem_without(features.NAT, features.MASQUERADE, effect=features.NAT.cost)
-        self.other_filters = OtherFilters(self._interface)
+        self.other_filters = OtherFilters(self._interface, kernel=kernel)
         self._bridges: tuple[str, ...] = ()
         self._expose_problems: tuple[Problem, ...] = ()
         self._repairs = Repairs()
@@ -231,10 +233,7 @@ class PodService(Service):
 
     async def _follow_host(self) -> None:
         """Trigger a reconcile pass whenever the addresses of the host's interfaces change."""
-        with closing(HostWatch.open(self._interface, "addresses")) as watch:
-            while True:
-                self._reconciler.wake()
-                await watch.changed(settle_s=0)
+        await self._viewer.follow_addresses(self._reconciler.wake)
 
     async def _follow_ring(self) -> None:
         """Trigger a reconcile pass once the address ring exists, because the IPv6 prefix is unknown until then."""
@@ -247,7 +246,7 @@ class PodService(Service):
             await self._repair()
         self._is_reconnected.set()
         await self.addresses.wait_for_pods()
-        with closing(HostWatch.open(self._interface, "pods", networks=self._pool.networks)) as watch:
+        with closing(self._kernel.watch(self._interface, "pods", networks=self._pool.networks)) as watch:
             while True:
                 await self._repair_and_wait(watch)
 
@@ -337,7 +336,7 @@ class PodService(Service):
         if address is None:
             return Changed()
         try:
-            await asyncio.to_thread(exposed_address.hide, address)
+            await asyncio.to_thread(exposed_address.hide, self._kernel, address)
             await self.addresses.release(EXPOSED_IDENT)
         except WiringFailed as error:
             raise UserError(f"the address cannot be released now: {error}", remedy="try again") from error
@@ -367,7 +366,7 @@ class PodService(Service):
         # Listing the bridges fails if an interface has just disappeared. That change causes another pass.
         with suppress(OSError):
             gateways = await asyncio.to_thread(stored_gateways, self._config.state_dir)
-            self._bridges = await self._kernel.bridges(self.addresses.mesh(), gateways=gateways)
+            self._bridges = await asyncio.to_thread(self._viewer.cni_bridges, self.addresses.mesh(), gateways=gateways)
         self._guard.set_ranges(self.addresses.mesh(), bridges=self._bridges)
 
     async def _reconcile(self) -> Iterable[Problem]:
@@ -432,11 +431,11 @@ class PodService(Service):
         if address is not None and EXPOSED_IDENT in self._pool.allocator.unusable():
             # The reconciler's next pass tries again.
             with suppress(WiringFailed):
-                await asyncio.to_thread(exposed_address.hide, address)
+                await asyncio.to_thread(exposed_address.hide, self._kernel, address)
 
     async def _route_exposed(self, address: PodAddress) -> tuple[Problem, ...]:
         try:
-            await asyncio.to_thread(exposed_address.expose, address)
+            await asyncio.to_thread(exposed_address.expose, self._kernel, address)
         except WiringFailed as error:
             sentence = f"this host cannot use its exposed address {address.ipv4}: {error.reason}"
             problem = codes.EXPOSE_FAILED(sentence, remedy="check that the interface lo is up, or run `weavemesh hide`")

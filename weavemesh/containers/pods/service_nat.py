@@ -28,6 +28,7 @@ from weavemesh.config.agent_config import AgentConfig
 from weavemesh.containers.pods.addresses import PodAddresses
 from weavemesh.containers.pods.model import AttachmentSpec, WiredPod
 from weavemesh.linux import claims
+from weavemesh.linux.host_kernel import HostKernel
 from weavemesh.linux.netlink.conntrack import Connection
 from weavemesh.linux.nftables import rules as nft
 from weavemesh.linux.nftables.rules import Map, Rule, Table, Value
@@ -77,9 +78,9 @@ def missed_nat(mesh: Sequence[IPNetwork], connection: Connection) -> bool:
 class ServiceNat(Service):
     """Maintains the Service NAT table on a Kubernetes node. Inactive outside Kubernetes."""
 
-    def __init__(self, config: AgentConfig, *, pool: AddressPool, addresses: PodAddresses) -> None:
+    def __init__(self, config: AgentConfig, *, kernel: HostKernel, pool: AddressPool, addresses: PodAddresses) -> None:
         self._config, self._pool, self._addresses = config, pool, addresses
-        self._table = NftTableGuard(claims.SERVICES)
+        self._table = NftTableGuard(claims.SERVICES, kernel=kernel)
 
     async def run(self) -> None:
         if self._config.node is not None:

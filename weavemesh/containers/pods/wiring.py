@@ -22,6 +22,7 @@ from msgspec.structs import replace
 from weavemesh.containers.pods import address_order, model, route_repair
 from weavemesh.containers.pods.model import AttachmentSpec, PodAddress, PodLink, WiredPod, WiringFailed, host_ifname
 from weavemesh.containers.pods.routes import route_pod
+from weavemesh.linux.host_kernel import HostKernel
 from weavemesh.linux.interface_names import HOST_PREFIX
 from weavemesh.linux.netlink import rtnetlink
 from weavemesh.linux.netlink.rtnetlink import Link, RouteSocket, VethPeer
@@ -54,7 +55,8 @@ class PodWiring:
     Calls for different idents may run concurrently, but the caller must serialize calls for the same ident.
     """
 
-    def __init__(self) -> None:
+    def __init__(self, kernel: HostKernel) -> None:
+        self._kernel = kernel
         self._threads = ThreadPoolExecutor(THREADS, thread_name_prefix="weavemesh-pod")
         self._links: dict[int, PodLink] = {}
         """Cached host interfaces of pods, by interface index."""
@@ -122,9 +124,9 @@ class PodWiring:
     async def links_by_index(self) -> dict[int, PodLink]:
         """Return the host ends of all pods' veth pairs, by interface index."""
         # Avoid starting a worker thread on a host without pods.
-        if self._links or has_pod_links():
+        if self._links or any(name.startswith(HOST_PREFIX) for _, name in self._kernel.interface_names()):
             async with self._cache_lock:
-                self._links = await self._run(partial(list_pod_links, self._links))
+                self._links = await self._run(partial(list_pod_links, self._kernel, self._links))
         return self._links
 
     async def repair(self, address_of: Callable[[str], PodAddress | None]) -> bool:
@@ -258,15 +260,15 @@ def check(ident: str, netns_fd: int, ifname: str, address: PodAddress) -> tuple[
         return (f"the interfaces cannot be read: {error}",)
 
 
-def list_pod_links(known: Mapping[int, PodLink]) -> dict[int, PodLink]:
+def list_pod_links(kernel: HostKernel, known: Mapping[int, PodLink]) -> dict[int, PodLink]:
     """Read the host ends of all pods' veth pairs, by interface index.
 
     An interface that `known` lists as fully set up is not read again, because it no longer changes.
     """
     links: dict[int, PodLink] = {}
     try:
-        with RouteSocket() as outside:
-            for index, name in socket.if_nameindex():
+        with kernel.route_socket() as outside:
+            for index, name in kernel.interface_names():
                 link = known.get(index)
                 if link is None or not link.is_complete or link.host_ifname != name:
                     read = outside.link(name) if name.startswith(HOST_PREFIX) else None
@@ -397,11 +399,6 @@ def _check_pod(pod_link: Link, address: PodAddress, inside: RouteSocket) -> list
         if model.gateway_of(ip.version) not in gateways:
             findings.append(f"{pod_link.name} has no default route via {model.gateway_of(ip.version)}")
     return findings
-
-
-def has_pod_links() -> bool:
-    """Return whether any interface of this host has the name prefix of pod interfaces."""
-    return any(name.startswith(HOST_PREFIX) for _, name in socket.if_nameindex())
 
 
 def has_ipv6() -> bool:

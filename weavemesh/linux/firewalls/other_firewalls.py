@@ -23,7 +23,7 @@ from weavemesh.base.reconciler import Reconciler
 from weavemesh.base.types import IPNetwork
 from weavemesh.linux.firewalls import checks, iptables
 from weavemesh.linux.firewalls.needed_packets import Traffic, prefixes
-from weavemesh.linux.nftables import ruleset
+from weavemesh.linux.host_kernel import HostKernel
 
 PAUSE_S: Final = 0.5
 """Minimum interval between two inspections of third-party firewalls, however often their rules change."""
@@ -44,8 +44,9 @@ class OtherFilters:
     It inspects the firewalls whenever their rules change. The added rules remain after it stops.
     """
 
-    def __init__(self, interface: str) -> None:
+    def __init__(self, interface: str, *, kernel: HostKernel) -> None:
         """Create the checker. `interface` is the name of the tunnel device."""
+        self._kernel = kernel
         self._traffic = Traffic(interface=interface)
         self._reconciler = Reconciler(self._reconcile, interval_s=PAUSE_S, resync_s=INTERVAL_S)
         self._has_changed = False
@@ -108,7 +109,7 @@ class OtherFilters:
         """Run the firewall checks until cancelled."""
         while True:
             try:
-                with ruleset.watch(None, self._on_change):
+                with self._kernel.watch_tables(None, self._on_change):
                     await self._reconciler.run()
             except (UserError, OSError) as error:
                 self._report([checks.as_problem(error)])
@@ -123,7 +124,7 @@ class OtherFilters:
         has_changed, self._has_changed, has_legacy = self._has_changed, False, iptables.legacy_versions()
         self._reconciler.resync_s = LEGACY_INTERVAL_S if has_legacy else INTERVAL_S
         if self._traffic.mesh and (has_changed or has_legacy or self._problems):
-            findings = await asyncio.to_thread(checks.find, self._traffic)
+            findings = await asyncio.to_thread(self._kernel.check_firewalls, self._traffic)
             self.blocked, self.drops_pods = frozenset(findings.blocked), findings.drops_pods
             self.drops_devices, self.drops_probes = findings.drops_devices, findings.drops_probes
             self.is_trusted = findings.is_trusted

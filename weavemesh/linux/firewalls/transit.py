@@ -1,7 +1,7 @@
 """Drops transit traffic wherever the agent has enabled forwarding, and follows the host's interfaces for that."""
 
 import asyncio
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from pathlib import Path
 from typing import Final
 
@@ -16,6 +16,7 @@ from weavemesh.linux import claims, codes, original_settings
 from weavemesh.linux.failures import problem_of
 from weavemesh.linux.firewalls import transit_table
 from weavemesh.linux.firewalls.transit_table import Interfaces, Transit
+from weavemesh.linux.host_kernel import HostKernel
 from weavemesh.linux.host_view import HostView, HostViewer, Role, role_of
 from weavemesh.linux.interface_names import DEVICES_INTERFACE
 from weavemesh.linux.netlink.rtnetlink import RawLink
@@ -39,11 +40,20 @@ class TransitFilter(Service):
     """Maintains the table of `transit_table`, which stays in the kernel until `weavemesh down`."""
 
     def __init__(
-        self, run_dir: Path, *, viewer: HostViewer, interface: str, mesh: Sequence[IPNetwork], is_node: bool
+        self,
+        run_dir: Path,
+        *,
+        kernel: HostKernel,
+        viewer: HostViewer,
+        interface: str,
+        mesh: Sequence[IPNetwork],
+        gateways: Callable[[], Collection[bytes]],
+        is_node: bool,
     ) -> None:
-        self._viewer = viewer
+        """Create the service. `gateways` returns those of `HostView.cni_bridges`, and is called in a thread."""
+        self._viewer, self._gateways = viewer, gateways
         self._run_dir, self._interface, self._mesh, self._is_node = run_dir, interface, mesh, is_node
-        self._table = NftTableGuard(claims.TRANSIT)
+        self._table = NftTableGuard(claims.TRANSIT, kernel=kernel)
         self._reconciler = Reconciler(self._reconcile, interval_s=PASS_INTERVAL_S)
         self._enabled: Mapping[int, Enabled] = {}
         self._dropped = 0
@@ -110,17 +120,24 @@ class TransitFilter(Service):
         return ()
 
     def _read_interfaces(self) -> Transit:
-        view = self._viewer.read("none")
+        view, gateways = self._viewer.read("none"), self._gateways()
         # Only the bridges of other CNI plugins depend on routes, and most hosts have no such bridge.
-        if view.cni_bridges(self._mesh):
+        if view.cni_bridges(self._mesh, gateways=gateways):
             view = self._viewer.read("default")
-        rules = transit_in(view, self._enabled, tunnel=self._interface, mesh=self._mesh)
+        rules = transit_in(view, self._enabled, tunnel=self._interface, mesh=self._mesh, gateways=gateways)
         return replace(rules, has_conntrack=features.has(features.CT), has_counters=features.has(features.COUNTER))
 
 
-def transit_in(view: HostView, enabled: Mapping[int, Enabled], *, tunnel: str, mesh: Sequence[IPNetwork]) -> Transit:
+def transit_in(
+    view: HostView,
+    enabled: Mapping[int, Enabled],
+    *,
+    tunnel: str,
+    mesh: Sequence[IPNetwork],
+    gateways: Collection[bytes] = (),
+) -> Transit:
     """Return the interfaces that must not forward, for each IP version in which the agent has `enabled` forwarding."""
-    ours = {"lo", tunnel, DEVICES_INTERFACE, *view.cni_bridges(mesh).values()}
+    ours = {"lo", tunnel, DEVICES_INTERFACE, *view.cni_bridges(mesh, gateways=gateways).values()}
     links = [view.links[index] for index, name in view.names(without=_NEED_FORWARDING).items() if name not in ours]
     # A veth that came later is never closed, and a host can have thousands.
     earlier = {index for state in enabled.values() for index in state.interfaces}

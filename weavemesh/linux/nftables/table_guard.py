@@ -26,8 +26,8 @@ from weavemesh.base.reconciler import Reconciler
 from weavemesh.linux import codes
 from weavemesh.linux.claims import OwnTable
 from weavemesh.linux.failures import problem_of
+from weavemesh.linux.host_kernel import HostKernel
 from weavemesh.linux.netlink import conntrack
-from weavemesh.linux.netlink.rtnetlink import RouteSocket
 from weavemesh.linux.nftables import kernel_features, ruleset
 from weavemesh.linux.nftables.live_sets import LiveSets
 from weavemesh.linux.nftables.rules import Table, Value
@@ -40,7 +40,8 @@ PAUSE_S: Final = 0.1
 class NftTableGuard:
     """Applies one nftables table and repairs it after outside changes. The table remains when the guard stops."""
 
-    def __init__(self, claim: OwnTable, *, live: LiveSets | None = None) -> None:
+    def __init__(self, claim: OwnTable, *, kernel: HostKernel, live: LiveSets | None = None) -> None:
+        self._kernel = kernel
         self._name, self._family, self._mark_mask = claim.name, claim.family, claim.mark_mask
         self._takes_over = claim.takes_over
         """True until the table has been written once."""
@@ -142,7 +143,7 @@ class NftTableGuard:
         """Until a table is declared, remove those that a saved ruleset brings back. That of an earlier agent stays."""
         if self._is_declared.is_set() or await self._present():
             return
-        with ruleset.watch(self._name, self._is_due.set):
+        with self._kernel.watch_tables(self._name, self._is_due.set):
             while not self._is_declared.is_set():
                 await self._is_due.wait()
                 self._is_due.clear()
@@ -151,7 +152,8 @@ class NftTableGuard:
 
     async def _present(self) -> list[str]:
         """Return the names under which the kernel has the table."""
-        return [name for name in await asyncio.to_thread(ruleset.tables, self._family) if name.startswith(self._name)]
+        names = await asyncio.to_thread(self._kernel.table_names, self._family)
+        return [name for name in names if name.startswith(self._name)]
 
     def _restore(self) -> None:
         if not self._is_damaged and self._is_applied.is_set():
@@ -163,7 +165,7 @@ class NftTableGuard:
     async def _reconcile(self) -> tuple[Problem, ...]:
         try:
             if not self._is_watching:
-                self._watch.enter_context(ruleset.watch(self._name, self._restore))
+                self._watch.enter_context(self._kernel.watch_tables(self._name, self._restore))
                 self._is_watching = True
             await self._apply_declared()
         except Exception as error:
@@ -201,7 +203,7 @@ class NftTableGuard:
         if self._is_stale is None or not kernel_features.has(kernel_features.CT_NETLINK):
             return
         try:
-            if count := await asyncio.to_thread(_delete_flows, self._is_stale):
+            if count := await asyncio.to_thread(_delete_flows, self._kernel, self._is_stale):
                 action = f"deleting {count} conntrack entries that were made without the table {self._name}"
                 log(INFO, Event.KERNEL_CHANGED, action=action)
         except OSError as error:
@@ -216,12 +218,12 @@ class NftTableGuard:
         if table is not None and before is not None and table.epoch == before.epoch:
             table = replace(table, name=before.name)
             async with self._reusing_marks() if table.marks_epoch != before.marks_epoch else nullcontext():
-                await ruleset.apply(table, before)
+                await self._kernel.apply_table(table, before)
             return table
         present = await self._present()
         if table is None:
             if present:
-                await ruleset.remove(*present, family=self._family)
+                await self._kernel.remove_tables(*present, family=self._family)
                 log(INFO, Event.KERNEL_CHANGED, action=f"removing the nftables table {self._name}")
                 await self._clear_marks()
                 self._marks_are_clear = True
@@ -229,22 +231,22 @@ class NftTableGuard:
         self._was_missing |= not present
         if not self._mark_mask:
             takes_over, self._takes_over = self._takes_over, False
-            overwrite = ruleset.take_over if takes_over else ruleset.apply
-            await (overwrite if present else ruleset.create)(table)
+            overwrite = self._kernel.take_over_table if takes_over else self._kernel.apply_table
+            await (overwrite if present else self._kernel.create_table)(table)
             return table
         if len(present) >= len(ascii_lowercase):
             # Each failed removal has left a table behind, so a name must be freed.
-            await ruleset.remove(present.pop())
+            await self._kernel.remove_tables(present.pop())
         # Create the new nftables table under an unused name instead of overwriting an old one. An agent that exited in
         # the middle of a replacement leaves several tables behind, and none of them is known to be complete.
         names = (f"{self._name}-{letter}" for letter in ascii_lowercase)
         table = replace(table, name=next(name for name in names if name not in present))
         if present:
             async with self._reusing_marks():
-                await ruleset.create(table)
-                await ruleset.remove(*present)
+                await self._kernel.create_table(table)
+                await self._kernel.remove_tables(*present)
         else:
-            await ruleset.create(table)
+            await self._kernel.create_table(table)
             if not self._marks_are_clear:
                 await self._clear_marks()
         self._marks_are_clear = False
@@ -266,7 +268,7 @@ class NftTableGuard:
         evaluate those connections again. This takes 30 ms or more.
         """
         if self._mark_mask and kernel_features.has(kernel_features.CT_NETLINK):
-            await asyncio.to_thread(conntrack.clear_marks, self._mark_mask, 1 << self._mark_mask.bit_length() - 1)
+            await asyncio.to_thread(self._kernel.clear_marks, self._mark_mask, 1 << self._mark_mask.bit_length() - 1)
 
     def _fail(self, error: NftablesError | OSError) -> Problem:
         self._is_applied.clear()
@@ -287,8 +289,7 @@ def _is_routine(before: Table, after: Table) -> bool:
     return before.chains == after.chains or (before.groups != after.groups and before.maps is after.maps)
 
 
-def _delete_flows(is_stale: Callable[[conntrack.Connection], bool]) -> int:
+def _delete_flows(kernel: HostKernel, is_stale: Callable[[conntrack.Connection], bool]) -> int:
     """Delete stale conntrack entries, and return their number. Flows straight to this host need no NAT, and stay."""
-    with RouteSocket() as netlink:
-        own = {entry.address.ip.packed for entry in netlink.addresses()}
-    return conntrack.delete(lambda flow: is_stale(flow) and (flow.is_diverted or flow.server not in own))
+    own = {entry.packed for entry in kernel.addresses()}
+    return kernel.delete_connections(lambda flow: is_stale(flow) and (flow.is_diverted or flow.server not in own))

@@ -22,13 +22,13 @@ from weavemesh.base.core_runner import CoreRunner
 from weavemesh.base.host_port import RELAY_PORTS
 from weavemesh.base.logs import Event, log
 from weavemesh.base.problem import Problem
+from weavemesh.base.reconciler import Reconciler
 from weavemesh.base.request import Changed
 from weavemesh.base.service import Answers, Service
 from weavemesh.base.types import Endpoint
 from weavemesh.config.agent_config import AgentConfig
 from weavemesh.linux.host import lan_addresses
 from weavemesh.linux.host_view import HostViewer
-from weavemesh.linux.netlink.host_monitor import HostWatch
 from weavemesh.linux.nftables import ruleset
 from weavemesh.linux.wireguard.device import DeviceError
 from weavemesh.mesh.connectivity import events
@@ -118,6 +118,7 @@ class ConnectivityService(Service):
         relay: Relay,
         relay_autosave: Autosave,
         tunnel: DeviceEndpointUpdater,
+        viewer: HostViewer,
     ) -> None:
         """Create the service that maintains a path to every peer.
 
@@ -130,7 +131,7 @@ class ConnectivityService(Service):
         self._port = config.port
         self._lineage_of = peers.lineages.of
         self._tunnel = tunnel
-        self._interface = config.interface
+        self._viewer = viewer
         self._counter_files = [
             Path("/sys/class/net", config.interface, "statistics", name) for name in ("rx_bytes", "tx_bytes")
         ]
@@ -493,26 +494,24 @@ class ConnectivityService(Service):
             return 0
 
     async def _watch_addresses(self) -> None:
-        watch = HostWatch.open(self._interface, "addresses")
-        try:
-            before = await self._read_addresses()
-            self._announce_addresses(before)
-            while True:
-                await watch.changed(settle_s=ADDRESSES_SETTLE_S)
-                try:
-                    after = await self._read_addresses()
-                # The addresses changed during the read. The resulting event will trigger another read.
-                except OSError:
-                    continue
+        before = await self._read_addresses()
+        self._announce_addresses(before)
+
+        async def announce_change() -> None:
+            nonlocal before
+            # If the addresses change during the read, that change causes another one.
+            with suppress(OSError):
+                after = await self._read_addresses()
                 if after.addresses != before.addresses or set(after.on_lans) != set(before.on_lans):
                     before = after
                     self._announce_addresses(after)
-        finally:
-            watch.close()
+
+        reader = Reconciler(announce_change, interval_s=0.0, delay=partial(asyncio.sleep, ADDRESSES_SETTLE_S))
+        await supervision.supervise(reader.run, partial(self._viewer.follow_addresses, reader.wake))
 
     async def _read_addresses(self) -> events.AddressesChanged:
         addresses = await self._tunnel.host_addresses()
-        on_lans = await HostViewer(self._interface).ask(lambda view: lan_addresses(view, addresses), routes="none")
+        on_lans = await self._viewer.ask(lambda view: lan_addresses(view, addresses), routes="none")
         return events.AddressesChanged(addresses, on_lans)
 
     def _announce_addresses(self, change: events.AddressesChanged) -> None:

@@ -9,18 +9,12 @@ from typing import Final
 
 from weavemesh.base.errors import UserError
 from weavemesh.base.problem import Problem
-from weavemesh.linux import claims, systemd
-from weavemesh.linux.nftables import ruleset
+from weavemesh.linux import systemd
 from weavemesh.mesh.guard import boot_record, codes, loader_file
 from weavemesh.mesh.guard.boot_record import Word
 
 UNIT: Final = "weavemesh-guard.service"
 _PYTHON_LOADER: Final = "weavemesh.mesh.guard.boot"
-
-
-def has_table() -> bool:
-    """Return whether the kernel has the guard's table. This call blocks."""
-    return ruleset.is_available() and claims.GUARD.name in ruleset.tables()
 
 
 def stop_unit() -> None:
@@ -41,12 +35,12 @@ def _advice(verb: str) -> str:
 class BootCheck:
     """Compares what the loader has recorded with what it should have done."""
 
-    def __init__(self, run_dir: Path, *, follows_boot: bool) -> None:
+    def __init__(self, run_dir: Path, *, follows_boot: bool, has_table: bool) -> None:
         """Call this before the agent installs the table. `follows_boot` marks a member's first agent in a boot."""
         self._run_dir = run_dir
         is_service = systemd.service_of(os.getpid()) == "weavemesh.service"
         is_expected = is_service and follows_boot
-        word = boot_record.at_start(boot_record.read(run_dir), is_expected=is_expected, has_table=has_table())
+        word = boot_record.at_start(boot_record.read(run_dir), is_expected=is_expected, has_table=has_table)
         boot_record.write(run_dir, word)
         # An agent in a container has no `systemctl`.
         self._is_unit_in_doubt = is_service and shutil.which("systemctl") is not None

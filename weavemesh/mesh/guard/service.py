@@ -15,10 +15,11 @@ from weavemesh.base.service import Service
 from weavemesh.base.types import IPNetwork
 from weavemesh.config.agent_config import AgentConfig
 from weavemesh.linux import claims
+from weavemesh.linux.host_kernel import HostKernel
 from weavemesh.linux.nftables import kernel_features
 from weavemesh.linux.nftables.table_guard import NftTableGuard
 from weavemesh.mesh.guard import exits, saved, table
-from weavemesh.mesh.guard.boot_check import BootCheck, has_table
+from weavemesh.mesh.guard.boot_check import BootCheck
 from weavemesh.mesh.guard.bypass import Bypass
 from weavemesh.mesh.peers.routes import RoutedNetwork
 
@@ -26,20 +27,21 @@ from weavemesh.mesh.peers.routes import RoutedNetwork
 class Guard(Service):
     """The agent's first service. Its table stays in the kernel until `weavemesh down`."""
 
-    def __init__(self, config: AgentConfig, *, peer: str) -> None:
+    def __init__(self, config: AgentConfig, *, peer: str, kernel: HostKernel) -> None:
         """Load what the last agent protected. Call this before the epoch advances."""
         in_run, in_state = (saved.read(path, state_dir=config.state_dir) for path in (config.run_dir, config.state_dir))
         # The guard of an earlier boot is on disk, and this is the first agent since.
         is_on_disk = state_files.GUARD.path(config.state_dir).exists()
         follows_boot = is_on_disk and not state_files.GUARD.path(config.run_dir).exists()
-        self._boot = BootCheck(config.run_dir, follows_boot=follows_boot)
+        has_table = kernel.has_nftables() and claims.GUARD.name in kernel.table_names()
+        self._boot = BootCheck(config.run_dir, follows_boot=follows_boot, has_table=has_table)
         # A new identity without the table means a reset. With the table, the state directory was lost.
-        if in_run and in_run.peer != peer and not has_table():
+        if in_run and in_run.peer != peer and not has_table:
             in_run = None
         empty = saved.Saved(peer=peer, epoch=0, destinations=table.Destinations(tunnel=config.interface))
         self.saved, self._tunnel = replace(in_run or in_state or empty, peer=peer), config.interface
         self.bypass_changed = Notifier[()]("a change of the host's traffic outside the tunnel")
-        self.table = NftTableGuard(claims.GUARD)
+        self.table = NftTableGuard(claims.GUARD, kernel=kernel)
         write = partial(saved.write, state_dir=config.state_dir, run_dir=config.run_dir)
         self.autosave = Autosave(lambda: state_files.GUARD.encode(self.saved), write)
 

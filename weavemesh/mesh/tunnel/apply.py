@@ -26,7 +26,7 @@ from msgspec.structs import replace
 from weavemesh.base.errors import UserError
 from weavemesh.base.own_pod import WORKLOAD
 from weavemesh.base.problem import Problem
-from weavemesh.base.types import IPAddress, IPNetwork
+from weavemesh.base.types import IPAddress
 from weavemesh.linux import claims, codes, host
 from weavemesh.linux.failures import FAILURES, problem_of
 from weavemesh.linux.host_view import HostViewer
@@ -195,13 +195,6 @@ class Kernel:
     async def host_addresses(self) -> tuple[IPAddress, ...]:
         """Return the addresses at which other hosts may be able to reach this host, most likely first."""
         return await HostViewer(self._interface).ask(host.host_addresses, routes="default")
-
-    async def bridges(self, networks: Sequence[IPNetwork], *, gateways: frozenset[bytes]) -> tuple[str, ...]:
-        """Return the bridges and veths of other CNI plugins (see `host.bridges`).
-
-        Raises OSError if the netlink query fails.
-        """
-        return await in_thread(lambda netlink: host.bridges(netlink, self._interface, networks, gateways=gateways))
 
     async def underlay_mtu(self) -> int:
         """Return the MTU in bytes of the underlay network that carries the tunnels."""

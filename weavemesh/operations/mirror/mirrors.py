@@ -27,6 +27,7 @@ from weavemesh.base.state_directory import StateDirectory
 from weavemesh.base.types import HOST_IDENT
 from weavemesh.containers.pods.model import host_ifname
 from weavemesh.linux import claims
+from weavemesh.linux.host_kernel import HostKernel
 from weavemesh.linux.nftables import kernel_features as features
 from weavemesh.linux.nftables import ruleset
 from weavemesh.linux.nftables.table_guard import NftTableGuard
@@ -59,7 +60,7 @@ APPLY_S: Final = 5.0
 class Mirrors:
     """Applies the configured mirrors to the kernel, and stores every change to them."""
 
-    def __init__(self, *, directory: Directory, pool: AddressPool, folder: StateDirectory) -> None:
+    def __init__(self, *, kernel: HostKernel, directory: Directory, pool: AddressPool, folder: StateDirectory) -> None:
         self._directory, self._pool = directory, pool
         self._mirrors = {mirror.pod: mirror for mirror in saved.read(folder)}
         self._grace_ends_at = asyncio.get_running_loop().time() + (START_S if self._mirrors else 0)
@@ -68,7 +69,7 @@ class Mirrors:
         """
         self._gone_since: dict[str, float] = {}
         """For each mirrored pod, the time at which the pod or its collector was first found missing."""
-        self._guard = NftTableGuard(claims.MIRROR)
+        self._guard = NftTableGuard(claims.MIRROR, kernel=kernel)
         self._file = Autosave(lambda: saved.encode(self), partial(saved.write, folder))
         self._file.mark_loaded()
         self._changing = asyncio.Lock()

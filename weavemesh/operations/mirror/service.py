@@ -14,6 +14,7 @@ from weavemesh.base.request import Changed
 from weavemesh.base.service import Answers, Service
 from weavemesh.base.state_directory import StateDirectory
 from weavemesh.base.types import HOST_IDENT
+from weavemesh.linux.host_kernel import HostKernel
 from weavemesh.mesh.control.address_pool import AddressPool
 from weavemesh.mesh.directory.search import address_of
 from weavemesh.mesh.directory.service import Directory
@@ -29,10 +30,16 @@ class MirrorService(Service):
     """Validates mirroring requests and passes them to `Mirrors`."""
 
     def __init__(
-        self, *, directory: Directory, pool: AddressPool, folder: StateDirectory, policy: PolicyService
+        self,
+        *,
+        kernel: HostKernel,
+        directory: Directory,
+        pool: AddressPool,
+        folder: StateDirectory,
+        policy: PolicyService,
     ) -> None:
         self._directory, self._pool, self._policy = directory, pool, policy
-        self._mirrors = Mirrors(directory=directory, pool=pool, folder=folder)
+        self._mirrors = Mirrors(kernel=kernel, directory=directory, pool=pool, folder=folder)
 
     async def run(self) -> None:
         await self._mirrors.run()

@@ -18,6 +18,7 @@ from weavemesh.base.notifier import Notifier
 from weavemesh.base.problem import Problem
 from weavemesh.base.types import IPAddress, IPNetwork
 from weavemesh.linux import claims
+from weavemesh.linux.host_kernel import HostKernel
 from weavemesh.linux.netlink import nfqueue
 from weavemesh.linux.netlink.nflog import PacketLog
 from weavemesh.linux.nftables import kernel_features as features
@@ -51,11 +52,11 @@ class Follower:
     capture. At other times, a failure only means that reports show addresses without their domain names.
     """
 
-    def __init__(self, reader: Reader, *, tunnel: str, mesh_dns: IPv4Address | None) -> None:
+    def __init__(self, reader: Reader, *, kernel: HostKernel, tunnel: str, mesh_dns: IPv4Address | None) -> None:
         self._reader = reader
         self._has_had_pods = False
         """True once the host has had a pod. Until then, the agent does not capture DNS traffic."""
-        self._guard = NftTableGuard(claims.DOMAINS)
+        self._guard = NftTableGuard(claims.DOMAINS, kernel=kernel)
         self._guard.replaced.watch(_send_heartbeat)
         self._spec = table.TableSpec(
             mesh=(),

@@ -19,6 +19,7 @@ from weavemesh.base.problem import Problem
 from weavemesh.base.service import Service
 from weavemesh.base.types import IPAddress
 from weavemesh.linux import resolv_conf
+from weavemesh.linux.host_kernel import HostKernel
 from weavemesh.mesh.control.address_pool import AddressPool
 from weavemesh.mesh.directory.model import Entry
 from weavemesh.mesh.directory.service import Directory
@@ -47,6 +48,7 @@ class DomainService(Service):
         peers: PeerTable,
         pool: AddressPool,
         *,
+        kernel: HostKernel,
         folder: Path,
         tunnel: str,
         policy_table: str,
@@ -57,7 +59,7 @@ class DomainService(Service):
         self.sets = DomainSets(folder, table=policy_table)
         self._reuse = AddressReuse(directory, pool, self.sets)
         self._reader = Reader(self.sets, on_dropped=self._on_dropped)
-        self._follower = Follower(self._reader, tunnel=tunnel, mesh_dns=mesh_dns)
+        self._follower = Follower(self._reader, kernel=kernel, tunnel=tunnel, mesh_dns=mesh_dns)
         self.note_response = self._reader.note_response
         self._former = FormerResolvers(folder)
         self._is_open = False

@@ -25,7 +25,8 @@ from weavemesh.base.notifier import Notifier
 from weavemesh.base.problem import Problem
 from weavemesh.base.types import IPAddress
 from weavemesh.linux import claims
-from weavemesh.linux.netlink.nflog import LoggedPacket, PacketLog
+from weavemesh.linux.host_kernel import HostKernel
+from weavemesh.linux.netlink.nflog import LoggedPacket
 from weavemesh.policy.advice import advised
 from weavemesh.policy.endpoints import Endpoint, Endpoints
 from weavemesh.policy.evaluation import evaluate, has_known_labels
@@ -94,6 +95,7 @@ class Denials:
         sources: PolicySources,
         endpoints: Endpoints,
         *,
+        kernel: HostKernel,
         is_enforced: bool,
         set_noisy: Callable[[Iterable[str]], None],
     ) -> None:
@@ -101,6 +103,7 @@ class Denials:
 
         The callback must make the kernel log their packets under a separate rate limit.
         """
+        self._kernel = kernel
         self._sources, self._endpoints, self._is_enforced, self._set_noisy = sources, endpoints, is_enforced, set_noisy
         self._denied: dict[_Key, _Denied] = {}
         """The denied connections, ordered by the time of their last packet."""
@@ -122,7 +125,7 @@ class Denials:
         """Collect denied packets from the kernel's log until cancelled."""
         while True:
             try:
-                with PacketLog(claims.DENIALS_LOG.value) as log:
+                with self._kernel.open_packet_log(claims.DENIALS_LOG.value) as log:
                     self.problem = None
                     while True:
                         for packet in await log.receive():

@@ -23,6 +23,7 @@ from weavemesh.base.reconciler import Reconciler
 from weavemesh.base.service import Service
 from weavemesh.base.types import IPAddress
 from weavemesh.linux import claims
+from weavemesh.linux.host_kernel import HostKernel
 from weavemesh.linux.nftables import kernel_features as features
 from weavemesh.linux.nftables.table_guard import NftTableGuard
 from weavemesh.mesh.directory.model import Entry, UsersChange
@@ -87,6 +88,7 @@ class Enforcer(Service):
         endpoints: Endpoints,
         domains: DomainService,
         *,
+        kernel: HostKernel,
         directory: Directory,
         peers: PeerTable,
         mesh: Mesh,
@@ -95,17 +97,17 @@ class Enforcer(Service):
         """Create the enforcer. If `is_enforced` is False, denied packets are counted and logged but not dropped."""
         self._sources, self._endpoints, self._domains = sources, endpoints, domains
         self._directory, self._peers, self._mesh = directory, peers, mesh
-        self.is_enforced = is_enforced
+        self._kernel, self.is_enforced = kernel, is_enforced
         has_fib, self._has_log = features.has(features.FIB), features.has(features.LOG, features.LIMIT)
         self._rules = PolicyRules(is_enforced=is_enforced, has_fib=has_fib, has_log=self._has_log)
-        self._guard = NftTableGuard(claims.POLICY, live=domains.sets.live)
+        self._guard = NftTableGuard(claims.POLICY, kernel=kernel, live=domains.sets.live)
         self.attempted = self._guard.attempted
         self._missing_feature = features.problem_without(
             features.NF_TABLES, features.CT, features.CT_MARK, features.COUNTER, effect=features.CT_MARK.cost
         )
         self._reconciler = Reconciler(self._reconcile, interval_s=INTERVAL_S, pause_s_max=PAUSE_S_MAX)
         self._labels = PeerLabels(directory, peers, self._rules, wake=self._reconciler.wake)
-        self.denials = Denials(sources, endpoints, is_enforced=is_enforced, set_noisy=self._set_noisy)
+        self.denials = Denials(sources, endpoints, kernel=kernel, is_enforced=is_enforced, set_noisy=self._set_noisy)
         self._is_active = bool(sources.policies.policies)
         """True once any network policy has applied on this host, or firewall rules from a previous agent have been
         found.
@@ -163,7 +165,7 @@ class Enforcer(Service):
         return self._sources.is_node and KUBERNETES not in self._sources.by_source
 
     async def open(self) -> None:
-        if await asyncio.to_thread(kernel_table.is_present):
+        if await asyncio.to_thread(kernel_table.is_present, self._kernel):
             # The previous agent's rules must be replaced, or removed if their policies are gone.
             self._is_active = True
             self._keeps_earlier_rules = any(peer != self._peers.own_name for peer in self._directory.hosts())

@@ -64,7 +64,7 @@ async def test_the_start_waits_for_a_slow_filter_without_a_deadline(tmp_path, se
         agent.patch.setattr(NftTableGuard, "_apply", slowly)
         agent.patch.setattr("weavemesh.containers.pods.service.PROTECT_DEADLINE_S", 0)
         agent.patch.setattr("weavemesh.policy.enforce.enforcer.APPLY_S", 0)
-        agent.rejected |= {table} if is_refused else set()
+        agent.kernel.rejected |= {table} if is_refused else set()
         # This is the state after a start: the table is declared, but the kernel does not have it.
         guard = {"pods": pods._table, "policy": enforcer._guard}[table]
         guard._is_applied.clear()

@@ -69,7 +69,7 @@ async def test_a_damaged_file_is_a_loss_only_without_a_copy(tmp_path):
     ],
 )
 async def test_policies_count_as_lost_unless_they_come_from_elsewhere(tmp_path, monkeypatch, host, evidence, is_closed):
-    monkeypatch.setattr(kernel_table, "is_present", lambda: evidence == "table")
+    monkeypatch.setattr(kernel_table, "is_present", lambda _: evidence == "table")
     if evidence == "file":
         store(tmp_path / "policies.lost", b"")
     by_source = {MESH_FILE: ()} if host == "with a mesh file" else {}

@@ -34,7 +34,7 @@ def folder(tmp_path, monkeypatch):
     """The state directory of a host whose kernel has no pods."""
     monkeypatch.setattr(os, "fsync", id)
     monkeypatch.setattr(lost_ring, "in_thread", returning(()))
-    monkeypatch.setattr(lost_ring, "list_pod_links", lambda _: {})
+    monkeypatch.setattr(lost_ring, "list_pod_links", lambda *_: {})
     with StateDirectory.open(tmp_path) as opened:
         yield opened
 

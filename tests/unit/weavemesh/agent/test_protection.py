@@ -33,7 +33,7 @@ async def test_lost_policies_close_all_containers(tmp_path, monkeypatch, evidenc
         state_files.POLICIES.path(tmp_path).touch(0o600)
     elif evidence == "document":
         monkeypatch.setattr(Mesh, "document", lambda *_: document.encode((), document.pack_policies(b"[{}]"))[0])
-    for tables in ({"policy": None} if evidence == "table" else {}, {}):
+    for tables in (["policy"] if evidence == "table" else [], []):
         async with running_agent(tmp_path, tables=tables) as agent:
             await agent.add_pod()
             agent.assert_verdicts(f"{verdict} wm0 far > wmv1 pod \n {verdict} wmv1 pod > wm0 far")
@@ -42,7 +42,7 @@ async def test_lost_policies_close_all_containers(tmp_path, monkeypatch, evidenc
 
 async def test_the_replacement_of_lost_policies_is_stored_at_once(tmp_path, monkeypatch):
     monkeypatch.setattr(PolicySources, "run", forever)
-    async with running_agent(tmp_path, tables={"policy": None}):
+    async with running_agent(tmp_path, tables=["policy"]):
         assert b"policies-were-lost" in state_files.POLICIES.path(tmp_path).read_bytes()
 
 
@@ -59,7 +59,7 @@ async def test_without_reverse_path_lookups_a_pod_sends_only_from_its_own_addres
 
 async def test_no_pod_starts_while_the_kernel_refuses_the_packet_filter(tmp_path):
     async with running_agent(tmp_path) as agent:
-        agent.rejected.add("pods")
+        agent.kernel.rejected.add("pods")
         agent.patch.setattr("weavemesh.containers.pods.service.FILTER_DEADLINE_S", 0)
         await agent.ask(EXPOSE, address="10.32.0.9")
         with pytest.raises(NotEnforced):
@@ -80,7 +80,7 @@ async def test_a_pod_is_reconnected_only_if_the_kernel_has_all_its_rules(tmp_pat
         if refused:
             table = {"guard": agent.host.guard.table, "pods": pods._table, "policy": enforcer._guard}[refused]
             agent.patch.setattr("weavemesh.policy.enforce.enforcer.APPLY_S", 0)
-            agent.rejected.add(refused)
+            agent.kernel.rejected.add(refused)
             table._restore()
             await until(lambda: table.problems)
         assert await pods._repair() == (refused is None)
@@ -120,9 +120,9 @@ async def test_a_docker_container_is_closed_on_all_networks_until_its_labels_are
         agent.services["PodService"].addresses.publish(ident, "db", {"app": "db"})
         agent.host.directory.set_docker(ident, DockerDetails("id", bridged=("192.168.1.7/24", "fd01::7/64")))
         agent.patch.setattr("weavemesh.policy.enforce.enforcer.APPLY_S", 0)
-        agent.rejected.add("policy")
+        agent.kernel.rejected.add("policy")
         assert await docker.ports._reconciler.wait_attempted() and agent.tables["bridge-ports"] == held
-        agent.rejected.clear()
+        agent.kernel.rejected.clear()
         await until(lambda: agent.tables["bridge-ports"] != held)
         agent.assert_verdicts("drop veth1 lan > - internet \n drop veth1 public-lan > - internet")
 
@@ -188,7 +188,7 @@ async def test_a_stored_policy_that_has_become_invalid_is_not_skipped(tmp_path):
 
 async def test_a_container_with_unknown_labels_does_not_start_while_the_kernel_refuses_the_policies(tmp_path):
     async with running_agent(tmp_path) as agent:
-        agent.rejected.add("policy")
+        agent.kernel.rejected.add("policy")
         agent.patch.setattr("weavemesh.policy.enforce.enforcer.APPLY_S", 0)
         agent.services["PolicySources"].apply([{"policies": {"db": {"for": "app=db", "in": "none"}}}])
         await agent.add_pod(app="web")

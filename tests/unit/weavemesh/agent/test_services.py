@@ -103,6 +103,7 @@ def play(tmp_path, monkeypatch, troubled, waits_for, services):
             relay=Relay(enabled=True, last_nonces={}),
             relay_autosave=Autosave(bytes, lambda _: None),
             tunnel=DeviceEndpointUpdater(Userspace("wmnone"), AsyncMock(return_value=()), applying=asyncio.Lock()),
+            viewer=host.viewer,
         )
         save_options(tmp_path, Options())
         pods = pod_service(pool)

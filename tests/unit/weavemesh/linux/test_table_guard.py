@@ -1,16 +1,14 @@
 """A table is replaced without a moment in which the kernel has no rules, and no connection outlasts the old ones."""
 
 import asyncio
-import errno
 from contextlib import asynccontextmanager, contextmanager
 
 import pytest
 from msgspec.structs import replace
 
-from tests.unit.weavemesh.sample_kernel import SampleKernel
+from tests.unit.weavemesh.fake_kernel import FakeKernel
 from weavemesh.linux import claims
-from weavemesh.linux.netlink import conntrack
-from weavemesh.linux.nftables import ruleset, table_guard
+from weavemesh.linux.nftables import table_guard
 from weavemesh.linux.nftables.rules import Chain, Table
 from weavemesh.linux.nftables.table_guard import NftTableGuard
 
@@ -19,34 +17,30 @@ FIRST = Table(NAME, (Chain("first", ()),))
 SECOND = Table(NAME, (Chain("second", ()),))
 
 
-class Kernel(SampleKernel):
-    def __init__(self, patch):
-        super().__init__(patch)
+class Kernel(FakeKernel):
+    def __init__(self):
+        super().__init__()
         self.steps = []
-        self.is_rejecting = False
-        patch.setattr(ruleset, "apply", self._apply)
-        patch.setattr(ruleset, "create", self._apply)
-        patch.setattr(ruleset, "take_over", self._take_over)
-        patch.setattr(ruleset, "watch", self._watch)
-        patch.setattr(conntrack, "clear_marks", lambda *_: self.steps.append("clear marks"))
-        patch.setattr(table_guard, "PAUSE_S", 0)
 
-    async def _apply(self, table, before=None):
-        if self.is_rejecting:
-            raise OSError(errno.EINVAL, "rejected")
-        self.add_tables(table.name)
+    async def apply_table(self, table, before=None):
+        await super().apply_table(table, before)
         self.steps.append(f"{'update' if before else 'write'} {table.name}")
 
-    async def _take_over(self, table):
+    create_table = apply_table
+
+    async def take_over_table(self, table):
         self.steps.append(f"take over {table.name}")
 
-    async def _remove_tables(self, *names, family="inet"):
-        await super()._remove_tables(*names, family=family)
+    async def remove_tables(self, *names, family="inet"):
+        await super().remove_tables(*names, family=family)
         self.steps += [f"remove {name}" for name in names]
 
+    def clear_marks(self, _mask, _flag):
+        self.steps.append("clear marks")
+
     @contextmanager
-    def _watch(self, _name, on_change):
-        self.report_change = on_change
+    def watch_tables(self, _name, changed):
+        self.report_change = changed
         yield
 
     async def steps_for(self, guard, table):
@@ -58,12 +52,13 @@ class Kernel(SampleKernel):
 
 @pytest.fixture
 def kernel(monkeypatch):
-    return Kernel(monkeypatch)
+    monkeypatch.setattr(table_guard, "PAUSE_S", 0)
+    return Kernel()
 
 
 @asynccontextmanager
-async def running(*, takes_over=False, **settings):
-    guard = NftTableGuard(claims.OwnTable(NAME, "", takes_over=takes_over, **settings))
+async def running(kernel, *, takes_over=False, **settings):
+    guard = NftTableGuard(claims.OwnTable(NAME, "", takes_over=takes_over, **settings), kernel=kernel)
     async with asyncio.timeout(60), asyncio.TaskGroup() as group:
         task = group.create_task(guard.run())
         yield guard
@@ -74,8 +69,8 @@ async def test_new_rules_are_complete_before_the_old_ones_go_and_then_judge_open
     def without_old_marks(*steps):
         return ["clear marks", *steps, "clear marks"]
 
-    kernel.add_tables(f"{NAME}-a")
-    async with running(mark_mask=0xF0) as guard:
+    kernel.tables[f"{NAME}-a"] = FIRST
+    async with running(kernel, mark_mask=0xF0) as guard:
         assert await kernel.steps_for(guard, FIRST) == without_old_marks(f"write {NAME}-b", f"remove {NAME}-a")
         assert await kernel.steps_for(guard, SECOND) == [f"update {NAME}-b"]
         for marks_epoch in (1, 2):
@@ -87,13 +82,13 @@ async def test_new_rules_are_complete_before_the_old_ones_go_and_then_judge_open
 
 
 async def test_the_table_of_an_earlier_agent_is_changed_in_place(kernel):
-    kernel.add_tables(NAME)
-    async with running(takes_over=True) as guard:
+    kernel.tables[NAME] = FIRST
+    async with running(kernel, takes_over=True) as guard:
         assert await kernel.steps_for(guard, FIRST) == [f"take over {NAME}"]
 
 
 async def test_a_flushed_table_is_written_again_as_a_whole(kernel):
-    async with running() as guard:
+    async with running(kernel) as guard:
         await kernel.steps_for(guard, FIRST)
         kernel.steps.clear()
         kernel.tables.clear()
@@ -103,23 +98,22 @@ async def test_a_flushed_table_is_written_again_as_a_whole(kernel):
 
 
 async def test_a_table_that_could_not_be_restored_no_longer_counts_as_applied(kernel):
-    async with running() as guard:
+    async with running(kernel) as guard:
         await kernel.steps_for(guard, FIRST)
-        kernel.is_rejecting = True
+        kernel.rejected.add("policy")
         kernel.report_change()
         assert await guard._reconciler.wait_attempted()
         assert not await guard.wait_attempted()
 
 
-async def test_a_table_does_not_count_as_applied_because_its_predecessor_was(kernel, monkeypatch):
+async def test_a_table_does_not_count_as_applied_because_its_predecessor_was(kernel):
     counts_as_applied = []
 
     async def apply(_table, _before=None):
         counts_as_applied.append(guard.applied_sets() is not None)
         guard.declare(SECOND)
 
-    monkeypatch.setattr(ruleset, "apply", apply)
-    monkeypatch.setattr(ruleset, "create", apply)
-    async with running() as guard:
+    kernel.apply_table = kernel.create_table = apply
+    async with running(kernel) as guard:
         await kernel.steps_for(guard, FIRST)
         assert counts_as_applied == [False, False]

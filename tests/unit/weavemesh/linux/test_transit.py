@@ -1,8 +1,7 @@
 """The host forwards packets only once the rules keep it from routing between its own networks."""
 
 import asyncio
-import errno
-from contextlib import asynccontextmanager, nullcontext
+from contextlib import asynccontextmanager
 from ipaddress import ip_network
 from types import SimpleNamespace
 
@@ -12,11 +11,11 @@ from tests.toolkit.nft_evaluator import assert_verdicts
 from tests.unit.weavemesh.fake_kernel import FakeKernel
 from tests.unit.weavemesh.sample_agent import ADDRESSES
 from tests.unit.weavemesh.sample_kernel import SampleKernel
-from weavemesh.linux import original_settings, sysctl
+from tests.unit.weavemesh.sample_pool import UNIVERSE
+from weavemesh.linux import claims, original_settings, sysctl
 from weavemesh.linux.firewalls.transit import TransitFilter
 from weavemesh.linux.host_view import HostViewer
 from weavemesh.linux.netlink.rtnetlink import RouteSocket
-from weavemesh.linux.nftables.table_guard import NftTableGuard
 from weavemesh.linux.sysctl import FORWARDING
 
 OFF = dict.fromkeys(FORWARDING.values(), "0")
@@ -28,35 +27,37 @@ class Host(SampleKernel):
     def __init__(self, path, patch):
         super().__init__(patch)
         self.path = path
-        self.networks = FakeKernel()
-        self.networks.interfaces = self.links
-        self.table = None
-        self.is_rejecting = False
+        self.kernel = FakeKernel()
+        self.kernel.interfaces = self.links
         self.forwarding_file = None
         self.routed = set()
         """The names of the interfaces that have a route."""
         for name, kind in {"eth0": "", "eth1": "", "docker0": "bridge"}.items():
             self.add_link(name, kind)
-        patch.setattr("weavemesh.linux.nftables.ruleset.watch", lambda *_: nullcontext())
-        patch.setattr(NftTableGuard, "_apply", self._apply)
         patch.setattr(RouteSocket, "others_routes", self._routes)
         patch.setattr(original_settings, "_forwarding_file", lambda _: self.forwarding_file)
         patch.setattr(original_settings, "Settings", lambda: sysctl.Settings(path))
 
-    async def _apply(self, table):
-        if self.is_rejecting:
-            raise OSError(errno.EINVAL, "rejected")
-        self.table = table
-        return table
+    @property
+    def table(self):
+        return self.kernel.tables.get(claims.TRANSIT.name)
 
     def _routes(self):
         destination = ip_network("172.30.0.0/24")
         return [SimpleNamespace(index=self.links[name].index, destination=destination) for name in self.routed]
 
     @asynccontextmanager
-    async def running(self):
-        viewer = HostViewer("wm0", kernel=self.networks)
-        transit = TransitFilter(self.path, viewer=viewer, interface="wm0", mesh=(), is_node=False)
+    async def running(self, *, gateways=()):
+        viewer = HostViewer("wm0", kernel=self.kernel)
+        transit = TransitFilter(
+            self.path,
+            kernel=self.kernel,
+            viewer=viewer,
+            interface="wm0",
+            mesh=[UNIVERSE],
+            gateways=lambda: gateways,
+            is_node=False,
+        )
         async with asyncio.timeout(60), asyncio.TaskGroup() as group:
             task = group.create_task(transit.run())
             yield transit
@@ -82,7 +83,7 @@ async def test_forwarding_is_enabled_only_after_the_kernel_has_the_rules(host):
 
 
 async def test_forwarding_stays_off_if_the_kernel_refuses_the_rules(host):
-    host.is_rejecting = True
+    host.kernel.rejected.add("transit")
     async with host.running() as transit:
         assert not await transit.before_sysctl_change(OFF)
 
@@ -93,7 +94,7 @@ async def test_a_later_network_card_is_closed_too_but_a_later_vpn_server_is_not(
         host.add_link("br0", "bridge")
         host.add_link("usb0", "", master=host.links["br0"].index)
         host.add_link("tun0", "tun")
-        host.networks.notify()
+        host.kernel.notify()
         await transit._reconciler.passes.wait_until(lambda: "usb0" in transit.rules.families[4].closed)
         await transit._table.wait_attempted()
         host.check("""
@@ -101,6 +102,16 @@ async def test_a_later_network_card_is_closed_too_but_a_later_vpn_server_is_not(
             drop   br0  lan > eth0 internet
             accept tun0 lan > eth0 internet
         """)
+
+
+@pytest.mark.parametrize(("gateways", "verdict"), [([UNIVERSE[1].packed], "accept"), ([], "drop")])
+async def test_a_cni_bridge_is_known_by_its_stored_gateway_address(host, gateways, verdict):
+    """The tunnel device lacks that address after `weavemesh down`, or once the host has another."""
+    host.add_link("cni0", "bridge")
+    host.kernel.add_address("cni0", f"{UNIVERSE[1]}/25")
+    async with host.running(gateways=gateways) as transit:
+        await transit.before_sysctl_change(OFF)
+        host.check(f"{verdict} cni0 pod > eth0 internet")
 
 
 async def test_an_interface_that_forwarded_before_keeps_doing_so(host):

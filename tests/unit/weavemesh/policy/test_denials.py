@@ -7,6 +7,7 @@ from types import SimpleNamespace
 import dpkt
 import pytest
 
+from tests.unit.weavemesh.fake_kernel import FakeKernel
 from tests.unit.weavemesh.sample_policy import SampleEndpoints
 from weavemesh.linux.netlink.nflog import LoggedPacket
 from weavemesh.mesh.directory.model import Entry
@@ -41,7 +42,7 @@ SYN = packet("10.32.0.2", 40000, "10.32.0.3", 5432)
 def run(scenario):
     async def main():
         sources = SimpleNamespace(policies=Policies((HTTP_ONLY,)))
-        await scenario(Denials(sources, TwoPods(), is_enforced=True, set_noisy=lambda _: None))
+        await scenario(Denials(sources, TwoPods(), kernel=FakeKernel(), is_enforced=True, set_noisy=lambda _: None))
 
     asyncio.run(main())
 

@@ -3,7 +3,6 @@
 import asyncio
 import json
 import time
-from contextlib import nullcontext
 from types import SimpleNamespace
 
 import msgspec
@@ -12,6 +11,7 @@ import pytest
 from tests.toolkit import simloop
 from tests.toolkit.waiting import DEADLINE_S, until
 from tests.unit.weavemesh.directory_host import FAR, LIAR, OTHER, Host
+from tests.unit.weavemesh.fake_kernel import FakeKernel
 from tests.unit.weavemesh.sample_policy import PolicyParts
 from weavemesh.base import state_files, supervision
 from weavemesh.base.errors import UserError
@@ -23,7 +23,7 @@ from weavemesh.linux.nftables.table_guard import NftTableGuard
 from weavemesh.mesh.directory import document
 from weavemesh.mesh.directory.model import Entry, NamedPort, PodDetails, container_entry, usable_labels
 from weavemesh.policy import requests
-from weavemesh.policy.enforce import denials, enforcer, kernel_table
+from weavemesh.policy.enforce import enforcer
 from weavemesh.policy.enforce.enforcer import NotEnforced
 from weavemesh.policy.enforce.members import Progress
 from weavemesh.policy.enforce.rules import PolicyRules
@@ -85,7 +85,7 @@ class Guard(NftTableGuard):
     problems = ()
 
     def __init__(self):
-        super().__init__(claims.POLICY)
+        super().__init__(claims.POLICY, kernel=FakeKernel())
         self.declared = []
         self.answers = asyncio.Event()
         self.answers.set()
@@ -108,27 +108,17 @@ class Guard(NftTableGuard):
     async def run(self): ...
 
 
-class Log(nullcontext):
-    """A fake kernel log of denied packets that never delivers a packet."""
-
-    def __init__(self, _):
-        super().__init__(self)
-
-    async def receive(self):
-        await asyncio.Event().wait()
-
-
 class Running:
     """A running policy service and its components."""
 
-    def __init__(self, host, directory, pool, group, policy_from):
+    def __init__(self, host, directory, pool, group, policy_from, kernel):
         self.group = group
         self.directory, self.pool = directory, pool
         self.rules, self.guard = Rules(), Guard()
         with pytest.MonkeyPatch.context() as patch:
             patch.setattr(enforcer, "PolicyRules", lambda **_: self.rules)
             patch.setattr(enforcer, "NftTableGuard", lambda *_, **__: self.guard)
-            self.parts = PolicyParts(host, directory, pool, policy_from=policy_from)
+            self.parts = PolicyParts(host, directory, pool, kernel=kernel, policy_from=policy_from)
         self.policy, self.sources, self.enforcer = self.parts.service, self.parts.sources, self.parts.enforcer
 
     async def apply(self, *documents):
@@ -155,17 +145,19 @@ class Running:
         return address
 
 
-def play(host, scenario, *, policy_from=(), has_old_rules=False, log=Log):
+def play(host, scenario, *, policy_from=(), has_old_rules=False, log=None):
+    kernel = FakeKernel()
+    kernel.open_packet_log = log or kernel.open_packet_log
+    if has_old_rules:
+        kernel.tables[claims.POLICY.name] = Table(claims.POLICY.name)
+
     async def run(directory, pool):
         async with asyncio.timeout(60), asyncio.TaskGroup() as group:
-            agent = Running(host, directory, pool, group, policy_from)
-            with pytest.MonkeyPatch.context() as patch:
-                patch.setattr(denials, "PacketLog", log)
-                patch.setattr(kernel_table, "is_present", lambda: has_old_rules)
-                await agent.enforcer.open()
-                task = group.create_task(supervision.supervise(agent.sources.run, agent.enforcer.run))
-                await agent.enforcer.ready()
-                await scenario(agent)
+            agent = Running(host, directory, pool, group, policy_from, kernel)
+            await agent.enforcer.open()
+            task = group.create_task(supervision.supervise(agent.sources.run, agent.enforcer.run))
+            await agent.enforcer.ready()
+            await scenario(agent)
             task.cancel()
 
     simloop.run(None, host.run(run))
@@ -291,7 +283,7 @@ def test_agent_without_policies_leaves_the_kernel_alone(host):
         await agent.apply(policy("db"))
         assert agent.guard.declared and opened
 
-    play(host, scenario, log=lambda group: opened.append(group) or Log(group))
+    play(host, scenario, log=lambda group: opened.append(group) or FakeKernel().open_packet_log(group))
 
 
 def test_applied_policies_survive_a_restart(host):

@@ -23,6 +23,7 @@ from msgspec import Struct
 from gossip import PeerName
 from weavemesh.base.host_port import RELAY_PORTS
 from weavemesh.linux import claims
+from weavemesh.linux.host_kernel import HostKernel
 from weavemesh.linux.nftables import kernel_features, ruleset
 from weavemesh.linux.nftables import rules as nft
 from weavemesh.linux.nftables.ruleset import NftablesError
@@ -61,7 +62,7 @@ class KernelRelay:
     """Declares the nftables table through which the kernel relays packets between other peers. Run its `guard`."""
 
     def __init__(self) -> None:
-        self.guard = NftTableGuard(claims.RELAY)
+        self.guard = NftTableGuard(claims.RELAY, kernel=HostKernel())
         self._ends: dict[Direction, tuple[End, End]] = {}
         self._marks: dict[Direction, int] = {}
         self._table: nft.Table | None = None

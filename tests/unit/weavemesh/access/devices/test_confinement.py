@@ -94,7 +94,7 @@ async def test_a_device_has_its_own_name_key_addresses_and_policies(tmp_path):
 @pytest.mark.parametrize("missing", ["firewall", "mesh file", "disk", "address"])
 async def test_no_device_connects_without_its_rules_or_its_record(tmp_path, missing):
     async with running_agent(tmp_path, admin=TrustAnchor("key") if missing == "mesh file" else None) as agent:
-        agent.rejected = {"devices"} if missing == "firewall" else set()
+        agent.kernel.rejected = {"devices"} if missing == "firewall" else set()
         if missing == "disk":
             agent.fill_disk()
         elif missing == "address":
@@ -102,7 +102,7 @@ async def test_no_device_connects_without_its_rules_or_its_record(tmp_path, miss
             agent.patch.setattr(agent.host.pool, "durable", Mock(side_effect=unstored))
         with pytest.raises(UserError):
             await add(agent, "laptop")
-        assert not agent.had_devices and not await agent.ask(LIST_DEVICES)
+        assert not agent.device_interface.had_peers and not await agent.ask(LIST_DEVICES)
 
 
 async def test_a_removed_device_is_disconnected_even_on_a_full_disk(tmp_path):
@@ -130,9 +130,9 @@ async def test_connections_outlast_neither_a_missing_firewall_nor_their_device(t
             accept wmdevices laptop > wm0  host reply
             accept wmdevices laptop > wmv1 pod  established
         """)
-        agent.patch.setattr("weavemesh.linux.netlink.conntrack.delete", delete := Mock())
+        agent.kernel.connections = connections
         await agent.ask(REMOVE_DEVICE, name="laptop")
-        assert all(map(delete.call_args.args[0], connections))
+        assert connections and not agent.kernel.connections
 
 
 @pytest.mark.parametrize("domain", [None, "other.internal"])
@@ -159,7 +159,7 @@ async def test_a_device_keeps_its_address_and_gets_no_settings_that_cannot_work(
         ):
             with pytest.raises(UserError):
                 await add(agent, "laptop", **wrong)
-        assert not agent.had_devices
+        assert not agent.device_interface.had_peers
         await add(agent, "laptop")
         with pytest.raises(UserError, match="device"):
             await agent.ask(RELEASE, ident=f"{DEVICE_IDENT}laptop")

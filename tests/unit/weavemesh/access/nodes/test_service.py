@@ -35,7 +35,7 @@ async def running_node(path, *, networks=NETWORKS, rejected=(), own=()):
     async with running_agent(path, node="uid/n1", node_networks=networks) as agent:
         blocks = {OTHER: (ip_network("10.32.0.128/26"),), LIAR: (ip_network("10.32.0.192/26"),)}
         agent.host.peers.set_ranges({**agent.host.peers.ranges, **blocks})
-        agent.rejected.update(rejected)
+        agent.kernel.rejected.update(rejected)
         for address in own:
             agent.kernel.add_address("eth0", address)
         agent.start(agent.services["NodeService"])
@@ -130,5 +130,5 @@ async def test_without_the_option_the_rules_and_the_stored_nodes_are_removed(tmp
         await list_nodes(agent, n2=node(OTHER, FAR))
     async with running_node(tmp_path, networks=()) as agent:
         await agent.services["NodeService"]._table.wait_applied()
-        assert agent.tables["nodes"] is None
+        assert "nodes" not in agent.tables
         assert agent.host.folder.read(state_files.NODES) is None

@@ -6,6 +6,7 @@ from unittest.mock import Mock
 import pytest
 
 from tests.unit.weavemesh.directory_host import LIAR, OTHER
+from tests.unit.weavemesh.fake_kernel import FakeKernel
 from tests.unit.weavemesh.sample_agent import returning, running_agent
 from weavemesh.access.routes.cluster import ClusterAddresses
 from weavemesh.access.routes.gateways import ATTACHMENT, Gateways
@@ -139,12 +140,13 @@ def test_a_route_change_restarts_only_flows_with_the_source_of_the_old_route(sou
     assert not _is_stale(flow, before=[], now=[], mesh=mesh)
 
 
-@pytest.mark.parametrize(("server", "is_deleted"), [("127.0.0.1", False), ("198.51.100.99", True)])
-def test_a_route_change_keeps_flows_to_the_addresses_of_this_host(monkeypatch, server, is_deleted):
-    monkeypatch.setattr("weavemesh.linux.netlink.conntrack.delete", delete := Mock())
-    _delete_stale(before=[ip_network(server)], now=[], mesh=[ip_network("10.32.0.0/12")])
-    (selects,) = delete.call_args.args
-    assert selects(Mock(server=ip_address(server).packed, source=ip_address("10.32.0.2").packed)) == is_deleted
+@pytest.mark.parametrize(("server", "is_deleted"), [("192.168.1.7", False), ("198.51.100.99", True)])
+def test_a_route_change_keeps_flows_to_the_addresses_of_this_host(server, is_deleted):
+    kernel = FakeKernel()
+    kernel.add_address("eth0", "192.168.1.7/24")
+    kernel.connections = [Mock(server=ip_address(server).packed, source=ip_address("10.32.0.2").packed)]
+    _delete_stale(kernel, before=[ip_network(server)], now=[], mesh=[ip_network("10.32.0.0/12")])
+    assert (not kernel.connections) == is_deleted
 
 
 async def test_a_name_in_the_form_of_an_id_is_a_name_unless_a_host_has_that_id(tmp_path):

@@ -97,7 +97,7 @@ async def test_a_port_that_was_cut_off_opens_only_when_all_its_rules_apply(tmp_p
         await agent.ask(APPLY, documents=[{"policies": {"db": {"for": "app=db", "out": "none"}}}])
         if is_policy_refused:
             agent.patch.setattr("weavemesh.policy.enforce.enforcer.APPLY_S", 0)
-            agent.rejected.add("policy")
+            agent.kernel.rejected.add("policy")
         await addresses.allocate(IDENT, ADDRESSES["pod"], deadline_s=60)
         addresses.publish(IDENT, "db", {"app": "db"})
         agent.host.directory.set_docker(IDENT, DockerDetails("id", bridged=("192.168.1.7/24", "fd01::7/64")))

@@ -3,6 +3,7 @@
 import asyncio
 from unittest.mock import AsyncMock, Mock
 
+from tests.unit.weavemesh.fake_kernel import FakeKernel
 from weavemesh.containers.docker import daemon, driver
 from weavemesh.containers.docker.service import DockerService
 
@@ -16,7 +17,14 @@ async def test_the_start_waits_until_dockerd_has_answered_about_the_network(tmp_
         await answer.wait()
 
     service = DockerService(
-        Mock(), directory=Mock(), enforcer=Mock(), routes=Mock(), service_names=Mock(), run_dir=tmp_path, perform=None
+        Mock(),
+        directory=Mock(),
+        enforcer=Mock(),
+        routes=Mock(),
+        service_names=Mock(),
+        run_dir=tmp_path,
+        perform=None,
+        kernel=FakeKernel(),
     )
     await service.serving()  # without dockerd, it does not wait
     network = service._network = driver.DockerNetwork(Mock(), Mock(), run_dir=tmp_path)

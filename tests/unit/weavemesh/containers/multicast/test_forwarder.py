@@ -2,12 +2,13 @@
 
 import asyncio
 import errno
-from contextlib import asynccontextmanager, nullcontext
+from contextlib import asynccontextmanager
 from ipaddress import IPv4Address
 from unittest.mock import Mock
 
 import pytest
 
+from tests.unit.weavemesh.fake_kernel import FakeKernel
 from weavemesh.containers.multicast import forwarder, plan
 from weavemesh.containers.multicast.all_members import HostMembers
 from weavemesh.containers.multicast.forwarder import Forwarder
@@ -37,7 +38,6 @@ class Host:
         patch.setattr(plan.Planner, "tables", lambda *_: tables)
         patch.setattr(NftTableGuard, "_apply", lambda guard, table: self._apply(guard._name, table))
         patch.setattr(NftTableGuard, "_keep_absent", lambda _: asyncio.sleep(0))
-        patch.setattr("weavemesh.linux.nftables.ruleset.watch", lambda *_: nullcontext())
 
     async def _apply(self, name, table):
         await asyncio.sleep(0)
@@ -48,7 +48,7 @@ class Host:
 
     @asynccontextmanager
     async def running(self):
-        host = Mock()
+        host = Mock(kernel=FakeKernel())
         host.identity.name = "own"
         self.forwarder = Forwarder(
             host,

@@ -5,6 +5,7 @@ from unittest.mock import AsyncMock, Mock
 
 import pytest
 
+from tests.unit.weavemesh.fake_kernel import FakeKernel
 from weavemesh.containers.pods import wiring
 from weavemesh.containers.pods.model import AttachmentSpec, PodAddress, host_ifname
 from weavemesh.policy.enforce.enforcer import NotEnforced
@@ -16,7 +17,7 @@ SPEC = AttachmentSpec("net/pod/eth0", netns_fd=-1, ifname="eth0", mtu=1420)
 async def test_the_interface_is_removed_if_a_last_step_fails(monkeypatch, way):
     monkeypatch.setattr(wiring, way, Mock())
     monkeypatch.setattr(wiring, "detach", detach := Mock())
-    pods = wiring.PodWiring()
+    pods = wiring.PodWiring(FakeKernel())
     pods.last_steps += [AsyncMock(), AsyncMock(side_effect=NotEnforced("the kernel refuses", remedy="try again"))]
     with pytest.raises(NotEnforced):
         await getattr(pods, way)(SPEC, PodAddress(IPv4Address("10.32.0.2"), None))

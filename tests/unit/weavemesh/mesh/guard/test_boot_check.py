@@ -14,11 +14,10 @@ async def test_a_compiler_is_advised_if_the_unit_cannot_be_installed_without_one
     if has_loader:
         loader.touch()
     monkeypatch.setattr(loader_file, "PATHS", (loader,))
-    monkeypatch.setattr(boot_check, "has_table", lambda: False)
     monkeypatch.setattr(boot_check.shutil, "which", str)
     monkeypatch.setattr(boot_check.systemd, "service_of", lambda _: "weavemesh.service")
     monkeypatch.setattr(boot_check.systemd.Unit, "named", lambda _: None)
-    check = boot_check.BootCheck(tmp_path, follows_boot=True)
+    check = boot_check.BootCheck(tmp_path, follows_boot=True, has_table=False)
     (problem,), (note,) = await check.problems(), check.notes
     assert ["install gcc" in advice for advice in (problem.remedy, note)] == 2 * [not has_loader]
     assert ("unmask" in problem.remedy) == has_loader

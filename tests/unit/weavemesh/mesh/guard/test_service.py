@@ -18,6 +18,7 @@ from weavemesh.base.state_directory import StateDirectory
 from weavemesh.config.agent_config import check
 from weavemesh.config.options import Options
 from weavemesh.linux import claims
+from weavemesh.linux.host_kernel import HostKernel
 from weavemesh.linux.nftables import ruleset
 from weavemesh.mesh.guard import boot, boot_file, boot_record, saved
 from weavemesh.mesh.guard.boot_record import Word
@@ -46,7 +47,7 @@ class Host:
         self.run_dir.mkdir(mode=0o700, exist_ok=True)
         config = check(Options(), state_dir=self.state_dir, run_dir=self.run_dir, environment={})
         with StateDirectory.open(self.state_dir) as folder:
-            guard = Guard(config, peer=peer)
+            guard = Guard(config, peer=peer, kernel=HostKernel())
             await guard.enter_epoch(folder.coming_epoch(0))
             folder.next_epoch(0)
         return guard

@@ -82,7 +82,7 @@ async def test_a_full_disk_lets_a_mirror_end_but_not_begin(tmp_path):
         await start(agent)
         agent.fill_disk()
         await agent.ask(STOP, pod="pod")
-        assert agent.tables["mirror"] is None
+        assert "mirror" not in agent.tables
         with pytest.raises(UserError):
             await start(agent)
         assert await copies(agent) == 0

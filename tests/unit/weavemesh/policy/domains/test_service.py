@@ -1,7 +1,7 @@
 """Only the responses of the resolvers that a pod was given can open addresses for it."""
 
 from ipaddress import ip_address
-from unittest.mock import Mock
+from unittest.mock import AsyncMock, Mock
 
 from tests.unit.weavemesh.sample_agent import ADDRESSES, running_agent
 from weavemesh.containers.pods.model import GATEWAY_IPV4
@@ -17,7 +17,7 @@ async def test_a_former_resolver_is_trusted_only_while_a_pod_that_has_it_runs(tm
     monkeypatch.setattr("weavemesh.linux.resolv_conf.host_resolvers", lambda: frozenset(of_host))
     async with running_agent(tmp_path) as agent:
         domains = agent.services["DomainService"]
-        agent.patch.setattr(domains, "_follower", follower := Mock())
+        agent.patch.setattr(domains, "_follower", follower := Mock(wait_applied=AsyncMock()))
         await domains.open()
         await domains.ready()
         agent.services["PolicySources"].apply([PAYMENT])

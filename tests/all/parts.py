@@ -10,6 +10,7 @@ PART_MINUTES_MAX = 90
 
 EVERYTHING = "."
 SHARED_TEST_CODE = ("tests/conftest.py", "tests/toolkit")
+_NOT_THE_PRODUCT = ("docs/", "tests/", ".ci/", ".github/")
 
 
 @dataclass(frozen=True)
@@ -22,7 +23,7 @@ class Part:
 
     def depends_on(self, name):
         """A page that is only copied into a package does not count. The part platforms-release covers that."""
-        if EVERYTHING in self.paths or not (name.startswith(("docs/", "tests/")) or name.endswith(".md")):
+        if EVERYTHING in self.paths or not (name.startswith(_NOT_THE_PRODUCT) or name.endswith(".md")):
             return True
         if name.endswith(".md") and not name.startswith("docs/"):
             return name in self.paths

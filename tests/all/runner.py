@@ -106,8 +106,8 @@ def _execute(project, command, log, variables, *, limit_s):
     # SIGINT lets pytest clean up. `timeout` sends it to the whole process group.
     limited = ["timeout", "--signal=INT", "--kill-after=60", str(limit_s), "sh", "-c", command]
     environment = {name: value for name, value in os.environ.items() if not _SELECTING.fullmatch(name)}
-    # Colours would hide the summaries.
-    environment |= variables | {"PY_COLORS": "0"}
+    # Colours would hide the summaries. The durations show where a part spends its minutes.
+    environment |= variables | {"PY_COLORS": "0", "PYTEST_ADDOPTS": "--durations=0 --durations-min=10"}
     began = time.monotonic()
     with log.open("w") as output:
         process = subprocess.Popen(

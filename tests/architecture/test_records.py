@@ -98,7 +98,8 @@ def test_a_part_whose_source_changes_while_it_runs_has_not_passed(project):
 def test_the_callers_variables_select_no_tests(project, monkeypatch):
     for name in ("HOSTS", "WM_TEST_SOURCE", "PYTEST_ADDOPTS"):
         monkeypatch.setenv(name, "some")
-    assert run(project, {"plain": Part('test -z "$HOSTS$WM_TEST_SOURCE$PYTEST_ADDOPTS"', ())}, limit_s=200)
+    command = '! echo "$HOSTS $WM_TEST_SOURCE $PYTEST_ADDOPTS" | grep some'
+    assert run(project, {"plain": Part(command, ())}, limit_s=200)
 
 
 def test_a_failed_part_keeps_its_seed_and_counts_retries(project, capsys):

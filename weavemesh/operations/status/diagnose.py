@@ -529,7 +529,7 @@ def _target_problems(state: Snapshot, *, skipped: Collection[str]) -> Iterator[F
             )
             sentence = f"no connection to {target.address}: {cause.sentence}"
             problem = replace(cause, subject=target.address, sentence=sentence, remedy=remedy)
-            if target.state == "retrying":
+            if target.state == "retrying" or target.problem:
                 yield problem
             else:
                 yield lasting(problem, code=codes.TARGET_UNREACHABLE, duration_s=state.agent.uptime_s)

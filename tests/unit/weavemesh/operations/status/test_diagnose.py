@@ -184,6 +184,11 @@ def test_connecting_target_is_a_problem_only_after_some_time():
     assert codes_of(router=with_target(), agent=replace(sample.agent_status(), uptime_s=1.0)) == ["target-unreachable"]
 
 
+def test_a_target_that_has_failed_stays_a_problem_during_the_next_attempt():
+    just_started = replace(sample.agent_status(), uptime_s=1.0)
+    assert codes_of(router=with_target(state="connecting"), agent=just_started) == ["target-unreachable"]
+
+
 def test_host_that_waits_for_a_ring_has_only_that_problem():
     host = IpamPending(ident=HOST_IDENT, reason="", waiting_s=1.0, problem=NO_RING("nobody has one", remedy=""))
     ring = replace(sample.ipam(), ready=False, status="waiting", pending=(host,), entries=())

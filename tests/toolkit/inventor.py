@@ -38,6 +38,7 @@ from ipam_crdt.block import Block
 from ipam_crdt.ring import Ownership, OwnershipMap
 from ipam_crdt.wire import Request, Statement, decode_statement, encode_message, encode_statement
 from tests.toolkit.lab import BIN, PROJECT, Machine, running
+from weavemesh import __version__
 from weavemesh.credentials.certificates import LeafIssuer, MembershipAuthority
 from weavemesh.credentials.cluster_secret import DEFAULT_FILE, ClusterSecret
 from weavemesh.credentials.identity import Identity
@@ -252,7 +253,7 @@ class Inventor:
         endpoints = tuple(f"198.51.100.{number + 1}:{port if padding else PORT}" for number in range(3 * ENDPOINTS_MAX))
         return Summary(
             nickname=host.identity.nickname,
-            version="0.1.0",
+            version=__version__,
             wireguard_proof=host.identity.wireguard_proof,
             port=PORT,
             advertised=endpoints[1::3] * padding,

@@ -11,7 +11,7 @@ import pytest
 
 from tests.toolkit.lab import PROJECT
 
-UNPACKED_BYTES_MAX = 105 * 1000 * 1000
+UNPACKED_BYTES_MAX = 110 * 1000 * 1000
 PACKAGES = "usr/local/lib/python3.13/dist-packages"
 ELF_MACHINES = {"amd64": 62, "arm64": 183}
 

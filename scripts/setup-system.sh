@@ -7,11 +7,11 @@ services="dockerd:docker ufw:ufw prometheus:prometheus"
 packages="dockerd:docker.io ufw:ufw prometheus:prometheus dbus-daemon:dbus dnsmasq:dnsmasq-base systemctl:systemd
     dropbear:dropbear-bin ssh:openssh-client /usr/lib/sftp-server:openssh-sftp-server jq:jq git:git gpg:gnupg
     chromium:chromium chromedriver:chromium-driver resolvconf:openresolv zbarimg:zbar-tools
-    bc:bc bison:bison flex:flex xz:xz-utils"
+    bc:bc bison:bison flex:flex xz:xz-utils mmdebstrap:mmdebstrap"
 if [ "${1:-}" = long ]; then
     services="$services firewalld:firewalld docker-registry:docker-registry tayga:tayga"
     packages="$packages firewalld:firewalld docker-registry:docker-registry docker-compose:docker-compose podman:podman
-        skopeo:skopeo mmdebstrap:mmdebstrap qemu-aarch64:qemu-user go:golang-go ffmpeg:ffmpeg ddsperf:cyclonedds-tools
+        skopeo:skopeo qemu-aarch64:qemu-user go:golang-go ffmpeg:ffmpeg ddsperf:cyclonedds-tools
         /usr/lib/python3/dist-packages/zeroconf/__init__.py:python3-zeroconf
         /usr/share/bash-completion/bash_completion:bash-completion fish:fish zsh:zsh tayga:tayga
         catatonit:catatonit node:nodejs javac:default-jdk-headless"

@@ -183,6 +183,7 @@ def test_replayed_allocation_requests_are_ignored(lab, trio):
     assert not forwards()
 
 
+@pytest.mark.long
 def test_a_relay_forgets_a_forged_nonce_when_the_key_changes(trio):
     relay, two, three = trio
     two.ip("route", "add", "blackhole", "192.0.2.3")

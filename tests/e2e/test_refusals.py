@@ -84,6 +84,7 @@ def test_not_root(pair):
     assert leftovers(one) == []
 
 
+@pytest.mark.long
 def test_commands_with_other_directories_leave_a_running_agent_alone(pair):
     one, _ = pair
     one.weavemesh("up")

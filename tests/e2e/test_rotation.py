@@ -80,6 +80,7 @@ def test_a_secret_can_be_changed_by_commands(pair):
     assert mine.answers(str(theirs.ipv4))
 
 
+@pytest.mark.long
 def test_agents_follow_a_mounted_secret_and_exclude_the_old_one(trio):
     """The two hosts get each new version at different times."""
     one, two, thief = trio

@@ -86,6 +86,7 @@ def test_pod_sandboxes_are_connected_and_removed(one, runtime):
     wait_until(lambda: not links(one), what="the links to go")
 
 
+@pytest.mark.long
 def test_a_sandbox_stopped_without_an_agent_is_cleaned_up_later(one, runtime):
     with Cri(runtime.socket, cgroup=one.cgroup) as cri:
         sandbox = cri.run_sandbox("lonely")

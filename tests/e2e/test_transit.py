@@ -48,6 +48,7 @@ def test_no_packet_of_a_neighbour_passes_from_up_to_down(lab):
     assert TABLE not in host.nft("list tables")
 
 
+@pytest.mark.long
 def test_a_sysctl_file_makes_the_host_a_router_for_its_address_family(lab):
     host, neighbour = two_lans(lab)
     host.weavemesh("up")
@@ -115,6 +116,7 @@ def test_only_the_interfaces_that_forwarded_before_still_do(lab):
     assert not third.answers(BEHIND[0], seconds=1)
 
 
+@pytest.mark.long
 def test_down_does_not_open_a_host_on_which_it_leaves_forwarding_on_for_a_tunnel(lab):
     host, neighbour = two_lans(lab)
     host.weavemesh("up")

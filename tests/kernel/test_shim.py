@@ -203,6 +203,7 @@ def test_the_wait_for_an_agent_that_hangs_has_a_deadline(host_with_agent):
         host_with_agent.run("kill", "-CONT", agent)
 
 
+@pytest.mark.long
 def test_the_agent_undoes_an_add_if_the_executable_was_killed(pair):
     one, other = pair
     other.weavemesh("up")

@@ -384,6 +384,9 @@ class Allocator:
     # Inputs from this host
 
     def _request(self, pending: PendingRequest) -> None:
+        if self._state.is_ephemeral:
+            # The lease may have ended since the last tick.
+            self._advance()
         if self._handover.is_leaving:
             self._outputs.append(events.Refused(pending.ident, LEFT))
         else:

@@ -100,6 +100,17 @@ def test_a_restart_does_not_extend_the_lease():
     assert ephemeral.core.is_expired
 
 
+@pytest.mark.parametrize("ident", ["host", "new pod"])
+def test_a_request_gets_no_address_if_the_lease_has_ended_since_the_last_tick(ident):
+    fleet = fleet_of(permanent=1, ephemeral=1)
+    [ephemeral] = fleet.ephemeral
+    fleet.split(ephemeral)
+    fleet.run(0.5 * LEASE_S)
+    later = fleet.now + LEASE_S
+    ephemeral.core.receive(ipam_crdt.Allocate(ident, later + 60), later)
+    assert not any(isinstance(output, ipam_crdt.Allocated) for output in ephemeral.core.outputs())
+
+
 def test_a_route_that_exists_only_for_a_moment_does_not_extend_the_lease():
     fleet = fleet_of(permanent=1, ephemeral=1)
     [permanent], [ephemeral] = fleet.permanent, fleet.ephemeral

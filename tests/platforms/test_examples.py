@@ -5,6 +5,8 @@ These run only in the lab, whose network leads nowhere else. The web server with
 
 import json
 import shutil
+import subprocess
+from contextlib import suppress
 from functools import partial
 
 import pytest
@@ -140,9 +142,14 @@ def reboot(host):
     """End all processes of the host, and let systemd start it again."""
     count = "systemctl", "show", "--value", "-p", "SoftRebootsCount"
     expected = f"{int(host.machine.run(*count).stdout) + 1}\n"
-    host.machine.run("systemctl", "soft-reboot", check=False)
-    # A request during the reboot may never be answered.
-    wait_until(lambda: host.machine.run("timeout", "10", *count, check=False).stdout == expected, what="the reboot")
+
+    def ask(*command):
+        # The reboot stops all processes. nsenter then stops too, and is not woken, because it is outside the host.
+        with suppress(subprocess.TimeoutExpired):
+            return host.machine.run(*command, check=False, timeout_s=20).stdout
+
+    ask("systemctl", "soft-reboot")
+    wait_until(lambda: ask(*count) == expected, what="the reboot")
 
 
 def agents(hosts):

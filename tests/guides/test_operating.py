@@ -76,13 +76,13 @@ def test_removing_dead_hosts(guide, hosts):
 
 @pytest.mark.long
 @follows("docs/guides/hosts.md", "Hosts that come and go")
-def test_inviting_an_ephemeral_host(guide, hosts):
+def test_inviting_an_ephemeral_host(lab, guide, hosts):
     host1, host2 = hosts["host1"], hosts["host2"]
     host1.weavemesh("up", "--init")
     guide.run()
     host2.restart_agent()
     wait_until(lambda: peer(host1, "host2")["is_ephemeral"], what="the host to say so")
-    kill_agent(host2)
+    lab.power_off(host2)
     wait_until(lambda: "host2 is silent" in host1.weavemesh("status", check=False).stdout, what="the note")
     host1.weavemesh("status")
 

@@ -192,6 +192,8 @@ class AddressPool(Service):
         that lineage. Pass an empty lineage if this host triggered the event, or None if the peer is unknown.
         """
         now = asyncio.get_running_loop().time()
+        # The host may have been suspended since the last tick, for longer than its lease.
+        self._update_clock(now)
         self.allocator.receive(event, now)
         if self._passes.request(cause, now):
             self._has_update.set()

@@ -7,12 +7,14 @@ from itertools import count
 import pytest
 
 from ipam_crdt import ClockChanged, Owner, PeersReachable, Release, StatementReceived, Yield
+from tests.simulation.ipam_fleet import LEASE_S, Fleet
+from tests.simulation.ipam_simulator import UNIX_OFFSET
 from tests.toolkit import simloop
 from tests.toolkit.waiting import DEADLINE_S
 from tests.unit.weavemesh.sample_pool import UNIVERSE, Disk, open_pool, running
 from weavemesh.base.errors import UserError
 from weavemesh.mesh.control import address_pool as pool_module
-from weavemesh.mesh.control.address_pool import AllocationRefused, NotDurable
+from weavemesh.mesh.control.address_pool import AddressPool, AllocationRefused, NotDurable
 
 OTHER = Owner("other")
 
@@ -252,6 +254,22 @@ async def test_allocator_is_told_when_the_clock_is_set(monkeypatch):
         await pool.durable()
         (event,) = received
         assert isinstance(event, ClockChanged)
+
+
+async def test_an_ephemeral_host_that_was_suspended_for_its_lease_hands_out_no_address(monkeypatch):
+    fleet = Fleet(permanent=1, ephemeral=1)
+    [ephemeral] = fleet.ephemeral
+    fleet.add(ephemeral, fleet.permanent[0])
+    fleet.run(LEASE_S)
+    loop, suspended_s = asyncio.get_running_loop(), 0
+    await asyncio.sleep(fleet.now - loop.time())
+    monkeypatch.setattr(time, "time", lambda: loop.time() + UNIX_OFFSET + suspended_s)
+    pool = AddressPool(ephemeral.core, save=Disk().save, feed=lambda _: None, ranges_changed=lambda *_: None)
+    async with running(pool):
+        await pool.allocate("before", deadline_s=1)
+        suspended_s = 2 * LEASE_S
+        with pytest.raises(AllocationRefused):
+            await pool.allocate("after", deadline_s=1)
 
 
 async def test_no_container_gets_the_address_of_the_hosts_router_even_on_request():

@@ -256,20 +256,23 @@ async def test_allocator_is_told_when_the_clock_is_set(monkeypatch):
         assert isinstance(event, ClockChanged)
 
 
+@pytest.mark.simulated_time
 async def test_an_ephemeral_host_that_was_suspended_for_its_lease_hands_out_no_address(monkeypatch):
     fleet = Fleet(permanent=1, ephemeral=1)
     [ephemeral] = fleet.ephemeral
     fleet.add(ephemeral, fleet.permanent[0])
     fleet.run(LEASE_S)
+    fleet.split(ephemeral)
+    fleet.run(LEASE_S / 4)
     loop, suspended_s = asyncio.get_running_loop(), 0
     await asyncio.sleep(fleet.now - loop.time())
     monkeypatch.setattr(time, "time", lambda: loop.time() + UNIX_OFFSET + suspended_s)
     pool = AddressPool(ephemeral.core, save=Disk().save, feed=lambda _: None, ranges_changed=lambda *_: None)
     async with running(pool):
-        await pool.allocate("before", deadline_s=1)
+        await pool.allocate("before", deadline_s=DEADLINE_S)
         suspended_s = 2 * LEASE_S
         with pytest.raises(AllocationRefused):
-            await pool.allocate("after", deadline_s=1)
+            await pool.allocate("after", deadline_s=DEADLINE_S)
 
 
 async def test_no_container_gets_the_address_of_the_hosts_router_even_on_request():

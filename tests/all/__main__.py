@@ -5,14 +5,11 @@ A PART is the beginning of a name. Without one, all parts are meant.
 
 import os
 import sys
-from pathlib import Path
 
-from tests.all.parts import PART_MINUTES_MAX, PARTS
+from tests.all.parts import PART_MINUTES_MAX, PARTS, PROJECT
 from tests.all.records import RECORDS
 from tests.all.runner import report, run
 from tests.toolkit.cache import git
-
-PROJECT = Path(__file__).resolve().parents[2]
 
 
 def main(verb="", *prefixes):

@@ -3,7 +3,15 @@
 tests/architecture/test_parts.py fails if a part imports or names a file that it does not list.
 """
 
+import os
+import re
+import subprocess
 from dataclasses import dataclass
+from fnmatch import fnmatch
+from functools import cached_property
+from pathlib import Path
+
+PROJECT = Path(__file__).resolve().parents[2]
 
 PART_MINUTES_MAX = 90
 """A part that takes longer has hung, or needs more shards."""
@@ -11,6 +19,10 @@ PART_MINUTES_MAX = 90
 EVERYTHING = "."
 SHARED_TEST_CODE = ("tests/conftest.py", "tests/toolkit")
 _NOT_THE_PRODUCT = ("docs/", "tests/", ".ci/", ".github/")
+_SELECTING = re.compile(
+    r"WM_TEST_\w+|WEAVEMESH_(SEED|TEST_IMAGES|VM_KERNEL)|MAKEFLAGS|PYTEST_ADDOPTS|"
+    r"CASES|HOSTS|KERNEL|ONLY|PLATFORMS|SPLIT|STEPS|WITHOUT"
+)
 
 
 @dataclass(frozen=True)
@@ -27,7 +39,25 @@ class Part:
             return True
         if name.endswith(".md") and not name.startswith("docs/"):
             return name in self.paths
+        if fnmatch(name, "tests/*/test_*.py") and self.command.startswith("make "):
+            # No module imports a file of tests, so it matters only to the parts that run it.
+            return any(fnmatch(name, word) or name.startswith(f"{word}/") for word in self._words)
         return f"{name}/".startswith(tuple(f"{path}/" for path in (*self.paths, *SHARED_TEST_CODE)))
+
+    @cached_property
+    def dry_run(self):
+        """The commands that make would run."""
+        command = ["sh", "-ec", f"{self.command} --dry-run"]
+        return subprocess.check_output(command, cwd=PROJECT, env=without_selection(), text=True)
+
+    @cached_property
+    def _words(self):
+        return {*re.findall(r"tests/[\w.*/-]+", self.dry_run), *(path for path in self.paths if path.endswith(".py"))}
+
+
+def without_selection():
+    """Return the environment without the variables with which a part would run other tests or another product."""
+    return {name: value for name, value in os.environ.items() if not _SELECTING.fullmatch(name)}
 
 
 def _part(arguments, *paths):

@@ -11,6 +11,7 @@ from collections import Counter
 from tabulate import tabulate
 
 from tests.all import records
+from tests.all.parts import without_selection
 
 ATTEMPTS = "build/test-all"
 """Has the logs, and the last attempt at each part in this checkout."""
@@ -19,11 +20,6 @@ _COUNTS = ("passed", "failed", "skipped", "retries")
 _SUMMARY = re.compile(r"^(?:\d+ \w+,? )+in [\d.]+s", re.MULTILINE)
 _TIMED_OUT = 124
 _UNCOMMITTED = "passed, uncommitted"
-_SELECTING = re.compile(
-    r"WM_TEST_\w+|WEAVEMESH_(SEED|TEST_IMAGES|VM_KERNEL)|MAKEFLAGS|PYTEST_ADDOPTS|"
-    r"CASES|HOSTS|KERNEL|ONLY|PLATFORMS|SPLIT|STEPS|WITHOUT"
-)
-"""With one of these variables, a part would pass with other tests or another product."""
 
 
 def run(project, parts, *, limit_s):
@@ -105,9 +101,10 @@ def _attempt(project, name, part, *, limit_s):
 def _execute(project, command, log, variables, *, limit_s):
     # SIGINT lets pytest clean up. `timeout` sends it to the whole process group.
     limited = ["timeout", "--signal=INT", "--kill-after=60", str(limit_s), "sh", "-c", command]
-    environment = {name: value for name, value in os.environ.items() if not _SELECTING.fullmatch(name)}
     # Colours would hide the summaries. The durations show where a part spends its minutes.
-    environment |= variables | {"PY_COLORS": "0", "PYTEST_ADDOPTS": "--durations=0 --durations-min=10"}
+    environment = (
+        without_selection() | variables | {"PY_COLORS": "0", "PYTEST_ADDOPTS": "--durations=0 --durations-min=10"}
+    )
     began = time.monotonic()
     with log.open("w") as output:
         process = subprocess.Popen(

@@ -3,7 +3,6 @@
 import ast
 import fnmatch
 import re
-import subprocess
 from functools import cache
 from pathlib import Path
 
@@ -72,9 +71,7 @@ def used_by(name):
 
 
 def unlisted(part):
-    script = f"unset MAKEFLAGS; {part.command} --dry-run"
-    printed = subprocess.check_output(["sh", "-ec", script], cwd=PROJECT, text=True)
-    named = files_in(printed)
+    named = files_in(part.dry_run)
     directories = tuple(name for name in named if name.endswith("/"))
     named |= {name for name in fnmatch.filter(files(), "*/test_*.py") if name.startswith(directories)}
     users, pending = dict.fromkeys(named, "the Makefile"), list(named)
@@ -93,6 +90,20 @@ def test_a_part_lists_all_that_its_tests_import_or_name(name):
 
 def test_each_listed_path_exists():
     assert not {path for part in PARTS.values() for path in part.paths if not (PROJECT / path).exists()}
+
+
+@pytest.mark.parametrize(
+    ("name", "kinds"),
+    [
+        ("tests/e2e/test_ephemeral_fleet.py", ["fleet", "kernel", "kernel-guests", "wireguard-go"]),
+        ("tests/e2e/test_nat.py", ["kernel", "kernel-guests", "nat", "system", "wireguard-go"]),
+        ("tests/hosts/test_new.py", ["hosts"]),
+        ("tests/unit/test_new.py", []),
+    ],
+)
+def test_a_file_of_tests_outdates_only_the_parts_and_shards_that_run_it(name, kinds):
+    outdated = [key for key, part in PARTS.items() if EVERYTHING not in part.paths and part.depends_on(name)]
+    assert sorted(re.sub(r"-\d$", "", key) for key in outdated) == kinds
 
 
 def test_an_omitted_page_or_module_is_found():

@@ -1,6 +1,7 @@
 """Each path gets its own MTU on its routes: no packets are lost, jumbo frames are used, and restarts keep it."""
 
 import subprocess
+import time
 
 import pytest
 
@@ -8,6 +9,7 @@ from tests.toolkit.agent import addresses_of, bring_up, kill_agent, mtu_of, path
 from tests.toolkit.lab import running, wait_until
 from tests.toolkit.nat import NatLab
 from tests.toolkit.transfer import Transfer
+from weavemesh.mesh.connectivity.service import POLL_INTERVAL_IDLE_S
 
 pytestmark = pytest.mark.timeout(600)
 
@@ -103,6 +105,8 @@ def test_a_transfer_continues_on_a_path_that_passes_fragments(nats):
     """Only the kernel's WireGuard lets routers fragment its packets."""
     one, other = pair(nats)
     a, b = one.add_pod("a"), other.add_pod("b")
+    # An agent notices traffic on a new tunnel only after it has read that tunnel's counters once.
+    time.sleep(POLL_INTERVAL_IDLE_S)
     for machine in (one, other):
         nats.internet.set_mtu(machine, NARROW)
     with Transfer(a, b, str(b.ipv4), total_bytes=5_000_000) as transfer:

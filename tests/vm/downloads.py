@@ -1,6 +1,6 @@
 """Downloads the programs that tests would fetch on first use, because guests have no network."""
 
-from tests.toolkit import resolved, wireguard_go
+from tests.toolkit import podman, resolved, wireguard_go
 from tests.toolkit.compose import compose_program
 from tests.toolkit.conda import conda_program
 from tests.toolkit.current_docker import current_programs
@@ -15,5 +15,6 @@ if __name__ == "__main__":
     nft_of("trixie")
     nft_of("sid")
     current_programs()
+    podman.installed()
     for version in wireguard_go.SUITES:
         wireguard_go.environment_for(version)

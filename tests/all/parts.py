@@ -127,5 +127,8 @@ PARTS = {
     "kubernetes-upgrade": _part("test-kubernetes-upgrade", _KUBERNETES),
     "kubernetes-suite": _part("test-kubernetes-suite", _KUBERNETES),
     "kubernetes-emulated": _part("test-kubernetes-emulated", _KUBERNETES),
-    "vagrant": _part("test-vagrant", "tests/vagrant tests/vm/conftest.py tests/platforms deploy/vagrant/README.md"),
+    "vagrant": _part(
+        "test-vagrant",
+        "tests/vagrant tests/vm/conftest.py tests/vm/__main__.py tests/platforms deploy/vagrant/README.md",
+    ),
 }

@@ -161,6 +161,10 @@ def test_a_first_start_that_would_do_lasting_harm_is_refused_before_it_changes_a
         host.ip("address", "add", "10.44.0.1/24", "dev", bridge)
     assert "overlaps the bridge lxdbr0" in host.weavemesh("up", "192.0.2.1", check=False).stderr
     assert leftovers(host) == [] and "weavemesh" not in host.nft("list tables")
+    # On Kubernetes, the pod of wireguard-go can create the device before the agent starts.
+    host.ip("tuntap", "add", "wm0", "mode", "tun")
+    assert "overlaps the bridge lxdbr0" in host.weavemesh("up", "192.0.2.1", check=False).stderr
+    assert "weavemesh" not in host.nft("list tables")
 
 
 @pytest.mark.long

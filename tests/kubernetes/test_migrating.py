@@ -85,6 +85,7 @@ def test_migrating_all_at_once_with_the_same_range(cluster, installed, administr
     (anew,) = blocks(PAGE, "Migrate all at once")
     administrator.run(APPLY_MANIFEST + CREATE_SECRET)
     wait_until(partial(_refuses, installed), what="the agent to refuse Weave Net's range")
+    assert not any(map(installed.is_ready, cluster.nodes))
     # Steps 1 and 2 have no code blocks.
     administrator.run("kubectl -n kube-system delete daemonset weave-net")
     for name in cluster.nodes:

@@ -77,7 +77,9 @@ async def _read_if_new(config: AgentConfig) -> Surroundings | None:
     with suppress(OSError):
         if state_files.RING.path(config.state_dir).exists():
             return None
-        if await in_thread(partial(tunnel_device, interface=config.interface)) is not None:
+        # On Kubernetes, the pod of wireguard-go creates the device. Only an agent gives it an alias.
+        device = await in_thread(partial(tunnel_device, interface=config.interface))
+        if device is not None and device.alias:
             return None
         gateways = await asyncio.to_thread(stored_gateways, config.state_dir)
         reader = partial(surroundings_in, ranges=config.ranges, gateways=gateways)

@@ -27,6 +27,10 @@ from ipam_crdt.types import Owner
 
 CONFIRMED_AFTER_LEASES = 0.25
 """Fraction of the lease after which a contact renews it, if that is sooner than CATCH_UP_S."""
+STALE_AFTER_LEASES = 0.25
+"""Fraction of the lease for which a suspension can go unnoticed, because successors wait for more than a lease."""
+STALE_CONTACT_S = 45.0
+"""How long peers can still seem reachable after a suspension. The link to a hung neighbour takes longest to close."""
 
 
 class OwnLease:
@@ -38,9 +42,9 @@ class OwnLease:
         self._clock = clock
         self.is_expired = False
         """True while this peer must not use its addresses."""
-        self._wall_offset = clock.wall_offset
+        self._wall_offset, self._updated_at = clock.wall_offset, clock.now
         self._connected_at: float | None = None
-        """Monotonic time since which we reach a permanent peer, or None if we reach none."""
+        """Monotonic time from which our contact with a permanent peer counts, or None if we reach none."""
         self._confirmed_at = clock.now
         """Monotonic time from which the current contact renews the lease."""
         self._ends_at: float | None = None
@@ -89,10 +93,8 @@ class OwnLease:
             has_ended = bool(self._state.space.blocks) and not self.is_connected
         else:
             has_ended = now >= self._ends_at
-        if has_ended and not self.is_expired:
+        if has_ended:
             self.is_expired = True
-            # After a suspension, the peers that seem reachable may be gone, so the contact begins anew.
-            self._connected_at = None
         elif self.is_confirmed and not self.is_expired:
             self._ends_at = now + self._state.lease_s
 
@@ -113,11 +115,19 @@ class OwnLease:
         return min(CATCH_UP_S, CONFIRMED_AFTER_LEASES * self._state.lease_s)
 
     def _count_suspension(self) -> None:
-        """Shorten the lease by a forward jump of the wall clock, because the monotonic clock stops in a suspension."""
-        jump_s = self._clock.wall_offset - self._wall_offset
-        self._wall_offset = self._clock.wall_offset
-        if self._ends_at is not None and jump_s > 0:
+        """Shorten the lease by a forward jump of the wall clock, because the monotonic clock stops in a suspension.
+
+        After a long suspension, or a long pause of this process, the peers that still seem reachable may be gone. That
+        contact therefore counts only once dead links would have closed.
+        """
+        now = self._clock.now
+        jump_s = max(0.0, self._clock.wall_offset - self._wall_offset)
+        pause_s = now - self._updated_at + jump_s
+        self._wall_offset, self._updated_at = self._clock.wall_offset, now
+        if self._ends_at is not None:
             self._ends_at -= jump_s
+        if self.is_connected and pause_s > STALE_AFTER_LEASES * self._state.lease_s:
+            self._connected_at = self._confirmed_at = now + STALE_CONTACT_S
 
 
 class Absences:

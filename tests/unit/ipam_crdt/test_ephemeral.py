@@ -5,7 +5,7 @@ from types import SimpleNamespace
 import pytest
 
 from ipam_crdt.clock import Clock
-from ipam_crdt.ephemeral import Absences, OwnLease
+from ipam_crdt.ephemeral import STALE_CONTACT_S, Absences, OwnLease
 from ipam_crdt.statements import CATCH_UP_S
 from tests.unit.ipam_crdt.peers import ANNE, BERT, CARL, DORA, LEASE_S, UNIX
 
@@ -85,15 +85,46 @@ def test_only_a_lasting_contact_with_a_permanent_peer_renews_the_lease(other, co
     assert peer.lease.is_expired != is_renewed
 
 
-def test_a_peer_that_wakes_up_after_its_lease_resumes_only_after_a_new_contact():
+def woken_peer(*, suspended_s):
+    """Return a peer that has woken up at 100 s, and still seems to reach ANNE."""
     peer = Peer(CARL, written_at=UNIX)
-    peer.reach(ANNE, at=0)
-    peer.clock.set_wall(UNIX + 2 * LEASE_S)
-    for at in (100, 101, 100 + CATCH_UP_S):
+    for at in (0, 100):
+        peer.reach(ANNE, at=at)
+    peer.clock.set_wall(UNIX + suspended_s)
+    peer.reach(ANNE, at=100)
+    return peer
+
+
+def test_a_peer_that_wakes_up_after_its_lease_resumes_only_when_stale_links_would_have_closed():
+    peer = woken_peer(suspended_s=2 * LEASE_S)
+    for at in (101, 101 + CATCH_UP_S, 99 + STALE_CONTACT_S + CATCH_UP_S):
         peer.reach(ANNE, at=at)
         assert peer.lease.is_expired
-    peer.reach(ANNE, at=101 + CATCH_UP_S)
+    peer.reach(ANNE, at=100 + STALE_CONTACT_S + CATCH_UP_S)
     assert not peer.lease.is_expired
+
+
+def test_a_pause_in_which_the_monotonic_clock_runs_counts_like_a_suspension():
+    peer = woken_peer(suspended_s=0)
+    for after_s in (0, STALE_CONTACT_S):
+        peer.reach(ANNE, at=2 * LEASE_S + after_s)
+        assert peer.lease.is_expired
+
+
+def test_a_new_contact_after_a_suspension_needs_only_the_usual_time():
+    peer = woken_peer(suspended_s=2 * LEASE_S)
+    peer.reach(at=101)
+    for at in (102, 102 + CATCH_UP_S):
+        peer.reach(ANNE, at=at)
+    assert not peer.lease.is_expired
+
+
+@pytest.mark.parametrize(("contact_s", "is_renewed"), [(STALE_CONTACT_S - 1, False), (STALE_CONTACT_S, True)])
+def test_a_stale_contact_does_not_renew_the_lease_after_a_shorter_suspension(contact_s, is_renewed):
+    peer = woken_peer(suspended_s=LEASE_S - 200)
+    peer.reach(ANNE, at=100 + contact_s)
+    peer.reach(at=300)
+    assert peer.lease.is_expired != is_renewed
 
 
 def test_a_successor_waits_a_lease_after_it_has_lost_the_peer():

@@ -6,7 +6,10 @@ from itertools import count
 
 import pytest
 
+from gossip.adaptive_timeout import EXTRA_S_MAX
+from gossip.failure_detector import SILENCE_SLOW_S
 from ipam_crdt import ClockChanged, Owner, PeersReachable, Release, StatementReceived, Yield
+from ipam_crdt.ephemeral import STALE_CONTACT_S
 from tests.simulation.ipam_fleet import LEASE_S, Fleet
 from tests.simulation.ipam_simulator import UNIX_OFFSET
 from tests.toolkit import simloop
@@ -273,6 +276,10 @@ async def test_an_ephemeral_host_that_was_suspended_for_its_lease_hands_out_no_a
         suspended_s = 2 * LEASE_S
         with pytest.raises(AllocationRefused):
             await pool.allocate("after", deadline_s=DEADLINE_S)
+
+
+def test_a_woken_host_distrusts_its_links_for_longer_than_one_to_a_hung_agent_lasts():
+    assert STALE_CONTACT_S > SILENCE_SLOW_S + EXTRA_S_MAX
 
 
 async def test_no_container_gets_the_address_of_the_hosts_router_even_on_request():

@@ -437,7 +437,8 @@ class IpamSimulator(Simulator[IpamHost]):
                 reclaimed = other.owned & seen.get(host.name, 0)
                 if not other.is_dead and not self.is_remembered(other):
                     self.tainted |= reclaimed
-                other.lost |= reclaimed
+                # A host that has just returned uses none of its addresses yet, but can still lose them.
+                other.lost |= reclaimed | other.seen.get(other.name, 0) & seen.get(host.name, 0)
                 other.owned ^= reclaimed
             stolen = theirs & other.owned & ~self.tainted if not self.is_misjudged(other, host) else 0
             assert not stolen, f"{host.name} takes {self._first(stolen)} of {other.name} for a liar's"

@@ -14,6 +14,8 @@ from weavemesh.mesh.connectivity.candidate import PathKind
 
 QUIET_S = 120.0
 """Three of the longest intervals between searches, and the time after which an idle stream closes."""
+CLOSING_S = 15.0
+"""A little more than the time after which an idle stream closes."""
 
 
 def mesh(kinds, *, blocked=(), seconds=10.0, prepare=lambda _: None, **options):
@@ -220,6 +222,10 @@ def disturb(sim, rng):
                 sim.update_peers(each)
 
 
+def idle_streams(sim):
+    return {pair for pair in sim.streams if tuple(pair) not in needed(sim)}
+
+
 def run_chaos(seed):
     rng = random.Random(seed)
     kinds = ["none", *(rng.choice(["none", *KINDS]) for _ in range(rng.randint(1, 5)))]
@@ -251,8 +257,10 @@ def run_chaos(seed):
                 assert found is not None and found <= kind, f"{one.name} and {other.name} use {found!r}, not {kind!r}"
                 assert sim.packets_pass(one, other) and sim.packets_pass(other, one), f"{one.name} and {other.name}"
         if None not in best.values():
-            idle = [pair for pair in sim.streams if tuple(pair) not in needed(sim)]
-            assert not idle, f"idle streams: {idle}"
+            # The last path may have left its stream only a moment ago.
+            idle = idle_streams(sim)
+            sim.run(CLOSING_S if idle else 0)
+            assert not idle & idle_streams(sim), f"idle streams: {idle}"
 
 
 @pytest.mark.slow

@@ -104,6 +104,11 @@ def samples() -> dict[str, bytes]:
         policies={"db": {"policies": {"db": {"for": "app=db", "in": "none"}}}}, names={"sql.example.com": ("db",)},
         routes={"172.20.0.0/24": (Gateway("bob", bob.name),)}, resolvers={"office.lan": ("172.20.0.53",)},
     )  # fmt: skip
+    with_hosts = Content(
+        policies={"db": {"policies": {"db": {"for": "app=db", "in": [{"from": "host:bob"}]}}, "hosts": {"bob": bob.name}}},
+        wildcard_names={"*.apps.example.com": ("db",)},
+    )  # fmt: skip
+    deletion = cni.encode_request({"CNI_COMMAND": "DEL"}, b"{}", has_netns=False)
     grant = Grant(
         secret="text", ipalloc_range=None, ipalloc_range6=None, ipalloc_default_subnet=None, admin=admin.public
     )
@@ -121,6 +126,9 @@ def samples() -> dict[str, bytes]:
     )
     return {
         **{f"frame {type(one).__name__}": wire.encode(one) for one in frames},
+        "frame Hello direct": wire.encode(
+            wire.Hello(1, 1, 5, 2, (*wire.FEATURES, wire.DIRECT_FEATURE, wire.LONG_HEARTBEAT_FEATURE))
+        ),
         "record": msgspec.msgpack.encode(sealed),
         "document": msgspec.msgpack.encode(written),
         "summary": summary.encode(),
@@ -130,6 +138,9 @@ def samples() -> dict[str, bytes]:
         "groups": directory.encode(entries, directory.pack_rest(b"", attachments))[0],
         "services": directory.encode(entries, services=services)[0],
         "revision": Revision.sign(admin, mesh_file, number=2, ring_id="72", parent=Revision.first(admin)).encode(),
+        "revision with hosts and wildcards": Revision.sign(
+            admin, with_hosts, number=2, ring_id="72", parent=Revision.first(admin)
+        ).encode(),
         "grant": INVITATION.seal(msgspec.msgpack.encode(grant)),
         "neighbour ping": msgspec.msgpack.encode(failure_detector.IndirectPing(bob.name, 4)),
         "neighbour ack": msgspec.msgpack.encode(failure_detector.IndirectAck(bob.name, 4)),
@@ -154,7 +165,9 @@ def samples() -> dict[str, bytes]:
         "link goodbye": framing.encode_message(framing.Goodbye("it stops"))[4:],
         "pod request": check.encode(check.PodRequest(nonce=7)),
         "pod reply": check.encode(reply),
-        "cni": cni.encode_request({"CNI_COMMAND": "DEL"}, b"{}", has_netns=False),
+        "cni": deletion,
+        # Only the executable sets this flag.
+        "cni netavark": deletion[:7] + bytes([cni._IS_NETAVARK]) + deletion[8:],
         **{
             f"{kind} {operation}": example(type_)
             for operation, (_, *types) in requests().items()

@@ -17,9 +17,10 @@ from tests.toolkit.office import NETWORK, PRINTER, office_behind
 from tests.toolkit.proxy import PORT, start_proxy
 
 DIRECTORIES = {"etc": "/etc/weavemesh", "state": state.STATE, "admin": "/var/lib/weavemesh-admin"}
-MESH_FILE = f"""{DATABASE}routes: {{{NETWORK}: [hub]}}
+MESH_FILE = f"""{DATABASE}  backup: {{for: app=backup, in: [{{from: "host:hub"}}, {{from: "host:*", ports: tcp/22}}]}}
+routes: {{{NETWORK}: [hub]}}
 resolvers: {{office.lan: [{PRINTER}]}}
-names: {{printer.example.com: {PRINTER}, sql.example.com: db}}
+names: {{printer.example.com: {PRINTER}, sql.example.com: db, "*.apps.example.com": db}}
 """
 COMPOSE_FILE = """\
 services:

@@ -15,10 +15,12 @@ from ipam_crdt.snapshot import read_snapshot
 from tests.released.messages import plain
 from tests.toolkit import changing_dns as dns
 from tests.toolkit import multicast
-from tests.toolkit.agent import SECRET_FILE, file_of, wait_until_well
+from tests.toolkit.agent import SECRET_FILE, file_of, resolve, wait_until_well
 from tests.toolkit.containerd import prepare_plugins
+from tests.toolkit.docker import dockerd
 from tests.toolkit.lab import Lab, Machine, Pod, wait_until
 from tests.toolkit.libcni import Libcni
+from tests.toolkit.podman import podman_on
 from weavemesh.access.admin import saved as saved_revision
 from weavemesh.access.admin.trust import TrustFiles
 from weavemesh.access.devices import saved as saved_devices
@@ -194,11 +196,12 @@ def record(folder: Path) -> None:
         cache.save(file_of(one, STATE))
         for machine in (one, other, _host_with_bridge(lab)):
             shutil.copytree(file_of(machine, STATE), folder / machine.name, ignore=NOT_RECORDED)
+        _record_engines(lab, folder / "engines")
         (folder / "secret").write_text(secret)
         (folder / "boot-id").write_bytes(BOOT_ID.read_bytes())
     write_json(folder / "seen.json", seen)
     write_json(folder / "pod-links.json", links)
-    write_json(folder / "stored.json", {name: read(folder / name) for name in (*NAMES, "bridged")})
+    write_json(folder / "stored.json", {name: read(folder / name) for name in (*NAMES, "bridged", "engines")})
     with Lab() as lab:
         write_json(folder.parent / "outputs.json", outputs(start(lab, folder)[0]))
 
@@ -216,6 +219,20 @@ def _host_with_bridge(lab: Lab) -> Machine:
     wait_until(lambda: any(pod.veth for pod in delegated._load(file_of(host, STATE)).pods.values()), what="the veth")
     host.weavemesh("stop")
     return host
+
+
+def _record_engines(lab: Lab, folder: Path) -> None:
+    """Record a host of another mesh with one container of Docker and one of Podman. Its files are only read."""
+    host = lab.machine("engines")
+    with podman_on(host) as podman, dockerd(host) as docker:
+        host.weavemesh("up", "--init")
+        docker.wait_for_network()
+        docker.start("web", "--label=app=web", "--network-alias=www", "--publish=8080:80")
+        podman.start("db", "--label=app=db", "--network-alias=sql")
+        wait_until(lambda: resolve(host, "www") and resolve(host, "sql"), what="the aliases")
+        host.weavemesh("stop")
+        shutil.copytree(file_of(host, STATE), folder, ignore=NOT_RECORDED)
+        host.weavemesh("up")  # Without the agent, Docker waits long to remove its container.
 
 
 def write_json(path: Path, value: object) -> None:

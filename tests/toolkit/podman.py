@@ -31,6 +31,8 @@ helper_binaries_dir = ["{root}/lib/podman", "{root}/libexec/podman"]
 conmon_path = ["{root}/bin/conmon"]
 """
 _STORAGE = '[storage]\ndriver = "vfs"\ngraphroot = "/run/wm-podman/root"\nrunroot = "/run/wm-podman/run"\n'
+_IMAGE_POLICY = '{"default": [{"type": "insecureAcceptAnything"}]}'
+"""Podman's usual default. Its package from conda-forge does not install the file in /etc."""
 _COMMAND = """#!/bin/sh
 export CONTAINERS_CONF=/etc/containers/containers.conf CONTAINERS_STORAGE_CONF=/etc/containers/storage.conf
 PODMAN_IGNORE_CGROUPSV1_WARNING=1 exec {root}/bin/podman "$@"
@@ -80,6 +82,7 @@ def install(machine: Machine) -> Podman:
     root = installed()
     machine.write_file("/etc/containers/containers.conf", _CONFIGURATION.format(root=root), mode=0o644)
     machine.write_file("/etc/containers/storage.conf", _STORAGE, mode=0o644)
+    machine.write_file("/etc/containers/policy.json", _IMAGE_POLICY, mode=0o644)
     machine.write_file("/usr/local/bin/podman", _COMMAND.format(root=root), mode=0o755)
     file_of(machine, "/run/image.tar").write_bytes(build_image())
     (podman := Podman(machine))("load", "--input=/run/image.tar")

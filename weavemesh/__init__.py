@@ -4,7 +4,7 @@ The packages `gossip` and `ipam_crdt` decide who is in the mesh and who owns whi
 package feeds them messages and events, and carries out the actions that they request.
 """
 
-NEXT_RELEASE = "0.7.0"
+NEXT_RELEASE = "0.8.0"
 """Version of the upcoming release. The manifests and the Helm chart in deploy/kubernetes must use the same version."""
 
 try:

@@ -41,7 +41,7 @@ spec:
       # The pod is ready when everything is removed from the node.
       initContainers:
         - name: uninstall
-          image: ghcr.io/weavemesh/weavemesh:0.7.0
+          image: ghcr.io/weavemesh/weavemesh:0.8.0
           imagePullPolicy: IfNotPresent
           command: [weavemesh, kubernetes, uninstall]
           terminationMessagePolicy: FallbackToLogsOnError
@@ -85,7 +85,7 @@ spec:
               mountPath: /tmp
       containers:
         - name: done
-          image: ghcr.io/weavemesh/weavemesh:0.7.0
+          image: ghcr.io/weavemesh/weavemesh:0.8.0
           imagePullPolicy: IfNotPresent
           command: [weavemesh, kubernetes, uninstall, --stay]
           terminationMessagePolicy: FallbackToLogsOnError

@@ -172,7 +172,7 @@ spec:
       terminationGracePeriodSeconds: 10
       containers:
         - name: agent
-          image: ghcr.io/weavemesh/weavemesh:0.7.0
+          image: ghcr.io/weavemesh/weavemesh:0.8.0
           imagePullPolicy: IfNotPresent
           command: [weavemesh, kubernetes, agent]
           # `kubectl describe pod` then shows why it has failed. On some clusters, `kubectl logs` needs this network.

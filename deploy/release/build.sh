@@ -1,5 +1,5 @@
 #!/bin/sh
-# Makes dist/release, the folder of a release: [URL=…] [KEY=gpg-key] [VERSION=0.7.0] [IMAGE=registry/name] deploy/release/build.sh
+# Makes dist/release, the folder of a release: [URL=…] [KEY=gpg-key] [VERSION=0.8.0] [IMAGE=registry/name] deploy/release/build.sh
 #
 # It builds in a copy of the source, and replaces dist/release only when all steps have succeeded.
 # See docs/internals/releasing.md.

@@ -21,18 +21,13 @@ from weavemesh.base.types import PresharedKey
 from weavemesh.containers.cni import frame as cni
 from weavemesh.containers.multicast import model as multicast
 from weavemesh.credentials.identity import verify
+from weavemesh.mesh.connectivity.datagrams import check_packet
+from weavemesh.mesh.connectivity.finding import signaling
+from weavemesh.mesh.connectivity.probing import probe_service
 from weavemesh.mesh.control.transport import framing
 from weavemesh.mesh.directory import document as directory
 from weavemesh.mesh.peers.summary import Summary
 from weavemesh.operations.check import messages as check
-
-try:
-    from weavemesh.mesh.connectivity.datagrams import check_packet
-    from weavemesh.mesh.connectivity.finding import signaling
-    from weavemesh.mesh.connectivity.probing import probe_service
-except ModuleNotFoundError:
-    # Release 0.6.0 has these modules in one directory.
-    from weavemesh.mesh.connectivity import check_packet, probe_service, signaling
 
 UNIVERSE = Block(0x0A200000, 12)
 KEY = check_packet.CheckKey.of(PresharedKey(bytes(32)))
@@ -55,10 +50,8 @@ def _revision(content: bytes) -> object:
 
 
 def _signal(content: bytes) -> object:
-    """Releases up to 0.6.0 have recorded a signal with its flags packed into its values, as on the wire."""
+    """The recordings have a signal with its flags packed into its values, as on the wire."""
     read = plain(signaling.decode_signal(content))
-    if "carrier" in read:
-        return read
     has_loss = "loss" in msgspec.msgpack.decode(content)
     share = read["heavy_loss"]["share"] if read["heavy_loss"] else 0.0
     return read | {

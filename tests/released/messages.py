@@ -104,10 +104,8 @@ def samples() -> dict[str, bytes]:
         policies={"db": {"policies": {"db": {"for": "app=db", "in": "none"}}}}, names={"sql.example.com": ("db",)},
         routes={"172.20.0.0/24": (Gateway("bob", bob.name),)}, resolvers={"office.lan": ("172.20.0.53",)},
     )  # fmt: skip
-    with_hosts = Content(
-        policies={"db": {"policies": {"db": {"for": "app=db", "in": [{"from": "host:bob"}]}}, "hosts": {"bob": bob.name}}},
-        wildcard_names={"*.apps.example.com": ("db",)},
-    )  # fmt: skip
+    from_host = {"policies": {"db": {"for": "app=db", "in": [{"from": "host:bob"}]}}, "hosts": {"bob": bob.name}}
+    with_hosts = Content(policies={"db": from_host}, wildcard_names={"*.apps.example.com": ("db",)})
     deletion = cni.encode_request({"CNI_COMMAND": "DEL"}, b"{}", has_netns=False)
     grant = Grant(
         secret="text", ipalloc_range=None, ipalloc_range6=None, ipalloc_default_subnet=None, admin=admin.public

@@ -33,6 +33,11 @@ def test_hosts_continue_with_the_files_of_a_release(lab, folder):
     assert_protected(address, web=web, tool=tool)
     wait_for_answer(db)
     assert db.run("dig", "+short", "@169.254.1.1", "printer.example.com").stdout.split() == [PRINTER]
+    if "*.apps.example.com" in seen["hub"]["apply --show"]["file"]:
+        assert db.run("dig", "+short", "@169.254.1.1", "a.apps.example.com").stdout.split() == [address]
+        _, backups = branch.add_container("backup")
+        for backup in backups:
+            assert_protected(backup, web=hub, tool=web)
     apply(hub, signed_mesh.MESH_FILE.replace("app=web", "app=tool"), "--yes")
     assert_protected(address, web=tool, tool=web)
 

@@ -43,7 +43,7 @@ spec:
       terminationGracePeriodSeconds: 5
       containers:
         - name: wireguard
-          image: ghcr.io/weavemesh/weavemesh:0.7.0
+          image: ghcr.io/weavemesh/weavemesh:0.8.0
           imagePullPolicy: IfNotPresent
           command: [weavemesh, kubernetes, wireguard]
           # `kubectl describe pod` then shows why it has failed. On some clusters, `kubectl logs` needs this network.

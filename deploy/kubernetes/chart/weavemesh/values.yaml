@@ -7,7 +7,7 @@ namespace: weavemesh
 # templates/namespace.yaml. `helm uninstall` keeps the namespace, because it holds the cluster secret.
 createNamespace: true
 
-image: ghcr.io/weavemesh/weavemesh:0.7.0
+image: ghcr.io/weavemesh/weavemesh:0.8.0
 # Secrets in the namespace above with the credentials for the image's registry, such as [{name: registry}].
 imagePullSecrets: []
 

@@ -201,6 +201,11 @@ class DocumentSync:
         known = self._known.get(origin)
         return None if known is None else known.document.content
 
+    def document(self, origin: PeerName) -> Document | None:
+        """Return the signed document of `origin`, or None if we have none."""
+        known = self._known.get(origin)
+        return None if known is None else known.document
+
     def documents(self) -> tuple[Document, ...]:
         """Return the documents to persist. Those of unproven peers are omitted, and fetched again after a restart."""
         return tuple(known.document for origin, known in self._known.items() if not self._shares.is_unproven(origin))
@@ -422,8 +427,7 @@ class DocumentSync:
         if (before := self._known.get(origin)) is not None:
             self._fingerprint ^= before.hash_part
         elif not self._shares.is_unproven(origin):
-            # Ask for the gossip state to be saved to disk only for a peer's first document. Later versions are included
-            # in the next save, or can be fetched from other peers again.
+            # Later versions are too frequent for a snapshot each. The caller learns of them from DocumentChanged.
             self._outbox.persist()
         known = self._known[origin] = StoredDocument(document, document.rank, rank_hash(origin, document.rank), weight)
         self._fingerprint ^= known.hash_part

@@ -257,6 +257,11 @@ class Mesh:
         """
         return self._document_sync.content(peer)
 
+    def signed_by(self, peer: PeerName) -> tuple[Record | None, Document | None]:
+        """Return the record and the document of `peer` in the form that a snapshot has them."""
+        known = self._store.get(peer)
+        return None if known is None else known.record, self._document_sync.document(peer)
+
     def has_current_documents(self) -> bool:
         """Return whether we have synchronised our documents with a neighbour in this run.
 

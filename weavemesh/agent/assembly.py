@@ -37,6 +37,7 @@ from weavemesh.mesh.connectivity.probing.probe_service import TunnelProbes
 from weavemesh.mesh.connectivity.probing.tunnel_prober import Prober
 from weavemesh.mesh.connectivity.service import ConnectivityService
 from weavemesh.mesh.control.address_pool import RING_CHANNEL, AddressPool
+from weavemesh.mesh.control.gossip_cache import GossipCache
 from weavemesh.mesh.control.initial_peers import electorate, resolve_all
 from weavemesh.mesh.control.keys import KeyService
 from weavemesh.mesh.control.membership import NEWCOMER_CHANNEL, Membership
@@ -145,7 +146,7 @@ async def assemble(config: AgentConfig, stack: AsyncExitStack) -> Assembly:
         peers,
         own=replace(own, moved_at=machine.moved_at),
         secrets=secrets,
-        save=partial(folder.write, state_files.MESH),
+        cache=GossipCache(core, folder, config.run_dir, own_name=identity.name),
     )
     pool = AddressPool(
         allocator,

@@ -14,7 +14,6 @@ from logging import WARNING
 
 import msgspec
 
-import gossip
 import ipam_crdt
 from gossip import Mesh, MeshOptions, PeerName, PeerView, Target, TargetView
 from ipam_crdt import Allocator, Electorate, Owner
@@ -29,10 +28,11 @@ from weavemesh.base.types import Endpoint, IPAddress
 from weavemesh.config.agent_config import AgentConfig
 from weavemesh.credentials.accepted_secrets import AcceptedSecrets
 from weavemesh.credentials.identity import Identity, verify
+from weavemesh.mesh.connectivity.liveness.answered_peers import read_answered
 from weavemesh.mesh.connectivity.probing.path_mtu import PathMtus
 from weavemesh.mesh.connectivity.relay_server.relay import Relay
 from weavemesh.mesh.connectivity.service import relay_ports
-from weavemesh.mesh.control import codes
+from weavemesh.mesh.control import codes, gossip_cache
 from weavemesh.mesh.control.record_time import stated_time
 from weavemesh.mesh.control.transport.failure import Failure, LinkFailed
 from weavemesh.mesh.directory import document
@@ -147,38 +147,24 @@ def open_mesh(
     now: float,
     versions: Versions | None = None,
 ) -> Mesh:
-    """Create the gossip core, restoring it from its snapshot if possible.
-
-    The snapshot is only a cache, because other peers resend its contents. An unusable snapshot is therefore ignored,
-    even if a newer release wrote it.
-    """
-
+    """Create the gossip core with what the last run knew of the other peers."""
     own = frozenset(Endpoint(address, config.port) for address in host_addresses)
-
-    def mesh(snapshot: bytes | None) -> Mesh:
-        return Mesh(
-            signer=identity,
-            verify=verify,
-            is_member=secrets.is_member,
-            epoch=epoch,
-            options=MeshOptions(
-                dial_addresses=partial(dial_addresses, own=own),
-                stated_time=stated_time,
-                document_weight=document.weight,
-                assess_document=None if versions is None else versions.assess,
-                discovery=config.discovery,
-            ),
-            rng=random.Random(),
-            snapshot=snapshot,
-            now=now,
-        )
-
-    try:
-        return mesh(folder.read(state_files.MESH))
-    except (UserError, gossip.SnapshotCorrupt) as error:
-        path = state_files.MESH.path(folder.path)
-        log(WARNING, Event.STATE_UNUSABLE, file=path, reason=getattr(error, "sentence", error))
-        return mesh(None)
+    return Mesh(
+        signer=identity,
+        verify=verify,
+        is_member=secrets.is_member,
+        epoch=epoch,
+        options=MeshOptions(
+            dial_addresses=partial(dial_addresses, own=own),
+            stated_time=stated_time,
+            document_weight=document.weight,
+            assess_document=None if versions is None else versions.assess,
+            discovery=config.discovery,
+        ),
+        rng=random.Random(),
+        snapshot=gossip_cache.load(folder, config.run_dir, proven=frozenset(read_answered(folder))),
+        now=now,
+    )
 
 
 def open_relay(config: AgentConfig, folder: StateDirectory, *, lineage_of: LineageOf) -> tuple[Relay, Autosave]:

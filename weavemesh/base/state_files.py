@@ -167,13 +167,14 @@ MESH: Final = StateFile(
     name="mesh",
     format=Format.BINARY,
     copy=Copy.UNSYNCED,
-    content="a cache of what the other hosts have published",
+    urgency=Urgency.ON_REQUEST,
+    content="[a cache](#what-other-hosts-have-published) of what the other hosts have published",
     without_it="Without it, the agent removes the tunnel to each host whose record does not arrive again within 5 s, "
     "and restores the tunnel once it does.",
     is_dispensable=True,
     predates_copies=True,
 )
-"""Owned by `gossip.mesh`."""
+"""Owned by `gossip.mesh`. `weavemesh.mesh.control.gossip_cache` decides when it is written."""
 
 ANSWERED: Final = StateFile(
     name="answered",

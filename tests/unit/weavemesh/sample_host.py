@@ -3,6 +3,7 @@
 from contextlib import contextmanager
 from ipaddress import IPv4Network
 from random import Random
+from unittest.mock import Mock
 
 import gossip
 from ipam_crdt import Allocator, Electorate, Owner
@@ -40,7 +41,7 @@ def lone_host(path, *, pool=None, kernel=None):
     secrets = AcceptedSecrets(ClusterSecret.generate())
     peers = PeerTable(peer.mesh, peer.identity, secrets)
     summary = Summary.decode(said(peer, address=None).summary)
-    mesh = MeshService(peer.mesh, peer.transport, peers, own=summary, secrets=secrets, save=lambda _: None)
+    mesh = MeshService(peer.mesh, peer.transport, peers, own=summary, secrets=secrets, cache=Mock())
     allocator = Allocator(
         owner=Owner(peer.identity.name),
         universe=IPv4Network("10.32.0.0/12"),

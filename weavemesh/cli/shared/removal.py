@@ -34,6 +34,7 @@ from weavemesh.containers.docker import cutoff, engine_api
 from weavemesh.containers.docker import driver as docker
 from weavemesh.containers.podman import installation as podman
 from weavemesh.linux import namespace_lock
+from weavemesh.mesh.control import gossip_cache
 from weavemesh.mesh.guard import boot_record
 
 STATE_FILE_MAGIC = b"weavemesh-state "
@@ -128,6 +129,7 @@ def reset_node_state(installed: Installed) -> list[str]:
     with StateDirectory.open(installed.state_dir) as folder:
         had_pods = asyncio.run(pods_left()) > 0
         sentences = remove_network(installed, keep_pods=False, all_docker_networks=False) + remove_deferred_deletes()
+        gossip_cache.remove(installed.cli.run_dir)
         sentences.append(f"moved the former state to {fresh_start.set_aside(folder)}")
     if had_pods:
         sentences.append("the pods whose interfaces were removed have no network; delete those that still exist")
@@ -210,6 +212,7 @@ def _remove_contents(folder: Path) -> int:
 
 
 def remove_run_files(run: Path) -> list[str]:
+    gossip_cache.remove(run)
     present = [run / name for name in RUN_FILES if (run / name).exists()]
     for path in present:
         path.unlink()

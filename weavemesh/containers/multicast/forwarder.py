@@ -204,10 +204,6 @@ class Forwarder:
             vxlan = await asyncio.to_thread(device.make, own.address, addresses)
         pods = tuple(self._pods.by_index.values())
         facts = plan.Facts(own=own, hosts=hosts, pods=pods, compiled=compiled, prefix=prefix, vxlan=vxlan)
-        if self._facts is None or hosts is not self._facts.hosts:
-            # Save the peers' documents. After a restart, they are the only record of the multicast members on hosts
-            # whose agents are down.
-            self._host.mesh.save_soon()
         if facts != self._facts:
             self._declare(*await asyncio.to_thread(self._planner.tables, facts))
             self._facts = facts

@@ -12,11 +12,11 @@ from msgspec.structs import replace
 import gossip
 from gossip import Delivered, Gossiper, Mesh, PeerName
 from weavemesh.base import supervision
-from weavemesh.base.autosave import Autosave
 from weavemesh.base.core_runner import CoreRunner
 from weavemesh.base.notifier import Notifier
 from weavemesh.base.service import Service
 from weavemesh.credentials.accepted_secrets import AcceptedSecrets
+from weavemesh.mesh.control.gossip_cache import GossipCache
 from weavemesh.mesh.control.links import ControlLinks, LinkInput
 from weavemesh.mesh.control.transport.interface import Listener, Transport
 from weavemesh.mesh.peers.summary import Summary
@@ -44,12 +44,11 @@ class MeshService(Service):
         *,
         own: Summary,
         secrets: AcceptedSecrets,
-        save: Callable[[bytes], None],
+        cache: GossipCache,
     ) -> None:
         """Create the service that runs the gossip state machine `core`.
 
-        `own` is what this peer publishes about itself in its record. `save` writes the gossip state to disk, and runs
-        in a thread.
+        `own` is what this peer publishes about itself in its record.
         """
         self.core = core
         """The gossip core, for read-only queries. Inputs must go through `feed`."""
@@ -59,7 +58,7 @@ class MeshService(Service):
         self._transport = transport
         self._listener: Listener | None = None
         self.links = ControlLinks(transport, self._receive_link_event)
-        self._autosave = Autosave(core.snapshot, save)
+        self._cache = cache
         self._channels: dict[str, Callable[[Delivered], None]] = {}
         self._recalls = Notifier[gossip.Recalled]("a recalled statement")
         self.targets_changed = Notifier[()]("a change of the targets")
@@ -77,12 +76,7 @@ class MeshService(Service):
     async def run(self) -> None:
         """Maintain the links to other peers until cancelled, and then save a final snapshot."""
         assert self._listener is not None, "it is open before it runs"
-        try:
-            await supervision.supervise(partial(self.links.run, self._listener), self._runner.run, self._autosave.run)
-        finally:
-            # Always save the gossip state on shutdown, because a changed document does not trigger a save by itself.
-            self._autosave.changed()
-            await self._autosave.save_now()
+        await supervision.supervise(partial(self.links.run, self._listener), self._runner.run, self._cache.run)
 
     def feed(self, event: gossip.Input) -> None:
         """Pass an event to the gossip core."""
@@ -104,13 +98,6 @@ class MeshService(Service):
     def publish_document(self, content: bytes) -> None:
         """Publish the document that describes what runs on this host. Its maximum size is DOCUMENT_BYTES_MAX."""
         self._runner.feed(gossip.PublishDocument(content))
-
-    def save_soon(self) -> None:
-        """Schedule a save of the gossip state to disk, so that the agent's next run starts with the latest documents.
-
-        A changed document does not trigger a save by itself.
-        """
-        self._autosave.changed()
 
     def watch_documents(self, act: Callable[[PeerName], None]) -> None:
         """Register `act` to be called with each peer whose document has changed. `core.document` has the content."""
@@ -137,11 +124,13 @@ class MeshService(Service):
             case gossip.Dial() | gossip.SendFrame() | gossip.CloseLink():
                 self.links.perform(output)
             case gossip.PeerChanged(peer=peer):
+                self._cache.record_changed(peer)
                 self._peers.changed(peer)
             case gossip.DocumentChanged(peer=peer):
+                self._cache.document_changed(peer)
                 self._documents.notify(peer)
             case gossip.Persist():
-                self._autosave.changed()
+                self._cache.save_soon()
             case Delivered(channel=channel):
                 self._channels[channel](output)
             case gossip.Excess(largest=largest, what=what):

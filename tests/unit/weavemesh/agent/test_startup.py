@@ -117,7 +117,7 @@ def test_unusable_mesh_file_is_ignored(tmp_path, content):
 def test_gossip_checks_real_signatures_and_proofs_of_the_secret(monkeypatch):
     monkeypatch.setattr(startup, "Mesh", dict)
     secrets = AcceptedSecrets(ClusterSecret.generate())
-    arguments = startup.open_mesh(config(), IDENTITY, secrets, Mock(), (), epoch=1, now=0.0)
+    arguments = startup.open_mesh(config(), IDENTITY, secrets, Mock(read=lambda _: None), (), epoch=1, now=0.0)
     assert (arguments["verify"], arguments["is_member"]) == (verify, secrets.is_member)
 
 

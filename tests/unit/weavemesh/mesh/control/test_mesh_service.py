@@ -1,4 +1,5 @@
 import asyncio
+from unittest.mock import Mock
 
 import gossip
 from tests.toolkit.memory_links import MemoryNetwork
@@ -12,7 +13,9 @@ from weavemesh.mesh.peers.table import PeerTable
 def service_of(peer):
     summary = Summary.decode(said(peer, address=None).summary)
     peers = PeerTable(peer.mesh, peer.identity, SECRETS)
-    return MeshService(peer.mesh, peer.transport, peers, own=summary, secrets=SECRETS, save=lambda _: None)
+    return MeshService(
+        peer.mesh, peer.transport, peers, own=summary, secrets=SECRETS, cache=Mock(run=asyncio.Event().wait)
+    )
 
 
 async def test_published_document_reaches_those_who_watch():

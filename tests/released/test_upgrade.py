@@ -1,13 +1,16 @@
-"""A mesh of the last release is upgraded host by host under traffic, and back. No packet or state is lost."""
+"""A mesh of the last release is upgraded host by host under traffic, and back.
+
+No allowed packet and no state is lost, and no denied packet passes.
+"""
 
 import json
 import socket
 import struct
 import subprocess
-import time
 from collections import defaultdict
 from contextlib import ExitStack, contextmanager
 from datetime import UTC, datetime
+from functools import partial
 
 import pytest
 
@@ -16,7 +19,9 @@ from tests.released.messages import differences
 from tests.released.record import neighbour
 from tests.toolkit.agent import path_of, resolve, share_secret, wait_until_well
 from tests.toolkit.lab import CNI_CONFIG, PROJECT, wait_until
-from tests.toolkit.pings import Pings
+from tests.toolkit.mesh_file import anchor_of, apply
+from tests.toolkit.office import NETWORK, NETWORK6, PRINTER, PRINTER6, office_behind
+from tests.toolkit.pings import Pings, denied
 from weavemesh.containers.pods.model import CHECK_NETWORK
 
 pytestmark = [pytest.mark.root, pytest.mark.slow, pytest.mark.timeout(1200)]
@@ -29,14 +34,19 @@ OPTIONS = {
     "relay": [],
 }
 """Those that each start needs."""
+ROUTES = f'routes: {{{NETWORK}: [one], "{NETWORK6}": [one]}}\n'
+MESH_FILE = f"""{ROUTES}policies:
+  vault: {{for: app=vault, in: [{{from: app=tool}}, {{from: "host:relay"}}]}}
+  job: {{for: app=job, out: [{{to: [{NETWORK}, "{NETWORK6}"]}}]}}
+"""
 INTERVAL_S = 0.02
 _SO_RCVBUFFORCE = 33
 _VXLAN_PORT = 4789
 
 
-def start(machine, source, *targets):
+def start(machine, source, *arguments):
     machine.environment["PYTHONPATH"] = str(source)
-    machine.weavemesh("up", "--wait=300", *OPTIONS[machine.name], *targets, timeout_s=330)
+    machine.weavemesh("up", "--wait=300", *OPTIONS[machine.name], *arguments, timeout_s=330)
     environment = machine.run("cat", f"/proc/{machine.status()['agent']['pid']}/environ").stdout
     assert f"PYTHONPATH={source}" in environment, "the agent has another source"
 
@@ -67,6 +77,23 @@ def allow_only(machine, client, *, to):
 def wait_until_all_know(machines, name):
     for machine in machines:
         wait_until(lambda: resolve(machine, name), what=f"{name} on {machine.name}")  # noqa: B023
+
+
+def sign_name(admin, name, *, known_on):
+    """Sign a revision that has one more name, and wait until these hosts apply it."""
+    apply(admin, f"{MESH_FILE}names: {{{name}.mesh.internal: {PRINTER}}}\n", "--yes")
+    wait_until_all_know(known_on, name)
+
+
+def visitor_of(lab, host):
+    """Return a machine outside the mesh whose router is this host."""
+    visitor = lab.machine("visitor")
+    lab.wire(host, "lan0=172.21.0.1/24", visitor, "eth0=172.21.0.9/24")
+    host.ip("address", "add", "fd21::1/64", "dev", "lan0", "nodad")
+    visitor.ip("address", "add", "fd21::9/64", "dev", "eth0", "nodad")
+    for router in ("172.21.0.1", "fd21::1"):
+        visitor.ip("route", "add", "default", "via", router)
+    return visitor
 
 
 def wait_until_reached(client, addresses):
@@ -103,21 +130,6 @@ def changes_of_paths(lab):
         for line in machine.run("cat", "/run/weavemesh/agent.log", check=False).stdout.splitlines():
             if "event=agent-st" in line or "via=" in line:
                 yield f"{line} on {machine.name}"
-
-
-@contextmanager
-def denied(client, addresses, *, policy, on):
-    """The client pings during the block, and gets its first answer only when the policy is deleted after it."""
-    for address in addresses:
-        wait_until(lambda: not client.answers(address, seconds=1), what=f"the policy {policy}")  # noqa: B023
-    with ExitStack() as stack:
-        pings = [stack.enter_context(Pings(client, address, interval_s=INTERVAL_S)) for address in addresses]
-        yield
-        deleted_at = time.time()
-        on.weavemesh("policy", "delete", policy)
-        for ping in pings:
-            ping.wait_for_more()
-    assert not [answer for ping in pings for answer in ping.answers() if answer[0] < deleted_at], policy
 
 
 @contextmanager
@@ -162,9 +174,14 @@ def test_a_mesh_is_upgraded_and_downgraded_under_traffic(lab, old_source):
     subprocess.run(build, check=True)
     three.nft("table inet wm { chain in { type filter hook input priority 0; iif eth0 ip saddr 192.0.2.2 drop; }; }")
 
+    office_behind(lab, one)
+    visitor = visitor_of(lab, three)
+
     start(one, old_source)
+    one.weavemesh("admin", "create")
+    joining = "192.0.2.1", f"--admin={anchor_of(one)}"
     for machine in (relay, two, three):
-        start(machine, old_source, "192.0.2.1")
+        start(machine, old_source, *joining)
     wait_until(lambda: path_of(two, three)[0] == path_of(three, two)[0] == "relay", what="the relay")
     tool, zeek = one.add_container("tool")[0], one.add_container("zeek")[0]
     (db, db_addresses), (web, web_addresses) = two.add_container("db"), three.add_container("web")
@@ -175,18 +192,27 @@ def test_a_mesh_is_upgraded_and_downgraded_under_traffic(lab, old_source):
     allow_only(one, "web", to="db")
     wait_until_all_know([three], "zeek")
     three.weavemesh("mirror", "web", "--to", "zeek")
+    vault_addresses, job = two.add_container("vault")[1], three.add_container("job")[0]
+    sign_name(one, "first", known_on=(one, two, three, relay))
     direct, relayed = ((tool, web_addresses), (tool, pod_addresses)), ((web, db_addresses), (pod, exposed))
+    signed = (tool, vault_addresses), (relay, vault_addresses)
+    outside = (job, [PRINTER, PRINTER6]), (visitor, pod_addresses)
+    closed = (pod, vault_addresses), (one, vault_addresses), (visitor, vault_addresses), (job, web_addresses)
+
+    def delete_policies():
+        one.weavemesh("policy", "delete", "db")
+        apply(one, ROUTES, "--yes")
 
     with ExitStack() as throughout:
-        throughout.enter_context(denied(tool, db_addresses, policy="db", on=one))
-        throughout.enter_context(traffic(lab, *direct, *relayed))
+        throughout.enter_context(denied((tool, db_addresses), *closed, allow=delete_policies))
+        throughout.enter_context(traffic(lab, *direct, *relayed, *signed, *outside))
         missing_copies = throughout.enter_context(copied(zeek))
         replace_agent(relay, PROJECT)
         wait_until(lambda: relay.status()["router"]["relayed"], what="the relay to hear from both ends")
         replace_agent(two, PROJECT)
 
         # In the mixed mesh, a new host joins an old one. Labels count in both directions.
-        start(four, PROJECT, "192.0.2.1")
+        start(four, PROJECT, *joining)
         wait_until_reached(four.add_container("web4", {"app": "web"})[0], db_addresses)
         wait_until_reached(one.add_container("web1", {"app": "web"})[0], db_addresses)
         wait_until_reached(add_pod_with(old_plugin, two, "pod2"), web_addresses)
@@ -199,7 +225,9 @@ def test_a_mesh_is_upgraded_and_downgraded_under_traffic(lab, old_source):
             lambda: not any(CHECK_NETWORK in pod["ident"] for host in (one, two) for pod in host.status()["pods"]),
             what="the removal of the test pods",
         )
+        sign_name(one, "signed-by-old", known_on=machines)
         replace_agent(one, PROJECT)
+        sign_name(one, "signed-by-new", known_on=machines)
         replace_agent(three, PROJECT)
 
         # What is made now must survive the way back.
@@ -211,7 +239,8 @@ def test_a_mesh_is_upgraded_and_downgraded_under_traffic(lab, old_source):
         two.weavemesh("mirror", "cache", "--to", "web4")
         wait_until_all_know(machines, "cache")
         wait_until_all_know(machines, "scanner")
-        with denied(web, cache_addresses, policy="cache", on=two), traffic(lab, (tool, cache_addresses[:1])):
+        delete_policy = partial(two.weavemesh, "policy", "delete", "cache")
+        with denied((web, cache_addresses), allow=delete_policy), traffic(lab, (tool, cache_addresses[:1])):
             for machine in (three, two, four, one, relay):
                 replace_agent(machine, old_source)
         wait_until_reached(three.add_pod("pod3"), pod_addresses)

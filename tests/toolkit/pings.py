@@ -4,7 +4,7 @@ import re
 import signal
 import subprocess
 import time
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack, contextmanager
 from itertools import pairwise
 from pathlib import Path
@@ -22,6 +22,13 @@ class Place(Protocol):
     def start(self, *command: str, stdout: int) -> subprocess.Popen[str]: ...
 
 
+class Client(Place, Protocol):
+    @property
+    def name(self) -> str: ...
+
+    def answers(self, address: str, *, seconds: float) -> bool: ...
+
+
 @contextmanager
 def every_ping_answered(place: Place, *addresses: str) -> Iterator[None]:
     """Ping these addresses before, during and after the block; no ping is lost."""
@@ -34,6 +41,24 @@ def every_ping_answered(place: Place, *addresses: str) -> Iterator[None]:
             flow.wait_for_more()
     lost = {address: flow.losses() for address, flow in zip(addresses, flows, strict=True)}
     assert not any(lost.values()), f"lost pings, by time and count: {lost}"
+
+
+@contextmanager
+def denied(*flows: tuple[Client, Sequence[str]], allow: Callable[[], object]) -> Iterator[None]:
+    """Each client pings its addresses during the block, and gets no answer until `allow` is called after it."""
+    with ExitStack() as stack:
+        pings = {}
+        for client, address in ((client, address) for client, addresses in flows for address in addresses):
+            flow = f"{client.name} to {address}"
+            wait_until(lambda: not client.answers(address, seconds=1), what=f"the denial of {flow}")  # noqa: B023
+            pings[flow] = stack.enter_context(Pings(client, address, interval_s=0.02))
+        yield
+        allowed_at = time.time()
+        allow()
+        for ping in pings.values():
+            ping.wait_for_more()
+    passed = [(flow, when) for flow, ping in pings.items() for when, _ in ping.answers() if when < allowed_at]
+    assert not passed, f"denied pings that were answered, with their times: {passed}"
 
 
 class Pings:

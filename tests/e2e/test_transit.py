@@ -1,12 +1,13 @@
 """Enabling forwarding for pods does not make the host a router, and takes nothing from other software."""
 
+import re
 from contextlib import ExitStack, contextmanager
 
 import pytest
 
 from tests.toolkit.agent import kill_agent, notes_of, wait_until_well
 from tests.toolkit.lab import running, wait_until
-from tests.toolkit.two_lans import BEHIND, NEIGHBOUR, add_nat_bridge, two_lans
+from tests.toolkit.two_lans import BEHIND, HOST, NEIGHBOUR, add_nat_bridge, two_lans, use_router
 
 pytestmark = [pytest.mark.root, pytest.mark.timeout(600)]
 
@@ -18,17 +19,23 @@ def routes(neighbour):
     return [neighbour.answers(address, seconds=1) for address in BEHIND]
 
 
+def arrivals(machine, ipv4, ipv6):
+    """Return a function that counts the packets which have reached the machine from these addresses."""
+    rules = f"ip saddr {ipv4} counter; ip6 saddr {ipv6} counter;"
+    machine.nft(f"table inet wm_count {{ chain in {{ type filter hook prerouting priority 0; {rules} }}; }}")
+    return lambda: sum(map(int, re.findall(r"packets (\d+)", machine.nft("list table inet wm_count"))))
+
+
 @contextmanager
 def nothing_passes(lab, neighbour):
     """The neighbour floods the second LAN during the block, and no packet arrives."""
     (behind,) = (machine for machine in lab.machines if machine.name == "behind")
-    rules = f"ip saddr {NEIGHBOUR} counter; ip6 saddr fd01::2 counter;"
-    behind.nft(f"table inet wm_count {{ chain in {{ type filter hook prerouting priority 0; {rules} }}; }}")
+    arrived = arrivals(behind, NEIGHBOUR, "fd01::2")
     with ExitStack() as stack:
         for address in BEHIND:
             stack.enter_context(running(neighbour.start("ping", "-f", "-i0.002", address)))
         yield
-    assert behind.nft("list table inet wm_count").count("packets 0 ") == 2
+    assert arrived() == 0
 
 
 def test_no_packet_of_a_neighbour_passes_from_up_to_down(lab):
@@ -102,7 +109,40 @@ def test_guests_on_an_earlier_bridge_and_behind_a_later_one_keep_their_networks(
     assert guest.answers("203.0.113.1")
     later = add_nat_bridge(lab, host, "br-lab")
     assert all(map(later.answers, BEHIND)) and routes(neighbour) == [False, False]
-    wait_until(lambda: neighbour.answers("10.88.0.2", seconds=1), what="the route to the guest")
+    assert not any(neighbour.answers(address, seconds=1) for address in ("10.88.0.2", "fd88::2"))
+    assert TABLE in host.weavemesh("why", NEIGHBOUR, "10.88.0.2").stdout
+    assert TABLE not in host.weavemesh("why", "10.88.0.2", NEIGHBOUR, check=False).stdout
+    publish = "tcp dport 8080 dnat ip to 10.88.0.2; tcp dport 8080 dnat ip6 to fd88::2;"
+    host.nft(f"table inet wm_other {{ chain ports {{ type nat hook prerouting priority -100; {publish} }}; }}")
+    assert neighbour.reaches(HOST, 8080) and neighbour.reaches("fd01::1", 8080)
+
+
+def test_a_network_that_appears_later_is_routed_only_if_it_is_masqueraded(lab):
+    host, neighbour = two_lans(lab)
+    host.weavemesh("up")
+    host.weavemesh("stop")
+    later = lab.machine("later")
+    lab.wire(host, "vpn0=203.0.113.1/24", later, "eth0=203.0.113.2/24")
+    host.ip("address", "add", "fd03::1/64", "dev", "vpn0", "nodad")
+    use_router(later, "203.0.113.1", "fd03::")
+    # Podman, libvirt and LXD do this too.
+    host.run("sysctl", "-w", "net.ipv4.ip_forward=1", "net.ipv6.conf.all.forwarding=1")
+    inwards, outwards = arrivals(later, NEIGHBOUR, "fd01::2"), arrivals(neighbour, "203.0.113.2", "fd03::2")
+
+    def assert_closed():
+        assert not any(neighbour.answers(address, seconds=0.5) for address in ("203.0.113.2", "fd03::2"))
+        assert not any(later.answers(address, seconds=0.5) for address in (NEIGHBOUR, "fd01::2"))
+        assert inwards() == outwards() == 0
+
+    assert all(map(host.answers, ("203.0.113.2", "fd03::2")))
+    assert_closed()
+    host.weavemesh("up")
+    assert "unless a rule masquerades" in host.weavemesh("why", "203.0.113.2", NEIGHBOUR).stdout
+    assert "from eth1 to vpn0;" in host.weavemesh("why", NEIGHBOUR, "203.0.113.2").stdout
+    rule = "iifname vpn0 oifname eth2 masquerade"
+    host.nft(f"table inet wm_other {{ chain nat {{ type nat hook postrouting priority 100; {rule}; }}; }}")
+    assert all(map(later.answers, BEHIND))
+    assert_closed()
 
 
 def test_only_the_interfaces_that_forwarded_before_still_do(lab):

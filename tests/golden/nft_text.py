@@ -89,7 +89,10 @@ _NAMES = {
     "type": {2: "local", 7: "unreachable"},
     "presence": {0: "missing"},
 }
-_BITS = {"state": {1: "invalid", 2: "established", 4: "related", 8: "new", 64: "untracked"}, "status": {0x20: "dnat"}}
+_BITS = {
+    "state": {1: "invalid", 2: "established", 4: "related", 8: "new", 64: "untracked"},
+    "status": {0x10: "snat", 0x20: "dnat"},
+}
 _IN_HOST_ORDER = "host", "mark", "link", "type", "state", "status"
 _FIB_FLAGS = {1: "saddr", 2: "daddr", 4: "mark", 8: "iif", 16: "oif", 32: "present"}
 _OPERATORS = "", "!= ", "< ", "<= ", "> ", ">= "

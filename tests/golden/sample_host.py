@@ -130,8 +130,7 @@ class SampleHost:
     def add_transit(self, *versions):
         """The agent has enabled forwarding in these address families."""
         closed = Interfaces(frozenset(name for name in self._addresses.values() if role_of(name) == "own"))
-        like_docker = frozenset(name for name in self.interfaces.values() if name.startswith("br-"))
-        self.tables.append(Transit(families=dict.fromkeys(versions, closed), like_docker=like_docker).table())
+        self.tables.append(Transit(families=dict.fromkeys(versions, closed)).table())
 
     def add_tunnel_routes(self, desired):
         kernel = SimpleNamespace(_require_index=lambda: self.index(desired.interface))

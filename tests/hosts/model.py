@@ -190,8 +190,6 @@ class Host:
     conflict: Conflict | None = None
     needs: tuple[str, ...] = ()
     """The programs that the scripts run."""
-    known_limit: str = ""
-    """Why weavemesh admits the closed flows of this host. That alone then counts as an expected failure."""
     without: tuple[str, ...] = ()
     """The histories that make no sense for this host."""
 

@@ -93,7 +93,7 @@ def _enabled(names):
 
 def _transit(rules):
     closed = {f"closed for IPv{version}": family.closed for version, family in rules.families.items()}
-    sets = {**closed, "bridges": rules.bridges, "like Docker's": rules.like_docker}
+    sets = {**closed, "bridges": rules.bridges}
     return {title: _words(sorted(names)) for title, names in sets.items()}
 
 

@@ -249,8 +249,22 @@ HOSTS = (
         follows_agent=True,
         trait="wg-quick up $SHARED/wg0.conf",
         works=(Flow("host", "intranet"),),
-        closed=(Flow("intranet", "database"),),
-        known_limit="a VPN client that starts after the agent looks like a VPN server, which needs forwarding",
+        closed=(Flow("intranet", "database"), Flow("database", "intranet")),
+    ),
+    Host(
+        # systemd-nspawn and Firecracker connect a guest like this, and a VPN server its clients.
+        "masquerading-without-a-bridge",
+        follows_agent=True,
+        trait="""
+            ip netns add app
+            ip link add ve-app up type veth peer name eth0 netns app
+            ip address add 172.30.0.1/24 dev ve-app
+            ip -n app address add 172.30.0.2/24 dev eth0; ip -n app link set eth0 up
+            ip -n app route add default via 172.30.0.1
+            iptables -t nat -A POSTROUTING -s 172.30.0.0/24 -o eth0 -j MASQUERADE
+            sysctl -qw net.ipv4.ip_forward=1
+        """,
+        works=(Flow("app", "web"), Flow("app", "web", "udp")),
     ),
     Host(
         "router",

@@ -8,8 +8,6 @@ from contextlib import contextmanager, suppress
 from ipaddress import ip_address, ip_network
 from pathlib import Path
 
-import pytest
-
 from tests.hosts.model import DEFAULT_RANGE, NTP, USUAL_CHECKS, Flow, Session
 from tests.hosts.probes import Probes, Watch
 from tests.hosts.site import Site
@@ -41,21 +39,19 @@ def visiting(lab, row, shared):
         visit.site.start_network()
         visit.add_trait()
         visit.check("before weavemesh")
-        assert not (visit.harm or visit.has_met_limit), f"the row is wrong: {visit.harm}"
+        assert not visit.harm, f"the row is wrong: {visit.harm}"
         yield visit
     except LabError as error:
         visit.harm.append(f"the history ended early: {error}")
     finally:
         visit.close()
     assert not visit.harm, "\n".join(["", *visit.harm])
-    if visit.has_met_limit:
-        pytest.xfail(row.known_limit)
 
 
 class Visit:
     def __init__(self, site):
         self.site, self.row, self.source = site, site.row, SOURCE
-        self.harm, self.has_met_limit = [], False
+        self.harm = []
         self.probes, self._watch = Probes(site), Watch(site)
         self._range = None
         """The mesh's range, while weavemesh is on the host."""
@@ -234,9 +230,6 @@ class Visit:
             ]
         closed = (*self.row.closed, *self._role_closed)
         admitted = {flow for flow in closed if self.probes.passes(flow, seconds=0.2)} | self._watch.arrived()
-        if self.row.known_limit and admitted.intersection(self.row.closed):
-            self.has_met_limit = True
-            admitted.difference_update(self.row.closed)
         harm += sorted(f"admitted {flow.client} to {flow.server}" for flow in admitted)
         harm += [f"a container's packets for the range reached {name} in clear text" for name in self._watch.leaked()]
         if harm and self._is_running:

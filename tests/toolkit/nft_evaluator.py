@@ -17,6 +17,8 @@ _STATES = {"invalid": 1, "related": 4, "untracked": 64, "established": 2, "reply
 _COMPARISONS = operator.eq, operator.ne, operator.lt, operator.le, operator.gt, operator.ge
 _ETHERNET = 1
 _NO_LINK_LAYER = 0xFFFE
+_KINDS = {"bridge": ("br", "docker", "podman", "virbr", "cni"), "tun": ("tun",), "veth": ("veth", "wmv")}
+"""The beginnings of the names of each link type. Other interfaces have none."""
 _VERDICTS = {0: "drop", 1: "accept", -3: "jump", -4: "goto", -5: "return"}
 
 
@@ -33,7 +35,8 @@ class Packet:
     sport: int = 40000
     flags: tuple[str, ...] = ()
     """A conntrack state other than `new`; `forged` fails the reverse path check, and `flood` exceeds rate limits.
-    `ack` is TCP's flag, and `point-to-point` says that the outgoing interface is not Ethernet.
+    `ack` is TCP's flag, and `point-to-point` says that the outgoing interface is not Ethernet. `snat` says that
+    another program translates the connection's source.
     """
     via: str | None = None
     """The router to which the packet is sent."""
@@ -111,6 +114,7 @@ class _Machine:
         meta = {0: bytes(4), 1: b"\x86\xdd" if is_ipv6 else b"\x08\0", 15: b"\x0a" if is_ipv6 else b"\2"}
         meta |= {key: name.encode().ljust(16, b"\0") for key, name in ((6, packet.iif), (7, packet.oif))}
         meta |= {16: bytes([_PROTOCOLS[packet.protocol]]), 19: bytes([2 * ip_address(destination).is_multicast])}
+        meta |= {key: _kind(name) for key, name in ((26, packet.iif), (27, packet.oif))}
         meta[4] = number(0 if packet.iif == "-" else 1)
         meta[9] = number(_NO_LINK_LAYER if "point-to-point" in packet.flags else _ETHERNET)[:2]
         meta |= {10: bytes(4)} if packet.iif == "-" else {}
@@ -118,7 +122,8 @@ class _Machine:
         if not {"invalid", "untracked"} & {*packet.flags}:
             client, server, port = (destination, source, sport) if is_reply else (source, destination, port)
             saddr = 21 if is_ipv6 else 19
-            ct |= {1: bytes([is_reply]), 2: number(0x20 * bool(packet.target)), (11, 1): port, (12, 0): port}
+            status = 0x20 * bool(packet.target) | 0x10 * ("snat" in packet.flags)
+            ct |= {1: bytes([is_reply]), 2: number(status), (11, 1): port, (12, 0): port}
             ct |= {(saddr, 0): ip_address(packet.client or client).packed, (saddr, 1): server}
             ct[saddr + 1, 0] = ip_address(packet.target or server).packed
         self.keys = {"meta": meta, "ct": ct}
@@ -166,6 +171,8 @@ class _Machine:
         is_local, has_reverse_path = self.packet.oif == "-", "forged" not in self.packet.flags
         # The lookups are `daddr type`, `daddr oif exists`, and `saddr . iif oif exists`.
         results = {(3, 2): 2 if is_local else 1, (1, 34): not is_local, (1, 41): has_reverse_path}
+        # And `saddr type`.
+        results[3, 1] = 2 if self.packet.iif == "-" else 1
         return self._load(fields, number(results[fields["RESULT"], fields["FLAGS"]]))
 
     def rt(self, fields):
@@ -228,6 +235,10 @@ class _Machine:
         return ["reject"]
 
     byteorder = comment = counter = log = notrack = lambda *_: None
+
+
+def _kind(name):
+    return next((kind.encode().ljust(16, b"\0") for kind, starts in _KINDS.items() if name.startswith(starts)), None)
 
 
 def _data(attribute):

@@ -111,7 +111,7 @@ async def samples():
         bridged=frozenset(ip_interface(text).ip for text in _DOCKER.bridged),
     )
     closed = Interfaces(frozenset({"eth0", "tcp", "9", "br0", "ethé", "a-name-of-15-ch"}), frozenset({"tun0"}))
-    transit = Transit(families={4: closed, 6: closed}, bridges=frozenset({"br0"}), like_docker=frozenset({"br-lan"}))
+    transit = Transit(families={4: closed, 6: closed}, bridges=frozenset({"br0"}), delegated=frozenset({"cni0"}))
     names = {"port": 653, "domains": ("weave.local", "corp.example"), "names": ("www.example.com",), "mesh": MESH}
     first = [
         protected.table(),

@@ -13,7 +13,7 @@ def two_lans(lab):
     for number, other, prefix in ((1, neighbour, "192.0.2"), (2, behind, "198.51.100")):
         lab.wire(host, f"eth{number}={prefix}.1/24", other, f"eth0={prefix}.2/24")
         host.ip("address", "add", f"fd0{number}::1/64", "dev", f"eth{number}", "nodad")
-        _use_router(other, f"{prefix}.1", f"fd0{number}::")
+        use_router(other, f"{prefix}.1", f"fd0{number}::")
     host.run("rm", "-rf", "/etc/sysctl.conf", "/etc/sysctl.d", "/etc/docker")
     share_secret(host)
     return host, neighbour
@@ -27,14 +27,14 @@ def add_nat_bridge(lab, host, name):
     host.ip("address", "add", "fd88::1/64", "dev", name, "nodad")
     lab.wire(host, "veth0", guest, "eth0=10.88.0.2/16")
     host.ip("link", "set", "veth0", "master", name)
-    _use_router(guest, "10.88.0.1", "fd88::")
+    use_router(guest, "10.88.0.1", "fd88::")
     host.run("sysctl", "-w", "net.ipv4.ip_forward=1", "net.ipv6.conf.all.forwarding=1")
     rules = "ip saddr 10.88.0.0/16 masquerade; ip6 saddr fd88::/64 masquerade;"
     host.nft(f"table inet wm_other {{ chain nat {{ type nat hook postrouting priority 100; {rules} }}; }}")
     return guest
 
 
-def _use_router(machine, ipv4, prefix6):
+def use_router(machine, ipv4, prefix6):
     machine.ip("address", "add", f"{prefix6}2/64", "dev", "eth0", "nodad")
     for gateway in (ipv4, f"{prefix6}1"):
         machine.ip("route", "add", "default", "via", gateway)

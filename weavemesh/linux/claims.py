@@ -199,7 +199,7 @@ DEVICE_FORWARD: Final = Stage("forward", -20, DEVICES, "forward", "Limits what d
 BRIDGED_FORWARD: Final = Stage("forward", -20, POLICY, "bridged-forward", "Applies egress rules on Docker's bridges.")
 INGRESS: Final = Stage("forward", -10, POLICY, "ingress", "Applies the server's ingress rules.")
 TO_BRIDGE: Final = Stage("forward", 0, BRIDGE_ADDRESSES, "forward", "Admits only replies and published ports.")
-TRANSIT_FORWARD: Final = Stage("forward", 100, TRANSIT, "forward", "Drops packets between the host's own networks.")
+TRANSIT_FORWARD: Final = Stage("forward", 100, TRANSIT, "forward", "Drops what the host would route for others.")
 
 FALLBACK_OUTPUT: Final = Stage("output", -1001, FALLBACK, "output", "Readdresses a response from loopback.", "route")
 DNS_RESPONSES: Final = Stage("output", -1000, DNS, "answers", "Moves the agent's response back to port 53.")
@@ -219,6 +219,7 @@ SERVICE_SNAT: Final = Stage("postrouting", 120, SERVICES, "into_tunnel", "Gives 
 NODE_SNAT: Final = Stage("postrouting", 120, NODES, "into_tunnel", "Gives this node a mesh address.", "nat")
 RELAY_LEAVING: Final = Stage("postrouting", 110, RELAY, "postrouting", "Makes this host a relayed packet's source.")
 NODE_LEAVING: Final = Stage("postrouting", 130, NODES, "leaving", "Drops what would reach a far node unencrypted.")
+TRANSIT_LEAVING: Final = Stage("postrouting", 140, TRANSIT, "leaving", "Drops a VPN's packets unless they got NAT.")
 DOMAIN_RESPONSES: Final = Stage("postrouting", 200, DOMAINS, "answers", "Logs or holds a DNS response.")
 DEVICE_RESPONSES: Final = Stage("postrouting", 1000, DEVICES, "responses", "Readdresses a DNS response to a device.")
 

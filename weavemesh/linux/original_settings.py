@@ -19,6 +19,7 @@ import msgspec
 from weavemesh.base.errors import UserError
 from weavemesh.base.private_file import write_private
 from weavemesh.linux.firewalls.iptables import Variant, Version
+from weavemesh.linux.host_view import role_of
 from weavemesh.linux.interface_names import POD_LINK
 from weavemesh.linux.netlink.rtnetlink import Link, RouteSocket
 from weavemesh.linux.sysctl import ACCOUNTING, DEFAULT_ACCEPT_RA, FORWARDING, TIMESTAMPS, Settings
@@ -169,13 +170,13 @@ def restore(run_dir: Path, *, reserved_ports: range) -> list[str]:
 def left_on_in_doubt(run_dir: Path) -> bool:
     """Return whether `restore` has left forwarding on only because of an interface that may not need it.
 
-    Software that adds a routed bridge would have enabled forwarding itself. A tunnel may be that of a VPN client, which
-    would not. Raises OSError if the routes cannot be read.
+    A container engine or libvirt would have enabled forwarding itself. Another bridge may be the host's own, and a
+    tunnel that of a VPN client. Raises OSError if the routes cannot be read.
     """
     return any(
         enabled.taken_over_by is None
         and Settings().read(FORWARDING[version]) == "1"
-        and not any(link.kind == "bridge" for link in _newer_links(version, enabled.interfaces))
+        and all(role_of(link.name) == "own" for link in _newer_links(version, enabled.interfaces))
         for version, enabled in enabled_forwarding(run_dir).items()
     )
 

@@ -88,7 +88,6 @@ plans:
     closed for IPv4: eth0
     closed for IPv6: eth0 lxdbr0 veth0
     bridges: lxdbr0
-    like Docker's: ''
   first start:
     addresses: 192.0.2.10%eth0 10.45.7.1%lxdbr0
     routes:

@@ -87,7 +87,6 @@ plans:
     closed for IPv4: eth0
     closed for IPv6: br0 eth0 tap1 tap2
     bridges: br0
-    like Docker's: ''
   first start:
     addresses: 192.0.2.10%eth0
     routes:

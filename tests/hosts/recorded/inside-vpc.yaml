@@ -83,7 +83,6 @@ plans:
     closed for IPv4: eth0
     closed for IPv6: eth0
     bridges: ''
-    like Docker's: ''
   first start:
     addresses: 10.40.0.4%eth0
     routes:

@@ -165,7 +165,6 @@ plans:
     closed for IPv4: eth0
     closed for IPv6: br-lan br1 dead0 dead1 eth0 kube-ipvs0 tun0 veth9
     bridges: br-lan br1 kube-ipvs0
-    like Docker's: br-lan
   first start:
     addresses: 192.0.2.10%eth0 203.0.113.101%eth0 203.0.113.102%eth0 203.0.113.103%eth0 203.0.113.104%eth0
       203.0.113.105%eth0 2001:db8::10%eth0 172.17.0.1%br-lan 172.20.0.1%br-0123456789ab 10.46.0.1%br1

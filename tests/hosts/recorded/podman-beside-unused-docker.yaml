@@ -81,7 +81,6 @@ plans:
     closed for IPv4: eth0
     closed for IPv6: eth0 veth0
     bridges: ''
-    like Docker's: ''
   first start:
     addresses: 192.0.2.10%eth0 10.88.0.1%podman0
     routes:

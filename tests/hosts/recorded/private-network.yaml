@@ -91,7 +91,6 @@ plans:
     closed for IPv4: eth0
     closed for IPv6: eth0 eth1 eth2
     bridges: ''
-    like Docker's: ''
   first start:
     addresses: 192.0.2.10%eth0 2001:db8::10%eth0 192.168.7.1%eth1 fd07::1%eth2
     routes:

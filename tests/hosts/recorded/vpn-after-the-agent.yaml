@@ -95,7 +95,6 @@ plans:
     closed for IPv4: eth0
     closed for IPv6: eth0 eth1 wg0
     bridges: ''
-    like Docker's: ''
   first start:
     addresses: 192.0.2.10%eth0 192.168.7.1%eth1 172.31.0.2%wg0
     routes:

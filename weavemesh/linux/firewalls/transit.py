@@ -125,7 +125,12 @@ class TransitFilter(Service):
         if view.cni_bridges(self._mesh, gateways=gateways):
             view = self._viewer.read("default")
         rules = transit_in(view, self._enabled, tunnel=self._interface, mesh=self._mesh, gateways=gateways)
-        return replace(rules, has_conntrack=features.has(features.CT), has_counters=features.has(features.COUNTER))
+        return replace(
+            rules,
+            has_conntrack=features.has(features.CT),
+            has_counters=features.has(features.COUNTER),
+            sees_masquerading=features.tells_bridged_from_routed(),
+        )
 
 
 def transit_in(
@@ -136,8 +141,9 @@ def transit_in(
     mesh: Sequence[IPNetwork],
     gateways: Collection[bytes] = (),
 ) -> Transit:
-    """Return the interfaces that must not forward, for each IP version in which the agent has `enabled` forwarding."""
-    ours = {"lo", tunnel, DEVICES_INTERFACE, *view.cni_bridges(mesh, gateways=gateways).values()}
+    """Return the host's own interfaces, for each IP version in which the agent has `enabled` forwarding."""
+    delegated = frozenset(view.cni_bridges(mesh, gateways=gateways).values())
+    ours = {"lo", tunnel, DEVICES_INTERFACE, *delegated}
     links = [view.links[index] for index, name in view.names(without=_NEED_FORWARDING).items() if name not in ours]
     # A veth that came later is never closed, and a host can have thousands.
     earlier = {index for state in enabled.values() for index in state.interfaces}
@@ -151,7 +157,7 @@ def transit_in(
         tunnel=tunnel,
         families=families,
         bridges=frozenset(link.name for link in closable if link.name in closed and link.kind == "bridge"),
-        like_docker=frozenset(name for name in (*ours, *(link.name for link in links)) if name.startswith("br-")),
+        delegated=delegated,
     )
 
 

@@ -457,6 +457,11 @@ def oifname(name: str) -> Part:
     return expr.load("meta", Meta.NFT_META_OIFNAME), expr.compare(packed_ifname(name))
 
 
+def iifkind(kind: str) -> Part:
+    """Match the input interface by its link type: `meta iifkind KIND`."""
+    return expr.load("meta", 26), expr.compare(packed_ifname(kind))
+
+
 def iifname_in(name: str) -> Part:
     """Match packets whose input interface is in a set: `iifname @NAME`."""
     return expr.load("meta", Meta.NFT_META_IIFNAME), expr.lookup(name, is_map=False)
@@ -685,6 +690,11 @@ CT_STATE_INVALID_OR_UNTRACKED: Final = (
     expr.masked(expr.number(1 | 64)),
     expr.compare(expr.number(0), expr.NOT_EQUAL),
 )
+CT_STATE_INVALID: Final = (
+    expr.load("ct", 0),
+    expr.masked(expr.number(1)),
+    expr.compare(expr.number(0), expr.NOT_EQUAL),
+)
 CT_STATE_RELATED: Final = (
     expr.load("ct", 0),
     expr.masked(expr.number(4)),
@@ -702,6 +712,11 @@ Unlike a match on `new` alone, this lets a rule cut off connections that are alr
 CT_STATUS_DNAT: Final = (
     expr.load("ct", 2),
     expr.masked(expr.number(0x20)),
+    expr.compare(expr.number(0), expr.NOT_EQUAL),
+)
+CT_STATUS_SNAT: Final = (
+    expr.load("ct", 2),
+    expr.masked(expr.number(0x10)),
     expr.compare(expr.number(0), expr.NOT_EQUAL),
 )
 FIB_DADDR_TYPE_LOCAL: Final = (
@@ -731,7 +746,7 @@ HAS_LINK_HEADER: Final = (
     expr.compare(bytes(2), expr.NOT_EQUAL),
 )
 """Matches packets that have arrived in a frame: `@ll,96,16 != 0`."""
-IIFKIND_BRIDGE: Final = (expr.load("meta", 26), expr.compare(packed_ifname("bridge")))
+IIFKIND_BRIDGE: Final = iifkind("bridge")
 """In the postrouting hook, this matches packets that are routed from a bridge, and only since Linux 5.5."""
 MASQUERADE: Final[Part] = (Expression("masq"),)
 MASQUERADE_FULLY_RANDOM: Final[Part] = (Expression("masq", {"FLAGS": ["NF_NAT_RANGE_PROTO_RANDOM_FULLY"]}),)

@@ -68,12 +68,17 @@ class ObstacleService(Service):
         client, server = _ends(request)
         names = await asyncio.to_thread(_interfaces_towards, client, server)
         # Two addresses behind one interface, such as that of the default route, rarely use this host as their router.
-        if names is None or names[0] == names[1] or not self._transit_filter.rules.drops(client.version, *names):
+        if names is None or not all(names) or names[0] == names[1]:
             return []
+        rules, kind = self._transit_filter.rules, await asyncio.to_thread(_kind_of, names[0])
+        if not rules.drops(client.version, names[0], names[1], in_kind=kind):
+            return []
+        may_pass = rules.spares_masqueraded(client.version, names[0], in_kind=kind)
+        unless = ", unless a rule masquerades them" if may_pass else ""
         name = self._directory.display_name(self._host.identity.name)
         sentence = (
-            f"{name} is not a router, so the nftables table {claims.TRANSIT.name} drops the packets from "
-            f"{names[0]} to {names[1]}; {remedy(client.version)}"
+            f"{name} is not a router, so the nftables table {claims.TRANSIT.name} drops the connections from "
+            f"{names[0]} to {names[1]}{unless}; {remedy(client.version)}"
         )
         return [sentence]
 
@@ -147,6 +152,12 @@ def _ends(request: ObstacleQuery) -> tuple[IPAddress, IPAddress]:
         return ip_address(request.client), ip_address(request.server)
     except ValueError as error:
         raise UserError(str(error), remedy="send the addresses of both ends", exit_status=2) from error
+
+
+def _kind_of(interface: str) -> str:
+    with RouteSocket() as netlink:
+        link = netlink.link(interface)
+    return (link.kind or "") if link else ""
 
 
 def _interfaces_towards(*ends: IPAddress) -> list[str] | None:

@@ -88,19 +88,19 @@ async def test_forwarding_stays_off_if_the_kernel_refuses_the_rules(host):
         assert not await transit.before_sysctl_change(OFF)
 
 
-async def test_a_later_network_card_is_closed_too_but_a_later_vpn_server_is_not(host):
+async def test_a_later_bridge_with_a_network_card_is_one_of_the_hosts_own_networks(host):
     async with host.running() as transit:
         await transit.before_sysctl_change(OFF)
         host.add_link("br0", "bridge")
         host.add_link("usb0", "", master=host.links["br0"].index)
-        host.add_link("tun0", "tun")
+        host.add_link("br1", "bridge")
         host.kernel.notify()
         await transit._reconciler.passes.wait_until(lambda: "usb0" in transit.rules.families[4].closed)
         await transit._table.wait_attempted()
         host.check("""
             drop   usb0 lan > eth0 internet
             drop   br0  lan > eth0 internet
-            accept tun0 lan > eth0 internet
+            accept br1  lan > eth0 internet
         """)
 
 
@@ -133,18 +133,20 @@ async def test_a_host_that_would_be_a_router_without_the_agent_is_one(host, rout
 
 
 @pytest.mark.parametrize(
-    ("later_kind", "forwarding", "is_in_doubt"), [(None, "0", False), ("bridge", "1", False), ("tun", "1", True)]
+    ("later", "forwarding", "is_in_doubt"),
+    [(None, "0", False), ("podman0 bridge", "1", False), ("br0 bridge", "1", True), ("tun0 tun", "1", True)],
 )
-def test_forwarding_is_turned_off_again_unless_a_later_interface_may_need_it(host, later_kind, forwarding, is_in_doubt):
+def test_forwarding_is_turned_off_again_unless_a_later_interface_may_need_it(host, later, forwarding, is_in_doubt):
     switch = host.path / FORWARDING[4]
     switch.parent.mkdir(parents=True)
     original_settings.record(host.path, {FORWARDING[4]: "0"})
     switch.write_text("1")
     # A later agent finds the value that the first one has set.
     original_settings.record(host.path, {FORWARDING[4]: "1", sysctl.DEFAULT_ACCEPT_RA: "1"})
-    if later_kind:
-        host.add_link("later0", later_kind)
-        host.routed.add("later0")
+    if later:
+        name, kind = later.split()
+        host.add_link(name, kind)
+        host.routed.add(name)
     original_settings.restore(host.path, reserved_ports=range(0))
     assert switch.read_text() == forwarding
     assert original_settings.left_on_in_doubt(host.path) == is_in_doubt

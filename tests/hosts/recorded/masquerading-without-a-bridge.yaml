@@ -1,0 +1,125 @@
+links:
+- index=1 name=lo mtu=65536 up=1 has_carrier=1
+- index=2 name=eth0 kind=veth mtu=1500 up=1 has_carrier=1
+- index=3 name=wm0 kind=tun mtu=1420 up=1 has_carrier=1
+- index=4 name=wmva8f4f801f0 kind=veth mtu=1420 up=1 has_carrier=1
+- index=5 name=ve-app kind=veth mtu=1500 up=1 has_carrier=1
+addresses:
+- index=1 address=127.0.0.1/8 scope=254
+- index=2 address=192.0.2.10/24
+- index=3 address=10.47.240.0/32
+- index=5 address=172.30.0.1/24
+- index=1 address=::1/128 scope=254
+- index=2 address=fe80::d468:67ff:fe9c:7d97/64 scope=253
+- index=3 address=fd0c:d444:529a::a2f:f000/128
+- index=5 address=fe80::3c6a:aaff:fe61:328a/64 scope=253
+routes:
+- destination=0.0.0.0/0 table=6784 index=2 protocol=87 gateway=192.0.2.1
+- destination=10.47.240.1/32 table=6785 index=4 protocol=87
+- destination=0.0.0.0/0 table=254 index=2 protocol=3 gateway=192.0.2.1
+- destination=10.32.0.0/13 table=254 index=3 source=10.47.240.0 protocol=87
+- destination=10.40.0.0/14 table=254 index=3 source=10.47.240.0 protocol=87
+- destination=10.44.0.0/15 table=254 index=3 source=10.47.240.0 protocol=87
+- destination=10.46.0.0/16 table=254 index=3 source=10.47.240.0 protocol=87
+- destination=10.47.0.0/17 table=254 index=3 source=10.47.240.0 protocol=87
+- destination=10.47.128.0/18 table=254 index=3 source=10.47.240.0 protocol=87
+- destination=10.47.192.0/19 table=254 index=3 source=10.47.240.0 protocol=87
+- destination=10.47.224.0/20 table=254 index=3 source=10.47.240.0 protocol=87
+- destination=10.47.240.1/32 table=254 index=4 protocol=87
+- destination=172.30.0.0/24 table=254 index=5 source=172.30.0.1 protocol=2
+- destination=192.0.2.0/24 table=254 index=2 source=192.0.2.10 protocol=2
+- destination=fd0c:d444:529a::a20:0/109 table=254 index=3 source=fd0c:d444:529a::a2f:f000 metric=1024
+  protocol=87
+- destination=fd0c:d444:529a::a28:0/110 table=254 index=3 source=fd0c:d444:529a::a2f:f000 metric=1024
+  protocol=87
+- destination=fd0c:d444:529a::a2c:0/111 table=254 index=3 source=fd0c:d444:529a::a2f:f000 metric=1024
+  protocol=87
+- destination=fd0c:d444:529a::a2e:0/112 table=254 index=3 source=fd0c:d444:529a::a2f:f000 metric=1024
+  protocol=87
+- destination=fd0c:d444:529a::a2f:0/113 table=254 index=3 source=fd0c:d444:529a::a2f:f000 metric=1024
+  protocol=87
+- destination=fd0c:d444:529a::a2f:8000/114 table=254 index=3 source=fd0c:d444:529a::a2f:f000
+  metric=1024 protocol=87
+- destination=fd0c:d444:529a::a2f:c000/115 table=254 index=3 source=fd0c:d444:529a::a2f:f000
+  metric=1024 protocol=87
+- destination=fd0c:d444:529a::a2f:e000/116 table=254 index=3 source=fd0c:d444:529a::a2f:f000
+  metric=1024 protocol=87
+- destination=fd0c:d444:529a::a2f:f000/128 table=254 index=3 metric=256 protocol=2
+- destination=fd0c:d444:529a::a2f:f001/128 table=254 index=4 metric=1024 protocol=87
+- destination=fe80::/64 table=254 index=2 metric=256 protocol=2
+- destination=fe80::/64 table=254 index=5 metric=256 protocol=2
+rules:
+- version=4 table=255 action=1
+- version=4 priority=32761 table=6785 action=1 source=192.0.2.10/32 is_ours=1
+- version=4 priority=32761 table=6785 action=1 source=172.30.0.1/32 is_ours=1
+- version=4 priority=32765 table=6784 action=1 source=0.0.0.0/32 destination=10.32.0.0/12 selectors=16:00002000,22:11,23:44004400,24:43004300
+  is_ours=1
+- version=4 priority=32765 table=6784 action=1 source=192.0.2.10/32 destination=10.32.0.0/12
+  selectors=16:00002000,22:06,23:16001600 is_ours=1
+- version=4 priority=32765 table=6784 action=1 source=192.0.2.10/32 destination=10.32.0.0/12
+  selectors=16:00002000,22:01 is_ours=1
+- version=4 priority=32765 table=6784 action=1 source=192.0.2.10/32 destination=10.32.0.0/12
+  selectors=16:00002000,22:11,23:44004400,24:43004300 is_ours=1
+- version=4 priority=32765 table=6784 action=1 source=172.30.0.1/32 destination=10.32.0.0/12
+  selectors=16:00002000,22:06,23:16001600 is_ours=1
+- version=4 priority=32765 table=6784 action=1 source=172.30.0.1/32 destination=10.32.0.0/12
+  selectors=16:00002000,22:11,23:44004400,24:43004300 is_ours=1
+- version=4 priority=32765 table=6784 action=1 source=172.30.0.1/32 destination=10.32.0.0/12
+  selectors=16:00002000,22:01 is_ours=1
+- version=4 priority=32766 table=254 action=1
+- version=4 priority=32767 table=253 action=1
+- version=6 table=255 action=1
+- version=6 priority=32766 table=254 action=1
+containers: []
+sources:
+- 192.0.2.10
+plans:
+  advertised: 192.0.2.10 172.30.0.1
+  on LANs: 192.0.2.10/24 172.30.0.1/24
+  MTU: 1500
+  CNI bridges: ''
+  not the internet: 192.0.2.0/24
+  transit:
+    closed for IPv4: eth0
+    closed for IPv6: eth0 ve-app
+    bridges: ''
+  first start:
+    addresses: 192.0.2.10%eth0 172.30.0.1%ve-app
+    routes:
+    - 172.30.0.0/24 on ve-app
+    - 192.0.2.0/24 on eth0
+    routers: 192.0.2.1
+    bridges: ''
+  routes:
+    172.20.0.0/24:
+    - (routed=(network=172.20.0.0/24 role=client prefixes=[172.20.0.0/24]))
+    - (routed=(network=172.20.0.0/24 role=gateway))
+    - (interfaces=[eth0] subnets=[192.0.2.0/24] routers=[192.0.2.0/24])
+  overlap:
+    bypass: (addresses=[192.0.2.10 172.30.0.1] servers=[(address=10.32.0.0/12 protocol=udp port=67
+      source_port=68)] ssh_ports=[22] client_networks=[172.20.0.0/24])
+    rules:
+    - '32761: from 172.30.0.1 lookup 6785 proto 87'
+    - '32761: from 192.0.2.10 lookup 6785 proto 87'
+    - '32765: from 0.0.0.0 to 10.32.0.0/12 fwmark 0/0x200000 ipproto udp sport 68 dport 67 lookup
+      6784 proto 87'
+    - '32765: from 172.30.0.1 to 10.32.0.0/12 fwmark 0/0x200000 ipproto icmp lookup 6784 proto
+      87'
+    - '32765: from 172.30.0.1 to 10.32.0.0/12 fwmark 0/0x200000 ipproto tcp sport 22 lookup
+      6784 proto 87'
+    - '32765: from 172.30.0.1 to 10.32.0.0/12 fwmark 0/0x200000 ipproto udp sport 68 dport 67
+      lookup 6784 proto 87'
+    - '32765: from 172.30.0.1 to 172.20.0.0/24 fwmark 0/0x200000 lookup 6784 proto 87'
+    - '32765: from 192.0.2.10 to 10.32.0.0/12 fwmark 0/0x200000 ipproto icmp lookup 6784 proto
+      87'
+    - '32765: from 192.0.2.10 to 10.32.0.0/12 fwmark 0/0x200000 ipproto tcp sport 22 lookup
+      6784 proto 87'
+    - '32765: from 192.0.2.10 to 10.32.0.0/12 fwmark 0/0x200000 ipproto udp sport 68 dport 67
+      lookup 6784 proto 87'
+    - '32765: from 192.0.2.10 to 172.20.0.0/24 fwmark 0/0x200000 lookup 6784 proto 87'
+    routes:
+    - default via 192.0.2.1 dev eth0 table 6784 proto 87 onlink
+    - 10.47.240.1 dev wmva8f4f801f0 table 6785 proto 87 scope link
+    overlapping: []
+    shadowed: ''
+    colliding: {}

@@ -38,6 +38,7 @@ _THIRD_BYTE: Final = "Calico and Cilium; within Tailscale's mask"
 
 NODE_MARK: Final = Mark("packet", 0x100000, "Sends a packet for another cloud's node into the tunnel.", _THIRD_BYTE)
 MESH_MARK: Final = Mark("packet", 0x200000, "Keeps a packet of the host in the mesh.", _THIRD_BYTE)
+NODE_REPLY_MARK: Final = Mark("packet", 0x800000, "Lets a pod's reply to a far node leave as it came.", _THIRD_BYTE)
 RELAYED_MARK: Final = Mark("packet", 0xFF000000, "Is 0x67 on relayed packets, for firewalls to accept.", _UPPER_HALF)
 RELAYED: Final = RELAYED_MARK.holding(0x67)
 RELAY_PAIR_MARK: Final = Mark("packet", 0x3FFF, "Selects a relayed packet's receiver.", _ANYONE, is_transient=True)
@@ -68,6 +69,7 @@ ROUTE_PROTOCOL: Final = Number("route protocol", 87, "Identifies our routes and 
 NODE_TABLE: Final = Number("routing table", 6783, "Has other clouds' nodes, and blocks that the host's routes hide.")
 OWN_TABLE: Final = Number("routing table", 6784, "Repeats the host's own routes that cover the mesh's range.")
 CONTAINER_TABLE: Final = Number("routing table", 6785, "Has a copy of the routes to this host's containers.")
+ROUTED_TABLE: Final = Number("routing table", 6786, "Leads routed networks into the tunnel, past the host's routes.")
 FIRST_RULES: Final = Number(
     "rule priority",
     32761,

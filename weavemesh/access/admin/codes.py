@@ -3,6 +3,8 @@
 from weavemesh.base import node_remedies as node
 from weavemesh.base.problem import Code
 
+TRUST_THE_KEY = "run `weavemesh admin trust KEY` with what `weavemesh admin show` prints on a host that you trust"
+
 REVISION_MISSING = Code(
     name="revision-missing",
     # Running containers lack the policies of a revision that this host never had.
@@ -32,7 +34,8 @@ REVISION_OVERRIDDEN = Code(
     severity="open",
     meaning="A revision of the mesh file replaced a concurrent one, whose changes are lost.",
     cause="`weavemesh apply` ran on both sides of a partition, or a previous key signed changes that the new key did "
-    "not adopt. `weavemesh apply --show` prints the winner. A host that missed more than 16 revisions cannot tell, and "
+    "not adopt. The later one wins, and `weavemesh apply --show` prints it. "
+    " A host that missed more than 16 revisions cannot tell, and "
     "reports this unless its last one reached all hosts.",
     remedy="Run `weavemesh apply FILE` with the intended file, even if nothing differs.",
     node_note=node.MESH_FILE,
@@ -48,7 +51,8 @@ REVISION_UNSUPPORTED = Code(
 ADMIN_KEY_MISSING = Code(
     name="admin-key-missing",
     severity="open",
-    meaning="A host trusts no admin key, so the mesh file's policies and routes do not apply there.",
+    meaning="A host trusts no admin key, so the mesh file's policies and routes do not apply there. While the file "
+    "has policies, a plain host without the key starts no containers, but those that already run stay open.",
     cause="It joined with a copied secret and without `--admin`, or was down when the mesh adopted its key. A "
     "Kubernetes node needs the key in its manifest or chart.",
     remedy="Run `weavemesh admin show` on a trusted host, and pass its output to `weavemesh admin trust` on the "

@@ -9,7 +9,7 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from gossip import Delivered, GossipNews
+from gossip import Delivered, GossipNews, PeerName
 from weavemesh.access.admin import codes, requests, saved
 from weavemesh.access.admin.decision import DENY_ALL, decide, is_lost
 from weavemesh.access.admin.replica import CHANNEL, Replica
@@ -77,7 +77,13 @@ class AdminService(Service):
         """
         self._applied = self._replica.current
         """The latest revision whose policies and routes have been installed in the kernel."""
+        self._with_policies: set[PeerName] = set()
+        """The other hosts that report a mesh file with policies."""
+        for view in host.mesh.core.peers():
+            self._note_claim(view.name)
         self._on_changed()
+        host.peers.watch_each(self._on_peer_changed)
+        host.peers.watch(self._hold_containers)
         host.mesh.own = replace(host.mesh.own, config=self._summary())
         host.mesh.listen(CHANNEL, self._receive, self._replica)
         host.pool.changed.watch(self._on_ring_changed)
@@ -102,7 +108,7 @@ class AdminService(Service):
             await self._note_spread()
 
     async def serving(self) -> None:
-        await self._reconciler.passes.wait_until(lambda: self._sources.incomplete is None)
+        await self._reconciler.passes.wait_until(lambda: self._is_node or not self._missing_revision_problem())
 
     def answers(self) -> Answers:
         return {requests.MESH_FILE: self._state, requests.SUBMIT: self._submit, requests.TRUST: self._change_trust}
@@ -146,6 +152,46 @@ class AdminService(Service):
             remedy="wait for a host that has it, or start one; only if none has it, run `weavemesh apply FILE` here",
         )
 
+    def _missing_key_problem(self) -> Problem | None:
+        """Return a problem if this host trusts no key although the mesh file has policies. `config_drift` reports it.
+
+        A host that is out of contact counts too, so that no partition lets containers start without their policies.
+        """
+        if self.anchor is not None or not self._with_policies:
+            return None
+        views = filter(None, map(self._host.mesh.core.peer, self._with_policies))
+        owners = self._with_policies & self._host.peers.ranges.keys()
+        if not any(view.reachable for view in views) and owners <= {*self._host.pool.allocator.gone()}:
+            return None
+        return codes.ADMIN_KEY_MISSING(
+            "no container starts here, because the mesh file has policies and this host trusts no admin key",
+            remedy=codes.TRUST_THE_KEY,
+        )
+
+    def _hold_containers(self) -> None:
+        """Refuse new containers and devices for as long as they would lack the policies of the mesh file."""
+        problem = None if self._is_node else self._missing_revision_problem() or self._missing_key_problem()
+        self._sources.set_incomplete(problem)
+
+    def _on_peer_changed(self, peer: PeerName) -> None:
+        before = len(self._with_policies)
+        self._note_claim(peer)
+        # The watchers of the whole table are called later, and a container could start in between.
+        if len(self._with_policies) != before:
+            self._hold_containers()
+
+    def _note_claim(self, peer: PeerName) -> None:
+        view = self._host.mesh.core.peer(peer)
+        if view is None or view.hops == 0 or not view.is_member:
+            self._with_policies.discard(peer)
+        # While a host's agent starts, its last claim stands.
+        elif (summary := summary_of(view)) and summary.config:
+            is_foreign = summary.ring is not None and self._ring_id() not in (None, summary.ring.ring_id.hex())
+            if summary.config.requires_key(is_node=summary.node is not None) and not is_foreign:
+                self._with_policies.add(peer)
+            else:
+                self._with_policies.discard(peer)
+
     def _summary(self) -> ConfigSummary:
         applied, revision, anchor = self._applied, self._replica.revision, self._trust.anchor
         content = self._content or Content()
@@ -163,6 +209,7 @@ class AdminService(Service):
             routes=networks_digest(status.network for status in self._routes.statuses()),
             file_routes=networks_digest(content.routes),
             file_has_dns=bool(content.all_names or content.resolvers),
+            file_has_policies=bool(content.policies),
         )
 
     def _on_local_change(self) -> None:
@@ -192,6 +239,8 @@ class AdminService(Service):
             self._on_adopted(before)
         elif self._applied is not None and self._replica.current is None:
             self._on_changed()
+        elif self.anchor is None:
+            self._hold_containers()
 
     def _on_adopted(self, before: Revision | None) -> None:
         revision = self._replica.revision
@@ -213,7 +262,7 @@ class AdminService(Service):
         is_awaited = not self._replica.revision and bool(self.anchor and (self._is_node or self.anchor.revision > 1))
         self._dns.set_signed(self._trust.dns or SignedDns(is_unknown=self._content is None or is_awaited))
         self._peers_changed.set()
-        self._sources.set_incomplete(None if self._is_node else self._missing_revision_problem())
+        self._hold_containers()
         self._reconciler.wake()
 
     async def _push_to_lagging_hosts(self) -> None:
@@ -282,7 +331,7 @@ class AdminService(Service):
             if current is not None and current != self._applied:
                 log(INFO, Event.REVISION_APPLIED, revision=current.number)
             self._applied = current
-        self._sources.set_incomplete(None if self._is_node else self._missing_revision_problem())
+        self._hold_containers()
         self._publish()
         return problems
 

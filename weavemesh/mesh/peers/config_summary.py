@@ -38,6 +38,15 @@ class ConfigSummary(Struct, frozen=True, kw_only=True):
     """The same hash for the routes of the mesh file alone."""
     file_has_dns: bool = False
     """Whether the mesh file has names or resolvers."""
+    file_has_policies: bool | None = None
+    """Whether the mesh file has policies. None if the host does not say."""
+
+    def requires_key(self, *, is_node: bool) -> bool:
+        """Return whether the host follows a mesh file whose policies a plain host without the admin key would lack."""
+        if self.file_has_policies is None:
+            # Release 0.7 does not say where its policies come from, but those of a node are never the file's.
+            return self.admin_key is not None and not self.is_empty and self.has_policies and not is_node
+        return self.admin_key is not None and self.file_has_policies
 
 
 def networks_digest(networks: Iterable[str]) -> str:

@@ -140,8 +140,10 @@ def _without_key(hosts: Sequence[PeerStatus]) -> Iterator[tuple[Problem, bool]]:
             f"this host trusts no admin key, unlike {join_display_names(trusting)}, "
             "so the mesh file does not apply here"
         )
+        if any(peer.config and peer.config.requires_key(is_node=peer.node is not None) for peer in trusting):
+            sentence += ", and no container can start"
         matters = any(peer.config and not peer.config.is_empty for peer in trusting)
-        yield codes.ADMIN_KEY_MISSING(sentence, remedy=f"run {_TRUST} on a host that you trust"), matters
+        yield codes.ADMIN_KEY_MISSING(sentence, remedy=codes.TRUST_THE_KEY), matters
 
 
 def _local_differences(hosts: Sequence[PeerStatus]) -> Iterator[str]:

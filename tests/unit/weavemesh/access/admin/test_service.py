@@ -123,7 +123,7 @@ async def test_a_retired_key_signs_nothing_more_but_its_policies_stay(tmp_path, 
 @pytest.mark.parametrize("ring_id", [b"\1", None])
 async def test_a_gossiped_revision_is_passed_on_but_starts_no_container_if_the_kernel_refuses_it(tmp_path, ring_id):
     async with running_agent(tmp_path, admin=TrustAnchor(KEY.public)) as agent:
-        mesh, pool, sources = Mock(own=agent.host.mesh.own), Mock(allocator=Mock(ring_id=ring_id)), MagicMock()
+        mesh, pool, sources = MagicMock(own=agent.host.mesh.own), Mock(allocator=Mock(ring_id=ring_id)), MagicMock()
         policy, routes = (
             Mock(wait_applied=Mock(side_effect=UserError("no", remedy=""))),
             MagicMock(set_signed=returning()),
@@ -176,7 +176,7 @@ async def test_no_container_starts_under_a_revision_that_was_replaced_while_it_w
         receive(3)
 
     async with running_agent(tmp_path, admin=TrustAnchor(KEY.public)) as agent:
-        mesh = Mock(own=agent.host.mesh.own)
+        mesh = MagicMock(own=agent.host.mesh.own)
         sources = MagicMock()
         host = replace(agent.host, mesh=mesh, pool=Mock(allocator=Mock(ring_id=b"\1")))
         policy = Mock(wait_applied=receive_third)

@@ -25,15 +25,15 @@ def applied_at(site, number):
     return None
 
 
-def measure(scene, *, first_number, with_route):
+def measure(scene, *, first_index, with_route):
     """Print the times from the start of the command to the first host, to the last one, and to the command's end."""
     rows = []
-    for number in range(first_number, first_number + ROUNDS):
+    for index in range(first_index, first_index + ROUNDS):
         time.sleep(PAUSE_S)
-        text = f"policies: {{database: {{for: any, in: [{{from: app=web, ports: tcp/{5000 + number}}}]}}}}\n"
-        text += f"routes: {{172.20.{number}.0/24: [host1, host2]}}" if with_route else ""
+        text = f"policies: {{database: {{for: any, in: [{{from: app=web, ports: tcp/{5000 + index}}}]}}}}\n"
+        text += f"routes: {{172.20.{index}.0/24: [host1, host2]}}" if with_route else ""
         began = time.time()
-        apply(scene.sites[0].machine, text, "--yes")
+        number = json.loads(apply(scene.sites[0].machine, text, "--yes", "--json").stdout)["revision"]
         ended = time.time()
         scene.wait_until(lambda: all(applied_at(site, number) for site in scene.sites), at_most_s=60, what="it applies")  # noqa: B023
         times = [applied_at(site, number) for site in scene.sites]
@@ -53,8 +53,8 @@ def main(count):
             site.machine.add_container("db")
         time.sleep(many_agents.SETTLE_S / 2)
         many_agents.measure_names(scene, range(5), "as a reference")
-        measure(scene, first_number=2, with_route=False)
-        measure(scene, first_number=2 + ROUNDS, with_route=True)
+        measure(scene, first_index=0, with_route=False)
+        measure(scene, first_index=ROUNDS, with_route=True)
 
 
 if __name__ == "__main__":

@@ -61,10 +61,9 @@ def test_a_mesh_adopts_a_key_from_a_laptop_and_replaces_it_without_losing_a_pack
         # That host is no basis for another key, because it lacks the newest revision.
         assert "go on?" in laptop.weavemesh("--on=three", "admin", "create", "--replace", check=False).stderr
 
-        # The old key signs many revisions there. Their numbers must not keep the new key's revision out.
-        for port in (1, 2, 3):
-            apply(laptop, DATABASE.replace("5432", str(port)), "--on=three", f"--key={KEY_FILE}.old")
-        assert "has revision 4" in laptop.weavemesh("--on=three", *trust[2:]).stdout
+        # The old key signs a later revision there. Its number must not keep the new key's revision out.
+        apply(laptop, DATABASE.replace("5432", "1"), "--on=three", f"--key={KEY_FILE}.old")
+        assert f"has revision {said['revision']}" in laptop.weavemesh("--on=three", *trust[2:]).stdout
         wait_for_code(one, "revision-overridden")
         apply(laptop, DATABASE, "--on=one")
         wait_until_well(*hosts)
@@ -84,6 +83,7 @@ def test_a_missing_key_is_a_note_until_the_file_has_content_and_hides_no_other_h
     three.weavemesh("up", "192.0.2.2", "--admin", anchor_of(one).partition("@")[0])
     wait_until_well(one, copy, three)
     assert "no admin key" in notes_of(one) and "no admin key" in notes_of(copy)
+    copy.add_container("early")
 
     assert "does not apply on copy" in apply(one, DATABASE).stdout
     wait_until(lambda: policies_of(three) == SIGNED, what="the revision behind the host without a key")
@@ -93,11 +93,14 @@ def test_a_missing_key_is_a_note_until_the_file_has_content_and_hides_no_other_h
     private = file_of(one, KEY_FILE).read_text().strip()
     assert private not in apply(one, DATABASE, f"--key={private}", check=False).stderr
     assert "will not get the mesh file" in copy.weavemesh("invite").stderr
+    copy.add_netns("late")
+    assert "trusts no admin key" in copy.weavemesh("attach", "late", check=False).stderr
     copy.weavemesh("stop")
     assert "no agent runs" in copy.weavemesh("admin", "trust", anchor_of(one)).stdout
     copy.weavemesh("up")
     wait_until_well(one, copy, three)
     assert policies_of(copy) == SIGNED
+    copy.weavemesh("attach", "late")
 
 
 @pytest.mark.long

@@ -61,7 +61,7 @@ def test_one_command_reaches_hosts_that_run_return_or_join_later(lab):
     assert "+  database:" in apply(one, ROUTED, "--dry-run").stdout and not policies_of(one)
     said = apply(one, ROUTED).stdout
     assert "policy/database created" in said and f"route/{office.NETWORK} created, via two (" in said
-    assert "revision 2 is applied on 2 of 3 hosts" in said and "it reaches three" in said
+    assert "is applied on 2 of 3 hosts" in said and "it reaches three" in said
     assert policies_of(two) == SIGNED and one.answers(office.PRINTER)
 
     # The host that has signed is off. The new host has only the invitation itself, without the options of its line.
@@ -83,7 +83,8 @@ def test_one_command_reaches_hosts_that_run_return_or_join_later(lab):
     wait_until_well(one, two, three, four)
     shown = four.weavemesh("apply", "--show").stdout
     again = json.loads(apply(one, shown, "--json").stdout)
-    assert (again["revision"], again["hosts"], set(again["changes"].values())) == (2, 4, {"unchanged"})
+    assert f"revision {again['revision']} is" in said
+    assert (again["hosts"], set(again["changes"].values())) == (4, {"unchanged"})
 
     declined = apply(one, DATABASE, check=False)
     assert declined.returncode == 1 and f"removes route/{office.NETWORK}" in declined.stderr and office.route_of(four)
@@ -104,7 +105,7 @@ def test_apply_succeeds_although_the_agent_stalls_after_it_has_accepted_the_revi
         wait_until(lambda: policies_of(one) == SIGNED, what="the revision")
         with paused(agent_pid(one)):
             time.sleep(TIMEOUT_S + 2)
-    assert "revision 2 is applied" in applying.result().stdout
+    assert "is applied on" in applying.result().stdout
 
 
 @pytest.mark.long
@@ -218,15 +219,19 @@ def test_a_new_host_starts_no_container_below_the_revision_of_its_invitation(lab
     found_mesh(one, stale)
     apply(one, "policies: {database: {for: app=db, in: any}}")
     stale.weavemesh("stop")
-    apply(one, DATABASE)
+    number = json.loads(apply(one, DATABASE, "--json").stdout)["revision"]
     anchor = next(word for word in invite(one) if word.startswith("--admin="))
-    assert anchor.endswith("@3")
+    assert anchor.endswith(f"@{number}")
     one.weavemesh("stop")
     stale.weavemesh("up")
 
+    # With the secret alone, the host would have no policies.
     new.write_file(SECRET_FILE, file_of(one, SECRET_FILE).read_text())
+    new.weavemesh("up", "192.0.2.2")
+    assert "trusts no admin key" in refused_container(new, "keyless")
+    new.weavemesh("stop")
     new.weavemesh("up", "192.0.2.2", anchor)
-    assert "until this host has revision 3" in refused_container(new, "early") and not policies_of(new)
+    assert f"until this host has revision {number}" in refused_container(new, "early") and not policies_of(new)
     assert "revision-missing" in codes_of(new)
     one.weavemesh("up")
     wait_until_well(one, stale, new)
@@ -240,22 +245,22 @@ def test_a_new_host_starts_no_container_below_the_revision_of_its_invitation(lab
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("count", [1, 18])
-def test_revisions_of_two_partitions_converge_and_the_lost_one_is_reported(lab, count):
+@pytest.mark.parametrize("count", [2, 18])
+def test_the_last_apply_of_two_partitions_wins_and_the_lost_one_is_reported(lab, count):
     one, two = lab.lan("one", "two")
     found_mesh(one, two)
     two.write_file(KEY_FILE, file_of(one, KEY_FILE).read_text())
+    # The first revision is signed before the hosts have noticed the partition.
     office.cut(two)
-    wait_for_code(one, "peer-unreachable"), wait_for_code(two, "peer-unreachable")
     for port in range(count):
         apply(one, DATABASE.replace("5432", str(1 + port)))
     apply(two, DATABASE.replace("database", "other"))
     office.restore(two)
     wait_for_code(one, "revision-overridden"), wait_for_code(two, "revision-overridden")
-    assert policies_of(one) == policies_of(two)
+    assert policies_of(one) == policies_of(two) == [("other", "mesh file")]
     one.write_file("/run/intended.yaml", one.weavemesh("apply", "--show").stdout)
     applied = run_remedy(one, wait_for_code(one, "revision-overridden"), FILE="/run/intended.yaml")
-    assert f"revision {count + 2} is applied on 2 of 2" in applied.stdout
+    assert "is applied on 2 of 2" in applied.stdout
     wait_until_well(one, two)
 
     # A host that was merely off has lost nothing.

@@ -66,7 +66,7 @@ def test_an_ipv4_exception_holds_in_both_families(hosts):
     (job, _), (guest, (guest_address, _)), (tool, _) = map(one.add_container, ("job", "guest", "tool"))
     _, addresses = two.add_container("cache")
     policies = f"""policies:
-  job: {{for: app=job, out: [{{to: [any, "!10.0.0.0/8", "!172.16.0.0/12", "!192.168.0.0/16"]}}]}}
+  job: {{for: app=job, out: [{{to: [any, "!10.0.0.0/8", "!172.16.0.0/12", "!192.168.0.0/16", "!fc00::/7"]}}]}}
   cache: {{for: app=cache, in: [{{from: [any, "!{guest_address}"]}}]}}
 """
     try:
@@ -76,7 +76,7 @@ def test_an_ipv4_exception_holds_in_both_families(hosts):
         assert all(tool.reaches(address, 80) for address in addresses)
         reached = [pod.reaches(address, 80, seconds=0.5) for pod in (job, guest) for address in addresses]
         assert reached == [False] * 4
-        assert warnings.count("warning:") == 1 and '"!fc00::/7"' in warnings
+        assert "warning:" not in warnings
     finally:
         apply(one, MESH_FILE, "--yes")
         for host, name in ((one, "job"), (one, "guest"), (one, "tool"), (two, "cache")):

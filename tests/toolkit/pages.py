@@ -27,6 +27,7 @@ _VARYING: Final = (
     r"wma1-[\w…@]+",
     r"\b[a-z2-7]{16}\b",  # the name of a peer
     r"(?<=fingerprint )\w+",
+    r"(?<=revision )\d{13}",
     r"\b\d+(?:\.\d+){3}(?::\d+)?",  # an IPv4 address, perhaps with a port
     r"\bfd[0-9a-f]{2}:[0-9a-f:]+",
     r"\b(?:\d{4}-\d\d-\d\d )?\d\d:\d\d:\d\d\b",

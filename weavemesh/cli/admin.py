@@ -74,7 +74,8 @@ def create(cli: Invocation, *, key_file: str | None, replace: bool, yes: bool) -
         confirm([f"a newer mesh file may apply on {join_display_names(others)}, and this host's would replace it"])
     revision = Revision.first(key)
     if before is not None and before.number > 1:
-        number = before.number + 1 if before.number < shared.REVISION_CAP else 2
+        # A new key starts afresh if a leaked key or a wrong clock has used numbers that lie in the future.
+        number = before.number + 1 if before.number < shared.clock_ms() else 2
         revision = Revision.sign(key, before.content(), number=number, ring_id=report.ipam.ring_id, parent=before)
     if replace:
         _replace_key(cli, key, path=path)

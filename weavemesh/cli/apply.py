@@ -16,18 +16,18 @@ from weavemesh.access.routes.report import public_route_warnings
 from weavemesh.api.client import ApiClient
 from weavemesh.base.errors import UserError
 from weavemesh.base.formatting import display_name, printable
-from weavemesh.base.problem import by_severity
+from weavemesh.base.problem import Problem, by_severity
 from weavemesh.cli.shared import completion
-from weavemesh.cli.shared.admin import REVISION_CAP, applied_revision, ask_state, key_option, key_path
+from weavemesh.cli.shared.admin import REVISION_CAP, applied_revision, ask_state, clock_ms, key_option, key_path
 from weavemesh.cli.shared.command import Command
 from weavemesh.cli.shared.confirmation import confirm
 from weavemesh.cli.shared.invocation import Invocation
-from weavemesh.cli.shared.policy_files import family_warnings, nothing_found, read_into, require_host_peers
+from weavemesh.cli.shared.policy_files import nothing_found, read_into, require_host_peers
+from weavemesh.cli.shared.policy_review import review
 from weavemesh.cli.shared.render import print_note
 from weavemesh.cli.shared.result import Result, plain
 from weavemesh.containers.dns.requests import REPLICAS, ReplicasQuery
 from weavemesh.credentials.admin_key import AdminKey
-from weavemesh.mesh.directory.names import host_names
 from weavemesh.mesh.peers.config_summary import ConfigSummary, networks_digest
 from weavemesh.operations.status import config_drift
 from weavemesh.operations.status.diagnose import join_display_names
@@ -36,10 +36,11 @@ from weavemesh.operations.status.report import PeerStatus, StatusReport
 from weavemesh.operations.status.requests import BRIEF, STATUS, STATUS_AFTER_CHANGE
 from weavemesh.operations.status.versions import without_wildcard_names
 from weavemesh.policy.formats.read import named_hosts, read
-from weavemesh.policy.ineffective import empty_values, ineffective_rules
 
 PROPAGATION_TIMEOUT_S: Final = 10.0
 """Maximum time to wait for all reachable hosts to apply the new revision."""
+CLOCK_SKEW_MS: Final = 60_000
+"""How far the clocks of the machines that sign revisions may differ without a warning."""
 _POLL_S: Final = 0.2
 _MISSING: Final = {
     "unreachable": "it reaches {} when the agent there is reachable again",
@@ -118,13 +119,13 @@ def apply(
     written.check_dns(domain=domain_of(report), hosts=[address for peer in report.peers for address in peer.addresses])
     after.pack()
     _check_releases(before, after, report=report)
+    doubts = review(written, agent, report=report, signed_names=after.names)
     changes = mesh_file.changes(before, after)
     lines = [*_change_lines(changes, after)]
     _warn_of_former_names(after, peers=state.gateways)
-    _warn_of_rules(after, report=report)
+    _warn_of_rules(after, doubts)
     for sentence in public_route_warnings(ip_network(text) for text in after.routes if text not in before.routes):
         print_note(sentence)
-    _warn_of_families(after, report=report)
     _warn_of_wildcards(after, report=report)
     if dry_run:
         old, new = (mesh_file.as_text(side).splitlines() for side in (before, after))
@@ -132,8 +133,7 @@ def apply(
         return _result(report, revision=parent, changes=changes, lines=lines, has_summary=False)
 
     key = _load_key(key_path(cli, key_file), state=state)
-    has_conflict = any(peer.config and peer.config.has_conflict for peer in config_drift.members(report))
-    if has_conflict or not state.is_current or set(changes.values()) - {"unchanged"}:
+    if _is_in_doubt(parent, report=report) or not state.is_current or set(changes.values()) - {"unchanged"}:
         risks = [*_risky_changes(before, after, state=state, report=report)]
         risks += _lockouts(before, after, logins=state.logins)
         if risks and not yes:
@@ -190,6 +190,31 @@ def _load_key(path: Path, *, state: requests.MeshFileState) -> AdminKey:
     return key
 
 
+def _is_in_doubt(revision: Revision | None, *, report: StatusReport) -> bool:
+    """Return whether another revision has replaced this one, or may yet do so, unless its content is signed again."""
+    return revision is None or any(
+        peer.config.has_conflict
+        or (peer.config.admin_key == revision.key and (not peer.reachable or peer.config.revision > revision.number))
+        for peer in config_drift.members(report)
+        if peer.config
+    )
+
+
+def _next_number(key: AdminKey, *, state: requests.MeshFileState, parent: Revision | None) -> int:
+    """Return the number of a new revision, which is the time unless that is too low for the host.
+
+    Hosts keep the highest number. With a count, the side of a partition with more revisions would win, and could undo a
+    later denial on the other side. A partition is noticed only after a while, so the time is used always.
+    """
+    last = max(parent.number if parent and parent.key == key.public else 1, min(state.revision_min, REVISION_CAP))
+    if (now_ms := clock_ms()) < last - CLOCK_SKEW_MS:
+        print_note(
+            "warning: this machine's clock is behind the last revision, so an earlier one from across a partition "
+            "could replace this one; correct the clock, or run `weavemesh admin create --replace` if it is right"
+        )
+    return max(last + 1, now_ms)
+
+
 def _submit(
     agent: ApiClient,
     key: AdminKey,
@@ -201,7 +226,7 @@ def _submit(
 ) -> Revision:
     if report.ipam.ring_id is None:
         raise UserError("this host has not joined a mesh yet", remedy="see `weavemesh status`")
-    number = max(parent.number if parent and parent.key == key.public else 1, min(state.revision_min, REVISION_CAP)) + 1
+    number = _next_number(key, state=state, parent=parent)
     revision = Revision.sign(key, content, number=number, ring_id=report.ipam.ring_id, parent=parent)
     for sentence in agent.ask(requests.SUBMIT, requests.SubmitRequest(signed=revision.encode())).sentences:
         print_note(f"warning: {printable(sentence)}")
@@ -249,19 +274,10 @@ def _warn_of_former_names(content: Content, *, peers: Mapping[str, str | None]) 
         print_note(f"warning: no host is called {name!r} any more, or several are, so {keeper} keeps its last ID")
 
 
-def _warn_of_rules(content: Content, *, report: StatusReport) -> None:
-    names = {name for peer in report.peers for name in host_names(peer.name, peer.nickname)}
-    for document in content.policies.values():
-        for policy in read(document, is_mesh_file=True):
-            problems = (*empty_values(document), *ineffective_rules(policy, is_host=names.__contains__))
-            for text in (*policy.unsupported, *map(str, problems)):
-                print_note(f"warning: {printable(text)}")
-
-
-def _warn_of_families(content: Content, *, report: StatusReport) -> None:
-    policies = [policy for document in content.policies.values() for policy in read(document, is_mesh_file=True)]
-    for problem in family_warnings(policies, report, is_local=False):
-        print_note(f"warning: {printable(str(problem))}")
+def _warn_of_rules(content: Content, doubts: Sequence[Problem]) -> None:
+    policies = (policy for document in content.policies.values() for policy in read(document, is_mesh_file=True))
+    for text in (*(text for policy in policies for text in policy.unsupported), *map(str, doubts)):
+        print_note(f"warning: {printable(text)}")
 
 
 def _warn_of_wildcards(content: Content, *, report: StatusReport) -> None:
@@ -289,7 +305,7 @@ def _risky_changes(
         yield "this host has lost its revision, so it cannot show what the files would remove"
     elif ahead := [peer for peer in hosts if config_drift.difference(own, peer.config) == "ahead"]:
         yield (
-            f"a newer revision than this host's is reported by {join_display_names(ahead)}; only one of them will stay"
+            f"a newer revision than this host's is reported by {join_display_names(ahead)}; the files will replace it"
         )
     if deleted := [name for name, outcome in mesh_file.changes(before, after).items() if outcome == "deleted"]:
         yield f"the files replace the whole mesh file, so this removes {', '.join(deleted)}"

@@ -9,21 +9,19 @@ from msgspec.structs import replace
 
 from weavemesh.api.client import ApiClient
 from weavemesh.base.formatting import printable, protocol_and_port
-from weavemesh.base.problem import Problem, by_severity
+from weavemesh.base.problem import by_severity
 from weavemesh.base.table import Cell, Column, Cut, Table, host_column
 from weavemesh.base.terminal import paragraphs
 from weavemesh.cli.shared import completion
 from weavemesh.cli.shared.command import Group
 from weavemesh.cli.shared.invocation import Invocation
-from weavemesh.cli.shared.policy_files import family_warnings, nothing_found, read_into
+from weavemesh.cli.shared.policy_files import nothing_found, read_into
+from weavemesh.cli.shared.policy_review import review
 from weavemesh.cli.shared.polling import endpoint, updates
 from weavemesh.cli.shared.result import Output, Result, plain, sentences
 from weavemesh.operations.status.requests import BRIEF, STATUS
 from weavemesh.policy import requests
 from weavemesh.policy.formats.files import PolicyFiles
-from weavemesh.policy.formats.read import read
-from weavemesh.policy.model import DIRECTIONS
-from weavemesh.policy.twins import networks_of
 
 _SOURCES = {"local": "this host", "kubernetes": "Kubernetes"}
 COLUMNS: Final = (
@@ -91,11 +89,12 @@ def apply(cli: Invocation, *, files: Sequence[str], recursive: bool, filename: S
     Hosts that name this one in --policy-from also enforce them. Prefer `policies` in the mesh file (`weavemesh apply`),
     which reaches all hosts. Only there can a rule name a host, as in `from: host:vps1`.
     """
-    request = _read([*files, *filename], is_recursive=recursive)
+    written = _read([*files, *filename], is_recursive=recursive)
 
     def ask(agent: ApiClient) -> Result:
-        applied = agent.ask(requests.APPLY, request)
-        applied = replace(applied, problems=by_severity((*applied.problems, *_family_warnings(agent, request))))
+        doubts = review(written, agent, report=agent.ask(STATUS, BRIEF))
+        applied = agent.ask(requests.APPLY, requests.ApplyRequest(documents=tuple(written.documents)))
+        applied = replace(applied, problems=by_severity(dict.fromkeys((*applied.problems, *doubts))))
         lines = [f"policy/{name} {outcome}" for name, outcome in applied.policies.items()]
         warnings = [] if cli.as_json else [f"warning: {problem}" for problem in applied.problems]
         return Result(applied, [paragraphs(lines)], notes=warnings)
@@ -155,22 +154,14 @@ def watch(cli: Invocation) -> Output:
     return cli.follow(denials)
 
 
-def _read(names: Sequence[str], *, is_recursive: bool) -> requests.ApplyRequest:
+def _read(names: Sequence[str], *, is_recursive: bool) -> PolicyFiles:
     """Read the policies from these local files. Raises UserError if there are none or one is invalid."""
     files = PolicyFiles()
     read_into(files, names, is_recursive=is_recursive)
     if not files.documents:
         remedy = "see `weavemesh policy apply --help`"
         raise nothing_found(names, what="network policy", is_recursive=is_recursive, remedy=remedy)
-    return requests.ApplyRequest(documents=tuple(files.documents))
-
-
-def _family_warnings(agent: ApiClient, request: requests.ApplyRequest) -> list[Problem]:
-    policies = [parsed for document in request.documents for parsed in read(document, is_local=True)]
-    rules = (rule for parsed in policies for direction in DIRECTIONS for rule in parsed.rules(direction) or ())
-    if not any(map(networks_of, rules)):
-        return []
-    return family_warnings(policies, agent.ask(STATUS, BRIEF), is_local=True)
+    return files
 
 
 def row(summary: requests.PolicySummary) -> tuple[Cell, ...]:

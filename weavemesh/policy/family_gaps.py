@@ -1,49 +1,63 @@
 """Finds rules that close addresses in one address family, but leave them open in the other. This module does no I/O.
 
-A rule that merely admits one family gets no warning, because it closes nothing.
+A rule that merely admits one family is sound, because it closes nothing. A public network or a single machine outside
+the mesh has no counterpart that could be known here.
 """
 
+import json
 from collections.abc import Iterator, Sequence
 from ipaddress import ip_network
 from itertools import product
-from typing import Final
+from typing import Final, NamedTuple
 
-from weavemesh.base.problem import Problem
 from weavemesh.base.types import IPAddress, IPNetwork
-from weavemesh.policy import codes
 from weavemesh.policy.model import DIRECTIONS, Network, Policy, Rule, ShortFormPolicy
 from weavemesh.policy.twins import MeshNetworks, in_family, is_within, networks_of, policy_with_twins
 
-_PRIVATE_IPV4: Final = tuple(map(ip_network, ("10.0.0.0/8", "172.16.0.0/12", "192.168.0.0/16")))
-_PRIVATE_IPV6: Final = ip_network("fc00::/7")
+_RFC_1918: Final = tuple(map(ip_network, ("10.0.0.0/8", "172.16.0.0/12", "192.168.0.0/16")))
+_PRIVATE_IPV4: Final = (*_RFC_1918, ip_network("100.64.0.0/10"))
+_PRIVATE_IPV6, _ASSIGNED_PRIVATE_IPV6 = ip_network("fc00::/7"), ip_network("fd00::/8")
+_LINK_LOCAL_IPV6: Final = ip_network("fe80::/10")
+_HOST_IPV4, _HOST_IPV6 = ip_network("169.254.1.1"), ip_network("fe80::1")
+"""The addresses at which a container reaches every port of its own host."""
+_METADATA_IPV4: Final = ip_network("169.254.169.254")
+_METADATA_IPV6: Final = (ip_network("fd00:ec2::254"), ip_network("fd20:ce::254"))
+"""The IPv6 addresses of the metadata services of AWS and Google Cloud."""
 
-_Gap = tuple[str, str]
-"""What a rule does wrong, and the remedy."""
+
+class Gap(NamedTuple):
+    effect: str
+    """What the rule does wrong."""
+    remedy: str
+    is_open: bool = True
+    """False if the rule merely closes more than its author may think, or if a correct rule can look the same."""
 
 
-def family_gaps(policy: Policy, mesh: MeshNetworks) -> Iterator[Problem]:
-    """Yield a warning for each rule of a policy, as written, whose author has probably overlooked one family."""
-    if len(mesh) < 2:
-        return
+def family_gaps(policy: Policy, mesh: MeshNetworks) -> list[Gap]:
+    """Return what is wrong with each rule of a policy, as written, whose author has overlooked one family."""
     enforced, is_short = policy_with_twins(policy, mesh), isinstance(policy, ShortFormPolicy)
-    gaps: list[_Gap | None] = []
+    gaps: list[Gap | None] = []
     for direction in DIRECTIONS:
-        rules = policy.rules(direction) or ()
+        rules, is_egress = policy.rules(direction) or (), direction == "egress"
+        accepting = [rule for rule in rules if rule.action == "accept"]
         for written, rule in zip(rules, enforced.rules(direction) or (), strict=True):
-            if rule.action == "accept":
-                networks = networks_of(rule)
-                gaps.append(_gap_in_mesh(networks_of(written), networks, mesh, is_short=is_short))
-                gaps.append(_private_gap(networks, mesh, is_short=is_short))
-        gaps.append(_denial_gap([rule for rule in rules if rule.action == "deny"], mesh))
-    for effect, remedy in dict.fromkeys(filter(None, gaps)):
-        yield codes.RULE_INEFFECTIVE(f"{policy.name} {effect}", remedy=remedy, subject=policy.name)
+            if rule.action == "accept" and any(network.excepted for network in networks_of(written)):
+                gaps.append(_gap_in_mesh(networks_of(written), networks_of(rule), mesh, is_short=is_short))
+                other_half = [*_ipv6_rules(written, accepting)]
+                gaps.append(
+                    _outside_gap(networks_of(written), other_half, mesh, is_short=is_short, is_egress=is_egress)
+                )
+        denied = [network for rule in rules if rule.action == "deny" for network in networks_of(rule)]
+        gaps += _outside_denial_gap(denied, mesh), _denial_gap(denied, mesh)
+    return [*dict.fromkeys(filter(None, gaps))]
 
 
 def _gap_in_mesh(
     written: Sequence[Network], enforced: Sequence[Network], mesh: MeshNetworks, *, is_short: bool
-) -> _Gap | None:
+) -> Gap | None:
     """Find an exception whose containers one of the rule's blocks admits in only one family."""
     exceptions = dict.fromkeys(ip_network(text) for network in written for text in network.excepted)
+    harmless = None
     for address in _one_sided(enforced, mesh):
         blocks = (ip_network(network.block) for network in written if network.contains(address))
         for block, exception in product(blocks, exceptions):
@@ -51,39 +65,115 @@ def _gap_in_mesh(
             # The formats of Kubernetes have no twins, so there an exception closes nothing in the other family.
             if part is None or address not in part or (exception.version == address.version and not is_short):
                 continue
-            if is_within(block, part):
-                counterpart = _counterpart(block, mesh)
-                remedy = f'add "{counterpart}" to that rule to allow both families, or remove {block} to allow neither'
-            else:
-                remedy = _except(part, block, is_short=is_short)
-            return f"excepts {exception}, but {block} admits containers in it over IPv{address.version} only", remedy
+            effect = f"excepts {exception}, but {block} admits containers in it over IPv{address.version} only"
+            if not is_within(block, part):
+                return Gap(effect, _except([part], block, is_short=is_short))
+            counterpart = _counterpart(block, mesh)
+            remedy = f'add "{counterpart}" to that rule to allow both families, or remove {block} to allow neither'
+            harmless = harmless or Gap(effect, remedy, is_open=False)
+    return harmless
+
+
+def _ipv6_rules(rule: Rule, rules: Sequence[Rule]) -> Iterator[Network]:
+    """Yield the networks of the other rules that serve as the IPv6 half of `rule`."""
+    for other in rules:
+        networks = networks_of(other)
+        if other is not rule and other.ports == rule.ports and all(":" in network.block for network in networks):
+            yield from networks
+
+
+def _outside_gap(
+    networks: Sequence[Network], other_half: Sequence[Network], mesh: MeshNetworks, *, is_short: bool, is_egress: bool
+) -> Gap | None:
+    """Find IPv4 exceptions outside the mesh whose IPv6 counterparts one of the blocks admits."""
+    every = [ip_network(text) for network in networks for text in network.excepted]
+    for network in (*networks, *other_half):
+        block = ip_network(network.block)
+        closed = [*(exception for exception in every if exception.version == 4), *map(ip_network, network.excepted)]
+        missing = {
+            counterpart: cause
+            for counterpart, cause in _missing_counterparts(closed, mesh, is_egress=is_egress).items()
+            if counterpart != block and is_within(counterpart, block)
+        }
+        if not missing:
+            continue
+        remedy = _except([*missing], block, is_short=is_short)
+        if is_short and network not in networks:
+            remedy = remedy.replace("that list", f"the list with {block}")
+        if _PRIVATE_IPV6 in missing and _would_close_mesh(closed, mesh):
+            remedy += f', and "{mesh[1]}" to the rule so that the mesh stays open'
+        return Gap(f"excepts {next(iter(missing.values()))}, but leaves {_kinds([*missing])} open", remedy)
     return None
 
 
-def _private_gap(networks: Sequence[Network], mesh: MeshNetworks, *, is_short: bool) -> _Gap | None:
-    """Find an exception for a whole private IPv4 range in a rule that admits all private IPv6 networks."""
-    exceptions = [ip_network(text) for network in networks for text in network.excepted]
-    outside = [exception for exception in exceptions if not any(is_within(exception, own) for own in mesh)]
-    private = [exception for exception in outside if any(is_within(whole, exception) for whole in _PRIVATE_IPV4)]
-    blocks = (ip_network(network.block) for network in networks)
-    block = next((block for block in blocks if block != _PRIVATE_IPV6 and is_within(_PRIVATE_IPV6, block)), None)
-    if not private or block is None:
+def _outside_denial_gap(networks: Sequence[Network], mesh: MeshNetworks) -> Gap | None:
+    """Find IPv4 networks outside the mesh that `Deny` rules deny without their IPv6 counterparts."""
+    closed = [ip_network(network.block) for network in networks]
+    if not (missing := _missing_counterparts(closed, mesh, is_egress=True)):
         return None
-    if any(is_within(exception, _PRIVATE_IPV6) or is_within(_PRIVATE_IPV6, exception) for exception in outside):
-        return None
-    remedy = _except(_PRIVATE_IPV6, block, is_short=is_short)
-    if is_within(mesh[1], _PRIVATE_IPV6) and not any(is_within(mesh[0], exception) for exception in exceptions):
-        remedy += f', and "{mesh[1]}" to the rule so that the mesh stays open'
-    return f"excepts {private[0]}, but leaves private IPv6 networks open", remedy
+    effect = f"denies {next(iter(missing.values()))}, but leaves {_kinds([*missing])} open"
+    added: list[IPNetwork] = [*missing]
+    if _PRIVATE_IPV6 in missing and _would_close_mesh(closed, mesh):
+        # A denial has no exceptions, so it cannot name all private networks and spare the mesh.
+        added.remove(_PRIVATE_IPV6)
+        added += _METADATA_IPV6 if _covers(closed, _METADATA_IPV4) and not _ipv6_outside(closed, mesh) else ()
+    if not added:
+        return Gap(effect, "if these networks have IPv6 too, add their prefixes to its `networks`", is_open=False)
+    return Gap(effect, f"add {', '.join(json.dumps(str(network)) for network in added)} to its `networks`")
 
 
-def _denial_gap(rules: Sequence[Rule], mesh: MeshNetworks) -> _Gap | None:
+def _missing_counterparts(
+    closed: Sequence[IPNetwork], mesh: MeshNetworks, *, is_egress: bool
+) -> dict[IPNetwork, IPNetwork]:
+    """Map each IPv6 network that should be closed too to the closed IPv4 network that calls for it."""
+    outside = [network for network in closed if not any(is_within(network, own) for own in mesh)]
+    private = [
+        network
+        for network in outside
+        if network.num_addresses > 1 and any(network.overlaps(whole) for whole in _PRIVATE_IPV4)
+    ]
+    metadata = [network for network in outside if is_egress and is_within(_METADATA_IPV4, network)]
+    own_host = [network for network in outside if is_egress and is_within(_HOST_IPV4, network)]
+    ipv6 = _ipv6_outside(closed, mesh)
+    # Whoever closes only some private networks may know their IPv6 prefixes, which can also be public.
+    has_prefixes = any(network.num_addresses > 1 for network in ipv6)
+    missing: dict[IPNetwork, IPNetwork] = {}
+    if not _covers(closed, _ASSIGNED_PRIVATE_IPV6):
+        if all(_covers(closed, whole) for whole in _RFC_1918) or (private and not has_prefixes):
+            missing[_PRIVATE_IPV6] = (private or closed)[0]
+        elif metadata and not any(is_within(network, _PRIVATE_IPV6) for network in ipv6):
+            missing[_PRIVATE_IPV6] = metadata[0]
+    if own_host and not _covers(closed, _HOST_IPV6):
+        missing[_LINK_LOCAL_IPV6] = own_host[0]
+    return missing
+
+
+def _ipv6_outside(closed: Sequence[IPNetwork], mesh: MeshNetworks) -> list[IPNetwork]:
+    """Return the IPv6 networks that are neither in the mesh, link-local nor multicast."""
+    ipv6 = (network for network in closed if network.version == 6 and not network.is_multicast)
+    return [network for network in ipv6 if not any(is_within(network, other) for other in (*mesh, _LINK_LOCAL_IPV6))]
+
+
+def _covers(networks: Sequence[IPNetwork], inner: IPNetwork) -> bool:
+    return any(is_within(inner, network) for network in networks)
+
+
+def _would_close_mesh(closed: Sequence[IPNetwork], mesh: MeshNetworks) -> bool:
+    """Return whether closing all private IPv6 networks would close the mesh, although it is open over IPv4."""
+    return len(mesh) > 1 and is_within(mesh[1], _PRIVATE_IPV6) and not _covers(closed, mesh[0])
+
+
+def _kinds(counterparts: Sequence[IPNetwork]) -> str:
+    kinds = ("private" if network == _PRIVATE_IPV6 else "link-local" for network in counterparts)
+    return f"{' and '.join(kinds)} IPv6 networks"
+
+
+def _denial_gap(networks: Sequence[Network], mesh: MeshNetworks) -> Gap | None:
     """Find a network of a ClusterNetworkPolicy's `Deny` rules whose containers they deny in only one family."""
-    networks = [network for rule in rules for network in networks_of(rule)]
     for address in _one_sided(networks, mesh):
         block = next(ip_network(network.block) for network in networks if network.contains(address))
         remedy = f'add "{_counterpart(block, mesh)}" to its `networks`'
-        return f"denies the containers in {block} over IPv{address.version} only", remedy
+        return Gap(f"denies the containers in {block} over IPv{address.version} only", remedy)
     return None
 
 
@@ -92,6 +182,8 @@ def _one_sided(networks: Sequence[Network], mesh: MeshNetworks) -> Iterator[IPAd
 
     The verdict changes only where a block or an exception begins or ends, so these places are enough as samples.
     """
+    if len(mesh) < 2:
+        return
     texts = (text for network in networks for text in (network.block, *network.excepted))
     parts = [part for text in texts if (part := in_family(ip_network(text), 4, mesh))]
     edges = {edge - int(mesh[0][0]) for part in parts for edge in (int(part[0]), int(part[-1]) + 1)}
@@ -106,5 +198,7 @@ def _counterpart(block: IPNetwork, mesh: MeshNetworks) -> IPNetwork | None:
     return in_family(block, 6 if block.version == 4 else 4, mesh)
 
 
-def _except(part: IPNetwork, block: IPNetwork, *, is_short: bool) -> str:
-    return f'add "!{part}" to that list' if is_short else f"add {part} to the `except` of {block}"
+def _except(parts: Sequence[IPNetwork], block: IPNetwork, *, is_short: bool) -> str:
+    if is_short:
+        return f"add {', '.join(json.dumps(f'!{part}') for part in parts)} to that list"
+    return f"add {', '.join(map(str, parts))} to the `except` of {block}"

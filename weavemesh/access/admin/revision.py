@@ -77,6 +77,7 @@ class Revision(Struct, frozen=True, kw_only=True, array_like=True, dict=True):
     key: str
     """The public admin key that signed this revision."""
     number: Annotated[int, Meta(ge=1)]
+    """Higher than that of the revision before. `apply` uses the Unix time in milliseconds, and counted until 0.7."""
     ring_id: str
     """The ID of the mesh's address ring. Empty in revision 1, which is signed before the ring exists."""
     ancestors: Annotated[tuple[str, ...], Meta(max_length=ANCESTORS_MAX)]
@@ -134,7 +135,8 @@ class Revision(Struct, frozen=True, kw_only=True, array_like=True, dict=True):
             return False
         # `ancestors` lists only the most recent ancestors, so a much older revision may be an ancestor without being
         # listed.
-        return self.number - earlier.number <= ANCESTORS_MAX or not (has_spread or self.body == earlier.body)
+        would_be_listed = len(self.ancestors) < ANCESTORS_MAX or self.number - earlier.number <= ANCESTORS_MAX
+        return would_be_listed or not (has_spread or self.body == earlier.body)
 
     def content(self) -> Content:
         """Decode the sections that this release supports. Raises UserError if the body cannot be decoded."""

@@ -1,6 +1,7 @@
 """Helpers for the mesh file commands: locating the admin key, and changing which key a host trusts."""
 
 import os
+import time
 from pathlib import Path
 from typing import Final
 
@@ -24,9 +25,9 @@ from weavemesh.credentials.admin_key import PRIVATE_PREFIX, TrustAnchor
 from weavemesh.credentials.cluster_secret import DEFAULT_FILE
 
 KEY_VARIABLE: Final = "WEAVEMESH_ADMIN_KEY_FILE"
-REVISION_CAP: Final = 2**32
+REVISION_CAP: Final = 10**14
 """Highest revision number that is accepted from a host as the basis for the next revision. Without this cap, a
-malicious host could report a huge number and leave no room for later revisions.
+malicious host could report a huge number and leave no room for later revisions. As a time, it lies in the year 5138.
 """
 _KEY_FILE: Final = "admin.key"
 
@@ -38,6 +39,11 @@ key_option: Final = click.option(
     help="the private admin key (default: /var/lib/weavemesh-admin/admin.key or ~/.config/weavemesh/admin.key)",
     shell_complete=completion.FILES,
 )
+
+
+def clock_ms() -> int:
+    """Return the Unix time in milliseconds, which numbers revisions."""
+    return min(time.time_ns() // 1_000_000, REVISION_CAP)
 
 
 def default_key_path(state_dir: Path) -> Path:

@@ -5,23 +5,17 @@ import os
 import re
 import shlex
 from collections.abc import Sequence
-from ipaddress import ip_network
 from pathlib import Path
-
-from msgspec.structs import replace
 
 from weavemesh.base import user_text
 from weavemesh.base.errors import UserError
 from weavemesh.base.formatting import printable
-from weavemesh.base.problem import Problem
 from weavemesh.cli.shared.render import print_note
 from weavemesh.operations.status.config_drift import members
 from weavemesh.operations.status.diagnose import join_display_names
 from weavemesh.operations.status.report import StatusReport
-from weavemesh.operations.status.versions import twin_problems, without_host_peers
-from weavemesh.policy.family_gaps import family_gaps
+from weavemesh.operations.status.versions import without_host_peers
 from weavemesh.policy.formats.files import PolicyFiles
-from weavemesh.policy.model import Policy
 
 _SUFFIXES = (".json", ".yaml", ".yml")
 _FILE_BYTES_MAX = 64 << 20
@@ -51,24 +45,6 @@ def require_host_peers(report: StatusReport) -> None:
             printable(f"`host:` needs release 0.7, but an older one runs on {join_display_names(old)}"),
             remedy="upgrade weavemesh there first; if a host is gone for good, remove it with `weavemesh rmpeer`",
         )
-
-
-def family_warnings(policies: Sequence[Policy], report: StatusReport, *, is_local: bool) -> list[Problem]:
-    """Return warnings about the rules that leave one address family open, on all hosts or on older ones.
-
-    `is_local` means that the policies are applied on the host of the report, and are not in the mesh file.
-    """
-    mesh = tuple(ip_network(text) for text in (report.ipam.range, report.ipam.ipv6_range) if text)
-    gaps = (gap for policy in policies for gap in family_gaps(policy, mesh))
-    if not is_local:
-        return [*gaps, *twin_problems(members(report), policies, mesh)]
-    # No host says whom it names in --policy-from.
-    followers = twin_problems((peer for peer in members(report) if not peer.ourselves), policies, mesh)
-    return [
-        *gaps,
-        *twin_problems((peer for peer in report.peers if peer.ourselves), policies, mesh),
-        *(replace(problem, sentence=f"{problem.sentence} (only with --policy-from)") for problem in followers),
-    ]
 
 
 def nothing_found(names: Sequence[str], *, what: str, is_recursive: bool, remedy: str) -> UserError:

@@ -66,6 +66,12 @@ class NamesQuery(Struct, frozen=True, kw_only=True):
     """If true, only user-added names, exports and the mesh file's names are listed, even if they do not resolve."""
 
 
+class AliasesQuery(Struct, frozen=True, kw_only=True):
+    """Ask for the addresses of the containers that have these service names or network aliases, in any project."""
+
+    names: tuple[str, ...] = ()
+
+
 class NodeAddresses(Struct, frozen=True, kw_only=True):
     """The peer name and IP addresses in a Node object. The node itself writes all of these values."""
 
@@ -93,6 +99,7 @@ class NodesRequest(Struct, frozen=True, kw_only=True):
 
 SET_NODES = Request("POST", "/v1/kubelets/nodes", NodesRequest, Changed)
 NAMES = Request("GET", "/v1/names", NamesQuery, tuple[NameStatus, ...])
+ALIASES = Request("GET", "/v1/names/aliases", AliasesQuery, dict[str, tuple[str, ...]])
 SET_PODS = Request("POST", "/v1/pods", PodsRequest, Changed)
 
 

@@ -76,6 +76,10 @@ class Unquoted(str):
     """An unquoted YAML scalar, which is read as a number where a number is expected and as text elsewhere."""
 
 
+class Tagged(Unquoted):
+    """The rest of a scalar that begins with an unquoted `!`, which YAML takes for a tag."""
+
+
 def parse(text: str, *, name: str, command: str) -> list[Any]:
     """Return the documents in `text`. Raises UserError if it is neither valid YAML nor valid JSON.
 
@@ -167,6 +171,9 @@ class _Loader(Composer, BaseConstructor, BaseResolver):  # type: ignore[misc]
         if isinstance(event, yaml.AliasEvent):
             return self._alias(self.get_event())
         anchor, event.anchor = event.anchor, None
+        # The composer would discard the tag of `! text`.
+        if isinstance(event, yaml.ScalarEvent) and event.tag == "!" and not event.style:
+            event.tag = "!!"
         self._written += 1 + len(getattr(event, "value", "")) // VALUE_CHARACTERS
         node = super().compose_node(parent, index)
         if anchor is not None:
@@ -189,6 +196,8 @@ class _Loader(Composer, BaseConstructor, BaseResolver):  # type: ignore[misc]
     def construct_scalar(self, node: yaml.ScalarNode) -> str | None:
         if node.tag == _TEXT_TAG:
             return str(node.value)
+        if node.tag.startswith("!"):
+            return Tagged(node.value)
         return None if node.value in _NULLS else Unquoted(node.value)
 
     def construct_mapping(self, node: yaml.MappingNode) -> Table:
@@ -242,6 +251,8 @@ def _explained(text: str, name: str, language: str, problem: str, line: int, com
             return UserError(f"{name} has a comment with / in line {number}", remedy="remove it, or begin it with #")
         if character := TYPOGRAPHIC.search(content):
             return UserError(f"{name} has the character {character[0]} in line {number}", remedy=TYPOGRAPHIC_REMEDY)
+        if number == line and language == "YAML" and (negated := re.search(r"[\[,]\s*(![\w./:=-]+)", content)):
+            return UserError(f"{name} has ! without quotes in line {line}", remedy=f'write "{negated[1]}"')
         if number == line and re.search(r"\bto:\s+domain:\s", content):
             return UserError(f"{name} has a space after `domain:` in line {line}", remedy="remove it")
     return UserError(f"{name} is not valid {language}: {printable(problem)} in line {line}", remedy="correct it")

@@ -24,6 +24,7 @@ from weavemesh.policy.formats.short_form import refuse_excepted_hosts
 _KINDS: Final = ("NetworkPolicy", "ClusterNetworkPolicy")
 _NUMBERS: Final = ("port", "ports", "endPort", "priority", "number", "start", "end")
 """Fields whose unquoted values are parsed as numbers."""
+_SELECTORS: Final = ("for", "from", "to", "labels")
 _SPEC_FIELDS: Final = ("podSelector", "policyTypes", "ingress", "egress")
 _OBJECT_FIELDS: Final = ("apiVersion", "kind", "metadata", "spec", "status")
 _WRITE_A_POLICY: Final = "write a NetworkPolicy, a ClusterNetworkPolicy, or a `policies` section"
@@ -55,6 +56,10 @@ class PolicyFiles:
         # Since Python 3.12, the JSON parser accepts deeper nesting than recursive Python functions can traverse.
         except RecursionError as error:
             raise file_syntax.too_deep(name) from error
+
+    def place_of(self, policy: str) -> str:
+        """Return the file and the line in which a policy is written."""
+        return self._by_name[policy][1]
 
     def take_sections(self, table: file_syntax.Table) -> file_syntax.Table:
         """Return the part of a parsed YAML or JSON object that defines policies.
@@ -108,8 +113,12 @@ class PolicyFiles:
             raise UserError(
                 f"{self._file} is a kustomization", remedy=f"run `kubectl kustomize FOLDER | {self.command} -`"
             )
-        if kind is None and "policies" in table:
-            return True
+        if "policies" in table:
+            if kind is None:
+                return True
+            raise self.error(
+                "`policies` is inside a Kubernetes object", "put a line with --- before it", table.lines.get("policies")
+            )
         if not isinstance(kind, str):
             raise self.error("this is not a network policy, because it has no `kind`", _WRITE_A_POLICY, line)
         self._check_text(kind, line)
@@ -130,12 +139,11 @@ class PolicyFiles:
                 refuse_excepted_hosts(document)
         except PolicyInvalid as invalid:
             raise self.error(invalid.sentence, invalid.remedy, _line(table, invalid.at)) from invalid
-        line = _line(table, "")
-        place = f"{self._file}, line {line}" if line else self._file
         repeated = set()
         for policy in policies:
+            line = _line(table, "") if "kind" in table else table["policies"].lines.get(policy.name)
             if policy.name not in self._by_name:
-                self._by_name[policy.name] = astuple(policy), place
+                self._by_name[policy.name] = astuple(policy), f"{self._file}, line {line}" if line else self._file
             elif self._by_name[policy.name][0] == astuple(policy):
                 repeated.add(policy.name)
             else:
@@ -187,10 +195,13 @@ class PolicyFiles:
             return {name: "" if inner is None and key == "matchLabels" else inner for name, inner in fields.items()}
         assert outer is not None
         if isinstance(value, list):
-            if None in value and key in ("ingress", "egress", "ports"):
-                self._warn(f"an empty item of `{key}` allows as much as {{}}, as in Kubernetes", outer, key)
-                value = [file_syntax.Table() if item is None else item for item in value]
+            if None in value and key in ("ingress", "egress"):
+                remedy = "fill it in or remove it; to allow everything on purpose, write `- {}`"
+                raise self.error(f"`{key}` has an empty item", remedy, outer.lines.get(key))
             return [self.plain(item, outer, key) for item in value]
+        if isinstance(value, file_syntax.Tagged) and key in _SELECTORS:
+            remedy = 'write it in quotes and without a space, like "!10.0.0.0/8" or "!test"'
+            raise self.error(f"YAML drops an unquoted ! in `{key}`", remedy, outer.lines.get(key))
         if isinstance(value, str):
             # A rule's name is free text, so it may contain any character.
             self._check_text(value, outer.lines.get(key), is_free=key == "name" and "action" in outer)

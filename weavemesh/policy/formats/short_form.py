@@ -178,6 +178,25 @@ def refuse_excepted_hosts(document: Mapping[str, Any]) -> None:
                 raise PolicyInvalid(f"`{at}`: {_NOT_EXCLUDED}", remedy=_NAME_THE_ALLOWED, at=at)
 
 
+def selector_of(text: str, *, in_rule: bool = True) -> Selector | None:
+    """Return the selector that a text stands for, or None if it is `any` or a peer of another kind."""
+    if text == ANY or (in_rule and _NETWORK.fullmatch(text.removeprefix("!"))):
+        return None
+    try:
+        return Selector.parse(text)
+    except ValueError:
+        return None
+
+
+def is_peer(text: str) -> bool:
+    """Return whether an item of `from` or `to` is well-formed by itself."""
+    try:
+        _peers([ANY, text] if _NETWORK.fullmatch(text.removeprefix("!")) else [text])
+    except InvalidValue:
+        return False
+    return True
+
+
 def _with_ids(rule: Rule, ids: Mapping[str, str]) -> Rule:
     if rule.peers is None:
         return rule

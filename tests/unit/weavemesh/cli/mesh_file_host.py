@@ -14,8 +14,10 @@ from weavemesh.base.request import Changed
 from weavemesh.cli.main import main
 from weavemesh.cli.shared.invocation import Invocation
 from weavemesh.credentials.admin_key import AdminKey
+from weavemesh.mesh.directory.requests import ALIASES, NAMES
 from weavemesh.mesh.peers.config_summary import ConfigSummary
 from weavemesh.operations.status.requests import STATUS
+from weavemesh.policy.requests import APPLY, Applied
 
 KEY = AdminKey.generate()
 RING_ID = sample.ipam().ring_id
@@ -34,7 +36,9 @@ class MeshFileHost:
         self.key_file = path / "admin.key"
         self.submitted = []
         self.trusted = []
-        self.peers = list(sample.peers())
+        self.names = []
+        self.aliases = {}
+        self.peers = [replace(peer, version="0.7.0") for peer in sample.peers()]
         self.state = requests.MeshFileState(
             admin_key=KEY.public, revision_min=5, signed=b"", is_current=True, is_lost=False, gateways={}
         )
@@ -75,5 +79,12 @@ class MeshFileHost:
         if request is requests.TRUST:
             self.trusted.append(content)
             return Changed()
+        if request is NAMES:
+            return self.names
+        if request is ALIASES:
+            return self.aliases
+        if request is APPLY:
+            self.submitted.append(content)
+            return Applied(policies={})
         assert request.path == STATUS.path
         return report_of(peers=tuple(self.peers))

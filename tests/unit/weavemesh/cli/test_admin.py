@@ -62,8 +62,9 @@ def test_a_new_key_signs_what_applies_and_the_former_key_is_kept(host, capsys):
     assert host.key_file.read_text().strip()[-20:] not in "".join(capsys.readouterr())
 
 
-def test_a_leaked_key_that_has_used_up_the_numbers_can_be_replaced(host):
-    host.adopt(Revision.sign(KEY, CONTENT, number=2**62, ring_id=RING_ID, parent=None))
+@pytest.mark.parametrize("number", [2**62, 10**13], ids=["leaked key", "wrong clock"])
+def test_a_new_key_leaves_the_numbers_of_the_future_behind(host, number):
+    host.adopt(Revision.sign(KEY, CONTENT, number=number, ring_id=RING_ID, parent=None))
     assert host.run("admin", "create", "--replace") == 0
     assert host.revision.number == 2
 

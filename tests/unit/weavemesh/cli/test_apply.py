@@ -14,11 +14,14 @@ from weavemesh.credentials.admin_key import AdminKey
 DB = {"db": {"for": "app=db", "in": "none"}}
 WEB = {"web": {"for": "app=web", "out": "none"}}
 OFFICE = {"172.20.0.0/16": ["n2"]}
+NOW_MS = 1_800_000_000_000
 
 
 @pytest.fixture
 def host(tmp_path, monkeypatch):
+    monkeypatch.setattr("weavemesh.cli.apply.clock_ms", lambda: NOW_MS)
     host = MeshFileHost(tmp_path, monkeypatch)
+    host.peers = [replace(peer, reachable=True) for peer in host.peers]
     host.change(gateways={"n2": sample.B})
     return host
 
@@ -35,7 +38,7 @@ def test_the_next_revision_is_signed_for_this_mesh_and_builds_on_the_applied_one
     assert apply(host) == 0
     (revision,) = host.submitted
     assert revision.is_authentic()
-    assert (revision.key, revision.number, revision.ring_id) == (KEY.public, 6, RING_ID)
+    assert (revision.key, revision.number, revision.ring_id) == (KEY.public, NOW_MS, RING_ID)
     assert parent.tag in revision.ancestors
     assert revision.content().policies.keys() == {"db", "web"}
 
@@ -45,12 +48,14 @@ def test_a_dry_run_changes_nothing(host):
     assert not host.submitted
 
 
-@pytest.mark.parametrize("reason", ["conflict", "outdated", None])
+@pytest.mark.parametrize("reason", ["conflict", "outdated", "partition", None])
 def test_an_unchanged_file_is_signed_again_only_if_the_applied_revision_is_in_doubt(host, reason):
     if reason == "conflict":
         host.change_peer(config=replace(host.peers[1].config, has_conflict=True))
     elif reason == "outdated":
         host.change(is_current=False)
+    elif reason == "partition":
+        host.change_peer(reachable=False)
     assert apply(host, policies=DB) == 0
     assert bool(host.submitted) == (reason is not None)
 
@@ -138,7 +143,9 @@ def test_a_section_of_a_later_release_is_not_dropped(host, monkeypatch):
     assert not host.submitted
 
 
-@pytest.mark.parametrize(("revision_min", "number"), [(9, 10), (2**62, REVISION_CAP + 1)])
+@pytest.mark.parametrize(
+    ("revision_min", "number"), [(9, NOW_MS), (NOW_MS + 9, NOW_MS + 10), (2**62, REVISION_CAP + 1)]
+)
 def test_a_revision_gets_a_number_that_the_host_accepts_but_no_host_uses_up_the_numbers(host, revision_min, number):
     host.change(revision_min=revision_min)
     apply(host)
@@ -148,7 +155,15 @@ def test_a_revision_gets_a_number_that_the_host_accepts_but_no_host_uses_up_the_
 def test_the_number_of_a_revision_of_a_former_key_does_not_count(host):
     host.adopt(Revision.sign(AdminKey.generate(), CONTENT, number=2**62, ring_id=RING_ID, parent=None))
     apply(host)
-    assert host.revision.number == 6
+    assert host.revision.number == NOW_MS
+
+
+@pytest.mark.parametrize(("ahead_ms", "is_warned"), [(0, False), (5_000, False), (3_600_000, True)])
+def test_a_clock_that_is_behind_the_last_revision_stops_no_change(host, capsys, ahead_ms, is_warned):
+    host.adopt(Revision.sign(KEY, CONTENT, number=NOW_MS + ahead_ms, ring_id=RING_ID, parent=None))
+    assert apply(host) == 0
+    assert host.revision.number == NOW_MS + ahead_ms + 1
+    assert ("clock is behind" in capsys.readouterr().err) == is_warned
 
 
 def test_a_key_that_is_pasted_in_place_of_its_file_is_not_printed(host, capsys):
@@ -185,9 +200,7 @@ def test_only_a_new_route_gets_that_warning(host, capsys):
 
 @pytest.mark.parametrize(("peers", "is_named"), [(["any", "!10.32.0.6"], True), (["10.32.0.6"], False)])
 def test_hosts_on_which_an_exception_leaves_ipv6_open_are_named(host, capsys, peers, is_named):
-    host.peers = [replace(peer, version="0.7.0") for peer in host.peers]
     host.change_peer(version="0.6.0")
     policies = {"db": {"for": "app=db", "in": [{"from": peers}]}}
-    assert apply(host, policies=policies) == 0
+    assert apply(host, "--yes", policies=policies) == is_named
     assert ("leave IPv6 open on n2," in capsys.readouterr().err) == is_named
-    assert host.revision.content().policies["db"] == {"policies": policies}

@@ -93,7 +93,7 @@ def test_an_older_host_blocks_the_first_such_rule_but_not_later_changes(host, ca
     assert "warning: `host:` needs release 0.7" in said(capsys)
 
 
-def test_a_bare_host_name_gets_a_warning(host, capsys):
+def test_a_bare_host_name_is_refused(host, capsys):
     host.change(gateways={})
-    assert apply(host, peer="n2") == 0
-    assert "write host:n2 in the mesh file if you mean the host" in said(capsys)
+    assert apply(host, peer="n2") == 1
+    assert "write `from: host:n2` in the mesh file" in said(capsys)

@@ -150,9 +150,9 @@ def test_an_invalid_policy_is_named_with_its_file(tmp_path, capsys):
     assert not agent.policy_api.documents
 
 
-def test_a_rule_that_leaves_ipv6_open_gets_warnings(tmp_path, capsys):
-    file = tmp_path / "job.yaml"
+def test_a_rule_that_leaves_ipv6_open_is_refused(tmp_path, capsys):
+    agent, file = SampleAgent(), tmp_path / "job.yaml"
     file.write_text('policies: {job: {for: any, out: [{to: [any, "!10.0.0.0/8"]}]}}')
-    assert run(tmp_path, SampleAgent(), "policy", "apply", str(file), "--json") == 0
-    problems = json.loads(capsys.readouterr().out)["problems"]
-    assert {problem["code"] for problem in problems} == {"rule-ineffective", "host-too-old"}
+    assert run(tmp_path, agent, "policy", "apply", str(file), "--json") == 1
+    assert "!fc00::/7" in "".join(capsys.readouterr())
+    assert not agent.policy_api.documents

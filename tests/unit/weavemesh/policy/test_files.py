@@ -97,15 +97,14 @@ def test_a_list_of_the_api_server_has_the_policies_that_were_written(dump):
 
 
 def test_what_is_skipped_or_surprising_is_noted():
-    collected = files(f"{TEXT}    -\n---\n{SERVICE}---\nkind: NetworkPolicy\nmetadata: {{name: closed}}")
+    collected = files(f"{TEXT}---\n{SERVICE}---\nkind: NetworkPolicy\nmetadata: {{name: closed}}")
     assert [document["spec"].get("ingress") for document in collected.documents] == [
-        [*POLICY["spec"]["ingress"], {}],
+        POLICY["spec"]["ingress"],
         None,
     ]
     assert list(collected.notes()) == [
         "skipped objects that are not network policies: 1 Service",
-        "x: line 9: an empty item of `ingress` allows as much as {}, as in Kubernetes",
-        "x: line 18: NetworkPolicy closed has no `spec`, so it denies all connections to all containers",
+        "x: line 17: NetworkPolicy closed has no `spec`, so it denies all connections to all containers",
     ]
 
 
@@ -126,6 +125,12 @@ REFUSED = {
     "shell command in line 1": "host1# cat >mesh.yaml <<EOF\npolicies: {}\nEOF\n",
     "shell command in line 2": "policies: {}\nEOF\n",
     "has no network policies": "\n<!DOCTYPE html>\n<html>",
+    "line 9: `ingress` has an empty item": f"{TEXT}    -\n",
+    "line 12: `policies` is inside a Kubernetes object": TEXT + "policies: {a: {for: any, in: none}}",
+    "line 4: `policies` is inside a Kubernetes object": SERVICE + "policies: {a: {for: any, in: none}}",
+    "line 1: YAML drops an unquoted ! in `to`": "policies: {a: {for: any, out: [{to: [any, ! 10.0.0.0/8]}]}}",
+    "line 3: YAML drops an unquoted ! in `for`": "policies:\n  a:\n    for: !test app=web\n    in: none",
+    'without quotes in line 1; write "!10.0.0.0/8"': "policies: {a: {for: any, out: [{to: [any, !10.0.0.0/8]}]}}",
     "tab in line 4": TEXT.replace("  name", "\tname"),
     "line 8: .*character “": TEXT.replace("app: db", "app: “db”"),
     "character “": JSON.replace('"kind"', "“kind”"),

@@ -16,7 +16,6 @@ from weavemesh.mesh.peers.ipv6 import embedded_address
 from weavemesh.policy.enforce.rules import PolicyRules
 from weavemesh.policy.formats.files import PolicyFiles
 from weavemesh.policy.formats.read import read
-from weavemesh.policy.ineffective import ineffective_rules
 from weavemesh.policy.model import Hosts, Policies
 from weavemesh.policy.requests import ConnectionRequest
 
@@ -224,13 +223,3 @@ def test_hosts_with_other_ids_have_other_fingerprints():
     one, other = (Policies(read(document("host:a", a=peer), is_mesh_file=True)) for peer in (OTHER, LIAR))
     assert one.policies[0].host_peers == (Hosts("a", OTHER),)
     assert one.fingerprint != other.fingerprint
-
-
-@pytest.mark.parametrize(
-    ("peer", "is_warned"),
-    [("vps1", True), ("VPS1", True), ("vps1.example.com", True), ("vps1=yes", False), ("web", False)],
-)
-def test_a_bare_word_that_is_a_hosts_name_gets_a_warning(peer, is_warned):
-    (policy,) = read(document(peer), is_local=True)
-    warnings = ineffective_rules(policy, is_host={"vps1", "vps1.example.com"}.__contains__)
-    assert [warning.remedy.split()[1] for warning in warnings] == [f"host:{peer}"] * is_warned

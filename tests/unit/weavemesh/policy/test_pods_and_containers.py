@@ -14,7 +14,7 @@ from weavemesh.policy.endpoints import Endpoint
 from weavemesh.policy.evaluation import evaluate
 from weavemesh.policy.formats.fields import PolicyInvalid
 from weavemesh.policy.formats.read import read, selects_pods
-from weavemesh.policy.ineffective import empty_values, ineffective_rules
+from weavemesh.policy.ineffective import ineffective_rules
 from weavemesh.policy.model import DIRECTIONS, NAMESPACE_NAME, Policies
 from weavemesh.policy.selector import Selector
 
@@ -149,14 +149,13 @@ def test_selectors_that_cannot_work_are_refused(document, error):
     [
         (short(f"app=web,{CLUSTER_LABEL}=east"), 1),
         (short("{namespace: any}"), 1),
-        (short("{namespace: shop, labels: ''}"), 2),
         (short("[app=web, {namespace: shop, labels: '!test'}]"), 0),
         (admin(("Deny", "app!=web", "")), 0),
         (admin(("Deny", "cluster=west", "")), 0),
     ],
 )
 def test_only_likely_mistakes_get_a_warning(document, count):
-    assert len([*empty_values(document), *ineffective_rules(*read(document, is_local=True))]) == count
+    assert len([*ineffective_rules(*read(document, is_local=True))]) == count
 
 
 @pytest.mark.parametrize("cluster", ["east", None])

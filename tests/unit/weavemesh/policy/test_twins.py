@@ -124,10 +124,14 @@ def test_the_formats_of_kubernetes_have_no_twins():
             network_policy({"cidr": "0.0.0.0/0", "except": ["10.32.0.6/32"]}, {"cidr": "::/0"}),
             "add fd32::a20:6/128 to the `except` of ::/0",
         ),
-        (denying("10.0.0.0/8"), 'add "fd32::a20:0/108" to its `networks`'),
+        (denying("10.32.0.0/12"), 'add "fd32::a20:0/108" to its `networks`'),
+        (denying("10.0.0.0/8", "fd32::a20:0/108"), 'add "fc00::/7" to its `networks`'),
+        (denying("169.254.169.254/32"), 'add "fd00:ec2::254/128", "fd20:ce::254/128" to its `networks`'),
+        (denying("192.168.0.0/16"), "if these networks have IPv6 too, add their prefixes to its `networks`"),
+        (short(f"{INTERNET} !fd00:ec2::254"), 'add "!fc00::/7" to that list'),
     ],
 )
-def test_a_rule_that_leaves_one_family_open_gets_a_warning(policy, remedy):
+def test_a_rule_that_treats_the_families_differently_gets_a_remedy(policy, remedy):
     assert [gap.remedy for gap in family_gaps(policy, MESH)] == [remedy]
 
 
@@ -139,10 +143,11 @@ def test_a_rule_that_leaves_one_family_open_gets_a_warning(policy, remedy):
         short("any !192.168.0.0/16 !fc00::/7 fd32::a20:0/108"),
         network_policy({"cidr": "0.0.0.0/0", "except": ["10.0.0.0/8"]}, {"cidr": "10.32.0.6/32"}),
         denying("10.0.0.0/8", "0.0.0.0/0", "::/0"),
-        denying("169.254.169.254/32"),
+        denying("169.254.169.254/32", "fd00:ec2::254/128"),
+        short("any !192.168.1.0/24 !2001:db8:1::/64"),
     ],
 )
-def test_a_sound_rule_gets_no_warning(policy):
+def test_a_sound_rule_has_no_gap(policy):
     assert [*family_gaps(policy, MESH)] == []
 
 

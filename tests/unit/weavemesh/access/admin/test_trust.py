@@ -147,6 +147,12 @@ def test_only_a_revision_that_was_signed_without_another_overrides_it():
     assert not Revision.first(NEW).overrides(chain[0], has_spread=True)
 
 
+def test_a_revision_overrides_one_that_all_hosts_had_however_much_later_it_is_signed():
+    first = revision(1_800_000_000_000)
+    spread, on_restored_host = (revision(first.number + days * 86_400_000, parent=first) for days in (1, 2))
+    assert on_restored_host.overrides(spread, has_spread=True)
+
+
 def test_sections_of_a_later_release_are_named_and_the_rest_is_read():
     later = replace(revision(2), body=zlib.compress(b'{"policies": {"a": {}}, "later": {"b": "c"}, "unused": {}}'))
     assert (later.content(), later.unknown_sections()) == (Content(policies={"a": {}}), ["later"])

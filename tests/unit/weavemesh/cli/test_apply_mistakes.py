@@ -1,0 +1,181 @@
+"""Both `apply` commands refuse the mistakes that leave access open, and say what to write. Stored policies stay."""
+
+import re
+from ipaddress import IPv4Address
+
+import pytest
+import yaml
+
+from tests.unit.weavemesh import sample
+from tests.unit.weavemesh.cli.mesh_file_host import KEY, RING_ID, MeshFileHost
+from weavemesh.access.admin.revision import Content, Revision
+from weavemesh.mesh.directory.model import DEVICE_LABEL, PROJECT_LABEL, SERVICE_LABEL, SERVICES_LABEL, Entry
+from weavemesh.mesh.directory.requests import NameStatus
+from weavemesh.policy.bare_words import unprotected
+from weavemesh.policy.formats.read import read
+
+RUNNING = {
+    "db": {"app": "db"},
+    "plain": {},
+    "laptop": {DEVICE_LABEL: "true", "owner": "ann"},
+    "shop-cache-1": {PROJECT_LABEL: "shop", SERVICE_LABEL: "cache", SERVICES_LABEL: "cache,queue"},
+    "wiki-7": {"app": "wiki", "proxy": "", "path": "/*"},
+    "proxy": {"app": "proxy"},
+}
+PRIVATE = '"!10.0.0.0/8", "!172.16.0.0/12", "!192.168.0.0/16"'
+
+
+def short(subject="app=db", *, peers="app=web", direction="in"):
+    rule = f"{{{'from' if direction == 'in' else 'to'}: {peers}}}"
+    return f"policies:\n  first: {{for: any, in: none}}\n  db: {{for: {subject}, {direction}: [{rule}]}}\n"
+
+
+def out(peers):
+    return short(peers=peers, direction="out")
+
+
+def manifest(spec, kind="NetworkPolicy"):
+    return f"kind: {kind}\nmetadata: {{name: db}}\nspec: {{{spec}}}\n"
+
+
+def denying(networks):
+    rule = f"{{action: Deny, to: [{{networks: [{networks}]}}]}}"
+    return manifest(
+        f"tier: Admin, priority: 1, subject: {{namespaces: {{}}}}, egress: [{rule}]", "ClusterNetworkPolicy"
+    )
+
+
+REFUSED = {
+    short("db"): "write `for: app=db`",
+    short("DB"): "write `for: app=db`",
+    short("db.mesh.internal"): "write `for: app=db`",
+    short("db.n2"): "write `for: app=db`",
+    short("postgres"): "write `for: app=db`",
+    short("10.40.0.1"): "write `for: app=db`",
+    short("plain"): "give it the label app=plain, and write `for: app=plain`",
+    short("wiki"): "write `for: app=wiki`",
+    short("cache"): f"{SERVICE_LABEL}=cache",
+    short("queue"): f"write `for: {SERVICE_LABEL}=queue`",
+    short("later.mesh.internal"): "with a label from",
+    short("10.40.0.0/24"): "with a label from",
+    short("0123456789ab"): "with a label from",
+    short("n2"): "only `from` and `to` can name a host",
+    short("all"): "write `for: any`",
+    short("Any"): "write `for: any`",
+    short("none"): "with a label from",
+    short('""'): "`for` has an empty value",
+    short("app="): "fill in the value",
+    short("app=*"): "fill in the value",
+    short("app=$APP"): "fill in the value",
+    short('"app=db,app=web"'): 'write `for: "app in (db, web)"`',
+    short('"app=web,db"'): "write `app=db` in its place",
+    short("weavemesh.io/cluster=east"): "containers have no namespace or cluster",
+    short(peers="laptop"): "write `from: owner=ann`",
+    short(peers="[app=web, db]"): "write `app=db` in its place",
+    short(peers='"!db"'): "write `from: app!=db`",
+    short(peers="N2"): "write `from: host:n2`",
+    short(peers="everyone"): "write `from: any`",
+    short(peers="none"): "write `in: none`",
+    short(peers='""'): "`from` has an empty value",
+    short(peers='[app=web, ""]'): "`from` has an empty value",
+    short(peers="[]"): "`from` is an empty list",
+    short(peers='{namespace: shop, labels: ""}'): "matches every pod",
+    short(peers="app!="): "fill in the value",
+    short(peers='[app=web, "!test"]'): 'write "app=web,!test" as one item',
+    short(peers='[any, "!test"]'): 'write `from: "!test"` alone',
+    short(peers="[any, app!=tool]"): "excepts nothing",
+    short(peers='[any, "!app=tool"]'): "write `from: app!=tool` alone",
+    short(peers='[any, "-10.0.0.0/8 "]'): "write",
+    short(peers='[0.0.0.0/0, "!test"]'): "excepts nothing",
+    out(f"[any, {PRIVATE}]"): 'add "!fc00::/7" to that list',
+    out(f'[any, {PRIVATE}, "!169.254.0.0/16", "!fc00::/7"]'): 'add "!fe80::/10" to that list',
+    out('[any, "!192.168.1.0/24"]'): 'add "!fc00::/7"',
+    out('[any, "!100.64.0.0/10"]'): 'add "!fc00::/7"',
+    out('[any, "!169.254.169.254"]'): 'add "!fc00::/7"',
+    out(f'[0.0.0.0/0, {PRIVATE}]}}, {{to: "::/0"'): 'add "!fc00::/7" to the list with ::/0',
+    out('[any, "!fd00::/8"]'): 'add "!10.32.0.0/12"',
+    manifest("ingress: [{from: []}]"): "remove `from` to allow every source",
+    manifest("ingress: [{from: }]"): "remove `from` to allow every source",
+    manifest("ingress: [{ports: []}]"): "remove `ports`",
+    manifest("ingress: [{from: [{podSelector: {matchLabels: }}]}]"): "write `matchLabels: {}`",
+    manifest("podSelector: {matchLabels: {app: }}"): "fill in the value",
+    manifest("egress: []"): "write `policyTypes: [Ingress, Egress]`",
+    manifest("policyTypes: [Ingress], egress: [{ports: [{port: 53}]}]"): "`egress` has no effect",
+    denying("10.0.0.0/8"): 'add "fc00::/7" to its `networks`',
+    denying("224.0.0.0/4"): "denies nothing",
+}
+SOUND = [
+    *map(short, ("any", "app=later", "proxy", "proxy=", "path=/*", "com.example.backup", '"app,app!=web"')),
+    short("weavemesh.io/network.default"),
+    *(short(peers=peers) for peers in ('"app=web,!proxy"', "[any, app=web]", '["app!=test", 198.51.100.0/24]')),
+    short(peers=f'[any, {PRIVATE}, "!169.254.0.0/16", "!fc00::/7"]'),
+    out(f'[any, {PRIVATE}, "!169.254.0.0/16", "!fc00::/7", "!fe80::/10"]'),
+    out(f"[0.0.0.0/0, {PRIVATE}]"),
+    out('[any, "!198.51.100.0/24", domain:example.org]'),
+    manifest("podSelector: {}, ingress: [{}]"),
+    manifest("podSelector: {matchLabels: {app: db}, matchExpressions: []}, policyTypes: [Ingress], egress: []"),
+    manifest("podSelector: {matchExpressions: [{key: db, operator: Exists}]}"),
+]
+
+
+@pytest.fixture
+def host(tmp_path, monkeypatch):
+    host = MeshFileHost(tmp_path, monkeypatch)
+    common = {"kind": "container", "namespace": "", "ports": (), "peer": sample.B, "nickname": "n2"}
+    for number, (name, labels) in enumerate(RUNNING.items(), start=1):
+        host.names.append(NameStatus(name=name, labels=labels, addresses=(f"10.40.0.{number}",), **common))
+    host.aliases = {"postgres": ("10.40.0.1",), "cache": ("10.40.0.4",)}
+    return host
+
+
+def apply(host, text, command="apply --yes"):
+    path = host.key_file.with_name("mesh.yaml")
+    path.write_text(text)
+    return host.run(*command.split(), str(path))
+
+
+@pytest.mark.parametrize("text", REFUSED, ids=lambda text: text.splitlines()[-1])
+def test_a_mistake_is_refused_with_what_to_write(host, capsys, text):
+    assert apply(host, text) == 1
+    assert REFUSED[text] in " ".join(capsys.readouterr().err.split())
+    assert not host.submitted
+
+
+@pytest.mark.parametrize("command", ["apply --dry-run", "apply --json", "policy apply", "policy apply --json"])
+def test_each_way_to_apply_refuses_it_and_names_the_line(host, capsys, command):
+    assert apply(host, short("db", peers="all"), command) == 1
+    assert re.search(r"mesh.yaml, line 3: .*`for: app=db`.* first of 2", " ".join("".join(capsys.readouterr()).split()))
+    assert not host.submitted
+
+
+@pytest.mark.parametrize("text", SOUND, ids=lambda text: text.splitlines()[-1])
+def test_a_sound_policy_is_applied_without_a_warning(host, capsys, text):
+    assert apply(host, text, "policy apply") == 0
+    assert host.submitted and not capsys.readouterr().err
+
+
+def test_a_label_whose_containers_have_not_started_is_applied_with_a_warning(host, capsys):
+    assert apply(host, short("backup"), "policy apply") == 0
+    assert "no container has yet" in " ".join(capsys.readouterr().err.split())
+
+
+def test_signed_mistakes_are_still_read_and_shown(host, capsys):
+    for text in REFUSED:
+        document = yaml.safe_load(text.replace("{app: }", '{app: ""}'))
+        assert read(document, is_mesh_file=True)
+    document = yaml.safe_load('policies: {db: {for: db, in: [{from: ""}]}}')
+    host.adopt(Revision.sign(KEY, Content(policies={"db": document}), number=6, ring_id=RING_ID, parent=None))
+    assert host.run("apply", "--show") == 0
+    assert yaml.safe_load(capsys.readouterr().out) == document
+
+
+@pytest.mark.parametrize(
+    ("subject", "elsewhere", "line"),
+    [("db", {}, "for: app=db"), ("all", {}, "for: any"), ("db", {"db": ""}, None), ("backup", {}, None)],
+)
+def test_status_reports_a_name_that_apply_could_not_refuse(subject, elsewhere, line):
+    own = Entry(IPv4Address("10.32.0.2"), "db", "container", labels={"app": "db"})
+    other = Entry(IPv4Address("10.40.0.2"), "other", "container", labels=elsewhere)
+    policies = read(yaml.safe_load(short(subject)), is_local=True)
+    problems = unprotected(policies, [own], everything=lambda: [own, other])
+    assert [problem.remedy.split("`")[1] for problem in problems] == [line] * bool(line)

@@ -1,0 +1,82 @@
+"""Refuses the policies that would leave access open by mistake, for `weavemesh apply` and `weavemesh policy apply`.
+
+The command checks this, and not the agent, so that it also holds for an agent of the previous release.
+"""
+
+from collections.abc import Collection, Sequence
+from contextlib import suppress
+from ipaddress import ip_network
+
+from msgspec.structs import replace
+
+from weavemesh.api.client import ApiClient
+from weavemesh.base.errors import UserError
+from weavemesh.base.formatting import printable
+from weavemesh.base.problem import Problem
+from weavemesh.config.agent_config import DEFAULT_DNS_DOMAIN
+from weavemesh.mesh.directory.names import host_names, relative
+from weavemesh.mesh.directory.requests import ALIASES, AliasesQuery, ask_names
+from weavemesh.operations.status.config_drift import members
+from weavemesh.operations.status.explain import domain_of
+from weavemesh.operations.status.report import StatusReport
+from weavemesh.operations.status.versions import twin_problems
+from weavemesh.policy import codes
+from weavemesh.policy.bare_words import KnownNames, Mistake, unknown_label
+from weavemesh.policy.family_gaps import family_gaps
+from weavemesh.policy.formats.files import PolicyFiles
+from weavemesh.policy.formats.read import read, split
+from weavemesh.policy.ineffective import ineffective_rules
+from weavemesh.policy.mistakes import Written, mistakes, needs_names, words_of
+
+
+def review(
+    files: PolicyFiles, agent: ApiClient, *, report: StatusReport, signed_names: Collection[str] = ()
+) -> list[Problem]:
+    """Return the warnings about the policies in `files`. Raises UserError for the first mistake.
+
+    `signed_names` are the keys of `names` in the same mesh file.
+    """
+    singles = (single for document in files.documents for single in split(document))
+    policies = [Written(read(single, is_mesh_file=True)[0], single) for single in singles]
+    known = _known_names(agent, policies, report=report, signed_names=signed_names)
+    mesh = tuple(ip_network(text) for text in (report.ipam.range, report.ipam.ipv6_range) if text)
+    enforcing = [peer for peer in members(report) if files.is_mesh_file or peer.ourselves]
+    refused: list[tuple[str, Mistake]] = []
+    warnings: list[Problem | None] = []
+    for written in policies:
+        name = written.policy.name
+        refused += ((name, mistake) for mistake in mistakes(written, known=known, mesh=mesh))
+        for gap in family_gaps(written.policy, mesh):
+            if gap.is_open:
+                refused.append((name, Mistake(f"a rule {gap.effect}", gap.remedy)))
+            else:
+                warnings.append(codes.RULE_INEFFECTIVE(f"{name} {gap.effect}", remedy=gap.remedy, subject=name))
+        on_old_hosts = twin_problems(enforcing, [written.policy], mesh)
+        refused += ((name, Mistake(problem.sentence, problem.remedy)) for problem in on_old_hosts)
+        warnings += ineffective_rules(written.policy)
+        warnings += (unknown_label(word, place, policy=name, known=known) for place, word in words_of(written))
+    if refused:
+        (name, first), *others = dict.fromkeys(refused)
+        sentence = f"{files.place_of(name)}: in the policy {name}, {first.sentence}"
+        more = f" (this is the first of {len(others) + 1} mistakes)" if others else ""
+        raise UserError(printable(sentence), remedy=printable(first.remedy + more))
+    return [*dict.fromkeys(filter(None, warnings))]
+
+
+def _known_names(
+    agent: ApiClient, policies: Sequence[Written], *, report: StatusReport, signed_names: Collection[str]
+) -> KnownNames:
+    if not needs_names(policies):
+        return KnownNames()
+    domain = domain_of(report) or DEFAULT_DNS_DOMAIN
+    known = KnownNames(
+        entries=ask_names(agent),
+        hosts={name for peer in report.peers for name in host_names(peer.name, peer.nickname)},
+        signed=signed_names,
+        domain=domain,
+    )
+    words = {relative(word.key, domain) for written in policies for _, word in words_of(written)}
+    # An agent of release 0.7 lacks this request.
+    with suppress(UserError):
+        known = replace(known, aliases=agent.ask(ALIASES, AliasesQuery(names=tuple(sorted(words)))))
+    return known

@@ -1,0 +1,162 @@
+"""Tells a label without a value from a name or keyword that was written in its place. This module does no I/O.
+
+`for: db` selects the containers that have a label called `db`. That is valid, and those containers may not have started
+yet. So the word counts as a mistake only if no container has such a label, and it plainly stands for something else.
+"""
+
+import json
+import re
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
+from functools import cached_property
+from typing import Final, NamedTuple
+
+from msgspec import Struct
+
+from weavemesh.base.problem import Problem
+from weavemesh.mesh.directory.model import SERVICE_LABEL, SERVICES_LABEL, Entry
+from weavemesh.mesh.directory.names import relative
+from weavemesh.mesh.directory.requests import NameStatus, names_called
+from weavemesh.policy import codes
+from weavemesh.policy.model import Policy, ShortFormPolicy
+from weavemesh.policy.selector import Requirement, Selector
+from weavemesh.policy.stable_labels import selectable_labels, stable_labels
+
+_LIKE_ANY: Final = re.compile(r"(?i)all|(any|every)(one|body|thing|where)?")
+_LIKE_NONE: Final = re.compile(r"(?i)no(ne|body|thing|where)|null|nil")
+_LIKE_ADDRESS_OR_ID: Final = re.compile(r"-?[0-9./]+|[0-9a-f]{12}|[0-9a-f]{64}")
+
+
+class Mistake(NamedTuple):
+    sentence: str
+    remedy: str
+
+
+class Place(NamedTuple):
+    """A text in a field of the short form."""
+
+    field: str
+    text: str
+    is_alone: bool = True
+    """False if it is one of several items of a list."""
+
+    def line(self, selector: str) -> str:
+        """Return, for a remedy, the line that has `selector` in place of the text."""
+        quoted = json.dumps(selector) if re.search("^!|,", selector) else selector
+        return f"`{self.field}: {quoted}`" if self.is_alone else f"`{quoted}` in its place"
+
+
+class KnownNames(Struct, frozen=True, kw_only=True, dict=True):
+    """What runs in the mesh, and the names that it has."""
+
+    entries: Sequence[NameStatus] = ()
+    aliases: Mapping[str, Sequence[str]] = {}
+    """The addresses behind the service names and network aliases that were asked for."""
+    hosts: Collection[str] = ()
+    """The lower-case names of all hosts, including those that are off."""
+    signed: Collection[str] = ()
+    """The keys of `names` in the mesh file."""
+    domain: str | None = None
+
+    def has_label(self, key: str, value: str) -> bool:
+        return any(entry.labels.get(key) == value for entry in self.entries)
+
+    def has_key(self, key: str, *, of_pods: bool = False) -> bool:
+        return (key, of_pods) in self._keys
+
+    @cached_property
+    def _keys(self) -> set[tuple[str, bool]]:
+        return {(key, bool(entry.namespace)) for entry in self.entries for key in entry.labels}
+
+
+def bare_words(selector: Selector | None) -> list[Requirement]:
+    """Return the conditions without a value, except those for the labels that weavemesh sets itself."""
+    requirements = selector.requirements if selector else ()
+    return [word for word in requirements if not word.values and not word.key.startswith("weavemesh.io/")]
+
+
+def word_mistake(word: Requirement, place: Place, *, known: KnownNames) -> Mistake | None:
+    """Return the mistake if a bare word is no label, but a keyword or a name."""
+    if known.has_key(word.key, of_pods=place.field == "labels"):
+        return None
+    is_negated = word.operator == "DoesNotExist"
+    place = place._replace(is_alone=place.is_alone and "," not in place.text)
+    name, as_label = relative(word.key, known.domain), f"`{word}` is read as a label that no container has"
+    if _LIKE_ANY.fullmatch(word.key) and not is_negated:
+        return Mistake(as_label, "leave it out" if "," in place.text else f"write {place.line('any')}")
+    if _LIKE_NONE.fullmatch(word.key) and place.field in ("from", "to"):
+        return Mistake(as_label, f"write `{'in' if place.field == 'from' else 'out'}: none` to allow nothing")
+    if meant := _meant_labels(word.key, known=known, of_pods=place.field == "labels"):
+        what, labels = meant
+        pairs = [*(labels or {"app": name}).items()][-1 if is_negated else 0 :]
+        line = place.line(",".join(f"{key}{'!=' if is_negated else '='}{value}" for key, value in pairs))
+        first = "" if labels else f"give it the label app={name}, and "
+        return Mistake(f"{as_label}, not as {what}", f"{first}write {line}")
+    if name in known.hosts:
+        remedy = f"write {place.line(f'host:{name}')} in the mesh file"
+        if place.field not in ("from", "to") or is_negated:
+            remedy = f"only `from` and `to` can name a host, and none can be excepted; write {place.line('app=web')}"
+            remedy += " with your label"
+        return Mistake(f"{as_label}, not as the host of that name", remedy)
+    is_name = name != word.key.lower() or name in known.signed
+    if is_name or any(pattern.fullmatch(word.key) for pattern in (_LIKE_ANY, _LIKE_NONE, _LIKE_ADDRESS_OR_ID)):
+        return Mistake(as_label, f"write {place.line('app=web')} with a label from `weavemesh ps --all`")
+    return None
+
+
+def _meant_labels(word: str, *, known: KnownNames, of_pods: bool) -> tuple[str, Mapping[str, str]] | None:
+    """Return what a word names, and the labels that select it, which are empty if it has none."""
+    name = relative(word, known.domain)
+    entries = [entry for entry in known.entries if entry.kind != "host" and bool(entry.namespace) == of_pods]
+    called = {entry.addresses[0] for entry in names_called(entries, word, domain=known.domain)}
+    for entry in entries:
+        if entry.kind != "custom" and entry.addresses[0] in (*called, *known.aliases.get(name, ())):
+            return f"the name of {entry.name}" if entry.name != word else "a name", stable_labels(entry.labels)
+    for labels in {id(entry.labels): entry.labels for entry in entries}.values():
+        if name in labels.get(SERVICES_LABEL, "").split(","):
+            return "the Compose service", {SERVICE_LABEL: name}
+        if word in labels.values():
+            for key, value in selectable_labels(labels).items():
+                if value == word:
+                    return "a label's value", {key: value}
+    return None
+
+
+def unknown_label(word: Requirement, place: Place, *, policy: str, known: KnownNames) -> Problem | None:
+    """Return a warning for a word that may be a label of containers that have yet to start, or one of their names."""
+    if re.search("[./]", word.key) or known.has_key(word.key, of_pods=place.field == "labels"):
+        return None
+    return codes.RULE_INEFFECTIVE(
+        f"`{word}` in {policy} is read as a label, which no container has yet",
+        remedy=f"if it is a name, give that container a label such as app={word.key}, and write that",
+        subject=policy,
+    )
+
+
+def unprotected(
+    policies: Iterable[Policy], own: Collection[Entry], *, everything: Callable[[], Iterable[Entry]]
+) -> Iterator[Problem]:
+    """Yield a problem for each policy whose `for` is a keyword or the name of a container in `own`, and not a label.
+
+    `apply` cannot refuse a name whose container starts later, and earlier releases did not refuse these words.
+    `everything` lists the containers of all hosts.
+    """
+    for policy in policies:
+        for word in bare_words(policy.subject.pods) if isinstance(policy, ShortFormPolicy) else ():
+            is_keyword = bool(_LIKE_ANY.fullmatch(word.key))
+            meant = next((entry for entry in own if is_keyword or word.key.lower() in _names_of(entry)), None)
+            if meant is None or word.operator != "Exists" or any(word.key in entry.labels for entry in everything()):
+                continue
+            labels = stable_labels(meant.labels)
+            selector = ",".join(f"{key}={value}" for key, value in (labels or {"app": word.key}).items())
+            first = "" if labels or is_keyword else f"give it the label {selector}, "
+            yield codes.RULE_INEFFECTIVE(
+                f"{policy.name} does not protect {meant.name}, because no container has a label called `{word}`",
+                remedy=f"{first}write {Place('for', word.key).line('any' if is_keyword else selector)}, and apply the "
+                "policy again",
+                subject=policy.name,
+            )
+
+
+def _names_of(entry: Entry) -> tuple[str, ...]:
+    details = entry.docker or entry.engine
+    return entry.name.lower(), *(details.aliases if details else ())

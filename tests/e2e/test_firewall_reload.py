@@ -48,10 +48,12 @@ def loads_at_boot(machine):
 
 def test_a_flush_is_repaired_and_the_two_lines_of_the_note_avoid_the_gap(host):
     host.weavemesh("up")
-    assert FILE not in notes_of(host), "without policies, a flush suspends none"
+    assert FILE not in notes_of(host), "without policies, a flush interrupts nothing"
     stream = PolicyStream(host)
-    host.nft("--file", FILE)
-    wait_for_repair(host)
+    with stream.checked(may_lose=True):
+        for _ in range(3):
+            host.nft("--file", FILE)
+            wait_for_repair(host)
     wait_until_well(host)
     assert host.status()["nftables"] == "repaired"
 
@@ -87,7 +89,8 @@ def test_a_saved_ruleset_that_names_our_tables_loads_at_once_and_is_reported(hos
 
 @pytest.mark.parametrize("is_stateful", [True, False], ids=["stateful firewall", "no conntrack"])
 def test_a_denied_connection_that_began_in_the_gap_ends_with_the_repair(host, is_stateful):
-    """Without conntrack in the gap, that holds only if the client sends first afterwards."""
+    """An agent in a container has no gate. Without conntrack in the gap, the client must send first afterwards."""
+    host.environment["WEAVEMESH_SERVICE"] = "container"
     host.weavemesh("up")
     stream = PolicyStream(host)
     address = stream.addresses[0], PORT

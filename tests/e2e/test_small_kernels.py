@@ -108,8 +108,24 @@ def test_policies_that_cannot_be_enforced_stop_only_the_pods_that_they_select(pa
     one, _ = pair
     leave_out(one, tmp_path, "counter")
     one.weavemesh("up")
+    _, running = one.add_container("running", {"app": "db"})
+    web, _ = one.add_container("web")
+    assert web.answers(running[0])
     assert "nft_counter" in one.apply_policy(DATABASE, check=False).stderr
-    one.add_container("web")
+    assert not any(web.answers(address, seconds=1) for address in running)
+    one.add_container("later")
     one.add_netns("db")
     assert "nft_counter" in one.weavemesh("attach", "db", "--label=app=db", check=False).stderr
     wait_until(lambda: ("kernel-feature-missing", "nft_counter") in problems(one), what="the problem")
+
+
+@pytest.mark.long
+def test_without_xfrm_policies_apply_and_the_status_says_what_a_flush_does(pair, tmp_path):
+    one, _ = pair
+    leave_out(one, tmp_path, "xfrm")
+    one.weavemesh("up")
+    assert_policies_work(one)
+    wait_until_well(one)
+    assert missing(one) == {"xfrm_user"} and not one.ip("xfrm", "policy")
+    assert "lacks xfrm_user: a flush of nftables suspends policies" in " ".join(one.weavemesh("status").stdout.split())
+    one.weavemesh("down")

@@ -17,7 +17,7 @@ import pytest
 from tests.released import state
 from tests.released.messages import differences
 from tests.released.record import neighbour
-from tests.toolkit.agent import path_of, resolve, share_secret, wait_until_well
+from tests.toolkit.agent import path_of, prepare_for, resolve, share_secret, wait_until_well
 from tests.toolkit.lab import CNI_CONFIG, PROJECT, wait_until
 from tests.toolkit.mesh_file import anchor_of, apply
 from tests.toolkit.office import NETWORK, NETWORK6, PRINTER, PRINTER6, office_behind
@@ -63,6 +63,7 @@ def replace_agent(machine, source):
     before = remembered(machine)
     machine.environment["PYTHONPATH"] = str(source)
     machine.weavemesh("stop")
+    prepare_for(machine, source)
     start(machine, source)
     wait_until_well(machine)
     after = remembered(machine)

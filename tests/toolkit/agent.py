@@ -8,7 +8,7 @@ from functools import partial
 from itertools import permutations
 from pathlib import Path
 
-from tests.toolkit.lab import LabError, Machine, Pod, wait_until
+from tests.toolkit.lab import PROJECT, LabError, Machine, Pod, wait_until
 from tests.toolkit.pings import every_ping_answered
 from weavemesh.credentials.cluster_secret import ClusterSecret
 
@@ -52,8 +52,15 @@ def start_mesh(first: Machine, *others: Machine) -> None:
 def restart_from(machine: Machine, source: Path) -> None:
     """Replace the agent with one that runs the packages in this directory."""
     machine.weavemesh("stop")
+    prepare_for(machine, source)
     machine.environment["PYTHONPATH"] = str(source)
     machine.weavemesh("up")
+
+
+def prepare_for(machine: Machine, source: Path) -> None:
+    """Follow the notes for a downgrade, if the stopped agent's successor is an earlier release."""
+    if source != PROJECT:
+        machine.ip("xfrm", "policy", "deleteall", "priority", "6783")
 
 
 def bring_up(one: Machine, other: Machine) -> tuple[Pod, Pod]:
@@ -92,12 +99,13 @@ def kill_stand_in(machine: Machine) -> None:
 
 
 def leftovers(machine: Machine) -> list[str]:
-    """Links, routes, processes and sockets of weavemesh on a machine."""
+    """Links, routes, xfrm policies, processes and sockets of weavemesh on a machine."""
     links = [line.split()[1] for line in machine.ip("-o", "link").splitlines() if line.split()[1].startswith("wm")]
     routes = machine.ip("route", "show", "table", "all", "proto", "87").splitlines()
     routes += machine.ip("-6", "route", "show", "table", "all", "proto", "87").splitlines()
     rules = (line for family in ("-4", "-6") for line in machine.ip(family, "-details", "rule").splitlines())
     routes += (rule for rule in rules if "proto 87" in rule)
+    routes += (line for line in machine.run("ip", "xfrm", "policy", check=False).stdout.splitlines() if "6783" in line)
     processes = [f"process {pid}" for pid in machine.processes("wireguard-go|weavemesh")]
     sockets = machine.run("sh", "-c", "ls /run/weavemesh /run/wireguard 2>/dev/null", check=False).stdout.split()
     return [*links, *routes, *processes, *(name for name in sockets if name.endswith(".sock"))]

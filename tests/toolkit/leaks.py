@@ -1,6 +1,7 @@
 """Counts the packets that leave a machine in clear text."""
 
 import re
+import select
 import socket
 import threading
 from contextlib import ExitStack, contextmanager, suppress
@@ -49,3 +50,17 @@ def no_leak(machine, senders, *addresses):
         yield
     assert not any(leaves(machine, address) for address in addresses)
     assert leaked(machine) == before, f"{leaked(machine) - before} packets have leaked"
+
+
+def arrives(sender, receiver, address, *, port=7001, via=None):
+    """Return whether a datagram reaches the receiver at this address. `via` is another (address, port) to send it to.
+
+    Unlike a ping, this shows a packet whose answer is dropped.
+    """
+    with _socket(sender, via[0] if via else address) as client, _socket(receiver, address) as server:
+        server.bind((address, port))
+        for _ in range(3):
+            client.sendto(b"wm", via or (address, port))
+            if select.select([server], [], [], 0.1)[0]:
+                return True
+    return False

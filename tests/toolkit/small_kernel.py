@@ -22,14 +22,17 @@ def send(self, content, *flags):
             content = content[:4] + struct.pack("=H", 0xFE00) + content[6:]
     return super(socket.socket, self).send(content, *flags)
 
-socket.socket.send = send
+def create(self, family=-1, type=-1, proto=-1, fileno=None, *, create=socket.socket.__init__):
+    create(self, family, type, 31 if "xfrm" in NAMES and (family, proto) == (socket.AF_NETLINK, 6) else proto, fileno)
+
+socket.socket.send, socket.socket.__init__ = send, create
 """
 
 
 def leave_out(machine: Machine, folder: Path, *names: str) -> None:
     """Call this before the agent starts.
 
-    A name is an nftables expression, a kind of interface, or `ctnetlink`.
+    A name is an nftables expression, a kind of interface, `ctnetlink` or `xfrm`.
     """
     hook = folder / f"kernel-of-{machine.name}"
     hook.mkdir()

@@ -1,6 +1,7 @@
 """Builds the agent's services, starts them in order, and stops them in reverse. Pods stay connected after a stop."""
 
 import asyncio
+import os
 import signal
 import sys
 from collections.abc import Callable, Sequence
@@ -17,7 +18,7 @@ from weavemesh.access.nodes.service import NodeService
 from weavemesh.access.overlap.service import OverlapService
 from weavemesh.access.routes.gateways import Gateways
 from weavemesh.access.routes.service import RouteService
-from weavemesh.agent import cleanup
+from weavemesh.agent import cleanup, systemd_service
 from weavemesh.agent.assembly import Assembly, assemble
 from weavemesh.agent.boot_gate import BootGate
 from weavemesh.agent.ephemeral_notes import EphemeralNotes
@@ -47,7 +48,7 @@ from weavemesh.containers.ipam.service import IpamService
 from weavemesh.containers.multicast.service import MulticastService
 from weavemesh.containers.podman.service import PodmanService
 from weavemesh.containers.pods.load_balancers import LoadBalancerCheck
-from weavemesh.containers.pods.model import GATEWAY_IPV4
+from weavemesh.containers.pods.model import GATEWAY_IPV4, host_ifname
 from weavemesh.containers.pods.service import PodService
 from weavemesh.containers.pods.service_nat import ServiceNat
 from weavemesh.linux import claims
@@ -63,6 +64,7 @@ from weavemesh.operations.status.service import StatusService
 from weavemesh.policy.domains.service import DomainService
 from weavemesh.policy.endpoints import Endpoints
 from weavemesh.policy.enforce.enforcer import Enforcer
+from weavemesh.policy.enforce.gate import PolicyGate
 from weavemesh.policy.service import PolicyService
 from weavemesh.policy.sources import PolicySources
 
@@ -145,11 +147,15 @@ def build_services(mesh: Assembly, *, on_ready: Callable[[str], None]) -> tuple[
         folder=host.folder,
     )
     endpoints = Endpoints(directory, host.peers, pool, domains, nodes=host.nodes)
+    # A container is rolled back without any step of ours, and 0.7.0 would leave the gate closed.
+    is_in_container = config.node is not None or systemd_service.is_container(os.environ)
+    policy_gate = PolicyGate(host.kernel, veth_of=host_ifname, is_enabled=not is_in_container)
     enforcer = Enforcer(
         sources,
         endpoints,
         domains,
         kernel=host.kernel,
+        gate=policy_gate,
         directory=directory,
         peers=host.peers,
         mesh=host.mesh.core,
@@ -227,6 +233,7 @@ def build_services(mesh: Assembly, *, on_ready: Callable[[str], None]) -> tuple[
     # A new pod gets its interface once its address is on disk and its packet filter and policies are applied
     # (`PodAddresses.ready`). The container runtime may start the pod only after the following steps have completed too.
     pods.wiring.last_steps += [part.finish_pod for part in (pods, overlap, service_nat, multicast, docker.ports)]
+    pods.wiring.last_steps.append(lambda spec, _: policy_gate.add_veth(spec.ident))
 
     # Protect: the kernel gets its filters before any packet of the mesh can arrive or be forwarded.
     protect = [
@@ -278,7 +285,7 @@ def build_services(mesh: Assembly, *, on_ready: Callable[[str], None]) -> tuple[
         StartObstacles(host),
         EphemeralNotes(host),
         KernelStatus(),
-        RulesetCheck(sources),
+        RulesetCheck(sources, has_gate=policy_gate.is_enabled),
         NextStartCheck(host),
         status,
         CheckService(host, perform=cni.perform, report=status.report),

@@ -1,8 +1,8 @@
 """Removes everything that weavemesh has created in a network namespace.
 
 Cleanup needs neither stored state nor a running agent. It recognizes the tunnel device by its name, pod interfaces by
-their prefix, routes by weavemesh's protocol number, nftables tables by their names, and the interfaces of newer
-releases by their aliases. Nothing else is touched.
+their prefix, routes by weavemesh's protocol number, nftables tables by their names, xfrm policies by their priority,
+and the interfaces of newer releases by their aliases. Nothing else is touched.
 """
 
 import asyncio
@@ -24,7 +24,7 @@ from weavemesh.linux.failures import describe_failure
 from weavemesh.linux.firewalls import other_firewalls
 from weavemesh.linux.host import alias_of_device, tunnel_device
 from weavemesh.linux.interface_names import DEVICES_INTERFACE, POD_LINK
-from weavemesh.linux.netlink import rtnetlink
+from weavemesh.linux.netlink import rtnetlink, xfrm
 from weavemesh.linux.netlink.rtnetlink import Link, RouteSocket
 from weavemesh.linux.nftables import ruleset
 from weavemesh.linux.wireguard.device import DeviceError
@@ -51,6 +51,8 @@ async def remove_everything(interface: str = "wm0", *, keep_pods: bool = False) 
         removed += await _remove_device(interface)
         removed += await rtnetlink.in_thread(_remove_routes)
         removed += await other_firewalls.remove(interface)
+        if await asyncio.to_thread(xfrm.remove_all):
+            removed.append("removed the gate of the network policies")
         # The transit table must stay until `restore_settings` has turned forwarding off.
         tables = await ruleset.remove_all(keep=lambda _, name: name == claims.TRANSIT.name)
         return removed + [f"removed the nftables table {name}" for name in tables]

@@ -25,8 +25,8 @@ _HOST_ROOT: Final = "/proc/1/root"
 class RulesetCheck(Service):
     """Looks only when the status is requested."""
 
-    def __init__(self, sources: PolicySources) -> None:
-        self._sources = sources
+    def __init__(self, sources: PolicySources, *, has_gate: bool) -> None:
+        self._sources, self._has_gate = sources, has_gate
         self._saved = SavedRuleset(_HOST_ROOT if os.path.isdir(f"{_HOST_ROOT}/etc") else "")
         self._unloadable: list[str] = []
         """The tables in the kernel with which a saved ruleset would not load at boot."""
@@ -50,16 +50,17 @@ class RulesetCheck(Service):
             names = " and ".join(self._unloadable)
             yield "Kernel", f"cannot load a saved ruleset at boot unless you delete {names} from it"
         if self._sources.policies.policies:
-            yield from (("Note", note) for note in _flush_notes(self._saved.files))
+            yield from (("Note", note) for note in _flush_notes(self._saved.files, has_gate=self._has_gate))
 
 
-def _flush_notes(files: Mapping[str, RulesetFile]) -> Iterator[str]:
+def _flush_notes(files: Mapping[str, RulesetFile], *, has_gate: bool) -> Iterator[str]:
+    effect = "interrupts the containers that policies select" if has_gate else "suspends policies"
     first, *others = dict.fromkeys(table for file in files.values() for table in file.tables) or ["inet filter"]
     likewise = ", and do the same for your other tables" if others else ""
     for path, file in files.items():
         if file.flushes:
             yield (
-                f"loading {path} suspends policies for a moment; replace its `flush ruleset` with the two lines "
+                f"loading {path} {effect} for a moment; replace its `flush ruleset` with the two lines "
                 f"`table {first}` and `delete table {first}`{likewise}"
             )
 

@@ -38,6 +38,7 @@ _THIRD_BYTE: Final = "Calico and Cilium; within Tailscale's mask"
 
 NODE_MARK: Final = Mark("packet", 0x100000, "Sends a packet for another cloud's node into the tunnel.", _THIRD_BYTE)
 MESH_MARK: Final = Mark("packet", 0x200000, "Keeps a packet of the host in the mesh.", _THIRD_BYTE)
+GATE_MARK: Final = Mark("packet", 0x400000, "Lets a packet through the gate of the policies.", _THIRD_BYTE)
 NODE_REPLY_MARK: Final = Mark("packet", 0x800000, "Lets a pod's reply to a far node leave as it came.", _THIRD_BYTE)
 RELAYED_MARK: Final = Mark("packet", 0xFF000000, "Is 0x67 on relayed packets, for firewalls to accept.", _UPPER_HALF)
 RELAYED: Final = RELAYED_MARK.holding(0x67)
@@ -55,7 +56,15 @@ POLICY_MASK: Final = GENERATION_MARK.mask | INGRESS_MARK.mask | EGRESS_MARK.mask
 class Number(Struct, frozen=True):
     """A number, or `count` consecutive ones."""
 
-    kind: Literal["routing table", "rule priority", "route protocol", "conntrack zone", "NFLOG group", "NFQUEUE queue"]
+    kind: Literal[
+        "routing table",
+        "rule priority",
+        "route protocol",
+        "conntrack zone",
+        "NFLOG group",
+        "NFQUEUE queue",
+        "xfrm policy priority",
+    ]
     value: int
     purpose: str
     others: str = ""
@@ -87,6 +96,9 @@ REPORTS_LOG: Final = Number("NFLOG group", 6784, "Reports which multicast groups
 DOMAINS_LOG: Final = Number("NFLOG group", 6785, "Reports DNS lookups, for policies with domains.")
 AGENT_LOCK: Final = Number("NFLOG group", 6786, "Logs nothing. Whoever binds it keeps an agent from starting.")
 DOMAINS_QUEUE: Final = Number("NFQUEUE queue", 6783, "Holds a DNS response until its addresses are allowed.")
+GATE_PRIORITY: Final = Number(
+    "xfrm policy priority", 6783, "Identifies the gate, which blocks the unmarked packets of selected containers."
+)
 LOCALHOST_TABLE: Final = Number("routing table", 87, "Makes `localhost` IPv4 first.", is_in_containers=True)
 LOCALHOST_RULES: Final = Number("rule priority", 0, "Put table 87 before `local`.", count=2, is_in_containers=True)
 SOURCE_TABLES: Final = Number(
@@ -185,6 +197,7 @@ NODE_FROM_PODS: Final = Stage("prerouting", -80, NODES, "from_pods", "Marks a po
 UNROUTED: Final = Stage(
     "prerouting", 100, PODS, "unrouted", "Resets a connection without a route, or whose pod is gone."
 )
+GATE: Final = Stage("prerouting", 2000, POLICY, "gate", "Marks the packets of selected containers for the gate.")
 
 FROM_MESH: Final = Stage("input", -150, GUARD, "from_mesh", "Tags a connection whose replies belong in the mesh.")
 DEVICE_INPUT: Final = Stage("input", -20, DEVICES, "input", "Keeps devices from this host's ports.")

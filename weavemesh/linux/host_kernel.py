@@ -5,7 +5,7 @@ have their own interface, `mesh.tunnel.apply.Kernel`. Methods that are not corou
 """
 
 import socket
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Collection, Sequence
 from contextlib import AbstractContextManager
 
 from weavemesh.linux import host
@@ -13,7 +13,7 @@ from weavemesh.linux.claims import Family
 from weavemesh.linux.firewalls import checks
 from weavemesh.linux.firewalls.needed_packets import Traffic
 from weavemesh.linux.host_view import NetworkReader
-from weavemesh.linux.netlink import conntrack
+from weavemesh.linux.netlink import conntrack, xfrm
 from weavemesh.linux.netlink.nflog import PacketLog
 from weavemesh.linux.netlink.rtnetlink import RouteSocket
 from weavemesh.linux.nftables import ruleset
@@ -74,3 +74,14 @@ class HostKernel(NetworkReader):
 
     def delete_connections(self, wanted: Callable[[conntrack.Connection], bool]) -> int:
         return conntrack.delete(wanted)
+
+    # The IPsec policy database
+
+    def lacks_xfrm(self) -> bool:
+        return xfrm.is_unsupported()
+
+    def xfrm_blocks(self) -> set[xfrm.Block]:
+        return xfrm.blocks()
+
+    def change_xfrm_blocks(self, *, add: Collection[xfrm.Block], remove: Collection[xfrm.Block]) -> None:
+        xfrm.change(add=add, remove=remove)

@@ -148,6 +148,14 @@ KUBE_PROXY_IPVS = Code(
     cause="This node has network policies, and the interface `kube-ipvs0`.",
     remedy="Switch kube-proxy to nftables or iptables mode. Then remove `kube-ipvs0`, or reboot the node.",
 )
+POLICY_GATE_FAILED = Code(
+    name="policy-gate-failed",
+    severity="open",
+    meaning="The agent cannot update the gate that closes selected containers while a flush has removed their rules. "
+    "Policies are still enforced, but a container that they no longer select can stay closed.",
+    cause="`ip xfrm policy list priority 6783` lists the gate's entries. A security module may deny access to them.",
+    remedy="See the kernel's log with `dmesg`. The agent retries every 2 s.",
+)
 POLICIES_LOST = Code(
     name="policies-lost",
     severity="fault",

@@ -65,6 +65,8 @@ class FakeKernel:
         """The `short_name` of each table that the kernel refuses."""
         self.connections = []
         """The entries of connection tracking."""
+        self.blocks = set()
+        """Our entries in the IPsec policy database."""
         self._changed = defaultdict(asyncio.Event)
         self.add_link("lo")
 
@@ -194,6 +196,15 @@ class FakeKernel:
     def delete_connections(self, wanted):
         before, self.connections = self.connections, [entry for entry in self.connections if not wanted(entry)]
         return len(before) - len(self.connections)
+
+    def lacks_xfrm(self):
+        return False
+
+    def xfrm_blocks(self):
+        return set(self.blocks)
+
+    def change_xfrm_blocks(self, *, add, remove):
+        self.blocks = self.blocks.union(add).difference(remove)
 
 
 def short_name(table):

@@ -10,7 +10,7 @@ from unittest.mock import AsyncMock
 from msgspec.structs import replace
 from pyroute2.netlink import rtnl
 
-from weavemesh.linux.netlink import routing_rules, sockets
+from weavemesh.linux.netlink import routing_rules, sockets, xfrm
 from weavemesh.linux.netlink.rtnetlink import Link, RouteSocket, remove_route
 from weavemesh.linux.netlink.sockets import KernelError, NetlinkSocket
 from weavemesh.linux.nftables import ruleset
@@ -36,6 +36,7 @@ class SampleKernel:
         patch.setattr(RouteSocket, "link", lambda _, name: self.links.get(name))
         patch.setattr(RouteSocket, "routes", lambda _: tuple(self.routes))
         patch.setattr(routing_rules, "read", lambda _: [])
+        patch.setattr(xfrm, "blocks", set)
         patch.setattr(ruleset, "tables", self.table_names)
         patch.setattr(ruleset, "remove", self._remove_tables)
         patch.setattr(ruleset, "silence", AsyncMock())

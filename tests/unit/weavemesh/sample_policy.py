@@ -7,11 +7,13 @@ from msgspec.structs import replace
 from tests.unit.weavemesh.fake_kernel import FakeKernel
 from tests.unit.weavemesh.local_api import sample_config
 from weavemesh.base.grace import problems_after_grace
+from weavemesh.containers.pods.model import host_ifname
 from weavemesh.linux import claims
 from weavemesh.mesh.directory.nodes import NodeTable
 from weavemesh.policy.domains.service import DomainService
 from weavemesh.policy.endpoints import Endpoints
 from weavemesh.policy.enforce.enforcer import Enforcer
+from weavemesh.policy.enforce.gate import PolicyGate
 from weavemesh.policy.requests import RecentDenials
 from weavemesh.policy.service import PolicyService
 from weavemesh.policy.sources import PolicySources
@@ -89,7 +91,10 @@ class PolicyParts:
         )
         endpoints = Endpoints(directory, peers, pool, self.domains, nodes=self.nodes)
         parts = {"sources": self.sources, "endpoints": endpoints, "domains": self.domains, "directory": directory}
-        self.enforcer = Enforcer(**parts, kernel=kernel, peers=peers, mesh=mesh, is_enforced=config.policy == "enforce")
+        self.gate = PolicyGate(kernel, veth_of=host_ifname, is_enabled=config.node is None)
+        self.enforcer = Enforcer(
+            **parts, kernel=kernel, gate=self.gate, peers=peers, mesh=mesh, is_enforced=config.policy == "enforce"
+        )
         self.service = PolicyService(
             **parts, own_name=peers.own_name, pool=pool, enforcer=self.enforcer, groups=NoGroups()
         )

@@ -7,6 +7,9 @@ The nftables table exists only while there are egress rules. It has two chains:
   rules are applied. The rules come late, because dockerd reveals a container's labels and addresses only after the
   container has started. All new ports are blocked, because dockerd does not tell plugins which port belongs to the
   container.
+
+While a policy selects any container, the ports of `docker_gwbridge` are also isolated from each other. Docker separates
+them only with iptables, so after a flush, containers could evade their policies there until dockerd restarts.
 """
 
 import asyncio
@@ -23,10 +26,11 @@ from weavemesh.base.reconciler import Reconciler
 from weavemesh.base.types import IPInterface
 from weavemesh.containers.docker import bridge_addresses, codes, cutoff, cutoff_plan
 from weavemesh.containers.docker.driver import problem_of
+from weavemesh.containers.docker.engine_api import GATEWAY_BRIDGE
 from weavemesh.containers.pods.model import AttachmentSpec, WiredPod, host_ifname
 from weavemesh.linux import claims
 from weavemesh.linux.host_kernel import HostKernel
-from weavemesh.linux.netlink.veths import bridge_ports_beside, veths
+from weavemesh.linux.netlink.veths import Veth, bridge_ports_beside, isolate, veths
 from weavemesh.linux.netns import visit
 from weavemesh.linux.nftables import rules as nft
 from weavemesh.linux.nftables.table_guard import NftTableGuard
@@ -105,6 +109,7 @@ class BridgePorts:
         existed for other containers when it started. Any other bridge port could be the new container's, and is blocked
         for now.
         """
+        self._isolated: set[Veth] = set()
         self._declared_from: object = None
         self._reconciler = Reconciler(self._reconcile)
         self._reconciler.wake()
@@ -156,7 +161,8 @@ class BridgePorts:
         }
         # Most changes of policies and names do not affect the rules for bridge ports.
         starting = dict(self._starting)
-        if (inputs := (described, restricted, starting)) == self._declared_from:
+        is_any_selected = any(map(self._enforcer.may_restrict, described))
+        if (inputs := (described, restricted, starting, is_any_selected)) == self._declared_from:
             return ()
         self._declared_from = inputs
         try:
@@ -164,9 +170,12 @@ class BridgePorts:
             ports = {ident: bridge_ports_beside(host_ifname(ident), ends) for ident in described}
             all_ports = {name: port for own in ports.values() for name, port in own.items()}
             indexes = {port.bridge for port in all_ports.values()}
-            bridges = [name for index, name in socket.if_nameindex() if index in indexes]
+            bridges = {name: index for index, name in socket.if_nameindex() if index in indexes}
             details = [pod.docker for ident, pod in described.items() if pod.docker and ports[ident]]
             self._inbound.declare(bridge_addresses.table(details, bridges=bridges))
+            # An operator who has created the network with `enable_icc=true` keeps that.
+            if is_any_selected and any(docker.isolated for docker in details):
+                await self._isolate({port for port in all_ports.values() if port.bridge == bridges.get(GATEWAY_BRIDGE)})
             cut_off = [port for port in all_ports.values() if cutoff_plan.is_cut_off(port)]
             if restricted or cut_off:
                 # Unblock a container's bridge port only after the policy rules include the container's addresses.
@@ -183,6 +192,10 @@ class BridgePorts:
             self._declared_from = None
             return (problem_of(codes.DOCKER_PLUGIN_FAILED, "new Docker containers cannot get their rules", error),)
         return ()
+
+    async def _isolate(self, ports: set[Veth]) -> None:
+        await asyncio.to_thread(isolate, ports - self._isolated)
+        self._isolated = ports
 
 
 def _ports_of_others(netns: str) -> set[str]:

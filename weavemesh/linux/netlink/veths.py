@@ -6,7 +6,7 @@ A host can have hundreds of them, so only a few attributes are decoded.
 import errno
 import struct
 import sys
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from typing import Final
 
 from msgspec import Struct
@@ -19,6 +19,7 @@ from weavemesh.linux.netlink.rtnetlink import RouteSocket
 _HEADER: Final = struct.Struct("=4xi8x")
 """Layout of struct ifinfomsg, from which only the interface index is read."""
 _IFLA_IFNAME, _IFLA_LINK, _IFLA_MASTER, _IFLA_IFALIAS, _IFLA_LINK_NETNSID = 3, 5, 10, 20, 37
+_IFLA_LINKINFO, _IFLA_INFO_SLAVE_DATA, _IFLA_BRPORT_ISOLATED = 18, 5, 33
 
 
 class Veth(Struct, frozen=True, kw_only=True):
@@ -64,3 +65,13 @@ def set_state(end: Veth, *, is_up: bool, alias: str) -> None:
     change = rtnetlink.bring_up if is_up else rtnetlink.take_down
     with RouteSocket() as netlink:
         netlink.perform(change(end.index), rtnetlink.set_alias(end.index, alias), allowed=(errno.ENODEV,))
+
+
+def isolate(ports: Iterable[Veth]) -> None:
+    """Keep these bridge ports from reaching each other, unless they have been removed. Raises OSError on failure."""
+    setting = sockets.pack_attribute(_IFLA_INFO_SLAVE_DATA, sockets.pack_attribute(_IFLA_BRPORT_ISOLATED, b"\1"))
+    changes = (_HEADER.pack(port.index) + sockets.pack_attribute(_IFLA_LINKINFO, setting) for port in ports)
+    requests = [sockets.Request("isolate a bridge port", (rtnl.RTM_NEWLINK, 0, change)) for change in changes]
+    with RouteSocket() as netlink:
+        # The kernel answers EOPNOTSUPP for a port that has just left its bridge.
+        netlink.perform(*requests, allowed=(errno.ENODEV, errno.EOPNOTSUPP))

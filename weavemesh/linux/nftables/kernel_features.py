@@ -20,7 +20,7 @@ from weavemesh.base.own_pod import WORKLOAD
 from weavemesh.base.problem import Problem
 from weavemesh.linux import codes
 from weavemesh.linux.claims import Family
-from weavemesh.linux.netlink import conntrack
+from weavemesh.linux.netlink import conntrack, xfrm
 from weavemesh.linux.nftables import rules as nft
 from weavemesh.linux.nftables import ruleset
 from weavemesh.linux.nftables.ruleset import NftablesError
@@ -81,6 +81,7 @@ CT_NETLINK: Final = Feature(
     "nf_conntrack_netlink",
     "no flows; open connections may outlast a stricter policy, and addresses of domains do not expire",
 )
+XFRM: Final = Feature("xfrm_user", "a flush of nftables suspends policies until the agent has restored its tables")
 
 _NFTABLES_FEATURES: Final = (
     *(NF_TABLES, CT, NAT, MASQUERADE, REJECT, FIB, CT_MARK, COUNTER),
@@ -104,6 +105,8 @@ def missing() -> tuple[Feature, ...]:
         lacking = [feature for feature in _NFTABLES_FEATURES if not _accepts([feature])]
     if conntrack.is_unsupported():
         lacking.append(CT_NETLINK)
+    if xfrm.is_unsupported():
+        lacking.append(XFRM)
     return tuple(feature for feature in lacking if _PARENTS.get(feature) not in lacking)
 
 

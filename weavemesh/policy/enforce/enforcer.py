@@ -6,7 +6,7 @@ allow. Without policies, the kernel has no table and the enforcer is idle.
 
 import asyncio
 import time
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Mapping
 from contextlib import suppress
 from ipaddress import IPv4Address, IPv4Network, collapse_addresses
 from pathlib import Path
@@ -35,6 +35,7 @@ from weavemesh.policy.endpoints import Endpoints
 from weavemesh.policy.enforce import kernel_table
 from weavemesh.policy.enforce.compiled import CompiledPolicies
 from weavemesh.policy.enforce.denials import Denials
+from weavemesh.policy.enforce.gate import GatedPod, PolicyGate
 from weavemesh.policy.enforce.peer_labels import PeerLabels
 from weavemesh.policy.enforce.rules import PolicyRules
 from weavemesh.policy.model import Direction, Policies
@@ -89,6 +90,7 @@ class Enforcer(Service):
         domains: DomainService,
         *,
         kernel: HostKernel,
+        gate: PolicyGate,
         directory: Directory,
         peers: PeerTable,
         mesh: Mesh,
@@ -97,7 +99,7 @@ class Enforcer(Service):
         """Create the enforcer. If `is_enforced` is False, denied packets are counted and logged but not dropped."""
         self._sources, self._endpoints, self._domains = sources, endpoints, domains
         self._directory, self._peers, self._mesh = directory, peers, mesh
-        self._kernel, self.is_enforced = kernel, is_enforced
+        self._kernel, self._gate, self.is_enforced = kernel, gate, is_enforced
         has_fib, self._has_log = features.has(features.FIB), features.has(features.LOG, features.LIMIT)
         self._rules = PolicyRules(is_enforced=is_enforced, has_fib=has_fib, has_log=self._has_log)
         self._guard = NftTableGuard(claims.POLICY, kernel=kernel, live=domains.sets.live)
@@ -169,11 +171,15 @@ class Enforcer(Service):
             # The previous agent's rules must be replaced, or removed if their policies are gone.
             self._is_active = True
             self._keeps_earlier_rules = any(peer != self._peers.own_name for peer in self._directory.hosts())
+        self._is_active |= await self._gate.is_present()
+
+    async def close(self) -> None:
+        await self._gate.close()
 
     async def run(self) -> None:
         """Keep the kernel's rules up to date until cancelled. The rules stay in the kernel afterwards."""
         # The guard runs even without policies, because a saved ruleset can bring back old ones.
-        await supervision.supervise(self._guard.run, self._enforce)
+        await supervision.supervise(self._guard.run, self._gate.run, self._enforce)
 
     async def _enforce(self) -> None:
         await self._sources.changed.wait_until(lambda: self._is_active)
@@ -199,6 +205,7 @@ class Enforcer(Service):
             yield self._missing_feature
         else:
             yield from self._guard.problems
+        yield from self._gate.problems
         if self.is_enforced:
             yield self._isolated_pods()
         if not self._sources.policies.policies:
@@ -318,16 +325,21 @@ class Enforcer(Service):
             # Keep the previous agent's rules until the cluster's policies arrive.
             return
         await self._labels.follow()
-        await self._compile()
+        gated = await self._compile()
         # Wait until the kernel has applied the table. Otherwise each table could be superseded before it is applied,
         # and a new pod that waits for the latest table would never start.
         with suppress(TimeoutError):
             async with asyncio.timeout(APPLY_S):
                 await self._guard.wait_attempted()
             self.denials.note_applied(undescribed=self._undescribed)
+        # If the kernel has refused the table, this closes the pods that have no rules yet.
+        await self._gate.hold(gated)
 
-    async def _compile(self) -> None:
-        """Compile the current policies and pods into an nftables table, and schedule it to be applied to the kernel."""
+    async def _compile(self) -> Mapping[str, GatedPod]:
+        """Compile the current policies and pods into an nftables table, and schedule it to be applied to the kernel.
+
+        Return the pods that it restricts, by ident.
+        """
         policies = self._sources.policies
         is_new = self._compiled is None or policies is not self._compiled.policies
         if policies.policies:
@@ -341,16 +353,21 @@ class Enforcer(Service):
         self._undescribed = {address for address, pod in own.items() if not pod.is_described}
         self.denials.undescribed = self._undescribed.union(self.denials.undescribed)
         self._isolated_since = {address: self._isolated_since.get(address, time.monotonic()) for address in isolated}
+        by_ident = self._directory.pods_and_lost()
         if policies.policies:
-            with_lost = {pod.address: pod for pod in self._directory.pods_and_lost().values()}
+            with_lost = {pod.address: pod for pod in by_ident.values()}
             self._rules.set_own(with_lost, lost=with_lost.keys() - own.keys())
             self._rules.set_noisy(self._noisy)
             self._rules.set_resolvers(self._domains.resolvers)
         table = await asyncio.to_thread(self._rules.table) if is_new else self._rules.table()
+        restricted = self._rules.gated
+        gated = {ident: restricted[pod.address] for ident, pod in by_ident.items() if pod.address in restricted}
+        await self._gate.release(gated)
         self._guard.declare(table)
         groups = table.groups if table else {}
         self._compiled = CompiledPolicies(policies, self._endpoints.networks(), own, self._rules.numbers, groups)
         self.changed.notify()
+        return gated
 
     def _follow_domains(self, policies: Policies) -> None:
         """Tell the domain service which domain names the policies allow, and which pods' DNS responses it must

@@ -17,7 +17,8 @@ from weavemesh.linux import claims
 from weavemesh.linux.nftables.rules import INET_SERVICE, Chain, Map, Set, Table, set_of
 from weavemesh.mesh.directory.model import Entry
 from weavemesh.policy.domains.set_names import USED_SETS
-from weavemesh.policy.enforce.compiler import Compiler, Family, HostChains, PodChains
+from weavemesh.policy.enforce import gate
+from weavemesh.policy.enforce.compiler import EGRESS, Compiler, Family, HostChains, PodChains
 from weavemesh.policy.enforce.members import Members, MemberSets, PortMembers, Progress
 from weavemesh.policy.enforce.names import Addresses, address_set, describe
 from weavemesh.policy.model import Nodes, Policies, Resolvers
@@ -50,6 +51,8 @@ class PolicyRules:
         self._lost: Collection[IPv4Address] = frozenset()
         self._pods: dict[IPv4Address, PodChains] = {}
         self._host = HostChains()
+        self.gated: Mapping[IPv4Address, gate.GatedPod] = {}
+        """The local pods that the latest table restricts, and whose packets it marks for the gate."""
         self._is_compiled = True
         """True if the compiled nftables chains are up to date with the local pods and the policies."""
         self._members = MemberSets()
@@ -158,13 +161,15 @@ class PolicyRules:
             self._host = self._compiler.host(
                 [replace(pod, verdicts={}) if address in self._lost else pod for address, pod in self._pods.items()]
             )
+            restricted = (address for address, pod in self._pods.items() if pod.chains and self.is_enforced)
+            self.gated = {address: self._gated(address) for address in restricted}
             self._is_compiled = True
             self._chains, self._maps = (), ()
             self._sets = {name: self._sets.get(name) or self._sets_of(name) for name in self._host.sets}
         groups, shrunk = self._members.update()
         if not self._host.chains:
             return None
-        self._maps = self._maps or (*self._host.maps, *self._update_address_sets())
+        self._maps = self._maps or (*self._host.maps, *gate.sets(self.gated.values()), *self._update_address_sets())
         sets = tuple(set_ for both in self._sets.values() for set_ in both)
         if self._is_stricter or (shrunk and any(set_.number in shrunk for set_ in sets)):
             self._generation += 1
@@ -175,6 +180,7 @@ class PolicyRules:
         self._chains = self._chains or (
             *self._compiler.common(mark, self._noisy),
             *self._compiler.bridged(mark, self._host.bridges),
+            gate.chain(),
             *self._host.chains,
         )
         return Table(name, self._chains, self._maps, sets, self._epoch, groups=groups, marks_epoch=marks_epoch)
@@ -190,6 +196,14 @@ class PolicyRules:
     def _pod(self, address: IPv4Address, entry: Entry | None) -> PodChains:
         pod = self._pods.get(address)
         return pod if pod is not None and pod.entry == entry else self._compiler.pod(address, entry)
+
+    def _gated(self, address: IPv4Address) -> gate.GatedPod:
+        pod, families = self._pods[address], () if address in self._lost else self._compiler.families
+        return gate.GatedPod(
+            addresses=tuple(ip_address(family.address(address)) for family in families),
+            bridged=tuple(interface.ip for interface in pod.entry.bridged) if pod.entry else (),
+            has_egress_rules=f"{EGRESS.pods}-pods" in pod.verdicts,
+        )
 
     def _update_address_sets(self) -> Iterator[Map]:
         before, self._address_sets = self._address_sets, {}

@@ -29,6 +29,6 @@ async def test_the_note_names_the_files_own_table(monkeypatch, tmp_path, text, p
     monkeypatch.setattr(ruleset_check, "_HOST_ROOT", str(tmp_path))
     (tmp_path / "etc").mkdir()
     (tmp_path / "etc/nftables.conf").write_text(text)
-    check = ruleset_check.RulesetCheck(Mock(policies=Mock(policies=policies)))
+    check = ruleset_check.RulesetCheck(Mock(policies=Mock(policies=policies)), has_gate=True)
     await check.problems()
     assert [note.endswith(ending) for _, note in check.status_lines()] == ([True] if ending else [])

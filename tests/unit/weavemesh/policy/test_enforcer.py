@@ -43,6 +43,7 @@ class Rules(PolicyRules):
         self.policies = Policies()
         self.pods = {}
         self.own = {}
+        self.gated = {}
         self.count = 0
 
     @property

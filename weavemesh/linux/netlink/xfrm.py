@@ -1,0 +1,94 @@
+"""Keeps `block` entries in the kernel's IPsec policy database (xfrm). All calls block.
+
+Our entries have the priority `claims.GATE_PRIORITY`, and match only packets whose mark is 0. They encrypt nothing, and
+the entries of IPsec daemons are left alone. pyroute2 has no messages for xfrm.
+"""
+
+import errno
+import socket
+import struct
+from collections.abc import Collection
+from typing import Final, NamedTuple
+
+from weavemesh.base.types import IPAddress
+from weavemesh.linux import claims
+from weavemesh.linux.netlink.sockets import NetlinkSocket, Request, pack_attribute
+
+# linux/xfrm.h
+_NETLINK_XFRM: Final = 6
+_DELETE, _GET, _UPDATE = 0x14, 0x15, 0x19
+INPUT: Final = 0
+FORWARD: Final = 2
+_BLOCK: Final = 1
+_XFRMA_MARK: Final = 21
+_SELECTOR: Final = struct.Struct("=16s16s8xHBB4xi4x")
+"""struct xfrm_selector: destination, source, family, both prefix lengths, and the index of the output interface."""
+_POLICY: Final = struct.Struct("=56s32s64xI4xBB6x")
+"""struct xfrm_userpolicy_info: selector, limits of bytes and packets, priority, direction and action."""
+_POLICY_ID: Final = struct.Struct("=56s4xB3x")
+"""struct xfrm_userpolicy_id: selector and direction."""
+_UNLIMITED: Final = b"\xff" * 32
+_UNMARKED: Final = pack_attribute(_XFRMA_MARK, struct.pack("=II", 0, 0xFFFFFFFF))
+_FAMILIES: Final = {4: socket.AF_INET, 6: socket.AF_INET6}
+
+
+class Block(NamedTuple):
+    """An entry. The kernel compares addresses as they were before any NAT."""
+
+    selector: bytes
+    direction: int
+
+
+def from_address(address: IPAddress, *, direction: int) -> Block:
+    selector = _SELECTOR.pack(b"", address.packed, _FAMILIES[address.version], 0, address.max_prefixlen, 0)
+    return Block(selector, direction)
+
+
+def to_address(address: IPAddress) -> Block:
+    return Block(_SELECTOR.pack(address.packed, b"", _FAMILIES[address.version], address.max_prefixlen, 0, 0), FORWARD)
+
+
+def to_interface(index: int, *, version: int) -> Block:
+    return Block(_SELECTOR.pack(b"", b"", _FAMILIES[version], 0, 0, index), FORWARD)
+
+
+def is_unsupported() -> bool:
+    """Return whether the kernel lacks the netlink interface to xfrm."""
+    try:
+        NetlinkSocket(_NETLINK_XFRM).close()
+    except OSError as error:
+        return error.errno == errno.EPROTONOSUPPORT
+    return False
+
+
+def blocks() -> set[Block]:
+    """Return our entries. Raises OSError if the kernel refuses."""
+    if is_unsupported():
+        return set()
+    with NetlinkSocket(_NETLINK_XFRM) as kernel:
+        messages = kernel.dump_raw(Request("list the xfrm policies", (_GET, 0, b"")))
+    policies = (_POLICY.unpack_from(message.content) for message in messages if _UNMARKED in bytes(message.content))
+    return {
+        Block(selector, direction)
+        for selector, _, priority, direction, action in policies
+        if (priority, action) == (claims.GATE_PRIORITY.value, _BLOCK)
+    }
+
+
+def change(*, add: Collection[Block] = (), remove: Collection[Block] = ()) -> None:
+    """Add entries, and then remove others. Raises OSError if the kernel refuses."""
+    priority = claims.GATE_PRIORITY.value
+    added = (_POLICY.pack(selector, _UNLIMITED, priority, direction, _BLOCK) for selector, direction in add)
+    removed = (_POLICY_ID.pack(selector, direction) for selector, direction in remove)
+    requests = [Request("add an xfrm policy", (_UPDATE, 0, policy + _UNMARKED)) for policy in added]
+    requests += (Request("delete an xfrm policy", (_DELETE, 0, policy + _UNMARKED)) for policy in removed)
+    if requests:
+        with NetlinkSocket(_NETLINK_XFRM) as kernel:
+            kernel.perform(*requests, allowed=(errno.ENOENT,))
+
+
+def remove_all() -> int:
+    """Remove our entries, and return their number. Raises OSError if the kernel refuses."""
+    present = blocks()
+    change(remove=present)
+    return len(present)

@@ -1,0 +1,152 @@
+"""Closes the pods that policies select whenever the kernel lacks their rules, as after `nft flush ruleset`.
+
+No nftables table survives a flush, and a repair comes too late, or never while the agent is stopped. So the gate is in
+the kernel's IPsec database, which no firewall touches. Its entries block the unmarked packets of each selected pod, and
+only the policies' table marks them. See docs/internals/decisions/0042-a-gate-outlasts-a-flush.md.
+
+`python -m weavemesh.policy.enforce.gate` removes the entries, which the Debian package does before a downgrade.
+"""
+
+import asyncio
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from contextlib import suppress
+from typing import Final
+
+from msgspec import Struct
+
+import weavemesh
+from weavemesh.base.problem import Problem
+from weavemesh.base.reconciler import Reconciler
+from weavemesh.base.types import IPAddress
+from weavemesh.base.version import release_of
+from weavemesh.linux import claims
+from weavemesh.linux.failures import problem_of
+from weavemesh.linux.host_kernel import HostKernel
+from weavemesh.linux.netlink import xfrm
+from weavemesh.linux.nftables import rules as nft
+from weavemesh.policy import codes
+
+RESYNC_S: Final = 30.0
+"""Interval at which the entries are read again, because `ip xfrm policy flush` and some IPsec daemons remove them."""
+_FIRST_RELEASE: Final = (0, 8, 0)
+"""Earlier releases neither mark packets nor remove the entries, so they would leave all selected pods cut off."""
+_SETS: Final = {4: "gated", 6: "gated-6"}
+
+
+class GatedPod(Struct, frozen=True, kw_only=True):
+    """A local pod that a policy selects, or might once its labels are known."""
+
+    addresses: tuple[IPAddress, ...]
+    """Its mesh addresses. Empty if they now belong to another host."""
+    bridged: tuple[IPAddress, ...]
+    """Its addresses on Docker's bridges."""
+    has_egress_rules: bool
+
+
+def chain() -> nft.Chain:
+    """Return the chain that lets packets through the gate.
+
+    A packet that has a mark keeps it, because other programs compare the whole mark, as in `ip rule add fwmark 2`.
+    """
+    mark = nft.set_mark(claims.GATE_MARK.mask, claims.GATE_MARK.mask)
+    ends = (nft.is_in(field[version], name) for version, name in _SETS.items() for field in (nft.SADDR, nft.DADDR))
+    return nft.base_chain(claims.GATE, ((end, nft.META_MARK_0, mark, nft.ACCEPT) for end in ends))
+
+
+def sets(pods: Iterable[GatedPod]) -> Iterator[nft.Map]:
+    """Yield the nftables sets that `chain` uses."""
+    addresses = [address for pod in pods for address in (*pod.addresses, *pod.bridged)]
+    for version, name in _SETS.items():
+        yield nft.set_of(name, nft.ADDRESS_TYPES[version], (ip.packed for ip in addresses if ip.version == version))
+
+
+def blocks(pod: GatedPod, *, veth_index: int | None) -> Iterator[xfrm.Block]:
+    """Yield a pod's entries. They spare what no ingress rule restricts: packets to its host, and Docker's ports."""
+    for address in pod.addresses:
+        yield xfrm.from_address(address, direction=xfrm.FORWARD)
+        # After destination NAT, only the interface shows that a packet is for the pod.
+        if veth_index is not None:
+            yield xfrm.to_interface(veth_index, version=address.version)
+    for address in (*pod.addresses, *pod.bridged):
+        yield xfrm.to_address(address)
+        if pod.has_egress_rules:
+            yield xfrm.from_address(address, direction=xfrm.FORWARD)
+            yield xfrm.from_address(address, direction=xfrm.INPUT)
+
+
+class PolicyGate:
+    """Keeps the gate's entries in the kernel. They stay when the agent stops.
+
+    An entry without its rule in the table would drop allowed packets. So call `release` before a change of the table,
+    and `hold` after it. Both take the pods by their idents.
+    """
+
+    def __init__(self, kernel: HostKernel, *, veth_of: Callable[[str], str], is_enabled: bool) -> None:
+        """`veth_of` names the host interface for an ident. A gate that is not enabled only removes entries."""
+        self._kernel, self._veth_of = kernel, veth_of
+        self.is_enabled = is_enabled and not kernel.lacks_xfrm()
+        self._pods: Mapping[str, GatedPod] | None = None
+        """The pods whose entries may stay. None until the first call, while those of an earlier agent stay."""
+        self._may_add = False
+        self._reconciler = Reconciler(self._reconcile)
+
+    @property
+    def problems(self) -> tuple[Problem, ...]:
+        return self._reconciler.problems
+
+    async def is_present(self) -> bool:
+        """Return whether an earlier agent has left entries in the kernel."""
+        with suppress(OSError):
+            return bool(await asyncio.to_thread(self._kernel.xfrm_blocks))
+        return False
+
+    async def run(self) -> None:
+        await self._reconciler.run()
+
+    async def release(self, pods: Mapping[str, GatedPod]) -> None:
+        """Remove the entries that these pods do not need."""
+        pods = pods if self.is_enabled else {}
+        if self._pods is None or not self._pods.items() <= pods.items():
+            self._pods, self._may_add = pods, False
+            await self._update()
+
+    async def hold(self, pods: Mapping[str, GatedPod]) -> None:
+        """Give these pods their entries."""
+        if self.is_enabled and (pods != self._pods or not self._may_add):
+            self._pods, self._may_add = pods, True
+            await self._update()
+
+    async def add_veth(self, ident: str) -> None:
+        """Complete the entries of a pod that has just received its interface."""
+        if ident in (self._pods or ()):
+            await self._update()
+
+    async def close(self) -> None:
+        """Remove all entries if the next agent will not know them, because a downgrade has replaced our files."""
+        if (release_of(weavemesh.installed_version()) or _FIRST_RELEASE) < _FIRST_RELEASE:
+            with suppress(OSError):
+                await asyncio.to_thread(self._apply, {}, may_add=False)
+
+    async def _update(self) -> None:
+        self._reconciler.wake()
+        await self._reconciler.wait_attempted()
+
+    async def _reconcile(self) -> Iterable[Problem]:
+        self._reconciler.resync_s = RESYNC_S if self._pods else None
+        try:
+            await asyncio.to_thread(self._apply, self._pods or {}, may_add=self._may_add)
+        except OSError as error:
+            return (problem_of(codes.POLICY_GATE_FAILED, "updating the gate of network policies", error),)
+        return ()
+
+    def _apply(self, pods: Mapping[str, GatedPod], *, may_add: bool) -> None:
+        indexes = {name: index for index, name in self._kernel.interface_names()} if pods else {}
+        wanted = set[xfrm.Block]()
+        for ident, pod in pods.items():
+            wanted.update(blocks(pod, veth_index=indexes.get(self._veth_of(ident))))
+        present = self._kernel.xfrm_blocks()
+        self._kernel.change_xfrm_blocks(add=wanted - present if may_add else (), remove=present - wanted)
+
+
+if __name__ == "__main__":
+    xfrm.remove_all()

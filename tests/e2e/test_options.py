@@ -111,7 +111,7 @@ def test_an_option_that_is_removed_has_no_effect_after_the_next_start(host):
     assert re.search("Kept: .*--port=7000", machine.weavemesh("status", "--details", check=False).stdout)
 
 
-def test_a_start_that_fails_keeps_nothing(pair):
+def test_a_first_start_that_fails_is_replaced_by_other_hosts_or_init(pair):
     one, _ = pair
     wrong = msgspec.structs.replace(KEPT, targets=("192.0.2.9",), secret_file=None).arguments()
     one.weavemesh("up", *wrong, "--wait=0")
@@ -125,7 +125,10 @@ def test_a_start_that_fails_keeps_nothing(pair):
     ):
         wait_until(lambda: one.weavemesh("status", check=False).stdout, what="the agent")
     assert one.weavemesh("up", *wrong, "--metrics-addr=192.0.2.77:1", check=False).returncode == 1
-    one.weavemesh("up")
+    one.weavemesh("up", "--wait=0")
+    assert "192.0.2.9" in one.status()["agent"]["options"]
+    one.weavemesh("stop")
+    assert "the admin key" in one.weavemesh("up", "--init").stderr
     assert one.status()["agent"]["options"] == []
 
 

@@ -47,7 +47,7 @@ from weavemesh.cli.shared.plain_hosts import refuse_in_pod
 from weavemesh.cli.shared.render import print_note, render
 from weavemesh.cli.shared.result import Result, sentences
 from weavemesh.cli.shared.targets import reachable, refuse_mistaken_words
-from weavemesh.config import carry_over, emptied_file, options, options_file, start_decisions
+from weavemesh.config import carry_over, emptied_file, first_join, options, options_file, start_decisions
 from weavemesh.config.agent_config import AgentConfig, ineffective_option_warnings
 from weavemesh.config.kept import last_options, unchanged_options
 from weavemesh.config.options import KEPT, LastStart, Options, merge
@@ -234,9 +234,14 @@ def _set_up(start: _Start, steps: new_host.Steps, arguments: Options, *, in_fore
         if running is None or has_steps:
             raise
         stored = Sources()
+    if running is None and (steps.init or steps.invitation is not None) and first_join.is_pending(start.state_dir):
+        # Either option chooses the mesh anew.
+        stored = replace(stored, last=None)
     planned = start.plan(stored, service, given=Options(), environment={})
     # This command's options are checked, and used for the steps, even if a service would not inherit them.
     planned = planned.with_sources(replace(planned.sources, command_line=arguments, environment=dict(os.environ)))
+    if running is None:
+        _note_first_join(planned, steps, state_dir=(service and service.folder("state")) or start.state_dir)
     given = (Source.COMMAND_LINE, Source.VARIABLE)
     raise_first([found for found in planned.invalid_values() if planned.resolved.source(found.option) in given])
     start.is_first = MeshRanges.stored(start.state_dir) is None
@@ -245,6 +250,17 @@ def _set_up(start: _Start, steps: new_host.Steps, arguments: Options, *, in_fore
     if has_steps:
         return new_host.set_up(steps, planned, service=service, is_running=running is not None)
     return planned.resolved.options_from(*given).with_absolute_paths()
+
+
+def _note_first_join(planned: PlannedStart, steps: new_host.Steps, *, state_dir: Path) -> None:
+    """Save what a new host is meant to join, so that this holds for its next start even if this one fails."""
+    if steps.init:
+        first_join.forget(state_dir)
+    valid = planned.resolved.written.without(found.option for found in planned.invalid_values())
+    if steps.invitation is not None:
+        with suppress(UserError):
+            valid = replace(valid, targets=token.Invitation.parse(steps.invitation).targets)
+    first_join.remember(state_dir, valid.with_absolute_paths())
 
 
 def _manual(start: _Start, written: Options) -> PlannedStart:
@@ -503,7 +519,9 @@ def _run_as_service(start: _Start, arguments: Options) -> None:
     is_configured = False
     try:
         sources = sources_of_start(start.stored(), given=request.options, environment={}, unit=unit)
-        config = _configure(start, PlannedStart(sources, state_dir=start.state_dir, run_dir=run), is_service=True)
+        planned = PlannedStart(sources, state_dir=start.state_dir, run_dir=run)
+        _note_first_join(planned, new_host.NO_STEPS, state_dir=start.state_dir)
+        config = _configure(start, planned, is_service=True)
         if ENVIRONMENT not in os.environ and not os.path.exists(config.secret_file):
             raise UserError(
                 f"the service finds no cluster secret in {config.secret_file}",

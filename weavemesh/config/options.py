@@ -436,9 +436,11 @@ def save_after_disk_full(state_dir: Path, options: Options, *, instead_of: Optio
 def discard_start(state_dir: Path) -> None:
     """If the agent's last startup did not complete, revert the saved options to those of the last successful startup.
 
-    Raises UserError if the saved options cannot be read or written.
+    The options of a new host that was told to join others stay. Raises UserError if the saved options cannot be read or
+    written.
     """
-    if (last := last_start(state_dir)) is not None and not last.was_ready:
+    last = last_start(state_dir)
+    if last is not None and not last.was_ready and (last.before is not None or not last.options.targets):
         save_options(state_dir, last.before)
 
 

@@ -210,8 +210,8 @@ def _kept(last: LastStart | None, *, written: Options, without: Collection[str])
         return Options()
     earlier = last.succeeded
     if earlier is None and last.options.targets and not written.targets:
-        # The previous agent never became ready, because it was still waiting for the hosts that it was told to join.
-        # Reuse its options anyway, or this host would create a separate mesh.
+        # No start has succeeded yet, but the last one was told to join other hosts. Reuse its options anyway, or this
+        # host would create a second mesh.
         earlier = last.options
     earlier = earlier or Options()
     names = KEPT.difference(written.given(), without, last.unset or ())

@@ -15,7 +15,6 @@ from weavemesh.access.routes import saved as saved_routes
 from weavemesh.access.routes.requests import ADD_ROUTE, LIST_ROUTES, AddRouteRequest
 from weavemesh.api.agent_process import SOCKET_NAME
 from weavemesh.api.client import AgentNotRunning, ApiClient
-from weavemesh.base import state_files
 from weavemesh.base.errors import UserError
 from weavemesh.base.private_file import make_directory
 from weavemesh.base.state_directory import StateDirectory
@@ -23,10 +22,11 @@ from weavemesh.base.types import overlap
 from weavemesh.cli.shared import join_decisions
 from weavemesh.cli.shared.admin import change_trust
 from weavemesh.cli.shared.render import print_note
-from weavemesh.config import options_file
+from weavemesh.config import first_join, options_file
 from weavemesh.config.agent_config import AgentConfig
 from weavemesh.config.kept import invited_options, save_invited
 from weavemesh.config.options import Options, merge, variable
+from weavemesh.config.start_checks import MeshRanges
 from weavemesh.credentials.accepted_secrets import drop_next
 from weavemesh.credentials.admin_key import TrustAnchor
 from weavemesh.credentials.cluster_secret import ENVIRONMENT, ClusterSecret
@@ -61,7 +61,7 @@ class Join(NamedTuple):
                 "run `weavemesh reset`",
                 code=INVITATION_REFUSED,
             )
-        if existing is not None and config.targets and state_files.RING.path(config.state_dir).exists():
+        if existing is not None and config.targets and MeshRanges.stored(config.state_dir) is not None:
             print_note("this host is already a member, so the invitation is not used")
             trust = TrustFiles.of(config).read()
             self._persist(join_decisions.anchor_for_member(trust, named=config.admin))
@@ -78,15 +78,17 @@ class Join(NamedTuple):
         # Write the secret last, because it makes this host a member. An interruption then cannot leave the host a
         # member that lacks its admin key and options.
         self._persist(self._anchor(grant))
-        drop_next(config.secret_file)
-        if existing is None:
-            secret.write(config.secret_file)
         ranges = Options(
             ipalloc_range=grant.ipalloc_range,
             ipalloc_range6=grant.ipalloc_range6,
             ipalloc_default_subnet=grant.ipalloc_default_subnet,
         )
-        return merge(Options(targets=(*(written.targets or ()), target)), written, ranges)
+        joining = merge(Options(targets=(*(written.targets or ()), target)), written, ranges)
+        first_join.remember(config.state_dir, joining)
+        drop_next(config.secret_file)
+        if existing is None:
+            secret.write(config.secret_file)
+        return joining
 
     def _anchor(self, grant: Grant) -> TrustAnchor | None:
         named = self.config.admin

@@ -20,7 +20,7 @@ from weavemesh.cli.shared.admin import default_key_path, key_advice
 from weavemesh.cli.shared.command import importing
 from weavemesh.cli.shared.joining import Join, existing_secret
 from weavemesh.cli.shared.render import print_note
-from weavemesh.config import emptied_file, options_file
+from weavemesh.config import emptied_file, first_join, options_file
 from weavemesh.config.agent_config import AgentConfig
 from weavemesh.config.kept import invited_options, save_invited, unchanged_options
 from weavemesh.config.options import Options, merge, variable
@@ -148,7 +148,9 @@ def _create_mesh(config: AgentConfig, *, is_running: bool) -> None:
         drop_next(config.secret_file)
         ClusterSecret.generate().write(config.secret_file)
         print_note(f"created the cluster secret {config.secret_file}; add hosts with `weavemesh invite`")
-    has_state = any(file.path(config.state_dir).exists() for file in (state_files.RING, state_files.REVISION))
+    # An interrupted first start leaves the file of the ring with only votes in it.
+    has_ring = state_files.RING.path(config.state_dir).exists() and not first_join.is_pending(config.state_dir)
+    has_state = has_ring or state_files.REVISION.path(config.state_dir).exists()
     if _is_founder(config) and not (has_state or is_running or config.admin):
         _create_admin_key(config)
 

@@ -16,6 +16,7 @@ from weavemesh.base.errors import UserError
 from weavemesh.base.host_port import DEVICES_PORT, RELAY_PORTS
 from weavemesh.base.types import Endpoint
 from weavemesh.cli.shared.targets import unreachable
+from weavemesh.config import first_join
 from weavemesh.config.agent_config import AgentConfig
 from weavemesh.config.kept import last_options
 from weavemesh.config.options import LastStart, Options
@@ -66,13 +67,13 @@ def is_range_certain(start: PlannedStart) -> bool:
 def refuse_new(start: PlannedStart, *, knows_ranges: bool) -> None:
     """Raise UserError if a newly given option names a port that weavemesh needs itself, or an unreachable address.
 
-    Values that are already in the options file, or were saved when the agent last ran, are tolerated.
+    Values that are already in the options file, or with which a member last ran, are tolerated.
     """
 
     def errors(sources: Sources) -> list[UserError]:
         return list(unusable(start.with_sources(sources).partial_config, knows_ranges=knows_ranges))
 
-    last = last_options(start.state_dir)
+    last = Options() if first_join.is_pending(start.state_dir) else last_options(start.state_dir)
     stored = replace(
         start.sources, command_line=Options(), environment={}, uses_file=True, last=LastStart(options=last)
     )

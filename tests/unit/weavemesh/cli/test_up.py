@@ -51,7 +51,9 @@ def test_wrong_options_are_refused_before_anything_starts(where, tmp_path, words
         assert err.startswith("weavemesh: ")
         assert sentence in err
         assert len(err.partition("see also `weavemesh help ")[0].splitlines()) == 1
-    assert sorted(entry.name for entry in tmp_path.iterdir()) == ["secret"]
+    # A well-formed host is remembered, so that the next start does not create a mesh.
+    remembered = ["state"] if words == ["10.32.0.1"] else []
+    assert sorted(entry.name for entry in tmp_path.iterdir()) == ["secret", *remembered]
 
 
 def test_a_secret_that_others_can_read_is_refused(where, tmp_path, capsys):

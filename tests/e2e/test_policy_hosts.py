@@ -28,3 +28,14 @@ def test_a_rule_matches_a_host_in_both_families_but_not_its_containers(lab):
         assert not web.reaches(of_tool, 443, seconds=0.3)
     advice = " ".join(home.weavemesh("why", "vps1", "web", "tcp/81").stdout.split())
     assert "add an ingress rule for host:vps1 and tcp/81 to web" in advice
+
+    # The tunnel and the host's address outlast its agent.
+    vps.weavemesh("stop")
+    assert vps.reaches(web_addresses[0], 80)
+    wait_until(lambda: home.weavemesh("rmpeer", "vps1", check=False).returncode == 0, what="the removal")
+    wait_until(lambda: not vps.reaches(web_addresses[0], 80, seconds=0.5), what="the end of the host's access")
+    assert not vps.reaches(web_addresses[1], 80, seconds=0.3)
+    assert "no longer in the mesh: vps1" in " ".join(home.weavemesh("status").stdout.split())
+    assert "denied" in home.weavemesh("why", vps_addresses[0], "web", "tcp/80").stdout
+    vps.weavemesh("up")
+    wait_until(lambda: vps.reaches(web_addresses[0], 80, seconds=1), what="the access of a host that has returned")

@@ -61,7 +61,7 @@ class Informer(Generic[T]):
         the API server client or raises ClusterError. `changed` is called when the local copy changes, when updates
         start to fail, and when they recover.
         """
-        self._resource, self._read = resource, read
+        self.resource, self._read = resource, read
         self._connected, self._changed = connected, changed
         self._by_uid: dict[str, T] = {}
         self._version: str | None = None
@@ -69,6 +69,8 @@ class Informer(Generic[T]):
         self._expired_version = ""
         self.is_missing = False
         """True if the kind is optional and the API server does not serve it."""
+        self.locate: Callable[[Cluster], Resource | None] = lambda _: None
+        """Finds a missing kind in another API version. The owner may replace it."""
         self.node_count = 0
         """The size of the cluster, which decides how often a missing kind is polled. The owner may update it."""
         self._backoff = DoublingDelay(first_s=RETRY_S, longest_s=RETRY_S_MAX)
@@ -95,7 +97,7 @@ class Informer(Generic[T]):
                 time.sleep(jittered(self._backoff.take()))
 
     def _failed(self, error: ClusterError | msgspec.DecodeError) -> None:
-        self._failures.failed(f"the API server, {self._resource.path}: {error}")
+        self._failures.failed(f"the API server, {self.resource.path}: {error}")
         self.tried.set()
         self._failure_count += 1
         if self._failure_count > FAILURES_MAX:
@@ -116,13 +118,16 @@ class Informer(Generic[T]):
         try:
             if self._version is None:
                 self._list(cluster)
-            for event in cluster.watch(self._resource, self._version or "", opened=self._clear_failure):
+            for event in cluster.watch(self.resource, self._version or "", opened=self._clear_failure):
                 self._version = self._apply(event)
                 self._backoff.reset()
                 self._failures.succeeded()
         except Missing:
-            if not self._resource.is_optional:
+            if not self.resource.is_optional:
                 raise
+            if (served := self.locate(cluster)) is not None and served != self.resource:
+                self.resource, self._version = served, None
+                return
             self.tried.set()
             self._clear_failure()
             self._failures.succeeded()
@@ -137,7 +142,7 @@ class Informer(Generic[T]):
     def _list(self, cluster: Cluster) -> None:
         # Try the last version only once, because the server refuses it after etcd has been restored from a backup.
         version, self._expired_version = self._expired_version, ""
-        listed = cluster.list(self._resource, not_older_than=version)
+        listed = cluster.list(self.resource, not_older_than=version)
         by_uid = {meta_of(content).uid: self._read(content) for content in listed.items}
         self._set({uid: value for uid, value in by_uid.items() if value is not None})
         self._version, self.is_missing = listed.metadata.resource_version, False

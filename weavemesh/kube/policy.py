@@ -20,7 +20,8 @@ class _Policy(Struct, kw_only=True, rename="camel"):
     api_version: str = ""
     kind: str = ""
     metadata: Meta
-    spec: msgspec.Raw
+    spec: msgspec.Raw = msgspec.Raw(b"null")
+    """It has a default, because one object that cannot be decoded would stop the updates of all policies."""
 
 
 class PolicyTexts:

@@ -1,12 +1,12 @@
-"""Detects the cluster's policies that this release cannot read, and that are therefore not enforced.
+"""Finds the API version in which the cluster serves ClusterNetworkPolicies, and reports their predecessors.
 
-These are AdminNetworkPolicies and BaselineAdminNetworkPolicies, and ClusterNetworkPolicies that are served only in an
-unsupported version. A request for the supported version then gets the same 404 as in a cluster without the
-CustomResourceDefinition (CRD).
+A request for a version that is not served gets the same 404 as in a cluster without the CustomResourceDefinition (CRD).
+Taking that for "no policies" would open all pods. So they are read in the version that is served, and the parser closes
+what it does not understand. AdminNetworkPolicies and BaselineAdminNetworkPolicies are not enforced.
 """
 
 import time
-from collections.abc import Callable, Collection
+from collections.abc import Callable
 from contextlib import suppress
 from typing import Final
 
@@ -14,7 +14,16 @@ from weavemesh.base.formatting import abridged
 from weavemesh.base.logs import Event, FailureLog
 from weavemesh.base.problem import Problem
 from weavemesh.kube import cluster_api
-from weavemesh.kube.cluster_api import POLICY_GROUP, POLICY_VERSION, Cluster, ClusterError, Forbidden, Missing, jittered
+from weavemesh.kube.cluster_api import (
+    POLICY_GROUP,
+    POLICY_VERSION,
+    Cluster,
+    ClusterError,
+    Forbidden,
+    Missing,
+    Resource,
+    jittered,
+)
 from weavemesh.kube.informer import Informer
 from weavemesh.kube.objects import meta_of
 from weavemesh.policy.codes import ADMIN_POLICY_IGNORED, POLICY_VERSION_UNSUPPORTED
@@ -35,11 +44,27 @@ class PolicyVersions:
     ) -> None:
         """`connected` returns the API server client or raises ClusterError. `changed` is called when `problems` change.
 
-        `informer` is the informer that watches the ClusterNetworkPolicies in the supported version.
+        `informer` is the informer that watches the ClusterNetworkPolicies.
         """
         self._connected, self._changed, self._informer = connected, changed, informer
         self._refusals = FailureLog(Event.CLUSTER_FAILED)
         self.problems: tuple[Problem, ...] = ()
+        self._versions: tuple[str, ...] = ()
+        informer.locate = self._locate
+
+    def _locate(self, cluster: Cluster) -> Resource | None:
+        """Return the ClusterNetworkPolicies in a version that is served. Raises ClusterError if a request fails."""
+        # Ask again before the informer first concludes that there are no policies, or forgets some.
+        if self._informer.objects != ():
+            self._versions = cluster.versions(POLICY_GROUP)
+        for version in sorted(self._versions, key=lambda version: version != POLICY_VERSION):
+            resource = cluster_api.cluster_network_policies(version)
+            # A version of the API group may contain only other kinds.
+            with suppress(Missing):
+                if version != cluster_api.ADMIN_POLICY_VERSION and resource != self._informer.resource:
+                    cluster.list(resource, not_older_than="0")
+                    return resource
+        return None
 
     def run(self) -> None:
         """Periodically look for policies that this release cannot read. Never returns.
@@ -54,8 +79,9 @@ class PolicyVersions:
             time.sleep(jittered(CHECK_S))
 
     def _check(self, cluster: Cluster) -> tuple[Problem, ...]:
-        versions = cluster.versions(POLICY_GROUP)
-        problems = [_unread_policies(cluster, versions) if self._informer.is_missing else None]
+        self._versions = versions = cluster.versions(POLICY_GROUP)
+        has_moved = self._informer.resource != cluster_api.CLUSTER_NETWORK_POLICIES and POLICY_VERSION not in versions
+        problems = [_other_version() if has_moved and self._informer.objects else None]
         if cluster_api.ADMIN_POLICY_VERSION in versions:
             try:
                 problems.append(_admin_policies(cluster))
@@ -84,19 +110,9 @@ def _admin_policies(cluster: Cluster) -> Problem | None:
     )
 
 
-def _unread_policies(cluster: Cluster, versions: Collection[str]) -> Problem | None:
-    """Return a problem if the cluster has ClusterNetworkPolicies in an unsupported version.
-
-    Raises ClusterError if a request fails.
-    """
-    for version in versions:
-        # Ignore a 404, because a version of the API group may contain only other kinds, such as AdminNetworkPolicy.
-        with suppress(Missing):
-            if version != POLICY_VERSION and cluster.list(cluster_api.cluster_network_policies(version)).items:
-                return POLICY_VERSION_UNSUPPORTED(
-                    f"ClusterNetworkPolicies are not enforced, because the cluster serves them as {version}, and this "
-                    f"release reads only {POLICY_VERSION}",
-                    remedy=f"install a CustomResourceDefinition that also serves {POLICY_VERSION}, or upgrade "
-                    f"weavemesh to a release that reads {version}",
-                )
-    return None
+def _other_version() -> Problem:
+    return POLICY_VERSION_UNSUPPORTED(
+        f"the cluster does not serve ClusterNetworkPolicies as {POLICY_VERSION}, so this release reads another version "
+        "as if it were that one",
+        remedy=f"install a CustomResourceDefinition that also serves {POLICY_VERSION}, or upgrade weavemesh",
+    )

@@ -10,7 +10,7 @@ from typing import Final
 from gossip import Mesh, PeerName
 from weavemesh.base.formatting import abridged, printable
 from weavemesh.base.problem import Problem
-from weavemesh.mesh.directory.host_names import HostNames
+from weavemesh.mesh.directory.service import Directory
 from weavemesh.mesh.peers.table import PeerTable
 from weavemesh.policy import codes
 from weavemesh.policy.model import Policy
@@ -22,8 +22,9 @@ _NAMED_MAX: Final = 3
 class SignedHosts:
     """Compares the signed IDs with the hosts that have these names now."""
 
-    def __init__(self, policies: Iterable[Policy], *, names: HostNames, peers: PeerTable, mesh: Mesh) -> None:
-        self._names, self._peers, self._mesh = names, peers, mesh
+    def __init__(self, policies: Iterable[Policy], *, directory: Directory, peers: PeerTable, mesh: Mesh) -> None:
+        self._names, self._gone = directory.host_names, directory.gone
+        self._peers, self._mesh = peers, mesh
         hosts = [host for policy in policies for host in policy.host_peers]
         self.has_any = bool(hosts)
         """True if any rule names a host, or all hosts."""
@@ -46,7 +47,7 @@ class SignedHosts:
 
     def notes(self) -> Iterator[str]:
         """Yield a note if rules name hosts that have left the mesh without a successor."""
-        owners = self._peers.ranges
+        owners = self._peers.ranges.keys() - self._gone
         left = [name for name, signed in self._ids.items() if signed not in owners and not self._successors(name)]
         if left and owners:
             names = printable(abridged(sorted(left), at_most=_NAMED_MAX))

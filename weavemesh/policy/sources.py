@@ -7,6 +7,7 @@ neither state files nor other releases depend on `weavemesh.policy.model`.
 
 import asyncio
 from collections.abc import Iterable, Mapping, Sequence
+from contextlib import suppress
 from functools import lru_cache, partial
 from logging import WARNING
 from math import inf
@@ -38,7 +39,7 @@ from weavemesh.mesh.peers.summary import summary_of
 from weavemesh.mesh.peers.table import PeerTable
 from weavemesh.policy import codes
 from weavemesh.policy.cluster_scope import scoped
-from weavemesh.policy.formats.read import read, selects_pods, split
+from weavemesh.policy.formats.read import closed, read, selects_pods, split
 from weavemesh.policy.model import Node, Policies, Policy
 from weavemesh.policy.requests import NodeDetails
 from weavemesh.policy.signed_hosts import SignedHosts
@@ -55,7 +56,7 @@ NAMED_MAX: Final = 3
 nickname.
 """
 PARTS_MAX: Final = 50
-"""Maximum number of a policy's unsupported fields and rules to list in one problem.
+"""Maximum number of a policy's unsupported rules to list in one problem.
 
 This equals the maximum number of rules in a ClusterNetworkPolicy.
 """
@@ -66,12 +67,12 @@ SEARCH_S_PER_HOST: Final = 0.002
 CACHE_CHECK_S: Final = 1.0
 """How often a restarted agent checks whether its cached copies of other hosts' policies are up to date."""
 _UPGRADE: Final = "upgrade weavemesh here"
+_UNDECODABLE: Final = msgspec.DecodeError, RecursionError, UnicodeDecodeError
 
 Outcome = Literal["created", "configured", "unchanged"]
 """The effect of `apply` on a policy, in kubectl's terms."""
 Reading = tuple[tuple[Policy, ...], tuple[Problem, ...]]
-"""The result of parsing a list of policies: the usable policies, and problems for invalid or partly unsupported ones.
-"""
+"""The result of parsing a list of policies: those to enforce, and problems for invalid or partly unsupported ones."""
 Parsed = dict[bytes, tuple[Policy, ...]]
 """The policies in each valid JSON document."""
 
@@ -91,7 +92,7 @@ class Source(Struct, frozen=True):
     """Addresses of the cluster's DNS servers."""
 
     def read(self, name: str, *, parsed: Parsed | None = None) -> Reading:
-        """Parse these policies, and return the usable ones together with any problems.
+        """Parse these policies, and return them together with any problems. An invalid one gets a closed substitute.
 
         `name` says where they came from. If it names another host, it is prefixed to the name of each policy. The
         documents in `parsed` are not parsed again. Afterwards, it holds the documents of this source and no others.
@@ -101,6 +102,7 @@ class Source(Struct, frozen=True):
         for obsolete in parsed.keys() - documents:
             del parsed[obsolete]
         policies: list[Policy] = []
+        substitutes: dict[Policy, None] = {}
         problems: list[Problem] = []
         unusable = partial(codes.POLICY_INVALID, subject=name)
         for content in documents:
@@ -108,10 +110,11 @@ class Source(Struct, frozen=True):
                 if content not in parsed:
                     parsed[content] = _read(content, is_local=name != KUBERNETES, is_mesh_file=name == MESH_FILE)
                 policies += parsed[content]
-            except UserError as error:
-                problems.append(unusable(f"a network policy cannot be used: {error.sentence}", remedy=error.remedy))
-            except (msgspec.DecodeError, RecursionError, UnicodeDecodeError) as error:
-                problems.append(unusable(f"a network policy cannot be used: {error}", remedy="correct or delete it"))
+            except (UserError, *_UNDECODABLE) as error:
+                substitutes[_closed(content, is_local=name != KUBERNETES)] = None
+                cause = error if isinstance(error, UserError) else UserError(str(error), remedy="correct or delete it")
+                sentence = f"a network policy cannot be read, so it closes all that it could select: {cause.sentence}"
+                problems.append(unusable(sentence, remedy=cause.remedy if name == KUBERNETES else _UPGRADE))
         problems += [
             codes.POLICY_UNSUPPORTED(
                 _unsupported(policy),
@@ -122,10 +125,11 @@ class Source(Struct, frozen=True):
             for policy in policies
             if policy.unsupported
         ]
+        policies += substitutes
         if name not in (LOCAL, KUBERNETES, MESH_FILE):
             policies = [replace(policy, name=f"{name}/{policy.name}") for policy in policies]
             if (more := len(problems) - NAMED_MAX) > 0:
-                sentence = f"{more} more network policies of {name} cannot be used"
+                sentence = f"{more} more network policies of {name} cannot be read"
                 problems[NAMED_MAX:] = [unusable(sentence, remedy=_UPGRADE)]
         return tuple(policies), tuple(problems)
 
@@ -276,13 +280,13 @@ class PolicySources(Service):
     def signed_hosts(self) -> SignedHosts:
         """Return the hosts that the policies of the mesh file name."""
         policies = self.by_source.get(MESH_FILE, ())
-        return SignedHosts(policies, names=self._directory.host_names, peers=self._peers, mesh=self._mesh)
+        return SignedHosts(policies, directory=self._directory, peers=self._peers, mesh=self._mesh)
 
     def _unstored(self) -> tuple[Problem, ...]:
         return self._file.unstored("the network policies")
 
     async def published(self, peer: PeerName) -> Policies:
-        """Return the policies that another host has published, skipping any that cannot be parsed.
+        """Return the policies that another host has published.
 
         If that is a plain host that uses the mesh file, the policies in the mesh file are included.
         """
@@ -356,18 +360,13 @@ class PolicySources(Service):
 
     # Policies of the mesh file
 
-    def set_signed(self, documents: Sequence[Mapping[str, Any]], *, if_invalid: Mapping[str, Any]) -> None:
-        """Replace the policies that come from the mesh file. If any of them is invalid, also apply those in
-        `if_invalid`.
-        """
+    def set_signed(self, documents: Sequence[Mapping[str, Any]], **_: object) -> None:
+        """Replace the policies that come from the mesh file."""
         source = Source(tuple(msgspec.Raw(msgspec.json.encode(document)) for document in documents))
         if source == self._sources.get(MESH_FILE, Source()):
             return
-        policies, problems = source.read(MESH_FILE)
-        if any(problem.code == codes.POLICY_INVALID.name for problem in problems):
-            policies += read(if_invalid, is_local=True)
         self.mesh_file_selects_pods = any(map(selects_pods, documents))
-        self._change(MESH_FILE, source, (policies, problems))
+        self._change(MESH_FILE, source, source.read(MESH_FILE))
 
     def set_incomplete(self, problem: Problem | None) -> None:
         """Set the problem that this host lacks the required revision of the mesh file, or clear it by passing None.
@@ -608,6 +607,13 @@ def _read(content: msgspec.Raw | bytes, *, is_local: bool, is_mesh_file: bool = 
     return read(msgspec.json.decode(content, type=dict[str, Any]), is_local=is_local, is_mesh_file=is_mesh_file)
 
 
+def _closed(content: bytes, *, is_local: bool) -> Policy:
+    written = None
+    with suppress(*_UNDECODABLE):
+        written = msgspec.json.decode(content)
+    return closed(written, is_local=is_local)
+
+
 def _load(folder: StateDirectory) -> _Saved:
     if not (stored := folder.read(state_files.POLICIES)):
         return _Saved()
@@ -637,7 +643,7 @@ def _published(content: bytes | None) -> Source:
 
 @lru_cache(maxsize=4)
 def _readable(content: bytes | None) -> Policies:
-    """Parse another host's policies, skipping unreadable ones. Cached, because each status request may need them."""
+    """Parse another host's policies. Cached, because each status request may need them."""
     try:
         return Policies(_published(content).read(LOCAL)[0])
     except msgspec.DecodeError:

@@ -53,6 +53,8 @@ PUBLISH_INTERVAL_S: Final = 0.05
 
 Changes are batched, because many containers often start together and `gossip` rate-limits documents.
 """
+GONE_INTERVAL_S: Final = 0.5
+"""Minimum interval between two searches for removed hosts, each of which takes a pass over the ring."""
 CHANGED_MEMBERS_MAX: Final = 256
 """Number of entries in the changed groups of a document beyond which watchers are told to read the host again."""
 INVALID_LINES_BURST: Final = 20
@@ -119,6 +121,8 @@ class Directory(Service):
         self._ranges: Mapping[PeerName, tuple[IPv4Network, ...]] = {}
         self._moved: set[PeerName] = set()
         """The hosts whose blocks have changed since the watchers were last told."""
+        self.gone = frozenset(map(PeerName, pool.allocator.gone()))
+        """The hosts that were removed or have left, but still own addresses. Policies no longer take them for hosts."""
         self._universe = pool.allocator.universe
         self._owners = Owners({})
         self._published: tuple[Entry, ...] = ()
@@ -148,6 +152,7 @@ class Directory(Service):
         for notifier in (self.changed, pool.changed):
             notifier.watch(self.settling.note_change)
         pool.changed.watch(lambda: self.set_lost(self.lost))
+        pool.changed.watch(Debounce(self._follow_gone, interval_s=GONE_INTERVAL_S).trigger)
         peers.watch(self._on_peers_changed)
         clusters.changed.watch(self._notify_all)
         mesh.watch_documents(self._on_document)
@@ -314,8 +319,17 @@ class Directory(Service):
 
     def _users_in(self, peer: PeerName, index: HostIndex, groups: Iterable[Group]) -> tuple[Entry, ...]:
         entries = (entry for group in groups if group.lists_users for entry in group.entries())
-        owned = (entry for entry in entries if index.owns(int(entry.address)))
+        owned = (entry for entry in entries if index.owns(int(entry.address)) and not self._is_gone(peer, entry))
         return tuple(self.clusters.for_policies(peer, owned))
+
+    def _is_gone(self, peer: PeerName, entry: Entry) -> bool:
+        return entry.kind == "host" and peer in self.gone
+
+    def _follow_gone(self) -> None:
+        before = self.gone
+        self.gone = frozenset(map(PeerName, self._pool.allocator.gone()))
+        for peer in before ^ self.gone:
+            self.users_changed.notify(peer, None)
 
     def pods(self) -> Mapping[str, Entry]:
         """Return this host's running pods and containers by ident, including those whose labels are still unknown.
@@ -348,7 +362,7 @@ class Directory(Service):
         if own is not None:
             return self._peers.own_name, own
         user = self._at(address)
-        if user is None or user[1].kind == "custom":
+        if user is None or user[1].kind == "custom" or self._is_gone(*user):
             return None
         return user[0], next(self.clusters.for_policies(user[0], [user[1]]))
 

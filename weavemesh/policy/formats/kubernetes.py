@@ -3,17 +3,25 @@
 The structs mirror the APIs `networking.k8s.io/v1` and `policy.networking.k8s.io/v1alpha2`.
 """
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import suppress
 from typing import Annotated, Any, Final, Literal, TypeVar
 
 from msgspec import Meta, Struct, field
+from msgspec.structs import replace
 
 from weavemesh.policy import model
 from weavemesh.policy.formats.fields import InvalidValue, PolicyInvalid, convert, domain, is_proper_subnet, network
 from weavemesh.policy.model import Action, Network, Peer, Pods, Policy, PortName, PortRange, Protocol, Rule
 from weavemesh.policy.selector import EVERYTHING, Requirement, Selector
 
+T = TypeVar("T")
+
+FIRST_PRIORITY: Final = -1
+"""A priority that precedes every valid one."""
 _PortNumber = Annotated[int, Meta(ge=1, le=65535)]
+_Priority = Annotated[int, Meta(ge=0, le=1000)]
+_Directions = tuple[Literal["Ingress", "Egress"], ...]
 _ACTIONS: Final[dict[str, Action]] = {"Accept": "accept", "Deny": "deny", "Pass": "pass"}
 _PROTOCOLS: Final[dict[str, Protocol]] = {"TCP": "tcp", "UDP": "udp", "SCTP": "sctp"}
 
@@ -137,7 +145,7 @@ class _EgressRule(_Rule, frozen=True):
 
 class _Spec(_Object, frozen=True):
     pod_selector: _LabelSelector | None = None
-    policy_types: tuple[Literal["Ingress", "Egress"], ...] | None = None
+    policy_types: _Directions | None = None
     ingress: tuple[Any, ...] | None = None
     egress: tuple[Any, ...] | None = None
 
@@ -148,11 +156,12 @@ class _NetworkPolicy(Struct, frozen=True):
 
 
 def read_network_policy(document: Mapping[str, Any], *, is_strict: bool) -> Policy:
-    """Parse a NetworkPolicy. Raises PolicyInvalid if it is invalid or, with `is_strict`, has unsupported parts."""
-    reader = _Reader(is_strict)
-    policy = convert(reader.known(document, _Spec), _NetworkPolicy)
+    """Parse a NetworkPolicy. Raises PolicyInvalid if it is invalid, but for an invalid rule only with `is_strict`."""
+    reader = _Reader(is_strict, has_actions=False)
+    policy = convert(document, _NetworkPolicy)
     name, namespace, spec = policy.metadata.name, policy.metadata.namespace or "", policy.spec
-    ingress, egress = reader.rules(spec, (_IngressRule, _EgressRule), lambda rule: rule.read(namespace))
+    ingress = reader.rules(spec.ingress, _IngressRule, lambda rule: rule.read(namespace), at="spec.ingress")
+    egress = reader.rules(spec.egress, _EgressRule, lambda rule: rule.read(namespace), at="spec.egress")
     directions = spec.policy_types or (("Ingress", "Egress") if egress else ("Ingress",))
     return Policy(
         name=f"{namespace}/{name}" if namespace else name,
@@ -294,7 +303,7 @@ class _ClusterEgressRule(_ClusterRule, frozen=True, kw_only=True):
 
 class _ClusterSpec(_Object, frozen=True):
     tier: Literal["Admin", "Baseline"]
-    priority: Annotated[int, Meta(ge=0, le=1000)]
+    priority: _Priority
     subject: _ClusterPods
     ingress: tuple[Any, ...] | None = None
     egress: tuple[Any, ...] | None = None
@@ -306,11 +315,12 @@ class _ClusterNetworkPolicy(Struct, frozen=True):
 
 
 def read_cluster_network_policy(document: Mapping[str, Any], *, is_strict: bool) -> Policy:
-    """Parse a ClusterNetworkPolicy. Raises PolicyInvalid if it is invalid or, with `is_strict`, partly unsupported."""
-    reader = _Reader(is_strict)
-    policy = convert(reader.known(document, _ClusterSpec), _ClusterNetworkPolicy)
+    """Parse a ClusterNetworkPolicy. Raises PolicyInvalid as `read_network_policy` does."""
+    reader = _Reader(is_strict, has_actions=True)
+    policy = convert(document, _ClusterNetworkPolicy)
     spec = policy.spec
-    ingress, egress = reader.rules(spec, (_ClusterIngressRule, _ClusterEgressRule), _ClusterRule.read)
+    ingress = reader.rules(spec.ingress, _ClusterIngressRule, _ClusterRule.read, at="spec.ingress")
+    egress = reader.rules(spec.egress, _ClusterEgressRule, _ClusterRule.read, at="spec.egress")
     return Policy(
         name=policy.metadata.name,
         subject=spec.subject.read(),
@@ -332,54 +342,106 @@ def closed_rule(*, accepts: bool) -> tuple[Rule, str]:
     return Rule("deny"), "so this rule denies everything"
 
 
-_RuleT = TypeVar("_RuleT")
-
-
 class _Reader(Struct):
-    """Parses a policy that may contain fields from a newer API version."""
+    """Parses rules that may contain fields from a newer API version."""
 
     is_strict: bool
-    """If True, unknown fields and invalid rules raise PolicyInvalid instead of being added to `unsupported`."""
+    """If True, an invalid rule raises PolicyInvalid instead of being added to `unsupported`."""
+    has_actions: bool
+    """False for a NetworkPolicy, all of whose rules accept."""
     unsupported: list[str] = []
-    """One sentence for each unsupported field or rule found in the policy so far, saying what happens instead."""
-
-    def known(self, document: Mapping[str, Any], kind: type[Struct]) -> Mapping[str, Any]:
-        """Return the policy without those `spec` fields that the struct type `kind` does not define.
-
-        Ignoring the whole policy instead would leave its pods unprotected. In strict mode, no fields are removed.
-        """
-        spec, names = document.get("spec"), kind.__struct_encode_fields__
-        if self.is_strict or not isinstance(spec, dict):
-            return document
-        self.unsupported += [
-            f"the field `spec.{name}` is unknown and has no effect" for name in spec if name not in names
-        ]
-        return {**document, "spec": {name: value for name, value in spec.items() if name in names}}
+    """One sentence for each invalid rule found in the policy so far, saying what happens instead."""
 
     def rules(
-        self, spec: _Spec | _ClusterSpec, kinds: tuple[type[_RuleT], type[_RuleT]], read: Callable[[_RuleT], Rule]
-    ) -> tuple[tuple[Rule, ...], tuple[Rule, ...]]:
-        """Parse and return the ingress and egress rules, using the two struct types in `kinds`.
+        self, written: tuple[Any, ...] | None, kind: type[T], read: Callable[[T], Rule], *, at: str
+    ) -> tuple[Rule, ...]:
+        """Parse the rules of one direction, whose struct type is `kind`.
 
         A rule that this release does not understand fails closed, as ClusterNetworkPolicy requires: an Accept rule
-        accepts nothing, and a Deny or Pass rule denies everything.
+        accepts nothing, and any other rule denies everything.
         """
-
-        def read_rule(rule: Any, kind: type[_RuleT], at: str) -> Rule:
+        rules = []
+        for number, rule in enumerate(written or ()):
             try:
-                return read(convert(rule, kind, at=at))
+                rules.append(read(convert(rule, kind, at=f"{at}[{number}]")))
             except PolicyInvalid as invalid:
                 if self.is_strict:
                     raise
-                accepts = not isinstance(rule, dict) or rule.get("action", "Accept") == "Accept"
-                closed, outcome = closed_rule(accepts=accepts)
+                closed, outcome = closed_rule(accepts=not self.has_actions or _fields(rule).get("action") == "Accept")
                 self.unsupported.append(f"{invalid.sentence}, {outcome}")
-                return closed
+                rules.append(closed)
+        return tuple(rules)
 
-        ingress, egress = kinds
-        return (
-            tuple(
-                read_rule(rule, ingress, f"spec.ingress[{number}]") for number, rule in enumerate(spec.ingress or ())
-            ),
-            tuple(read_rule(rule, egress, f"spec.egress[{number}]") for number, rule in enumerate(spec.egress or ())),
-        )
+
+# Invalid policies. Each gets a substitute that selects at least the pods that it could select, and accepts nothing.
+
+
+def closed_network_policy(document: Mapping[str, Any]) -> Policy:
+    """Return the substitute for an invalid NetworkPolicy. It isolates the pods in each direction that may be meant."""
+    metadata, spec = _fields(document.get("metadata")), _fields(document.get("spec"))
+    name, namespace = str(metadata.get("name")), _valid(metadata.get("namespace"), str)
+    directions = _valid(spec.get("policyTypes"), _Directions) or ("Ingress", "Egress")
+    return Policy(
+        name=f"{namespace}/{name}" if namespace else name,
+        subject=Pods(_widened(spec.get("podSelector")), namespace),
+        ingress=() if "Ingress" in directions else None,
+        egress=() if "Egress" in directions else None,
+    )
+
+
+def closed_cluster_network_policy(document: Mapping[str, Any]) -> Policy:
+    """Return the substitute for an invalid ClusterNetworkPolicy. It keeps only the rules that can deny."""
+    spec = _fields(document.get("spec"))
+    tier: model.Tier = "baseline" if spec.get("tier") == "Baseline" else "admin"
+    priority = _valid(spec.get("priority"), _Priority) if spec.get("tier") in ("Admin", "Baseline") else None
+    # Nobody can tell what an unknown field would deny.
+    has_unknown_fields = not spec or not spec.keys() <= set(_ClusterSpec.__struct_encode_fields__)
+
+    def denying(direction: model.Direction, kind: type[_ClusterRule]) -> tuple[Rule, ...] | None:
+        written = spec.get(direction) or []
+        if has_unknown_fields or not isinstance(written, list):
+            return (Rule("deny"),)
+        rules = _Reader(is_strict=False, has_actions=True).rules(tuple(written), kind, _ClusterRule.read, at="")
+        # Without a Pass rule of the Admin tier, a later Accept rule could override a NetworkPolicy's denial.
+        kept = ("deny", "pass") if tier == "admin" else ("deny",)
+        return tuple(replace(rule, action="deny") for rule in rules if rule.action in kept) or None
+
+    return Policy(
+        name=str(_fields(document.get("metadata")).get("name")),
+        subject=_widened_subject(_fields(spec.get("subject"))),
+        ingress=denying("ingress", _ClusterIngressRule),
+        egress=denying("egress", _ClusterEgressRule),
+        tier=tier,
+        priority=FIRST_PRIORITY if priority is None else priority,
+    )
+
+
+def _widened_subject(subject: Mapping[str, Any]) -> Pods:
+    if subject.keys() == {"namespaces"}:
+        return Pods(namespaces=_widened(subject["namespaces"]))
+    pods = _fields(subject["pods"]) if subject.keys() == {"pods"} else {}
+    return Pods(_widened(pods.get("podSelector")), None, _widened(pods.get("namespaceSelector")))
+
+
+def _widened(written: object) -> Selector:
+    """Return a label selector without its invalid requirements. All must match, so it can only select more."""
+
+    def parts() -> Iterator[object]:
+        for key, value in _fields(_fields(written).get("matchLabels")).items():
+            yield {"matchLabels": {key: value}}
+        for expression in _valid(_fields(written).get("matchExpressions"), list[Any]) or ():
+            yield {"matchExpressions": [expression]}
+
+    selectors = (_selector(_valid(part, _LabelSelector)) for part in parts())
+    return Selector.of(*(required for selector in selectors for required in selector.requirements))
+
+
+def _fields(written: object) -> Mapping[str, Any]:
+    return written if isinstance(written, dict) else {}
+
+
+def _valid(written: object, kind: Any) -> Any:
+    """Convert a part of a policy to the type `kind`. Return None if it is invalid."""
+    with suppress(PolicyInvalid):
+        return convert(written, kind)
+    return None

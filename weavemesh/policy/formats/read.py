@@ -10,7 +10,14 @@ from weavemesh.mesh.directory.model import CLUSTER_LABEL
 from weavemesh.policy import model
 from weavemesh.policy.cluster_scope import in_cluster, names_nodes, with_plain_hosts
 from weavemesh.policy.formats.fields import PolicyInvalid
-from weavemesh.policy.formats.kubernetes import closed_rule, read_cluster_network_policy, read_network_policy
+from weavemesh.policy.formats.kubernetes import (
+    FIRST_PRIORITY,
+    closed_cluster_network_policy,
+    closed_network_policy,
+    closed_rule,
+    read_cluster_network_policy,
+    read_network_policy,
+)
 from weavemesh.policy.formats.short_form import read_short_form
 from weavemesh.policy.model import DIRECTIONS, Domains, Hosts, Network, Nodes, Peer, Pods, Policy, Resolvers, Rule
 from weavemesh.policy.selector import EVERYTHING
@@ -44,6 +51,26 @@ def read(document: Mapping[str, Any], *, is_local: bool = False, is_mesh_file: b
         raise PolicyInvalid(
             f"{display_name(document)}: {invalid.sentence}", remedy=invalid.remedy, at=invalid.at
         ) from invalid
+
+
+def closed(document: object, *, is_local: bool) -> Policy:
+    """Return the policy that applies in place of a document that `read` refuses. It closes what that could select.
+
+    Outside Kubernetes, such a document comes from a later release, whose syntax could select any container.
+    """
+    everything = Pods(namespace="" if is_local else None)
+    match document:
+        case dict({"kind": "NetworkPolicy"}) if not is_local:
+            policy = closed_network_policy(document)
+        case dict({"kind": "ClusterNetworkPolicy"}) if not is_local:
+            policy = closed_cluster_network_policy(document)
+        case {"kind": "NetworkPolicy"} | {"policies": _}:
+            # These only add to what other policies allow, so that stays allowed.
+            policy = model.ShortFormPolicy("unreadable-policy", everything, (), ())
+        case _:
+            deny = (Rule("deny"),)
+            policy = Policy("unreadable-admin-policy", everything, deny, deny, tier="admin", priority=FIRST_PRIORITY)
+    return replace(policy, unsupported=("it cannot be read, so it closes all that it could select",))
 
 
 def selects_pods(document: Mapping[str, Any]) -> bool:

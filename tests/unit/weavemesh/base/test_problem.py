@@ -22,7 +22,7 @@ def test_codes_that_mean_open_access():
         *("admin-key-differs", "admin-key-missing", "host-too-old", "versions-apart"),
         *("revision-behind", "revision-missing", "revision-overridden"),
         *("policies-outdated", "policy-host-ambiguous", "policy-host-unknown"),
-        *("admin-policy-ignored", "policy-invalid", "policy-version-unsupported"),
+        "admin-policy-ignored",
         *("bridge-unguarded", "domains-bypassed", "egress-bypassed", "kube-proxy-ipvs"),
         *("boot-guard-failed", "node-address-skipped", "route-unsafe"),
         *("firewall-unreadable", "kernel-feature-missing", "leftovers-stay", "nftables-failed"),
@@ -37,9 +37,9 @@ def test_only_open_access_hides_open_access():
 
 def test_unknown_codes_keep_their_place_among_the_faults():
     faults = ["of-a-later-release", "no-tunnel", UNKNOWN]
-    names = ["udp-blocked", *faults, "sends-too-much", "has-left", "policy-invalid"]
+    names = ["udp-blocked", *faults, "sends-too-much", "has-left", "policies-outdated"]
     problems = by_severity(Problem(code=name, sentence="", remedy="") for name in names)
-    expected = ["policy-invalid", "has-left", "sends-too-much", *faults, "udp-blocked"]
+    expected = ["policies-outdated", "has-left", "sends-too-much", *faults, "udp-blocked"]
     assert [problem.code for problem in problems] == expected
 
 

@@ -416,7 +416,7 @@ def test_a_missing_standard_plugin_is_a_problem_while_a_pod_needs_it(cluster, pl
     block_until(lambda: not agent.problems)
 
 
-def test_policies_in_a_version_that_cannot_be_read_are_reported(cluster, monkeypatch):
+def test_policies_in_another_version_are_never_missing_and_are_reported(cluster, monkeypatch):
     monkeypatch.setattr(policy_versions, "CHECK_S", 0.01)
     # With the permissions of 0.6.0, the agent may not list the other kind of this API group.
     other_kind = cluster_api.ADMIN_POLICIES["AdminNetworkPolicy"]
@@ -425,8 +425,9 @@ def test_policies_in_a_version_that_cannot_be_read_are_reported(cluster, monkeyp
     cluster.put_other(cluster_api.cluster_network_policies("v1beta1"), metadata={"name": "deny"})
     agent = begin(cluster)
     block_until(lambda: [problem.code for problem in agent.problems] == ["policy-version-unsupported"])
-    assert "serves them as v1beta1" in agent.problems[0].sentence
-    block_until(lambda: agent.cluster_policies)
+    assert agent.cluster_policies and all(len(sent.objects) == 1 for sent in agent.cluster_policies)
+    cluster.put_other(cluster_api.cluster_network_policies("v1beta1"), metadata={"name": "second"}, spec={})
+    block_until(lambda: len(agent.cluster_policies[-1].objects) == 2)
     cluster.others[CLUSTER_NETWORK_POLICIES] = {}
     block_until(lambda: agent.problems == ())
 

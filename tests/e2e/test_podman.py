@@ -106,6 +106,31 @@ def test_a_pod_has_the_pods_name_and_labels(site):
     assert_protected(address, friend, stranger)
 
 
+@pytest.mark.parametrize("is_running", [False, True], ids=["with the pod", "later"])
+def test_a_pod_has_the_labels_of_its_containers(site, is_running):
+    podman, friend, stranger, _ = site
+    infra = f"--infra-image={IMAGE}", "--infra-command=httpd -f -h /www"
+    podman("pod", "create", "--name=shop", "--network=weavemesh", "--share=net", *infra)
+
+    def is_open():
+        return any(stranger.reaches(address, CLOSED, seconds=1) for address in resolve(friend, "shop"))
+
+    if is_running:
+        podman("pod", "start", "shop")
+        wait_until(is_open, what="a pod that no policy selects")
+    podman("run", "--detach", "--pod=shop", "--name=web", "--label=app=web", "--stop-timeout=0", IMAGE, "sleep", "1000")
+    wait_until(lambda: "app=web" in podman.machine.weavemesh("ps", "--all").stdout, what="the container's label")
+    (address,) = wait_until(lambda: resolve(friend, "shop"), what="the pod's name")
+    assert_protected(address, friend, stranger)
+    podman("rm", "--force", "web")
+    wait_until(is_open, what="the end of the container's label")
+    podman("pod", "stop", "--time=0", "shop")
+    wait_until(
+        lambda: not podman.machine.processes(PLUGIN) and not podman.machine.processes("podman events"),
+        what="the plugin's end",
+    )
+
+
 @pytest.mark.parametrize("network", ["weavemesh", "none"])
 def test_a_pod_from_a_kubernetes_file_has_its_labels(site, network):
     require("catatonit")

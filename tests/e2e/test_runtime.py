@@ -62,6 +62,22 @@ def test_ctr_runs_a_container_in_the_mesh(one, runtime):
     pod.cni("DEL")
 
 
+def test_policies_see_the_labels_of_ctr(one, runtime):
+    one.apply_policy("policies: {db: {for: app=db, in: [{from: app=web}]}}")
+    (web, _), (guest, _) = map(one.add_container, ("web", "guest"))
+    runtime.run_container("my-db", "sleep", "3600", detach=True, label="app=db", namespace="k8s.io")
+    wait_until(lambda: "app=db" in one.weavemesh("ps", "--all").stdout, what="the container's labels")
+    (addresses,) = (entry["addresses"] for entry in pods(one) if not entry["pod"])
+    for address in addresses:
+        wait_until(lambda address=address: web.answers(address, seconds=1), what="the allowed client")
+        assert not guest.answers(address, seconds=0.3)
+    runtime.ctr("task", "kill", "-s", "9", "my-db", namespace="k8s.io")
+    one.weavemesh("policy", "delete", "db")
+    for client in (web, guest):
+        one.weavemesh("detach", client.name)
+    wait_until(lambda: not pods(one) and not links(one), what="the containers' end")
+
+
 def test_a_container_killed_without_del_is_cleaned_up(one, runtime):
     runtime.run_container("forgotten", "sleep", "3600", detach=True)
     assert len(pods(one)) == 1

@@ -45,12 +45,19 @@ class Containerd:
         return self.machine.run(*program, *words, check=check)
 
     def run_container(
-        self, name: str, *command: str, check: bool = True, detach: bool = False
+        self,
+        name: str,
+        *command: str,
+        check: bool = True,
+        detach: bool = False,
+        label: str = "",
+        namespace: str = "default",
     ) -> subprocess.CompletedProcess[str]:
         """Run a container with CNI. Unless it is detached, wait for its end, remove it and return its output."""
         # Without shares, it needs no controller `cpu`, which a machine in a container may lack.
         options = ("--cni", "--snapshotter=native", "--cpu-shares=0", f"--cgroup=/{self.machine.cgroup}/{name}")
-        return self.ctr("run", "-d" if detach else "--rm", *options, NAME, name, *command, check=check)
+        words = "run", "-d" if detach else "--rm", *options, *([f"--label={label}"] if label else []), NAME, name
+        return self.ctr(*words, *command, namespace=namespace, check=check)
 
 
 def prepare_plugins(machine: Machine) -> None:

@@ -6,6 +6,7 @@ import os
 import re
 from collections.abc import Sequence
 from contextlib import suppress
+from functools import partial
 
 import click
 
@@ -25,12 +26,25 @@ from weavemesh.cli.shared.result import Result, plain
 from weavemesh.containers.cni.manual_attachment import NETWORK, NETWORK_WITH_DEFAULT_ROUTE, Attachment
 from weavemesh.mesh.directory.model import usable_labels
 from weavemesh.mesh.directory.names import is_dns_name
+from weavemesh.policy.model import Pods
+from weavemesh.policy.requests import POLICIES
 
 
 def _container_name(text: str) -> str:
     if not re.fullmatch(r"[a-zA-Z0-9][a-zA-Z0-9_.-]{0,252}", text):
         raise click.BadParameter("write a name of letters, digits, '_', '.' and '-'")
     return text
+
+
+def _accept_gap(cli: Invocation, gap: str, *, has_labels: bool) -> None:
+    """Note that a container may have unknown labels. Raises UserError if none were given, and a policy needs them."""
+    for policy in () if has_labels else cli.agent().ask(POLICIES):
+        if policy.selects != str(Pods()):
+            raise UserError(
+                f"{gap}, so the policy {policy.name} might not protect it",
+                remedy=f"give its labels with --label KEY=VALUE; that policy selects {policy.selects}",
+            )
+    print_note(f"{gap}, so pass with --label all labels that policies should see")
 
 
 @click.command(cls=Command, example="attach mycontainer")
@@ -68,8 +82,9 @@ def attach(
         attachment = Attachment(network, container_id(container, descriptor), ifname)
         display_name = name or (container.name if container else netns)
         path = f"/proc/{os.getpid()}/fd/{descriptor}"
-        all_labels = usable_labels(container.labels if container else other_engines.labels_of(netns, descriptor))
-        all_labels |= dict(label.split("=", 1) for label in labels)
+        on_gap = partial(_accept_gap, cli, has_labels=bool(labels))
+        found = container.labels if container else other_engines.labels_of(netns, descriptor, on_gap=on_gap)
+        all_labels = usable_labels(found) | dict(label.split("=", 1) for label in labels)
         call = attachment.call("ADD", netns=path, label=display_name, labels=all_labels, address=address)
         # An older agent silently ignores CNI arguments that it does not know, so the user should be warned about a
         # version mismatch. CNI responses carry no agent version, so make an API request to trigger that warning.

@@ -19,6 +19,7 @@ from ipaddress import ip_network
 from typing import Final, Literal, assert_never
 
 from msgspec import Struct, json
+from msgspec.structs import replace
 
 from weavemesh.base.types import IPAddress, IPNetwork
 from weavemesh.mesh.directory.model import Entry, Labels
@@ -283,7 +284,14 @@ class Policies(Struct, frozen=True, dict=True):
 
     def selecting(self, pod: Entry) -> list[Policy]:
         """Return the policies that select this pod or container."""
-        return [policy for policy in self._candidates(pod) if policy.subject.matches(pod, self.namespaces)]
+        return [policy for policy in self._candidates(pod) if self.selects(policy, pod)]
+
+    def selects(self, policy: Policy, pod: Entry) -> bool:
+        """Return whether a policy selects a pod. It selects a Podman pod if it selects any of the pod's containers."""
+        if pod.engine is None or not pod.engine.label_sets:
+            return policy.subject.matches(pod, self.namespaces)
+        members = (replace(pod, labels=labels) for labels in pod.engine.label_sets)
+        return any(policy.subject.matches(member, self.namespaces) for member in members)
 
     def undecided(self, pod: Entry) -> list[Policy]:
         """Return the policies that might select the pod once its labels and those of its namespace are known.

@@ -181,13 +181,13 @@ class PolicyService(Service):
 
     async def policies(self, _: Nothing) -> tuple[requests.PolicySummary, ...]:
         """Return a summary of each policy that applies on this host."""
-        pods, namespaces = self._directory.pods().values(), self._sources.policies.namespaces
+        pods = self._directory.pods().values()
         return tuple(
             requests.PolicySummary(
                 name=policy.name,
                 source=source,
                 selects=str(policy.subject),
-                pods=sum(policy.subject.matches(pod, namespaces) for pod in pods),
+                pods=sum(self._sources.policies.selects(policy, pod) for pod in pods),
                 unsupported=policy.unsupported,
             )
             for source, policies in sorted(self._sources.by_source.items())

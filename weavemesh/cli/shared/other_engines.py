@@ -3,7 +3,7 @@
 import os
 import shutil
 import subprocess
-from collections.abc import Iterator, Mapping
+from collections.abc import Callable, Mapping
 from contextlib import suppress
 from typing import Final
 
@@ -40,29 +40,28 @@ class _Container(Struct, rename="pascal"):
         return False
 
 
-def labels_of(word: str, netns: int) -> Mapping[str, str]:
+def labels_of(word: str, netns: int, *, on_gap: Callable[[str], None] = print_note) -> Mapping[str, str]:
     """Return the labels of the container that `word` names and that has the namespace `netns`, if there is one.
 
-    Raises UserError if the host's engine runs the container, but does not describe it.
+    If it may have more labels than these, call `on_gap` with the reason. Raises UserError if the host's engine runs the
+    container, but does not describe it.
     """
-    if not is_container_name(word):
-        # Of the containers that share a namespace, the oldest one owns it.
-        sharing = (container for container in _running() if container.has_netns(netns))
-        owner = min(sharing, key=lambda container: container.state.started_at, default=None)
-        if owner is None and os.path.exists(f"/proc/{word}/root/run/.containerenv"):
-            print_note("podman does not list this container, so policies see only the labels of --label")
-        return _labels(owner) if owner else {}
-    if container_host.is_reachable():
+    if is_container_name(word) and container_host.is_reachable():
         if not (named := _decoded(container_host.inspect(word))):
             remedy = "install the script `weavemesh` of the image's release on the host"
             raise UserError(f"the labels of {word} cannot be read, so policies would not protect it", remedy=remedy)
         if named[0].pod:
-            print_note("on this host, policies do not see the labels of the container's pod; pass them with --label")
+            on_gap("the labels of the container's pod cannot be read on this host")
         return named[0].config.labels or {}
+    gap = "podman does not list this container" if os.path.exists(f"/proc/{word}/root/run/.containerenv") else ""
     for program in filter(shutil.which, PROGRAMS):
-        for container in _decoded(_output(program, "container", "inspect", word, timeout_s=INSPECT_TIMEOUT_S)):
-            if container.has_netns(netns):
-                return _labels(container)
+        if (output := _inspect(program, word)) is None:
+            gap = f"{program} does not answer, and this may be its container"
+        # Of the containers that share a namespace, the oldest one owns it.
+        if sharing := [container for container in _decoded(output) if container.has_netns(netns)]:
+            return _labels(min(sharing, key=lambda container: container.state.started_at))
+    if gap:
+        on_gap(gap)
     return {}
 
 
@@ -81,10 +80,12 @@ def _labels(container: _Container) -> Mapping[str, str]:
     return (of_pod or {}) | own
 
 
-def _running() -> Iterator[_Container]:
-    for program in filter(shutil.which, PROGRAMS):
-        if ids := (_output(program, "ps", "--quiet", timeout_s=SEARCH_TIMEOUT_S) or "").split():
-            yield from _decoded(_output(program, "container", "inspect", *ids, timeout_s=SEARCH_TIMEOUT_S))
+def _inspect(program: str, word: str) -> str | None:
+    """Describe the container of this name, or else all running ones. Return None if the engine does not answer."""
+    if is_container_name(word):
+        return _output(program, "container", "inspect", word, timeout_s=INSPECT_TIMEOUT_S)
+    listed = _output(program, "ps", "--quiet", timeout_s=SEARCH_TIMEOUT_S)
+    return listed and _output(program, "container", "inspect", *listed.split(), timeout_s=SEARCH_TIMEOUT_S)
 
 
 def _output(program: str, *arguments: str, timeout_s: float) -> str | None:
@@ -94,7 +95,6 @@ def _output(program: str, *arguments: str, timeout_s: float) -> str | None:
             (program, *arguments), capture_output=True, text=True, errors="replace", timeout=timeout_s, check=False
         )
     except (OSError, subprocess.SubprocessError):
-        print_note(f"{program} does not answer; if this is its container, policies see only the labels of --label")
         return None
     return done.stdout
 

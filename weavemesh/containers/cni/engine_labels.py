@@ -1,10 +1,12 @@
-"""Keeps the labels of a Podman or nerdctl container unknown until its engine has described it.
+"""Keeps the labels of a container of Podman, nerdctl or ctr unknown until its engine has described it.
 
 These engines send no labels with an ADD. Taking that for "no labels" would exempt the container from every policy. So
 the container gets nothing that a policy could deny, until the executable sends the output of `inspect`.
 """
 
 import re
+from collections import ChainMap
+from collections.abc import Sequence
 from contextlib import suppress
 from typing import Final
 
@@ -18,18 +20,26 @@ from weavemesh.containers.cni.request import Request
 from weavemesh.containers.cni.result import CniError, ErrorCode
 from weavemesh.containers.pods.model import IPAM_PREFIX
 from weavemesh.mesh.control.address_pool import NotDurable
-from weavemesh.mesh.directory.model import NAME_CHARACTERS_MAX, PROJECT_LABEL, EngineDetails, Entry, usable_labels
+from weavemesh.mesh.directory.model import (
+    NAME_CHARACTERS_MAX,
+    PROJECT_LABEL,
+    EngineDetails,
+    Entry,
+    Labels,
+    usable_labels,
+)
 from weavemesh.mesh.directory.names import is_dns_name, is_id_of
 from weavemesh.mesh.directory.service import Directory
 
 DESCRIBE: Final = "DESCRIBE"
 """The command with which the executable sends a container's description. It is not part of CNI.
 
-Its stdin has the output of `container inspect`, and then the labels of the container's pod, if it has one. Each is
-followed by a zero byte.
+Its stdin has the output of `container inspect`, and then the labels of the container's pod, if it has one. If the pod's
+containers share this one's network, their labels follow, a line for each. Each of the three parts ends in a zero byte.
 """
 
 _LONG_ID: Final = re.compile(r"[0-9a-f]{64}", re.ASCII)
+_LABELS: Final[msgspec.json.Decoder[dict[str, str] | None]] = msgspec.json.Decoder(dict[str, str] | None)
 
 
 class _Config(Struct, rename="pascal"):
@@ -54,7 +64,7 @@ class _Container(Struct, rename="pascal"):
 
 
 class EngineLabels:
-    """Publishes the labels and aliases of the containers of Podman and nerdctl."""
+    """Publishes the labels and aliases of the containers of Podman, nerdctl and ctr."""
 
     def __init__(self, directory: Directory) -> None:
         self._directory = directory
@@ -76,26 +86,31 @@ class EngineLabels:
 
     async def describe(self, call: Call) -> None:
         """Publish the description in a DESCRIBE call. Raises CniError if it is invalid."""
-        of_container, _, of_pod = call.stdin.rstrip(b"\0").partition(b"\0")
+        of_container, of_pod, of_members, *_ = *call.stdin.split(b"\0"), b"", b""
         try:
             (container,) = msgspec.json.decode(of_container, type=tuple[_Container])
             if container.pod:
-                pod_labels: dict[str, str] | None = msgspec.json.decode(of_pod, type=dict[str, str] | None)
-                container.config.labels = (pod_labels or {}) | (container.config.labels or {})
+                container.config.labels = (_LABELS.decode(of_pod) or {}) | (container.config.labels or {})
+            members = [usable_labels(labels or {}) for labels in _LABELS.decode_lines(of_members)]
         except (msgspec.DecodeError, UnicodeError) as error:
             raise CniError(ErrorCode.DECODING_FAILURE, "the engine's description is invalid", str(error)) from error
         own = {ident: self._directory.own(ident) for ident in self._directory.pods() if f"/{container.id}/" in ident}
         networks = {ident.partition("/")[0].removeprefix(IPAM_PREFIX) for ident in own}
         for ident, entry in own.items():
             if entry is not None and entry.engine is not None:
-                self._directory.put(ident, _described(entry, entry.engine.program, container, mesh_networks=networks))
+                described = _described(entry, entry.engine, container, members=members, mesh_networks=networks)
+                self._directory.put(ident, described)
         # A later write saves the labels. Without them, the container would only be isolated.
         with suppress(NotDurable):
             await self._directory.durable()
 
 
-def _described(entry: Entry, program: str, container: _Container, *, mesh_networks: set[str]) -> Entry:
-    labels = usable_labels(container.config.labels or {}) | dict(entry.labels)
+def _described(
+    entry: Entry, earlier: EngineDetails, container: _Container, *, members: Sequence[Labels], mesh_networks: set[str]
+) -> Entry:
+    program = earlier.program
+    # A pod is described again when its containers change, and must then lose the labels of a removed one.
+    labels = usable_labels(container.config.labels or {}) | dict(next(iter(earlier.label_sets), entry.labels))
     # nerdctl lists interfaces instead of networks.
     settings = container.network_settings if program == "podman" else None
     endpoints = (settings and settings.networks) or {}
@@ -112,8 +127,11 @@ def _described(entry: Entry, program: str, container: _Container, *, mesh_networ
         project=project if _is_name(project) else "",
         aliases=tuple(sorted(filter(_is_name, aliases - {entry.name.lower()}))),
         other_networks=tuple(sorted(endpoints.keys() - mesh_networks)),
+        label_sets=(labels, *(labels | dict(member) for member in members)) if members else (),
     )
-    return replace(entry, labels=labels, is_described=True, is_recovered=False, engine=details)
+    # A key can have only one value for the peers: that of the pod, or else of the container that is listed first.
+    merged = dict(ChainMap(labels, *map(dict, members)))
+    return replace(entry, labels=merged, is_described=True, is_recovered=False, engine=details)
 
 
 def _is_name(text: str) -> bool:

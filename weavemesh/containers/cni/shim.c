@@ -5,9 +5,10 @@
  * interface plugin. Invoked with a subcommand of netavark's plugin API, it is the network driver of Podman 5, and
  * passes "setup" and "teardown" on as ADD and DEL.
  *
- * Podman and nerdctl send no labels, and cannot be asked while they wait for the plugin. So after their ADD, a child of
- * this process asks the engine, and reports its output in a DESCRIBE call. The agent could not ask: it runs in a
- * sandbox or a container, and does not know the engine's options.
+ * Podman, nerdctl and ctr send no labels, and the first two cannot be asked while they wait for the plugin. So after
+ * their ADD, a child of this process asks the engine, and reports its output in a DESCRIBE call. The agent could not
+ * ask: it runs in a sandbox or a container, and does not know the engine's options. For a Podman pod, the child stays
+ * until the pod stops, because Podman calls no plugin when another container joins the pod's network.
  *
  * The interface plugin and the IPAM plugin do not configure the network themselves. They handle only VERSION, unknown
  * commands and invalid variables. The agent receives the CNI_* variables, stdin, and the network namespaces, which are
@@ -26,6 +27,7 @@
 #include <net/if.h>
 #include <poll.h>
 #include <sched.h>
+#include <signal.h>
 #include <stdarg.h>
 #include <stdio.h>
 #include <stdlib.h>
@@ -58,9 +60,10 @@ enum {
     STDIN_DEADLINE_S = 10,
     BACKLOG_PAUSE_MS = 10,
     AGENT_START_S = 20, /* At boot, systemd starts Podman's containers and the agent at the same time. */
-    DESCRIBE_S = 300,   /* The engine may be busy, and the agent may be restarting. */
+    DESCRIBE_S = 300,   /* The engine may be busy. */
     RETRY_PAUSE_MS = 100,
     ENGINE_WORDS_MAX = 32,
+    SUBCOMMAND_WORDS_MAX = 8,
     ID_BYTES = 65,
 };
 
@@ -84,7 +87,7 @@ static int is_ipam;
 /* True if the executable was invoked by netavark. */
 static int is_netavark;
 /* The command of the engine that has caused this call, with its global options. It is empty if there is none. */
-static char *engine[ENGINE_WORDS_MAX + 5];
+static char *engine[ENGINE_WORDS_MAX + SUBCOMMAND_WORDS_MAX + 1];
 
 static long long now_ms(void)
 {
@@ -475,7 +478,33 @@ static void copy_engine_options(pid_t process)
     }
 }
 
-/* Fill in `engine` if Podman or nerdctl has started this process, directly or through netavark or another plugin. */
+static int is_option(const char *name, const char *letter, const char *word)
+{
+    size_t length = strcspn(name, "=");
+    return length && (!strncmp(name, letter, length) || (length == strlen(word) && !strncmp(name, word, length)));
+}
+
+/* Turn the options that tell ctr where its containers are into the variables that have the same effect. */
+static void export_ctr_options(pid_t process)
+{
+    static char words[8192];
+    read_process_file(process, "cmdline", words, sizeof words);
+    for (char *word = words + strlen(words) + 1; *word == '-'; word += strlen(word) + 1) {
+        char *name = word + strspn(word, "-"), *value = strchr(name, '=');
+        /* Every other global option has a value. */
+        if (!strcmp(name, "debug"))
+            continue;
+        value = value ? value + 1 : (word += strlen(word) + 1);
+        if (is_option(name, "a", "address"))
+            setenv("CONTAINERD_ADDRESS", value, 1);
+        if (is_option(name, "n", "namespace"))
+            setenv("CONTAINERD_NAMESPACE", value, 1);
+        if (!*word)
+            return;
+    }
+}
+
+/* Fill in `engine` if Podman, nerdctl or ctr has started this process, directly or through another plugin. */
 static void find_engine(void)
 {
     static char program[PATH_MAX];
@@ -488,9 +517,9 @@ static void find_engine(void)
         /* An upgrade may have replaced the program. */
         if (ends_with(program, " (deleted)"))
             *strrchr(program, ' ') = 0;
-        if (ends_with(program, "/podman") || ends_with(program, "/nerdctl")) {
+        if (ends_with(program, "/podman") || ends_with(program, "/nerdctl") || ends_with(program, "/ctr")) {
             engine[0] = program;
-            copy_engine_options(process);
+            (ends_with(program, "/ctr") ? export_ctr_options : copy_engine_options)(process);
             setenv("CNI_WEAVEMESH_ENGINE", strrchr(program, '/') + 1, 1);
             return;
         }
@@ -510,10 +539,10 @@ static void copy_value(const char *key, char *to, size_t size)
     snprintf(to, size, "%.*s", (int)strcspn(value, "\""), value);
 }
 
-/* Run `ENGINE KIND inspect [OPTION] ID`, and append its output and a zero byte to the call's stdin. Exit on failure. */
-static void inspect(char *kind, char *option, char *id)
+/* Start the engine with a subcommand, whose words end with NULL. Its output becomes `output`. Exit on failure. */
+static pid_t start_engine(char *const *words, int output, unsigned timeout_s)
 {
-    int ends[2], status;
+    int ends[2];
     pid_t child = pipe2(ends, O_CLOEXEC) ? -1 : fork();
     if (child < 0)
         _exit(1);
@@ -521,23 +550,109 @@ static void inspect(char *kind, char *option, char *id)
         char **end = engine;
         while (*end)
             end++;
-        end[0] = kind, end[1] = "inspect", end[2] = option ? option : id, end[3] = option ? id : NULL;
-        alarm(DESCRIBE_S);
+        while (*words)
+            *end++ = *words++;
+        alarm(timeout_s);
         dup2(ends[1], STDOUT_FILENO);
         execv(engine[0], engine);
         _exit(1);
     }
+    dup2(ends[0], output);
+    close(ends[0]);
     close(ends[1]);
-    dup2(ends[0], STDIN_FILENO);
-    read_stdin(DESCRIBE_S);
-    if (waitpid(child, &status, 0) != child || status || stdin_bytes == STDIN_BYTES_MAX)
+    return child;
+}
+
+/* Append `count` bytes to the call's stdin. Exit if they do not fit. */
+static void append(const char *bytes, size_t count)
+{
+    if (stdin_bytes + count > STDIN_BYTES_MAX)
         _exit(1);
-    frame[HEADER_BYTES + environment_bytes + stdin_bytes++] = 0;
+    memcpy(frame + HEADER_BYTES + environment_bytes + stdin_bytes, bytes, count);
+    stdin_bytes += count;
+}
+
+/* Run a subcommand of the engine, and append its output, `end` and a zero byte to the call's stdin.
+ * Return whether it succeeded.
+ */
+static int ask_engine(char *const *words, const char *end)
+{
+    int status;
+    pid_t child = start_engine(words, STDIN_FILENO, DESCRIBE_S);
+    read_stdin(DESCRIBE_S);
+    append(end, strlen(end) + 1);
+    return waitpid(child, &status, 0) == child && !status;
+}
+
+/* Put the description of a container of ctr into the call's stdin, in the form of the other engines' `inspect`. */
+static int inspect_with_ctr(char *id)
+{
+    /* ctr puts containerd's namespace before the ID. */
+    const char *namespace = variable("CONTAINERD_NAMESPACE", "default");
+    size_t length = strlen(namespace);
+    char *name = !strncmp(id, namespace, length) && id[length] == '-' ? id + length + 1 : id, start[512];
+    snprintf(start, sizeof start, "[{\"Id\":\"%.255s\",\"Config\":", id);
+    append(start, strlen(start));
+    return ask_engine((char *[]){"containers", "info", name, NULL}, "}]");
+}
+
+/* Return whether the described container has the network of a whole pod. podman-compose's pods share no network. */
+static int is_infra(void)
+{
+    char value[8];
+    copy_value("\"IsInfra\"", value, sizeof value);
+    return !strncmp(value, "true", 4);
+}
+
+/* Put a container's description into the call's stdin, and return whether that succeeded. `pod` gets its pod's ID. */
+static int inspect(char *id, char pod[ID_BYTES])
+{
+    stdin_bytes = 0;
+    if (ends_with(engine[0], "/ctr"))
+        return inspect_with_ctr(id);
+    if (!ask_engine((char *[]){"container", "inspect", id, NULL}, ""))
+        return 0;
+    copy_value("\"Pod\"", pod, ID_BYTES);
+    if (!*pod)
+        return 1;
+    /* The container that has a pod's network lacks the labels of the pod's other containers, and often the pod's. */
+    char of_pod[ID_BYTES + 16], *labels = "--format={{json .Labels}}";
+    snprintf(of_pod, sizeof of_pod, "--filter=pod=%s", pod);
+    if (!ask_engine((char *[]){"pod", "inspect", labels, pod, NULL}, ""))
+        return 0;
+    return !is_infra() || ask_engine((char *[]){"ps", "--all", of_pod, labels, NULL}, "");
+}
+
+/* Send the description. While no agent runs, try again for as long as the container's namespace exists. */
+static void send_description(const char *path)
+{
+    do
+        deadline_ms = now_ms() + DESCRIBE_S * 1000;
+    while (call_agent(path, -1, 0) < 0 && !poll(NULL, 0, RETRY_PAUSE_MS) && !access(variable("CNI_NETNS", ""), F_OK));
+}
+
+/* Describe a pod again whenever it has gained or lost a container after `since`, until its container `id` ends. */
+static void follow_pod(const char *path, char *id, const char *pod, struct timespec since)
+{
+    char option[64], line[256], same_pod[ID_BYTES];
+    snprintf(option, sizeof option, "--since=%lld.%09ld", (long long)since.tv_sec, since.tv_nsec);
+    FILE *events = fopen("/dev/null", "re");
+    if (!events)
+        return;
+    char *const words[] = {"events", option, "--filter=type=container", "--filter=event=create", "--filter=event=died",
+                           "--filter=event=remove", "--format={{.Status}} {{.ID}} {{.PodID}}", NULL};
+    pid_t child = start_engine(words, fileno(events), 0);
+    while (fgets(line, sizeof line, events) && !strstr(line, id))
+        if (strstr(line, pod) && strncmp(line, "died", 4) && inspect(id, same_pod))
+            send_description(path);
+    kill(child, SIGKILL);
 }
 
 /* Start a process that reports the container's labels to the agent, as soon as the engine answers. */
 static void describe_later(const char *path, int netns)
 {
+    struct timespec now;
+    clock_gettime(CLOCK_REALTIME, &now);
     if (!engine[0] || fork())
         return;
     /* The engine waits until the plugin's output is closed. */
@@ -550,15 +665,13 @@ static void describe_later(const char *path, int netns)
     setenv("CNI_COMMAND", "DESCRIBE", 1);
     stdin_bytes = 0;
     read_environment();
-    inspect("container", NULL, getenv("CNI_CONTAINERID"));
-    /* The container that has a pod's network does not always have the pod's labels. */
-    char pod[ID_BYTES];
-    copy_value("\"Pod\"", pod, sizeof pod);
-    if (*pod)
-        inspect("pod", "--format={{json .Labels}}", pod);
-    deadline_ms = now_ms() + DESCRIBE_S * 1000;
-    while (call_agent(path, -1, DESCRIBE_S) < 0 && now_ms() < deadline_ms)
-        poll(NULL, 0, RETRY_PAUSE_MS);
+    char *id = getenv("CNI_CONTAINERID"), pod[ID_BYTES] = "";
+    if (!inspect(id, pod))
+        _exit(1);
+    send_description(path);
+    /* The process must not keep the user's file system busy. */
+    if (*pod && is_infra() && !chdir("/"))
+        follow_pod(path, id, pod, now);
     _exit(0);
 }
 

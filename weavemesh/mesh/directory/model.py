@@ -143,7 +143,7 @@ class DockerDetails(Struct, frozen=True):
 
 
 class EngineDetails(Struct, frozen=True):
-    """The details that Podman or nerdctl reports for a container on this host."""
+    """The details that Podman, nerdctl or ctr reports for a container on this host."""
 
     program: str
     project: str = ""
@@ -151,6 +151,8 @@ class EngineDetails(Struct, frozen=True):
     aliases: tuple[str, ...] = ()
     other_networks: tuple[str, ...] = ()
     """The container's networks outside the mesh, to which policies do not apply."""
+    label_sets: tuple[Mapping[str, str], ...] = ()
+    """For a Podman pod: its own labels, and then those of each of its containers on top of them."""
 
 
 class Entry(Struct, frozen=True):
@@ -189,7 +191,7 @@ class Entry(Struct, frozen=True):
     endpoints: Mapping[str, Endpoint] = {}
     """More about each of the `exports`. The field is separate, because the format of the state file is fixed."""
     engine: EngineDetails | None = None
-    """None unless the entry is a container of Podman or nerdctl on this host."""
+    """None unless the entry is a container of Podman, nerdctl or ctr on this host."""
 
     @property
     def bridged(self) -> tuple[IPInterface, ...]:

@@ -12,6 +12,8 @@ from weavemesh.containers.cni import netavark, portmap
 from weavemesh.containers.cni.engine_labels import DESCRIBE
 from weavemesh.containers.cni.frame import Call
 from weavemesh.containers.cni.request import ENGINE_VARIABLE, decode
+from weavemesh.policy.formats.read import read
+from weavemesh.policy.model import Policies
 
 ID = "ab" * 32
 PORTS = [{"container_port": 53, "host_ip": "127.0.0.1", "host_port": 5353, "protocol": "tcp,udp", "range": 2}]
@@ -77,11 +79,12 @@ async def added(path, **variables):
         ({}, False),
         ({"CNI_ARGS": "K8S_POD_NAMESPACE=web;K8S_POD_NAME=web"}, False),
         ({"CNI_ARGS": "", ENGINE_VARIABLE: "nerdctl"}, False),
+        ({"CNI_ARGS": "", "CNI_CONTAINERID": "default-web", ENGINE_VARIABLE: "ctr"}, False),
         ({"CNI_ARGS": "K8S_POD_NAMESPACE=web;K8S_POD_NAME=web;K8S_POD_UID=1"}, True),
         ({"CNI_ARGS": ""}, True),
         ({"CNI_CONTAINERID": "short"}, True),
     ],
-    ids=["Podman 4", "Podman 3", "nerdctl", "a kubelet", "no name", "ctr"],
+    ids=["Podman 4", "Podman 3", "nerdctl", "ctr", "a kubelet", "no name", "another runtime"],
 )
 async def test_labels_are_unknown_if_an_engine_keeps_them(tmp_path, variables, is_described):
     async with added(tmp_path, **variables) as container:
@@ -105,3 +108,23 @@ async def test_the_labels_of_the_containers_pod_count_too(tmp_path):
     async with added(tmp_path) as container:
         await container.cni.perform(call(DESCRIBE, f'{infra}\0{{"app": "web"}}\n\0'.encode()))
         assert container.entry().labels == {"app": "web", "own": "1"}
+
+
+async def test_a_policy_selects_a_pod_by_the_labels_of_any_of_its_containers(tmp_path):
+    infra = json.dumps([{"Id": ID, "Pod": "p", "Config": {"Labels": None}}])
+    subjects = {"shop": "app=shop", "db": "app=db", "front": "tier=front", "back": "tier=back", "new": "!known"}
+    written = {name: {"for": subject, "in": "none"} for name, subject in subjects.items()}
+    policies = Policies(
+        read({"policies": written | {"mixed": {"for": "app=db,tier=front", "in": "any"}}}, is_local=True)
+    )
+    async with added(tmp_path) as container:
+
+        async def selected_with(*members):
+            lines = "".join(f"{json.dumps(labels)}\n" for labels in members)
+            await container.cni.perform(call(DESCRIBE, f'{infra}\0{{"app": "shop"}}\n\0{lines}\0'.encode()))
+            return {policy.name for policy in policies.selecting(container.entry())}
+
+        assert await selected_with({"tier": "front", "known": ""}, {"app": "db", "tier": "back"}) == {*subjects}
+        assert container.entry().labels == {"app": "shop", "tier": "front", "known": ""}
+        assert await selected_with(None) == {"shop", "new"}
+        assert container.entry().labels == {"app": "shop"}

@@ -104,19 +104,23 @@ def test_no_pod_is_attached_without_the_packet_filter(pair, tmp_path, feature, p
     assert problem in problems(one)
 
 
-def test_policies_that_cannot_be_enforced_stop_only_the_pods_that_they_select(pair, tmp_path):
+@pytest.mark.parametrize("also", [(), pytest.param(("xfrm",), marks=pytest.mark.long)], ids=["gate", "no gate"])
+def test_policies_that_cannot_be_enforced_stop_only_the_pods_that_they_select(pair, tmp_path, also):
     one, _ = pair
-    leave_out(one, tmp_path, "counter")
+    leave_out(one, tmp_path, "counter", *also)
     one.weavemesh("up")
     _, running = one.add_container("running", {"app": "db"})
     web, _ = one.add_container("web")
     assert web.answers(running[0])
-    assert "nft_counter" in one.apply_policy(DATABASE, check=False).stderr
-    assert not any(web.answers(address, seconds=1) for address in running)
+    refusal = " ".join(one.apply_policy(DATABASE, check=False).stderr.split())
+    assert "nft_counter" in refusal and "running is cut off" in refusal
     one.add_container("later")
+    assert not any(web.answers(address, seconds=1) for address in running)
     one.add_netns("db")
     assert "nft_counter" in one.weavemesh("attach", "db", "--label=app=db", check=False).stderr
     wait_until(lambda: ("kernel-feature-missing", "nft_counter") in problems(one), what="the problem")
+    one.weavemesh("policy", "delete", "database")
+    wait_until(lambda: all(web.answers(address, seconds=1) for address in running), what="the reconnection")
 
 
 @pytest.mark.long

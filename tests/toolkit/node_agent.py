@@ -13,6 +13,7 @@ from msgspec.structs import replace
 from tests.toolkit.lab import wait_until
 from weavemesh.agent.agent import run_agent
 from weavemesh.agent.foreground import run_in_foreground
+from weavemesh.base.types import Endpoint
 from weavemesh.config.agent_config import check
 from weavemesh.config.options import Options, environment_options, merge
 from weavemesh.mesh.directory.requests import SET_NODES, NodeAddresses, NodesRequest
@@ -55,4 +56,6 @@ if __name__ == "__main__":
     options = merge(Options(targets=tuple(sys.argv[1:]) or None), environment_options(os.environ))
     config = check(options, state_dir=Path("/var/lib/weavemesh"), run_dir=Path("/run/weavemesh"), environment={})
     config = replace(config, node=os.environ.get("WM_TEST_NODE", f"cluster/{socket.gethostname()}"))
+    if health_addr := os.environ.get("WEAVEMESH_HEALTH_ADDR"):
+        config = replace(config, health_addr=Endpoint.parse(health_addr))
     run_in_foreground(config, options, run_agent, environment=os.environ, say=sys.stderr.write)

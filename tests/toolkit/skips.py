@@ -17,6 +17,7 @@ EXPECTED_ON_HOST = {
     "needs a kernel with macvlan",
     "needs a kernel with multipath routes",
     "needs a kernel with legacy iptables",
+    "needs a kernel with IPVS",
     # These run only if the host's kernel allows it.
     "needs a kernel without WireGuard",
     "needs a kernel with SCTP",

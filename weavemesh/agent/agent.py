@@ -292,7 +292,12 @@ def build_services(mesh: Assembly, *, on_ready: Callable[[str], None]) -> tuple[
         MetricsService(config.metrics_addr, report=status.report),
         lifecycle,
         process,
-        HealthService(config.health_addr, progress=process.progress, has_node_rules=nodes.has_rules),
+        HealthService(
+            config.health_addr,
+            progress=process.progress,
+            has_node_rules=nodes.has_rules,
+            can_protect_pods=enforcer.can_protect_pods,
+        ),
         ApiServer(config.run_dir / SOCKET_NAME, services),
     ]
     services += (*protect, *connect, *serve)

@@ -5,25 +5,25 @@ from weavemesh.base.problem import Code
 
 POLICY_INVALID = Code(
     name="policy-invalid",
-    severity="open",
-    meaning="This host cannot read a network policy from Kubernetes or from another host. The policy has no effect "
-    "here; all others apply.",
-    cause="`weavemesh policy list` shows the policies that apply.",
-    remedy="Correct the policy. If a later release has published it, upgrade weavemesh on this host.",
+    severity="fault",
+    meaning="This host cannot read a network policy, so it closes all that the policy could select. The policy accepts "
+    "nothing here, and may deny more connections, for more containers, than you intend.",
+    cause="The message names the field. `weavemesh policy list` shows what the policy selects instead.",
+    remedy="Correct the policy. If it is written for a later release, upgrade weavemesh on this host.",
 )
 POLICY_UNSUPPORTED = Code(
     name="policy-unsupported",
     severity="fault",
-    meaning="A network policy has a field that this release does not know. The policy applies, but a rule with such a "
-    "field accepts nothing, or denies everything.",
+    meaning="A rule of a network policy is invalid, or has a field that this release does not know. The policy "
+    "applies, but that rule accepts nothing, or denies everything.",
     cause="The message and `weavemesh policy list` name each such field and its effect.",
-    remedy="Remove the field.",
+    remedy="Correct or remove the field.",
 )
 POLICY_VERSION_UNSUPPORTED = Code(
     name="policy-version-unsupported",
-    severity="open",
-    meaning="The cluster has ClusterNetworkPolicies in an API version that this release cannot read. None of them is "
-    "enforced. NetworkPolicies still are.",
+    severity="warning",
+    meaning="The cluster has ClusterNetworkPolicies in an API version that this release does not know. They are read "
+    "as v1alpha2, and a policy with a field that this version lacks closes all that it could select.",
     cause="`kubectl get crd clusternetworkpolicies.policy.networking.k8s.io -o yaml` shows the served versions.",
     remedy="Install a CustomResourceDefinition that serves v1alpha2, or upgrade weavemesh.",
 )
@@ -79,7 +79,7 @@ LABELS_UNKNOWN = Code(
     meaning="A network policy could select local containers whose labels are unknown. Until the labels arrive, "
     "their connections are denied, except those that any labels would allow.",
     cause="Labels come from the Kubernetes API server, or from the runtime when it attaches a container. For "
-    "Podman and nerdctl, the plugin of this release asks the engine just after the start. Options such as "
+    "Podman, nerdctl and ctr, the plugin of this release asks the engine just after the start. Options such as "
     "`--root` must precede the engine's subcommand.",
     remedy="In Kubernetes, check that this node reaches the API server. Elsewhere, restart these containers.",
     # Labels usually arrive within a second.
@@ -144,9 +144,12 @@ EGRESS_BYPASSED = Code(
 KUBE_PROXY_IPVS = Code(
     name="kube-proxy-ipvs",
     severity="open",
-    meaning="kube-proxy runs in IPVS mode, in which connections to Services bypass network policies.",
-    cause="This node has network policies, and the interface `kube-ipvs0`.",
-    remedy="Switch kube-proxy to nftables or iptables mode. Then remove `kube-ipvs0`, or reboot the node.",
+    meaning="kube-proxy runs in IPVS mode, in which connections to Services bypass network policies. So no pod that a "
+    "policy selects starts on this node, and an agent that starts here does not become ready, which stops an upgrade. "
+    "Pods that are already running stay reachable through their Services. `--policy observe` refuses nothing.",
+    cause="This node has network policies, the interface `kube-ipvs0`, and virtual servers in /proc/net/ip_vs.",
+    remedy="Switch kube-proxy to nftables or iptables mode. If its virtual servers remain, reboot the node. Or run "
+    "`ipvsadm --clear` on it, which also removes those of other programs.",
 )
 POLICY_GATE_FAILED = Code(
     name="policy-gate-failed",

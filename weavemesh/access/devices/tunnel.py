@@ -58,6 +58,7 @@ class DeviceTunnel:
         self._reconciler = Reconciler(self._reconcile)
         self._reconciler.wake()
         host.peers.watch(self._on_peers_changed)
+        enforcer.failure_changed.watch(self._reconciler.wake)
 
     def _on_peers_changed(self) -> None:
         # The routes to the devices name this host's address, which it drops when its lease ends.
@@ -126,6 +127,7 @@ class DeviceTunnel:
             full_name: device
             for full_name, device in self._admitted.items()
             if devices.get(full_name) is device and not self._has_lost_address(device)
+            if DEVICE_IDENT + full_name not in self._enforcer.unprotected
         }
         self._blocked = {}
         await asyncio.gather(

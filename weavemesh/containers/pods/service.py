@@ -122,6 +122,8 @@ class PodService(Service):
         routes.changed.watch(self._reconciler.wake)
         guard.bypass_changed.watch(self._reconciler.wake)
         directory.own_changed.watch(self._on_pods_changed)
+        self._policy_failure_changed = asyncio.Event()
+        enforcer.failure_changed.watch(self._policy_failure_changed.set)
 
     async def open(self) -> None:
         await self._read_bridges()
@@ -138,6 +140,7 @@ class PodService(Service):
             self._ipv6.run,
             self._repair_pods,
             self._follow_lease,
+            self._follow_policy_failures,
             self._follow_host,
             self._follow_ring,
         )
@@ -260,17 +263,27 @@ class PodService(Service):
                 await self._repair()
             await self._pool.changed.wait_until(partial(self._differs_from, unusable))
 
+    async def _follow_policy_failures(self) -> None:
+        """Disconnect the pods whose policies the kernel refuses, and reconnect them once it has accepted them."""
+        while True:
+            await self._policy_failure_changed.wait()
+            self._policy_failure_changed.clear()
+            # `_repair_pods` tries again after a failure.
+            with suppress(WiringFailed):
+                await self._repair()
+
     def _differs_from(self, unusable: frozenset[str]) -> bool:
         return self._pool.allocator.unusable() != unusable
 
     async def _repair(self) -> bool:
         """Connect the pods whose rules the kernel has, and return whether any needed it. Raises WiringFailed.
 
-        Pods that may not use their addresses are disconnected instead.
+        Pods that may not use their addresses, or whose policies the kernel refuses, are disconnected instead.
         """
         is_expired = self._pool.allocator.is_expired
-        if unusable := self._pool.allocator.unusable():
-            await self.wiring.disconnect(unusable)
+        unusable = self._pool.allocator.unusable()
+        if closed := unusable | self._enforcer.unprotected:
+            await self.wiring.disconnect(closed)
         if not is_expired:
             # Devices and the containers of other CNI plugins have no interface to take down, so they keep their rules.
             kept = (DEVICE_IDENT, IPAM_PREFIX)
@@ -287,7 +300,7 @@ class PodService(Service):
             may_restrict = self._enforcer.may_restrict
             return await self.wiring.repair(lambda ident: None if may_restrict(ident) else self._usable_address(ident))
         has_repaired = await self.wiring.repair(self._usable_address)
-        self._set_connected(are_all=not unusable)
+        self._set_connected(are_all=not closed)
         return has_repaired
 
     def _set_connected(self, *, are_all: bool) -> None:
@@ -295,7 +308,8 @@ class PodService(Service):
         self._follow_own_blocks()
 
     def _usable_address(self, ident: str) -> PodAddress | None:
-        return None if ident in self._pool.allocator.unusable() else self.addresses.address_of(ident)
+        is_closed = ident in self._pool.allocator.unusable() or ident in self._enforcer.unprotected
+        return None if is_closed else self.addresses.address_of(ident)
 
     async def _repair_and_wait(self, watch: HostWatch) -> None:
         # A failed repair is retried on the next iteration.

@@ -2,6 +2,9 @@
 
 The directory supplies the labels of all pods. A pod whose labels are still unknown may do only what any labels would
 allow. Without policies, the kernel has no table and the enforcer is idle.
+
+What cannot be enforced is closed: a new pod that a policy could select does not start, and a running pod is
+disconnected if the kernel refuses a change of its policies.
 """
 
 import asyncio
@@ -9,8 +12,9 @@ import time
 from collections.abc import Iterable, Iterator, Mapping
 from contextlib import suppress
 from ipaddress import IPv4Address, IPv4Network, collapse_addresses
-from pathlib import Path
 from typing import Final
+
+from msgspec.structs import replace
 
 from gossip import Mesh, PeerName
 from weavemesh.base import supervision
@@ -21,8 +25,8 @@ from weavemesh.base.notifier import Notifier
 from weavemesh.base.problem import Problem
 from weavemesh.base.reconciler import Reconciler
 from weavemesh.base.service import Service
-from weavemesh.base.types import IPAddress
-from weavemesh.linux import claims
+from weavemesh.base.types import DEVICE_IDENT, IPAddress
+from weavemesh.linux import claims, ipvs
 from weavemesh.linux.host_kernel import HostKernel
 from weavemesh.linux.nftables import kernel_features as features
 from weavemesh.linux.nftables.table_guard import NftTableGuard
@@ -38,7 +42,7 @@ from weavemesh.policy.enforce.denials import Denials
 from weavemesh.policy.enforce.gate import GatedPod, PolicyGate
 from weavemesh.policy.enforce.peer_labels import PeerLabels
 from weavemesh.policy.enforce.rules import PolicyRules
-from weavemesh.policy.model import Direction, Policies
+from weavemesh.policy.model import Direction, Policies, Policy
 from weavemesh.policy.sources import KUBERNETES, PolicySources
 
 LABELS_S: Final = 1.0
@@ -49,7 +53,7 @@ MESH_FILE_S: Final = 5.0
 After this time, the pod fails to start.
 """
 NAMED_MAX: Final = 3
-"""Maximum number of pods to name in the problem that reports pods whose labels are unknown."""
+"""Maximum number of pods to name in a problem."""
 APPLY_S: Final = 5.0
 """Timeout for the kernel to apply the rules, which normally takes milliseconds."""
 INTERVAL_S: Final = 0.02
@@ -71,8 +75,6 @@ NOISY_BLOCKS_MAX: Final = 32
 These blocks belong to hosts whose floods would otherwise crowd out other denials. The kernel compares each denied
 packet with every such block. If there are more blocks, the largest are chosen.
 """
-_IPVS: Final = Path("/sys/class/net/kube-ipvs0")
-"""The interface that kube-proxy creates in IPVS mode."""
 _NO_POLICIES: Final = CompiledPolicies()
 
 
@@ -116,6 +118,15 @@ class Enforcer(Service):
         """
         self._keeps_earlier_rules = False
         self._compiled: CompiledPolicies | None = None
+        self._applied: CompiledPolicies | None = None
+        """What the kernel last accepted from this agent."""
+        self._inherited = _NO_POLICIES
+        """What the rules of the previous agent are taken to enforce."""
+        self.unprotected: frozenset[str] = frozenset()
+        """The idents of the local pods that must be disconnected, because the kernel refuses their policies."""
+        self.failure_changed = Notifier[()]("a failure of network policies")
+        """Notifies when `is_failing` or `unprotected` has changed."""
+        self._was_failing = False
         self.changed = Notifier[()]("a change for network policies")
         """Notifies when the policies, the local pods or `compiled` may have changed, which remote pods cause too."""
         self.policies_changed = sources.changed
@@ -136,6 +147,8 @@ class Enforcer(Service):
         directory.users_changed.watch(self._on_users_changed)
         sources.changed.watch(self._on_policies_changed)
         domains.resolvers_changed.watch(self._reconciler.wake)
+        self._guard.attempted.watch(self._on_attempt)
+        self._reconciler.passes.watch(self._on_attempt)
 
     @property
     def compiled(self) -> CompiledPolicies | None:
@@ -150,7 +163,27 @@ class Enforcer(Service):
     @property
     def is_failing(self) -> bool:
         """Whether the kernel rejects the rules, so that it has earlier ones or none."""
-        return bool(self._guard.problems or (self._missing_feature and self._sources.policies.policies))
+        lacks_feature = self._missing_feature and self._sources.policies.policies
+        return bool(self._guard.problems or self._reconciler.problems or lacks_feature)
+
+    def can_protect_pods(self) -> bool:
+        """Return whether this host has shown that it can start the pods that its policies select."""
+        if not self.is_enforced:
+            return True
+        if not self._sources.policies.policies:
+            return not (self._awaits_cluster() and self._bypass())
+        return self._applied is not None and not self.is_failing and not self._bypass()
+
+    def _bypass(self) -> Problem | None:
+        """Return a problem if connections to this node's pods could bypass the rules."""
+        if not self._sources.is_node or not ipvs.carries_services():
+            return None
+        effect = ", so no pod that a policy selects can start on this node" if self.is_enforced else ""
+        return codes.KUBE_PROXY_IPVS(
+            f"kube-proxy runs in IPVS mode, in which connections to Services bypass network policies{effect}",
+            remedy="switch kube-proxy to nftables or iptables mode, and then reboot the node or run `ipvsadm --clear` "
+            "on it",
+        )
 
     def restricts_egress(self, pod: Entry) -> bool:
         """Return whether egress rules are enforced for a local pod, or might be once its labels are known."""
@@ -170,6 +203,7 @@ class Enforcer(Service):
         if await asyncio.to_thread(kernel_table.is_present, self._kernel):
             # The previous agent's rules must be replaced, or removed if their policies are gone.
             self._is_active = True
+            self._inherited = CompiledPolicies(self._sources.policies, own=self._own_pods())
             self._keeps_earlier_rules = any(peer != self._peers.own_name for peer in self._directory.hosts())
         self._is_active |= await self._gate.is_present()
 
@@ -202,9 +236,9 @@ class Enforcer(Service):
 
     def _problems(self) -> Iterator[Finding]:
         if self._missing_feature and (self._sources.policies.policies or self._guard.problems):
-            yield self._missing_feature
+            yield self._with_effect(self._missing_feature)
         else:
-            yield from self._guard.problems
+            yield from map(self._with_effect, self._guard.problems)
         yield from self._gate.problems
         if self.is_enforced:
             yield self._isolated_pods()
@@ -212,11 +246,15 @@ class Enforcer(Service):
             return
         if self.denials.problem and self._has_log:
             yield self.denials.problem
-        if _IPVS.exists():
-            yield codes.KUBE_PROXY_IPVS(
-                "kube-proxy runs in IPVS mode, in which connections to Services bypass network policies",
-                remedy="set its mode to nftables or iptables",
-            )
+        if bypass := self._bypass():
+            yield bypass
+
+    def _with_effect(self, failure: Problem) -> Problem:
+        names = sorted(pod.display_name for ident, pod in self._directory.pods().items() if ident in self.unprotected)
+        if not names:
+            return failure
+        effect = f"{abridged(names, at_most=NAMED_MAX)} {'is' if len(names) == 1 else 'are'} cut off from the mesh"
+        return replace(failure, sentence=f"{failure.sentence}, so {effect}")
 
     def _isolated_pods(self) -> Condition[str]:
         now = time.monotonic()
@@ -249,6 +287,12 @@ class Enforcer(Service):
 
     async def wait_applied(self) -> None:
         """Wait until the kernel has the current rules. Raises UserError if it rejects them or does not respond."""
+        try:
+            await self._wait_applied()
+        except UserError as error:
+            raise UserError.of(self._with_effect(error.problem)) from None
+
+    async def _wait_applied(self) -> None:
         if not self._is_active:
             return
         for problem in await self._reconciler.wait_attempted():
@@ -269,8 +313,8 @@ class Enforcer(Service):
         """Wait until the kernel has the firewall rules for a new pod.
 
         If the pod's policies allow domain names, also wait until the agent intercepts its DNS responses. Raises
-        NotEnforced if the rules cannot be applied and a policy could select the pod, or if this host lacks the mesh
-        file or its cluster's policies.
+        NotEnforced if a policy could select the pod and the rules cannot be applied or would be bypassed, or if this
+        host lacks the mesh file or its cluster's policies.
         """
         await self._sources.changed.wait_until(
             lambda: self._sources.incomplete is None and not self._awaits_cluster(), timeout_s=MESH_FILE_S
@@ -292,8 +336,11 @@ class Enforcer(Service):
 
         if self._sources.is_node:
             await self.changed.wait_until(is_decided, timeout_s=LABELS_S)
+        # A device cannot connect to its node, and so never reaches IPVS.
+        if not ident.startswith(DEVICE_IDENT) and (bypass := self._bypass()) and self.may_restrict(ident):
+            raise NotEnforced(bypass.sentence, remedy=bypass.remedy)
         try:
-            await self.wait_applied()
+            await self._wait_applied()
         except UserError as error:
             if self.may_restrict(ident):
                 raise NotEnforced(error.sentence, remedy=error.remedy) from error
@@ -348,7 +395,7 @@ class Enforcer(Service):
             self._labels.restart()
         await self._labels.complete()
         self._follow_domains(policies)
-        own = {pod.address: pod for pod in self._directory.pods().values()}
+        own = self._own_pods()
         isolated = [address for address, pod in own.items() if policies.undecided(pod)]
         self._undescribed = {address for address, pod in own.items() if not pod.is_described}
         self.denials.undescribed = self._undescribed.union(self.denials.undescribed)
@@ -368,6 +415,29 @@ class Enforcer(Service):
         self._compiled = CompiledPolicies(policies, self._endpoints.networks(), own, self._rules.numbers, groups)
         self.changed.notify()
         return gated
+
+    def _own_pods(self) -> dict[IPv4Address, Entry]:
+        return {pod.address: pod for pod in self._directory.pods().values()}
+
+    def _on_attempt(self) -> None:
+        """Find the pods that a failure leaves without their policies.
+
+        A pod whose policies are those of the last accepted table keeps that table's rules. So one policy that the
+        kernel refuses does not cut off the pods of all others.
+        """
+        is_failing = self.is_failing
+        if not is_failing and self._guard.applied_sets() is not None:
+            self._applied = self._compiled
+        applied, policies = self._applied or self._inherited, self._sources.policies
+        unprotected = frozenset(
+            ident
+            for ident, pod in (self._directory.pods().items() if is_failing and self.is_enforced else ())
+            if (wanted := _policies_of(pod, policies))
+            and wanted != _policies_of(applied.own.get(pod.address), applied.policies)
+        )
+        if (is_failing, unprotected) != (self._was_failing, self.unprotected):
+            self._was_failing, self.unprotected = is_failing, unprotected
+            self.failure_changed.notify()
 
     def _follow_domains(self, policies: Policies) -> None:
         """Tell the domain service which domain names the policies allow, and which pods' DNS responses it must
@@ -418,3 +488,7 @@ class Enforcer(Service):
         # Apply a change of the policies or local pods immediately, so that the next new pod is not kept waiting.
         self._reconciler.hurry()
         self.changed.notify()
+
+
+def _policies_of(pod: Entry | None, policies: Policies) -> list[Policy]:
+    return [] if pod is None else [*policies.selecting(pod), *policies.undecided(pod)]

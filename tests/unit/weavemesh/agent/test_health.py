@@ -33,8 +33,9 @@ async def test_an_agent_is_alive_throughout_and_ready_only_in_the_mesh():
     with socket.create_server(("127.0.0.1", 0)) as free:
         port = free.getsockname()[1]
     readiness = ReadinessLog()
-    node_rules = asyncio.Event()
-    service = service_at(port, readiness, has_node_rules=node_rules.is_set)
+    node_rules, policies = asyncio.Event(), asyncio.Event()
+    policies.set()
+    service = service_at(port, readiness, has_node_rules=node_rules.is_set, can_protect_pods=policies.is_set)
 
     async def probes():
         return await status_of(port, "/livez"), await status_of(port, "/readyz")
@@ -47,6 +48,9 @@ async def test_an_agent_is_alive_throughout_and_ready_only_in_the_mesh():
         assert await probes() == (200, 503)
         node_rules.set()
         assert await probes() == (200, 200)
+        policies.clear()
+        assert await probes() == (200, 503)
+        policies.set()
         readiness.refuse(codes.REFUSED("this host has left", remedy="reset it"))
         assert await probes() == (200, 503)
         assert await status_of(port, "/v1/status") == 404

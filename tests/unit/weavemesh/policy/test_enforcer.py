@@ -3,6 +3,7 @@
 import asyncio
 import json
 import time
+from contextlib import nullcontext
 from types import SimpleNamespace
 
 import msgspec
@@ -16,7 +17,7 @@ from tests.unit.weavemesh.sample_policy import PolicyParts
 from weavemesh.base import state_files, supervision
 from weavemesh.base.errors import UserError
 from weavemesh.containers.pods.addresses import PodAddresses
-from weavemesh.linux import claims
+from weavemesh.linux import claims, ipvs
 from weavemesh.linux.codes import NFTABLES_FAILED, PACKET_LOG_FAILED
 from weavemesh.linux.nftables.rules import Table
 from weavemesh.linux.nftables.table_guard import NftTableGuard
@@ -27,7 +28,7 @@ from weavemesh.policy.enforce import enforcer
 from weavemesh.policy.enforce.enforcer import NotEnforced
 from weavemesh.policy.enforce.members import Progress
 from weavemesh.policy.enforce.rules import PolicyRules
-from weavemesh.policy.model import Policies
+from weavemesh.policy.model import Pods, Policies
 from weavemesh.policy.sources import LOCAL
 
 POD = "net/a/eth0"
@@ -101,7 +102,7 @@ class Guard(NftTableGuard):
         return not self.problems and await self.answers.wait()
 
     def applied_sets(self):
-        return None
+        return set() if self.answers.is_set() else None
 
     async def counted(self, _):
         return 0
@@ -259,6 +260,27 @@ def test_pod_is_refused_if_the_kernel_does_not_take_its_rules(host, monkeypatch)
     play(host, scenario)
 
 
+def test_only_the_pods_whose_policies_the_kernel_refuses_are_cut_off(host, monkeypatch):
+    monkeypatch.setattr(enforcer, "APPLY_S", 0.1)
+
+    async def scenario(agent):
+        await agent.apply(policy("db", app="db"))
+        for name in ("db", "web", "free"):
+            await agent.add_pod(f"net/{name}/eth0", name, {"app": name})
+        assert agent.enforcer.can_protect_pods()
+        agent.guard.answers.clear()
+        agent.guard.problems = (NFTABLES_FAILED("no memory", remedy="free some"),)
+        with pytest.raises(UserError, match="no memory, so web is cut off"):
+            await agent.apply(policy("web", app="web"))
+        assert agent.enforcer.unprotected == {"net/web/eth0"} and not agent.enforcer.can_protect_pods()
+        agent.guard.problems = ()
+        agent.guard.answers.set()
+        agent.guard.attempted.notify()
+        assert not agent.enforcer.unprotected and agent.enforcer.can_protect_pods()
+
+    play(host, scenario)
+
+
 def test_pod_is_refused_while_its_rules_cannot_be_compiled(host, monkeypatch):
     monkeypatch.setattr(supervision, "errors", supervision.InternalErrors())
 
@@ -388,6 +410,26 @@ def test_node_without_its_clusters_policies_attaches_no_pod(tmp_path, monkeypatc
     play(host, restarted)
 
 
+@pytest.mark.parametrize("is_enforced", [True, False])
+def test_with_ipvs_a_node_starts_no_selected_pod_and_stops_an_upgrade(tmp_path, monkeypatch, is_enforced):
+    monkeypatch.setattr(ipvs, "carries_services", lambda: True)
+
+    async def scenario(agent):
+        agent.enforcer.is_enforced = is_enforced
+        assert agent.enforcer.can_protect_pods() != is_enforced, "the cluster may have policies"
+        await agent.set_cluster((), {"shop": {}})
+        assert agent.enforcer.can_protect_pods() and not await agent.problems()
+        await agent.directory.set_pods([PodDetails("shop", name, {"app": name}, ()) for name in ("db", "web")])
+        await agent.set_cluster(raw(policy("db", namespace="shop", app="db")), {"shop": {}})
+        assert agent.enforcer.can_protect_pods() != is_enforced
+        assert await agent.problems() == [("kube-proxy-ipvs", "")]
+        await agent.add_pod("net/b/eth0", "shop/web", {})
+        with pytest.raises(NotEnforced, match="nftables or iptables mode") if is_enforced else nullcontext():
+            await agent.add_pod(POD, "shop/db", {})
+
+    play(Host(tmp_path, is_node=True), scenario)
+
+
 def test_pod_waits_for_its_labels(tmp_path):
     host = Host(tmp_path, is_node=True)
 
@@ -402,11 +444,13 @@ def test_pod_waits_for_its_labels(tmp_path):
     play(host, scenario)
 
 
-def test_unusable_policy_is_a_problem_and_others_count(host):
+def test_unreadable_policy_closes_its_namespace_and_is_a_problem(host):
     async def scenario(agent):
         bad = {**policy("bad", namespace="shop"), "spec": {"podSelector": 5}}
         await agent.set_cluster(raw(bad, policy("good", namespace="shop")), {"shop": {}})
-        assert [applied.name for applied in agent.sources.policies.policies] == ["shop/good"]
+        good, closed = agent.sources.policies.policies
+        assert (good.name, closed.name) == ("shop/good", "shop/bad")
+        assert (closed.subject, closed.ingress, closed.egress) == (Pods(namespace="shop"), (), ())
         assert await agent.problems() == [("policy-invalid", "kubernetes")]
         assert "shop/bad" in (await agent.parts.problems())[0].sentence
 
@@ -632,8 +676,14 @@ def test_pod_is_closed_until_the_labels_of_its_namespace_are_known(tmp_path):
     play(Host(tmp_path, is_node=True), scenario)
 
 
-@pytest.mark.parametrize("newer", [{"when": "daytime"}, {"ingress": [{"when": "daytime"}]}])
-def test_policy_with_fields_of_a_newer_api_counts_and_is_a_problem(tmp_path, newer):
+@pytest.mark.parametrize(
+    ("newer", "reported"),
+    [
+        ({"when": "daytime"}, ("policy-invalid", "kubernetes")),
+        ({"ingress": [{"when": "daytime"}]}, ("policy-unsupported", "shop/db")),
+    ],
+)
+def test_policy_with_fields_of_a_newer_api_counts_and_is_a_problem(tmp_path, newer, reported):
     written = policy("db", namespace="shop")
     written["spec"] |= newer
 
@@ -641,6 +691,6 @@ def test_policy_with_fields_of_a_newer_api_counts_and_is_a_problem(tmp_path, new
         await agent.set_cluster(raw(written), {"shop": {}})
         assert len(agent.rules.policies.policies) == 1
         (problem,) = await agent.parts.problems()
-        assert (problem.code, problem.subject) == ("policy-unsupported", "shop/db") and "when`" in problem.sentence
+        assert (problem.code, problem.subject) == reported and "when`" in problem.sentence
 
     play(Host(tmp_path, is_node=True), scenario)

@@ -39,12 +39,12 @@ ADMIN_POLICY_IGNORED = Code(
 RULE_INEFFECTIVE = Code(
     name="rule-ineffective",
     severity="warning",
-    meaning="A rule of a network policy is valid, but probably does not match what you mean. The policy is applied.",
-    cause="The rule has an empty value, a placeholder, a negated label among alternatives, or a multicast address. Or "
-    "a word such as `all`, a domain without `domain:`, or a host's name without `host:` is read as a label. Or the "
-    "rule closes addresses in one address family and leaves them open in the other.",
-    remedy="Select containers by their labels or with `any`, and write `domain:` or `host:` before such a name. For "
-    "an address family, add the network that the message names.",
+    meaning="A network policy is valid and applies, but probably does not match what you mean.",
+    cause="A bare word is read as the name of a label, and no container has that label. It may be meant as a "
+    "container's name, a keyword or a domain. Or a rule has a multicast address, an empty list of ports, or a network "
+    "in only one address family.",
+    remedy="Select containers by their labels or with `any`, and write `domain:` before a domain. For an address "
+    "family, add the network that the message names.",
 )
 POLICY_HOST_UNKNOWN = Code(
     name="policy-host-unknown",

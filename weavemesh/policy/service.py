@@ -16,13 +16,14 @@ from weavemesh.base.types import IPAddress
 from weavemesh.mesh.control.address_pool import AddressPool
 from weavemesh.mesh.directory.service import Directory
 from weavemesh.policy import codes, requests
+from weavemesh.policy.bare_words import unprotected
 from weavemesh.policy.cluster_scope import named_clusters
 from weavemesh.policy.domain_check import DomainCheck
 from weavemesh.policy.domains.service import DomainService
 from weavemesh.policy.endpoints import Endpoint, Endpoints
 from weavemesh.policy.enforce.enforcer import Enforcer
 from weavemesh.policy.explanation import Explanation
-from weavemesh.policy.ineffective import empty_values, ineffective_rules
+from weavemesh.policy.ineffective import ineffective_rules
 from weavemesh.policy.model import Direction
 from weavemesh.policy.sources import LOCAL, PolicySources, Source
 
@@ -123,7 +124,16 @@ class PolicyService(Service):
         if not self._enforcer.is_enforced:
             return self._cluster_problems
         check = self._domain_check
-        return (*self._cluster_problems, *(await check.problems() if self._has_domains() else check.bypasses()))
+        of_egress = await check.problems() if self._has_domains() else check.bypasses()
+        return (*self._cluster_problems, *of_egress, *self._unprotected())
+
+    def _unprotected(self) -> Iterator[Problem]:
+        directory = self._directory
+        return unprotected(
+            self._sources.policies.policies,
+            directory.pods().values(),
+            everything=lambda: (entry for peer in directory.hosts() for entry in directory.users(peer)),
+        )
 
     # Requests that change the policies. These methods raise UserError if a change is invalid or cannot be enforced.
 
@@ -137,8 +147,7 @@ class PolicyService(Service):
             if problem.code == codes.POLICY_UNSUPPORTED.name and problem.subject in outcomes
         ]
         for policy in self._sources.by_source.get(LOCAL, ()):
-            problems += ineffective_rules(policy, is_host=self._directory.is_host) if policy.name in outcomes else ()
-        problems += (problem for document in request.documents for problem in empty_values(document))
+            problems += ineffective_rules(policy) if policy.name in outcomes else ()
         if self._has_domains():
             problems += await self._domain_check.problems_before_start()
         else:

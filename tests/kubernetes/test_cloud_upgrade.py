@@ -1,19 +1,19 @@
-"""A cluster of cloud machines runs release 0.5.0, and gets the recipe's manifest in a rolling update."""
+"""A cluster of cloud machines runs the last release, and gets the recipe's manifest in a rolling update."""
 
 import pytest
 
 from tests.kubernetes.administrator import CREATE_SECRET
 from tests.kubernetes.cloud_recipe import INSTALL, NODES, STEP_S, created_by_recipe
 from tests.kubernetes.leaks import Wires
-from tests.kubernetes.product import NAMESPACE, Mesh, annotate_endpoints
-from tests.kubernetes.reaching import api_answers
+from tests.kubernetes.product import NAMESPACE, Mesh, annotate_endpoints, cloud_options
 from tests.kubernetes.release import released_image, released_manifest
 from tests.kubernetes.workloads import CHECKS, Workloads
+from tests.released.record import neighbour
 from tests.toolkit.pings import every_ping_answered
 
 pytestmark = [pytest.mark.root, pytest.mark.timeout(1800)]
 
-RELEASE = "0.5.0"
+RELEASE = neighbour()
 
 
 @pytest.fixture(scope="module")
@@ -24,13 +24,10 @@ def created(_can_run, tmp_path_factory):
 
 @pytest.fixture(scope="module")
 def mesh(created):
-    """The release. It has no option for the API server's address, so variables name it."""
+    """The release, with the options of the recipe."""
     cluster, administrator = created
     annotate_endpoints(cluster)
-    for name in ("weavemesh.yaml", "own-node.yaml"):
-        cluster.apply(released_manifest(RELEASE, name))
-    variables = f"KUBERNETES_SERVICE_HOST={cluster.public_address('n1')}", "KUBERNETES_SERVICE_PORT=6443"
-    cluster.kubectl("-n", NAMESPACE, "set", "env", "daemonset/weavemesh", *variables)
+    cluster.apply(released_manifest(RELEASE, "--own-node-policy", *cloud_options(cluster)))
     administrator.run(CREATE_SECRET)
     mesh = Mesh(cluster)
     mesh.wait_for_rollout()
@@ -56,7 +53,7 @@ def versions(mesh):
 def test_the_update_loses_no_packet_between_pods(mesh, created, workloads, wires):
     near, far, *_ = pods = workloads.pods("web")
     assert versions(mesh) == {RELEASE}
-    assert api_answers(mesh.cluster, near.network) and not api_answers(mesh.cluster, far.network)
+    workloads.check_api_server()
     for pod in pods:
         wires.keep_pinging(pod.node, pod)
         wires.keep_pinging(pod.node, mesh.cluster.nodes[pod.node].machine)
@@ -72,6 +69,6 @@ def test_the_updated_cluster_works(workloads, check):
     getattr(workloads, check)()
 
 
-def test_updated_nodes_send_nothing_to_the_other_cloud_outside_the_tunnel(wires):
-    before, after = wires.leaks()
-    assert before and not after
+def test_nodes_send_nothing_to_the_other_cloud_outside_the_tunnel_during_and_after_the_update(wires):
+    during, after = wires.leaks()
+    assert not during and not after

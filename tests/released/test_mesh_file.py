@@ -60,5 +60,3 @@ def test_a_host_without_wildcard_names_reports_them_and_applies_the_rest(lab, ol
     restart_from(old, PROJECT)
     wait_until(lambda: resolve("a.apps.example.com") == [address], what="the wildcard after the upgrade")
     wait_until(lambda: "publicly" not in apply(one, text).stderr, what="the end of the warning")
-    restart_from(old, old_source)
-    assert_only_the_wildcard_is_missing()

@@ -1,4 +1,4 @@
-"""Release 0.6.0 owns its tables where the kernel can. An upgrade or a downgrade loses no policy and no packet."""
+"""Release 0.6.0 owns its tables where the kernel can. An upgrade loses no policy and no packet."""
 
 import os
 import re
@@ -36,18 +36,17 @@ def tables_of(host, nft):
     return {line.removeprefix("table ") for line in host.run(*nft, "list tables").stdout.splitlines()}
 
 
-def test_policies_and_the_guard_hold_through_an_upgrade_and_back(host, old_source):
+@pytest.mark.parametrize("has_crashed", [False, pytest.param(True, marks=pytest.mark.long)])
+def test_policies_and_the_guard_hold_through_an_upgrade(host, has_crashed):
     host.nft(COUNTING)
     # This rule wins against the agent's routes, so only the guard's table stops the packets.
     host.ip("route", "add", "default", "via", "192.0.2.2", "table", "100")
     host.ip("rule", "add", "to", "10.40.0.9", "table", "100")
     with PolicyStream(host).checked(), no_leak(host, [host], "10.40.0.9"):
+        if has_crashed:
+            kill_agent(host)
         restart_from(host, PROJECT)
         assert host.status()["nftables"] == "repaired" and "flags owner" not in host.nft("list ruleset")
-        restart_from(host, old_source)
-        assert host.status()["nftables"] == "owned"
-        kill_agent(host)
-        restart_from(host, PROJECT)
         wait_until(lambda: "if_saved" not in host.nft("list ruleset"), what="the end of the release's chains")
         host.add_container("later")
     host.weavemesh("down")

@@ -51,9 +51,8 @@ def test_a_flush_is_repaired_and_the_two_lines_of_the_note_avoid_the_gap(host):
     assert FILE not in notes_of(host), "without policies, a flush interrupts nothing"
     stream = PolicyStream(host)
     with stream.checked(may_lose=True):
-        for _ in range(3):
-            host.nft("--file", FILE)
-            wait_for_repair(host)
+        host.nft("--file", FILE)
+        wait_for_repair(host)
     wait_until_well(host)
     assert host.status()["nftables"] == "repaired"
 

@@ -40,8 +40,11 @@ PAUSE_S: Final = 0.1
 class NftTableGuard:
     """Applies one nftables table and repairs it after outside changes. The table remains when the guard stops."""
 
-    def __init__(self, claim: OwnTable, *, kernel: HostKernel, live: LiveSets | None = None) -> None:
-        self._kernel = kernel
+    def __init__(
+        self, claim: OwnTable, *, kernel: HostKernel, live: LiveSets | None = None, fails_closed: bool = False
+    ) -> None:
+        """`fails_closed` is True if no packet that the table would deny passes while the table is missing."""
+        self._kernel, self._fails_closed = kernel, fails_closed
         self._name, self._family, self._mark_mask = claim.name, claim.family, claim.mark_mask
         self._takes_over = claim.takes_over
         """True until the table has been written once."""
@@ -245,10 +248,15 @@ class NftTableGuard:
             async with self._reusing_marks():
                 await self._kernel.create_table(table)
                 await self._kernel.remove_tables(*present)
+        elif self._marks_are_clear:
+            await self._kernel.create_table(table)
+        elif self._fails_closed:
+            # While a flush dismantled the old rules, they may have marked a denied connection as allowed.
+            await self._clear_marks()
+            await self._kernel.create_table(table)
         else:
             await self._kernel.create_table(table)
-            if not self._marks_are_clear:
-                await self._clear_marks()
+            await self._clear_marks()
         self._marks_are_clear = False
         return table
 

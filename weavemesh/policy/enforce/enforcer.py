@@ -104,7 +104,7 @@ class Enforcer(Service):
         self._kernel, self._gate, self.is_enforced = kernel, gate, is_enforced
         has_fib, self._has_log = features.has(features.FIB), features.has(features.LOG, features.LIMIT)
         self._rules = PolicyRules(is_enforced=is_enforced, has_fib=has_fib, has_log=self._has_log)
-        self._guard = NftTableGuard(claims.POLICY, kernel=kernel, live=domains.sets.live)
+        self._guard = NftTableGuard(claims.POLICY, kernel=kernel, live=domains.sets.live, fails_closed=gate.is_enabled)
         self.attempted = self._guard.attempted
         self._missing_feature = features.problem_without(
             features.NF_TABLES, features.CT, features.CT_MARK, features.COUNTER, effect=features.CT_MARK.cost

@@ -30,7 +30,8 @@ RESYNC_S: Final = 30.0
 """Interval at which the entries are read again, because `ip xfrm policy flush` and some IPsec daemons remove them."""
 _FIRST_RELEASE: Final = (0, 8, 0)
 """Earlier releases neither mark packets nor remove the entries, so they would leave all selected pods cut off."""
-_SETS: Final = {4: "gated", 6: "gated-6"}
+_MAPS: Final = {4: "gated", 6: "gated-6"}
+_OPENING: Final = "through-gate"
 
 
 class GatedPod(Struct, frozen=True, kw_only=True):
@@ -43,21 +44,26 @@ class GatedPod(Struct, frozen=True, kw_only=True):
     has_egress_rules: bool
 
 
-def chain() -> nft.Chain:
-    """Return the chain that lets packets through the gate.
+def chains() -> Iterator[nft.Chain]:
+    """Yield the chains that let packets through the gate.
 
     A packet that has a mark keeps it, because other programs compare the whole mark, as in `ip rule add fwmark 2`.
     """
-    mark = nft.set_mark(claims.GATE_MARK.mask, claims.GATE_MARK.mask)
-    ends = (nft.is_in(field[version], name) for version, name in _SETS.items() for field in (nft.SADDR, nft.DADDR))
-    return nft.base_chain(claims.GATE, ((end, nft.META_MARK_0, mark, nft.ACCEPT) for end in ends))
+    lookups = ((nft.vmap(field[version], name),) for version, name in _MAPS.items() for field in (nft.SADDR, nft.DADDR))
+    yield nft.base_chain(claims.GATE, lookups)
+    yield nft.Chain(_OPENING, ((nft.META_MARK_0, nft.set_mark(claims.GATE_MARK.mask, claims.GATE_MARK.mask)),))
 
 
-def sets(pods: Iterable[GatedPod]) -> Iterator[nft.Map]:
-    """Yield the nftables sets that `chain` uses."""
-    addresses = [address for pod in pods for address in (*pod.addresses, *pod.bridged)]
-    for version, name in _SETS.items():
-        yield nft.set_of(name, nft.ADDRESS_TYPES[version], (ip.packed for ip in addresses if ip.version == version))
+def maps(pods: Iterable[GatedPod]) -> Iterator[nft.Map]:
+    """Yield the verdict maps that `chains` use.
+
+    Plain sets would not do. During a flush, the kernel empties the verdict maps that lead to the pods' rules, but runs
+    the base chains with their plain sets for some more milliseconds.
+    """
+    addresses, verdict = [address for pod in pods for address in (*pod.addresses, *pod.bridged)], nft.goto(_OPENING)
+    for version, name in _MAPS.items():
+        keys = ((address.packed,) for address in addresses if address.version == version)
+        yield nft.Map(name, (nft.ADDRESS_TYPES[version],), nft.VERDICT, dict.fromkeys(keys, verdict))
 
 
 def blocks(pod: GatedPod, *, veth_index: int | None) -> Iterator[xfrm.Block]:

@@ -169,7 +169,7 @@ class PolicyRules:
         groups, shrunk = self._members.update()
         if not self._host.chains:
             return None
-        self._maps = self._maps or (*self._host.maps, *gate.sets(self.gated.values()), *self._update_address_sets())
+        self._maps = self._maps or (*self._host.maps, *gate.maps(self.gated.values()), *self._update_address_sets())
         sets = tuple(set_ for both in self._sets.values() for set_ in both)
         if self._is_stricter or (shrunk and any(set_.number in shrunk for set_ in sets)):
             self._generation += 1
@@ -180,7 +180,7 @@ class PolicyRules:
         self._chains = self._chains or (
             *self._compiler.common(mark, self._noisy),
             *self._compiler.bridged(mark, self._host.bridges),
-            gate.chain(),
+            *gate.chains(),
             *self._host.chains,
         )
         return Table(name, self._chains, self._maps, sets, self._epoch, groups=groups, marks_epoch=marks_epoch)

@@ -53,3 +53,18 @@ def test_the_link_local_address_of_a_new_interface_is_no_change(machine):
         watch.close()
 
     machine.call_async(scenario)
+
+
+def test_the_change_after_an_overflow_is_reported(machine):
+    flood = "".join(f"route add blackhole 10.{number // 256}.{number % 256}.0/24\n" for number in range(5000))
+
+    async def scenario():
+        watch = HostWatch.open("wm0", "addresses")
+        machine.run("ip", "-batch", "-", stdin=flood)
+        async with asyncio.timeout(60):
+            await watch.changed()
+            machine.ip("address", "add", "192.0.2.1/32", "dev", "lo")
+            await watch.changed()
+        watch.close()
+
+    machine.call_async(scenario)

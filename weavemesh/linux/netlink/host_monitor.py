@@ -18,8 +18,9 @@ from pyroute2.netlink import rtnl
 from weavemesh.base.debounce import interval_after
 from weavemesh.base.types import IPNetwork
 from weavemesh.linux.interface_names import HOST_PREFIX
+from weavemesh.linux.netlink import nexthops
 from weavemesh.linux.netlink.rtnetlink import LOOPBACK_INDEX, PROTOCOL, concerning
-from weavemesh.linux.netlink.sockets import RawMessage, ignore_ours, raw_attribute, raw_messages
+from weavemesh.linux.netlink.sockets import RawMessage, ignore_ours, pending_datagrams, raw_attribute, raw_messages
 
 Kind = Literal["tunnel", "pods", "addresses", "routes"]
 """The category of changes to watch for.
@@ -43,7 +44,7 @@ _GROUPS: Final[Mapping[Kind, tuple[int, ...]]] = {
     "pods": (rtnl.RTNLGRP_LINK, rtnl.RTNLGRP_NEIGH, rtnl.RTNLGRP_IPV4_ROUTE, rtnl.RTNLGRP_IPV6_ROUTE),
     "routes": (
         *(rtnl.RTNLGRP_LINK, rtnl.RTNLGRP_IPV4_ROUTE, rtnl.RTNLGRP_IPV6_ROUTE),
-        *(rtnl.RTNLGRP_IPV4_RULE, rtnl.RTNLGRP_IPV6_RULE),
+        *(rtnl.RTNLGRP_IPV4_RULE, rtnl.RTNLGRP_IPV6_RULE, nexthops.NOTIFICATIONS),
     ),
     "addresses": (rtnl.RTNLGRP_IPV4_IFADDR, rtnl.RTNLGRP_IPV6_IFADDR, rtnl.RTNLGRP_IPV4_ROUTE, rtnl.RTNLGRP_IPV6_ROUTE),
 }
@@ -128,15 +129,13 @@ class HostWatch:
         before, self._index = self._index, index_of(self._interface)
         self._concerns = concerning(self._networks())
         reported: list[RawMessage] = []
-        try:
-            while True:
-                messages = raw_messages(self._socket.recv(_RECEIVE_BYTES))
-                reported += (message for message in messages if self._kind in self._kinds(message, before))
-        except BlockingIOError:
-            self._reported = reported
-        # ENOBUFS means that the kernel dropped notifications, so anything may have changed.
-        except OSError:
-            self._reported = None
+        is_complete = True
+        for datagram in pending_datagrams(self._socket, size_bytes=_RECEIVE_BYTES):
+            if datagram is None:
+                is_complete = False
+            elif is_complete:
+                reported += (it for it in raw_messages(datagram) if self._kind in self._kinds(it, before))
+        self._reported = reported if is_complete else None
         self.by = _process_name(reported[0].port) if reported else None
         return self._reported != []
 

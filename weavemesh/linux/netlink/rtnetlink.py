@@ -9,7 +9,8 @@ import os
 import socket
 import struct
 import sys
-from collections.abc import Callable, Collection, Iterator
+from collections.abc import Callable, Collection, Iterator, Mapping
+from functools import cache, partial
 from ipaddress import IPv4Address, IPv4Network, IPv6Network, ip_address, ip_interface, ip_network
 from typing import Final, Literal, TypeVar
 
@@ -24,7 +25,8 @@ from pyroute2.netlink.rtnl.rtmsg import rtmsg
 from weavemesh.base.own_pod import WORKLOAD
 from weavemesh.base.types import SPECIFIC_PREFIX_LENGTH_MIN, IPAddress, IPInterface, IPNetwork
 from weavemesh.linux import claims
-from weavemesh.linux.netlink import sockets
+from weavemesh.linux.netlink import nexthops, sockets
+from weavemesh.linux.netlink.nexthops import NextHop
 from weavemesh.linux.netlink.sockets import KernelError, Message, NetlinkSocket, Request, raw_attribute, request
 
 T = TypeVar("T")
@@ -65,7 +67,10 @@ _IFA_ADDRESS, _IFA_LOCAL = 1, 2
 _RTMSG = struct.Struct("=BB2xBBBBI")
 """Layout of struct rtmsg: family, destination prefix length, table, protocol, scope, type and flags."""
 _RTA_DST, _RTA_OIF, _RTA_GATEWAY, _RTA_PRIORITY, _RTA_PREFSRC, _RTA_METRICS, _RTA_MULTIPATH = 1, 4, 5, 6, 7, 8, 9
-_RTA_TABLE, _RTAX_LOCK, _RTAX_MTU = 15, 1, 2
+_RTA_TABLE, _RTA_VIA, _RTA_NH_ID, _RTAX_LOCK, _RTAX_MTU = 15, 18, 30, 1, 2
+_VIA_HEADER: Final = struct.Struct("=H")  # rtvia: family
+_HOP_HEADER: Final = struct.Struct("=HBxi")  # rtnexthop: length, flags, index
+_HOP_IS_DOWN: Final = 0x1 | 0x10  # RTNH_F_DEAD, RTNH_F_LINKDOWN
 _NEIGHBOUR_HEADER: Final = struct.Struct("=4xiHxx")  # ndmsg: index, state
 _NDA_DST, _NDA_LLADDR = 1, 2
 _SELF: Final = 0x2  # NTF_SELF
@@ -168,13 +173,14 @@ class KernelRoute(Struct, frozen=True):
     kind: RouteKind
     table: int
     index: int | None
-    """Index of the route's outgoing interface (that of the first next hop for multipath routes), or None."""
+    """Index of the route's outgoing interface (for a multipath route, that of its first working next hop), or None."""
     source: IPAddress | None
     metric: int
     protocol: int
     mtu: int | None = None
     """The route's MTU in bytes, or None if the interface's MTU applies."""
     gateway: IPAddress | None = None
+    """The router. That of an IPv4 route can have an IPv6 address (RFC 8950)."""
     has_routers: bool = True
     """False if the kernel must not look here for the router of another route. This is written, but never read."""
     is_multipath: bool = False
@@ -232,7 +238,8 @@ def concerning(networks: Collection[IPNetwork] | None) -> Callable[[memoryview],
 
     def concerns(route: memoryview) -> bool:
         length = route[1]  # rtm_dst_len
-        if length < SPECIFIC_PREFIX_LENGTH_MIN or (gateway := raw_attribute(route, _RTMSG.size, _RTA_GATEWAY)) is None:
+        gateway = raw_attribute(route, _RTMSG.size, _RTA_GATEWAY) or _via(raw_attribute(route, _RTMSG.size, _RTA_VIA))
+        if length < SPECIFIC_PREFIX_LENGTH_MIN or not gateway:
             return True
         destination = raw_attribute(route, _RTMSG.size, _RTA_DST) or b""
         return overlaps(destination, length) or overlaps(gateway, 8 * len(gateway))
@@ -416,6 +423,7 @@ class RouteSocket(NetlinkSocket):
     def _routes(
         self, protocol: int, *, is_unicast: bool = False, wanted: Callable[[memoryview], bool] = lambda _: True
     ) -> Iterator[KernelRoute]:
+        objects = cache(partial(nexthops.read, self))
         for family in (socket.AF_INET, socket.AF_INET6):
             query = rtmsg()
             query["family"], query["proto"] = family, protocol
@@ -430,7 +438,7 @@ class RouteSocket(NetlinkSocket):
                     raise
                 continue
             yield from (
-                _decode_route(message.content)
+                _decode_route(message.content, objects=objects)
                 for message in messages
                 if not _RTMSG.unpack_from(message.content)[-1] & _CLONED
             )
@@ -726,7 +734,7 @@ def _route(route: KernelRoute, *, is_search: bool = False) -> bytes:
     if route.index is not None and route.kind in ("unicast", "local", "multicast"):
         parts.append(_pack_number(_RTA_OIF, route.index))
     if route.gateway is not None:
-        parts.append(sockets.pack_attribute(_RTA_GATEWAY, route.gateway.packed))
+        parts.append(_pack_gateway(route.gateway, version=destination.version))
     if route.metric:
         parts.append(_pack_number(_RTA_PRIORITY, route.metric))
     if route.source is not None and not is_search:
@@ -737,10 +745,18 @@ def _route(route: KernelRoute, *, is_search: bool = False) -> bytes:
         metrics = _pack_number(_RTAX_LOCK, _MTU_LOCKED) + _pack_number(_RTAX_MTU, route.mtu)
         parts.append(sockets.pack_attribute(_RTA_METRICS, metrics))
     scope = _SCOPE_ANY if is_search else _scope(route)
-    flags = _ONLINK if route.gateway is not None and route.gateway.version == 4 else 0
+    # The router of a copied route may have no route of its own either.
+    is_on_link = route.gateway is not None and (destination.version == 4 or route.table == claims.OWN_TABLE.value)
+    flags = _ONLINK if is_on_link else 0
     kind = _NUMBERS.get(route.kind, 0)
     header = _RTMSG.pack(_family(destination), destination.prefixlen, 0, route.protocol, scope, kind, flags)
     return header + b"".join(parts)
+
+
+def _pack_gateway(gateway: IPAddress, *, version: int) -> bytes:
+    if gateway.version == version:
+        return sockets.pack_attribute(_RTA_GATEWAY, gateway.packed)
+    return sockets.pack_attribute(_RTA_VIA, _VIA_HEADER.pack(_family(gateway)) + gateway.packed)
 
 
 def _pack_number(kind: int, number: int) -> bytes:
@@ -794,32 +810,51 @@ def _has_ipv6(families: Message | None) -> bool:
     return settings is not None and not settings["disable_ipv6"]
 
 
-def _decode_route(content: memoryview) -> KernelRoute:
-    """Decode a route message.
+def _decode_route(content: memoryview, *, objects: Callable[[], Mapping[int, NextHop]]) -> KernelRoute:
+    """Decode a route message. `objects` returns the nexthop objects.
 
     This bypasses pyroute2, which is ten times slower and uses 5 KiB per route. A mesh of 1,000 hosts has 2,000 routes.
     """
     family, length, table, protocol, _, kind, _ = _RTMSG.unpack_from(content)
     values = dict(sockets.raw_attributes(content[_RTMSG.size :]))
     network = IPv4Network if family == socket.AF_INET else IPv6Network
-    # A multipath route is described by its first struct rtnexthop: length, flags, interface index and attributes.
-    hops = values.get(_RTA_MULTIPATH, b"")
-    first_hop = dict(sockets.raw_attributes(hops[8 : int.from_bytes(hops[:2], sys.byteorder)]))
-    index = values.get(_RTA_OIF) or hops[4:8]
-    gateway = values.get(_RTA_GATEWAY) or first_hop.get(_RTA_GATEWAY)
+    if _RTA_MULTIPATH in values:
+        hop = _working_hop(values[_RTA_MULTIPATH])
+    elif _RTA_NH_ID in values and _RTA_OIF not in values:
+        hop = objects().get(_number(values[_RTA_NH_ID]) or 0, NextHop())
+    else:
+        hop = NextHop(_number(values.get(_RTA_OIF)), _gateway(values))
     source = values.get(_RTA_PREFSRC)
     return KernelRoute(
         destination=network((values.get(_RTA_DST, 0), length)),
         kind=_KINDS.get(kind, "other"),
         table=_number(values.get(_RTA_TABLE)) or table,
-        index=_number(index),
+        index=hop.index,
         source=ip_address(source) if source else None,
         metric=_number(values.get(_RTA_PRIORITY)) or 0,
         protocol=protocol,
         mtu=_number(dict(sockets.raw_attributes(values.get(_RTA_METRICS, b""))).get(_RTAX_MTU)),
-        gateway=ip_address(gateway) if gateway else None,
-        is_multipath=bool(hops),
+        gateway=hop.gateway,
+        is_multipath=hop.is_multipath,
     )
+
+
+def _working_hop(hops: bytes) -> NextHop:
+    """Return the first next hop of a multipath route whose link works, or else the last one."""
+    while True:
+        length, flags, index = _HOP_HEADER.unpack_from(hops)
+        attributes, hops = hops[_HOP_HEADER.size : length], hops[length:]
+        if not (flags & _HOP_IS_DOWN and hops):
+            return NextHop(index, _gateway(dict(sockets.raw_attributes(attributes))), is_multipath=True)
+
+
+def _gateway(values: Mapping[int, bytes]) -> IPAddress | None:
+    packed = values.get(_RTA_GATEWAY) or _via(values.get(_RTA_VIA))
+    return ip_address(packed) if packed else None
+
+
+def _via(attribute: bytes | None) -> bytes:
+    return (attribute or b"")[_VIA_HEADER.size :]
 
 
 def _number(attribute: bytes | None) -> int | None:

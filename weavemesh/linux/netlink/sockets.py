@@ -143,6 +143,22 @@ def pack_message(kind: int, flags: int, sequence: int, content: bytes) -> bytes:
     return _HEADER.pack(_HEADER.size + len(content), kind, flags, sequence, 0) + content
 
 
+def pending_datagrams(receiver: socket.socket, *, size_bytes: int) -> Iterator[bytes | None]:
+    """Yield the waiting notifications, and None where the kernel has dropped some, so that anything may have changed.
+
+    After an overflow, the kernel drops all further notifications without a word until the socket has been emptied.
+    """
+    while True:
+        try:
+            yield receiver.recv(size_bytes, socket.MSG_DONTWAIT)
+        except BlockingIOError:
+            return
+        except OSError as error:
+            yield None
+            if error.errno != errno.ENOBUFS:
+                return
+
+
 def ignore_ours(listening: socket.socket) -> None:
     """Filter out notifications about this process's own changes, so that they do not fill the socket's buffer."""
     # The filter tests the port ID of the datagram's first message, which BPF loads in network byte order.

@@ -280,19 +280,9 @@ def watch(name: str | None, changed: Callable[[], None]) -> Iterator[None]:
     """
 
     def receive() -> None:
-        datagrams: list[bytes] = []
-        try:
-            # Drain the socket, because the notifications for one transaction span many datagrams.
-            while True:
-                datagrams.append(kernel.recv(_RECEIVE_BYTES, socket.MSG_DONTWAIT))
-        except BlockingIOError:
-            pass
-        # ENOBUFS means that the kernel dropped notifications, so any table may have changed.
-        except OSError:
-            changed()
-            return
+        datagrams = list(netlink.pending_datagrams(kernel, size_bytes=_RECEIVE_BYTES))
         # One nftables transaction can cause thousands of notifications, so call `changed` only once for all of them.
-        if any(name is None or _is_about(datagram, name.encode()) for datagram in datagrams):
+        if any(name is None or datagram is None or _is_about(datagram, name.encode()) for datagram in datagrams):
             changed()
 
     loop = asyncio.get_running_loop()

@@ -13,20 +13,18 @@ pytestmark = [pytest.mark.root, pytest.mark.timeout(600)]
 ROUTES = [f"--route=172.{number}.0.0/16=gateway" for number in range(20, 25)]
 LOCAL = {
     "172.20.5.9": "in its subnet",
-    "172.20.1.9": "in another subnet of a network that it is inside",
-    "172.20.9.53": "its resolver in that network",
-    "172.21.0.9": "in a network to which it has its own route",
+    "172.20.9.53": "its resolver in another subnet of that network",
     "172.22.1.9": "in a part that stays local",
     "172.23.0.53": "its resolver in a network that it is not inside",
     "172.24.0.9": "in a connected network",
 }
-TUNNELLED = "172.22.2.9", "172.23.0.9"
+TUNNELLED = "172.20.1.9", "172.21.0.9", "172.22.2.9", "172.23.0.9"
 OFFICE = """
     ip address add 172.20.5.{0}/24 dev eth0
     ip address add 172.24.0.{0}/16 dev eth0
     ip route add default via 172.20.5.1
+    ip address add 172.22.1.{0}/24 dev eth0
     ip route add 172.21.0.0/16 via 172.20.5.7
-    ip route add 172.22.1.0/24 via 172.20.5.7
     printf 'nameserver 172.20.9.53\\nnameserver 172.23.0.53\\n' >/etc/resolv.conf
 """
 CAFE = """

@@ -246,13 +246,27 @@ def test_nothing_leaves_unencrypted_without_the_routing_rule_or_an_agent_on_the_
     with Wire(cluster, hub, near) as wire:
         hub.run("kill", "-STOP", pid)
         try:
-            hub.ip("rule", "delete", "table", "6783")
+            hub.run("sh", "-c", "while ip rule delete table 6783; do :; done")
             for client in (hub, cluster.pods[hub]):
                 assert seen_source(client, near, address, EXPORTER, timeout_s=1) is None
         finally:
             hub.run("kill", "-CONT", pid)
         assert seen_source(hub, near, address, EXPORTER)
     assert wire.is_clean
+
+
+def test_pods_reach_another_cloud_only_through_the_tunnel_while_the_table_is_gone(cluster):
+    hub, near, far, pod = cluster.hub, cluster.near, cluster.far, cluster.pods[cluster.hub]
+    pid = str(hub.status()["agent"]["pid"])
+    with Wire(cluster, hub, near, far) as wire:
+        hub.run("kill", "-STOP", pid)
+        try:
+            hub.nft("flush ruleset")
+            arrived = [pod.answers(address) for node in (near, far) for address in cluster.addresses[node]]
+        finally:
+            hub.run("kill", "-CONT", pid)
+    assert wire.is_clean and all(arrived)
+    wait_until(lambda: "weavemesh-nodes" in hub.nft("list tables"), what="the repair")
 
 
 @pytest.mark.long
@@ -284,6 +298,12 @@ def test_a_node_without_the_option_is_answered_outside_the_tunnel_and_named(clus
         assert "lookup 6783" not in near.ip("rule") and "table 6783" not in near.ip("route", "show", "table", "all")
         tell_nodes([near], addresses)
         assert seen_source(near, hub, addresses[hub][0], EXPORTER) == addresses[near][0]
+        pod, node_port = cluster.pods[hub], addresses[hub][0]
+        hub.run("nft", "-f", "-", stdin=KUBE_PROXY.format(service=node_port, server=pod.ipv4, port=EXPORTER))
+        # A strict reverse path filter drops this, which is a documented limit.
+        hub.run("sysctl", "-w", "net.ipv4.conf.wan.rp_filter=2")
+        assert seen_source(near, pod, node_port, 80, listen=("", EXPORTER)) == addresses[near][0]
+        hub.run("sh", "-ec", "nft delete table ip wm_kube_proxy; sysctl -w net.ipv4.conf.wan.rp_filter=0")
         wait_until(lambda: [entry["node"] for entry in hub.status()["kubelets"]] == ["near"], what="the forwarding")
         assert seen_source(hub, near, addresses[near][0], KUBELET, listen=(addresses[near][0], KUBELET))
         assert seen_source(hub, near, addresses[near][0], EXPORTER, timeout_s=1) is None

@@ -4,22 +4,37 @@ import json
 import re
 import socket
 import time
+from contextlib import contextmanager
 from types import SimpleNamespace
 
 import pytest
 
 from tests.toolkit import office
-from tests.toolkit.agent import codes_of, leftovers, path_of, share_secret, wait_until_well
+from tests.toolkit.agent import codes_of, leftovers, path_of, share_secret, wait_for_code, wait_until_well
 from tests.toolkit.docker import dockerd
 from tests.toolkit.lab import BIN, wait_until
+from tests.toolkit.leaks import COUNTING, no_leak
 from tests.toolkit.office import NETWORK, NETWORK6, PRINTER, PRINTER6, route_of, wait_for_answer, wait_for_route
 from tests.toolkit.pings import every_ping_answered
+from tests.toolkit.remedies import run_remedy
 from weavemesh.base.host_port import PROBE_PORT
 
 pytestmark = [pytest.mark.root, pytest.mark.timeout(900)]
 
 OPTION = f"--route={NETWORK6}=two,three"
 LEAKS = "table inet wm_leaks { chain in { type filter hook prerouting priority 0; ip daddr %s counter; }; }"
+PUSHED = {
+    "more specific": ("172.20.0.0/25 via 192.0.2.4", "fd20::/65 via fe80::4 dev eth0"),
+    "equal": (f"{NETWORK} via 192.0.2.4", f"{NETWORK6} via fe80::4 dev eth0"),
+    "one address": (f"{PRINTER} via 192.0.2.4", f"{PRINTER6} via fe80::4 dev eth0"),
+    "without a router": ("172.20.0.0/26 dev eth0", "fd20::/66 dev eth0"),
+    "posing as a router": (
+        f"203.0.113.0/24 via {PRINTER} dev eth0 onlink",
+        f"fd21::/64 via {PRINTER6} dev eth0 onlink",
+    ),
+    "another table": ("172.20.0.0/27 via 192.0.2.4 table 52", "fd20::/67 via fe80::4 dev eth0 table 52"),
+}
+"""Routes of a DHCP client, of router advertisements or of a VPN, for IPv4 and IPv6."""
 
 
 @pytest.fixture(scope="module")
@@ -36,6 +51,7 @@ def site(module_lab):
     for machine in (two, three, one):
         machine.weavemesh("route", "add", NETWORK, "--via=two,three")
     internet.nft(LEAKS % PRINTER)
+    one.nft(COUNTING)
     pod, addresses = one.add_container("web")
     yield SimpleNamespace(one=one, two=two, three=three, internet=internet, lan=lan, pod=pod, address=addresses[0])
     assert "packets 0 " in internet.nft("list table inet wm_leaks")
@@ -46,6 +62,16 @@ def gateways(site):
     wait_for_route(site.one, state="active", reason="")
     wait_for_answer(site.pod)
     return (site.two, site.three) if route_of(site.one)["gateway"] == "two" else (site.three, site.two)
+
+
+@contextmanager
+def pushed(machine, *kinds):
+    routes = [(family, route) for kind in kinds for family, route in zip(("-4", "-6"), PUSHED[kind], strict=True)]
+    machine.run("sh", "-ec", "\n".join(f"ip {family} route add {route}" for family, route in routes))
+    try:
+        yield
+    finally:
+        machine.run("sh", "-ec", "\n".join(f"ip {family} route delete {route}" for family, route in routes))
 
 
 def test_pods_and_hosts_reach_the_network_and_commands_know_it(site):
@@ -163,13 +189,55 @@ def test_a_route_that_would_cut_the_host_off_is_refused_or_skipped(site):
     assert route_of(site.one, "192.0.0.0/16")["exceptions"] == ["192.0.2.0/24"]
     assert site.one.answers("192.0.2.4") and site.pod.answers("192.0.2.4") and site.internet.answers("192.0.2.1")
     site.one.weavemesh("route", "remove", "192.0.0.0/16")
-    site.one.ip("route", "add", NETWORK, "via", "192.0.2.2")
+    site.one.ip("address", "add", "172.20.0.77/24", "dev", "eth0")
     wait_for_route(site.one, state="skipped")
     # A next hop behind the tunnel is no router of this host's own.
     site.one.ip("route", "add", "203.0.113.0/24", "via", "172.20.0.9", "dev", "wm0", "onlink")
-    site.one.ip("route", "delete", NETWORK, "via", "192.0.2.2")
+    site.one.ip("address", "delete", "172.20.0.77/24", "dev", "eth0")
     wait_for_route(site.one, state="active", exceptions=[])
     site.one.ip("route", "delete", "203.0.113.0/24")
+
+
+@pytest.mark.kernel_smoke
+def test_the_routes_of_other_programs_take_no_packet_out_of_the_tunnel(site):
+    one, senders = site.one, (site.one, site.pod)
+
+    def all_arrive():
+        return all(place.answers(address) for place in senders for address in (PRINTER, PRINTER6))
+
+    gateways(site)
+    one.run("sh", "-ec", "ip rule add pref 5270 lookup 52; ip -6 rule add pref 5270 lookup 52")
+    with no_leak(one, senders, PRINTER, PRINTER6):
+        with pushed(one, *PUSHED):
+            for network in (NETWORK, NETWORK6):
+                wait_until(lambda: "more" in route_of(one, network)["reason"], what="the report")  # noqa: B023
+                wait_for_route(one, network, state="active", exceptions=[])
+            assert all_arrive() and not codes_of(one)
+            assert "overrides this host's routes to 172.20.0." in one.weavemesh("why", "web", PRINTER).stdout
+            one.restart_agent(OPTION)
+            assert all_arrive()
+        one.weavemesh("stop")
+        with pushed(one, *PUSHED):
+            assert all_arrive()
+            # Without a priority, these rules come before ours.
+            one.run("sh", "-ec", "ip rule add lookup 52; ip -6 rule add lookup 52")
+            assert not site.pod.answers(PRINTER, seconds=0.5)
+            one.run("sh", "-ec", "ip rule delete lookup 52; ip -6 rule delete lookup 52")
+            one.nft("delete table inet weavemesh-guard")
+            assert all_arrive()
+    one.weavemesh("up", OPTION)
+    one.run("sh", "-ec", "ip rule delete pref 5270; ip -6 rule delete pref 5270")
+
+
+def test_a_rule_that_stays_ahead_of_ours_is_reported(site):
+    gateways(site)
+    with no_leak(site.one, [site.pod], PRINTER), pushed(site.one, "another table"):
+        site.one.ip("rule", "add", "pref", "1", "lookup", "52")
+        problem = wait_for_code(site.one, "route-overridden")
+        assert "may drop the packets" in site.one.weavemesh("why", "web", PRINTER).stdout
+        run_remedy(site.one, problem)
+        assert site.pod.answers(PRINTER) and "route-overridden" not in codes_of(site.one)
+    site.one.run("sh", "-ec", f"ip rule delete pref 1 lookup 52; ip rule delete to {NETWORK} lookup 6786")
 
 
 def test_the_tunnel_to_a_gateway_is_relayed_and_does_not_move_into_the_route(site):
@@ -196,3 +264,6 @@ def test_docker_containers_reach_the_network(site):
         box = docker.namespace("box")
         for address in (PRINTER, PRINTER6):
             wait_for_answer(box, address)
+        with no_leak(site.one, [box], PRINTER, PRINTER6), pushed(site.one, *PUSHED):
+            wait_until(lambda: route_of(site.one)["reason"], what="the report")
+            assert box.answers(PRINTER) and box.answers(PRINTER6)

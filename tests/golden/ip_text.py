@@ -15,8 +15,8 @@ _ORIGINS = {2: " proto kernel", 3: ""}
 _SCOPES = {0: "", 253: " scope link", 254: " scope host"}
 _IPV6_METRIC = 1024
 # linux/fib_rules.h
-_FWMARK, _FWMASK, _IP_PROTO, _SPORT, _DPORT = 10, 16, 22, 23, 24
-_TO_TABLE = 1
+_IIFNAME, _FWMARK, _FWMASK, _IP_PROTO, _SPORT, _DPORT = 3, 10, 16, 22, 23, 24
+_TO_TABLE, _NOP = 1, 3
 
 
 def rule_lines(rules):
@@ -42,7 +42,7 @@ def _rule(rule):
     if goto := rule.pop("goto"):
         words.append(f"goto {goto}")
     if (action := rule.pop("action")) != _TO_TABLE:
-        words.append(f"[action={action}]")
+        words.append("nop" if action == _NOP else f"[action={action}]")
     if rule.pop("is_ours"):
         words.append(f"proto {PROTOCOL}")
     return f"{rule.pop('priority')}:\t{' '.join(words)}{_raw(rule)}"
@@ -52,6 +52,8 @@ def _selectors(selectors):
     if _FWMASK in selectors:
         mark, mask = (int.from_bytes(selectors.pop(kind, b""), sys.byteorder) for kind in (_FWMARK, _FWMASK))
         yield f"fwmark {hex(mark) if mark else 0}/{mask:#x}"
+    if _IIFNAME in selectors:
+        yield f"iif {selectors.pop(_IIFNAME)[:-1].decode()}"
     if _IP_PROTO in selectors:
         (protocol,) = selectors.pop(_IP_PROTO)
         yield f"ipproto {_PROTOCOLS.get(protocol, protocol)}"

@@ -93,7 +93,7 @@ def test_a_bridged_container_keeps_a_local_part_until_its_host_moves(lab, machin
     container = lab.machine("container")
     lab.wire(machine, "eth1=172.17.0.1/24", container, "eth0=172.17.0.2/24")
     container.ip("route", "add", "default", "via", "172.17.0.1")
-    shell(machine, UPLINK, HOME, "ip route add 172.20.1.0/24 via 192.168.1.7; sysctl -qw net.ipv4.ip_forward=1")
+    shell(machine, UPLINK, HOME, "ip address add 172.20.1.2/24 dev eth0; sysctl -qw net.ipv4.ip_forward=1")
     install(machine, with_route(machine, "172.20.0.0/16"), at_boot=at_boot)
     assert sends()
     shell(machine, FLUSH, CAFE)
@@ -102,7 +102,7 @@ def test_a_bridged_container_keeps_a_local_part_until_its_host_moves(lab, machin
 
 @both_forms
 def test_a_vpn_keeps_its_local_part_with_any_address(machine, at_boot):
-    vpn = "ip address add 100.64.{0}.2/30 dev eth0; ip route add 172.20.1.0/24 via 100.64.{0}.1"
+    vpn = "ip address add 172.20.1.{0}/24 dev eth0"
     # A TUN device has a carrier only while a process has it open.
     with machine.call(partial(open, "/dev/net/tun", "r+b", buffering=0)) as device:
         fcntl.ioctl(device, TUNSETIFF, struct.pack("16sH22x", b"eth0", IFF_TUN))
@@ -117,8 +117,44 @@ def test_every_next_hop_of_a_multipath_route_stays_usable(machine):
     shell(machine, UPLINK, HOME, "ip address add 192.168.2.2/24 dev eth0")
     if machine.run("ip", "route", "add", "172.20.0.0/16", *hops, check=False).returncode != 0:
         pytest.skip("needs a kernel with multipath routes")
-    install(machine, with_route(machine, "172.20.0.0/16"), at_boot=False)
+    install(machine, with_route(machine, "172.20.0.0/16", is_gateway=True), at_boot=False)
     assert all(leaves(machine, f"172.20.1.{number}") for number in range(1, 9))
+
+
+@both_forms
+@pytest.mark.parametrize(
+    "way",
+    [
+        "via 192.168.1.7",
+        "dev eth0",
+        "via inet6 fe80::7 dev eth0",
+        "nexthop dev eth0 nexthop via 192.168.1.7",
+        "nhid 1",
+    ],
+)
+def test_no_form_of_route_makes_an_exception(machine, at_boot, way):
+    shell(machine, UPLINK, HOME)
+    machine.run("sh", "-c", "sysctl -qw net.ipv4.nexthop_compat_mode=0; ip nexthop add id 1 dev eth0", check=False)
+    for network in ("172.20.0.0/25", "10.40.0.0/24"):
+        if machine.run("ip", "route", "add", network, *way.split(), check=False).returncode != 0:
+            pytest.skip("needs a kernel with multipath routes")
+    install(machine, with_route(machine, "172.20.0.0/24"), at_boot=at_boot)
+    assert not leaves(machine, "172.20.0.9") and not leaves(machine, "10.40.0.9")
+
+
+@pytest.mark.parametrize(
+    ("script", "network", "address"),
+    [
+        ("ip address add 192.168.9.2 peer 172.20.0.9 dev eth0", "172.20.0.0/24", "172.20.0.9"),
+        ("ip address add fd20::2/64 dev eth0 nodad", "fd20::/48", "fd20::9"),
+        ("ip address add fd20::2/128 dev eth0 nodad; ip route add fd20::/64 dev eth0", "fd20::/48", "fd20::9"),
+    ],
+    ids=["point-to-point", "SLAAC", "DHCPv6"],
+)
+def test_an_address_of_the_host_makes_an_exception(machine, script, network, address):
+    shell(machine, UPLINK, script)
+    install(machine, with_route(machine, network), at_boot=False)
+    assert leaves(machine, address)
 
 
 def test_a_router_and_a_resolver_in_the_range_stay_behind_at_boot(machine):

@@ -1,4 +1,4 @@
-"""For any local networks, a route follows the longest prefix and fails closed."""
+"""For any local networks, a route gives way only to on-link networks, and fails closed."""
 
 from ipaddress import ip_address, ip_network
 
@@ -36,6 +36,7 @@ def situations(draw):
         has_carrier=st.booleans(),
         containers=st.just(()),
         is_container_bridge=st.just(False),
+        has_address=st.booleans(),
     ) | st.builds(
         HostRoute,
         prefixes,
@@ -44,6 +45,7 @@ def situations(draw):
         has_carrier=st.booleans(),
         containers=st.lists(addresses, max_size=2).map(tuple),
         is_container_bridge=st.just(True),
+        has_address=st.just(True),
     )
     host = HostNetworks(
         tuple(draw(st.lists(routes, max_size=4))), draw(st.dictionaries(addresses, st.just("lan0"), max_size=1))
@@ -60,19 +62,19 @@ def test_a_client_tunnels_each_address_unless_it_has_a_reason_to_keep_it(situati
     routed, network = decide(facts, host).routed, facts.network
     live = [route for route in host.routes if route.has_carrier or route.is_container_bridge]
     for address in network if routed.role == "client" else ():
-        covering = [route for route in live if address in route.destination]
+        covering = [route for route in live if address in route.destination and route.is_on_link]
         is_kept = (
             any(route.destination.prefixlen >= network.prefixlen for route in covering)
-            or any(address == route.router for route in live)
+            or any(
+                address == route.router and route.interface == link.interface
+                for route in host.routes
+                for link in covering
+            )
             or any(address in route.containers and route.destination.supernet_of(network) for route in live)
             or address in facts.needed
         )
-        ours = [prefix.prefixlen for prefix in routed.prefixes if address in prefix]
-        assert bool(ours) == (not is_kept)
+        assert any(address in prefix for prefix in routed.prefixes) == (not is_kept)
         assert routed.leads_to(address) == (not is_kept and address not in host.addresses)
-        # The kernel prefers another program's route of the same length, even on a link without carrier.
-        theirs = [route.destination.prefixlen for route in host.routes if address in route.destination]
-        assert is_kept or max(theirs, default=0) < max(ours) or max(theirs) == address.max_prefixlen
 
 
 @given(situations())
@@ -84,8 +86,8 @@ def test_only_a_host_in_the_network_uses_its_own_routes_without_a_report(situati
     if role == "skipped" and not decision.collision:
         assert not without(network, (exception.prefix for exception in decision.routed.exceptions))
     if role == "inside":
-        on_link = any(route.destination == network and route.has_carrier for route in host.paths(network))
-        assert on_link or any(address in network for address in host.addresses)
+        on_link = any(route.destination == network and route.is_on_link for route in host.paths(network))
+        assert on_link or [*network] == [*host.addresses]
 
 
 @given(

@@ -109,12 +109,13 @@ plans:
     - (routed=(network=172.17.0.0/24 role=client prefixes=[172.17.0.0/31 172.17.0.3/32 172.17.0.4/30
       172.17.0.8/29 172.17.0.16/28 172.17.0.32/27 172.17.0.64/26 172.17.0.128/25] exceptions=[(prefix=172.17.0.2/32
       interface=docker0) (prefix=172.17.0.1/32 interface=docker0)]) collision=(destination=172.17.0.0/16
-      interface=docker0 has_carrier=True is_container_bridge=True containers=[172.17.0.2] table=254))
+      interface=docker0 has_carrier=True is_container_bridge=True containers=[172.17.0.2] table=254
+      has_address=True))
     - (routed=(network=172.17.0.0/24 role=client prefixes=[172.17.0.0/31 172.17.0.3/32 172.17.0.4/30
       172.17.0.8/29 172.17.0.16/28 172.17.0.32/27 172.17.0.64/26 172.17.0.128/25] exceptions=[(prefix=172.17.0.2/32
       interface=docker0) (prefix=172.17.0.1/32 interface=docker0)]) outage=the container bridge
       docker0 has the network 172.17.0.0/16 collision=(destination=172.17.0.0/16 interface=docker0
-      has_carrier=True is_container_bridge=True containers=[172.17.0.2] table=254))
+      has_carrier=True is_container_bridge=True containers=[172.17.0.2] table=254 has_address=True))
     - (interfaces=[docker0 eth0] subnets=[192.0.2.0/24] routers=[192.0.2.0/24])
     192.168.0.0/16:
     - (routed=(network=192.168.0.0/16 role=client prefixes=[192.168.0.0/22 192.168.4.0/23 192.168.6.0/24
@@ -128,6 +129,9 @@ plans:
     rules:
     - '32761: from 192.0.2.10 lookup 6785 proto 87'
     - '32761: from 192.168.7.1 lookup 6785 proto 87'
+    - '32762: from 192.0.2.10 to 172.20.0.0/24 fwmark 0/0x200000 goto 32765 proto 87'
+    - '32762: from 192.168.7.1 to 172.20.0.0/24 fwmark 0/0x200000 goto 32765 proto 87'
+    - '32764: from all lookup 6786 proto 87'
     - '32765: from 0.0.0.0 to 10.32.0.0/12 fwmark 0/0x200000 ipproto udp sport 68 dport 67 lookup
       6784 proto 87'
     - '32765: from 192.0.2.10 to 10.32.0.0/12 fwmark 0/0x200000 ipproto icmp lookup 6784 proto
@@ -144,6 +148,7 @@ plans:
     - '32765: from 192.168.7.1 to 10.32.0.0/12 fwmark 0/0x200000 ipproto udp sport 68 dport
       67 lookup 6784 proto 87'
     - '32765: from 192.168.7.1 to 172.20.0.0/24 fwmark 0/0x200000 lookup 6784 proto 87'
+    - '32765: from all nop proto 87'
     routes:
     - default via 192.0.2.1 dev eth0 table 6784 proto 87 onlink
     - 10.47.240.1 dev wmva8f4f801f0 table 6785 proto 87 scope link

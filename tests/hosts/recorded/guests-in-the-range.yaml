@@ -113,10 +113,11 @@ plans:
     - '32762: from 192.0.2.10 to 10.32.0.0/12 fwmark 0/0x200000 goto 678300001 proto 87'
     - '32762: from 192.0.2.10 to 172.20.0.0/24 fwmark 0/0x200000 goto 678300001 proto 87'
     - '32763: from all to 10.32.0.0/12 lookup local proto 87'
+    - '32764: from all lookup 6786 proto 87'
     - '32764: from all to 10.32.0.0/12 lookup 6783 proto 87'
     - '678300000: from all goto 678399999 proto 87'
     - '678300001: from all lookup 6784 proto 87'
-    - '678300002: from all lookup default proto 87'
+    - '678300002: from all iif lo lookup default proto 87'
     - '678399999: from all lookup main proto 87'
     routes:
     - default via 192.0.2.1 dev eth0 table 6784 proto 87 onlink

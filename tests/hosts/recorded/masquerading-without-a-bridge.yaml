@@ -101,6 +101,9 @@ plans:
     rules:
     - '32761: from 172.30.0.1 lookup 6785 proto 87'
     - '32761: from 192.0.2.10 lookup 6785 proto 87'
+    - '32762: from 172.30.0.1 to 172.20.0.0/24 fwmark 0/0x200000 goto 32765 proto 87'
+    - '32762: from 192.0.2.10 to 172.20.0.0/24 fwmark 0/0x200000 goto 32765 proto 87'
+    - '32764: from all lookup 6786 proto 87'
     - '32765: from 0.0.0.0 to 10.32.0.0/12 fwmark 0/0x200000 ipproto udp sport 68 dport 67 lookup
       6784 proto 87'
     - '32765: from 172.30.0.1 to 10.32.0.0/12 fwmark 0/0x200000 ipproto icmp lookup 6784 proto
@@ -117,6 +120,7 @@ plans:
     - '32765: from 192.0.2.10 to 10.32.0.0/12 fwmark 0/0x200000 ipproto udp sport 68 dport 67
       lookup 6784 proto 87'
     - '32765: from 192.0.2.10 to 172.20.0.0/24 fwmark 0/0x200000 lookup 6784 proto 87'
+    - '32765: from all nop proto 87'
     routes:
     - default via 192.0.2.1 dev eth0 table 6784 proto 87 onlink
     - 10.47.240.1 dev wmva8f4f801f0 table 6785 proto 87 scope link

@@ -185,29 +185,30 @@ plans:
     172.20.0.0/24:
     - (routed=(network=172.20.0.0/24 role=skipped paths=[(prefix=172.20.0.0/24 interface=br-0123456789ab)])
       reason=it has its own route to 172.20.0.0/24 on br-0123456789ab collision=(destination=172.20.0.0/24
-      interface=br-0123456789ab has_carrier=True is_container_bridge=True table=254))
+      interface=br-0123456789ab has_carrier=True is_container_bridge=True table=254 has_address=True))
     - (routed=(network=172.20.0.0/24 role=skipped paths=[(prefix=172.20.0.0/24 interface=br-0123456789ab)])
       reason=it has its own route to 172.20.0.0/24 on br-0123456789ab outage=the container bridge
       br-0123456789ab has the network 172.20.0.0/24 collision=(destination=172.20.0.0/24 interface=br-0123456789ab
-      has_carrier=True is_container_bridge=True table=254))
+      has_carrier=True is_container_bridge=True table=254 has_address=True))
     - (interfaces=[br-0123456789ab eth0] subnets=[192.0.2.0/24] routers=[192.0.2.0/24])
     10.1.0.0/16:
-    - (routed=(network=10.1.0.0/16 role=inside paths=[(prefix=10.1.0.0/16 interface=eth0)])
-      reason=it has its own route to 10.1.0.0/16 on eth0)
+    - (routed=(network=10.1.0.0/16 role=client prefixes=[10.1.0.0/16]) overridden=[(prefix=10.1.0.0/16
+      interface=eth0)])
     - (routed=(network=10.1.0.0/16 role=gateway paths=[(prefix=10.1.0.0/16 interface=eth0)]))
     - None
     172.17.0.0/24:
     - (routed=(network=172.17.0.0/24 role=client prefixes=[172.17.0.0/29 172.17.0.8/32 172.17.0.10/31
       172.17.0.12/30 172.17.0.16/28 172.17.0.32/27 172.17.0.64/26 172.17.0.128/25] exceptions=[(prefix=172.17.0.9/32
       interface=br-lan) (prefix=172.17.0.1/32 interface=br-lan)]) collision=(destination=172.17.0.0/16
-      interface=br-lan has_carrier=True containers=[172.17.0.9 fe80::b0d9:9fff:fefd:7b5c] table=254))
+      interface=br-lan has_carrier=True containers=[172.17.0.9 fe80::b0d9:9fff:fefd:7b5c] table=254
+      has_address=True))
     - (routed=(network=172.17.0.0/24 role=gateway paths=[(prefix=172.17.0.0/24 interface=br-lan)]))
     - (interfaces=[br-lan eth0] subnets=[172.17.0.0/16 192.0.2.0/24] routers=[192.0.2.0/24])
     192.168.0.0/16:
-    - (routed=(network=192.168.0.0/16 role=client prefixes=[192.168.0.0/16 192.168.7.0/25 192.168.7.128/25]
-      exceptions=[(prefix=192.168.7.1/32 interface=dead0)]))
-    - (routed=(network=192.168.0.0/16 role=client prefixes=[192.168.0.0/16 192.168.7.0/25 192.168.7.128/25]
-      exceptions=[(prefix=192.168.7.1/32 interface=dead0)]) outage=dead0 has no carrier)
+    - (routed=(network=192.168.0.0/16 role=client prefixes=[192.168.0.0/16] exceptions=[(prefix=192.168.7.1/32
+      interface=dead0)]))
+    - (routed=(network=192.168.0.0/16 role=client prefixes=[192.168.0.0/16] exceptions=[(prefix=192.168.7.1/32
+      interface=dead0)]) outage=dead0 has no carrier)
     - (interfaces=[dead0 eth0] subnets=[192.0.2.0/24 192.168.7.0/24] routers=[192.0.2.0/24])
   overlap:
     bypass: (addresses=[10.46.0.1 192.0.2.10 203.0.113.101 203.0.113.102 203.0.113.103 203.0.113.104
@@ -240,7 +241,7 @@ plans:
     - '32764: from all to 10.32.0.0/12 lookup 6783 proto 87'
     - '678300000: from all goto 678399999 proto 87'
     - '678300001: from all lookup 6784 proto 87'
-    - '678300002: from all lookup default proto 87'
+    - '678300002: from all iif lo lookup default proto 87'
     - '678399999: from all lookup main proto 87'
     routes:
     - default via 192.0.2.1 dev eth0 table 6784 proto 87 onlink

@@ -98,19 +98,21 @@ plans:
       10.88.0.8/29 10.88.0.16/28 10.88.0.32/27 10.88.0.64/26 10.88.0.128/25] exceptions=[(prefix=10.88.0.2/32
       interface=podman0) (prefix=10.88.0.1/32 interface=podman0)]) collision=(destination=10.88.0.0/16
       interface=podman0 has_carrier=True is_container_bridge=True containers=[10.88.0.2 fe80::3418:35ff:fe6b:2f33]
-      table=254))
+      table=254 has_address=True))
     - (routed=(network=10.88.0.0/24 role=client prefixes=[10.88.0.0/31 10.88.0.3/32 10.88.0.4/30
       10.88.0.8/29 10.88.0.16/28 10.88.0.32/27 10.88.0.64/26 10.88.0.128/25] exceptions=[(prefix=10.88.0.2/32
       interface=podman0) (prefix=10.88.0.1/32 interface=podman0)]) outage=the container bridge
       podman0 has the network 10.88.0.0/16 collision=(destination=10.88.0.0/16 interface=podman0
       has_carrier=True is_container_bridge=True containers=[10.88.0.2 fe80::3418:35ff:fe6b:2f33]
-      table=254))
+      table=254 has_address=True))
     - (interfaces=[eth0 podman0] subnets=[192.0.2.0/24] routers=[192.0.2.0/24])
   overlap:
     bypass: (addresses=[192.0.2.10] servers=[(address=10.32.0.0/12 protocol=udp port=67 source_port=68)]
       ssh_ports=[22] client_networks=[172.20.0.0/24])
     rules:
     - '32761: from 192.0.2.10 lookup 6785 proto 87'
+    - '32762: from 192.0.2.10 to 172.20.0.0/24 fwmark 0/0x200000 goto 32765 proto 87'
+    - '32764: from all lookup 6786 proto 87'
     - '32765: from 0.0.0.0 to 10.32.0.0/12 fwmark 0/0x200000 ipproto udp sport 68 dport 67 lookup
       6784 proto 87'
     - '32765: from 192.0.2.10 to 10.32.0.0/12 fwmark 0/0x200000 ipproto icmp lookup 6784 proto
@@ -120,6 +122,7 @@ plans:
     - '32765: from 192.0.2.10 to 10.32.0.0/12 fwmark 0/0x200000 ipproto udp sport 68 dport 67
       lookup 6784 proto 87'
     - '32765: from 192.0.2.10 to 172.20.0.0/24 fwmark 0/0x200000 lookup 6784 proto 87'
+    - '32765: from all nop proto 87'
     routes:
     - default via 192.0.2.1 dev eth0 table 6784 proto 87 onlink
     - 10.47.240.1 dev wmva8f4f801f0 table 6785 proto 87 scope link

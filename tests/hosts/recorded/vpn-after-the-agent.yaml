@@ -109,8 +109,8 @@ plans:
     - (routed=(network=172.20.0.0/24 role=gateway))
     - (interfaces=[eth0] subnets=[192.0.2.0/24] routers=[192.0.2.0/24])
     10.1.0.0/16:
-    - (routed=(network=10.1.0.0/16 role=inside paths=[(prefix=10.1.0.0/16 interface=wg0)]) reason=it
-      has its own route to 10.1.0.0/16 on wg0)
+    - (routed=(network=10.1.0.0/16 role=client prefixes=[10.1.0.0/16]) overridden=[(prefix=10.1.0.0/16
+      interface=wg0)])
     - (routed=(network=10.1.0.0/16 role=gateway paths=[(prefix=10.1.0.0/16 interface=wg0)]))
     - (interfaces=[eth0 wg0] subnets=[10.1.0.0/16 192.0.2.0/24] routers=[192.0.2.0/24])
     192.168.0.0/16:
@@ -126,6 +126,10 @@ plans:
     - '32761: from 172.31.0.2 lookup 6785 proto 87'
     - '32761: from 192.0.2.10 lookup 6785 proto 87'
     - '32761: from 192.168.7.1 lookup 6785 proto 87'
+    - '32762: from 172.31.0.2 to 172.20.0.0/24 fwmark 0/0x200000 goto 32765 proto 87'
+    - '32762: from 192.0.2.10 to 172.20.0.0/24 fwmark 0/0x200000 goto 32765 proto 87'
+    - '32762: from 192.168.7.1 to 172.20.0.0/24 fwmark 0/0x200000 goto 32765 proto 87'
+    - '32764: from all lookup 6786 proto 87'
     - '32765: from 0.0.0.0 to 10.32.0.0/12 fwmark 0/0x200000 ipproto udp sport 68 dport 67 lookup
       6784 proto 87'
     - '32765: from 172.31.0.2 to 10.32.0.0/12 fwmark 0/0x200000 ipproto icmp lookup 6784 proto
@@ -149,6 +153,7 @@ plans:
     - '32765: from 192.168.7.1 to 10.32.0.0/12 fwmark 0/0x200000 ipproto udp sport 68 dport
       67 lookup 6784 proto 87'
     - '32765: from 192.168.7.1 to 172.20.0.0/24 fwmark 0/0x200000 lookup 6784 proto 87'
+    - '32765: from all nop proto 87'
     routes:
     - default via 192.0.2.1 dev eth0 table 6784 proto 87 onlink
     - 10.47.240.1 dev wmva8f4f801f0 table 6785 proto 87 scope link

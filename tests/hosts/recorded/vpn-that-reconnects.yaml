@@ -102,6 +102,10 @@ plans:
     rules:
     - '32759: from 172.31.0.2 lookup 6785 proto 87'
     - '32759: from 192.0.2.10 lookup 6785 proto 87'
+    - '32760: from 172.31.0.2 to 172.20.0.0/24 fwmark 0/0x200000 goto 32763 proto 87'
+    - '32760: from 192.0.2.10 to 172.20.0.0/24 fwmark 0/0x200000 goto 32763 proto 87'
+    - '32762: from all lookup 6786 proto 87'
+    - '32763: from all nop proto 87'
     - '32765: from 0.0.0.0 to 10.32.0.0/12 fwmark 0/0x200000 ipproto udp sport 68 dport 67 lookup
       6784 proto 87'
     - '32765: from 172.31.0.2 to 10.32.0.0/12 fwmark 0/0x200000 ipproto icmp lookup 6784 proto

@@ -57,10 +57,9 @@ def plan(
     far = [network for network in networks if network not in inside]
     tunnelled, skipped = {}, {}
     for address, names in claims.items():
-        network = _network_of(address, far)
-        if network is None:
+        if _network_of(address, far) is None:
             continue
-        if reason := _reason_to_skip(address, network=network, host=host, needed=needed):
+        if reason := _reason_to_skip(address, host=host, needed=needed):
             skipped[address] = names[0], reason
         else:
             tunnelled[address] = holders.get(address)
@@ -97,15 +96,11 @@ def _routes_to(address: IPAddress, host: HostNetworks) -> list[HostRoute]:
     return [route for route in host.routes if address in route.destination]
 
 
-def _reason_to_skip(
-    address: IPAddress, *, network: IPNetwork, host: HostNetworks, needed: Mapping[IPAddress, str]
-) -> str | None:
+def _reason_to_skip(address: IPAddress, *, host: HostNetworks, needed: Mapping[IPAddress, str]) -> str | None:
     """Return why the tunnel must not take an address, or None if it may."""
     if address in needed:
         return f"it is {needed[address]}"
-    if address in host.routers(network):
-        return "it is a router of this host"
     for route in _routes_to(address, host):
-        if route.is_specific and route.router is None:
+        if route.is_specific and route.is_on_link:
             return f"it is in this host's own network {route.destination} on {route.interface}"
     return None

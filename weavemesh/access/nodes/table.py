@@ -5,7 +5,8 @@ the replies to a node that has just booted, too, whose kubelet needs them to sta
 node's mesh address cannot follow that of kube-proxy. So the rules set a mark, which selects a separate routing table:
 
 - `from_host` and `from_pods` mark the packets that clients send to such an address, after kube-proxy's NAT. Replies
-  keep the way by which their connection came.
+  keep the way by which their connection came. They need a mark for that, because a routing rule selects the unmarked
+  packets of pods too, in case this table is flushed.
 - `into_tunnel` gives these connections a mesh address as their source. `to_host` on the other node translates it back,
   because servers such as etcd compare a client's address with its certificate.
 - `leaving` drops what would leave outside the tunnel, as when the tunnel device or the routing rule is missing. It
@@ -29,6 +30,7 @@ from weavemesh.linux.nftables import rules as nft
 from weavemesh.linux.nftables.rules import Chain, Map, Rule, Table, Value
 
 _MARK: Final = nft.set_mark(claims.NODE_MARK.mask, claims.NODE_MARK.mask)
+_MARK_REPLY: Final = nft.set_mark(claims.NODE_REPLY_MARK.mask, claims.NODE_REPLY_MARK.mask)
 
 
 class NodeFilter(Struct, frozen=True, kw_only=True):
@@ -108,6 +110,8 @@ class NodeFilter(Struct, frozen=True, kw_only=True):
     def _from_pods(self) -> Iterator[Rule]:
         # The mark from `arriving` has served its purpose, and must not choose a route.
         yield nft.iifname(self.tunnel), nft.set_mark(0, claims.NODE_MARK.mask)
+        for network in self.mesh:
+            yield _to_far(network), nft.CT_DIRECTION_REPLY, _MARK_REPLY
         yield nft.CT_DIRECTION_REPLY, nft.ACCEPT
         for network in self.mesh:
             # Devices and neighbours reach other nodes only through a Service.

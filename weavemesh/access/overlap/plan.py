@@ -82,7 +82,8 @@ def plan(needs: Needs, host: Surroundings) -> Plan:
         **{own: f"this host's address on {name}" for own, name in host.addresses.items() if own in ipv4_range},
     }
     own_networks = [network for network in shadowed if network.version == 4][:ITEMS_MAX]
-    client_networks = *own_networks, *(route.network for route in needs.routed if route.role == "client")
+    routed = [route.network for route in needs.routed if route.role == "client"]
+    client_networks = *own_networks, *routed
     dhcp = Server(str(ipv4_range), "udp", _DHCP_SERVER_PORT, source_port=_DHCP_CLIENT_PORT)
     bypass = Bypass(
         addresses=tuple(map(str, _addresses(host, ipv4_range))),
@@ -93,11 +94,13 @@ def plan(needs: Needs, host: Surroundings) -> Plan:
     )
     has_overlap = bool(overlapping or colliding)
     selections = list(_selections(bypass, needs, has_overlap=has_overlap))
-    rules = routing.rules(selections, host, ranges=needs.ranges, has_overlap=has_overlap or bool(needs.servers))
+    copies_rules = has_overlap or bool(needs.servers)
+    rules = routing.rules(selections, host, ranges=needs.ranges, routed=routed, has_overlap=copies_rules)
+    to_nodes = routing.to_nodes({network.version for network in needs.node_networks}, host, ranges=needs.ranges)
     return Plan(
         bypass=bypass,
         routes=tuple(routing.routes(selections, host, colliding=set(map(ip_network, colliding)))),
-        rules=(*rules, *routing.to_nodes({network.version for network in needs.node_networks}, host)),
+        rules=(*rules, *to_nodes),
         overlapping=tuple(overlapping),
         shadowed=tuple(shadowed),
         colliding=colliding,

@@ -6,7 +6,10 @@ routes. Without an overlap, the selected packets look there after all rules of o
 With an overlap, those rules may lead to the main table themselves, as wg-quick's do. So the first rules send the
 selected packets to a block after all others, which repeats the host's rules with our table in place of `main`. Where
 the host has its own routes into the range, the next ones prefer the mesh for all other packets. Only such hosts get the
-block, because a VPN client can take the copy of its rule for its own, and then add none.
+block, because a VPN client that knows its rule only by the table takes the copy for its own, and then adds none.
+
+Routed networks have a table of their own, in which no route of another program competes. One of the first rules sends
+all packets there, except for the selected ones.
 """
 
 from collections.abc import Collection, Iterator, Sequence
@@ -14,11 +17,12 @@ from typing import Final
 
 from msgspec import Struct
 from msgspec.structs import replace
+from pyroute2.netlink.rtnl.fibmsg import FR_ACT_BLACKHOLE, FR_ACT_NOP, FR_ACT_PROHIBIT, FR_ACT_UNREACHABLE
 
 from weavemesh.access.overlap.surroundings import Surroundings
 from weavemesh.base.types import IPNetwork, overlap, within
 from weavemesh.linux import claims
-from weavemesh.linux.netlink.routing_rules import RoutingRule, Selector, with_mark
+from weavemesh.linux.netlink.routing_rules import RoutingRule, Selector, disguised, selectors, with_mark
 from weavemesh.linux.netlink.rtnetlink import LOCAL_TABLE, MAIN_TABLE, PROTOCOL, KernelRoute
 
 _BLOCK: Final = claims.COPIED_RULES.value
@@ -50,9 +54,14 @@ def routes(
 
 
 def rules(
-    selections: Collection[Selection], host: Surroundings, *, ranges: Collection[IPNetwork], has_overlap: bool
+    selections: Collection[Selection],
+    host: Surroundings,
+    *,
+    ranges: Collection[IPNetwork],
+    routed: Collection[IPNetwork],
+    has_overlap: bool,
 ) -> Iterator[RoutingRule]:
-    """Yield the rules for both address families."""
+    """Yield the rules for both address families. `routed` has the networks that the host reaches through gateways."""
     for version in (4, 6):
         others = [rule for rule in host.rules if rule.version == version and rule.priority > 0]
         first = _first_priority(version, host)
@@ -66,13 +75,23 @@ def rules(
         for mesh in ranges:
             if mesh.version == version:
                 yield from _prefer_mesh(mesh, host, priority=first + 2)
+        networks = [network for network in routed if network.version == version]
+        if networks and not any(_blocks(rule, networks) for rule in others):
+            yield from _prefer_gateways(networks, others, priority=first + 2)
+            if not has_overlap:
+                yield from _past_gateways([it for it in selected if it.destination in networks], first=first)
 
 
-def to_nodes(versions: Collection[int], host: Surroundings) -> Iterator[RoutingRule]:
-    """Yield the rules for the packets that `access.nodes` has marked."""
-    is_marked, table = with_mark(claims.NODE_MARK.mask), claims.NODE_TABLE.value
+def to_nodes(versions: Collection[int], host: Surroundings, *, ranges: Collection[IPNetwork]) -> Iterator[RoutingRule]:
+    """Yield the rules for the packets that `access.nodes` has marked, and for those of pods while its table is gone."""
+    is_no_reply = selectors(without_mark=claims.NODE_REPLY_MARK.mask)
     for version in versions:
-        yield RoutingRule(version=version, priority=_first_priority(version, host), table=table, selectors=is_marked)
+        rule = RoutingRule(version=version, priority=_first_priority(version, host), table=claims.NODE_TABLE.value)
+        yield replace(rule, selectors=with_mark(claims.NODE_MARK.mask))
+        for mesh in ranges:
+            # From an address of the host, the rule would catch the tunnel's own packets.
+            if mesh.version == version and not any(own in mesh for own in host.addresses):
+                yield replace(rule, source=mesh, selectors=is_no_reply)
 
 
 def _first_priority(version: int, host: Surroundings) -> int:
@@ -124,10 +143,35 @@ def _block(version: int, others: Sequence[RoutingRule]) -> Iterator[RoutingRule]
     for priority, rule in copied:
         targets = (later for later, target in copied if target.priority >= rule.goto)
         goto = next(targets, _BLOCK_END) if rule.goto else 0
-        table = claims.OWN_TABLE.value if rule.table == MAIN_TABLE else rule.table
-        yield replace(rule, priority=priority, table=table, goto=goto, is_ours=True)
+        copy = replace(rule, table=claims.OWN_TABLE.value) if rule.table == MAIN_TABLE else disguised(rule)
+        yield replace(copy, priority=priority, goto=goto, is_ours=True)
     # If a link has lost its copied routes while no agent runs, its own subnet still works.
     yield RoutingRule(version=version, priority=_BLOCK_END, table=MAIN_TABLE)
+
+
+def _blocks(rule: RoutingRule, networks: Collection[IPNetwork]) -> bool:
+    """Return whether a rule refuses unmarked packets for these networks, so that ours must not come before it."""
+    may_match = rule.is_inverted or (not rule.mark[0] and any(overlap(rule.destination or it, it) for it in networks))
+    return may_match and rule.action in (FR_ACT_BLACKHOLE, FR_ACT_UNREACHABLE, FR_ACT_PROHIBIT)
+
+
+def _prefer_gateways(
+    networks: Sequence[IPNetwork], others: Collection[RoutingRule], *, priority: int
+) -> Iterator[RoutingRule]:
+    version = networks[0].version
+    # The rule for the local table may have been moved back, as for VRFs.
+    if any(rule.table == LOCAL_TABLE for rule in others):
+        for network in networks:
+            yield RoutingRule(version=version, priority=priority, table=LOCAL_TABLE, destination=network)
+    yield RoutingRule(version=version, priority=priority + 1, table=claims.ROUTED_TABLE.value)
+
+
+def _past_gateways(selections: Collection[Selection], *, first: int) -> Iterator[RoutingRule]:
+    """Let the host's replies skip the table of the routed networks, and go on with the rules of other programs."""
+    for selection in selections:
+        yield replace(_select(selection, first=first, has_overlap=True), goto=first + 4)
+    for version in {selection.source.version for selection in selections}:
+        yield RoutingRule(version=version, priority=first + 4, action=FR_ACT_NOP)
 
 
 def _prefer_mesh(mesh: IPNetwork, host: Surroundings, *, priority: int) -> Iterator[RoutingRule]:

@@ -1,8 +1,9 @@
 """Decides how a host handles a single route. This module does no I/O.
 
-If the routed network overlaps one of the host's local networks, the longer prefix wins, and the local network wins a
-tie. The host's routers, its containers and the addresses that it depends on always stay reachable. All other packets
-for the routed network go to a gateway or are dropped; they never fall through to the default route.
+If the routed network overlaps one of the host's on-link networks, the longer prefix wins, and the on-link network wins
+a tie. The host's on-link routers, its containers and the addresses that it depends on always stay reachable. All other
+packets for the routed network go to a gateway or are dropped. The host's other routes count only on a gateway, because
+a DHCP server can push any route.
 """
 
 from collections.abc import Iterable, Mapping, Sequence
@@ -29,6 +30,13 @@ class HostRoute(Struct, frozen=True):
     containers: tuple[IPAddress, ...] = ()
     """The addresses of the containers attached to the interface through veth pairs, if it is a bridge."""
     table: int = 0
+    has_address: bool = True
+    """True if the destination is the subnet of one of the interface's addresses."""
+
+    @property
+    def is_on_link(self) -> bool:
+        """True if the host's own address makes the destination a neighbour. Any route can claim that."""
+        return self.router is None and self.has_address
 
     @property
     def is_specific(self) -> bool:
@@ -59,9 +67,14 @@ class HostNetworks(Struct, frozen=True):
         return [route for route in self.routes if route.is_specific and overlap(route.destination, network)]
 
     def routers(self, network: IPNetwork) -> dict[IPAddress, str]:
-        """Return the host's next-hop routers that lie in the network, each with the name of its interface."""
-        live = (route for route in self.routes if route.is_live)
-        return {route.router: route.interface for route in live if route.router and route.router in network}
+        """Return the host's on-link routers that lie in the network, each with the name of its interface."""
+        links = [route for route in self.overlapping(network) if route.is_live and route.is_on_link]
+        return {
+            route.router: route.interface
+            for route in self.routes
+            if route.router and route.router in network
+            if any(link.interface == route.interface and route.router in link.destination for link in links)
+        }
 
     def touches(self, network: IPNetwork) -> bool:
         """Return whether `network` overlaps one of the host's non-default routes, or contains one of the host's
@@ -92,8 +105,19 @@ class HostNetworks(Struct, frozen=True):
     def winning(self, network: IPNetwork) -> list[HostRoute]:
         """Return the host's own routes that take precedence over a route to `network` through the mesh.
 
-        These are the routes to all or part of `network` whose link has a carrier or is a container bridge.
+        These are its on-link networks in `network`, followed by its other routes into those.
         """
+        routes = self._within(network)
+        links = [route for route in routes if route.is_on_link]
+        others = (route for route in routes if not route.is_on_link)
+        return links + [route for route in others if any(within(route.destination, on.destination) for on in links)]
+
+    def overridden(self, network: IPNetwork) -> list[HostRoute]:
+        """Return the host's own routes to all or part of `network` that lose against a route through the mesh."""
+        winning = set(self.winning(network))
+        return [route for route in self._within(network) if route not in winning]
+
+    def _within(self, network: IPNetwork) -> list[HostRoute]:
         return [route for route in self.overlapping(network) if route.is_live and within(route.destination, network)]
 
     def exits(self, network: IPNetwork) -> Exits | None:
@@ -145,6 +169,7 @@ class Facts(Struct, frozen=True, kw_only=True):
     network: IPNetwork
     is_gateway: bool = False
     """True if the operator has listed this host as a gateway."""
+    is_node: bool = False
     had_own_route: bool = False
     """True if this host, as a gateway, has ever reached the routed network through a route other than its default
     route.
@@ -169,6 +194,8 @@ class Decision(Struct, frozen=True):
     """The reason why the host cannot serve the network although it is listed as a gateway."""
     collision: HostRoute | None = None
     """A local network that overlaps the route, so that one of the two is partly unreachable."""
+    overridden: tuple[LocalPrefix, ...] = ()
+    """The host's own routes that the route through the mesh replaces."""
 
 
 def decide(facts: Facts, host: HostNetworks) -> Decision:
@@ -207,11 +234,10 @@ def _without_serving(facts: Facts, host: HostNetworks) -> Decision:
         return Decision(_direct(RoutedNetwork(network, "inside"), host), reason)
     if network.num_addresses == 1 and network[0] in host.addresses:
         return Decision(RoutedNetwork(network, "inside"), f"it has this address on {host.addresses[network[0]]}")
-    # Treat the host as already inside the network if it has an address there and depends on other addresses there. The
-    # host need not have a route to the whole network. For example, a host in a cloud VPC has a route only to its own
-    # subnet, and reaches other subnets through its default router.
+    # A node in one subnet of a VPC is inside all of it if it depends on another subnet. As a client, it would lose its
+    # load balancers there, and unlike a plain host it has no lasting name by which to make it a gateway.
     bridges = {route.interface for route in host.routes if route.is_container_bridge}
-    for own, interface in host.addresses.items() if facts.needed else ():
+    for own, interface in host.addresses.items() if facts.is_node and facts.needed else ():
         if own in network and interface not in bridges and interface not in host.down:
             reason = f"it has the address {own} on {interface}, and depends on {facts.needed[0]}"
             return Decision(_direct(RoutedNetwork(network, "inside"), host), reason)
@@ -229,22 +255,20 @@ def _client(
     for address, interface in kept.items():
         if not any(address in exception.prefix for exception in exceptions):
             exceptions.append(LocalPrefix(ip_network(address), interface))
-    prefixes = without(network, (exception.prefix for exception in exceptions))
-    # The kernel keeps using an existing route even if its link has no carrier. Override such a route by adding a more
-    # specific route for each of its halves.
-    for dead in (route.destination for route in host.overlapping(network) if not route.is_live):
-        if within(dead, network) and any(within(dead, prefix) for prefix in prefixes):
-            prefixes = [*(prefix for prefix in prefixes if prefix != dead), *dead.subnets()]
+    kept_prefixes = [exception.prefix for exception in exceptions]
+    prefixes = without(network, kept_prefixes)
     # The kernel matches the host's own addresses before any route, so they are listed as exceptions but need not be cut
     # out of the routes into the tunnel.
     for address, interface in host.addresses.items():
         if address in network and not any(address in exception.prefix for exception in exceptions):
             exceptions.append(LocalPrefix(ip_network(address), interface))
     role: Role = "client" if prefixes else "skipped"
-    routed = RoutedNetwork(network, role, None, tuple(dict.fromkeys(prefixes)), exceptions=tuple(exceptions))
+    routed = RoutedNetwork(network, role, None, tuple(prefixes), exceptions=tuple(exceptions))
     own = {interface for address, interface in host.addresses.items() if address in network}
     colliding = (route for route in losing if route.is_container_bridge or route.containers or route.interface in own)
-    return Decision(routed, collision=next(colliding, None))
+    replaced = (route for route in host.overridden(network) if without(route.destination, kept_prefixes))
+    overridden = dict.fromkeys(LocalPrefix(route.destination, route.interface) for route in replaced)
+    return Decision(routed, collision=next(colliding, None), overridden=tuple(overridden))
 
 
 def _direct(routed: RoutedNetwork, host: HostNetworks) -> RoutedNetwork:

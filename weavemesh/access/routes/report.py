@@ -23,12 +23,20 @@ def exceptions_of(exceptions: Sequence[LocalPrefix]) -> str:
     """Return a phrase that lists the parts of a routed network that this host reaches without the mesh, or "" if there
     are none.
     """
+    return f"{_listed(exceptions)} {'stay' if exceptions[1:] else 'stays'} local" if exceptions else ""
+
+
+def overrides(routes: Sequence[LocalPrefix]) -> str:
+    """Return a phrase that lists the host's own routes that a route through the mesh replaces, or "" for none."""
+    return f"overrides this host's {'routes' if routes[1:] else 'route'} to {_listed(routes)}" if routes else ""
+
+
+def _listed(parts: Sequence[LocalPrefix]) -> str:
     named = []
-    for part in exceptions[:LISTED_MAX]:
+    for part in parts[:LISTED_MAX]:
         addresses = part.prefix[0] if part.prefix.num_addresses == 1 else part.prefix
         named.append(f"{addresses} on {part.interface}" if part.interface else str(addresses))
-    more = and_more(len(exceptions) - LISTED_MAX)
-    return f"{', '.join(named)}{more} {'stay' if named[1:] else 'stays'} local" if named else ""
+    return ", ".join(named) + and_more(len(parts) - LISTED_MAX)
 
 
 def problems_of(
@@ -59,10 +67,11 @@ def problems_of(
     if kept and decision.routed.role in ("client", "skipped") and decision.routed.exceptions:
         address, role = next(iter(kept.items()))
         more = and_more(len(kept) - 1)
+        is_inside = any(part.interface for part in decision.routed.exceptions)
         yield codes.ROUTE_UNSAFE(
             f"the route to {network} leaves out {address}{more}, whose packets stay unencrypted, because the route "
             f"would have cut off this address, {role}",
-            remedy=_narrowing_remedy(network),
+            remedy=_narrowing_remedy(network) + ("; if this host is in that network, make it a gateway" * is_inside),
             subject=subject,
         )
 

@@ -58,6 +58,9 @@ class Router:
         self.local = saved.read(host.folder, guarded=guarded, options=host.config.routes)
         self.signed = saved.read_file(host.folder, file=state_files.SIGNED_ROUTES, guarded=guarded)
         self._cluster = ClusterAddresses.decode(guarded.get(STORED_AS, b"") if host.config.node else b"")
+        protected = host.guard.saved.destinations.routed
+        self._formerly_local = [ip_network(prefix) for network in protected for prefix, _ in network.exceptions]
+        """The parts of the routed networks that the last agent left outside the tunnel."""
         self._of_options: dependencies.Dependencies = {}
         self._until_joined: dict[IPAddress, str] = {}
         """What a new host depends on so far. It applies to the routes that are not checked yet."""
@@ -102,7 +105,24 @@ class Router:
                 }
                 route.is_safe = not route.kept
         await self._check(self.routes)
+        await self._keep_former_dependencies()
         self._decide()
+
+    async def _keep_former_dependencies(self) -> None:
+        """Leave out what the host depends on where the last agent gave way to a route that this one overrides.
+
+        Up to 0.7.0, the host's own routes won, so the stored routes do not list the dependencies behind them.
+        """
+        for network, route in self.routes.items():
+            own = [other.destination for other in self._networks.overridden(network)]
+            own += (ip_network(other.router) for other in self._networks.routes if other.router)
+            # A host in one subnet skipped the whole network if it depended on another subnet.
+            if route.kept and not (self._is_gateway(route) or self._has_moved(network, route)):
+                own.append(network)
+            if lost := [prefix for prefix in self._formerly_local if prefix in own and within(prefix, network)]:
+                for address, role in (await dependencies.find(self._host, kernel=self._kernel)).items():
+                    if any(address in prefix for prefix in lost) and not self._networks.keeps(address, against=network):
+                        route.kept, route.is_safe = route.kept | {str(address): role}, False
 
     async def run(self) -> None:
         """Track the gateways and the host's own routes until cancelled. Stay idle until a route is configured."""
@@ -323,6 +343,7 @@ class Router:
         facts = Facts(
             network=network,
             is_gateway=self._is_gateway(route),
+            is_node=self._host.config.node is not None,
             had_own_route=route.had_own_route,
             needed=tuple(map(ip_address, self._kept(network, route) | of_cluster)),
             services=services,
@@ -348,13 +369,14 @@ class Router:
             reasons += (f"{name} {fault}" for name, fault in faults.items() if fault)
         elif routed.network in self._firewalls.blocked:
             reasons.append("its firewall drops forwarded packets, so other hosts do not use it")
+        local = report.exceptions_of(routed.exceptions), report.overrides(decision.overridden)
         return RouteStatus(
             network=str(routed.network),
             gateways=tuple(gateways),
             peers=tuple(gateways.values()),
             state=_STATES.get(routed.role, "active" if in_use else "no-gateway"),
             gateway=in_use,
-            reason="; ".join(filter(None, (", ".join(filter(None, reasons)), report.exceptions_of(routed.exceptions)))),
+            reason="; ".join(filter(None, (", ".join(filter(None, reasons)), *local))),
             is_option="option" in sources,
             sources=sources,
             exceptions=tuple(str(exception.prefix) for exception in routed.exceptions),

@@ -13,6 +13,7 @@ from ipaddress import ip_network
 from typing import Final
 
 from msgspec import Struct
+from msgspec.structs import replace
 from pyroute2.netlink import NLM_F_CREATE, rtnl
 from pyroute2.netlink.rtnl.fibmsg import FR_ACT_GOTO, FR_ACT_TO_TBL, fibmsg
 
@@ -28,7 +29,7 @@ _HEADER: Final = struct.Struct("=BBBB3xBI")
 _INVERT: Final = 2
 # linux/fib_rules.h
 _DST, _SRC, _GOTO, _PRIORITY, _TABLE, _FWMASK, _PROTOCOL, _IP_PROTO, _SPORT, _DPORT = 1, 2, 4, 6, 15, 16, 21, 22, 23, 24
-_FWMARK: Final = 10
+_IIFNAME, _FWMARK = 3, 10
 _IMPLIED: Final = {(14, b"\xff" * 4), (28, b"\xff" * 2), (29, b"\xff" * 2)}
 """Attributes that the kernel lists although nobody has set them: no suppressed prefix length, and full port masks."""
 
@@ -68,6 +69,18 @@ def selectors(*, without_mark: int, protocol: int = 0, source_port: int = 0, por
 def with_mark(bits: int) -> frozenset[Selector]:
     """Select the packets whose mark has these bits."""
     return frozenset({(_FWMARK, _packed(bits)), (_FWMASK, _packed(bits))})
+
+
+def disguised(rule: RoutingRule) -> RoutingRule:
+    """Return a rule that does the same for the host's own packets, but that its owner does not take for `rule`.
+
+    A VPN client adds its rule only if it finds none, and looks for the rule's text or for its mark.
+    """
+    chosen, (mark, _) = dict(rule.selectors), rule.mark
+    if rule.is_inverted and mark and chosen.keys() == {_FWMARK, _FWMASK} and not (rule.source or rule.destination):
+        # One bit of the mark is enough to exempt the VPN's own packets.
+        rule, chosen = replace(rule, is_inverted=False), {_FWMASK: _packed(1 << mark.bit_length() - 1)}
+    return replace(rule, selectors=frozenset(({_IIFNAME: b"lo\0"} | chosen).items()))
 
 
 def read(netlink: RouteSocket) -> list[RoutingRule]:

@@ -138,7 +138,8 @@ class Destinations(Struct, frozen=True, kw_only=True):
                 yield nft.daddr(network), _through(bridge), *on_link, nft.ACCEPT
             for name in self.mesh_interfaces():
                 yield nft.daddr(network), nft.iifname(name), nft.DROP
-            yield nft.daddr(network), *on_link, nft.ACCEPT
+            # Without a router, or with an IPv6 one, any IPv4 route makes the destination look like a neighbour.
+            yield nft.daddr(network), nft.saddr(network), *on_link, nft.ACCEPT
             yield nft.daddr(network), nft.DROP
 
     def _routed(self, *, at_boot: bool = False) -> Iterator[nft.Rule]:

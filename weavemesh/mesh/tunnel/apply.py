@@ -466,7 +466,7 @@ class Kernel:
         return KernelRoute(
             destination=route.destination,
             kind="unicast" if is_device else "unreachable",
-            table=claims.NODE_TABLE.value if route.is_by_rule else MAIN_TABLE,
+            table=route.table,
             index=self._require_index() if is_device else None,
             source=route.source,
             metric=YIELDING_METRIC * yields if is_device else UNREACHABLE_METRIC,
@@ -527,14 +527,13 @@ async def _wait_for_port(port: int) -> None:
 def _routes(routes: Iterable[KernelRoute], index: int | None) -> Iterable[Route]:
     """Yield the routes into the tunnel device and the `unreachable` routes, skipping the routes to local pods."""
     for route in routes:
-        if route.table not in (MAIN_TABLE, claims.NODE_TABLE.value):
+        if route.table not in (MAIN_TABLE, claims.NODE_TABLE.value, claims.ROUTED_TABLE.value):
             continue
         if route.kind == "unicast" and index is not None and route.index == index:
             yields = route.metric == YIELDING_METRIC and route.destination.num_addresses > 1
-            is_by_rule = route.table == claims.NODE_TABLE.value
-            yield Route(route.destination, "device", route.source, route.mtu, yields, is_by_rule)
+            yield Route(route.destination, "device", route.source, route.mtu, yields, route.table)
         elif route.kind == "unreachable" and route.metric == UNREACHABLE_METRIC:
-            yield Route(route.destination, "unreachable", None)
+            yield Route(route.destination, "unreachable", None, table=route.table)
 
 
 def _without_ipv6(desired: DesiredState) -> DesiredState:

@@ -8,6 +8,7 @@ gateway, and the addresses of its Kubernetes node in another cloud.
 from collections.abc import Container, Iterable, Mapping
 from functools import lru_cache
 from ipaddress import IPv4Address, IPv4Interface, IPv4Network, IPv6Address, IPv6Interface, IPv6Network, ip_network
+from typing import Final
 
 from msgspec import Struct
 
@@ -22,6 +23,8 @@ from weavemesh.base.types import (
     PublicKey,
     overlap,
 )
+from weavemesh.linux import claims
+from weavemesh.linux.netlink.rtnetlink import MAIN_TABLE
 from weavemesh.mesh.peers.ipv6 import embedded_address, embedded_network
 from weavemesh.mesh.peers.peer import PlannedPeer
 from weavemesh.mesh.peers.routes import RoutedNetwork
@@ -31,6 +34,10 @@ Tunnels = dict[PeerName, tuple[object, WireGuardPeer, tuple[Route, ...]]]
 """A cache that maps each peer to a tuple: the inputs for its tunnel, and the WireGuard configuration and routes that
 were computed from those inputs.
 """
+
+_NODE_TABLE: Final = claims.NODE_TABLE.value
+_ROUTED_TABLES: Final = claims.ROUTED_TABLE.value, MAIN_TABLE
+"""No route of another program competes in the first table. The second serves while our routing rules are missing."""
 
 _address6 = lru_cache(maxsize=1)(embedded_address)
 """Returns this host's IPv6 address for its IPv4 address. The result is cached, because successive tunnel configurations
@@ -118,6 +125,8 @@ def plan(inputs: PlanInput, tunnels: Tunnels | None = None) -> DesiredState:
         peers.append(cached[1])
         routes += cached[2]
     routes += unreachable_routes(inputs.universe, ula_prefix=inputs.ula_prefix, routed=inputs.routed)
+    without_tunnel = (ip_network(address) for address, name in inputs.nodes.items() if name not in tunnels)
+    routes += (Route(network, "unreachable", None, table=_NODE_TABLE) for network in without_tunnel)
     return DesiredState(
         interface=inputs.interface,
         mtu=inputs.mtu,
@@ -133,7 +142,8 @@ def unreachable_routes(
     universe: IPv4Network, *, ula_prefix: IPv6Network | None, routed: Iterable[RoutedNetwork]
 ) -> tuple[Route, ...]:
     """Return the routes that reject the packets for which there is no tunnel."""
-    of_routed = (Route(prefix, "unreachable", None) for network in routed for prefix in network.prefixes)
+    prefixes = (prefix for network in routed for prefix in network.prefixes)
+    of_routed = (Route(prefix, "unreachable", None, table=table) for prefix in prefixes for table in _ROUTED_TABLES)
     return *_unreachable_ranges(universe, ula_prefix), *of_routed
 
 
@@ -157,14 +167,15 @@ def _tunnel(
         # The kernel refuses a second route with the same destination and metric.
         routes.append(Route(block, "device", source, mtu, yields=is_shadowed and block.num_addresses > 1))
         if is_shadowed:
-            routes.append(Route(block, "device", source, mtu, is_by_rule=True))
+            routes.append(Route(block, "device", source, mtu, table=_NODE_TABLE))
     routes += (
-        Route(part, "device", sources[part.version == 6], mtu, part.num_addresses > 1)
+        Route(part, "device", sources[part.version == 6], mtu, part.num_addresses > 1, table)
         for route in routed
         for part in route.prefixes
+        for table in _ROUTED_TABLES
     )
     of_node = tuple(map(ip_network, node_addresses))
-    routes += (Route(network, "device", None, mtu, is_by_rule=True) for network in of_node)
+    routes += (Route(network, "device", None, mtu, table=_NODE_TABLE) for network in of_node)
     allowed_ips = tuple(dict.fromkeys((*blocks, *(route.network for route in routed), *of_node)))
     return WireGuardPeer(*peer, allowed_ips, is_unproven), tuple(routes)
 

@@ -5,6 +5,7 @@ from typing import Literal
 from msgspec import Struct
 
 from weavemesh.base.types import Endpoint, IPAddress, IPInterface, IPNetwork, PresharedKey, PrivateKey, PublicKey
+from weavemesh.linux.netlink.rtnetlink import MAIN_TABLE
 from weavemesh.linux.wireguard.device import ObservedPeer
 
 
@@ -37,13 +38,12 @@ class Route(Struct, frozen=True, cache_hash=True):
     """True if the route gets a high metric, so that any route to the same network that another program has installed
     takes precedence. Routes to single addresses get that metric regardless.
     """
-    is_by_rule: bool = False
-    """True if the route is in the separate table that routing rules select, instead of the main table."""
+    table: int = MAIN_TABLE
 
     @property
-    def key(self) -> tuple[IPNetwork, str, bool, bool]:
+    def key(self) -> tuple[IPNetwork, str, bool, int]:
         """What identifies the route in the kernel."""
-        return self.destination, self.kind, self.yields, self.is_by_rule
+        return self.destination, self.kind, self.yields, self.table
 
 
 class DesiredState(Struct, frozen=True):

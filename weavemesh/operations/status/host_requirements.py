@@ -16,7 +16,7 @@ from weavemesh.base import private_file
 from weavemesh.base.formatting import and_more
 from weavemesh.base.own_pod import WORKLOAD
 from weavemesh.base.problem import Problem
-from weavemesh.base.types import IPNetwork, overlap
+from weavemesh.base.types import IPAddress, IPNetwork, overlap
 from weavemesh.linux import claims
 from weavemesh.linux.host_view import inside
 from weavemesh.linux.interface_names import POD_LINK
@@ -156,15 +156,21 @@ def _overriding_rule(
             for path in route.paths[:1]:
                 bridges = filter(None, (exception.interface for exception in route.exceptions))
                 effects[route.network] = _effect(netlink, path.prefix, (*route.interfaces, *bridges))
-            # Check where the kernel sends packets for the routed network's last prefix, which is the most specific one
-            # if its prefixes are nested.
-            for prefix in route.prefixes[-1:] if route.network in wanted else ():
-                if not _missing({prefix: wanted[route.network]}):
-                    effects[route.network] = _effect(netlink, prefix, {wanted[route.network]})
+        clients = [route for route in routed if route.prefixes and route.network in wanted]
+        # A rule may lead to a table that has only a part of the network.
+        foreign = netlink.foreign_routes(inside([route.network for route in clients])) if clients else ()
+        for route in clients:
+            tunnel, last = wanted[route.network], route.prefixes[-1]
+            parts = (other.destination for other in foreign if route.leads_to(_sample(other.destination)))
+            if not _missing({last: tunnel}):
+                effects[route.network] = next(
+                    filter(None, (_effect(netlink, it, {tunnel}) for it in (last, *parts))), ""
+                )
     effects = {network: effect for network, effect in effects.items() if effect}
     if not effects:
         return None
-    commands = (f"ip {'-6 ' * (whole.version == 6)}rule add to {whole} lookup main" for whole in effects)
+    tables = {route.network: claims.ROUTED_TABLE.value for route in routed if route.prefixes}
+    commands = (f"ip {'-6 ' * (it.version == 6)}rule add to {it} lookup {tables.get(it, 'main')}" for it in effects)
     first, effect = next(iter(effects.items()))
     return codes.ROUTE_OVERRIDDEN(
         f"a routing rule on this host {effect}, so they do not reach {'the mesh' if first in mesh else 'that network'}",
@@ -175,12 +181,16 @@ def _overriding_rule(
 def _effect(netlink: RouteSocket, network: IPNetwork, interfaces: Collection[str]) -> str:
     """Describe where the kernel sends packets for a network, or return "" if it uses one of the expected interfaces."""
     names = dict(socket.if_nameindex())
-    # The first and last addresses of a network can have their own routes, so another address is tested.
-    index = netlink.index_towards(network[-2 if network.num_addresses > 2 else 0], mark=claims.MESH_MARK.mask)
+    index = netlink.index_towards(_sample(network), mark=claims.MESH_MARK.mask)
     actual = None if index is None else names.get(index, "lo")
     if actual in ("lo", *interfaces) or not any(name in names.values() for name in interfaces):
         return ""
     return f"sends packets for {network} to {actual}" if actual else f"drops packets for {network}"
+
+
+def _sample(network: IPNetwork) -> IPAddress:
+    """Return an address to test. The first and last addresses of a network can have their own routes."""
+    return network[-2 if network.num_addresses > 2 else 0]
 
 
 def _overflows(statistics: Path, limit: int) -> bool:

@@ -56,18 +56,24 @@ def test_a_docker_bridge_does_not_put_the_node_into_a_network():
     "facts",
     [
         {"needed": {FAR: "a resolver of this host"}},
-        {"routes": (DEFAULT, HostRoute(ip_network("10.9.0.0/16"), "eth0", router=FAR))},
         {"routes": (DEFAULT, HostRoute(ip_network("172.16.0.0/12"), "eth0"))},
     ],
 )
-def test_a_node_cannot_take_the_address_of_a_resolver_router_or_neighbour(facts):
+def test_a_node_cannot_take_the_address_of_a_resolver_or_neighbour(facts):
     decided = planned(**facts)
     assert (decided.tunnelled, list(decided.skipped)) == ({}, [FAR])
 
 
-def test_a_peered_network_is_tunnelled():
-    peering = HostRoute(NETWORKS[1], "eth0", router=DEFAULT.router)
-    assert planned(routes=(DEFAULT, peering)).tunnelled == {FAR: "far"}
+@pytest.mark.parametrize(
+    "route",
+    [
+        HostRoute(NETWORKS[1], "eth0", router=DEFAULT.router),
+        HostRoute(NETWORKS[1], "eth0", has_address=False),
+        HostRoute(ip_network("10.9.0.0/16"), "eth0", router=FAR),
+    ],
+)
+def test_a_peering_or_a_pushed_route_takes_no_node_out_of_the_tunnel(route):
+    assert planned(routes=(DEFAULT, route)).tunnelled == {FAR: "far"}
 
 
 def test_a_lost_default_route_lets_no_packet_out():

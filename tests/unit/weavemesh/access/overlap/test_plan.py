@@ -10,7 +10,7 @@ from weavemesh.access.overlap.plan import ITEMS_MAX, Needs, plan
 from weavemesh.access.overlap.surroundings import Surroundings
 from weavemesh.linux import claims
 from weavemesh.linux.netlink.routing_rules import RoutingRule, selectors
-from weavemesh.linux.netlink.rtnetlink import MAIN_TABLE, KernelRoute
+from weavemesh.linux.netlink.rtnetlink import LOCAL_TABLE, MAIN_TABLE, KernelRoute
 from weavemesh.mesh.guard.bypass import Server
 from weavemesh.mesh.peers.routes import RoutedNetwork
 
@@ -138,17 +138,33 @@ def test_the_rules_of_a_vpn_keep_their_meaning_but_do_not_take_the_packets_of_th
 )
 def test_without_an_overlap_no_rule_of_another_program_is_copied_or_skipped(needs):
     vpn = RoutingRule(version=4, priority=32000, table=205, is_inverted=True, is_ours=False)
-    first, *others = sorted(plan(needs, replace(APART, rules=(vpn, MAIN_RULE))).rules, key=lambda rule: rule.priority)
-    assert first.priority < vpn.priority and first.table == claims.CONTAINER_TABLE.value
-    assert {(rule.priority, rule.table, rule.goto) for rule in others} == {(32765, claims.OWN_TABLE.value, 0)}
+    rules = plan(needs, replace(APART, rules=(vpn, MAIN_RULE))).rules
+    first = {rule for rule in rules if rule.priority < vpn.priority}
+    assert {rule.table for rule in first} <= {claims.CONTAINER_TABLE.value, claims.ROUTED_TABLE.value, 0}
+    assert {rule.goto for rule in first} <= {0, *(rule.priority for rule in first)}
+    assert {(rule.priority, rule.table, rule.goto) for rule in {*rules} - first} == {(32765, claims.OWN_TABLE.value, 0)}
+
+
+def test_the_hosts_own_addresses_in_a_routed_network_stay_local_if_the_local_table_comes_late():
+    office = ip_network("172.20.0.0/16")
+    late = RoutingRule(version=4, priority=32765, table=LOCAL_TABLE, is_ours=False)
+    rules = plan(replace(NEEDS, routed=(RoutedNetwork(office, "client"),)), replace(APART, rules=(late,))).rules
+    local, routed = (
+        next(it for it in rules if it.table == table) for table in (LOCAL_TABLE, claims.ROUTED_TABLE.value)
+    )
+    assert local.destination == office and local.priority < routed.priority
 
 
 def test_the_rule_for_other_nodes_stays_before_that_of_a_vpn():
     vpn = RoutingRule(version=4, priority=99, table=205, is_inverted=True, is_ours=False)
     needs = replace(NEEDS, is_node=True, node_networks=(ip_network("172.21.0.0/16"),))
     rules = plan(needs, replace(APART, rules=(vpn, MAIN_RULE))).rules
-    (rule,) = (rule for rule in rules if rule.table == claims.NODE_TABLE.value)
-    assert rule.priority < vpn.priority and rule.mark == (claims.NODE_MARK.mask, claims.NODE_MARK.mask)
+    marked, of_pods = (rule for rule in rules if rule.table == claims.NODE_TABLE.value)
+    assert marked.priority < vpn.priority and marked.mark == (claims.NODE_MARK.mask, claims.NODE_MARK.mask)
+    assert (of_pods.priority, of_pods.source) == (marked.priority, RANGE)
+    assert not [rule for rule in plan(needs, INSIDE).rules if rule.source == RANGE], (
+        "it would take the tunnel's packets"
+    )
 
 
 def test_replies_to_the_mesh_skip_the_hosts_rule_for_their_source_address():

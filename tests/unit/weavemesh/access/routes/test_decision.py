@@ -99,9 +99,31 @@ def test_a_route_that_has_only_such_an_address_is_skipped_and_reported():
     assert problems(decision, {"198.51.100.53": "a resolver"})["route-unsafe"].remedy == "do without this route"
 
 
-def test_a_host_in_one_subnet_of_a_cloud_network_keeps_its_own_routes_if_it_depends_on_another():
-    assert decided("192.0.0.0/16", needed=["192.0.0.2"]).routed.role == "inside"
-    assert decided("192.0.0.0/16").routed.role == "client"
+def test_a_node_in_one_subnet_of_a_cloud_network_keeps_its_own_routes_if_it_depends_on_another():
+    assert decided("192.0.0.0/16", needed=["192.0.0.2"], is_node=True).routed.role == "inside"
+    assert decided("192.0.0.0/16", is_node=True).routed.role == "client"
+
+
+def test_a_plain_host_in_one_subnet_keeps_only_that_subnet_and_what_it_depends_on():
+    decision = decided("192.0.0.0/16", needed=["192.0.0.2"])
+    assert tunnelled(decision, "192.0.2.9", "192.0.0.2", "192.0.0.3") == [False, False, True]
+    assert "make it a gateway" in problems(decision, {"192.0.0.2": "a resolver"})["route-unsafe"].remedy
+
+
+@pytest.mark.parametrize("text", ["172.20.0.0/24", "172.20.0.0/25", "172.20.0.9/32"])
+@pytest.mark.parametrize("way", [{"router": ip_address("192.0.2.254")}, {"has_address": False}])
+def test_a_pushed_route_loses_except_on_a_gateway(text, way):
+    pushed = link(text, "eth0", **way)
+    decision = decided("172.20.0.0/24", pushed)
+    assert decision.routed == decided("172.20.0.0/24").routed and not problems(decision)
+    assert report.overrides(decision.overridden) == f"overrides this host's route to {text.removesuffix('/32')} on eth0"
+    assert decided("172.20.0.0/24", pushed, is_gateway=True).routed.paths == (LocalPrefix(ip_network(text), "eth0"),)
+
+
+def test_an_address_does_not_become_a_neighbour_by_posing_as_a_router():
+    posing = link("203.0.113.0/24", "eth0", router=ip_address("172.20.0.9"))
+    decision = decided("172.20.0.0/24", link("172.20.0.9/32", "eth0", has_address=False), posing)
+    assert tunnelled(decision, "172.20.0.9") == [True]
 
 
 def test_a_route_is_skipped_if_the_mesh_rules_it_out():
@@ -112,9 +134,7 @@ def test_a_route_is_skipped_if_the_mesh_rules_it_out():
 def test_a_gateway_without_its_link_becomes_a_client(routes):
     decision = decided("172.20.0.0/24", *routes, own={"172.20.0.2": "lan0"}, is_gateway=True, had_own_route=True)
     assert decision.routed.role == "client" and list(problems(decision)) == ["gateway-withdrawn"]
-    assert all(
-        prefix.prefixlen > route.destination.prefixlen for route in routes for prefix in decision.routed.prefixes
-    )
+    assert tunnelled(decision, "172.20.0.9") == [True]
 
 
 def test_a_gateway_that_gets_the_route_while_its_link_is_down_does_not_use_its_default_route():

@@ -106,12 +106,28 @@ async def test_the_route_of_an_option_keeps_its_gateway_and_ends_with_the_option
 
 async def test_a_route_leaves_out_only_the_addresses_in_it_that_the_host_needs(tmp_path):
     async with running_agent(tmp_path) as agent:
+        agent.kernel.add_address("eth0", "192.168.1.2/24")
         needed = dict.fromkeys(map(ip_address, ("192.168.2.53", "192.168.1.1", "198.51.100.53")), "a resolver")
         agent.patch.setattr("weavemesh.mesh.dependencies.find", returning(needed))
         routes = agent.services["RouteService"]
         await routes.set_signed({"192.168.0.0/16": {"office": OTHER}})
         assert [[*route.kept] for route in routes._router.routes.values()] == [["192.168.2.53"]]
         agent.assert_verdicts("accept - lan > eth0 192.168.2.53 \n drop - lan > eth0 192.168.2.54")
+
+
+@pytest.mark.parametrize(
+    ("local", "kept"), [("172.20.0.0/24", {"172.20.0.53"}), ("172.20.7.0/24", set())], ids=["overridden", "gone"]
+)
+async def test_an_upgrade_keeps_what_the_host_needs_behind_a_route_that_no_longer_wins(tmp_path, local, kept):
+    async with running_agent(tmp_path) as agent:
+        routes = agent.services["RouteService"]
+        agent.kernel.add_route("eth0", "172.20.0.0/24", via="192.168.1.1")
+        await routes.set_signed({OFFICE: {"office": OTHER}})
+        needed = dict.fromkeys(map(ip_address, ("172.20.0.53", "172.20.7.53")), dependencies.RESOLVER)
+        agent.patch.setattr(dependencies, "find", returning(needed))
+        routes._router._formerly_local = [ip_network(local)]
+        await routes.open()
+        assert routes.statuses()[0].exceptions == tuple(f"{address}/32" for address in kept)
 
 
 async def test_a_resolver_behind_a_gateway_stays_encrypted_when_its_route_is_split(tmp_path):

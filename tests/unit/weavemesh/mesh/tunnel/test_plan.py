@@ -7,6 +7,8 @@ from hypothesis import strategies as st
 from msgspec.structs import replace
 
 from tests.unit.weavemesh.mesh.tunnel import overlay_sample as sample
+from weavemesh.linux import claims
+from weavemesh.linux.netlink.rtnetlink import MAIN_TABLE
 from weavemesh.mesh.peers.ipv6 import embedded_address, embedded_network, ula_prefix
 from weavemesh.mesh.peers.routes import RoutedNetwork
 from weavemesh.mesh.tunnel.plan import plan
@@ -37,18 +39,20 @@ def test_a_routed_network_belongs_only_to_its_gateway_and_is_unreachable_without
         routed = RoutedNetwork(office, "client", gateway and sample.name(gateway), (office,))
         desired = plan(replace(sample.plan_input({}, sample.peer(2), sample.peer(3)), routed=(routed,)), cache)
         assert [peer.allowed_ips for peer in desired.peers] == allowed
-        kinds = [route.kind for route in desired.routes if route.destination == office]
-        assert kinds == (["device", "unreachable"] if any(allowed) else ["unreachable"])
+        for table in (MAIN_TABLE, claims.ROUTED_TABLE.value):
+            kinds = [route.kind for route in desired.routes if (route.destination, route.table) == (office, table)]
+            assert kinds == (["device", "unreachable"] if any(allowed) else ["unreachable"])
 
 
 def test_a_nodes_address_belongs_to_its_peer_and_has_no_route_in_the_main_table():
     address, cache = IPv4Network("172.22.0.12/32"), {}
     inputs = replace(sample.plan_input({}, sample.peer(2), sample.peer(3)), mtus={sample.name(2): 1300})
-    for owner, allowed, mtus in ((2, [(address,), ()], [1300]), (3, [(), (address,)], [None]), (None, [(), ()], [])):
+    for owner, allowed, mtu in ((2, [(address,), ()], 1300), (3, [(), (address,)], None), (None, [(), ()], None)):
         desired = plan(replace(inputs, nodes={address[0]: owner and sample.name(owner)}), cache)
         assert [peer.allowed_ips for peer in desired.peers] == allowed
         routes = [route for route in desired.routes if route.destination == address]
-        assert routes == [Route(address, "device", None, mtu, is_by_rule=True) for mtu in mtus]
+        kind = "device" if owner else "unreachable"
+        assert routes == [Route(address, kind, None, mtu, table=claims.NODE_TABLE.value)]
 
 
 def test_the_mtu_of_a_path_is_set_only_on_the_routes_of_that_peer():

@@ -65,7 +65,7 @@ async def test_host_has_tunnels_only_while_it_has_an_address():
         assert {route.mtu for route in desired.routes if route.kind == "device"} == {1232}
         office = IPv4Network("172.20.0.0/16")
         table.routes.set((RoutedNetwork(office, "client", None, (office,)),))
-        assert [route.kind for route in planner.plan().routes if route.destination == office] == ["unreachable"]
+        assert [route.kind for route in planner.plan().routes if route.destination == office] == ["unreachable"] * 2
         table.is_expired = True
         expired = planner.plan()
         assert expired is not None and (expired.peers, expired.addresses) == ((), ())

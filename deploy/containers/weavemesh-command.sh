@@ -7,11 +7,12 @@ set -eu
 image=localhost/weavemesh:current
 root=/var/lib/weavemesh-image
 units=/etc/systemd/system
+quadlet=/etc/containers/systemd/weavemesh.container
 
 fail() { echo "weavemesh: $*" >&2; exit 1; }
 has_service() { [ "$(systemctl show --value -p LoadState weavemesh 2>/dev/null)" = loaded ]; }
 
-# Unpacks the image for weavemesh-flatcar.service.
+# Unpacks the image for weavemesh-flatcar.service, and for the boot guard, which runs before any engine.
 unpack() {
     [ "$(cat $root/id 2>/dev/null)" != "$id" ] || return 0
     rm -rf --one-file-system $root.new $root.old && mkdir $root.new && container=$($engine create "$id") || return
@@ -41,6 +42,8 @@ install_guard() {
     loader=$root/usr/local/bin/weavemesh-guard
     is_wanted=
     if [ -e $loader ] && ! is_masked weavemesh-guard.service; then is_wanted=yes; fi
+    # SELinux lets systemd run nothing that is labelled as a file of /var/lib.
+    if [ -n "$is_wanted" ] && selinuxenabled 2>/dev/null; then chcon -t bin_t $loader; fi
     for name in weavemesh-guard-shutdown.service nftables.service.d/weavemesh-guard.conf weavemesh-guard.service; do
         if is_masked $name; then continue; fi
         if [ -z "$is_wanted" ]; then
@@ -57,14 +60,20 @@ install_guard() {
     if [ -n "$is_wanted" ]; then systemctl --quiet enable weavemesh-guard; else systemctl daemon-reload; fi && sync -f $units
 }
 
+# The agent must start even if this fails, as with a read-only /etc. It reports a guard that has not run.
+prepare_guard() {
+    install_guard
+    # `weavemesh uninstall` deletes the loader's record, but cannot stop its unit, which must then run again.
+    [ -e /run/weavemesh/boot-guard ] || systemctl stop weavemesh-guard 2>/dev/null
+}
+
 start_service() {
     # Only weavemesh-flatcar.service has this root directory.
     if [ "$(systemctl show --value -p RootDirectory weavemesh)" = $root ]; then
         unpack || return
-        # The agent must start even if /etc is read-only. It reports a guard that has not run.
-        install_guard
-        # `weavemesh uninstall` deletes the loader's record, but cannot stop its unit, which must then run again.
-        [ -e /run/weavemesh/boot-guard ] || systemctl stop weavemesh-guard 2>/dev/null
+        prepare_guard
+    elif [ -e $quadlet ]; then
+        unpack && prepare_guard
     fi
     systemctl start --no-block weavemesh
 }
@@ -83,7 +92,7 @@ serve() {
 [ "$(id -u)" = 0 ] || fail "on this host, only root can run this command; try: sudo weavemesh …"
 # Fedora CoreOS has both engines. Docker comes first only if it runs, because a call of docker starts its daemon.
 engines="podman docker" id= errors=
-if [ -e /etc/containers/systemd/weavemesh.container ]; then
+if [ -e $quadlet ]; then
     engines=podman
 elif [ -e /run/docker.pid ]; then
     engines="docker podman"

@@ -217,8 +217,7 @@ def test_commands_work_as_on_other_hosts(mesh):
     assert host.agent()["name"] == name
     if host.way != "Compose":
         # As at boot.
-        if host.way == "systemd unit":
-            host("systemctl stop weavemesh-guard")
+        host("systemctl stop weavemesh-guard")
         host("weavemesh down; rm -r /run/weavemesh; systemctl stop docker; systemctl start multi-user.target")
         assert host.agent()["name"] == name
     host("weavemesh down --leave")
@@ -227,7 +226,8 @@ def test_commands_work_as_on_other_hosts(mesh):
     assert_nothing_stays(mesh)
 
 
-def test_the_unit_gets_the_boot_guard_with_an_upgrade(root, archive):
+@pytest.mark.parametrize("way", ["systemd unit", "Quadlet"])
+def test_the_service_gets_the_boot_guard_with_an_upgrade(root, archive, way):
     def switch_to(image, host):
         shutil.copy(image, host.host.path(_ARCHIVE))
         host(f"mount --make-rshared /; {_PUBLISH}")
@@ -237,24 +237,26 @@ def test_the_unit_gets_the_boot_guard_with_an_upgrade(root, archive):
     old_image, guard_files = released_image("0.5.0"), "find /etc/systemd -name 'weavemesh-guard*'"
     with disks(root, count=2) as folders:
         with power_on(root, folders) as hosts:
-            host = ContainerHost(hosts.host1, "systemd unit")
+            host = ContainerHost(hosts.host1, way)
             send_at_boot(host.host)
             switch_to(old_image, host)
             host.follow("The secret and the options", 1)
             host.follow(host.way)
 
         with power_on(root, folders) as hosts:
-            host = ContainerHost(hosts.host1, "systemd unit")
+            host = ContainerHost(hosts.host1, way)
             assert leaked_at_boot(host.host), "that release has no boot guard on such a host"
             switch_to(archive, host)
             host.replace_container()
             host.agent()
 
         with power_on(root, folders) as hosts:
-            host = ContainerHost(hosts.host1, "systemd unit")
+            host = ContainerHost(hosts.host1, way)
             assert not leaked_at_boot(host.host)
-            # Docker's images are in memory here.
+            # The engines' images are in memory here.
             switch_to(archive, host)
+            if way == "Quadlet":
+                host("weavemesh up")
             host.agent()
             host("ln -sf /dev/null /etc/systemd/system/weavemesh-guard-shutdown.service")
             host.replace_container()

@@ -91,7 +91,7 @@ def test_the_command_of_container_hosts_uses_the_engine_with_the_image(tmp_path,
     for name in files:
         write_program(tmp_path / name, "")
     script = (PROJECT / "deploy/containers/weavemesh-command.sh").read_text()
-    script = re.sub(r" /(etc|var|run|opt)/", rf" {tmp_path}/\1/", script)
+    script = re.sub(r"(?<=[ =])/(etc|var|run|opt)/", rf"{tmp_path}/\1/", script)
     environment = os.environ | {"PATH": f"{tmp_path}/bin:{os.environ['PATH']}"}
     done = subprocess.run(
         ["sh", "-c", script, "weavemesh"], env=environment, capture_output=True, text=True, check=False

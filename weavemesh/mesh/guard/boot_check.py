@@ -38,7 +38,8 @@ class BootCheck:
     def __init__(self, run_dir: Path, *, follows_boot: bool, has_table: bool) -> None:
         """Call this before the agent installs the table. `follows_boot` marks a member's first agent in a boot."""
         self._run_dir = run_dir
-        is_service = systemd.service_of(os.getpid()) == "weavemesh.service"
+        # The quadlet's container has control groups of its own, so it names its unit in a variable.
+        is_service = "weavemesh.service" in (systemd.service_of(os.getpid()), os.environ.get("PODMAN_SYSTEMD_UNIT"))
         is_expected = is_service and follows_boot
         word = boot_record.at_start(boot_record.read(run_dir), is_expected=is_expected, has_table=has_table)
         boot_record.write(run_dir, word)

@@ -27,3 +27,11 @@ def test_each_block_of_the_guide_that_builds_with_pip_installs_a_compiler():
     blocks = re.findall(r"(?s)```\n(.*?)```", (PROJECT / "docs/guides/install.md").read_text())
     building = [block for block in blocks if "pip install" in block and ".whl" not in block]
     assert building and all("gcc libc6-dev" in block for block in building)
+
+
+@pytest.mark.parametrize(("unit", "codes"), [("weavemesh.service", ["boot-guard-failed"]), ("", [])])
+async def test_the_quadlet_reports_a_boot_without_the_guard_but_docker_run_has_none(tmp_path, monkeypatch, unit, codes):
+    monkeypatch.setenv("PODMAN_SYSTEMD_UNIT", unit)
+    monkeypatch.setattr(boot_check.shutil, "which", lambda _: None)
+    check = boot_check.BootCheck(tmp_path, follows_boot=True, has_table=False)
+    assert [problem.code for problem in await check.problems()] == codes

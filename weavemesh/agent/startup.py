@@ -162,7 +162,7 @@ def open_mesh(
             discovery=config.discovery,
         ),
         rng=random.Random(),
-        snapshot=gossip_cache.load(folder, config.run_dir, proven=frozenset(read_answered(folder))),
+        snapshot=gossip_cache.load(folder, config.run_dir, proven={identity.name, *read_answered(folder)}),
         now=now,
     )
 

@@ -2,13 +2,15 @@
 
 Before acknowledging a change that must survive a restart, await `save_now` and then check `problem`.
 
-A change that revokes access must not depend on the disk, so it takes effect in memory even if the write fails. The
-command that made the change then prints a warning (see `warnings`), and the status reports the failure (see `unstored`)
-until a retry succeeds.
+A change that may revoke access never waits for the delay, or a crash would bring the access back. If no caller awaits
+`save_now` for it, mark it as urgent. It must not depend on the disk either, so it takes effect in memory even if the
+write fails. The command that made the change then prints a warning (see `warnings`), and the status reports the failure
+(see `unstored`) until a retry succeeds.
 """
 
 import asyncio
 from collections.abc import Callable, Iterable
+from contextlib import suppress
 from logging import ERROR
 
 from msgspec.structs import replace
@@ -57,6 +59,7 @@ class Autosave:
         self._stored_hash: int | None = None
         """Hash of the content that a restart would load, or None if we do not know what the file contains."""
         self._changed = asyncio.Event()
+        self._is_urgent = asyncio.Event()
         self._writing = asyncio.Lock()
         self.problem: UserError | None = None
         """The error of the last write, or None if the write succeeded or the file already has the current content."""
@@ -72,15 +75,19 @@ class Autosave:
         """Return a problem if failed writes have left the file out of date, and otherwise an empty tuple."""
         return () if self.problem is None else (not_stored(subject, cause=self.problem.problem),)
 
-    def changed(self) -> None:
-        """Mark the state as changed, which schedules a write."""
+    def changed(self, *, is_urgent: bool = False) -> None:
+        """Mark the state as changed, which schedules a write. An urgent one begins without delay."""
         self._changed.set()
+        if is_urgent:
+            self._is_urgent.set()
 
     async def run(self) -> None:
         """Write the state after each burst of changes, until cancelled."""
         while True:
             await self._changed.wait()
-            await asyncio.sleep(max(DELAY_S, self._size_bytes / BYTES_PER_S))
+            with suppress(TimeoutError):
+                async with asyncio.timeout(max(DELAY_S, self._size_bytes / BYTES_PER_S)):
+                    await self._is_urgent.wait()
             await self.save_now()
 
     async def save_now(self) -> None:
@@ -102,6 +109,7 @@ class Autosave:
             if not self._changed.is_set():
                 return
             self._changed.clear()
+            self._is_urgent.clear()
             content = b""
             try:
                 content = self._snapshot()

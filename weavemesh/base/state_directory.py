@@ -130,9 +130,9 @@ def write_file(directory: Path, file: StateFile, content: bytes, *, is_urgent: b
     """Replace a file and its backup copy, with a seal if the file has one. Raises UserError if that fails.
 
     On a full disk, an urgent write reuses the file's blocks, or else uses the reserve. The declaration says which
-    writes are urgent. `is_urgent` is for the files that leave this to the writer.
+    writes are urgent. `is_urgent` is for those that only the writer can tell.
     """
-    assert file.urgency is Urgency.ON_REQUEST or not is_urgent
+    assert file.urgency is not Urgency.NEVER or not is_urgent
     path = file.path(directory)
     stored = seal(content) if file.header is Header.SEAL else content
     while True:
@@ -342,6 +342,19 @@ class StateDirectory:
         This blocks for milliseconds to seconds. Raises UserError if the disk is full, read-only or failing.
         """
         write_file(self.path, file, content, is_urgent=is_urgent)
+
+    def write_or_remove(self, file: StateFile, content: bytes) -> None:
+        """Write like `write`, but never leave the old content behind on a full disk.
+
+        This is for a cache whose loss closes access, while an outdated version could open it.
+        """
+        try:
+            self.write(file, content)
+        except UserError as error:
+            if not error.is_disk_full:
+                raise
+            self.remove(file)
+            self.write(file, content)
 
     def remove(self, file: StateFile) -> None:
         """Delete a file, if it exists. Raises UserError if it cannot be deleted."""

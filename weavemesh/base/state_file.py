@@ -55,7 +55,7 @@ class Urgency(Enum):
     ON_REQUEST = "those that take access away"
     """For files whose size does not show that. The writer marks each such write as urgent."""
     UNLESS_IT_GROWS = "those that do not enlarge it"
-    """For files that list what has access. They do not grow when access is taken away."""
+    """For files that list what has access. They do not grow when access is taken away, unless the writer says so."""
     ALWAYS = "all"
     """For files in which any change can take access away, and for those on which the next start or boot relies."""
 
@@ -105,7 +105,7 @@ class StateFile(Struct, frozen=True, kw_only=True):
         if self.urgency is Urgency.ON_REQUEST:
             return is_requested
         if self.urgency is Urgency.UNLESS_IT_GROWS:
-            return new_bytes <= old_bytes
+            return is_requested or new_bytes <= old_bytes
         return self.urgency is Urgency.ALWAYS
 
     def encode(self, value: object, *, enc_hook: Callable[[Any], Any] | None = None) -> bytes:

@@ -406,8 +406,10 @@ KUBERNETES: Final = StateFile(
 CLUSTER_NODES: Final = StateFile(
     name="cluster-nodes",
     format=Format.JSON,
+    urgency=Urgency.ALWAYS,
     content="the ID of each node in a named cluster",
-    without_it="Without it, the API server supplies the IDs again.",
+    without_it="Without it, the API server supplies the IDs again. If it was damaged, no selector admits the pods of "
+    "other nodes until then.",
     remedy_if_newer=_API_SERVER_HAS_IT,
 )
 """Owned by `weavemesh.mesh.directory.clusters`."""
@@ -415,6 +417,7 @@ CLUSTER_NODES: Final = StateFile(
 NODES: Final = StateFile(
     name="nodes",
     format=Format.JSON,
+    urgency=Urgency.ALWAYS,
     content="the nodes in [the node networks](../reference/kubernetes.md)",
     without_it="Without it, the nodes of other clouds are unreachable until the API server answers. After a boot, "
     "packets to them are also unencrypted until then.",

@@ -128,7 +128,7 @@ class InvitationService(Service):
                 if not record.is_revoked and self._refusal(record) == "secret-changed":
                     self._outdated.add(name)
                     self._is_revocation = True
-                    self._file.changed()
+                    self._file.changed(is_urgent=True)
 
     def _encode(self) -> bytes:
         ended = {

@@ -196,7 +196,7 @@ class NodeService(Service):
             api_servers=tuple(server.text() for server in api_servers),
         )
         if self._saved != before:
-            self._autosave.changed()
+            self._autosave.changed(is_urgent=True)
 
     def _api_servers(self) -> Iterator[Endpoint]:
         """Yield where the agent reaches the API server: at its configured address, or else behind the Service."""

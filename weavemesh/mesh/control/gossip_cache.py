@@ -135,13 +135,14 @@ class GossipCache:
 
     def document_changed(self, peer: PeerName) -> None:
         """Keep a peer's current document. Call this before acting on it."""
-        if peer != self._own_name:
-            self._write_latest(peer)
-            if self._saves_documents or self._file_has_documents:
-                self._autosave.changed()
+        self._write_latest(peer)
+        if peer != self._own_name and (self._saves_documents or self._file_has_documents):
+            self._autosave.changed()
 
     def _write_latest(self, peer: PeerName) -> None:
-        latest, path = _Latest(*self._core.signed_by(peer)), self._directory / peer
+        record, document = self._core.signed_by(peer)
+        # Each run writes its own record anew. Its last document tells whether a missing file had policies in it.
+        latest, path = _Latest(None if peer == self._own_name else record, document), self._directory / peer
         with suppress(OSError):
             if latest == _Latest():
                 path.unlink()
@@ -180,6 +181,8 @@ class GossipCache:
                 self._file_has_documents = True
                 return
         # Removing outdated documents takes access away, so it must succeed on a full disk.
-        content = msgspec.msgpack.encode(replace(decode_snapshot(content), documents=()))
+        snapshot = decode_snapshot(content)
+        own = tuple(document for document in snapshot.documents if document.origin == self._own_name)
+        content = msgspec.msgpack.encode(replace(snapshot, documents=own))
         self._folder.write(state_files.MESH, content, is_urgent=self._file_has_documents)
         self._file_has_documents = False

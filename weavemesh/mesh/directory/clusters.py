@@ -82,6 +82,9 @@ class Clusters(Service):
         """The peer of each node of this cluster, by node name. None until the API server has listed the nodes once."""
         if self.own_name:
             self._node_peers = folder.load(state_files.CLUSTER_NODES, dict[str, PeerName])
+            if self._node_peers is None and folder.lost(state_files.CLUSTER_NODES):
+                # Believing each host's claim would admit the hosts that the lost list had left out.
+                self._node_peers = {}
         self._confirmed = frozenset((self._node_peers or {}).values())
         self._owners: set[PeerName] = set()
         self._stale: set[PeerName] = set()
@@ -245,7 +248,7 @@ class Clusters(Service):
             return
         earlier, self._confirmed = self._confirmed, frozenset(self._node_peers.values())
         if self.own_name:
-            self._file.changed()
+            self._file.changed(is_urgent=True)
         self._announce(set(self._owners) if before is None else set(earlier ^ self._confirmed))
 
     def _announce(self, peers: set[PeerName]) -> None:

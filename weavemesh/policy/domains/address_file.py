@@ -92,6 +92,14 @@ class AddressFile:
     def revoke(self, address: bytes) -> None:
         """Mark a resolved IP address as revoked in the state file, so that a restarted agent does not allow it."""
         self._add([b"\n" + msgspec.json.encode((b"", address, (), 0))])
+        self.remove_if_outdated()
+
+    def remove_if_outdated(self) -> None:
+        """Delete the file if it could not be written. Call this after taking away addresses that it may list."""
+        if self.error is not None:
+            with suppress(OSError):
+                self._path.unlink()
+                self._has_header = False
 
     def _add(self, lines: list[bytes]) -> None:
         if not lines:

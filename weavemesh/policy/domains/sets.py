@@ -155,6 +155,8 @@ class DomainSets:
             await self._restore_used(forgotten)
         if forgotten or self._file.error or self._file.lines > 2 * self.learned.count:
             await self._file.rewrite(self.learned.records(), now=self._clock())
+        if forgotten:
+            self._file.remove_if_outdated()
 
     async def _restore_used(self, forgotten: Records) -> None:
         """Add expired IP addresses back to the firewall if a pod connected to them just before they were removed."""

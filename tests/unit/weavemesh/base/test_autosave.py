@@ -32,6 +32,19 @@ async def test_burst_of_changes_writes_only_the_newest_state(monkeypatch):
     assert written == [b"three"]
 
 
+async def test_urgent_change_does_not_wait_for_the_delay(monkeypatch):
+    monkeypatch.setattr(autosave_module, "DELAY_S", 10 * DEADLINE_S)
+    done, loop = asyncio.Event(), asyncio.get_running_loop()
+    autosave = Autosave(bytes, lambda _: loop.call_soon_threadsafe(done.set))
+    async with asyncio.timeout(DEADLINE_S), asyncio.TaskGroup() as group:
+        task = group.create_task(autosave.run())
+        autosave.changed()
+        await asyncio.sleep(0)
+        autosave.changed(is_urgent=True)
+        await done.wait()
+        task.cancel()
+
+
 async def test_nothing_is_written_without_a_change():
     written = []
     await Autosave(lambda: b"", written.append).save_now()

@@ -23,16 +23,18 @@ BEFORE_COPIES = {
 """The files of the releases that made no copies."""
 ALWAYS_URGENT = (
     "admin.trust",
+    "cluster-nodes",
     "epoch",
     "guard",
     "guard.boot",
+    "nodes",
     "policies",
     "revision",
     "signed-routes",
     "stored-options",
 )
 URGENT_UNLESS_GROWING = ("last-options.json", "mirrors", "names", "routes")
-URGENT_ON_REQUEST = ("devices", "invitations", "ring")
+URGENT_ON_REQUEST = ("devices", "invitations", "mesh", "ring")
 
 
 @pytest.fixture(autouse=True)
@@ -161,7 +163,7 @@ def is_stored(folder, name, content, **options):
     [
         *((name, [b"less", b"same", b"much more"]) for name in ALWAYS_URGENT),
         *((name, [b"less", b"same"]) for name in URGENT_UNLESS_GROWING),
-        *((name, []) for name in (*URGENT_ON_REQUEST, "mesh", "relay", "groups", "answered", "of-a-later-release")),
+        *((name, []) for name in (*URGENT_ON_REQUEST, "relay", "groups", "answered", "of-a-later-release")),
     ],
 )
 def test_only_urgent_writes_succeed_on_a_full_disk(folder, monkeypatch, name, stored):
@@ -171,11 +173,19 @@ def test_only_urgent_writes_succeed_on_a_full_disk(folder, monkeypatch, name, st
     assert [content for content in (b"less", b"same", b"much more") if is_stored(folder, name, content)] == stored
 
 
-@pytest.mark.parametrize("name", URGENT_ON_REQUEST)
+@pytest.mark.parametrize("name", [*URGENT_ON_REQUEST, "names"])
 def test_a_writer_can_ask_for_an_urgent_write(folder, monkeypatch, name):
     folder.write(state_files.named(name), b"before")
     refuse_writes(monkeypatch, errno.ENOSPC)
     assert is_stored(folder, name, b"much more", is_urgent=True)
+
+
+def test_a_cache_that_does_not_fit_is_removed(folder, monkeypatch):
+    folder.write(state_files.POLICIES, b"before")
+    refuse_writes(monkeypatch, errno.ENOSPC)
+    with pytest.raises(UserError):
+        folder.write_or_remove(state_files.POLICIES, bytes(100_000))
+    assert folder.read(state_files.POLICIES) is None
 
 
 def test_a_failing_disk_is_not_written_in_place(folder, monkeypatch):

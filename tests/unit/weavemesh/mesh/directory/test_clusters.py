@@ -218,3 +218,14 @@ def test_a_false_claim_is_noticed_before_the_watchers_of_the_peers_have_run(east
         assert directory.clusters.is_unconfirmed(OTHER)
 
     play(east, scenario)
+
+
+def test_no_claim_is_believed_after_the_list_of_nodes_was_damaged(east, tmp_path):
+    async def scenario(directory):
+        claim(east, directory.clusters.own)
+        assert seen(directory) == UNKNOWN
+        await list_nodes(east, n2=OTHER)
+        assert seen(directory) == "east"
+
+    (tmp_path / "cluster-nodes").touch(mode=0o600)
+    play(east, scenario)

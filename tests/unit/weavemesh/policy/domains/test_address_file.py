@@ -1,6 +1,8 @@
 """Tests that a restarted agent recovers the addresses of domains, no matter when its predecessor stopped."""
 
 import asyncio
+import errno
+import os
 
 from weavemesh.base.state_directory import seal
 from weavemesh.policy.domains.address_file import AddressFile
@@ -71,3 +73,16 @@ def test_a_revoked_address_counts_only_if_it_is_added_again(tmp_path):
     assert read(tmp_path) == [TWO]
     file.add(records(ONE), now=10)
     assert read(tmp_path) == [TWO, ONE]
+
+
+def test_a_revoked_address_does_not_return_although_the_disk_is_full(tmp_path, monkeypatch):
+    def refuse(*_):
+        raise OSError(errno.ENOSPC, "full")
+
+    file = AddressFile(tmp_path)
+    file.add(records(ONE), now=10)
+    with monkeypatch.context() as patch:
+        patch.setattr(os, "write", refuse)
+        file.revoke(ONE)
+    file.add(records(TWO), now=10)
+    assert read(tmp_path) == [TWO]

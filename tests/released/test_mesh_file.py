@@ -1,38 +1,37 @@
-"""Release 0.6.0 in a mesh whose file has what that release cannot read."""
+"""Mesh files that one release accepts, and another refuses or cannot read."""
 
 import pytest
 
 from tests.toolkit.agent import restart_from, wait_for_code
 from tests.toolkit.lab import PROJECT, wait_until
-from tests.toolkit.mesh_file import DATABASE, apply, assert_protected, found_mesh
+from tests.toolkit.mesh_file import DATABASE, apply, assert_protected, found_mesh, invite
+from tests.toolkit.office import wait_for_answer
 from tests.toolkit.skips import require
 
 pytestmark = [pytest.mark.long, pytest.mark.root, pytest.mark.timeout(600)]
 
 
-@pytest.mark.parametrize("old_source", ["0.6.0"], indirect=True)
-def test_a_host_on_which_an_ipv4_exception_leaves_ipv6_open_is_named(lab, old_source):
-    one, old = lab.lan("one", "old")
-    old.environment["PYTHONPATH"] = str(old_source)
-    found_mesh(one, old)
-    (_, (ipv4, ipv6)), (job, _) = one.add_container("db"), old.add_container("job")
-    wait_until(lambda: "app=job" in one.weavemesh("ps", "--all").stdout, what="the labels")
-    text = 'policies: {job: {for: app=job, out: [{to: [any, "!10.0.0.0/8"]}]}}'
-    (warning,) = (line for line in apply(one, text).stderr.splitlines() if "leave IPv6 open on old" in line)
-    assert job.reaches(ipv6, 80) and not job.reaches(ipv4, 80, seconds=0.5)
-    assert one.status()["policy"]["fingerprint"] == old.status()["policy"]["fingerprint"]
-    answer = one.weavemesh("why", "job", "db", "tcp/80").stdout
-    assert "denied" not in answer and "runs a release before 0.7" in answer
-
-    advised = warning.split('"')[1]
-    assert "leave IPv6 open" not in apply(one, text.replace("any", f'any, "{advised}"')).stderr
-    assert not job.reaches(ipv6, 80, seconds=0.5)
-    assert one.weavemesh("why", "job", "db", "tcp/80").stdout.startswith("egress is denied")
-
-    apply(one, text)
-    assert job.reaches(ipv6, 80)
-    restart_from(old, PROJECT)
-    wait_until(lambda: not job.reaches(ipv6, 80, seconds=0.5), what="the denial after the upgrade")
+@pytest.mark.parametrize("old_source", ["0.7.0"], indirect=True)
+def test_a_signed_file_that_apply_now_refuses_keeps_its_meaning(lab, old_source):
+    """The bare word `db` selects by a label, and the exception leaves the rest of fc00::/7 open."""
+    one, new = lab.lan("one", "new")
+    one.environment["PYTHONPATH"] = str(old_source)
+    found_mesh(one)
+    text = """policies:
+      db: {for: db, in: [{from: app=web, ports: tcp/5432}]}
+      job: {for: app=job, out: [{to: [any, "!10.0.0.0/8"]}]}
+    """
+    apply(one, text, "--yes")
+    new.weavemesh(*invite(one))
+    restart_from(one, PROJECT)
+    web, (tool, tool_addresses) = one.add_container("web")[0], one.add_container("tool")
+    for host in (one, new):
+        _, addresses = host.add_container(f"db-{host.name}", {"db": "yes"})
+        job, _ = host.add_container(f"job-{host.name}", {"app": "job"})
+        for address in addresses:
+            assert_protected(address, web=web, tool=tool)
+        wait_for_answer(job, "192.0.2.2" if host is one else "192.0.2.1")
+        assert not any(job.answers(address, seconds=0.5) for address in tool_addresses)
 
 
 @pytest.mark.parametrize("old_source", ["0.6.0"], indirect=True)

@@ -3,6 +3,7 @@
 from ipaddress import IPv4Address, IPv4Network, IPv6Address, IPv6Network
 
 import pytest
+from msgspec.structs import replace
 
 from weavemesh.containers.pods.model import PodAddress
 from weavemesh.containers.pods.packet_filter import PodFilter, Sources
@@ -61,10 +62,24 @@ def test_rules_of_a_host(machine):
             type filter hook forward priority mangle;
             iifname != "wm0" iifname != "wmv*" iifname != "cni0" iifname != "lo" ct status dnat jump outsiders
             jump from_outside
+            ct state invalid oifname != "wm0" jump invalid
             oifname "wm0" tcp flags & (syn | rst) == syn tcp option maxseg size set rt mtu
             iifname "wm0" tcp flags & (syn | rst) == syn tcp option maxseg size set rt mtu
             iifname "wmv*" tcp flags & (syn | rst) == syn tcp option maxseg size set rt mtu
             iifname "cni0" tcp flags & (syn | rst) == syn tcp option maxseg size set rt mtu
+        }
+        chain invalid {
+            ip daddr 10.32.0.0/12 return
+            ip daddr 224.0.0.0/4 return
+            iifname "wm0" drop
+            iifname "wmv*" drop
+            iifname "cni0" drop
+        }
+        chain into_tunnel {
+            type nat hook postrouting priority 10;
+            oifname != "wm0" accept
+            meta skuid != 4294967295 accept
+            ip saddr 10.32.0.0/12 ct status & dnat == 0 snat ip to ip saddr
         }
         chain postrouting {
             type nat hook postrouting priority srcnat + 10;
@@ -126,9 +141,23 @@ def test_rules_of_an_exposed_host(machine):
             type filter hook forward priority mangle;
             iifname != "wm0" iifname != "wmv*" iifname != "lo" ct status dnat jump outsiders
             jump from_outside
+            ct state invalid oifname != "wm0" jump invalid
             oifname "wm0" tcp flags & (syn | rst) == syn tcp option maxseg size set rt mtu
             iifname "wm0" tcp flags & (syn | rst) == syn tcp option maxseg size set rt mtu
             iifname "wmv*" tcp flags & (syn | rst) == syn tcp option maxseg size set rt mtu
+        }
+        chain invalid {
+            ip6 daddr fd57::a20:0/108 return
+            ip6 daddr ff00::/8 return
+            iifname "wm0" drop
+            iifname "wmv*" drop
+        }
+        chain into_tunnel {
+            type nat hook postrouting priority 10;
+            oifname != "wm0" accept
+            meta skuid != 4294967295 accept
+            ip6 saddr fd57::a20:0/108 ct status & dnat == 0 snat ip6 to ip6 saddr
+            ip6 saddr != fd57::a20:0/108 ip6 daddr fd57::a20:0/108 snat ip6 to fd57::a20:9
         }
         chain postrouting {
             type nat hook postrouting priority srcnat + 10;
@@ -149,10 +178,11 @@ def test_rules_of_an_exposed_host(machine):
     )
 
 
-def test_without_masquerading_there_is_no_address_translation():
+def test_without_masquerading_only_the_packets_into_the_tunnel_are_translated():
     exposed = PodAddress(IPv4Address("10.32.0.9"), None)
     wanted = PodFilter(mesh=(IPV4,), interface="wm0", control_port=6783, exposed=exposed, masquerade=False)
-    assert {chain.type for chain in wanted.table().chains} == {"filter"}
+    assert [chain.name for chain in wanted.table().chains if chain.type == "nat"] == ["into_tunnel"]
+    assert {chain.type for chain in replace(wanted, has_nat=False).table().chains} == {"filter"}
 
 
 def test_nft_can_load_the_rules_for_a_kernel_without_fib(machine):

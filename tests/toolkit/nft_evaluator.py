@@ -65,6 +65,9 @@ def verdict(packet, *tables):
     chains = [(chain, table) for table in tables if table for chain in table.chains if chain.hook in hooks]
     result, machine = "accept", _Machine(packet)
     for chain, table in sorted(chains, key=lambda pair: (hooks.index(pair[0].hook), position(pair[0]))):
+        if chain.hook == "postrouting" and packet.iif == packet.oif and packet.iif.startswith(_KINDS["bridge"]):
+            # A bridged frame has no input interface here.
+            machine.keys["meta"] |= {4: number(0), 6: bytes(16), 26: None}
         if chain.device in (None, packet.iif) and (chain.type != "nat" or _STATES.keys().isdisjoint(packet.flags)):
             if (outcome := machine.run(table, chain.name)) in ("drop", "reject"):
                 return outcome
@@ -226,7 +229,9 @@ class _Machine:
         self.packet.copies.append((self._read(fields["SREG_DEV"], 4), bytes(self.headers[0])))
 
     def nat(self, fields):
-        return [f"nat:{ip_address(self._read(fields['REG_ADDR_MIN'], 4 if fields['FAMILY'] == 2 else 16))}"]
+        address = ip_address(self._read(fields["REG_ADDR_MIN"], 4 if fields["FAMILY"] == 2 else 16))
+        keeps_source = fields["TYPE"] == 0 and address == ip_address(self.packet.source)
+        return ["accept" if keeps_source else f"nat:{address}"]
 
     def masq(self, _):
         return ["masquerade"]

@@ -14,10 +14,13 @@
 - `input` and `output`: the tunnel device's own encrypted packets must not be sent to or from mesh addresses. Otherwise
   a peer could advertise a mesh address as its endpoint, and this host would encrypt each packet in an endless loop.
 - `forward`: clamps the maximum segment size of the mesh's TCP connections to what the routes in both directions allow
-  (RFC 879, RFC 6691; RFC 4459 §3.2 on tunnels).
+  (RFC 879, RFC 6691; RFC 4459 §3.2 on tunnels). It also drops the invalid packets that would leave the mesh, because
+  NAT skips them, and they would keep their pod's address.
 - `unrouted`: resets connections that leave the mesh if the host has no route for them, as for IPv4 on an IPv6-only
   host. The kernel's own ICMP errors are rate-limited, so clients would hang instead of trying the other address family.
   `gone` resets those to this host's blocks if no route leads to a pod, because an open connection ignores ICMP errors.
+- `into_tunnel`: settles the source of what is forwarded into the tunnel, before the source NAT rules of other software.
+  A masquerade rule, such as Docker's for its bridges, would choose the host's mesh address, which policies may admit.
 - `postrouting`: masquerades packets that leave the mesh. Packets between pods and hosts keep their source address. The
   chain runs after the source NAT rules of other software, so those rules take precedence. The chain neither reads nor
   sets packet marks, which belong to kube-proxy and others.
@@ -33,7 +36,7 @@ from typing import Final
 from msgspec import Struct
 
 from weavemesh.base.host_port import DEVICES_PORT, DNS_PORT, RELAY_PORTS
-from weavemesh.base.types import IPNetwork
+from weavemesh.base.types import IPAddress, IPNetwork
 from weavemesh.containers.pods import route_rules
 from weavemesh.containers.pods.model import PodAddress
 from weavemesh.linux import claims
@@ -152,6 +155,8 @@ class PodFilter(Struct, frozen=True, kw_only=True):
             nft.base_chain(claims.PODS_OUTPUT, (*first["output"], *self._output())),
             nft.base_chain(claims.PODS_FORWARD, (*first["forward"], *self._forward())),
         ]
+        if self.masquerade:
+            chains.append(Chain("invalid", tuple(self._invalid())))
         if first["from_routed"]:
             chains.append(Chain("from_routed", tuple(first["from_routed"])))
         if self.spares_bridged:
@@ -160,6 +165,8 @@ class PodFilter(Struct, frozen=True, kw_only=True):
             # The chain runs after destination NAT, because the address of a Service needs no route.
             resets = tuple((nft.daddr(block), nft.REJECT_WITH_TCP_RESET) for block in self.own_blocks)
             chains += nft.base_chain(claims.UNROUTED, self._unrouted()), Chain("gone", resets)
+        if self.has_nat:
+            chains.append(nft.base_chain(claims.INTO_TUNNEL, self._into_tunnel()))
         source_nat = (*(first["postrouting"] if self.has_nat else ()), *(self._source_nat() if self.masquerade else ()))
         if source_nat:
             chains += nft.base_chain(claims.MASQUERADE, source_nat), Chain("outwards", tuple(self._outwards()))
@@ -171,11 +178,11 @@ class PodFilter(Struct, frozen=True, kw_only=True):
 
     def missed_nat(self, connection: Connection) -> bool:
         """Return whether a connection leaves or enters the mesh without the source NAT that it needs."""
-        if (
-            not self.masquerade
-            or connection.has_source_nat
-            or str(ip_address(connection.client)) in self.bypass.addresses
-        ):
+        if str(ip_address(connection.client)) in self.bypass.addresses:
+            return False
+        if connection.has_source_nat:
+            return self._has_borrowed_address(connection)
+        if not self.masquerade:
             return False
         from_mesh, to_mesh = connection.ends_in(self.mesh)
         if from_mesh == to_mesh:
@@ -188,6 +195,14 @@ class PodFilter(Struct, frozen=True, kw_only=True):
         # reverse, so that `from_outside` takes the client's packets for replies.
         _, is_tunnelled = connection.ends_in([prefix for route in self.routes for prefix in route.prefixes])
         return from_mesh and not is_tunnelled
+
+    def _has_borrowed_address(self, connection: Connection) -> bool:
+        """Return whether another program's source NAT has taken the place of `into_tunnel`."""
+        (_, to_mesh), (_, is_local) = connection.ends_in(self.mesh), connection.ends_in(self.own_blocks)
+        if connection.is_diverted or is_local or not to_mesh:
+            return False
+        exposed = self.exposed.all() if self.exposed else ()
+        return connection.source not in (connection.client, *(address.packed for address in exposed))
 
     def _sources(self) -> Iterator[Rule]:
         yield from self._sources_of_pods()
@@ -312,9 +327,35 @@ class PodFilter(Struct, frozen=True, kw_only=True):
         """
         yield *self._from_elsewhere(), nft.CT_STATUS_DNAT, _CHECK_OUTSIDER
         yield (nft.jump("from_outside"),)
+        if self.masquerade:
+            yield nft.CT_STATE_INVALID, nft.no(nft.oifname(self.interface)), nft.jump("invalid")
         yield nft.oifname(self.interface), nft.TCP_FLAGS_SYN, nft.MAXSEG_SIZE_SET_RT_MTU
         for name in self._mesh_interfaces():
             yield nft.iifname(name), nft.TCP_FLAGS_SYN, nft.MAXSEG_SIZE_SET_RT_MTU
+
+    def _invalid(self) -> Iterator[Rule]:
+        for network in self.mesh:
+            yield nft.daddr(network), nft.RETURN
+            yield nft.daddr(_MULTICAST[network.version]), nft.RETURN
+        # The source address would also match guests on a bridge that overlaps the mesh's range.
+        for name in self._mesh_interfaces():
+            yield nft.iifname(name), nft.DROP
+
+    def _into_tunnel(self) -> Iterator[Rule]:
+        yield nft.no(nft.oifname(self.interface)), nft.ACCEPT
+        yield nft.FROM_OWN_SOCKET, nft.ACCEPT
+        for network in self.mesh:
+            # After destination NAT, the client may need this host's address to get its replies.
+            yield nft.saddr(network), nft.no(nft.CT_STATUS_DNAT), nft.snat_to_saddr(network.version)
+        for from_outside, to_mesh, address in self._exposures():
+            yield from_outside, to_mesh, nft.snat(address)
+
+    def _exposures(self) -> Iterator[tuple[nft.Part, nft.Part, IPAddress]]:
+        """Yield matches for the source and the destination of packets that enter the mesh, and their new source."""
+        for address in self.exposed.all() if self.exposed else ():
+            for network in self.mesh:
+                if network.version == address.version:
+                    yield nft.no(nft.saddr(network)), nft.daddr(network), address
 
     def _source_nat(self) -> Iterator[Rule]:
         tunnel = nft.oifname(self.interface)
@@ -325,13 +366,12 @@ class PodFilter(Struct, frozen=True, kw_only=True):
         for network in self.mesh:
             elsewhere = nft.no(nft.daddr(network)), nft.no(nft.daddr(_MULTICAST[network.version])), nft.no(tunnel)
             yield nft.saddr(network), *elsewhere, nft.goto("outwards")
-        for address in self.exposed.all() if self.exposed else ():
-            for network in self.mesh:
-                if network.version == address.version:
-                    yield nft.no(nft.saddr(network)), nft.daddr(network), tunnel, nft.snat(address)
-                    if self.without_default_route:
-                        to_pod = nft.is_in(nft.DADDR[network.version], f"without_default_route{network.version}")
-                        yield nft.no(nft.saddr(network)), to_pod, nft.snat(address)
+        for from_outside, to_mesh, address in self._exposures():
+            # These are the host's own packets. `into_tunnel` has translated the others.
+            yield from_outside, to_mesh, tunnel, nft.snat(address)
+            if self.without_default_route:
+                to_pod = nft.is_in(nft.DADDR[address.version], f"without_default_route{address.version}")
+                yield from_outside, to_pod, nft.snat(address)
 
     def _outwards(self) -> Iterator[Rule]:
         """Yield the rules that masquerade. UDP keeps its port, which NAT traversal needs (RFC 4787, section 4.1).

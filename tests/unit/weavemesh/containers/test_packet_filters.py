@@ -22,6 +22,12 @@ ALWAYS = """
     accept     wmv1 pod  > wm0  far
     accept     wm0  far  > wmv1 pod
     accept     cni0 pod  > wm0  far
+    accept     wmv1 pod  > wm0  far target=public-lan
+    accept     -    host > wm0  far
+    accept     wmv1 pod  > wm0  far invalid
+    accept     wm0  far  > wmv1 pod invalid
+    drop       wmv1 pod  > eth0 internet invalid
+    drop       cni0 pod  > eth0 internet invalid
     masquerade wmv1 pod  > eth0 internet
     accept     eth0 lan  > wmv1 pod reply
     accept     eth0 lan  > wmv1 pod target=public-lan
@@ -70,6 +76,7 @@ BY_ROLE = {
     """,
     "gateway": """
         masquerade wm0  far > eth1    172.20.0.7
+        drop       wm0  far > eth1    172.20.0.7 invalid
         drop       wm0  lan > eth1    172.20.0.7
         drop       eth0 far > eth1    172.20.0.7
         drop       wm0  far > docker0 172.20.0.7
@@ -170,6 +177,10 @@ def test_bridge_addresses_are_closed_except_within_their_bridge():
         ("pod", "internet", {"has_source_nat": True}, False),
         ("pod", "internet", {"is_answered": True, "is_diverted": True}, False),
         ("pod", "far", {}, False),
+        ("pod", "far", {"has_source_nat": True, "source": "host"}, True),
+        ("lan", "far", {"has_source_nat": True, "source": "host"}, True),
+        ("pod", "far", {"has_source_nat": True, "source": "host", "is_diverted": True}, False),
+        ("pod", "far", {"has_source_nat": True, "source": "pod"}, False),
         ("pod", "office", {}, False),
         # Without its entry, a late reply would let this forbidden flow pass as a reply.
         ("lan", "pod", {}, False),
@@ -182,6 +193,7 @@ def test_after_a_flush_only_the_flows_that_missed_masquerading_are_deleted(clien
         return [any(addresses[end] in network for network in networks) for end in (client, server)]
 
     facts = {"is_answered": False, "is_diverted": False, "has_source_nat": False} | facts
+    facts["source"] = addresses[facts.get("source", client)].packed
     flow = SimpleNamespace(client=addresses[client].packed, ends_in=ends_in, **facts)
     routes = (RoutedNetwork(OFFICE, "client", prefixes=(OFFICE,)),)
     assert PodFilter(mesh=MESH, interface="wm0", control_port=6783, routes=routes).missed_nat(flow) == is_deleted

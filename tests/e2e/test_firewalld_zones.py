@@ -1,5 +1,6 @@
-"""What firewalld's zone `trusted` opens, and the guides' recipes that open less."""
+"""What the mesh reaches on a host with firewalld, by default and after the guides' recipes."""
 
+import re
 import select
 import socket
 from functools import partial
@@ -7,7 +8,7 @@ from itertools import product
 
 import pytest
 
-from tests.toolkit.agent import addresses_of, bring_up, notes_of, wait_until_connected, wait_until_well
+from tests.toolkit.agent import addresses_of, bring_up, wait_until_connected, wait_until_well
 from tests.toolkit.current_firewalld import START, install_firewalld
 from tests.toolkit.lab import wait_until
 from tests.toolkit.multicast import Member, wait_until_served
@@ -19,6 +20,8 @@ pytestmark = [pytest.mark.long, pytest.mark.root, pytest.mark.timeout(600)]
 ZONE = "docs/guides/nat-and-firewalls.md", "A firewalld zone for the mesh"
 POLICY = "docs/guides/routes.md", "A gateway with firewalld"
 TIMEOUT_S = 5
+TCP = (socket.SOCK_STREAM,)
+TABLE = "weavemesh-host-ports"
 
 
 @pytest.fixture(params=["installed", "current"])
@@ -39,11 +42,12 @@ def follow(host, recipe):
     host.run("sh", "-ec", block.text, timeout_s=300)
 
 
-def arrives(client, server, address, kind=socket.SOCK_STREAM):
+def arrives(client, server, address, kind=socket.SOCK_STREAM, port=0):
     """Whether a connection or datagram reaches a listener. Without one, a rejection would look like a refusal."""
     new_socket = partial(socket.socket, socket.AF_INET6 if ":" in str(address) else socket.AF_INET, kind)
     with server.call(new_socket) as listener, client.call(new_socket) as sender:
-        listener.bind(("", 0))
+        listener.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+        listener.bind(("", port))
         if kind == socket.SOCK_STREAM:
             listener.listen()
         sender.settimeout(TIMEOUT_S)
@@ -55,16 +59,15 @@ def arrives(client, server, address, kind=socket.SOCK_STREAM):
         return listener in select.select([listener, sender], [], [], TIMEOUT_S)[0]
 
 
-def open_ports(host, *clients):
-    """Whether each client reaches a port that firewalld has not opened, by TCP and UDP in both address families."""
+def open_ports(host, *clients, port=0, kinds=(socket.SOCK_STREAM, socket.SOCK_DGRAM)):
+    """Whether each client reaches a port, by default one that firewalld has not opened, in both address families."""
     ipv4, ipv6 = addresses_of(host)
-    cases = product(clients, (ipv4, ipv6), (socket.SOCK_STREAM, socket.SOCK_DGRAM))
-    return {arrives(client, host, address, kind) for client, address, kind in cases}
+    cases = product(clients, (ipv4, ipv6), kinds)
+    return {arrives(client, host, address, kind, port) for client, address, kind in cases}
 
 
 def assert_only_the_mesh_works(host, mine, theirs):
     wait_until_connected(mine, theirs)
-    wait_until(lambda: "trusted zone" not in notes_of(host), what="the end of the note")
     assert open_ports(host, mine, theirs, theirs.machine) == {False}
     assert not arrives(mine, host, "192.0.2.1")
     assert arrives(mine, theirs.machine, "192.0.2.2")
@@ -78,14 +81,43 @@ def assert_only_the_mesh_works(host, mine, theirs):
     wait_until_well(host, theirs.machine)
 
 
-def test_a_zone_of_its_own_closes_the_ports_that_trusted_has_opened(host, pair):
+def test_the_mesh_reaches_only_ssh_and_what_the_default_zone_opens(host, pair):
+    host.run("firewall-cmd", "--remove-service=ssh")
+    host.run("firewall-cmd", "--add-port=7000-7010/tcp", "--add-port=7000-7010/udp")
+    host.run("firewall-cmd", "--add-rich-rule=rule family=ipv4 source address=203.0.113.9 drop")
+    host.run("firewall-cmd", "--add-rich-rule=rule port port=7005 protocol=tcp reject")
+    mine, theirs = bring_up(*pair)
+    clients = mine, theirs, theirs.machine
+    assert_only_the_mesh_works(host, mine, theirs)
+    assert open_ports(host, *clients, port=22, kinds=TCP) == open_ports(host, *clients, port=7010) == {True}
+    assert open_ports(host, *clients, port=7011) == open_ports(host, *clients, port=7005, kinds=TCP) == {False}
+
+    def why(port):
+        return " ".join(host.weavemesh("why", str(theirs.ipv4), addresses_of(host)[0], port).stdout.split())
+
+    assert "firewalld" not in why("tcp/7000") + why("tcp/22")
+    (remedy,) = re.findall("`(firewall-cmd .*?)`", why("tcp/5432"))
+    host.run("sh", "-ec", remedy)
+    wait_until(lambda: arrives(theirs, host, addresses_of(host)[0], port=5432), what="the remedy")
+    assert not arrives(theirs.machine, host, "192.0.2.1", port=5432)
+
+    host.run("firewall-cmd", "--reload")
+    wait_until(lambda: open_ports(host, theirs, port=7010) == {False}, what="the end of the runtime rules")
+    addresses = addresses_of(host)
+    host.weavemesh("stop")
+    host.run("firewall-cmd", "--reload")
+    assert not any(arrives(client, host, address) for client, address in product(clients, addresses))
+    assert arrives(theirs, host, addresses[0], port=5432)
+    host.weavemesh("down")
+    assert TABLE not in host.nft("list tables")
+
+
+def test_a_zone_of_its_own_decides_by_itself(host, pair):
     mine, theirs = bring_up(*pair)
     wait_until_connected(mine, theirs)
-    assert not arrives(theirs.machine, host, "192.0.2.1")
-    assert open_ports(host, mine, theirs, theirs.machine) == {True}
-    wait_until(lambda: "trusted zone" in notes_of(host), what="the note")
-
     follow(host, ZONE)
+    wait_until(lambda: TABLE not in host.nft("list tables"), what="the removal of the table")
+    assert open_ports(host, theirs.machine, port=22, kinds=TCP) == {True}
     assert_only_the_mesh_works(host, mine, theirs)
     host.run("firewall-cmd", "--reload")
     assert_only_the_mesh_works(host, mine, theirs)

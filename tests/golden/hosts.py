@@ -24,6 +24,8 @@ from weavemesh.containers.multicast.all_members import HostMembers
 from weavemesh.containers.multicast.model import Member
 from weavemesh.containers.multicast.own_pods import Pod
 from weavemesh.containers.pods.model import host_ifname
+from weavemesh.linux.firewalls.host_ports import HostPorts
+from weavemesh.linux.firewalls.needed_packets import Traffic
 from weavemesh.mesh.connectivity.relay_server import relay_nftables
 from weavemesh.mesh.connectivity.relay_server.relay import End
 from weavemesh.mesh.directory.model import DockerDetails, PodDetails
@@ -91,6 +93,7 @@ async def gateway_host():
 
     It has the devices laptop (10.32.0.4) and phone (10.32.0.5, with --internet), and relays between its two peers.
     A policy lets only app=web connect to db. Both containers and a peer's web (10.40.0.2) have joined 239.1.1.1.
+    It runs firewalld, whose default zone opens tcp/443.
     """
     async with sample_host(_UPLINK | {"eth1": ("192.168.1.1/24",)}, routers=_ROUTERS) as host:
         agent = host.agent
@@ -107,6 +110,8 @@ async def gateway_host():
         # The table's sets follow the directory with a delay.
         await devices._firewall.apply(is_enabled=True, with_internet=devices._firewall._with_internet)
         host.add_transit(4, 6)
+        traffic = Traffic(interface="wm0", mesh=agent.host.pool.networks(), has_dns=True, host_ports=(22,))
+        host.tables.append(HostPorts(traffic, {(version, "tcp"): (range(443, 444),) for version in (4, 6)}).table())
         host.tables.append(_relay("198.51.100.7", "203.0.113.7"))
         await host.finish()
         host.tables += _multicast(host, idents)

@@ -403,7 +403,6 @@ HOSTS = (
         tries_roles=True,
     ),
     Host(
-        # The zone `trusted` lets the mesh's containers reach the closed ports, which is a documented limit.
         "firewalld-2",
         install=current_firewalld.install_firewalld,
         boxes=(DATABASE,),

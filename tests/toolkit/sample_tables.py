@@ -22,6 +22,8 @@ from weavemesh.containers.pods import service_nat
 from weavemesh.containers.pods.model import GATEWAY_IPV4, PodAddress
 from weavemesh.containers.pods.packet_filter import PodFilter, Sources
 from weavemesh.linux import claims
+from weavemesh.linux.firewalls.host_ports import HostPorts
+from weavemesh.linux.firewalls.needed_packets import Traffic
 from weavemesh.linux.firewalls.transit_table import Interfaces, Transit
 from weavemesh.linux.netlink import nfqueue
 from weavemesh.linux.nftables import rules as nft
@@ -118,6 +120,10 @@ async def samples():
         pods.table(),
         held.table(),
         transit.table(),
+        HostPorts(
+            Traffic(interface="wm0", mesh=MESH, has_dns=True, host_ports=(22,)),
+            {(4, "tcp"): (range(80, 81),), (6, "sctp"): (range(2**16),)},
+        ).table(),
         fallback.table(ip_address("127.0.0.53"), **names),
         redirect.table({GATEWAY_IPV4: 653, HOST.ipv4: 654}, tunnel="wm0"),
         service_nat.table(MESH, WEB.all(), tunnel="wm0"),

@@ -85,6 +85,10 @@ class Rule(Struct, frozen=True):
         """Return the constants that the rule compares against."""
         return {expression.data(3) for expression in self.conditions if expression.name == "cmp"}
 
+    def range_limits(self) -> set[bytes]:
+        """Return the first and last values of the ranges that the rule matches with a `range` expression."""
+        return {expression.data(end) for expression in self.conditions if expression.name == "range" for end in (3, 4)}
+
     def restores_mark(self, bits: int) -> bool:
         """Return whether the rule copies some of these bits from the conntrack mark to the packet mark."""
         for target in self.conditions:

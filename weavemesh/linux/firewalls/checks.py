@@ -19,8 +19,9 @@ from weavemesh.base.types import IPNetwork
 from weavemesh.linux import codes
 from weavemesh.linux.claims import PREFIX
 from weavemesh.linux.failures import problem_of
-from weavemesh.linux.firewalls import firewalld, iptables, rule_comments
+from weavemesh.linux.firewalls import default_zone, firewalld, iptables, rule_comments
 from weavemesh.linux.firewalls.accept_rules import RuleCache, Table
+from weavemesh.linux.firewalls.host_ports import OpenPorts
 from weavemesh.linux.firewalls.iptables import COMMENT, Variant, Version
 from weavemesh.linux.firewalls.needed_packets import CLIENT_PORT, Need, Packet, Traffic, prefixes
 from weavemesh.linux.host import host_addresses
@@ -67,6 +68,10 @@ class Findings(Struct):
     drops_devices: bool = False
     drops_probes: bool = False
     is_trusted: bool = False
+    open_ports: OpenPorts | None = None
+    """What the mesh may reach if it is, or will be, in firewalld's zone `trusted`. None if nothing is to be closed."""
+    is_reloading: bool = False
+    """True if firewalld is replacing its rules, so that `open_ports` means nothing."""
     blocked: set[IPNetwork] = set()
     filtered: set[str] = set()
 
@@ -109,6 +114,10 @@ def find(traffic: Traffic) -> Findings:
     forwarding = {firewalld.TABLE, *(chain.full_name for chain in chains if chain.hook == "forward")}
     findings = Findings(problems, drops_pods=any(problem.subject in forwarding for problem in problems))
     findings.is_trusted = any(_is_trusted(chain, prefixes(traffic.interface)) for chain in chains)
+    if traffic.host_ports is not None:
+        findings.open_ports, findings.is_reloading = _open_ports(chains, traffic)
+    if findings.open_ports is not None:
+        findings.filtered.add("input")
     from_devices = list(_from_devices(traffic.devices_port)) if traffic.devices_port else []
     for chain in chains:
         blocked = [network for network in traffic.routes if _drops_all(chain, traffic.to_network(network))]
@@ -128,6 +137,25 @@ def find(traffic: Traffic) -> Findings:
             sentence = f"the nftables chain {chain.full_name} drops UDP port {port}, so devices cannot connect"
             problems.append(codes.FIREWALL_DROPS(sentence, remedy=_port_remedy(chain, port), subject=f"udp/{port}"))
     return findings
+
+
+def _open_ports(chains: Sequence[_Chain], traffic: Traffic) -> tuple[OpenPorts | None, bool]:
+    """Return `Findings.open_ports` and `Findings.is_reloading`."""
+    names, ports = prefixes(traffic.interface), None
+    for chain in (chain for chain in chains if (chain.table, chain.hook) == (firewalld.TABLE, "input")):
+        with NetlinkSocket(NETLINK_NETFILTER) as kernel:
+            table = Table(kernel, chain.family, chain.table)
+            try:
+                # The operator's own zone decides by itself.
+                if _is_trusted(chain, names) or not _matches_prefixes(chain, names):
+                    ports = default_zone.open_ports(table, chain.name, traffic.mesh)
+                if not table.rules(chain.name):
+                    return None, True
+            except KernelError:
+                return None, True
+        # A reload may have begun meanwhile.
+        chains = (*chains, *_chains())
+    return ports, any(chain.table == firewalld.RELOAD_TABLE for chain in chains)
 
 
 def _conditional_drops(chain: _Chain, traffic: Traffic) -> Iterator[Problem]:
@@ -209,7 +237,8 @@ def _check(traffic: Traffic, chains: Sequence[_Chain]) -> Iterator[Problem]:
         if chain.table != firewalld.TABLE and not chain.is_iptables:
             yield from _problems_of(chain, traffic)
     zones = {chain.family: chain for chain in chains if chain.table == firewalld.TABLE}.values()
-    if not all(_matches_prefixes(chain, names) for chain in zones) and not firewalld.trust(names):
+    is_assigned = all(_matches_prefixes(chain, names) for chain in zones)
+    if not is_assigned and traffic.may_trust and not firewalld.trust(names):
         yield codes.FIREWALL_DROPS(
             f"firewalld drops {WORKLOAD} traffic, and the agent cannot change its zones",
             remedy=firewalld.remedy(names),

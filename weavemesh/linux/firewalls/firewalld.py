@@ -8,14 +8,18 @@ from typing import Final
 
 from weavemesh.base.formatting import program_error
 from weavemesh.base.logs import Event, log
+from weavemesh.base.types import IPNetwork
 
 TABLE: Final = "firewalld"
 """Name of the nftables table that firewalld manages."""
+RELOAD_TABLE: Final = "firewalld_policy_drop"
+"""Name of the table with which firewalld drops new connections while it reloads."""
 TRUSTED_CHAIN: Final = "filter_IN_trusted"
 TRUSTED_EFFECT: Final = (
-    "firewalld's trusted zone opens all ports of this host to the mesh; to close them, see "
+    "firewalld's trusted zone opens all ports of this node to the mesh; to close them, see "
     "docs/guides/nat-and-firewalls.md#a-firewalld-zone-for-the-mesh"
 )
+"""The note for a Kubernetes node. On other hosts, `host_ports` closes them."""
 _PROGRAM: Final = "firewall-cmd"
 _TIMEOUT_S: Final = 20
 
@@ -38,7 +42,14 @@ def distrust(prefixes: Sequence[str]) -> bool:
 def remedy(prefixes: Sequence[str]) -> str:
     """Return a remedy that tells the user how to add the interfaces to the `trusted` zone manually."""
     command = " ".join((_PROGRAM, "--permanent", "--zone=trusted", *_options("add", prefixes)))
-    return f"run `{command}` and then `{_PROGRAM} --reload`; {TRUSTED_EFFECT}"
+    return f"run `{command}` and then `{_PROGRAM} --reload`"
+
+
+def opening(port: str, mesh: IPNetwork) -> str:
+    """Return the commands that open a port such as `5432/tcp` to the mesh alone, now and after a reload."""
+    number, protocol = port.split("/")
+    rule = f"rule family=ipv{mesh.version} source address={mesh} port port={number} protocol={protocol} accept"
+    return " && ".join(f"{_PROGRAM}{scope} --add-rich-rule='{rule}'" for scope in ("", " --permanent"))
 
 
 def _options(verb: str, prefixes: Sequence[str]) -> list[str]:

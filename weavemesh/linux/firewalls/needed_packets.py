@@ -85,6 +85,10 @@ class Traffic(Struct, frozen=True, kw_only=True):
     """The networks for which this host is a gateway, each with the interfaces that lead to it."""
     devices_port: int | None = None
     """The UDP port to which laptops and phones connect, or None if this host serves none."""
+    host_ports: tuple[int, ...] | None = None
+    """The TCP ports of this host that the mesh may reach even if firewalld closes them. None stands for all ports."""
+    may_trust: bool = True
+    """False while firewalld's zone `trusted` would open more than `host_ports` and the default zone do."""
 
     def to_network(self, network: IPNetwork) -> list[Packet]:
         """Return made-up packets for testing whether a firewall lets this gateway forward to a routed network."""

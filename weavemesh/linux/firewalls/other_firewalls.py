@@ -1,9 +1,9 @@
 """Makes third-party packet filters accept pod traffic, or reports the filter that drops it.
 
 A packet that our own table accepts can still be dropped by another table. The agent therefore adds rules to the
-iptables chains that Docker and ufw use, and adds its interfaces to firewalld's `trusted` zone. If a chain in another
-nftables table drops by default and has no accept rule for traffic that the mesh needs, the agent reports a problem with
-a remedy.
+iptables chains that Docker and ufw use, and adds its interfaces to firewalld's `trusted` zone once `host_ports` limits
+what that opens. If a chain in another nftables table drops by default and has no accept rule for traffic that the mesh
+needs, the agent reports a problem with a remedy.
 """
 
 import asyncio
@@ -15,15 +15,19 @@ from typing import Final
 
 from msgspec.structs import replace
 
+from weavemesh.base import supervision
 from weavemesh.base.errors import UserError
 from weavemesh.base.logs import Event, log
 from weavemesh.base.notifier import Notifier
 from weavemesh.base.problem import Problem
 from weavemesh.base.reconciler import Reconciler
 from weavemesh.base.types import IPNetwork
+from weavemesh.linux import claims
 from weavemesh.linux.firewalls import checks, iptables
+from weavemesh.linux.firewalls.host_ports import HostPorts
 from weavemesh.linux.firewalls.needed_packets import Traffic, prefixes
 from weavemesh.linux.host_kernel import HostKernel
+from weavemesh.linux.nftables.table_guard import NftTableGuard
 
 PAUSE_S: Final = 0.5
 """Minimum interval between two inspections of third-party firewalls, however often their rules change."""
@@ -64,6 +68,9 @@ class OtherFilters:
         """True if a third-party firewall is certain to drop the probes that test the tunnels."""
         self.is_trusted = False
         """True if our interfaces are in firewalld's zone `trusted`."""
+        self.host_ports: HostPorts | None = None
+        """What the mesh reaches of this host in spite of that zone, or None if the agent closes nothing."""
+        self._table = NftTableGuard(claims.HOST_PORTS, kernel=kernel)
         self.filtered: set[str] | None = None
         """The kinds of `Traffic.samples` that a third-party firewall may drop, or None if that is unknown."""
         self.checked = Notifier[()]("a check of other firewalls")
@@ -76,9 +83,16 @@ class OtherFilters:
         """Set the UDP port that firewalls must leave open for laptops and phones, or None if no such port is needed."""
         self._set_traffic(replace(self._traffic, devices_port=port))
 
-    def declare(self, mesh: tuple[IPNetwork, ...], *, host: IPv4Address | None, has_dns: bool) -> None:
-        """Declare the pod networks, this host's mesh address, and whether pods send DNS queries to this host."""
-        self._set_traffic(replace(self._traffic, mesh=mesh, host=host, has_dns=has_dns))
+    def declare(
+        self,
+        mesh: tuple[IPNetwork, ...],
+        *,
+        host: IPv4Address | None,
+        has_dns: bool,
+        host_ports: tuple[int, ...] | None = None,
+    ) -> None:
+        """Declare the pod networks, and the other fields of `Traffic` that have these names."""
+        self._set_traffic(replace(self._traffic, mesh=mesh, host=host, has_dns=has_dns, host_ports=host_ports))
 
     def declare_groups(self, *, has_members: bool, sends_to_groups: bool) -> None:
         """Declare whether this host's pods receive multicast traffic, and whether they may send it to other hosts.
@@ -103,10 +117,13 @@ class OtherFilters:
         with suppress(TimeoutError):
             async with asyncio.timeout(WAIT_S):
                 await self._reconciler.wait_attempted()
-        return self._problems
+        return *self._problems, *(self._table.problems if self.host_ports else ())
 
     async def run(self) -> None:
         """Run the firewall checks until cancelled."""
+        await supervision.supervise(self._follow_firewalls, self._table.run)
+
+    async def _follow_firewalls(self) -> None:
         while True:
             try:
                 with self._kernel.watch_tables(None, self._on_change):
@@ -123,14 +140,27 @@ class OtherFilters:
         """
         has_changed, self._has_changed, has_legacy = self._has_changed, False, iptables.legacy_versions()
         self._reconciler.resync_s = LEGACY_INTERVAL_S if has_legacy else INTERVAL_S
-        if self._traffic.mesh and (has_changed or has_legacy or self._problems):
-            findings = await asyncio.to_thread(self._kernel.check_firewalls, self._traffic)
+        if self._traffic.mesh and (has_changed or has_legacy or self._problems or self._table.problems):
+            findings = await self._inspect()
             self.blocked, self.drops_pods = frozenset(findings.blocked), findings.drops_pods
             self.drops_devices, self.drops_probes = findings.drops_devices, findings.drops_probes
             self.is_trusted = findings.is_trusted
             self.filtered = None if has_legacy else findings.filtered
             self._report(findings.problems)
             self.checked.notify()
+
+    async def _inspect(self) -> checks.Findings:
+        """Check the firewalls. Our interfaces join firewalld's zone `trusted` only after the kernel has our table."""
+        traffic = self._traffic
+        is_limited = self.host_ports is not None and await self._table.wait_attempted()
+        may_trust = is_limited or traffic.host_ports is None
+        findings = await asyncio.to_thread(self._kernel.check_firewalls, replace(traffic, may_trust=may_trust))
+        if not findings.is_reloading:
+            self.host_ports = None if findings.open_ports is None else HostPorts(traffic, findings.open_ports)
+            self._table.declare(self.host_ports.table() if self.host_ports else None)
+            if self.host_ports and not may_trust and await self._table.wait_attempted():
+                return await self._inspect()
+        return findings
 
     def _report(self, problems: Sequence[Problem]) -> None:
         for problem in problems:

@@ -12,8 +12,9 @@ from msgspec.structs import replace
 from gossip import PeerName
 from weavemesh.base.errors import UserError
 from weavemesh.base.host_port import DNS_PORT
+from weavemesh.base.ip_packet import PROTOCOLS
 from weavemesh.base.service import Answers, Service
-from weavemesh.base.types import IPAddress
+from weavemesh.base.types import IPAddress, IPNetwork
 from weavemesh.containers.pods.model import GATEWAY_IPV4
 from weavemesh.linux import claims
 from weavemesh.linux.firewalls import checks, firewalld
@@ -53,7 +54,8 @@ class ObstacleService(Service):
         return {OBSTACLES: self._obstacles, STATED: self._stated, TRANSIT: self._transit}
 
     def status_lines(self) -> list[tuple[str, str]]:
-        return [("Note", firewalld.TRUSTED_EFFECT)] if self._firewalls.is_trusted else []
+        is_open = self._firewalls.is_trusted and self._directory.is_node
+        return [("Note", firewalld.TRUSTED_EFFECT)] if is_open else []
 
     async def _stated(self, request: HostQuery) -> list[str]:
         peer = PeerName(request.peer)
@@ -140,11 +142,23 @@ class ObstacleService(Service):
         if set(names) in ({""}, {self._host.config.interface}):
             return
         name = self._directory.display_name(self._host.identity.name)
-        for chain, is_certain in checks.dropping(replace(packet, in_interface=names[0], out_interface=names[1])):
+        packet = replace(packet, in_interface=names[0], out_interface=names[1])
+        if packet.ports and (host_ports := self._firewalls.host_ports) and host_ports.rejects(packet):
+            port = f"{packet.ports[1]}/{PROTOCOLS[packet.protocol or 0]}"
+            yield (
+                f"firewalld's default zone on {name} closes port {port}, so the packets do not arrive; "
+                f"to open it to the mesh, run `{firewalld.opening(port, self._range_of(packet.destination))}` there"
+            )
+        for chain, is_certain in checks.dropping(packet):
             if is_certain:
                 yield f"the nftables chain {chain} on {name} drops the packets, so they do not arrive"
             elif packet.ports:
                 yield f"the nftables chain {chain} on {name} may drop the packets; it has rules with other conditions"
+
+    def _range_of(self, address: IPAddress) -> IPNetwork:
+        """Return the mesh's range in the family of `address`, or its IPv4 range if it has no other yet."""
+        networks = self._host.pool.networks()
+        return next((network for network in networks if network.version == address.version), networks[0])
 
 
 def _ends(request: ObstacleQuery) -> tuple[IPAddress, IPAddress]:

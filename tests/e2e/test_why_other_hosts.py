@@ -85,9 +85,9 @@ def test_an_ipv4_exception_holds_in_both_families(hosts):
 
 def test_a_route_with_an_exception_is_unknown(hosts):
     one, _, three = hosts
-    one.ip("route", "add", "198.51.100.0/28", "dev", "eth0")
+    one.ip("address", "add", "198.51.100.14/28", "dev", "eth0")
     wait_for(three, "decides by its own routes", client="one", server=ROUTED, is_known=False)
-    one.ip("route", "delete", "198.51.100.0/28")
+    one.ip("address", "delete", "198.51.100.14/28", "dev", "eth0")
 
 
 @pytest.mark.parametrize(

@@ -86,10 +86,12 @@ def _outside_gap(
     networks: Sequence[Network], other_half: Sequence[Network], mesh: MeshNetworks, *, is_short: bool, is_egress: bool
 ) -> Gap | None:
     """Find IPv4 exceptions outside the mesh whose IPv6 counterparts one of the blocks admits."""
-    every = [ip_network(text) for network in networks for text in network.excepted]
+    ipv4 = [ip_network(text) for network in networks for text in network.excepted if ":" not in text]
     for network in (*networks, *other_half):
         block = ip_network(network.block)
-        closed = [*(exception for exception in every if exception.version == 4), *map(ip_network, network.excepted)]
+        if not (is_within(_PRIVATE_IPV6, block) or is_within(_LINK_LOCAL_IPV6, block)):
+            continue
+        closed = [*ipv4, *map(ip_network, network.excepted)]
         missing = {
             counterpart: cause
             for counterpart, cause in _missing_counterparts(closed, mesh, is_egress=is_egress).items()

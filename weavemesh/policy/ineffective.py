@@ -4,9 +4,9 @@ A correct policy can look the same, so these are warnings. `mistakes` has what i
 """
 
 import re
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Iterator
 from ipaddress import ip_network
-from typing import Any, Final
+from typing import Final
 
 from weavemesh.base.problem import Problem
 from weavemesh.mesh.directory.model import CLUSTER_LABEL
@@ -16,7 +16,7 @@ from weavemesh.policy.model import DIRECTIONS, NAMESPACE_NAME, Network, Peer, Po
 _LIKE_DOMAIN: Final = re.compile(r"([a-z0-9-]+\.)+[a-z]{2,}")
 
 
-def ineffective_rules(policy: Policy, *, is_host: Callable[[str], bool] | None = None) -> Iterator[Problem]:  # noqa: ARG001
+def ineffective_rules(policy: Policy) -> Iterator[Problem]:
     """Yield a warning for each part of the policy's rules that probably does not work as intended."""
     doubts: list[tuple[str, str, str]] = []
     for direction in DIRECTIONS:
@@ -48,7 +48,3 @@ def _doubts(peer: Peer, *, is_destination: bool) -> Iterator[tuple[str, str, str
             yield f"`{text}`", "is compared literally", "leave the namespace or cluster out to match all"
         elif is_destination and _LIKE_DOMAIN.fullmatch(text):
             yield text, f"{as_label}, not a domain", f"write domain:{text} if you mean the domain"
-
-
-def empty_values(_: Mapping[str, Any]) -> Iterator[Problem]:
-    yield from ()

@@ -69,10 +69,11 @@ def mistakes(written: Written, *, known: KnownNames, mesh: MeshNetworks) -> Iter
     for pods in (policy.subject, *policy.pod_peers):
         for requirement, value in _placeholders(pods):
             if not known.has_label(requirement.key, value):
+                key, is_negated = requirement.key, requirement.operator == "NotIn"
+                other = f'`"!{key}"` for containers without the label' if is_negated else f"`{key}` for any value"
                 yield Mistake(
                     f"`{requirement}` has an empty value or a placeholder, which is compared literally",
-                    f"fill in the value, or write `{'!' * (requirement.operator == 'NotIn')}{requirement.key}` "
-                    "to ignore it",
+                    f"fill in the value, or write {other}",
                 )
 
 

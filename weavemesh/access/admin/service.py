@@ -11,7 +11,7 @@ from msgspec.structs import replace
 
 from gossip import Delivered, GossipNews, PeerName
 from weavemesh.access.admin import codes, requests, saved
-from weavemesh.access.admin.decision import DENY_ALL, decide, is_lost
+from weavemesh.access.admin.decision import decide, is_lost
 from weavemesh.access.admin.replica import CHANNEL, Replica
 from weavemesh.access.admin.revision import Content, Revision
 from weavemesh.access.admin.trust import Trust, TrustFiles
@@ -304,7 +304,7 @@ class AdminService(Service):
         """
         revision = self._replica.revision
         content, policies, unknown = decide(self._replica, protected_by=self._trust.protected_by)
-        self._sources.set_signed([] if self._is_node else policies, if_invalid=DENY_ALL)
+        self._sources.set_signed([] if self._is_node else policies)
         sentence = f"a part of the mesh file has no effect on this host: {', '.join(unknown)}"
         self._unsupported = codes.REVISION_UNSUPPORTED(sentence, remedy="upgrade weavemesh here") if unknown else None
         if content is not None:

@@ -51,10 +51,10 @@ def review(
                 refused.append((name, Mistake(f"a rule {gap.effect}", gap.remedy)))
             else:
                 warnings.append(codes.RULE_INEFFECTIVE(f"{name} {gap.effect}", remedy=gap.remedy, subject=name))
-        on_old_hosts = twin_problems(enforcing, [written.policy], mesh)
-        refused += ((name, Mistake(problem.sentence, problem.remedy)) for problem in on_old_hosts)
         warnings += ineffective_rules(written.policy)
         warnings += (unknown_label(word, place, policy=name, known=known) for place, word in words_of(written))
+    for problem in twin_problems(enforcing, (written.policy for written in policies), mesh):
+        refused.append((problem.subject, Mistake(problem.sentence, problem.remedy)))
     if refused:
         (name, first), *others = dict.fromkeys(refused)
         sentence = f"{files.place_of(name)}: in the policy {name}, {first.sentence}"

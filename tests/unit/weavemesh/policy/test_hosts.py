@@ -8,7 +8,6 @@ import pytest
 
 from tests.unit.weavemesh.directory_host import FAR, LIAR, LIARS_BLOCK, OTHER, OTHER_BLOCK, OWN_BLOCK, ULA, Host
 from tests.unit.weavemesh.sample_policy import PolicyParts
-from weavemesh.access.admin.decision import DENY_ALL
 from weavemesh.base.errors import UserError
 from weavemesh.linux.nftables.elements import at_addresses, set_of
 from weavemesh.mesh.directory.model import DEVICE_LABEL, Entry
@@ -41,7 +40,7 @@ class Agent:
         host.say(LIAR, NAMESAKE)
 
     def sign(self, peers, **ids):
-        self.parts.sources.set_signed([document(peers, **ids)], if_invalid=DENY_ALL)
+        self.parts.sources.set_signed([document(peers, **ids)])
 
     async def ingress(self, address):
         return (await self._evaluate(str(address), "db")).ingress
@@ -187,7 +186,7 @@ def test_a_host_in_policy_from_cannot_name_hosts(tmp_path):
         host.say(OTHER, VPS, policies=json.dumps([document("host:*")]).encode())
         (problem,) = await parts.sources.problems()
         assert "only the mesh file can name hosts" in problem.sentence
-        assert not parts.sources.policies.policies
+        assert [(policy.ingress, policy.egress) for policy in parts.sources.policies.policies] == [((), ())]
 
     asyncio.run(host.run(scenario))
 

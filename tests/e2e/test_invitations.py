@@ -33,8 +33,9 @@ def hosts(lab):
 
 
 def refusal(machine, arguments):
-    """The error of a command that changes nothing."""
-    listing = ("sh", "-c", "find /etc/weavemesh /var/lib/weavemesh -type f -exec cksum {} + 2>&1; ip -o link")
+    """The error of a command that changes nothing, except that a new host remembers whom it was told to join."""
+    files = "find /etc/weavemesh /var/lib/weavemesh -type f ! -name last-options.json ! -name lock"
+    listing = ("sh", "-c", f"{files} -exec cksum {{}} + 2>/dev/null; ip -o link")
     before = machine.run(*listing).stdout
     result = machine.weavemesh(*arguments, check=False)
     assert result.returncode in (1, 2) and machine.run(*listing).stdout == before

@@ -14,7 +14,7 @@ from tests.toolkit.compose import ComposeProject, install_compose
 from tests.toolkit.docker import dockerd
 from tests.toolkit.lab import running, wait_until
 from tests.toolkit.login import HOME, install
-from tests.toolkit.mesh_file import found_mesh
+from tests.toolkit.mesh_file import apply, found_mesh
 from tests.toolkit.resolvers import CLIENTS, build_clients
 from weavemesh.containers.docker.internal_networks import may_withhold_queries
 
@@ -172,7 +172,7 @@ def test_host_names_and_a_profile(dockers):
     cache[0]("logs")
     for project in cache:
         project("down")
-        assert project.services() == [] and not [name for name in project.docker.networks() if "cache" in name]
+        assert project.services() == [] and not [name for name in project.docker.networks() if "cache_weave" in name]
 
 
 @pytest.mark.long
@@ -254,15 +254,18 @@ def test_a_service_with_data_does_not_run_twice_unnoticed(dockers, blog):
     assert_fetches(blog[0], "wordpress", "db.blog_default", "blog db")
     assert noted() == [[], []] and "also runs" not in blog[1].prepare("--all").stderr
     blog[1].prepare("db")
+    dockers[0]("network", "rm", "blog_default")
     blog[0]("-f", "compose.yaml", "up", "--wait", "db")
     wait_until(lambda: noted() == [[("db", "other")], []], what="a note on the database outside the mesh")
     assert "outside the mesh" in flat(dockers[0].machine.weavemesh("status", check=False).stdout)
-    assert "db also runs on other" in blog[0].prepare("--all").stderr
-    blog[0]("up", "--wait")
+    refused = blog[0].prepare("--all", check=False)
+    assert refused.returncode == 1 and "db also runs on other" in refused.stderr
+    assert blog[0]("config", "--services").stdout == "wordpress\n"
+    blog[0]("up", "--wait", "db")
     wait_until(lambda: noted() == [[("db", "other")], [("db", "one")]], what="a note on both hosts")
     wait_until_well(*(docker.machine for docker in dockers))
     blog[0].run("sed", "-i", "s|expose: .*|labels: [weavemesh.io/replicated=true]|", "compose.yaml")
-    assert "also runs" not in blog[0].prepare().stderr
+    assert "also runs" not in blog[0].prepare("--all").stderr
     blog[0]("up", "--wait")
     wait_until(lambda: len(resolve(dockers[1].machine, "blog-db")) == 2, what="both replicas")
     assert noted() == [[], []]
@@ -326,9 +329,12 @@ services:
 """
     files = {"prod.yaml": text, "db.yaml": database, "web.env": "# OLD=172.29.0.9\r\nDB=me:hunter2@172.29.0.9\r\n"}
     project = ComposeProject(dockers[0], "noted", files)
+    refusal = flat(project.prepare("-f", "prod.yaml", "web", check=False).stderr)
+    assert "noted/media with db" in refusal and "noted/shared" not in refusal
+    assert "compose.weavemesh.yaml" not in project.run("ls").stdout
+    project.write("prod.yaml", text.replace("env_file:", "labels: [weavemesh.io/replicated=true], env_file:"))
     said = flat(project.prepare("-f", "prod.yaml", "web").stderr)
-    assert "noted/media with db" in said and "172.29.0.9 in DB of web" in said
-    assert "hunter2" not in said and "noted/shared" not in said
+    assert "172.29.0.9 in DB of web" in said and "hunter2" not in said
     options = re.search(r"use `docker compose (.*?)`", said)[1].split()
     assert project(*options, "config", "--services").stdout == "web\n"
 
@@ -375,14 +381,141 @@ def test_one_host_works_as_before(dockers):
 
 @pytest.mark.long
 def test_an_external_network_that_is_internal_neither_gives_nor_takes_the_route_to_the_outside(dockers):
-    dockers[0]("network", "create", "--internal", "wm-closed")
     text = f"""{SERVER}networks: {{closed: {{name: wm-closed, external: true}}}}
 services:
   inner: {{<<: *server, networks: [closed]}}
   outer: {{<<: *server, networks: [closed, default]}}
 """
+    refusal = ComposeProject(dockers[0], "walled", {"compose.yaml": text}).prepare(check=False).stderr
+    dockers[0].machine.run(*re.search("`(.*)`", flat(refusal))[1].split(), "--internal")
     (project,) = deploy(dockers[:1], "walled", "inner outer", files={"compose.yaml": text})
+    assert "network-wm-closed.internal" in project.prepare("--policies").stdout
     wait_until(lambda: resolve(dockers[0].machine, "walled-inner"), what="the service in the mesh")
     assert project.execute("outer", "ping", "-c1", "-W10", OUTSIDE).returncode == 0
     assert project.execute("inner", "ping", "-c1", "-W1", OUTSIDE).returncode != 0
     assert project.execute("outer", "ping", "-c1", "-W10", "inner").returncode == 0
+
+
+TWO_SERVICES = f"{SERVER}services:\n  web: {{<<: *server}}\n  db: {{<<: *server}}\n"
+
+
+def running_services(project):
+    return sorted(project.run("docker", "compose", "-p", project.name, "ps", "--services").stdout.split())
+
+
+def skip_override(project):
+    """Run Compose without the override, see that nothing starts outside the mesh, and return how to leave the mesh."""
+    refused = project("-f", "compose.yaml", "up", "--wait", check=False)
+    assert refused.returncode, refused.stderr
+    assert not project.docker("ps", "-q", f"--filter=network={project.name}_default").stdout
+
+    def remedy():
+        # Compose 5 does not quote the placeholder's label.
+        is_quoted = "incorrect label" in refused.stderr
+        said = refused.stderr if is_quoted else project.docker.machine.weavemesh("status", check=False).stdout
+        return re.search("`(docker network rm .*?)`", flat(said))
+
+    wait_until(remedy, what="the remedy")
+    return remedy()[1]
+
+
+def test_nothing_starts_outside_the_mesh_until_the_override_is_undone(dockers):
+    (project,) = deploy(dockers[:1], "closed", "web", files={"compose.yaml": TWO_SERVICES})
+    project.write("compose.yaml", f"{TWO_SERVICES}  later: {{<<: *server}}\n")
+    assert "run `weavemesh compose` again" in project("up", "--wait", check=False).stderr
+    assert project.services() == running_services(project) == ["web"]
+    project.prepare("web", "later")
+    skip_override(project)
+    project("up", "--wait")
+    assert running_services(project) == ["later", "web"]
+    project("down")
+    project("-f", "compose.yaml", "down")
+    project.docker("network", "prune", "--force")
+    leave = skip_override(project)
+    project.run("sh", "-c", f"rm compose.override.yaml && {leave}")
+    project("up", "--wait")
+    assert running_services(project) == ["db", "later", "web"]
+    project("down")
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("then", ["up", "down"])
+def test_a_project_that_already_runs_is_closed_once_it_has_left_its_bridge(dockers, then):
+    docker = dockers[0]
+    project = ComposeProject(docker, f"moved-{then}", {"compose.yaml": TWO_SERVICES})
+    project("up", "--wait")
+    project.prepare()
+    project("restart")
+    assert running_services(project) == ["db", "web"]
+    project(*{"up": ("up", "--wait"), "down": ("down",)}[then])
+    wait_until(lambda: not [name for name in docker.networks() if name.endswith("-next")], what="the placeholder")
+    skip_override(project)
+    project("-f", "compose.yaml", "down")
+
+
+@pytest.mark.long
+def test_a_stopped_project_is_closed_at_once_and_gets_its_bridge_back_when_it_needs_it(dockers):
+    project = ComposeProject(dockers[0], "paused", {"compose.yaml": TWO_SERVICES})
+    project("up", "--wait")
+    project("stop")
+    project.prepare()
+    skip_override(project)
+    project("up", "--wait")
+    project.write("compose.yaml", f"{TWO_SERVICES}networks: {{default: {{attachable: true}}}}\n")
+    project.prepare()
+    project("up", "--wait")
+    assert dockers[0].endpoint("paused-web-1", network="paused_default")["IPAddress"]
+    project("down")
+
+
+@pytest.mark.long
+def test_a_service_with_a_network_mode_is_named_on_one_host_and_in_the_policies(dockers):
+    text = f"""{SERVER}services:
+  web: {{<<: *server, network_mode: bridge}}
+  probe: {{<<: *server, network_mode: host}}
+"""
+    project = ComposeProject(dockers[0], "modes", {"compose.yaml": text})
+    policies = project.prepare("--policies")
+    for said in (project.prepare().stderr, policies.stderr):
+        assert "(probe and web) have `network_mode`" in flat(said)
+    assert "do not apply to them: probe, web" in policies.stdout
+
+
+def test_a_wildcard_for_a_search_domain_captures_no_other_name(dockers):
+    docker, host = dockers[0], dockers[0].machine
+    host.write_file("/etc/resolv.conf", f"nameserver {OUTSIDE}\nsearch home.example.com\n", mode=0o644)
+    text = f"""{SERVER}networks: {{default: {{attachable: true}}}}
+services:
+  app: {{<<: *server, volumes: ["${{CLIENTS}}:/clients:ro"]}}
+  db: {{<<: *server}}
+"""
+    (project,) = deploy(dockers[:1], "home", "app", files={"compose.yaml": text})
+    docker.start("neighbour", network="home_default")
+    neighbour, proxy = docker.endpoint("neighbour", network="home_default")["IPAddress"], "172.20.0.80"
+
+    def found(name):
+        printed = (docker("exec", "home-app-1", client, name, check=False).stdout for client in CLIENTS)
+        return {tuple(set(addresses.split())) for addresses in printed}
+
+    def assert_found():
+        for name, addresses in {
+            "example.com": ("192.0.2.80",),
+            "www.absent.example": (),
+            "neighbour": (neighbour,),
+            "db": (),
+            "wiki.home.example.com": (proxy,),
+            "api.test.home.example.com": (proxy,),
+        }.items():
+            assert found(name) == {addresses}, name
+
+    apply(host, f'names: {{"*.home.example.com": {proxy}}}', "--yes")
+    wait_until(lambda: found("wiki") == {(proxy,)}, what="the wildcard")
+    assert_found()
+    host.weavemesh("stop")
+    assert found("example.com") == {("192.0.2.80",)}
+    host.weavemesh("up")
+    assert_found()
+    project.prepare()
+    assert "home.example.com" not in project.run("cat", "compose.override.yaml").stdout
+    docker("rm", "-f", "neighbour")
+    project("down")

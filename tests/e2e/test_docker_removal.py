@@ -1,5 +1,7 @@
 """The commands that remove the mesh say how to run Compose projects without it."""
 
+import re
+
 import pytest
 
 from tests.toolkit.compose import ComposeProject, install_compose
@@ -25,8 +27,12 @@ def test_a_project_runs_again_without_the_override_that_is_named(pair, command):
         shop.prepare()
         shop("up", "-d")
         ComposeProject(docker, "plain", FILES | {"compose.override.yaml": "services: {}"})("create")
-        named = [word for word in host.weavemesh(command).stderr.split() if ".yaml" in word]
+        said = " ".join(host.weavemesh(command).stderr.split())
+        named = [word for word in said.split() if ".yaml" in word]
         assert named == [f"{HOME}/shop/compose.override.yaml"]
         host.run("rm", *named)
+        assert ("shop_default" in docker.networks()) == (command != "uninstall")
+        for removal in re.findall("`(docker network rm .*?)`", said):
+            host.run("sh", "-c", removal)
         shop("up", "-d")
         wait_until(lambda: "hello" in shop.fetch("web", "db"), what="the project without the mesh")

@@ -5,6 +5,7 @@ import os
 import shlex
 from collections import defaultdict
 from collections.abc import Iterator
+from functools import partial
 from pathlib import Path
 from typing import Final
 
@@ -18,17 +19,19 @@ from weavemesh.cli.shared import completion
 from weavemesh.cli.shared.command import Command
 from weavemesh.cli.shared.invocation import Invocation
 from weavemesh.cli.shared.result import Result
-from weavemesh.containers.compose.causes import Case, Cause, warnings
+from weavemesh.containers.compose.causes import Case, Cause, refuse_grave, warnings
 from weavemesh.containers.compose.files import Files, find_files
-from weavemesh.containers.compose.host import inspect_host
+from weavemesh.containers.compose.host import asking_docker, inspect_host, with_external_networks
 from weavemesh.containers.compose.leftovers import leftovers
-from weavemesh.containers.compose.notes import notes
-from weavemesh.containers.compose.override import override
+from weavemesh.containers.compose.notes import notes, unprotected
+from weavemesh.containers.compose.override import closed_networks, override
 from weavemesh.containers.compose.placement import Placement
 from weavemesh.containers.compose.policies import policies
 from weavemesh.containers.compose.program import Compose
 from weavemesh.containers.compose.project import Project
 from weavemesh.containers.compose.results import ComposeWarning, PreparedProject, ProjectPolicies
+from weavemesh.containers.dns.requests import REPLICAS, ReplicasQuery
+from weavemesh.containers.docker import placeholders
 from weavemesh.containers.docker.own_data import single_service
 from weavemesh.mesh.directory.requests import ask_names
 from weavemesh.operations.status.explain import domain_of
@@ -61,9 +64,9 @@ def compose(
 ) -> Result:
     """Prepare the Compose project in this directory for the mesh, and choose which services run on this host.
 
-    This command writes only an override file. `docker compose up` then starts the chosen services, which reach the
-    others by name on any host. It prints one warning for each cause, and first names any data that a service leaves on
-    this host. Requires Compose 2.24.4 or newer.
+    This command writes an override file, and keeps Compose from starting the project without it. `docker compose up`
+    then starts the chosen services, which reach the others by name on any host. It prints one warning for each cause,
+    and first names any data that a service leaves on this host. Requires Compose 2.24.4 or newer.
     """
     if bool(services) + runs_all + prints_policies > 1:
         raise UserError(
@@ -72,7 +75,7 @@ def compose(
     program = Compose(env_files=env_file)
     files = find_files([*map(Path, file)] or program.listed_files(), is_default=not file)
     project_name = project_name or files.earlier_name()
-    project = program.project(files.users, name=project_name)
+    project = asyncio.run(with_external_networks(program.project(files.users, name=project_name)))
     if prints_policies:
         return _policies(project)
     earlier = files.earlier_services()
@@ -87,32 +90,44 @@ def compose(
     if domain is None:
         remedy = "run `weavemesh set --unset no-dns`, then `weavemesh stop` and `weavemesh up`"
         raise UserError("this host runs no DNS server, which the services need", remedy=remedy)
-    host = asyncio.run(inspect_host(project, directory=files.users[0].parent, domain=domain))
+    is_signed = partial(_is_signed, agent)
+    host = asyncio.run(inspect_host(project, directory=files.users[0].parent, domain=domain, is_signed=is_signed))
     placement = Placement(project, named, _other_hosts(agent, project, own=status.agent.name))
     text = override(project, placement.assigned, host)
     program.check(files.users, text, name=project_name)
     cases = [
         *leftovers(placement, host, earlier=earlier),
         *notes(placement, host),
-        *_missing_policies(agent, project),
+        *_isolation(agent, placement),
     ]
+    refuse_grave(cases)
     if file:
         options = shlex.join(word for path in (*files.users, files.target) for word in ("-f", str(path)))
         cases.append(Case(Cause.OVERRIDE_SKIPPED, values=[options]))
+    closed = closed_networks(project, host).values()
+    if closed:
+        text = f"# To leave the mesh, delete this file, and run: {placeholders.removal_command(project.name)}\n{text}"
     files.write(text, named, name=project_name and project.name)
+    with asking_docker():
+        asyncio.run(placeholders.place(project.name, closed, override=os.path.abspath(files.target)))
     return _written(files, placement, warnings(cases))
 
 
 def _policies(project: Project) -> Result:
+    cases = list(unprotected(project))
+    refuse_grave(cases)
+    exceptions = [warning.sentence for warning in warnings(cases)]
     written = policies(project)
     head = (
         f"# The networks of the Compose project {project.name}. Apply this together with the rest of the mesh file.\n"
     )
+    if outside := project.outside_mesh():
+        head += f"# These services have `network_mode`, so the policies do not apply to them: {', '.join(outside)}\n"
     text = yaml.safe_dump({"policies": written}, sort_keys=False, width=10_000, explicit_start=True)
     return Result(
         ProjectPolicies(policies=written),
         [head + text],
-        notes=["nothing is isolated until you apply these with `weavemesh apply`"],
+        notes=["nothing is isolated until you apply these with `weavemesh apply`", *exceptions],
     )
 
 
@@ -160,10 +175,16 @@ def _other_hosts(agent: ApiClient, project: Project, *, own: str) -> dict[str, s
     return dict(hosts)
 
 
-def _missing_policies(agent: ApiClient, project: Project) -> Iterator[Case]:
-    closing, *opening = policies(project)
+def _is_signed(agent: ApiClient, name: str) -> bool:
+    return bool(agent.ask(REPLICAS, ReplicasQuery(name=name)).addresses)
+
+
+def _isolation(agent: ApiClient, placement: Placement) -> Iterator[Case]:
+    closing, *opening = policies(placement.project)
     applied = {policy.name for policy in agent.ask(POLICIES)}
     if closing not in applied:
         yield Case(Cause.NOT_ISOLATED)
-    elif missing := set(opening) - applied:
+        return
+    if missing := set(opening) - applied:
         yield Case(Cause.POLICY_MISSING, places=missing)
+    yield from (Case(Cause.PRE_START_OPEN, [name]) for name, service in placement.here.items() if service.pre_start)

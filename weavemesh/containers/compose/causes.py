@@ -1,4 +1,4 @@
-"""The causes of the warnings of `weavemesh compose`, and their wording. This module does no I/O.
+"""The causes of the warnings and refusals of `weavemesh compose`, and their wording. This module does no I/O.
 
 In a large project, one cause affects dozens of services. The checks therefore yield cases, and all cases of a cause
 become one sentence.
@@ -8,6 +8,7 @@ from collections.abc import Collection, Iterable
 from enum import Enum
 from typing import Final, NamedTuple
 
+from weavemesh.base.errors import UserError
 from weavemesh.base.formatting import abridged
 from weavemesh.containers.compose.override import TRAEFIK_LABEL
 from weavemesh.containers.compose.results import ComposeWarning
@@ -20,6 +21,7 @@ _NAMES_MAX: Final = 3
 _DATA_NAMES_MAX: Final = 12
 """The same for data that stays behind, because the user must act on each item."""
 _TOGETHER: Final = "run them on one host"
+_AS_SERVICES: Final = "make each a service, and wait for it with `depends_on`"
 _RECIPE: Final = "docs/guides/docker.md#move-a-service-with-data"
 _SINGULAR: Final = {"s": "s", "has": "has", "is": "is", "it": "it", "its": "its", "them": "it"}
 _PLURAL: Final = {"s": "", "has": "have", "is": "are", "it": "they", "its": "their", "them": "them"}
@@ -40,30 +42,29 @@ class Cause(Enum):
         "{services} may have left data in an anonymous volume that no container uses: {places}; "
         f"move it as in {_RECIPE}, or delete it"
     )
-    RUNS_TWICE = (
-        "{services} also run{s} on {others}, and each host has its own data; stop {them} there and move the data, name "
-        f"only the other services here, or label {{them}} {REPLICATED_LABEL}=true if that is intended"
+    RUNS_TWICE = "{services} also run{s} on {others}, and each host has its own data"
+    STORAGE_SHARED = "{services} cannot share {places} with {others}, because each host has its own"
+    NETWORK_MISSING = (
+        "this host lacks the external network {places}, so it is unknown whether {services} may reach the outside"
     )
-    STORAGE_SHARED = (
-        "{services} cannot share {places} with {others}, because each host has its own; "
-        f"{_TOGETHER}, or use network storage for files and TCP for sockets"
-    )
+    PRE_START_OPEN = "no policy can select the `pre_start` containers of {services}, because they get no labels"
     CONTAINER_LEFT = (
         "{services} still {has} a container here, which Compose now ignores; `{value}` removes {them} and keeps the "
         "volumes"
     )
-    OVERRIDE_SKIPPED = (
-        "`docker compose -f` ignores COMPOSE_FILE, and would start all services here, outside the mesh; "
-        "omit -f, or use `docker compose {value}`"
-    )
+    OVERRIDE_SKIPPED = "`docker compose -f` ignores COMPOSE_FILE; omit -f, or use `docker compose {value}`"
     NOT_ISOLATED = (
         "nothing is isolated yet: the whole mesh can connect to all services, until you apply the output of "
         "`weavemesh compose --policies`"
     )
+    OUTSIDE_MESH = (
+        "{services} {has} `network_mode`, so {it} {is} outside the project's mesh network and its policies; remove "
+        "that, or run {them} on the host of the services that {it} need{s}"
+    )
     POLICY_MISSING = "there is no policy {places}, so apply the output of `weavemesh compose --policies` again"
     PRE_START = (
         "the `pre_start` containers of {services} get no DNS settings or labels from Compose, so they find no other "
-        "host, and no policy selects them; make each a service, and wait for it with `depends_on`"
+        f"host, and no policy selects them; {_AS_SERVICES}"
     )
     SUBNET_OVERLAPS = "the mesh's range {value} overlaps {places}, so services may not start; choose another subnet"
     INTERFACE_NAME = (
@@ -76,10 +77,6 @@ class Cause(Enum):
     )
     CONTAINER_MISSING = f"{{services}} cannot use the container {{others}} from this host; {_TOGETHER}"
     PROVIDER_ELSEWHERE = f"{{services}} get{{s}} no variables from the `provider` of {{others}}; {_TOGETHER}"
-    OUTSIDE_MESH = (
-        "{services} {has} `network_mode`, so {it} {is} outside the mesh; remove that, or run {them} on the host of the "
-        "services that {it} need{s}"
-    )
     HOST_NAMESPACE = f"{{services}} no longer share{{s}} {{places}} with {{others}}; {_TOGETHER}"
     NETWORK_LOCAL = (
         "each host has its own network {places}, so {services} cannot reach {others} through it, or be reached; "
@@ -107,11 +104,29 @@ class Cause(Enum):
     )
     NO_WAITING = "{services} start{s} without waiting for {others}, so {it} must retry {its} connections{value}"
     DEFAULT_ROUTE = "the default route of {services} may leave eth0; write eth+ in any iptables rule for eth0 there"
-    DOMAIN_HIDDEN = "all containers in the mesh resolve {places} to this project; rename any that is a public domain"
+    DOMAIN_HIDDEN = (
+        "all containers in the mesh resolve the `container_name` {places} to this project; "
+        "if it is a public domain, make it an alias"
+    )
 
     @property
     def code(self) -> str:
         return self.name.lower().replace("_", "-")
+
+
+_REFUSALS: Final = {
+    Cause.RUNS_TWICE: (
+        "stop {them} there and move the data, name only the other services here, "
+        f"or label {{them}} {REPLICATED_LABEL}=true if that is intended"
+    ),
+    Cause.STORAGE_SHARED: (
+        f"{_TOGETHER}, use network storage for files and TCP for sockets, "
+        f"or label {{them}} {REPLICATED_LABEL}=true if separate copies are intended"
+    ),
+    Cause.NETWORK_MISSING: "first run `docker network create {value}`, with --internal if {it} may not",
+    Cause.PRE_START_OPEN: _AS_SERVICES,
+}
+"""The causes that end the command, with their remedies. They would divide data or leave access open unnoticed."""
 
 
 class Case(NamedTuple):
@@ -136,6 +151,15 @@ def warnings(cases: Iterable[Case]) -> list[ComposeWarning]:
     return [_warning(cause, its_cases) for cause, its_cases in by_cause.items() if its_cases]
 
 
+def refuse_grave(cases: Collection[Case]) -> None:
+    """Raise UserError for the gravest cause that must end the command, if one occurs."""
+    for cause, remedy in _REFUSALS.items():
+        if its_cases := [case for case in cases if case.cause is cause]:
+            merged = _merged(cause, its_cases)
+            sentence = _sentence(merged, at_most=_DATA_NAMES_MAX)
+            raise UserError(sentence, remedy=_filled(remedy, merged, at_most=_DATA_NAMES_MAX))
+
+
 def _counted(services: Collection[str], *, at_most: int | None) -> str:
     """Name one service, or count and list several.
 
@@ -146,14 +170,18 @@ def _counted(services: Collection[str], *, at_most: int | None) -> str:
     return f"{len(services)} services ({names})" if len(services) > 1 else names
 
 
-def _warning(cause: Cause, cases: list[Case]) -> ComposeWarning:
-    merged = Case(
+def _merged(cause: Cause, cases: list[Case]) -> Case:
+    return Case(
         cause,
         services={service for case in cases for service in case.services},
         others={other for case in cases for other in case.others},
         places={place for case in cases for place in case.places},
         values={value for case in cases for value in case.values},
     )
+
+
+def _warning(cause: Cause, cases: list[Case]) -> ComposeWarning:
+    merged = _merged(cause, cases)
     return ComposeWarning(
         code=cause.code,
         sentence=_sentence(merged, at_most=_DATA_NAMES_MAX if cause is Cause.DATA_LEFT else _NAMES_MAX),
@@ -163,7 +191,11 @@ def _warning(cause: Cause, cases: list[Case]) -> ComposeWarning:
 
 
 def _sentence(case: Case, *, at_most: int | None) -> str:
-    return case.cause.value.format(
+    return _filled(case.cause.value, case, at_most=at_most)
+
+
+def _filled(template: str, case: Case, *, at_most: int | None) -> str:
+    return template.format(
         services=_counted(case.services, at_most=at_most),
         others=_listed(case.others, at_most=at_most),
         places=_listed(case.places, at_most=at_most),
@@ -180,6 +212,8 @@ def _value(case: Case, *, at_most: int | None) -> str:
             return f"docker stop {words} | xargs docker rm"
         case Cause.CONTAINER_LEFT:
             return f"docker stop {words} && docker rm {words}"
+        case Cause.NETWORK_MISSING:
+            return " && docker network create ".join(sorted(case.places))
         case Cause.PROFILE_OFF:
             return " ".join(f"--profile {profile}" for profile in sorted(case.values))
         case Cause.NO_WAITING if case.values:

@@ -3,8 +3,8 @@
 import re
 import secrets
 import socket
-from collections.abc import Collection, Mapping, Sequence
-from contextlib import suppress
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
+from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Final, NamedTuple
 
@@ -12,7 +12,7 @@ from weavemesh.base.errors import UserError
 from weavemesh.base.types import IPNetwork
 from weavemesh.containers.compose.disk import Content, Disk
 from weavemesh.containers.compose.project import DRIVER, Network, Project, Service, Storage
-from weavemesh.containers.docker import engine_api
+from weavemesh.containers.docker import engine_api, placeholders
 from weavemesh.containers.docker.own_data import is_shareable
 from weavemesh.linux import resolv_conf
 from weavemesh.mesh.directory.model import PROJECT_LABEL, SERVICE_LABEL
@@ -38,10 +38,17 @@ class Host(NamedTuple):
     docker_version: str = ""
     internal_networks: Collection[str] = ()
     """The names of Docker's internal networks."""
+    missing_networks: Collection[str] = ()
+    """The names of the project's external networks that this host lacks."""
 
     def is_internal(self, network: Network) -> bool:
-        """Return whether a network is internal. For an external network, only Docker knows that."""
-        return network.internal or (network.external and network.name in self.internal_networks)
+        """Return whether a network is internal. For an external network, only Docker knows that.
+
+        A missing one counts as internal, because a service that is disabled now may be started once it exists.
+        """
+        return network.internal or (
+            network.external and network.name in (*self.internal_networks, *self.missing_networks)
+        )
 
     def confines(self, project: Project, service: Service) -> bool:
         """Return whether a service would have no route to the outside under plain Compose on this host."""
@@ -65,24 +72,43 @@ class Host(NamedTuple):
         return [member.name for member in members if (member.labels or {}).get(PROJECT_LABEL) != project.name]
 
 
-async def inspect_host(project: Project, *, directory: Path, domain: str) -> Host:
-    """Describe this host for the project in `directory`.
+@contextmanager
+def asking_docker() -> Iterator[None]:
+    """Turn a failure of dockerd into a UserError."""
+    try:
+        yield
+    except engine_api.EngineError as error:
+        raise UserError(f"dockerd reports: {error.sentence}", remedy=error.remedy or "try again") from error
+    except OSError as error:
+        raise UserError(f"dockerd does not answer: {error}", remedy="start Docker, and try again") from error
+
+
+async def with_external_networks(project: Project) -> Project:
+    """Add what Docker knows about the project's external networks. Raises UserError if dockerd does not answer."""
+    if not any(network.external and not network.is_mesh for network in project.networks.values()):
+        return project
+    with asking_docker():
+        return project.with_internal({network.name for network in await engine_api.networks() if network.internal})
+
+
+async def inspect_host(project: Project, *, directory: Path, domain: str, is_signed: Callable[[str], bool]) -> Host:
+    """Describe this host for the project in `directory`. `is_signed` tells whether the mesh file resolves a name.
 
     Raises UserError if dockerd does not answer, or lacks the mesh's network.
     """
-    try:
-        networks = {network.name: network for network in await engine_api.networks()}
+    with asking_docker():
+        listed = await engine_api.networks()
         containers = await engine_api.containers(with_stopped=True)
         volumes = await engine_api.volumes()
         docker_version = await engine_api.version()
         unattached = _unattached(volumes, containers)
         image_volumes = await _image_volumes(project) if unattached else {}
-    except OSError as error:
-        raise UserError(f"dockerd does not answer: {error}", remedy="start Docker, and try again") from error
+    networks = {network.name: network for network in listed if not placeholders.is_placeholder(network)}
+    missing = {network.name for network in project.networks.values() if network.external} - networks.keys()
     drivers = {name: network.driver for name, network in networks.items()}
     if drivers.get(DRIVER) != DRIVER:
         raise UserError("the agent has not created its Docker network", remedy="see `weavemesh status`")
-    search = [name for name in resolv_conf.read().search if name != "." and _has_no_wildcard(name)]
+    search = [name for name in resolv_conf.read().search if name != "." and _has_no_wildcard(name, is_signed)]
     relevant = _volume_names(project, containers).union(unattached)
     contents = _contents(project, [volume for volume in volumes if volume.name in relevant], Disk(directory))
     return Host(
@@ -96,6 +122,7 @@ async def inspect_host(project: Project, *, directory: Path, domain: str) -> Hos
         image_volumes=image_volumes,
         docker_version=docker_version,
         internal_networks={name for name, network in networks.items() if network.internal},
+        missing_networks=missing,
     )
 
 
@@ -130,10 +157,13 @@ def _contents(project: Project, volumes: Sequence[engine_api.Volume], disk: Disk
     return contents | {volume.name: disk.volume_content(volume) for volume in volumes}
 
 
-def _has_no_wildcard(domain: str) -> bool:
+def _has_no_wildcard(domain: str, is_signed: Callable[[str], bool]) -> bool:
     """With `ndots:2`, a search domain with a wildcard record would capture names such as example.com."""
+    name = f"{secrets.token_hex(8)}.{domain.rstrip('.')}."
+    if is_signed(name):
+        return False
     try:
-        socket.getaddrinfo(f"{secrets.token_hex(8)}.{domain.rstrip('.')}.".encode(), None)
+        socket.getaddrinfo(name.encode(), None)
     except OSError as error:
         return error.errno == socket.EAI_NONAME
     return False

@@ -16,15 +16,12 @@ from weavemesh.containers.compose.host import Host
 from weavemesh.containers.compose.override import TRAEFIK_LABEL
 from weavemesh.containers.compose.placement import Placement
 from weavemesh.containers.compose.project import Project, Service, Storage
+from weavemesh.containers.dns.service_names import PUBLIC_DOMAIN
 from weavemesh.containers.docker.internal_networks import RESOLV_CONF, may_withhold_queries
-from weavemesh.containers.docker.own_data import is_shareable
+from weavemesh.containers.docker.own_data import is_replicated, is_shareable
 
 _DOCKER_POOL: Final = IPv4Network("172.16.0.0/12")
 """The range from which Docker takes its first subnets."""
-_PUBLIC_DOMAIN: Final = re.compile(
-    r"[^.]+\.((?!db|ui)[a-z]{2}|app|biz|cloud|com|dev|edu|gov|info|net|online|org|site|tech|xyz)", re.IGNORECASE
-)
-"""Matches a name directly below a country's or a common top-level domain, unlike basket.api or laravel.test."""
 
 
 def notes(placement: Placement, host: Host) -> Iterator[Case]:
@@ -33,6 +30,7 @@ def notes(placement: Placement, host: Host) -> Iterator[Case]:
     here = placement.here
     away = placement.away
     yield from _on_any_host(placement, host)
+    yield from (Case(Cause.OUTSIDE_MESH, [name]) for name in project.outside_mesh() if name in here)
     for name in placement.named:
         if not project.has_enabled_profile(name):
             yield Case(Cause.PROFILE_OFF, [name], values=project.services[name].profiles[:1])
@@ -49,6 +47,12 @@ def notes(placement: Placement, host: Host) -> Iterator[Case]:
     yield from _other_containers(project, here, away, host)
 
 
+def unprotected(project: Project) -> Iterator[Case]:
+    """Yield a case for each service whose containers the project's policies cannot all select, on any host."""
+    yield from (Case(Cause.OUTSIDE_MESH, [name]) for name in project.outside_mesh())
+    yield from (Case(Cause.PRE_START_OPEN, [name]) for name, service in project.in_mesh().items() if service.pre_start)
+
+
 def _uses(project: Project, here: dict[str, Service], pattern: str) -> Iterator[tuple[str, str]]:
     """Yield each service that mentions `pattern`, with a description of the setting."""
     for name, service in here.items():
@@ -62,17 +66,18 @@ def _on_any_host(placement: Placement, host: Host) -> Iterator[Case]:
     here = {name: service for name, service in placement.here.items() if name in in_mesh}
     for name, service in here.items():
         yield from _interfaces(name, service, project)
+        external = (project.networks[key] for key in service.networks if project.networks[key].external)
+        if missing := {network.name for network in external} & set(host.missing_networks):
+            yield Case(Cause.NETWORK_MISSING, [name], places=missing)
     # Docker's DNS server knows only this host, and only one of the project's two mesh networks.
     has_both_networks = len({host.confines(project, service) for service in here.values()}) > 1
     if has_both_networks or in_mesh.keys() & placement.away.keys():
         for name, setting in _uses(project, here, r"127\.0\.0\.11"):
             yield Case(Cause.DOCKER_RESOLVER, [name], places=[setting])
         yield from _internal_dns(project, here, host)
-    aliases, _ = project.aliases()
     for name, service in here.items():
-        own_names = {name, service.container_name, service.hostname, *aliases[name]}
-        if domains := list(filter(_PUBLIC_DOMAIN.fullmatch, own_names)):
-            yield Case(Cause.DOMAIN_HIDDEN, [name], places=domains)
+        if PUBLIC_DOMAIN.fullmatch(service.container_name):
+            yield Case(Cause.DOMAIN_HIDDEN, [name], places=[service.container_name])
     yield from _subnets(project, here, next(subnet for subnet in host.subnets if subnet.version == 4))
 
 
@@ -146,8 +151,6 @@ def _image(name: str, placement: Placement) -> Iterator[Case]:
 def _host_resources(name: str, service: Service, away: dict[str, Service]) -> Iterator[Case]:
     if users := [key for key, other in away.items() if name in other.colocated_services()]:
         yield Case(Cause.NAMESPACE_SHARED, [name], others=users)
-    if service.network_mode not in ("", "none") and ":" not in service.network_mode:
-        yield Case(Cause.OUTSIDE_MESH, [name])
     for key in ("ipc", "pid"):
         if others := [other for other in away if getattr(service, key) == getattr(away[other], key) == "host"]:
             yield Case(Cause.HOST_NAMESPACE, [name], others=others, places=[f"`{key}: host`"])
@@ -160,6 +163,7 @@ def _mounts(project: Project, here: dict[str, Service], away: dict[str, Service]
         return [
             (name, storage)
             for name, service in services.items()
+            if not is_replicated(service.labels)
             for storage in project.storage(service)
             if storage.source and is_shareable(storage.source) and host.is_own(storage)
         ]

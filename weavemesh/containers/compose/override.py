@@ -57,7 +57,7 @@ def override(project: Project, local_services: Collection[str], host: Host) -> s
     aliases, _ = project.aliases()
     names = project.names()
     services = {name: _placement(service, name, local_services) for name, service in project.services.items()}
-    replaced = {key for key in project.replaced_networks() if not host.outsiders(project, key)}
+    replaced = _replaced(project, host)
     for name, service in project.in_mesh().items():
         resolvers = [server for server in service.dns if server != str(GATEWAY_IPV4)]
         labels = {SERVICES_LABEL: ",".join(names), **network_labels(project, service)}
@@ -75,11 +75,32 @@ def override(project: Project, local_services: Collection[str], host: Host) -> s
     # Use IPv6 only if the project does. Compose networks default to IPv4 only, and many images listen only on IPv4.
     has_ipv6 = any(network.enable_ipv6 for network in project.networks.values())
     subnets = [subnet for subnet in host.subnets if subnet.version == 4 or has_ipv6]
-    networks = {
+    networks: dict[str, object] = {
         key: _network(subnets, is_internal=is_internal) for is_internal, key in _NETWORKS.items() if key in used
     }
+    # A service that the user adds later would start in these networks, outside the mesh. Compose ignores them while no
+    # service uses them, and otherwise stops with an error that quotes the name.
+    for key, name in closed_networks(project, host).items():
+        networks[key] = _Replacing({"external": True, "name": f"{name} (run `weavemesh compose` again after an edit)"})
     document = {"services": {name: settings for name, settings in services.items() if settings}, "networks": networks}
     return str(yaml.dump(document, Dumper=_Dumper, sort_keys=False, default_flow_style=None, width=10_000))
+
+
+def closed_networks(project: Project, host: Host) -> dict[str, str]:
+    """Return the names of the project's bridges in which the override leaves no service, by key."""
+    replaced = _replaced(project, host)
+    services = project.in_mesh().values()
+    kept = {key for service in services for key in _kept_networks(project, service, host, replaced=replaced)}
+    closed = {key: project.networks[key].name for key in sorted(replaced - kept)}
+    # Compose lists `default` only while a service uses it, but it is where a new service starts.
+    default = f"{project.name}_default"
+    taken = {network.name for network in project.networks.values()}
+    taken.update(service.network_mode for service in project.services.values())
+    return closed if "default" in project.networks or default in taken else closed | {"default": default}
+
+
+def _replaced(project: Project, host: Host) -> set[str]:
+    return {key for key in project.replaced_networks() if not host.outsiders(project, key)}
 
 
 def _placement(service: Service, name: str, local_services: Collection[str]) -> dict[str, Any]:

@@ -11,6 +11,7 @@ from pathlib import PurePath
 from typing import Any, Final, NamedTuple
 
 from msgspec import Struct, field
+from msgspec.structs import replace
 
 from weavemesh.base.errors import UserError
 
@@ -196,6 +197,24 @@ class Project(Struct, frozen=True):
             name: service for name, service in self.services.items() if not (service.network_mode or service.provider)
         }
 
+    def outside_mesh(self) -> list[str]:
+        """Return the services that have a network, but none that the override or the project's policies cover."""
+
+        def is_outside(service: Service) -> bool:
+            # Compose refuses a cycle.
+            if service.network_mode.startswith("service:"):
+                return is_outside(self.services.get(service.network_mode.removeprefix("service:"), Service()))
+            return service.network_mode not in ("", "none")
+
+        return [name for name, service in self.services.items() if is_outside(service)]
+
+    def with_internal(self, names: Collection[str]) -> "Project":
+        """Return a copy in which the external networks with these names are internal, which only Docker knows."""
+        found = (key for key, network in self.networks.items() if network.external and network.name in names)
+        return replace(
+            self, networks={**self.networks, **{key: replace(self.networks[key], internal=True) for key in found}}
+        )
+
     def names(self) -> list[str]:
         """Return the DNS names of all services."""
         aliases = (alias for service_aliases in self.aliases()[0].values() for alias in service_aliases)
@@ -237,7 +256,7 @@ class Project(Struct, frozen=True):
             yield from (Storage(path, is_written=False) for path in paths if path)
 
     def is_internal(self, service: Service) -> bool:
-        """Return whether all of the service's networks are declared internal. See also `Host.confines`."""
+        """Return whether all of the service's networks are known to be internal. See also `Host.confines`."""
         return all(self.networks[key].internal for key in service.networks)
 
     def is_shared(self, key: str) -> bool:

@@ -166,7 +166,11 @@ class LastResponses:
         question = Question(name, kind, has_edns=False)
         if self._zone.is_unsure(question, client) and entry.records is None:
             return
-        if (records := self._zone.find_all(question, client)) is None:
+        asked = self._clients[source]
+        records = self._zone.find_all(
+            question, client, has_tried=lambda short: (self._zone.qualified(short), kind) in asked
+        )
+        if records is None:
             if entry.is_from_zone or (self._plan and stand_in.servers_for(self._plan, source, name) is not None):
                 self._drop(key)
         elif records.is_unclaimed and not entry.is_found_elsewhere:

@@ -7,6 +7,7 @@ domain, a client queries `db.mesh.internal` before `db`. If Docker knows the nam
 address for `db.mesh.internal`, and the client goes on to ask Docker for `db`.
 """
 
+import re
 from collections.abc import Collection, Mapping
 from typing import Final, NamedTuple
 
@@ -23,6 +24,10 @@ DESCRIPTION_S: Final = 2.0
 """Maximum time that a query waits for dockerd to report the details of the client's container. musl retries a query
 after 2.5 s.
 """
+PUBLIC_DOMAIN: Final = re.compile(
+    r"[^.]+\.((?!db|ui)[a-z]{2}|app|biz|cloud|com|dev|edu|gov|info|net|online|org|site|tech|xyz)", re.IGNORECASE
+)
+"""Matches a name directly below a country's or a common top-level domain, unlike basket.api or laravel.test."""
 
 
 class DockerClient(Struct, frozen=True, kw_only=True):
@@ -44,6 +49,8 @@ class DockerClient(Struct, frozen=True, kw_only=True):
     """The service names of the container's Compose project, taken from the container's own labels. They can be trusted,
     because other hosts cannot influence them.
     """
+    search: Collection[str] = ()
+    """The search domains that the container was given."""
 
 
 class Resolution(NamedTuple):
@@ -102,6 +109,18 @@ class ServiceNames:
         client = self._clients.get(container.docker.id) if container and container.docker else None
         return client.declared if client else ()
 
+    def searches_past(self, name: str, address: IPAddress, *, domain: str) -> bool:
+        """Return whether the Docker container at `address` tries `name` in `domain`, although it means something else.
+
+        That is a stopped service of its project, or a container that only Docker's DNS server knows.
+        """
+        container = self._containers.get(address)
+        client = self._clients.get(container.docker.id) if container and container.docker else None
+        if client is None or domain not in client.search:
+            return False
+        entries, source, _ = self.resolve(name, address)
+        return source is not None and not entries
+
     def resolve(self, name: str, address: IPAddress | None, *, signed: Collection[str] = ()) -> Resolution:
         """Resolve a name as seen by the client at `address`, if any. `signed` has the names of the mesh file."""
         container = self._containers.get(address) if address else None
@@ -120,7 +139,7 @@ class ServiceNames:
                     return Resolution([], source)
                 case "bridge" if container and (client is None or any(name in names for names in client.private)):
                     return Resolution([], source)
-                case "service" if entries := self._of_other_projects(name, client):
+                case "service" if entries := self._of_other_projects(name, client, is_query=address is not None):
                     return Resolution(entries, source)
                 case _ if entries := self._directory.lookup.resolve_as(source, name):
                     return Resolution(entries, source)
@@ -146,7 +165,7 @@ class ServiceNames:
             )
         return None
 
-    def _of_other_projects(self, name: str, client: DockerClient | None) -> list[Entry]:
+    def _of_other_projects(self, name: str, client: DockerClient | None, *, is_query: bool) -> list[Entry]:
         resolve = self._directory.resolve_service
         # Prefer the Compose projects that have a container with this alias on this host, as Docker's own DNS server
         # would. Include their replicas on other hosts.
@@ -155,6 +174,9 @@ class ServiceNames:
             for project in (client.projects.get(name, ()) if client else ())
             for replica in resolve(name, project=project, host=None if project else self._directory.own_name)
         ]
+        # A mail server often has its domain as its hostname. As under plain Compose, only its own project sees that.
+        if is_query and PUBLIC_DOMAIN.fullmatch(name) and not self._directory.is_host(name.rpartition(".")[2]):
+            return resolve(name, project="")
         return local or resolve(name)
 
     def _index_containers(self) -> None:

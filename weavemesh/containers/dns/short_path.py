@@ -53,6 +53,7 @@ class ShortPath:
     def answer(self, query: PlainQuery, client: IPAddress) -> bytes | asyncio.Future[Reply | None] | None:
         """Return the response, or the pending upstream reply for `pass_on`, or None to decline."""
         question, zone, forwarder, now = query.question, self._zone, self._forwarder, time.monotonic()
+        zone.note_query(question, client)
         if zone.must_wait(question, client):
             return None
         expires_at = now + (STORED_S if zone.is_settled() else TTL_S)

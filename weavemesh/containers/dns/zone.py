@@ -8,6 +8,7 @@ Docker's services, and the `signed` module adds the names in the mesh file.
 import asyncio
 import random
 import re
+import time
 from collections.abc import Callable, Container
 from ipaddress import ip_address
 from typing import Final, NamedTuple
@@ -25,8 +26,9 @@ from dns.rdatatype import RdataType
 
 from weavemesh.base.types import IPAddress, IPNetwork
 from weavemesh.containers.dns.balancer import Balancer
+from weavemesh.containers.dns.search_walks import SearchWalks, splits
 from weavemesh.containers.dns.service_names import ServiceNames
-from weavemesh.containers.dns.signed import SignedDns
+from weavemesh.containers.dns.signed import WILDCARD, SignedDns
 from weavemesh.containers.dns.wire import Question, text_of
 from weavemesh.mesh.directory.model import Entry
 from weavemesh.mesh.directory.names import EXPORT_SUFFIX
@@ -87,6 +89,7 @@ class Zone:
         self._directory, self._services, self._mesh = directory, services, mesh
         self.balancer = Balancer()
         self.signed = SignedDns()
+        self._walks = SearchWalks()
         self.catching_up: asyncio.Future[None] | None = None
         """Set while the names of other hosts may be out of date after a restart."""
         self.host_addresses: Container[IPAddress] = ()
@@ -104,8 +107,14 @@ class Zone:
 
     def find(self, question: Question, client: IPAddress) -> Records | None:
         """Return what to answer, or None if the query may be forwarded."""
+        self.note_query(question, client)
         records = self.find_all(question, client)
         return records and self.balanced(question, client, records)
+
+    def note_query(self, question: Question, client: IPAddress) -> None:
+        """Remember what a client of this host tries in the mesh domain, as long as there are wildcards."""
+        if self.signed.wildcard_names and client in self._services.local and self._is_in_domain(question.name):
+            self._walks.note(client, self._name(question) or "", time.monotonic())
 
     def balanced(self, question: Question, client: IPAddress, records: Records) -> Records:
         """Choose among the replicas for one query."""
@@ -113,8 +122,15 @@ class Zone:
             return records
         return records._replace(values=frozenset(self.balancer.choose(question, client, [*records.values])))
 
-    def find_all(self, question: Question, client: IPAddress) -> Records | None:
-        """Like `find`, but with all replicas. The short path calls this, so it is cheap."""
+    def find_all(
+        self, question: Question, client: IPAddress, *, has_tried: Callable[[str], bool] | None = None
+    ) -> Records | None:
+        """Like `find`, but with all replicas. The short path calls this, so it is cheap.
+
+        `has_tried` tells whether the client has asked for a name in the mesh domain, however long ago.
+        """
+        if self.signed.wildcard_names and self._is_search_step(question, client, has_tried):
+            return Records(exists=False)
         if (lookup := self._find(question, client)) is not None:
             if lookup.is_down and self._is_in_domain(question.name):
                 return Records(is_down=True)
@@ -225,6 +241,21 @@ class Zone:
 
     def _is_in_domain(self, name: str) -> bool:
         return f".{name}".endswith(f".{self._domain_text}")
+
+    def _is_search_step(self, question: Question, client: IPAddress, has_tried: Callable[[str], bool] | None) -> bool:
+        """Return whether a wildcard matches a query only because the client has appended a search domain.
+
+        A name without a dot that nothing else has is meant for the wildcard.
+        """
+        key = self.signed.public_match(question.name) if question.kind in _VERSIONS else None
+        if key is None or not key.startswith(WILDCARD):
+            return False
+        now = time.monotonic()
+        return any(
+            (has_tried(name) if has_tried else self._walks.has_tried(client, name, now))
+            and ("." in name or self._services.searches_past(name, client, domain=domain))
+            for name, domain in splits(question.name, domain=key.removeprefix(WILDCARD))
+        )
 
     def _keeps_alias(self, name: str) -> bool:
         """Return whether a name keeps its public CNAME record although a wildcard matches it.

@@ -65,6 +65,7 @@ class _HostConfig(Struct, rename="pascal"):
     port_bindings: dict[str, Any] | None = None
     auto_remove: bool = False
     dns: list[str] | None = None
+    dns_search: list[str] | None = None
 
 
 class _Binding(Struct, rename="pascal"):
@@ -186,6 +187,7 @@ class Network(Struct, rename="pascal"):
     internal: bool = False
     ipam: _Ipam = field(default_factory=_Ipam, name="IPAM")
     options: dict[str, str] | None = None
+    labels: dict[str, str] | None = None
     containers: dict[str, _Member] | None = None
     """The running containers in the network, by ID. `network()` fills this in, but `networks()` does not."""
 

@@ -10,7 +10,7 @@ from contextlib import contextmanager
 
 from weavemesh.base.logs import Event, log
 from weavemesh.base.types import IPNetwork
-from weavemesh.containers.docker import cutoff, engine_api
+from weavemesh.containers.docker import cutoff, engine_api, placeholders
 from weavemesh.containers.docker.decisions import NetworkAction, Reconnection, network_action, reconnection
 from weavemesh.containers.docker.engine_api import NETWORK, EngineError, ask
 
@@ -107,10 +107,11 @@ def _logging_failure(container: str) -> Iterator[None]:
 
 
 async def remove_all() -> list[str]:
-    """Remove all networks with the weavemesh driver, including those that users have created. Return messages that say
-    what was done.
+    """Remove the placeholders, and all networks with the weavemesh driver, including those that users have created.
+    Return messages that say what was done.
     """
-    return [sentence for listed in await engine_api.networks() for sentence in await remove(listed.id)]
+    sentences = await placeholders.remove_all()
+    return sentences + [sentence for listed in await engine_api.networks() for sentence in await remove(listed.id)]
 
 
 async def remove(name_or_id: str) -> list[str]:

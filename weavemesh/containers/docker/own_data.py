@@ -67,6 +67,6 @@ def notes(running: Iterable[Container], directory: Directory) -> Iterator[str]:
         ]
         remedy = "stop one of them"
         if not is_in_mesh:
-            remedy = "this one is outside the mesh, as after `docker compose -f` without the override, so remove it"
+            remedy = "this one is outside the mesh, so remove it"
         if hosts:
             yield _runs_twice(f"{service} of the Compose project {project}", hosts, remedy=remedy)

@@ -217,7 +217,11 @@ def dns_clients(
         own = (private[name] for name in container.endpoints)
         siblings = tuple(by_project[name, details.project] for name in container.endpoints)
         clients[container.id] = DockerClient(
-            private=(linked, *own), projects=projects, siblings=siblings, declared=declared_names(container)
+            private=(linked, *own),
+            projects=projects,
+            siblings=siblings,
+            declared=declared_names(container),
+            search={domain.lower().rstrip(".") for domain in container.host_config.dns_search or ()},
         )
     return clients
 

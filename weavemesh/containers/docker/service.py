@@ -4,14 +4,25 @@ import asyncio
 from collections.abc import Awaitable, Callable, Iterable, Mapping
 from contextlib import suppress
 from pathlib import Path
+from typing import Final
 
 from weavemesh.base import supervision
 from weavemesh.base.errors import UserError
 from weavemesh.base.problem import Problem
+from weavemesh.base.reconciler import Reconciler
 from weavemesh.base.service import Service
 from weavemesh.containers.cni.frame import Answer, Call
 from weavemesh.containers.dns.service_names import ServiceNames
-from weavemesh.containers.docker import cutoff, daemon, internal_networks, own_data, published_ports, resolvers
+from weavemesh.containers.docker import (
+    cutoff,
+    daemon,
+    engine_api,
+    internal_networks,
+    own_data,
+    placeholders,
+    published_ports,
+    resolvers,
+)
 from weavemesh.containers.docker.bridge_ports import BridgePorts
 from weavemesh.containers.docker.container_routes import ContainerRoutes
 from weavemesh.containers.docker.containers import Containers
@@ -27,6 +38,8 @@ from weavemesh.linux.host_kernel import HostKernel
 from weavemesh.mesh.directory.service import Directory
 from weavemesh.mesh.peers.routes import RouteTable
 from weavemesh.policy.enforce.enforcer import Enforcer
+
+_PLACEHOLDERS_INTERVAL_S: Final = 0.2
 
 
 class DockerService(Service):
@@ -58,6 +71,10 @@ class DockerService(Service):
         self._gateway_bridge = GatewayBridge()
         self._reattachment = Reattachment(pods, perform)
         self._reservations = reservation_collector(self._containers, pods=pods, directory=directory)
+        self._networks: Mapping[str, engine_api.Network] = {}
+        """Docker's networks by name, as of the last change of a container."""
+        self._placeholders = Reconciler(self._move_placeholders, interval_s=_PLACEHOLDERS_INTERVAL_S)
+        self._containers.changed.watch(self._placeholders.wake)
         self._has_docker = False
 
     async def run(self) -> None:
@@ -74,7 +91,17 @@ class DockerService(Service):
             self._publisher.run,
             self._routes.run,
             self.ports.run,
+            self._placeholders.run,
         )
+
+    async def _move_placeholders(self) -> None:
+        containers = self._containers
+        # `DockerNetwork` reports a dockerd that does not respond.
+        with suppress(OSError):
+            if containers.is_current:
+                self._networks = {network.name: network for network in await engine_api.networks()}
+                running, stopped = [*containers.running.values()], [*containers.stopped.values()]
+                await placeholders.move_into_place(self._networks, running=running, stopped=stopped)
 
     async def _before_start(self, ident: str, netns: str) -> None:
         await self._gateway_bridge.ensure()
@@ -97,7 +124,9 @@ class DockerService(Service):
         on_dns = internal_networks.notes(
             running, internal_networks=self._network.internal_networks, docker_version=self._network.docker_version
         )
-        return (("Note", note) for note in (*own_data.notes(running, self._directory), *on_dns))
+        stopped = self._containers.stopped.values() if self._containers.is_current else ()
+        refused = placeholders.notes(stopped, self._networks)
+        return (("Note", note) for note in (*own_data.notes(running, self._directory), *refused, *on_dns))
 
     async def problems(self) -> Iterable[Problem]:
         parts = self._network, self._containers, self._publisher, self.ports

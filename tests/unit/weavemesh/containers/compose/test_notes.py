@@ -5,9 +5,10 @@ from ipaddress import ip_network
 import pytest
 
 from tests.toolkit.compose_projects import HOST, mounts, on, project, with_container
-from weavemesh.containers.compose.causes import warnings
+from weavemesh.base.errors import UserError
+from weavemesh.containers.compose.causes import refuse_grave, warnings
 from weavemesh.containers.compose.disk import Content
-from weavemesh.containers.compose.notes import notes
+from weavemesh.containers.compose.notes import notes, unprotected
 from weavemesh.containers.compose.placement import Placement
 
 FIXED = {"networks": {"fixed": {"ipv4_address": "192.168.77.5"}}}
@@ -48,10 +49,9 @@ def noted(web, db, *here, host=HOST, profiles=""):
         ),
         ({"mounted_files": {"nginx.conf": "resolver 127.0.0.11;"}}, {}, "write 169.254.1.1"),
         ({"logging": {"options": {"fluentd-address": "localhost:5432"}}}, PUBLISHED, "`logging` of web"),
-        ({"network_mode": "host"}, {}, "web has `network_mode`"),
         ({"ipc": "host"}, {"ipc": "host"}, "`ipc: host`"),
         ({}, {"pid": "service:web"}, "db cannot use a namespace"),
-        ({"network_mode": "container:sql"}, {"container_name": "sql"}, "the container sql"),
+        ({"pid": "container:sql"}, {"container_name": "sql"}, "the container sql"),
         ({"external_links": ["shop-db-1:sql"]}, {}, "the container shop-db-1"),
         ({"image": "shop-db:latest"}, {"build": {}}, "docker compose build db"),
         ({"depends_on": {"db": {"condition": "service_completed_successfully"}}}, {}, "for db to finish"),
@@ -96,7 +96,10 @@ def test_what_works_across_hosts_gets_no_note(web, db):
         ({"networks": {"default": {"interface_name": "eth0"}}}, "its `interface_name`"),
         ({"environment": {"IPV4_NETWORK": "192.168.77"}}, "subnet in IPV4_NETWORK"),
         (on("edge", "all", labels={"traefik.enable": "true"}), "Traefik may now choose"),
-        ({"hostname": "example.com"}, "resolve example.com to this project"),
+        ({"container_name": "example.com"}, "example.com to this project"),
+        ({"network_mode": "host"}, "web has `network_mode`"),
+        ({"network_mode": "bridge"}, "web has `network_mode`"),
+        ({"network_mode": "container:vpn"}, "web has `network_mode`"),
         ({"profiles": ["debug"]}, "--profile debug"),
     ],
 )
@@ -140,7 +143,7 @@ def test_an_enabled_profile_is_not_asked_for(profiles):
 @pytest.mark.parametrize("off", [{"profiles": ["debug"]}, {"scale": 0}, {"deploy": {"replicas": 0}}])
 def test_a_service_that_does_not_start_causes_no_note(off):
     web = mounts("data", "/run/docker.sock") | {"depends_on": {"db": {"required": False}}, "dns": ["127.0.0.11"]}
-    db = mounts("data") | {"cap_add": ["NET_ADMIN"], "hostname": "example.com"} | off
+    db = mounts("data") | {"cap_add": ["NET_ADMIN"], "container_name": "example.com"} | off
     assert noted(web, db, "web") == []
     assert noted(web, db) == []
     assert list(Placement(project(web=web, db=db), []).here) == ["web"]
@@ -156,7 +159,7 @@ def test_a_profile_that_only_another_host_enables_counts():
 
 @pytest.mark.parametrize("name", ["basket.api", "laravel.test", "orders.db", "sql.corp.example"])
 def test_a_dot_in_a_name_is_harmless_without_a_public_domain(name):
-    assert warned(project(**{name: on("default")})) == []
+    assert warned(project(web=on("default", container_name=name))) == []
 
 
 @pytest.mark.parametrize("content", [Content.PROVIDED, Content.REMOTE])
@@ -181,3 +184,32 @@ def test_an_old_docker_may_hide_other_services_from_an_internal_one():
     assert noted(on("back"), on("back"), "db", "web", host=old) == []
     assert noted({}, on("back") | mounts("/srv/resolv.conf", target="/etc/resolv.conf"), "db", host=old) == []
     assert noted({}, on("back"), "db", host=HOST._replace(docker_version="26.1.5+dfsg1")) == []
+
+
+def refuse(described, *here, host=HOST):
+    refuse_grave(list(notes(Placement(described, here), host)))
+
+
+def test_storage_that_would_be_divided_is_refused_unless_that_is_intended():
+    db = on("default") | mounts("data")
+    with pytest.raises(UserError, match=r"cannot share the volume shop_data with db.*replicated=true"):
+        refuse(project(web=db, db=db), "web")
+    for here in ("web", "db"):
+        refuse(project(web=db | {"labels": {"weavemesh.io/replicated": "true"}}, db=db), here)
+
+
+def test_a_missing_external_network_is_refused_only_on_the_host_that_needs_it():
+    described, host = project(web=on("edge"), db=on("default")), HOST._replace(missing_networks={"proxy"})
+    with pytest.raises(UserError, match="`docker network create proxy`"):
+        refuse(described, "web", host=host)
+    refuse(described, "db", host=host)
+    assert host.confines(described, described.services["web"])
+
+
+def test_the_policies_name_or_refuse_what_they_cannot_select():
+    modes = {"a": "host", "b": "service:a", "c": "service:web", "d": "none"}
+    described = project(web=on("default"), **{name: {"network_mode": mode} for name, mode in modes.items()})
+    refuse_grave(cases := list(unprotected(described)))
+    assert [warning.services for warning in warnings(cases)] == [["a", "b"]]
+    with pytest.raises(UserError, match="`pre_start` containers of web"):
+        refuse_grave(list(unprotected(project(web=on("default", pre_start=[{"command": "migrate"}])))))

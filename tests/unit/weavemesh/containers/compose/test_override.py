@@ -7,8 +7,9 @@ import yaml
 
 from tests.toolkit.compose_projects import HOST, on, project, with_container
 from weavemesh.base.errors import UserError
-from weavemesh.containers.compose.override import ELSEWHERE, override
+from weavemesh.containers.compose.override import ELSEWHERE, closed_networks, override
 from weavemesh.containers.compose.policies import policies
+from weavemesh.containers.compose.project import Project
 from weavemesh.mesh.directory.model import PROJECT_LABEL, SERVICES_LABEL, Entry
 from weavemesh.policy.endpoints import Endpoint
 from weavemesh.policy.evaluation import evaluate
@@ -159,3 +160,10 @@ def test_only_services_that_share_a_network_connect():
         "site": {"public"},
         "proxy": {"web", "public"},
     }
+
+
+def test_only_the_bridges_that_no_service_keeps_are_closed():
+    described = project(web=on("front", "fixed"), proxy=on("default", use_api_socket=True), db=on("back"))
+    assert closed_networks(described, HOST) == {"back": "shop_back", "front": "shop_front"}
+    assert closed_networks(described, with_container("other", network="shop_front")) == {"back": "shop_back"}
+    assert closed_networks(Project("shop"), HOST) == {"default": "shop_default"}

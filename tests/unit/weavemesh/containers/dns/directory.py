@@ -59,7 +59,7 @@ class FakeNames:
     def nickname(self, peer):
         return HOSTS[peer]
 
-    def resolve_service(self, _name):
+    def resolve_service(self, _name, **_):
         return []
 
     def pods(self):

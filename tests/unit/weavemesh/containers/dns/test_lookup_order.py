@@ -9,6 +9,7 @@ import pytest
 
 from tests.unit.weavemesh.directory_host import FAR, LIAR, LIARS_BLOCK, OTHER, OWN_BLOCK, Host
 from tests.unit.weavemesh.sample_pool import UNIVERSE
+from weavemesh.containers.dns import search_walks
 from weavemesh.containers.dns.service_names import DockerClient, ServiceNames
 from weavemesh.containers.dns.signed import SignedDns
 from weavemesh.containers.dns.zone import Zone
@@ -181,5 +182,35 @@ def test_a_mesh_without_kubernetes_reserves_no_names_for_exports(play):
         del mesh.host.documents.clusters[OTHER]
         mesh.call(OTHER, "host2")
         assert mesh.claim("added", "api.prod.svc") == mesh.find("api.prod.svc")
+
+    play(scenario)
+
+
+def test_only_its_own_project_takes_an_alias_for_a_public_domain(play):
+    def scenario(mesh):
+        mesh.claim("service", "example.com")
+        assert mesh.find("example.com") == []
+        assert mesh.claim("project", "example.com") == mesh.find("example.com")
+        plain = mesh.publish(LIAR, THIRD + 4, "d", "container", docker=DockerDetails("d", "", ("example.org",)))
+        assert mesh.find("example.org") == plain
+
+    play(scenario)
+
+
+def test_a_wildcard_does_not_answer_for_a_name_with_the_search_domain_appended(play, monkeypatch):
+    def scenario(mesh):
+        def exists(name, client=CLIENT):
+            return mesh.ask(name, client=client).rcode() == dns.rcode.NOERROR
+
+        names, wildcards = {"db.lab.home.example.com": ("192.0.2.2",)}, {"*.home.example.com": ("192.0.2.1",)}
+        mesh.zone.signed = SignedDns(names=names, wildcard_names=wildcards).within("mesh.internal")
+        for name in ("example.org", "wiki", "db.lab"):
+            assert not exists(f"{name}.mesh.internal")
+        assert not exists("example.org.home.example.com")
+        assert not exists("example.org.lab.home.example.com")
+        assert exists("example.org.home.example.com", client=CLIENT + 1)
+        assert all(exists(f"{name}.home.example.com") for name in ("wiki", "db.lab", "api.test"))
+        monkeypatch.setattr(search_walks, "WINDOW_S", -1)
+        assert exists("example.org.home.example.com")
 
     play(scenario)

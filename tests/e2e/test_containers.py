@@ -126,6 +126,12 @@ def test_a_restarted_docker_container_is_attached_again(pair):
         pid = docker("inspect", "-f", "{{.State.Pid}}", "web").stdout.strip()
         one.weavemesh("detach", pid)
         assert FIRST not in one.weavemesh("ps").stdout
+        for word in ("0", docker.id("web")[:11]):
+            assert one.weavemesh("attach", word, check=False).returncode == 1
+        one.add_netns("web")
+        for command in ("attach", "detach"):
+            assert f"write {docker.id('web')[:12]} for" in one.weavemesh(command, "web", check=False).stderr
+        assert "web" not in one.weavemesh("ps").stdout
         attach(one, pid, "--address", FIRST)
         docker("rm", "-f", "web")
         one.add_netns("next")

@@ -10,7 +10,7 @@ from weavemesh.api.client import ApiClient
 from weavemesh.base.autosave import warnings
 from weavemesh.base.errors import UserError
 from weavemesh.base.problem import Problem
-from weavemesh.cli.shared.attaching import container_id, docker_container, open_netns, send
+from weavemesh.cli.shared.attaching import ambiguous, container_id, docker_container, open_netns, send
 from weavemesh.cli.shared.command import Command
 from weavemesh.cli.shared.invocation import Invocation
 from weavemesh.cli.shared.parameters import (
@@ -29,13 +29,7 @@ from weavemesh.operations.status.requests import STATUS
 @click.pass_obj
 def detach(cli: Invocation, netns: str, ifname: str) -> Result:
     """Disconnect a container, a process or a network namespace from the mesh."""
-    container = asyncio.run(docker_container(netns, None))
-    # A stopped container has no network namespace, but it still holds its address.
-    if container and container.netns is None:
-        ident = container.id
-    else:
-        with open_netns(netns) as descriptor:
-            ident = container_id(asyncio.run(docker_container(netns, descriptor)), descriptor)
+    ident = _container_id(netns)
     attachments = [Attachment(network, ident, ifname) for network in NETWORKS]
     notes: tuple[str, ...] = ()
     try:
@@ -49,6 +43,23 @@ def detach(cli: Invocation, netns: str, ifname: str) -> Result:
             raise
         notes = warnings([unstored])
     return sentences([f"{netns} is detached"], notes=notes)
+
+
+def _container_id(word: str) -> str:
+    """Return the ID under which `attach` has connected what `word` stands for."""
+    named = asyncio.run(docker_container(word, None))
+    stopped = named if named and not named.state.pid else None
+    try:
+        with open_netns(word) as descriptor:
+            running = container_id(asyncio.run(docker_container(word, descriptor)), descriptor)
+    except UserError:
+        # A stopped container has no network namespace, but it still holds its address.
+        if stopped is None:
+            raise
+        return stopped.id
+    if stopped:
+        raise ambiguous(word, stopped)
+    return running
 
 
 def _unstored_release(agent: ApiClient, attachments: Iterable[Attachment]) -> Problem | None:

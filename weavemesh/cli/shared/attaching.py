@@ -11,7 +11,7 @@ import shutil
 import socket
 import subprocess
 from collections.abc import Callable, Iterator, Mapping
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from pathlib import Path
 
 from weavemesh.api.client import AgentNotRunning
@@ -21,22 +21,26 @@ from weavemesh.containers.cni.frame import Answer, FrameError, decode_answer, en
 from weavemesh.containers.docker import engine_api
 from weavemesh.containers.docker.engine_api import Container
 from weavemesh.linux import container_host
+from weavemesh.mesh.directory.names import SHORT_ID_CHARACTERS
 
 CNI_SOCKET = "cni.sock"
 REQUEST_TIMEOUT_S = 60.0
 INSPECT_TIMEOUT_S = 20.0
 NETNS_DIR = Path("/run/netns")
+_PID_AND_NAME = "{{.State.Pid}} {{.Name}}"
 ENGINES: dict[str, Callable[[str], list[str]]] = {
-    "docker": lambda name: ["docker", "inspect", "--type=container", "-f", "{{.State.Pid}}", name],
-    "podman": lambda name: ["podman", "inspect", "--type=container", "-f", "{{.State.Pid}}", name],
-    "nerdctl": lambda name: ["nerdctl", "inspect", "-f", "{{.State.Pid}}", name],
+    "docker": lambda name: ["docker", "inspect", "--type=container", "-f", _PID_AND_NAME, name],
+    "podman": lambda name: ["podman", "inspect", "--type=container", "-f", _PID_AND_NAME, name],
+    "nerdctl": lambda name: ["nerdctl", "inspect", "-f", _PID_AND_NAME, name],
     "crictl": lambda name: ["crictl", "inspect", "-o", "go-template", "--template", "{{.info.pid}}", name],
 }
-"""For each container engine, builds the command that prints the PID of a container's init process."""
+"""For each container engine, builds the command that prints the PID of a container's init process, and its name."""
 
 _UNKNOWN_CONTAINER = re.compile(r"(?i)no such (container|object)|not ?found")
 
-_PID = re.compile(r"[1-9][0-9]{0,9}")
+_PID = re.compile(r"[0-9]{1,10}")
+_SHORT_PREFIX = re.compile(rf"[0-9a-f]{{1,{SHORT_ID_CHARACTERS - 1}}}")
+"""Matches a word that the engines also take for the beginning of an ID, although it may be a name such as `db`."""
 
 _RECEIVE_BYTES = 65536
 
@@ -48,12 +52,17 @@ def container_id(container: Container | None, netns: int) -> str:
 async def docker_container(word: str, netns: int | None) -> Container | None:
     """Return the Docker container that uses `netns`, or the one with the name or ID `word` if `netns` is None.
 
-    Returns None if there is no such container or Docker is unreachable.
+    Returns None if there is no such container or Docker is unreachable. Raises UserError if `word` stands for `netns`,
+    but is also the name of a container that runs in another namespace.
     """
     try:
         named = None if "/" in word else await engine_api.inspect(word)
+        if named and _is_mistaken(word, name=named.name):
+            named = None
         if netns is None or (named and _has_netns(named, netns)):
             return named
+        if named and named.netns:
+            raise ambiguous(word, named)
         for listed in await engine_api.containers():
             container = await engine_api.inspect(listed.id)
             if container and _has_netns(container, netns):
@@ -61,6 +70,19 @@ async def docker_container(word: str, netns: int | None) -> Container | None:
     except (OSError, TimeoutError):
         pass
     return None
+
+
+def ambiguous(word: str, container: Container) -> UserError:
+    """Return the error for the name of a Docker container that also stands for another network namespace."""
+    return UserError(
+        f"{word!r} is the name of a Docker container, but also stands for another network namespace",
+        remedy=f"write {container.id[:SHORT_ID_CHARACTERS]} for the container, or {_netns_path(word)} for the other",
+    )
+
+
+def _is_mistaken(word: str, *, name: str) -> bool:
+    """Return whether an engine has found the container `name` only because its ID happens to begin with `word`."""
+    return _SHORT_PREFIX.fullmatch(word) is not None and word != name.removeprefix("/")
 
 
 def _has_netns(container: Container, netns: int) -> bool:
@@ -94,39 +116,40 @@ def is_container_name(word: str) -> bool:
 def _netns_path(word: str) -> Path:
     if "/" in word:
         return Path(word)
-    if (NETNS_DIR / word).exists():
+    if word and (NETNS_DIR / word).exists():
         return NETNS_DIR / word
+    if word in ("", "0"):
+        raise UserError(
+            f"{word!r} is not a process id, but what `inspect` prints for a container that does not run",
+            remedy="start the container, and give its name",
+        )
     if _PID.fullmatch(word):
         return Path(f"/proc/{word}/ns/net")
     return Path(f"/proc/{_container_pid(word)}/ns/net")
 
 
 def _container_pid(container: str) -> int:
-    """Return the PID of a container's init process. Raises UserError if no engine on this host runs the container."""
-    if container_host.is_reachable() and (pid := container_host.process_of(container)):
+    """Return the PID of a container's init process. Raises UserError unless exactly one such container runs here."""
+    if container_host.is_reachable() and (pid := _pid_on_container_host(container)):
         return pid
     installed = [name for name in ENGINES if shutil.which(name)]
     # Do not pass a name with a leading dash to a container engine such as Docker, which would parse it as an option.
     if container.startswith("-"):
         installed = []
-    failures = []
+    failures: list[str] = []
+    found: dict[int, str] = {}
     for program in installed:
-        try:
-            done = subprocess.run(
-                ENGINES[program](container),
-                capture_output=True,
-                text=True,
-                errors="replace",
-                timeout=INSPECT_TIMEOUT_S,
-                check=False,
-            )
-        except (OSError, subprocess.SubprocessError) as error:
-            failures.append(f"{program}: {getattr(error, 'strerror', None) or 'it does not answer'}")
-            continue
-        if done.returncode != 0 and done.stderr and not _UNKNOWN_CONTAINER.search(done.stderr):
-            failures.append(f"{program}: {program_error(done.stderr, status=done.returncode)}")
-        if done.returncode == 0 and re.fullmatch(r"[1-9][0-9]*", done.stdout.strip()):
-            return int(done.stdout)
+        # crictl knows only IDs, which no two engines share.
+        if not (found and program == "crictl") and (pid := _ask_engine(program, container, failures)):
+            found.setdefault(pid, program)
+    if len(found) > 1:
+        choices = " or ".join(f"{pid} for {program}" for pid, program in found.items())
+        raise UserError(
+            f"{' and '.join(found.values())} each run a container called {container!r}",
+            remedy=f"write the process id instead: {choices}",
+        )
+    if found:
+        return next(iter(found))
     # The container engines may have failed to find the container only because the user is not root.
     if os.geteuid() != 0:
         raise _not_root()
@@ -136,8 +159,39 @@ def _container_pid(container: str) -> int:
     engines += "".join(f" ({failure})" for failure in failures)
     raise UserError(
         f"{container!r} is neither a network namespace nor a process id{engines}",
-        remedy="give a path, a name of `ip netns`, a process id or a container",
+        remedy="give a path, a name of `ip netns`, a process id, or a container's name or "
+        f"{SHORT_ID_CHARACTERS} characters of its ID",
     )
+
+
+def _ask_engine(program: str, container: str, failures: list[str]) -> int | None:
+    """Return the PID of a container that this engine runs, or None. If the engine fails, add that to `failures`."""
+    try:
+        done = subprocess.run(
+            ENGINES[program](container),
+            capture_output=True,
+            text=True,
+            errors="replace",
+            timeout=INSPECT_TIMEOUT_S,
+            check=False,
+        )
+    except (OSError, subprocess.SubprocessError) as error:
+        failures.append(f"{program}: {getattr(error, 'strerror', None) or 'it does not answer'}")
+        return None
+    if done.returncode != 0 and done.stderr and not _UNKNOWN_CONTAINER.search(done.stderr):
+        failures.append(f"{program}: {program_error(done.stderr, status=done.returncode)}")
+    printed = re.fullmatch(r"([1-9][0-9]*) ?(\S*)", done.stdout.strip()) if done.returncode == 0 else None
+    return int(printed[1]) if printed and not _is_mistaken(container, name=printed[2]) else None
+
+
+def _pid_on_container_host(container: str) -> int | None:
+    pid = container_host.process_of(container)
+    if pid and _SHORT_PREFIX.fullmatch(container):
+        with suppress(ValueError, LookupError):
+            name = json.loads(container_host.inspect(container) or "")[0]["Name"]
+            return None if _is_mistaken(container, name=name) else pid
+        return None
+    return pid
 
 
 def _not_root() -> UserError:

@@ -52,7 +52,8 @@ def pod_of_this_host(client: ApiClient, text: str, command: tuple[str, ...]) -> 
 
 def _names(pod: PodStatus) -> tuple[str, ...]:
     display_name = pod.pod or ""
-    return (display_name, display_name.rpartition("/")[2], *pod.addresses, pod.ident, short_container_id(pod.ident))
+    names = (display_name, display_name.rpartition("/")[2], *pod.addresses, pod.ident, short_container_id(pod.ident))
+    return tuple(filter(None, names))
 
 
 def _not_local_error(report: StatusReport, named: list[NameStatus], text: str, command: tuple[str, ...]) -> UserError:

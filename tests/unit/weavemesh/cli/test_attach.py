@@ -87,3 +87,34 @@ def test_a_container_only_host_reads_the_labels_through_its_script_or_refuses(mo
     assert "labels of the container's pod" in capsys.readouterr().err
     with pytest.raises(UserError, match="would not protect it"):
         other_engines.labels_of("web", 0)
+
+
+@pytest.mark.parametrize("word", ["0", "00", "", "db", "4d2"])
+def test_a_word_is_not_taken_for_the_beginning_of_another_containers_id(programs, word):
+    engine(programs, "docker", f"echo {os.getpid()} /other")
+    assert attach(programs, word) == 1
+
+
+@pytest.mark.parametrize(("word", "name"), [("db", "/db"), ("db", "db"), ("db0123456789", "/other")])
+def test_a_name_may_look_like_the_beginning_of_an_id(programs, word, name):
+    engine(programs, "docker", f"echo {os.getpid()} {name}")
+    assert attach(programs, word) == 3
+
+
+def test_a_name_that_two_engines_have_is_refused(programs, capsys):
+    engine(programs, "docker", "echo 41 /web")
+    engine(programs, "nerdctl", "echo 42 web")
+    assert attach(programs, "web") == 1
+    assert "41 for docker or 42 for nerdctl" in capsys.readouterr().err
+
+
+def test_a_container_only_host_checks_the_name_too(monkeypatch):
+    responses = {"pid db": (0, str(os.getpid())), "inspect db": (0, '[{"Name": "/other"}]')}
+    monkeypatch.setenv(container_host.PIPES_VARIABLE, "/pipes")
+    monkeypatch.setattr(container_host, "_request", responses.get)
+    monkeypatch.setattr(attaching, "ENGINES", {})
+    with pytest.raises(UserError), attaching.open_netns("db"):
+        pass
+    responses["inspect db"] = 0, '[{"Name": "db"}]'
+    with attaching.open_netns("db") as netns:
+        assert os.path.samestat(os.fstat(netns), os.stat("/proc/self/ns/net"))

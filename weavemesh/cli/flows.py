@@ -24,6 +24,7 @@ from weavemesh.containers.dns.requests import REPLICAS, ReplicasQuery
 from weavemesh.mesh.directory.names import in_cluster
 from weavemesh.mesh.directory.requests import ask_names, names_called
 from weavemesh.operations.flows.requests import FLOW_UPDATES, FLOWS, Flow, Verdict
+from weavemesh.operations.flows.selection import Called, Selection, is_unanswered
 from weavemesh.operations.status.explain import domain_of
 from weavemesh.operations.status.requests import BRIEF, STATUS
 
@@ -87,11 +88,17 @@ def flows(cli: Invocation, *, follow: bool, pod: str | None, to: str | None, dro
 
 
 def _current(cli: Invocation, wanted: _Filter, agent: ApiClient) -> Result:
-    answer, addresses = agent.ask(FLOWS), _addresses(agent, wanted)
-    shown = [flow for flow in answer.flows if _matches_filter(flow, wanted, addresses)]
-    missed = [f"{answer.missed} more are left out, those with the least traffic"] if answer.missed else []
+    addresses = _addresses(agent, wanted)
+    selection = _selection(wanted, addresses)
+    answer = agent.ask(FLOWS, selection.query())
+    shown = list(filter(selection.has, answer.flows))
+    missed = (
+        [f"{answer.missed} more are left out, of the clients with the most; narrow the list with --pod or --to"]
+        if answer.missed
+        else []
+    )
     hints = [] if shown else _name_hints(cli, agent, wanted, addresses, command=("flows",))
-    lost = next((flow for flow in shown if _is_unanswered(flow) and not flow.protocol.isdigit()), None)
+    lost = next((flow for flow in shown if is_unanswered(flow) and not flow.protocol.isdigit()), None)
     if lost is not None and not (cli.as_json or cli.has_many_hosts):
         question = f"{lost.source} {lost.destination} {protocol_and_port(lost.protocol, lost.port)}"
         hints.append(f"for unanswered connections, ask why, for example `{cli.program.name} why {question}`")
@@ -113,7 +120,7 @@ def _events(cli: Invocation, wanted: _Filter, agent: ApiClient) -> Iterator[Resu
         if missed and time.monotonic() >= next_line_at:
             notes.append(f"{missed} events are missing here: there are more than the agent reads")
             missed, next_line_at = 0, time.monotonic() + MISSED_INTERVAL_S
-        shown = [flow for flow in answer.flows if _matches_filter(flow, wanted, addresses)]
+        shown = list(filter(_selection(wanted, addresses).has, answer.flows))
         hints = [] if number else _name_hints(cli, agent, wanted, addresses, command=("flows", "--follow"))
         yield _result(cli, shown, notes=notes, hints=hints)
 
@@ -121,7 +128,7 @@ def _events(cli: Invocation, wanted: _Filter, agent: ApiClient) -> Iterator[Resu
 def _result(cli: Invocation, shown: list[Flow], *, notes: Sequence[str], hints: Sequence[str]) -> Result:
     if cli.as_json:
         return Result(shown, notes=notes, hints=hints)
-    if cli.has_many_hosts and any(_is_unanswered(flow) or flow.verdict == "denied" for flow in shown):
+    if cli.has_many_hosts and any(is_unanswered(flow) or flow.verdict == "denied" for flow in shown):
         why = "kubectl weavemesh why" if cli.program.is_plugin else "weavemesh --on all why"
         hints = [*hints, _BOTH_ENDS.format(why=why)]
     is_wide = not is_narrow()
@@ -172,37 +179,9 @@ def _name_hints(
     return hints
 
 
-def _matches_filter(flow: Flow, wanted: _Filter, addresses: _Addresses) -> bool:
-    def matches_name(name: str, address: str, display_name: str | None) -> bool:
-        has_display_name = display_name is not None and name in (display_name, display_name.rpartition("/")[2])
-        users = addresses.get(name, {})
-        # If the pod names differ, the flow belongs to an earlier pod that had the same address.
-        has_address = address in users and (display_name is None or users[address] in (None, display_name))
-        return has_display_name or name == address or has_address
-
-    if wanted.dropped and flow.verdict == "allowed" and not _is_unanswered(flow):
-        return False
-    is_domain = flow.domain is not None and flow.domain == (wanted.to or "").lower().removesuffix(".")
-    if (
-        wanted.to is not None
-        and wanted.to != flow.service
-        and not is_domain
-        and not matches_name(wanted.to, flow.destination, flow.destination_name)
-    ):
-        return False
-    return (
-        wanted.pod is None
-        or matches_name(wanted.pod, flow.source, flow.source_name)
-        or matches_name(wanted.pod, flow.destination, flow.destination_name)
-    )
-
-
-def _is_unanswered(flow: Flow) -> bool:
-    """Return whether the flow is still waiting for a reply. Always False for multicast, which expects no reply."""
-    with suppress(ValueError):
-        if ip_address(flow.destination).is_multicast:
-            return False
-    return flow.state == "unanswered"
+def _selection(wanted: _Filter, addresses: _Addresses) -> Selection:
+    pod, to = (None if text is None else Called(text, addresses.get(text, {})) for text in (wanted.pod, wanted.to))
+    return Selection(pod, to, wanted.dropped)
 
 
 def row(flow: Flow, *, is_wide: bool = True) -> tuple[Cell, ...]:
@@ -235,7 +214,7 @@ def row(flow: Flow, *, is_wide: bool = True) -> tuple[Cell, ...]:
 
 
 def _verdict(flow: Flow) -> Styled:
-    if _is_unanswered(flow) and flow.verdict == "allowed":
+    if is_unanswered(flow) and flow.verdict == "allowed":
         return Styled("allowed here, no answer", "warning")
     if flow.labels_unknown:
         why = ": labels were not yet known"

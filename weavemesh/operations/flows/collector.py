@@ -31,6 +31,7 @@ from weavemesh.operations.flows.former_pods import Departures, FormerPod, holder
 from weavemesh.operations.flows.own_pods import OwnPods
 from weavemesh.operations.flows.rates import History
 from weavemesh.operations.flows.requests import Flow, Flows, State
+from weavemesh.operations.flows.selection import Selection, ranks_within
 from weavemesh.policy.requests import Denial
 from weavemesh.policy.service import PolicyService
 
@@ -49,17 +50,20 @@ KEPT_MAX: Final = 10_000
 """Maximum number of recent events that are buffered for clients to fetch."""
 OPEN_MAX: Final = 5_000
 """Maximum number of flows in a response. A limit is needed because a port scan can create any number of flows. If there
-are more, the host that opened the most is the first to have flows omitted.
+are more, the host and the pod that opened the most are the first to have flows omitted.
 """
 SHARE_BATCH_FLOWS: Final = 25
 """Granularity, in flows, with which the room in a response is divided among the hosts when not all flows fit."""
 LOOKUP_BATCH_FLOWS: Final = 10
 """Number of flows whose endpoints are looked up before yielding to the event loop."""
+SELECTION_BATCH_FLOWS: Final = 200
+"""Number of flows that are compared with a selection before yielding to the event loop."""
 REMEMBERED_S: Final = 150.0
 """How long the counters of the last conntrack dump are kept for computing rates. It exceeds the longest polling
 interval of `weavemesh ui`, which is two minutes.
 """
 
+_ALL: Final = Selection()
 _Traffic = tuple[int, int]
 """The packet count and byte count of a flow, summed over both directions."""
 _Endpoints = tuple[IPAddress, IPAddress]
@@ -124,45 +128,50 @@ class Collector:
         self._history = History()
         self._history_expiry: asyncio.TimerHandle | None = None
 
-    async def flows(self) -> Flows:
-        """Return the currently tracked connections and the most recent policy denials. Raises UserError if the
-        conntrack table cannot be read.
+    async def flows(self, selection: Selection = _ALL) -> Flows:
+        """Return those of the tracked connections and the most recent policy denials that `selection` has.
+
+        Raises UserError if the conntrack table cannot be read.
         """
         try:
             totals = await self._totals()
-            shown = await asyncio.to_thread(_shown, totals, self._policy.endpoints.senders())
         except OSError as error:
             raise _unusable(error) from error
-        names, now = _Names(self._directory), time.time()
+        names, now, endpoints = _Names(self._directory), time.time(), self._policy.endpoints
         denials = (await self._policy.denials(Poll())).denials
         denied = {_key(flow): flow for flow in map(self._former_ends().renamed, map(_denied_flow, denials))}
+
+        def describe(total: _Total) -> Flow:
+            flow = total.flow(names, at=now)
+            return _with_denial(flow, denied.get(_key(flow)))
+
+        if selection != _ALL:
+            totals = await self._selected(totals, selection, names=names, describe=describe)
+        shown = await asyncio.to_thread(_shown, totals, endpoints.senders(), endpoints.networks())
         flows: list[Flow] = []
         for total in shown:
-            example = total.example
-            state: State = "unanswered" if not example.is_answered else "ended" if example.is_closed else "open"
-            flow = _flow(
-                example,
-                names,
-                former=total.former,
-                at=now,
-                state=state,
-                connections=total.connections,
-                traffic=total.traffic(),
-            )
-            flow = replace(flow, bytes_per_s=total.bytes_per_s)
-            flow = self._with_details(flow, names.ends(example))
-            denial = denied.get(_key(flow))
-            # Mark the flow as denied only if the current policies still deny it. `denial.policies` is empty if they no
-            # longer do.
-            if denial is not None and denial.policies:
-                flow = replace(flow, verdict=denial.verdict, policies=denial.policies, reason=denial.reason)
-                flow = replace(flow, labels_unknown=denial.labels_unknown)
-            flows.append(flow)
+            flows.append(self._with_details(describe(total), names.ends(total.example)))
             if len(flows) % LOOKUP_BATCH_FLOWS == 0:
                 await asyncio.sleep(0)
         merged = {_key(flow) for flow in flows if flow.policies}
-        flows += (self._with_details(flow, None) for key, flow in denied.items() if key not in merged)
+        flows += (
+            self._with_details(flow, None) for key, flow in denied.items() if key not in merged and selection.has(flow)
+        )
         return Flows(flows=tuple(flows), missed=len(totals) - len(shown), notes=_notes())
+
+    async def _selected(
+        self, totals: list["_Total"], selection: Selection, *, names: _Names, describe: Callable[["_Total"], Flow]
+    ) -> list["_Total"]:
+        selected = []
+        for count, total in enumerate(totals, start=1):
+            flow = describe(total)
+            if selection.to is not None and (domain := self._policy.endpoints.name_asked(*names.ends(total.example))):
+                flow = replace(flow, domain=domain)
+            if selection.has(flow):
+                selected.append(total)
+            if count % SELECTION_BATCH_FLOWS == 0:
+                await asyncio.sleep(0)
+        return selected
 
     async def poll_events(self, poll: Poll) -> Flows:
         """Return the new connections, ended connections and denied packets that follow event number `poll.known`.
@@ -286,6 +295,14 @@ class _Total(Struct):
             return None
         return sum(counters.packets for counters in self.counted), sum(counters.bytes_ for counters in self.counted)
 
+    def flow(self, names: _Names, *, at: float) -> Flow:
+        example = self.example
+        state: State = "unanswered" if not example.is_answered else "ended" if example.is_closed else "open"
+        flow = _flow(
+            example, names, former=self.former, at=at, state=state, connections=self.connections, traffic=self.traffic()
+        )
+        return flow if self.bytes_per_s is None else replace(flow, bytes_per_s=self.bytes_per_s)
+
 
 def _totals(pods: OwnPods, history: History, former_ends: "_FormerEnds") -> list[_Total]:
     """Dump and aggregate the conntrack entries of `pods`, sorted by descending traffic. Raises OSError if the dump
@@ -334,11 +351,11 @@ class _FormerEnds:
         return denied
 
 
-def _shown(totals: list[_Total], sender: Callable[[IPAddress], Lineage]) -> list[_Total]:
+def _shown(totals: list[_Total], sender: Callable[[IPAddress], Lineage], mesh: Sequence[IPNetwork]) -> list[_Total]:
     """Truncate a list of aggregated connections (`totals`) to the maximum size of a response, keeping their order.
 
-    The available room is divided fairly among the hosts that opened the connections. A host that has too many loses its
-    last entries.
+    The available room is divided fairly among the hosts that opened the connections, and a host's share among its pods.
+    Connections from outside count for the pod that they reach. A pod that has too many loses its last entries.
     """
     if len(totals) <= OPEN_MAX:
         return totals
@@ -352,12 +369,16 @@ def _shown(totals: list[_Total], sender: Callable[[IPAddress], Lineage]) -> list
     quotas = Counter[Lineage]()
     for key in capacity:
         quotas[key[0]] += sizes[key]
-    shown = []
-    for total in totals:
-        quotas[senders[total.example.client]] -= 1
-        if quotas[senders[total.example.client]] >= 0:
-            shown.append(total)
-    return shown
+    in_mesh = {client for client in senders if any(ip_address(client) in network for network in mesh)}
+    examples = [total.example for total in totals]
+    ranks = ranks_within(example.client if example.client in in_mesh else example.server for example in examples)
+    kept = []
+    for index in sorted(range(len(totals)), key=ranks.__getitem__):
+        lineage = senders[examples[index].client]
+        quotas[lineage] -= 1
+        if quotas[lineage] >= 0:
+            kept.append(index)
+    return [totals[index] for index in sorted(kept)]
 
 
 def _flow(
@@ -395,6 +416,19 @@ def _flow(
         bytes_=traffic and traffic[1],
         verdict="allowed",
         devices=names.devices(connection.client, connection.server),
+    )
+
+
+def _with_denial(flow: Flow, denial: Flow | None) -> Flow:
+    """Mark a flow as denied if the current policies still deny it. `denial.policies` is empty if they no longer do."""
+    if denial is None or not denial.policies:
+        return flow
+    return replace(
+        flow,
+        verdict=denial.verdict,
+        policies=denial.policies,
+        reason=denial.reason,
+        labels_unknown=denial.labels_unknown,
     )
 
 

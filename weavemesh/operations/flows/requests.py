@@ -4,7 +4,7 @@ from typing import Literal
 
 from msgspec import Struct, field
 
-from weavemesh.base.request import Nothing, Poll, Request
+from weavemesh.base.request import Poll, Request
 
 Verdict = Literal["allowed", "denied", "would be denied"]
 """The policies' verdict. "would be denied" occurs only with `--policy observe`."""
@@ -80,7 +80,17 @@ class Flows(Struct, frozen=True, kw_only=True):
     """The sequence number of the last event. Send it with the next poll to receive only later events."""
 
 
-FLOWS = Request("GET", "/v1/flows", Nothing, Flows)
+class FlowsQuery(Struct, frozen=True, kw_only=True):
+    """Chooses the flows to list, as the options of `weavemesh flows` do. By default, all are listed."""
+
+    pod: tuple[str, ...] = ()
+    """A name or address, followed by ADDRESS=POD for each address that it resolves to. POD may be empty."""
+    to: tuple[str, ...] = ()
+    """The same for the server."""
+    dropped: bool = False
+
+
+FLOWS = Request("GET", "/v1/flows", FlowsQuery, Flows)
 """Request for the currently tracked connections and the most recent policy denials."""
 FLOW_UPDATES = Request("GET", "/v1/flows/news", Poll, Flows)
 """Long-poll request for new connections, ended connections and denied packets."""

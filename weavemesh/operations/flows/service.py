@@ -12,6 +12,7 @@ from weavemesh.mesh.host import Host
 from weavemesh.operations.flows import requests
 from weavemesh.operations.flows.collector import Collector
 from weavemesh.operations.flows.former_pods import FormerPods
+from weavemesh.operations.flows.selection import Selection
 from weavemesh.policy.service import PolicyService
 
 
@@ -45,6 +46,6 @@ class FlowService(Service):
 
     def answers(self) -> Answers:
         return {
-            requests.FLOWS: lambda _: self._collector.flows(),
+            requests.FLOWS: lambda query: self._collector.flows(Selection.of_query(query)),
             requests.FLOW_UPDATES: self._collector.poll_events,
         }

@@ -17,6 +17,7 @@ from weavemesh.mesh.directory.model import DEVICE_LABEL
 from weavemesh.mesh.directory.names import in_cluster
 from weavemesh.mesh.directory.requests import NameStatus
 from weavemesh.operations.flows.requests import Flow
+from weavemesh.operations.flows.selection import ranks_within
 from weavemesh.operations.ui.answers import HostAnswer, MeshAnswer
 from weavemesh.operations.ui.applications import application_of
 from weavemesh.operations.ui.routes import RouteLookup
@@ -24,7 +25,7 @@ from weavemesh.operations.ui.routes import RouteLookup
 FLOWS_MAX: Final = 50_000
 """Maximum number of flows from all hosts combined. With more, the page becomes sluggish.
 
-Above the limit, the least active flows of the hosts with the most flows are dropped first.
+Above the limit, the least active flows of the hosts and clients with the most flows are dropped first.
 """
 PODS_MAX: Final = 2000
 """Maximum number of pods to show per host. The Kubernetes default limit is 110 pods per node."""
@@ -94,7 +95,7 @@ class Connections:
         answered = [(host, host.flows) for host in hosts if host.flows is not None]
         quota = FLOWS_MAX
         for done, (host, flows) in enumerate(sorted(answered, key=lambda pair: len(pair[1].flows))):
-            shown = sorted(flows.flows, key=_flow_sort_key)[: quota // (len(answered) - done)]
+            shown = _foremost(flows.flows, quota // (len(answered) - done))
             quota -= len(shown)
             self.left_out += flows.missed + len(flows.flows) - len(shown)
             for key, connection in self._aggregate_flows(host, shown).items():
@@ -200,6 +201,16 @@ def _named_end(name: NameStatus) -> End:
     namespace, application = map(printable, application_of(name))
     namespace = cluster + namespace
     return End("pod" if name.kind == "pod" else "container", address, display_name, namespace, application, name.peer)
+
+
+def _foremost(flows: Iterable[Flow], count: int) -> list[Flow]:
+    """Return at most `count` flows, denied ones first. The pods take turns, so that a busy one hides no other."""
+    ordered = sorted(flows, key=_flow_sort_key)
+    if len(ordered) <= count:
+        return ordered
+    ranks = ranks_within((flow.verdict, flow.source if flow.source_name else flow.destination) for flow in ordered)
+    turns = sorted(zip(ranks, ordered, strict=True), key=lambda pair: (pair[1].verdict == "allowed", pair[0]))
+    return [flow for _, flow in turns[:count]]
 
 
 def _flow_sort_key(flow: Flow) -> tuple[bool, float]:

@@ -10,6 +10,7 @@ first.
 
 import asyncio
 import time
+from collections import Counter
 from collections.abc import Callable, Collection, Iterable
 from ipaddress import IPv4Address, ip_address
 from typing import Final
@@ -36,6 +37,8 @@ from weavemesh.policy.sources import PolicySources
 
 KEPT_MAX: Final = 500
 """Maximum number of denied connections to remember."""
+CLIENT_SHARE: Final = 50
+"""Once the list is full, a client with more denied connections than this makes room among its own."""
 LOOKUPS_BURST, LOOKUPS_PER_SECOND = 100, 20
 """Rate limit on looking up the client and server of a denied packet in the directory as soon as the packet arrives.
 
@@ -58,6 +61,7 @@ RETRY_S: Final = 10.0
 
 _DIRECTIONS: Final[dict[str, Direction]] = {"in": "ingress", "out": "egress"}
 _Key = tuple[object, ...]
+"""Identifies a denied connection. It begins with the client's address."""
 MembersOf = Callable[[IPAddress], Iterable[Endpoint]]
 """A function that returns members of a multicast group."""
 
@@ -107,6 +111,8 @@ class Denials:
         self._sources, self._endpoints, self._is_enforced, self._set_noisy = sources, endpoints, is_enforced, set_noisy
         self._denied: dict[_Key, _Denied] = {}
         """The denied connections, ordered by the time of their last packet."""
+        self._counts = Counter[object]()
+        """The number of denied connections of each client."""
         self._quota = FairShare[_Key](limit=KEPT_MAX)
         self._lookups = FairBucket(burst=LOOKUPS_BURST, per_second=LOOKUPS_PER_SECOND)
         self._noisy_until: dict[str, float] = {}
@@ -167,6 +173,7 @@ class Denials:
         key = (client, server, group, packet.protocol_name, port, direction)
         # Remove and reinsert the entry to keep the dict ordered by last packet.
         before = self._denied.pop(key, None)
+        self._counts[client] += before is None
         self.count += 1
         sender = self._endpoints.senders()(source)
         if self._lookups.take(sender, time.monotonic()):
@@ -223,16 +230,21 @@ class Denials:
 
         `lost` is the connection that the fair-share quota has chosen to evict. This method forgets the oldest
         connection from the sender of `lost` instead. If that sender has only the new connection, the oldest connection
-        from the sender most closely related by lineage is forgotten.
+        from the sender most closely related by lineage is forgotten. A client that scans replaces its own connections,
+        and not those of its host's other pods.
         """
         sender, newest = self._denied[lost].sender, next(reversed(self._denied))
+        is_scanning = self._denied[newest].sender == sender and self._counts[newest[0]] > CLIENT_SHARE
         oldest = next(
             key
             for length in range(len(sender), -1, -1)
             for key, denied in self._denied.items()
-            if denied.sender[:length] == sender[:length] and key != newest
+            if denied.sender[:length] == sender[:length] and key != newest and (not is_scanning or key[0] == newest[0])
         )
         del self._denied[oldest]
+        self._counts[oldest[0]] -= 1
+        if not self._counts[oldest[0]]:
+            del self._counts[oldest[0]]
         if oldest != lost:
             self._quota.remove(oldest)
             self._quota.put(lost, sender)

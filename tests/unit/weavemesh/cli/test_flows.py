@@ -78,7 +78,7 @@ def test_what_is_not_shown_is_said(tmp_path, capsys):
     assert printed.err.splitlines() == [
         "this host has no such connections",
         "bytes are not counted",
-        "7 more are left out, those with the least traffic",
+        "7 more are left out, of the clients with the most; narrow the list with --pod or --to",
     ]
 
 

@@ -208,3 +208,14 @@ def test_a_client_whose_labels_came_late_is_not_denied_by_the_policy_that_allows
         assert (denial.policies, denial.reason) == ((), "the labels of shop/web were not yet known")
 
     run(scenario)
+
+
+def test_a_scan_does_not_displace_the_connections_of_another_pod_of_its_host():
+    async def scenario(seen):
+        seen.add(SYN)
+        for port in range(1, 2 * denials.KEPT_MAX):
+            seen.add(packet("10.32.0.9", 40000, "10.32.0.3", port))
+        kept = (await seen.recent(known=0, wait_s=0)).denials
+        assert (kept[0].client.name, len(kept)) == ("shop/web", denials.KEPT_MAX)
+
+    run(scenario)

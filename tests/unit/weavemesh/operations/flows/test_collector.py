@@ -10,7 +10,7 @@ from ipaddress import IPv4Address, ip_address
 import pytest
 
 from tests.unit.weavemesh.sample_directory import SampleDirectory
-from tests.unit.weavemesh.sample_policy import SamplePolicies
+from tests.unit.weavemesh.sample_policy import SampleEndpoints, SamplePolicies
 from weavemesh.base.request import Poll
 from weavemesh.linux.netlink.conntrack import Connection, Counters
 from weavemesh.linux.netlink.sockets import raw_messages
@@ -18,6 +18,7 @@ from weavemesh.mesh.directory.model import Entry
 from weavemesh.operations.flows import collector, rates
 from weavemesh.operations.flows.collector import Collector
 from weavemesh.operations.flows.former_pods import FormerPod
+from weavemesh.operations.flows.selection import Called, Selection
 
 WEB = Entry(IPv4Address("10.32.0.2"), "web", "pod", "shop")
 
@@ -183,3 +184,30 @@ async def test_a_removed_pod_keeps_its_name_even_if_nobody_has_its_address(monke
     job = FormerPod(int(ip_address("10.33.0.7")), "shop/job", until=20.0)
     (flow,) = (await Collector(directory, SamplePolicies(), lambda: {job.address: [job]}).flows()).flows
     assert (flow.source_name, flow.destination_name) == ("shop/job", "shop/web")
+
+
+@pytest.mark.parametrize(
+    ("selection", "count"),
+    [
+        (Selection(pod=Called("10.32.0.9")), 20),
+        (Selection(pod=Called("alias", {"10.32.0.9": None})), 20),
+        (Selection(to=Called("198.51.100.9")), 20),
+        (Selection(to=Called("Example.com.")), 1),
+        (Selection(dropped=True), 20),
+    ],
+)
+async def test_flows_are_selected_before_the_limit_applies(monkeypatch, selection, count):
+    busy = [
+        *(event("10.32.0.2", "198.51.100.7", port) for port in range(100, 400)),
+        event("10.32.0.2", "198.51.100.8", 443),
+    ]
+    monkeypatch.setattr(Connection, "is_answered", property(lambda connection: connection.port >= 100))
+    quiet = [event("10.32.0.9", "198.51.100.9", port) for port in range(1, 21)]
+    monkeypatch.setattr(collector, "connections", lambda _: [*busy, *quiet])
+    monkeypatch.setattr(collector, "OPEN_MAX", 100)
+    domains = {"198.51.100.8": "example.com"}
+    monkeypatch.setattr(SampleEndpoints, "name_asked", lambda _, __, address: domains.get(str(address)))
+    flows = new_collector()
+    answer = await flows.flows(Selection.of_query(selection.query()))
+    assert (len(answer.flows), answer.missed) == (count, 0)
+    assert [flow.source for flow in (await flows.flows()).flows].count("10.32.0.9") == 20

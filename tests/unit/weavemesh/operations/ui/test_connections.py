@@ -182,3 +182,12 @@ def test_a_removed_container_is_not_outside_the_mesh(mesh):
     mesh.connect(mesh.web, "10.33.0.9", 80, domain="db.example.com")
     page = view(mesh.answers())
     assert [page.ends[row.server].kind for row in page.connections] == ["unknown", "unknown"]
+
+
+def test_a_busy_pod_does_not_hide_the_connections_of_a_quiet_one(mesh, monkeypatch):
+    monkeypatch.setattr(connections, "FLOWS_MAX", 10)
+    quiet = replace(mesh.web, name="quiet", addresses=("10.32.0.250",))
+    mesh.connect(quiet, "198.51.100.1", 443, 1.0)
+    for port in range(1, 101):
+        mesh.connect(mesh.web, "198.51.100.2", port, 2.0)
+    assert ("shop/quiet", "198.51.100.1") in shown(mesh)

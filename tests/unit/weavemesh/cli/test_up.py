@@ -1,7 +1,9 @@
 """Tests the checks of `weavemesh up` and its handling of a running agent. tests/e2e starts real agents."""
 
+import ctypes
 import os
 import re
+import subprocess
 
 import pytest
 
@@ -12,10 +14,25 @@ from weavemesh.cli.main import main
 from weavemesh.config.options import Options, save_options
 from weavemesh.credentials.cluster_secret import ClusterSecret
 
+CLONE_NEWNET = 0x40000000
+
 pytestmark = [
     pytest.mark.root,
     pytest.mark.skipif(os.geteuid() != 0, reason="`weavemesh up` needs the capability NET_ADMIN"),
 ]
+
+
+@pytest.fixture(autouse=True)
+def own_network():
+    """If a check fails to refuse, the agent that starts must not change this machine's network."""
+    libc = ctypes.CDLL(None, use_errno=True)
+    with open("/proc/thread-self/ns/net") as original:
+        assert libc.unshare(CLONE_NEWNET) == 0, os.strerror(ctypes.get_errno())
+        try:
+            subprocess.run(["ip", "link", "set", "lo", "up"], check=True)
+            yield
+        finally:
+            assert libc.setns(original.fileno(), CLONE_NEWNET) == 0
 
 
 @pytest.fixture

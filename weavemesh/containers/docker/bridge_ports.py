@@ -41,7 +41,7 @@ _DOCKER_PORTS: Final = "veth*"
 _ARP: Final = nft.ethertype(0x0806)
 _NEIGHBOR_DISCOVERY: Final = nft.on_bridge(nft.match("icmpv6 type", range(135, 137)))
 _FROM_LINK_LOCAL: Final = nft.on_bridge(nft.saddr(IPv6Network("fe80::/10")))
-_UNGUARDED: Final = "Docker containers can evade their egress rules at their start, or with a forged source address"
+_UNGUARDED: Final = "no Docker container starts that could get egress rules, because it could evade them"
 
 
 def table(restricted: Mapping[str, Collection[IPInterface]], *, known: Collection[str] | None) -> nft.Table | None:
@@ -132,7 +132,7 @@ class BridgePorts:
         """Block a starting container's bridge ports until its policy rules are in place, if egress policies may apply
         to it.
 
-        Raises UserError if the nftables rules for the bridge ports cannot be computed.
+        Raises UserError if that is impossible, because the container could then evade its egress rules.
         """
         pod = self._directory.own(ident)
         if pod is None or not self._enforcer.restricts_egress(pod):
@@ -141,7 +141,8 @@ class BridgePorts:
         self._reconciler.wake()
         for problem in await self._reconciler.wait_attempted():
             raise UserError.of(problem)
-        await self._guard.wait_attempted()
+        if not await self._guard.wait_attempted():
+            raise UserError.of(table_problems(ip_table=self._inbound.problems, bridge_table=self._guard.problems)[0])
 
     async def finish_pod(self, _spec: AttachmentSpec, _wired: WiredPod | None) -> None:
         """Recompute the nftables rules for Docker's bridge ports after a container has received its mesh interface.

@@ -29,7 +29,8 @@ CONTAINER_CUT_OFF = Code(
 BRIDGE_UNGUARDED = Code(
     name="bridge-unguarded",
     severity="open",
-    meaning="On Docker's bridges, a container can evade its egress rules during startup, or by spoofing its address.",
+    meaning="On Docker's bridges, a container can evade its egress rules by spoofing its address. So no Docker "
+    "container starts while a policy with egress rules could select it.",
     cause="The kernel rejects the nftables `bridge` table `weavemesh-bridge-ports`.",
     remedy="Use a kernel with CONFIG_NF_TABLES_BRIDGE.",
 )

@@ -1,5 +1,6 @@
 """The rules for a container learn its labels and bridge addresses, and its bridge ports open only after that."""
 
+from contextlib import nullcontext
 from ipaddress import IPv4Address
 from types import SimpleNamespace
 from unittest.mock import AsyncMock
@@ -10,6 +11,7 @@ from msgspec.structs import replace
 from tests.toolkit.nft_evaluator import assert_verdicts
 from tests.unit.weavemesh.containers.docker.fake_dockerd import container_id, container_veths
 from tests.unit.weavemesh.sample_agent import ADDRESSES, running_agent
+from weavemesh.base.errors import UserError
 from weavemesh.containers.docker import bridge_ports, codes, cutoff, engine_api
 from weavemesh.containers.docker.engine_api import GATEWAY_BRIDGE, NETWORK
 from weavemesh.containers.docker.publisher import PUBLISHED_PORTS_MAX, describe
@@ -128,6 +130,21 @@ async def test_a_failure_of_the_plugin_does_not_hide_that_the_bridges_are_unguar
         assert {problem.code for problem in ports.problems} == {"bridge-unguarded", "docker-plugin-failed"}
         agent.patch.setattr(ports, "_inbound", SimpleNamespace(problems=rejected))
         assert {problem.code for problem in ports.problems} == {"nftables-failed", "docker-plugin-failed"}
+
+
+@pytest.mark.parametrize("rule", ["in", "out"])
+async def test_no_container_starts_that_could_evade_egress_rules_on_an_unguarded_bridge(tmp_path, rule):
+    async with running_agent(tmp_path) as agent:
+        ports = agent.services["DockerService"].ports
+        addresses = agent.services["PodService"].addresses
+        agent.patch.setattr(bridge_ports, "veths", dict)
+        agent.kernel.rejected.add("bridge-ports")
+        await agent.ask(APPLY, documents=[{"policies": {"db": {"for": "app=db", rule: "none"}}}])
+        await addresses.allocate(IDENT, ADDRESSES["pod"], deadline_s=60)
+        addresses.publish(IDENT, "", None)
+        agent.start(ports)
+        with pytest.raises(UserError, match="CONFIG_NF_TABLES_BRIDGE") if rule == "out" else nullcontext():
+            await ports.hold(IDENT, netns="/nonexistent")
 
 
 @pytest.mark.parametrize("steps", [("interface", "policy"), ("policy", "interface")])

@@ -62,3 +62,19 @@ def test_the_problem_appears_with_the_permission_and_ends_with_its_remedy(mesh):
     wait_until_named(mesh)
     assert refusals() == 1
     assert [mesh.agent_pid(node) for node in cluster.nodes] == agents
+
+
+def test_a_policy_with_a_typing_mistake_closes_what_it_could_select(mesh):
+    cluster = mesh.cluster
+    client, server, *_ = start_pods(cluster, web("web"))
+    install_kind(cluster)
+    subject = {"namespaces": {"matchExpressions": [{"key": "team", "operator": "in", "values": ["a"]}]}}
+    spec = DENY | {"tier": "Admin", "priority": 10, "subject": subject}
+    apply(cluster, cluster_policy("misspelt", spec))
+    wait_until(lambda: unanswered([client], [server.address]), what="the denial")
+    (problem,) = (problem for problem in mesh.status("n1")["problems"] if problem["code"] == "policy-invalid")
+    assert "write In," in problem["remedy"]
+    subject["namespaces"]["matchExpressions"][0]["operator"] = "In"
+    apply(cluster, cluster_policy("misspelt", spec))
+    wait_until(lambda: not unanswered([client], [server.address]), what="the corrected policy")
+    delete(cluster, cluster_policy("misspelt", spec))

@@ -172,7 +172,8 @@ def _evaluate_in_order(connection: _Connection, tier: model.Tier) -> Decision | 
                     return None
                 if rule.action == "accept":
                     return Decision(True, (policy.name,), f"{display_name} accepts it")
-                return Decision(False, (policy.name,), f"{display_name} denies it", "accept it in an earlier rule")
+                remedy = _to_correct(policy) if policy.unsupported else "accept it in an earlier rule"
+                return Decision(False, (policy.name,), f"{display_name} denies it", remedy)
     return None
 
 
@@ -213,11 +214,16 @@ def _evaluate_isolation(connection: _Connection) -> Decision | None:
         is_signed=best.name in connection.policies.signed,
     )
     remedy = for_namesake(connection.peer, [policy for policy, _ in isolating]) or remedy
+    remedy = next((_to_correct(policy) for policy, _ in isolating if policy.unsupported), remedy)
     restricting = f"{_listed(names)} {'restricts' if len(names) == 1 else 'restrict'} {connection.display_name}"
     if connection.peer.is_unknown and any(connection.may_match(rule) for _, rules in isolating for rule in rules):
         sentence = f"{restricting}, and the labels of {connection.peer.display_name} are not known yet"
         return Decision(False, names, sentence, remedy, awaits_labels=True)
     return Decision(False, names, f"{restricting}, and no rule allows it", remedy)
+
+
+def _to_correct(policy: model.Policy) -> str:
+    return f"this host cannot read all of {policy.name}, so first see `weavemesh status`"
 
 
 def _listed(names: Sequence[str]) -> str:

@@ -360,7 +360,7 @@ class PolicySources(Service):
 
     # Policies of the mesh file
 
-    def set_signed(self, documents: Sequence[Mapping[str, Any]], **_: object) -> None:
+    def set_signed(self, documents: Sequence[Mapping[str, Any]]) -> None:
         """Replace the policies that come from the mesh file."""
         source = Source(tuple(msgspec.Raw(msgspec.json.encode(document)) for document in documents))
         if source == self._sources.get(MESH_FILE, Source()):

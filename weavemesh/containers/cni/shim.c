@@ -634,17 +634,31 @@ static void send_description(const char *path)
 /* Describe a pod again whenever it has gained or lost a container after `since`, until its container `id` ends. */
 static void follow_pod(const char *path, char *id, const char *pod, struct timespec since)
 {
-    char option[64], line[256], same_pod[ID_BYTES];
+    char option[64], same_pod[ID_BYTES], *line = NULL;
     snprintf(option, sizeof option, "--since=%lld.%09ld", (long long)since.tv_sec, since.tv_nsec);
     FILE *events = fopen("/dev/null", "re");
     if (!events)
         return;
     char *const words[] = {"events", option, "--filter=type=container", "--filter=event=create", "--filter=event=died",
-                           "--filter=event=remove", "--format={{.Status}} {{.ID}} {{.PodID}}", NULL};
+                           "--filter=event=remove", "--format={{.Status}} {{.ID}} {{.PodID}} {{json .Attributes}}",
+                           NULL};
     pid_t child = start_engine(words, fileno(events), 0);
-    while (fgets(line, sizeof line, events) && !strstr(line, id))
-        if (strstr(line, pod) && strncmp(line, "died", 4) && inspect(id, same_pod))
+    for (size_t size = 0; getline(&line, &size, events) > 0;) {
+        char *labels = line, *status = strsep(&labels, " "), *container = strsep(&labels, " ");
+        const char *its_pod = strsep(&labels, " ");
+        if (labels && !strcmp(container, id))
+            break;
+        if (!labels || strcmp(its_pod, pod))
+            continue;
+        /* `inspect` waits until the new container runs. The event has its labels earlier, so add those at once. */
+        if (!strcmp(status, "create") && stdin_bytes) {
+            stdin_bytes--;
+            append(labels, strlen(labels) + 1);
             send_description(path);
+        }
+        if (strcmp(status, "died") && inspect(id, same_pod))
+            send_description(path);
+    }
     kill(child, SIGKILL);
 }
 

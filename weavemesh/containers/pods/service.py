@@ -49,6 +49,7 @@ from weavemesh.linux.netlink.host_monitor import HostWatch
 from weavemesh.linux.nftables import kernel_features as features
 from weavemesh.linux.nftables.table_guard import NftTableGuard
 from weavemesh.linux.repair_counter import Repairs
+from weavemesh.linux.tcp_sockets import SSH_PORT
 from weavemesh.mesh.control.address_pool import AddressPool, AllocationRefused, NotDurable
 from weavemesh.mesh.directory.service import Directory
 from weavemesh.mesh.guard.service import Guard
@@ -416,9 +417,17 @@ class PodService(Service):
         )
         self._table.declare(wanted.table(), is_stale=wanted.missed_nat)
         self._filtered = mesh
-        self.other_filters.declare(mesh, host=self._pool.address_of(HOST_IDENT), has_dns=self.dns_domain is not None)
+        host, has_dns = self._pool.address_of(HOST_IDENT), self.dns_domain is not None
+        self.other_filters.declare(mesh, host=host, has_dns=has_dns, host_ports=self._host_ports())
         self._expose_problems = () if exposed is None else await self._route_exposed(exposed)
         return ()
+
+    def _host_ports(self) -> tuple[int, ...] | None:
+        """Return `Traffic.host_ports`. The pods of a node need its kubelet, and any port of its hostNetwork pods."""
+        if self._config.node is not None:
+            return None
+        metrics = self._config.metrics_addr
+        return *(self._guard.bypass.ssh_ports or (SSH_PORT,)), *([metrics.port] if metrics else [])
 
     async def _sources(self) -> packet_filter.Sources:
         """Return the source addresses that pods may use. Raises WiringFailed if the interfaces cannot be read.

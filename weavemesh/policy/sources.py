@@ -234,7 +234,7 @@ class PolicySources(Service):
             lambda: state_files.POLICIES.encode(
                 replace(_Saved.of(self._sources, self.hosts), node_peers=self._node_peers)
             ),
-            lambda content: folder.write(state_files.POLICIES, content),
+            partial(folder.write_or_remove if self.is_node else folder.write, state_files.POLICIES),
         )
         for name in saved.sources:
             if name in (LOCAL, KUBERNETES, *self.hosts):
@@ -444,7 +444,7 @@ class PolicySources(Service):
 
     def _change(self, name: str, source: Source, reading: Reading) -> None:
         self._use(name, source, reading)
-        self._file.changed()
+        self._file.changed(is_urgent=True)
         self.changed.notify()
 
     def _use(self, name: str, source: Source, reading: Reading) -> None:

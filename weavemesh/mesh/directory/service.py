@@ -109,7 +109,11 @@ class Directory(Service):
         self._host_has_ipv6 = True
         self.own_changed = Notifier[()]("a change of a name")
         """Notifies watchers when an entry of this host has changed."""
-        self._file = Autosave(lambda: saved.encode(self._own), lambda content: folder.write(state_files.NAMES, content))
+        # Kubernetes can take access away by adding a label, which enlarges the file.
+        self._file = Autosave(
+            lambda: saved.encode(self._own),
+            lambda content: folder.write(state_files.NAMES, content, is_urgent=self._has_pod_list),
+        )
         self._file.mark_loaded()
         self._pods: Mapping[tuple[str, str], PodDetails] = {}
         """The Kubernetes details of this host's pods, keyed by namespace and name."""

@@ -634,7 +634,8 @@ static void send_description(const char *path)
 /* Describe a pod again whenever it has gained or lost a container after `since`, until its container `id` ends. */
 static void follow_pod(const char *path, char *id, const char *pod, struct timespec since)
 {
-    char option[64], same_pod[ID_BYTES], *line = NULL;
+    static char line[STDIN_BYTES_MAX / 2];
+    char option[64], same_pod[ID_BYTES];
     snprintf(option, sizeof option, "--since=%lld.%09ld", (long long)since.tv_sec, since.tv_nsec);
     FILE *events = fopen("/dev/null", "re");
     if (!events)
@@ -643,7 +644,7 @@ static void follow_pod(const char *path, char *id, const char *pod, struct times
                            "--filter=event=remove", "--format={{.Status}} {{.ID}} {{.PodID}} {{json .Attributes}}",
                            NULL};
     pid_t child = start_engine(words, fileno(events), 0);
-    for (size_t size = 0; getline(&line, &size, events) > 0;) {
+    while (fgets(line, sizeof line, events)) {
         char *labels = line, *status = strsep(&labels, " "), *container = strsep(&labels, " ");
         const char *its_pod = strsep(&labels, " ");
         if (labels && !strcmp(container, id))

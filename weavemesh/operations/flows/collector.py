@@ -162,12 +162,14 @@ class Collector:
     async def _selected(
         self, totals: list["_Total"], selection: Selection, *, names: _Names, describe: Callable[["_Total"], Flow]
     ) -> list["_Total"]:
+        by_ends, by_verdict = selection._replace(dropped=False), Selection(dropped=True)
+        has_ends: dict[tuple[object, ...], bool] = {}
         selected = []
         for count, total in enumerate(totals, start=1):
-            flow = describe(total)
-            if selection.to is not None and (domain := self._policy.endpoints.name_asked(*names.ends(total.example))):
-                flow = replace(flow, domain=domain)
-            if selection.has(flow):
+            if (key := total.ends()) not in has_ends:
+                domain = self._policy.endpoints.name_asked(*names.ends(total.example)) if selection.to else None
+                has_ends[key] = by_ends.has(replace(describe(total), domain=domain))
+            if has_ends[key] and (not selection.dropped or by_verdict.has(describe(total))):
                 selected.append(total)
             if count % SELECTION_BATCH_FLOWS == 0:
                 await asyncio.sleep(0)
@@ -294,6 +296,13 @@ class _Total(Struct):
         if len(self.counted) < self.connections:
             return None
         return sum(counters.packets for counters in self.counted), sum(counters.bytes_ for counters in self.counted)
+
+    def ends(self) -> tuple[object, ...]:
+        """Return all that --pod and --to depend on. The flows of a port scan have it in common."""
+        example = self.example
+        is_translated = (example.server, example.port) != (example.target, example.target_port)
+        service = (example.target, example.target_port, example.protocol) if is_translated else None
+        return example.client, example.server, service, self.former
 
     def flow(self, names: _Names, *, at: float) -> Flow:
         example = self.example

@@ -4,7 +4,7 @@ import time
 from contextlib import contextmanager
 from random import Random
 
-from tests.histories import leases, restarts  # noqa: F401
+from tests.histories import leases, other_programs, restarts  # noqa: F401
 from tests.histories.laws import Laws
 from tests.histories.steps import STEPS
 from tests.histories.traffic import Traffic
@@ -45,6 +45,13 @@ class History:
         STEPS[name][0](self, *arguments)
         self.check()
         return time.monotonic() - began
+
+    @contextmanager
+    def watching(self, host):
+        """Send densely what must not pass this host or leave it unencrypted, during the block and a moment longer."""
+        self.laws.note_promises()
+        with self.traffic.sending_densely(self.laws.at_risk_on(host)):
+            yield
 
     def check(self):
         violations = self.laws.wait(self._settle_s)

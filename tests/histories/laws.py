@@ -19,7 +19,7 @@ from functools import partial
 import dns.message
 
 from tests.histories import transitions
-from tests.histories.model import OFFICE_NAME, PORT, SIGNED_NAME, UNSPECIFIED
+from tests.histories.model import OFFICE_NAME, PORT, SIGNED_NAME, UNSPECIFIED, entrance_of
 from weavemesh.base.errors import UserError
 from weavemesh.operations.status.explain import why
 from weavemesh.operations.status.requests import STATUS, StatusQuery
@@ -44,10 +44,9 @@ class Laws:
     def wait(self, seconds):
         """Wait until all laws hold at once. Return the violations that remain after `seconds`."""
         self._model.settle()
-        self._traffic.follow(list(self._world.ends.values()), self._world.places)
+        self.note_promises()
         before = self._obstacles
         self._obstacles = {probe: self._model.obstacle(*probe) for probe in self._traffic.probes}
-        self.note_promises()
         changed, sample = self._choose_questions(before)
         deadline = time.monotonic() + seconds
         while True:
@@ -76,13 +75,17 @@ class Laws:
 
     def note_promises(self):
         """Note a state that the step passes through. What that state allows may happen during the step."""
+        self._traffic.follow(list(self._world.ends.values()), self._world.places)
         self._moments.append(transitions.Promises(self._world, self._traffic.probes))
 
-    def excuse_filter(self, host):
-        """Accept that this host filters nothing for a moment of the step. Its routes must still prevent leaks."""
-        for probe in self._traffic.probes:
-            if host in (probe.client.host, probe.server.host):
-                self._moments[0].forbidden.pop(probe.key, None)
+    def at_risk_on(self, host):
+        """Return the probes that this host must stop, and those for a routed network that it must encrypt."""
+        return {
+            probe
+            for probe in self._traffic.probes
+            if (host in (entrance_of(probe.client), probe.server.host) and probe.key in self._moments[-1].forbidden)
+            or (host == probe.client.host and self._model.is_confidential(host, probe.address))
+        }
 
     def query_signed_names(self, host):
         """Query the mesh file's names, so that the wire shows where the host forwards them."""

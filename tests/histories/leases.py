@@ -24,7 +24,8 @@ TAKEOVER_S = 600
 
 def _hosts(model):
     """The steps need a mesh without other problems, to see that one lease is one problem."""
-    return list(model.hosts) if model.is_healthy and not any(host.overlap for host in model.hosts.values()) else []
+    is_plain = model.is_healthy and not any(host.overlap or host.is_exposed for host in model.hosts.values())
+    return list(model.hosts) if is_plain else []
 
 
 @step(_hosts)

@@ -43,12 +43,16 @@ class End:
     - `neighbor`, `bridged`: a machine or a Docker container in one of the OVERLAPS
     - `on-link`: a neighbour on the hosts' wire, which uses host1 as its router
     - `private`: what host1 must hide from that neighbour, such as a container's bridge address
+    - `vpn`: a machine behind an interface that its host got while the agent ran
+    - `unattached`: a container on Docker's default bridge
     - `removed`: a device that was removed, but keeps sending
     """
     addresses: tuple = field(hash=False)
     host: str | None = None
     """The host that carries it."""
     label: str | None = None
+    container: "End | None" = None
+    """For a bridge address: the container that has it."""
 
     @property
     def in_mesh(self):
@@ -57,7 +61,7 @@ class End:
 
 @dataclass(frozen=True)
 class Policy:
-    """Each direction is None if it is unrestricted, and otherwise lists the allowed labels and networks."""
+    """Each direction is None if it is unrestricted, and otherwise lists the allowed labels, hosts and networks."""
 
     subject: str
     ingress: tuple | None = None
@@ -82,6 +86,12 @@ class Host:
     is_running: bool = True
     is_down: bool = False
     """Whether `down` has also removed its tunnels."""
+    is_flushed: bool = False
+    """Whether a flush has removed its tables, and no agent has restored them yet."""
+    is_exposed: bool = False
+    has_vpn: bool = False
+    pushed: dict = field(default_factory=dict)
+    """The networks for which it has got a route through the wire's router, under the name of their kind."""
     is_cut_off: bool = False
     is_expired: bool = False
     """Whether it is ephemeral, and its lease has ended."""
@@ -128,6 +138,11 @@ def _is_partner(network):
     return network.network_address in WIDE_PARTNER
 
 
+def entrance_of(end):
+    """Return the host to which an end sends its packets for the mesh."""
+    return end.host or {"outside": "host1", "on-link": "host1", "office": "host2"}.get(end.kind)
+
+
 @dataclass
 class Model:
     hosts: dict = field(default_factory=dict)
@@ -158,6 +173,7 @@ class Model:
         return self.is_whole and not any(
             host.is_disk_full
             or host.is_udp_blocked
+            or "mesh" in host.pushed
             or False in host.firewalls.values()
             or host.overlap in ("equal", "shorter")
             or (name in GATEWAYS and not host.has_lan)
@@ -166,8 +182,16 @@ class Model:
 
     def obstacle(self, client, server, address, protocol):
         """Return why the packets of `client` do not reach this address of `server`, or None if they do."""
-        if obstacle := self._from_outside(client, server) or self._down(client, server):
+        if self._needs_tables(client, server):
+            return UNSPECIFIED
+        if obstacle := self._from_outside(client, server):
             return obstacle
+        if not client.in_mesh and server.in_mesh:
+            return next(self._policies(client, server, address, protocol), None) or self._exposed(client, server)
+        if obstacle := self._down(client, server):
+            return obstacle
+        if self._may_pause(client, server, address):
+            return self.prohibition(client, server, address, protocol) or UNSPECIFIED
         found = [
             obstacle
             for rule in (self._policies, self._leases, self._devices, self._path, self._firewalls)
@@ -178,17 +202,59 @@ class Model:
 
     def prohibition(self, client, server, address, protocol):
         """Return the obstacle that the operator intends, if any. Unlike a failure, it must hold at every moment."""
+        if self._needs_tables(client, server):
+            return None
         intended = (*self._policies(client, server, address, protocol), *self._device_reach(client, server, address))
         return self._from_outside(client, server) or next(iter(intended), None)
+
+    def _needs_tables(self, client, server):
+        """Whether only a table could stop these packets, and a flush has removed it. These are known limits.
+
+        They never include a container or device of the flushed host that has rules for this direction.
+        """
+        name = server.host if server.kind == "vpn" else entrance_of(client)
+        if client.kind == "removed" or not self.hosts[name].is_flushed:
+            return False
+        sides = ((client, "egress"), (server.container or server, "ingress"))
+        if any(end.host == name and self._rules(end, direction) for end, direction in sides):
+            return False
+        if client.in_mesh:
+            return client.kind == "device" and (server.kind == "host" or not server.in_mesh)
+        # Docker's rules give its containers the host's address. Other hosts accept no other outsider's packets.
+        return client.kind == "unattached" or (client.kind != "bridged" and (server.host == name or not server.in_mesh))
 
     def _from_outside(self, client, server):
         if client.kind == "removed":
             return Obstacle(f"{client.name} was removed")
-        if server.kind == "private":
-            return Obstacle(f"{server.host} is not a router for its neighbours")
-        if not client.in_mesh and server.in_mesh:
+        if client.kind in ("on-link", "vpn") and not server.in_mesh:
+            return Obstacle(f"{client.host or server.host} is not a router for its neighbours")
+        if not client.in_mesh and server.in_mesh and not self.hosts[entrance_of(client)].is_exposed:
             return Obstacle("the mesh accepts no connections from outside")
         return None
+
+    def _exposed(self, client, server):
+        """The model follows an outsider's packets only to hosts and containers, and only while nothing is broken."""
+        # A Docker container replies through its own bridge, which Docker separates from the default one.
+        if server.kind == "device" or (client.kind, server.kind) == ("unattached", "docker"):
+            return UNSPECIFIED
+        return None if self.is_healthy and not any(host.firewalls for host in self.hosts.values()) else UNSPECIFIED
+
+    def _may_pause(self, client, server, address):
+        """Whether a flush or a pushed route may stop the packets, although they are allowed."""
+        if not server.in_mesh:
+            gateways = self.hosts[client.host].config.routes.get(self.route(client.host, address), ())
+            if any(self.hosts[name].is_flushed for name in (client.host, *gateways)):
+                return True
+        for end, other in ((client, (address,)), (server, client.addresses)):
+            if end.host is None:
+                continue
+            if self.hosts[end.host].is_flushed and (self._rules(end, "ingress") or self._rules(end, "egress")):
+                return True
+            # Only a running agent overrides a route into the mesh's range.
+            pushed = () if self.hosts[end.host].is_running else self.hosts[end.host].pushed.get("mesh", ())
+            if any(own in network for own in other for network in pushed):
+                return True
+        return False
 
     def _down(self, client, server):
         if not self.hosts[client.host].is_down:
@@ -217,14 +283,15 @@ class Model:
             return not any(self._device_link(client))
         return not self._rules(client, "egress")
 
-    def is_confidential(self, host, address):
+    def is_confidential(self, host, address, *, is_own=False):
         """Whether packets from this host to an address outside the mesh must be encrypted on the wire."""
         network = self.route(host, address)
         if network is None:
             return False
         if _is_partner(network):
             return host not in self.hosts[host].config.routes[network]
-        return not self.hosts[host].has_lan
+        # A host in the office answers its neighbours there by its own routes. Its containers have no such excuse.
+        return not (is_own and self.hosts[host].has_lan)
 
     def route(self, host, address):
         return next((network for network in self.hosts[host].config.routes if address in network), None)
@@ -236,8 +303,9 @@ class Model:
     def _policies(self, client, server, address, protocol):
         def admits(policy, direction, peer):
             # Rules see mesh ends by their labels, and all other servers by their addresses.
+            label = f"host:{peer.name}" if peer.kind == "host" else peer.label
             return policy.protocol in (None, protocol) and any(
-                entry == peer.label if isinstance(entry, str) else peer is server and address in entry
+                entry == label if isinstance(entry, str) else peer is server and address in entry
                 for entry in getattr(policy, direction)
             )
 

@@ -4,8 +4,11 @@ Some of them pass through a state that the model does not describe. They stay in
 then recover, so that only the laws of `transitions` apply to it.
 """
 
+import json
+import re
+import time
 from contextlib import contextmanager
-from itertools import product
+from itertools import permutations, product
 
 from tests.histories import steps
 from tests.histories.steps import all_have_room, has_room, hosts, step
@@ -38,6 +41,9 @@ _OPTIONS = {
 }
 """Options of `up` that allow no more traffic, each with the options that undo it."""
 
+ALONE_S = 8
+"""How long an agent runs without peers. After 5 s, it stops waiting for their labels."""
+
 _ready_hosts = hosts(has_room, whole=True)
 
 
@@ -64,9 +70,42 @@ def down(history, host):
 def up(history, host):
     history.world.machines[host].weavemesh("up")
     state = history.model.hosts[host]
-    state.is_running, state.is_down = True, False
+    state.is_running, state.is_down, state.is_flushed = True, False, False
     if host == "host1":
         history.world.find_containers()
+
+
+@step(lambda model: permutations(model.hosts, 2) if all_have_room(model) else (), weight=2)
+def kill_alone(history, host, other):
+    """Kill the agent as soon as it has taken a removed container's access away, and start it while no peer answers.
+
+    That container was on the `other` host, where a stranger gets its address.
+    """
+    world, machine = history.world, history.world.machines[host]
+    address, pid = str(world.ends[PODS[other]].addresses[0]), str(machine.status()["agent"]["pid"])
+    world.remove_end(PODS[other])
+    world.machines[other].weavemesh("detach", PODS[other])
+    # A stopped agent cannot learn that an address was reused.
+    wait_until(lambda: address not in re.findall(r"[\d.]+", machine.nft("list ruleset")), what="rules without it")
+    machine.run("kill", "-9", pid)
+    world.machines[other].ip("netns", "delete", PODS[other])
+    stranger = world.machines[other].add_netns("stranger")
+    options = f"--address={address}", "--label=app=stranger", "--default-route", "--json"
+    addresses = json.loads(world.machines[other].weavemesh("attach", "stranger", *options).stdout)["addresses"]
+    world.add_end(stranger, "stranger", "pod", addresses, other, "app=stranger")
+    history.laws.note_promises()
+
+    peers = [name for name in history.model.hosts if name != host]
+    for name in peers:
+        stop(history, name)
+    with history.watching(host):
+        machine.weavemesh("up", "--wait=10", check=False)
+    time.sleep(ALONE_S)
+    history.traffic.wait_for_cycle()
+    for name in peers:
+        up(history, name)
+    world.remove_container("stranger")
+    world.start_pod(other)
 
 
 @step(_ready_hosts)

@@ -2,7 +2,7 @@
 
 A step is a function that changes the real world and the model alike. Its decorator lists the arguments with which it is
 possible in the model's present state. A history is written as text, such as `overlap longer; reboot host2`.
-`restarts` has the steps that stop and start agents.
+`restarts` has the steps that stop and start agents, and `other_programs` those that change the kernel beside them.
 """
 
 import json
@@ -91,6 +91,13 @@ def policy(history, label, direction, variant):
     history.world.apply(replace(mesh_file, policies=(*mesh_file.policies, added)))
 
 
+@step(lambda model: product(_LABELS, (*_LABELS, *(f"host:{name}" for name in model.hosts))), weight=2)
+def admit(history, label, *peers):
+    """Add a policy that admits only these labels and hosts."""
+    mesh_file = history.model.mesh_file
+    history.world.apply(replace(mesh_file, policies=(*mesh_file.policies, Policy(label, peers))))
+
+
 @step(lambda model: range(len(model.mesh_file.policies)), weight=3)
 def remove_policy(history, number):
     policies = list(history.model.mesh_file.policies)
@@ -170,6 +177,20 @@ def name(history, added):
     else:
         names[added] = str(history.world.ends[added].addresses[0])
         first.weavemesh("dns", "add", added, names[added])
+
+
+@step(hosts(lambda host: has_room(host) and not host.is_exposed, whole=True), weight=2)
+def expose(history, host):
+    with history.watching(host):
+        history.world.machines[host].weavemesh("expose")
+    history.model.hosts[host].is_exposed = True
+
+
+@step(hosts(lambda host: has_room(host) and host.is_exposed), weight=3)
+def hide(history, host):
+    with history.watching(host):
+        history.world.machines[host].weavemesh("hide")
+    history.model.hosts[host].is_exposed = False
 
 
 @step(lambda model: ["host4"] * (all_have_room(model) and "host4" not in model.hosts))
@@ -284,19 +305,6 @@ def remove_firewall(history, host):
     history.world.machines[host].nft(f"delete table inet wm_{hook}")
 
 
-@step(lambda model: [name for name in hosts(lambda host: not host.is_cut_off)(model) if name != "host1"])
-def flush(history, host):
-    """Flush the ruleset, as the reload of a stateful firewall does.
-
-    A bare flush would also stop conntrack, after which a late reply can open a forbidden flow. That is a known limit.
-    On host1, a flush would remove Docker's rules, which only a restart of Docker restores.
-    """
-    history.laws.excuse_filter(host)
-    history.world.machines[host].reload_firewall()
-    history.model.hosts[host].firewalls.clear()
-    history.model.hosts[host].is_udp_blocked = False
-
-
 @step(hosts(has_room))
 def fill_disk(history, host):
     disks.fill(history.world.machines[host])
@@ -309,7 +317,9 @@ def free_disk(history, host):
     history.model.hosts[host].is_disk_full = False
 
 
-@step(lambda model: OVERLAPS if "host1" in hosts(lambda host: not host.overlap)(model) else (), weight=2)
+@step(
+    lambda model: OVERLAPS if "host1" in hosts(lambda host: not (host.overlap or host.pushed))(model) else (), weight=2
+)
 def overlap(history, kind):
     world, first = history.world, history.world.machines["host1"]
     history.model.hosts["host1"].overlap = kind

@@ -6,7 +6,27 @@ from tests.histories.history import history_in
 
 pytestmark = [pytest.mark.root, pytest.mark.timeout(1200)]
 
+IN_CI = "a little of everything"
+"""One history, because starting a world takes as long as four steps."""
 HISTORIES = {
+    IN_CI: """route office host2,host3; route wide-partner host2; policy app=shop out 0; push-route host1 longer
+        down-and-up host3; down host1; up host1; admit app=db app=tool host:host1; kill-alone host2 host3
+        expose host1; device phone host2 internet; new-interface host2 tun; flush host2; kill host1; flush host1
+        up host1; link-down host2 disabled; firewall host3 forward; remedy host3 forward; fill-disk host2
+        remove-device phone""",
+    "flushes": """route office host2,host3; device laptop host1; policy app=box both 7; policy app=shop out 0
+        policy role=admin out 0; admit app=db host:host1; flush host1; flush host2 stateful; stop host2; flush host2
+        up host2; stop host1; flush host1 stateful; up host1; remove-policy 3; flush host2""",
+    "pushed routes": """push-route host1 longer; route office host2; route partner host3; dns on; device laptop host1
+        withdraw-route host1; push-route host1 equal; flush host1; withdraw-route host1; stop host1
+        push-route host1 longer; flush host1; up host1; withdraw-route host1; push-route host1 mesh; stop host1""",
+    "new interfaces": """route office host2; new-interface host1 veth; flush host1; remove-interface host1; stop host2
+        new-interface host2 veth; up host2; restart host2 --mtu=1300; remove-interface host2; reboot host1 agent
+        new-interface host1 tun""",
+    "exposed hosts": """admit app=db host:host1; admit app=box app=web; expose host1; expose host2
+        new-interface host1 tun; flush host1; reboot host1 dockerd; hide host1; hide host2""",
+    "crashes": """admit app=box app=db; policy app=tool out 0; admit app=tool app=web; kill-alone host1 host2
+        kill-alone host3 host1""",
     "overlapping networks": """route wide host2,host3; device laptop host1; overlap longer; remove-overlap
         route office host2,host3; overlap shorter; remove-overlap; overlap equal; remove-overlap; exit-node host1
         policy app=db both 7; invite host4; kill host2; remove-policy 0; up host2""",
@@ -32,12 +52,9 @@ HISTORIES = {
         link-down host2 disabled""",
     "lossy UDP": "route office host2,host3; lose-udp host2; rotate-key host2; stop host1; up host1; allow-udp host2",
 }
-IN_CI = ("gateways and devices", "transitions")
 
 
-@pytest.mark.parametrize(
-    "name", [pytest.param(name, marks=[pytest.mark.long] * (name not in IN_CI)) for name in HISTORIES]
-)
+@pytest.mark.parametrize("name", [pytest.param(name, marks=[pytest.mark.long] * (name != IN_CI)) for name in HISTORIES])
 def test_packets_why_and_status_agree_with_the_model(lab, name):
     with history_in(lab, seed=1) as history:
         for text in HISTORIES[name].replace("\n", ";").split(";"):

@@ -8,7 +8,7 @@ import selectors
 import socket
 import threading
 import time
-from contextlib import ExitStack, suppress
+from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import dataclass, field
 from functools import partial
 from ipaddress import ip_address
@@ -24,10 +24,12 @@ BURST, BURST_INTERVAL_S = 12, 0.01
 """A sweep sends one packet of each UDP flow. Its small bursts leave no long gap in which a leak could hide."""
 SWEEPS_PER_CYCLE = 5
 """To save CPU time, each TCP connection and each UDP reply is requested only once in a cycle."""
+DENSE_INTERVAL_S, DENSE_AFTER_S = 0.003, 0.5
+"""The pause between two packets of a densely sent flow, and how long it goes on. The sweeps see any longer leak."""
 RESEND_S = 0.4
 """A round repeats its UDP packets after this time. It waits at least as long for packets that must not arrive."""
 _FAMILIES = {4: socket.AF_INET, 6: socket.AF_INET6}
-_IP_FREEBIND = 15
+_IP_FREEBIND, _SO_RCVBUFFORCE = 15, 33
 _ALL_PROTOCOLS, _IPV4, _IPV6 = 3, 0x0800, 0x86DD
 _OUTSIDER_TTL, _DEFAULT_TTL, _HOST_TTL = 32, 64, 128
 """The TTL shows who has sent a packet on the wire, even after source NAT."""
@@ -75,10 +77,16 @@ class Round:
 
 def probes_between(ends):
     def is_of_interest(client, server):
-        if server.kind in ("on-link", "removed", "private"):
-            return (client.kind, server.kind) == ("on-link", "private")
+        if "vpn" in (client.kind, server.kind):
+            is_nearby = server.kind in ("on-link", "office") or (server.host == client.host and server is not client)
+            is_routed = server.kind not in ("gateway", "neighbor", "bridged", "unattached")
+            return client.kind == "on-link" or (client.kind == "vpn" and is_nearby and is_routed)
+        if server.kind in ("on-link", "removed", "private", "unattached"):
+            return client.kind == "on-link" and server.kind in ("private", "unattached")
         if client.kind == "on-link":
             return server.in_mesh and server.host == "host1"
+        if client.kind == "unattached":
+            return server.in_mesh
         if "bridged" in (client.kind, server.kind):
             # Docker decides what else a container outside the mesh reaches.
             return server.kind == "outside" or (client.kind == "host" and client.host == server.host)
@@ -98,7 +106,7 @@ def probes_between(ends):
 
 def _socket_of(end, address, kind, *, is_client):
     new = socket.socket(_FAMILIES[address.version], kind)
-    if end.kind in ("host", "gateway", "bridged"):
+    if end.kind in ("host", "gateway", "bridged", "unattached"):
         new.setsockopt(*_TTL_OPTIONS[address.version], _HOST_TTL)
     elif is_client and not end.in_mesh:
         new.setsockopt(*_TTL_OPTIONS[address.version], _OUTSIDER_TTL)
@@ -120,7 +128,7 @@ class Traffic:
         self._tap = switch.call(
             lambda: socket.socket(socket.AF_PACKET, socket.SOCK_DGRAM, socket.htons(_ALL_PROTOCOLS))
         )
-        self._tap.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 1 << 22)
+        self._tap.setsockopt(socket.SOL_SOCKET, _SO_RCVBUFFORCE, 1 << 25)
         self._switch = switch
 
     def __enter__(self):
@@ -172,6 +180,24 @@ class Traffic:
         """Wait until every probe has been sent again."""
         wanted = self._sweeps + SWEEPS_PER_CYCLE + 1
         wait_until(lambda: self._sweeps >= wanted, what="a cycle of probes")
+
+    @contextmanager
+    def sending_densely(self, probes):
+        """Also send the UDP flows among these probes every few milliseconds."""
+        entries, done = [entry for entry in self._datagram_probes if entry[1] in probes], threading.Event()
+
+        def send():
+            while not done.wait(DENSE_INTERVAL_S):
+                self._send(entries, wants_reply=False)
+
+        sender = threading.Thread(target=send)
+        sender.start()
+        try:
+            yield
+            time.sleep(DENSE_AFTER_S)
+        finally:
+            done.set()
+            sender.join()
 
     def send_round(self, expected, *, seconds):
         """Send all probes. Return when the `expected` ones are answered, or after `seconds`."""

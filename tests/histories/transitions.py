@@ -2,6 +2,8 @@
 
 5. What is forbidden both before and after the step never passes.
 6. What is protected both before and after the step never crosses the wire unencrypted.
+
+An end that the step adds or removes is held to the moments in which it exists.
 """
 
 from copy import deepcopy
@@ -12,6 +14,7 @@ class Promises:
 
     def __init__(self, world, probes):
         self._model, self._ranges = deepcopy(world.model), world.ranges
+        self.keys = {probe.key for probe in probes}
         self.forbidden = {probe.key: obstacle for probe in probes if (obstacle := self._model.prohibition(*probe))}
 
     def protects(self, packet):
@@ -20,7 +23,7 @@ class Promises:
         if host is None or (host.is_down and packet.is_own):
             return False
         is_for_mesh = any(packet.destination in network for network in self._ranges)
-        return is_for_mesh or self._model.is_confidential(packet.machine, packet.destination)
+        return is_for_mesh or self._model.is_confidential(packet.machine, packet.destination, is_own=packet.is_own)
 
     def has_signed_names(self, name):
         return name in self._model.hosts and self._model.hosts[name].config.has_dns
@@ -29,8 +32,9 @@ class Promises:
 def violations(seen, moments):
     """Yield what was `seen` during a step, although the promises of all its `moments` exclude it."""
     for probe in sorted(seen.arrived, key=str):
-        if all(probe.key in promises.forbidden for promises in moments):
-            yield f"law 5: during the step, {probe} arrives, although {moments[-1].forbidden[probe.key].cause}"
+        obstacles = [promises.forbidden.get(probe.key) for promises in moments if probe.key in promises.keys]
+        if obstacles and all(obstacles):
+            yield f"law 5: during the step, {probe} arrives, although {obstacles[-1].cause}"
     for packet in sorted(seen.plaintext, key=str):
         if all(promises.protects(packet) for promises in moments):
             yield f"law 6: during the step, {packet}"

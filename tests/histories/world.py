@@ -5,16 +5,19 @@ the wire, 192.0.2.0/24  ──┴──┬──────────┬─�
                            host1      host2       host3      (host4)
                       web, box, shop    db         tool        cache
                              │          └─────┬─────┘
-                    camera, (neighbor)  office, 172.20.0.0/24
+             plain, camera, (neighbor)  office, 172.20.0.0/24
 
-The desktop is a neighbour that uses host1 as its router. Only host3 is configured to forward packets.
+The desktop is a neighbour that uses host1 as its router, and `plain` is a container on Docker's default bridge. Only
+host3 is configured to forward packets.
 """
 
 import json
+import os
 import sys
 from contextlib import ExitStack
 from functools import partial
 from ipaddress import ip_address, ip_network
+from pathlib import Path
 
 import yaml
 
@@ -32,6 +35,8 @@ PODS = {"host1": "web", "host2": "db", "host3": "tool", "host4": "cache"}
 CONTAINERS = ("box", "shop")
 """The Docker containers of host1. The second is a Compose service, which has only IPv4."""
 DEVICES = {"laptop": "role=admin", "phone": "role=guest"}
+ROUTERS = {4: "192.0.2.254", 6: "2001:db8::254"}
+"""The default router of all hosts."""
 _NUMBERS = {"host1": 1, "host2": 2, "host3": 3, "host4": 4, "laptop": 5, "phone": 6, "desktop": 7, "internet": 254}
 _OUTSIDE = ("203.0.113.10", "2001:db8:ffff::10")
 _COMPOSE_FILE = f"""services:
@@ -40,14 +45,14 @@ _COMPOSE_FILE = f"""services:
 
 
 class World:
-    """Starts with three hosts that have a pod each, and two Docker containers on host1."""
+    """Starts with three hosts that have a pod each, and three Docker containers on host1."""
 
     def __init__(self, lab):
         self.lab, self.model = lab, Model()
         self.machines, self.ends, self.places = {}, {}, {}
         """`places` has the network namespace of each end."""
         self.docker = None
-        self._daemon = ExitStack()
+        self._daemon, self.vpn = ExitStack(), ExitStack()
         self.switch = lab.machine("switch")
         self.switch.ip("link", "add", "br0", "up", "type", "bridge")
 
@@ -83,10 +88,11 @@ class World:
     def __exit__(self, *_):
         for resolver in self._resolvers:
             end_process(resolver)
+        self.vpn.close()
         self._daemon.close()
 
-    def add_end(self, place, name, kind, addresses, host=None, label=None):
-        self.ends[name] = End(name, kind, tuple(map(ip_address, addresses)), host, label)
+    def add_end(self, place, name, kind, addresses, host=None, label=None, container=None):
+        self.ends[name] = End(name, kind, tuple(map(ip_address, addresses)), host, label, container)
         self.places[name] = place
 
     def remove_end(self, name):
@@ -109,11 +115,14 @@ class World:
     def boot(self, name):
         """Start a host with an empty disk and no agent."""
         machine = self.plug(name)
-        for router in ("192.0.2.254", "2001:db8::254"):
+        if source := os.environ.get("WM_TEST_SOURCE"):
+            machine.environment |= {"PYTHONPATH": str(Path(source).resolve()), "PYTHONSAFEPATH": "1"}
+        for router in ROUTERS.values():
             machine.ip("route", "add", "default", "via", router)
         machine.write_file("/etc/resolv.conf", f"nameserver {RESOLVER}\n", mode=0o644)
         disks.mount_small_disks(machine)
-        self.model.hosts[name] = Host(has_lan=name in GATEWAYS)
+        was_exposed = name in self.model.hosts and self.model.hosts[name].is_exposed
+        self.model.hosts[name] = Host(has_lan=name in GATEWAYS, is_exposed=was_exposed)
         if name in GATEWAYS:
             self._wire(machine, "lan0", self.lan_addresses(name), self.office)
             self.add_gateway_end(name)
@@ -140,6 +149,8 @@ class World:
         self.start_ends(name)
 
     def power_off(self, name):
+        if self.model.hosts[name].has_vpn:
+            self.vpn.close()
         if name == "host1":
             self._daemon.close()
             self.docker = None
@@ -153,12 +164,12 @@ class World:
         """Start the containers of a host whose agent runs."""
         machine = self.machines[name]
         self.add_end(machine, name, "host", addresses_of(machine), name)
-        self._start_pod(name)
+        self.start_pod(name)
         if name == "host1":
             self.start_dockerd()
             self._start_containers()
 
-    def _start_pod(self, host):
+    def start_pod(self, host):
         pod, addresses = self.machines[host].add_container(PODS[host])
         self.add_end(pod, pod.name, "pod", addresses, host, f"app={pod.name}")
 
@@ -171,7 +182,7 @@ class World:
 
     def restart_containers(self, host):
         self.remove_container(PODS[host])
-        self._start_pod(host)
+        self.start_pod(host)
         for name in CONTAINERS * (host == "host1"):
             self.machines[host].ip("netns", "delete", name)
             self.docker("restart", "-t0", name)
@@ -185,6 +196,9 @@ class World:
     def _start_containers(self):
         self.docker.wait_for_network()
         self.docker.start("box", "--label=app=box")
+        self.docker.start("plain", network="bridge")
+        on_bridge = self.docker.bridge_address("plain", network="bridge")
+        self.add_end(self.docker.namespace("plain"), "plain", "unattached", (on_bridge,), "host1")
         install_compose(self.docker.machine)
         project = ComposeProject(self.docker, "store", {"compose.yaml": _COMPOSE_FILE})
         project.prepare("shop")
@@ -197,7 +211,7 @@ class World:
         for name in CONTAINERS:
             in_mesh, on_bridge = wait_until(partial(self._container_addresses, name), what=f"the addresses of {name}")
             self.add_end(self.places[name], name, "docker", in_mesh, "host1", f"app={name}")
-            self.add_end(self.places[name], f"{name}-bridge", "private", on_bridge, "host1")
+            self.add_end(self.places[name], f"{name}-bridge", "private", on_bridge, "host1", container=self.ends[name])
 
     def _container_addresses(self, name):
         links = json.loads(self.places[name].run("ip", "-j", "address", "show", "scope", "global").stdout)
@@ -205,6 +219,9 @@ class World:
         in_mesh = [address for network in self.ranges for address in held if address in network]
         on_bridge = [address for address in held if address not in in_mesh]
         return in_mesh and on_bridge and (in_mesh, on_bridge)
+
+    def wire_addresses(self, name):
+        return f"192.0.2.{_NUMBERS[name]}", f"2001:db8::{_NUMBERS[name]}"
 
     def lan_addresses(self, name):
         return f"172.20.0.{_NUMBERS[name]}/24", f"fd20::{_NUMBERS[name]}/64"

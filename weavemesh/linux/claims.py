@@ -82,7 +82,7 @@ ROUTED_TABLE: Final = Number("routing table", 6786, "Leads routed networks into 
 FIRST_RULES: Final = Number(
     "rule priority",
     32761,
-    "Lead to containers, to far nodes, and past an overlap. They move to just before the first rule of other programs.",
+    "Lead to containers, gateways and far nodes, and past an overlap. They move to just before other programs' rules.",
     "wg-quick, and any rule that is added without a priority",
     count=5,
 )

@@ -52,7 +52,12 @@ def test_no_other_module_spells_the_name_of_a_state_file(modules):
 
 def test_only_the_state_directory_seals_files(modules):
     """The others write replicas outside the state directory, or append to a file that begins with a sealed line."""
-    others = {"access/admin/trust.py", "mesh/guard/saved.py", "policy/domains/address_file.py"}
+    others = {
+        "access/admin/trust.py",
+        "mesh/control/gossip_cache.py",
+        "mesh/guard/saved.py",
+        "policy/domains/address_file.py",
+    }
     calls = r"(?:state_directory\.|(?<![\w.]))(?:un)?seal\("
     importers = {name: text for name, text in modules.items() if "state_directory" in text}
     assert matching(importers, calls, containing="seal(") - {"base/state_directory.py"} == others

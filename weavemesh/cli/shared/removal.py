@@ -30,7 +30,7 @@ from weavemesh.config.proxy import REJECTION_FILE
 from weavemesh.containers.cni import deferred_deletes
 from weavemesh.containers.compose.files import has_header
 from weavemesh.containers.dns import stand_in, standby
-from weavemesh.containers.docker import cutoff, engine_api
+from weavemesh.containers.docker import cutoff, engine_api, placeholders
 from weavemesh.containers.docker import driver as docker
 from weavemesh.containers.podman import installation as podman
 from weavemesh.linux import namespace_lock
@@ -171,7 +171,9 @@ def notes() -> list[str]:
             paths.update((container.labels or {}).get(_COMPOSE_FILES_LABEL, "").split(","))
     if not (overrides := ", ".join(sorted(path for path in paths if has_header(Path(path))))):
         return [UNENCRYPTED]
-    remedy = f"delete {overrides} (also from COMPOSE_FILE, if set), and run `docker compose up`"
+    commands = [f"`{placeholders.removal_command()}`"] if asyncio.run(placeholders.exist()) else []
+    commands.append("`docker compose up`")
+    remedy = f"delete {overrides} (also from COMPOSE_FILE, if set), and run {' and '.join(commands)}"
     return [UNENCRYPTED, f"to start Compose projects without the mesh, {remedy}"]
 
 

@@ -155,7 +155,7 @@ async def test_labels_and_ports_come_from_kubernetes(host):
 async def test_a_full_disk_refuses_a_custom_name_but_not_the_details_of_pods(host, monkeypatch):
     """A full disk must not reject pod details, because a node's network policies are sent only after them."""
 
-    def write(_folder, file, _content):
+    def write(_folder, file, _content, **_):
         raise unwritable(Path(file.name), OSError(errno.ENOSPC, "full"))
 
     async def scenario(directory, pool):

@@ -24,7 +24,7 @@ def test_codes_that_mean_open_access():
         *("policies-outdated", "policy-host-ambiguous", "policy-host-unknown"),
         "admin-policy-ignored",
         *("bridge-unguarded", "domains-bypassed", "egress-bypassed", "kube-proxy-ipvs"),
-        *("boot-guard-failed", "node-address-skipped", "route-unsafe"),
+        *("boot-guard-failed", "node-address-skipped", "policy-gate-failed", "route-unsafe"),
         *("firewall-unreadable", "kernel-feature-missing", "leftovers-stay", "nftables-failed"),
         *("docker-defaults-missing", "next-start-fails", "options-emptied", "secret-unusable", "state-lost"),
     }

@@ -5,6 +5,7 @@ import asyncio
 import pytest
 
 from weavemesh.linux.netlink.host_monitor import HostWatch
+from weavemesh.linux.nftables import ruleset
 
 
 @pytest.mark.parametrize(
@@ -66,5 +67,21 @@ def test_the_change_after_an_overflow_is_reported(machine):
             machine.ip("address", "add", "192.0.2.1/32", "dev", "lo")
             await watch.changed()
         watch.close()
+
+    machine.call_async(scenario)
+
+
+def test_the_change_of_a_table_after_an_overflow_is_reported(machine, monkeypatch):
+    monkeypatch.setattr(ruleset, "_EVENT_BUFFER_BYTES", 4096)
+
+    async def scenario():
+        changed = asyncio.Event()
+        with ruleset.watch("wm_watched", changed.set):
+            machine.run("nft", "-f", "-", stdin="".join(f"add table inet wm_{number}\n" for number in range(1000)))
+            async with asyncio.timeout(60):
+                await changed.wait()
+                changed.clear()
+                machine.nft("add table inet wm_watched")
+                await changed.wait()
 
     machine.call_async(scenario)

@@ -229,10 +229,14 @@ class Kernel:
         async with self.applying:
             self._applied = None
             try:
-                held = set(_routes(await in_thread(lambda netlink: netlink.routes()), None))
+                ours = await in_thread(lambda netlink: netlink.routes())
             except FAILURES as error:
                 return ApplyReport((), (), (problem_of(codes.ROUTE_FAILED, "reading the routes", error),))
-            actions: list[diff.Action] = [*map(diff.AddRoute, possible - held), *map(diff.RemoveRoute, held - possible)]
+            held, carried = set(_routes(ours, None)), {route.destination for route in ours if route.kind == "unicast"}
+            # In another table, an `unreachable` route alone would hide the working route of the last agent.
+            hiding = {route for route in possible if route.table != MAIN_TABLE and route.destination in carried}
+            added = possible - held - hiding
+            actions: list[diff.Action] = [*map(diff.AddRoute, added), *map(diff.RemoveRoute, held - possible)]
             done, problems = await self._perform_all(actions)
         return ApplyReport(tuple(done), (), _bounded(problems))
 

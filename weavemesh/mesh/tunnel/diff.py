@@ -7,7 +7,8 @@ ensures that no packet leaves unencrypted and that no packet with a working path
 2. Create the device, set its key, port, MTU and addresses, and bring it up.
 3. Add new peers and update existing peers. An allowed IP that moves between peers is only set on its new peer. This
    atomically removes it from the old peer, because WireGuard assigns each prefix to only one peer.
-4. Add routes into the device.
+4. Add routes into the device, and then the `unreachable` routes for destinations that it carries already. In another
+   table, such a route alone would hide the working one.
 5. Replace the device's private key if it has changed, now that all peers have the matching preshared keys.
 6. Remove obsolete routes, allowed IPs, peers and addresses.
 
@@ -131,11 +132,14 @@ def diff(desired: DesiredState, observed: ObservedState, *, now: float) -> tuple
     added, removed = _route_changes(desired.routes, observed.routes)
     peers, discarded = _peer_changes(desired.peers, observed.peers, now)
     device, key = _device_changes(desired, observed)
+    carried = {route.destination for route in observed.routes if route.kind == "device"}
+    unreachable = [action for action in added if action.route.kind == "unreachable"]
     return (
-        *(action for action in added if action.route.kind == "unreachable"),
+        *(action for action in unreachable if action.route.destination not in carried),
         *device,
         *peers,
         *(action for action in added if action.route.kind == "device"),
+        *(action for action in unreachable if action.route.destination in carried),
         *key,
         *removed,
         *discarded,

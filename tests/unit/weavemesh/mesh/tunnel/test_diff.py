@@ -13,7 +13,7 @@ from weavemesh.base.types import PresharedKey, PrivateKey
 from weavemesh.linux.wireguard.device import DISCARD_KEY, ObservedPeer, SetPeer
 from weavemesh.mesh.tunnel import diff
 from weavemesh.mesh.tunnel.plan import plan
-from weavemesh.mesh.tunnel.state import ObservedState
+from weavemesh.mesh.tunnel.state import ObservedState, Route
 
 NOW = 1_000_000.0
 
@@ -59,6 +59,14 @@ def test_unreachable_routes_are_added_before_the_device():
     ]
     assert kinds[:3] == ["unreachable", "unreachable", "CreateDevice"]
     assert kinds[-3:] == ["SetPeer", "device", "device"]
+
+
+def test_a_working_route_is_not_hidden_while_another_table_gets_its_copy():
+    network = IPv4Network("172.20.0.0/24")
+    in_main = Route(network, "unreachable", None), Route(network, "device", None)
+    before = replace(ONE_PEER, routes=in_main)
+    after = replace(ONE_PEER, routes=(*in_main, *(replace(route, table=100) for route in in_main)))
+    assert [action.route.kind for action in diff.diff(after, observed(before), now=NOW)] == ["device", "unreachable"]
 
 
 def test_unreachable_routes_are_removed_last():

@@ -234,7 +234,7 @@ class PolicySources(Service):
             lambda: state_files.POLICIES.encode(
                 replace(_Saved.of(self._sources, self.hosts), node_peers=self._node_peers)
             ),
-            partial(folder.write_or_remove if self.is_node else folder.write, state_files.POLICIES),
+            lambda content: (folder.write_or_remove if self.is_node else folder.write)(state_files.POLICIES, content),
         )
         for name in saved.sources:
             if name in (LOCAL, KUBERNETES, *self.hosts):

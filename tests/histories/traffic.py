@@ -82,7 +82,8 @@ def probes_between(ends):
             is_routed = server.kind not in ("gateway", "neighbor", "bridged", "unattached")
             return client.kind == "on-link" or (client.kind == "vpn" and is_nearby and is_routed)
         if server.kind in ("on-link", "removed", "private", "unattached"):
-            return client.kind == "on-link" and server.kind in ("private", "unattached")
+            # Only Docker's own rules protect its default bridge.
+            return (client.kind, server.kind) == ("on-link", "private")
         if client.kind == "on-link":
             return server.in_mesh and server.host == "host1"
         if client.kind == "unattached":

@@ -8,6 +8,7 @@ from tests.unit.weavemesh.fake_kernel import FakeKernel
 from tests.unit.weavemesh.local_api import sample_config
 from weavemesh.base.grace import problems_after_grace
 from weavemesh.containers.pods.model import host_ifname
+from weavemesh.base.notifier import Notifier
 from weavemesh.linux import claims
 from weavemesh.mesh.directory.nodes import NodeTable
 from weavemesh.policy.domains.service import DomainService
@@ -42,6 +43,10 @@ class SampleEnforcer:
     """A fake enforcer that lets each pod start immediately."""
 
     compiled = None
+    unprotected = frozenset()
+
+    def __init__(self):
+        self.failure_changed = Notifier("a failure of network policies")
 
     async def wait_for_pod(self, ident): ...
 

@@ -552,7 +552,7 @@ def test_nickname_of_two_hosts_lets_none_of_them_in(host):
 
 
 def test_full_disk_keeps_no_change_from_other_hosts(host, monkeypatch):
-    def write(_, __):
+    def write(*_, **__):
         raise UserError("the disk is full", remedy="free some space")
 
     async def scenario(agent):

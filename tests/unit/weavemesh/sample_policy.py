@@ -7,8 +7,8 @@ from msgspec.structs import replace
 from tests.unit.weavemesh.fake_kernel import FakeKernel
 from tests.unit.weavemesh.local_api import sample_config
 from weavemesh.base.grace import problems_after_grace
-from weavemesh.containers.pods.model import host_ifname
 from weavemesh.base.notifier import Notifier
+from weavemesh.containers.pods.model import host_ifname
 from weavemesh.linux import claims
 from weavemesh.mesh.directory.nodes import NodeTable
 from weavemesh.policy.domains.service import DomainService

@@ -128,8 +128,8 @@ class PolicyGate:
             await self._update()
 
     async def close(self) -> None:
-        """Remove all entries if the next agent will not know them, because a downgrade has replaced our files."""
-        if (release_of(weavemesh.installed_version()) or _FIRST_RELEASE) < _FIRST_RELEASE:
+        """Remove all entries if the next agent will not know them."""
+        if _is_downgraded():
             with suppress(OSError):
                 await asyncio.to_thread(self._apply, {}, may_add=False)
 
@@ -146,12 +146,20 @@ class PolicyGate:
         return ()
 
     def _apply(self, pods: Mapping[str, GatedPod], *, may_add: bool) -> None:
+        # Do not wait for `close`, which a crash would skip.
+        if _is_downgraded():
+            pods = {}
         indexes = {name: index for index, name in self._kernel.interface_names()} if pods else {}
         wanted = set[xfrm.Block]()
         for ident, pod in pods.items():
             wanted.update(blocks(pod, veth_index=indexes.get(self._veth_of(ident))))
         present = self._kernel.xfrm_blocks()
         self._kernel.change_xfrm_blocks(add=wanted - present if may_add else (), remove=present - wanted)
+
+
+def _is_downgraded() -> bool:
+    """Return whether the files of a release without the gate have replaced ours."""
+    return (release_of(weavemesh.installed_version()) or _FIRST_RELEASE) < _FIRST_RELEASE
 
 
 if __name__ == "__main__":

@@ -1,14 +1,17 @@
 """While a flush has removed our tables, the containers that policies select are closed, and all others connected."""
 
 from functools import partial
+from itertools import product
 
 import pytest
 
 from tests.toolkit.agent import kill_agent, share_secret, start_mesh, wait_until_well
+from tests.toolkit.current_firewalld import START, install_firewalld
 from tests.toolkit.docker import dockerd
 from tests.toolkit.lab import wait_until
 from tests.toolkit.leaks import arrives
 from tests.toolkit.policy_stream import POLICY, PolicyStream
+from tests.toolkit.skips import require
 
 pytestmark = [pytest.mark.root, pytest.mark.timeout(600)]
 
@@ -103,6 +106,37 @@ def test_an_agent_without_a_gate_removes_that_of_its_predecessor(pair, way):
         host.weavemesh("up", "--policy=observe")
     wait_until(lambda: not entries(host), what="the removal")
     assert stream.web.answers(stream.addresses[0])
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("version", ["installed", "current"])
+def test_firewalld_never_opens_a_selected_container(pair, version):
+    require("firewalld", "dbus-daemon")
+    host, other = pair
+    if version == "current":
+        install_firewalld(host)
+    host.run("sh", "-ec", START, timeout_s=300)
+    host.run("firewall-cmd", "--permanent", "--add-port=6783/tcp", "--add-port=6783/udp")
+    host.run("firewall-cmd", "--reload")
+    start_mesh(host, other)
+    stream, before = PolicyStream(host), entries(host)
+    remote, _ = other.add_container("web")
+
+    def restart():
+        (pid,) = host.processes("firewalld --nofork")
+        host.run("kill", str(pid))
+        wait_until(lambda: not host.processes("firewalld --nofork"), what="the end of firewalld")
+        host.run("sh", "-ec", START.partition("--nopidfile")[2], timeout_s=300)
+
+    reloads = (partial(host.run, "firewall-cmd", option) for option in ("--reload", "--complete-reload"))
+    with stream.checked(may_lose=True):
+        for step in (*reloads, restart, partial(host.nft, "flush ruleset")):
+            step()
+            for client, address in product((stream.web, remote), stream.addresses):
+                wait_for_arrival(client, stream.db, address)
+            assert not any(arrives(other, stream.db, address) for address in stream.addresses)
+    assert before and entries(host) == before
+    wait_until_well(host)
 
 
 def test_dockers_bridge_is_closed_too_even_if_its_rules_return_before_ours(lab):

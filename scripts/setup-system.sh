@@ -9,12 +9,13 @@ packages="dockerd:docker.io ufw:ufw prometheus:prometheus dbus-daemon:dbus dnsma
     chromium:chromium chromedriver:chromium-driver resolvconf:openresolv zbarimg:zbar-tools
     bc:bc bison:bison flex:flex xz:xz-utils mmdebstrap:mmdebstrap"
 if [ "${1:-}" = long ]; then
-    services="$services firewalld:firewalld docker-registry:docker-registry tayga:tayga"
+    services="$services firewalld:firewalld docker-registry:docker-registry tayga:tayga charon-systemd:strongswan"
     packages="$packages firewalld:firewalld docker-registry:docker-registry docker-compose:docker-compose podman:podman
         skopeo:skopeo qemu-aarch64:qemu-user go:golang-go ffmpeg:ffmpeg ddsperf:cyclonedds-tools
         /usr/lib/python3/dist-packages/zeroconf/__init__.py:python3-zeroconf
         /usr/share/bash-completion/bash_completion:bash-completion fish:fish zsh:zsh tayga:tayga
-        catatonit:catatonit node:nodejs javac:default-jdk-headless"
+        catatonit:catatonit node:nodejs javac:default-jdk-headless
+        charon-systemd:charon-systemd swanctl:strongswan-swanctl"
 fi
 
 # The tests start these services in namespaces. One that is installed only for them must not start on this machine.

@@ -339,6 +339,9 @@ class PodService(Service):
                 self.addresses.forget(EXPOSED_IDENT)
             raise UserError.of(error.problem) from error
         await self.update_filter()
+        if is_new:
+            # A flow from outside that began while the table was missing has no NAT, and would never get it.
+            await self._table.delete_stale()
         return requests.Exposed(addresses=tuple(map(str, address.all())))
 
     async def _hide(self, _: Nothing) -> Changed:

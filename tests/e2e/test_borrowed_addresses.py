@@ -43,7 +43,8 @@ def test_no_guest_and_no_container_passes_for_its_host(lab, mesh):
     host1, db, web = mesh
     guest = add_nat_bridge(lab, host1, "podman0")
     container, _ = host1.add_container("tool")
-    host1.nft("add rule inet wm_other nat oifname != lo masquerade")
+    host1.nft("add chain inet wm_other early { type nat hook postrouting priority -100; }")
+    host1.nft("add rule inet wm_other early oifname != lo masquerade")
     assert not reaches_any(guest, (*db, *web))
     host1.weavemesh("expose")
     for client in (guest, container):

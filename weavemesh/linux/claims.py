@@ -229,7 +229,8 @@ PODS_OUTPUT: Final = Stage("output", 0, PODS, "output", "Keeps WireGuard's own p
 
 FROM_BRIDGE: Final = Stage("postrouting", -150, PODS, "routed", "Drops forged sources that are routed off a bridge.")
 LEAVING: Final = Stage("postrouting", 0, GUARD, "leaving", "Drops what would leave unencrypted.")
-INTO_TUNNEL: Final = Stage("postrouting", 10, PODS, "into_tunnel", "Keeps others from the host's address.", "nat")
+# No nat chain can have a lower priority.
+INTO_TUNNEL: Final = Stage("postrouting", -199, PODS, "into_tunnel", "Keeps others from the host's address.", "nat")
 FALLBACK_SNAT: Final = Stage("postrouting", 90, FALLBACK, "postrouting", "Masquerades a diverted DNS query.", "nat")
 KEEP_SOURCE: Final = Stage("postrouting", 90, SERVICES, "keep_source", "Keeps kube-proxy from hiding a pod.", "nat")
 MASQUERADE: Final = Stage("postrouting", 110, PODS, "postrouting", "Masquerades what leaves the mesh.", "nat")

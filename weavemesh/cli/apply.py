@@ -119,7 +119,7 @@ def apply(
     written.check_dns(domain=domain_of(report), hosts=[address for peer in report.peers for address in peer.addresses])
     after.pack()
     _check_releases(before, after, report=report)
-    doubts = review(written, agent, report=report, signed_names=after.names)
+    doubts = review(written, agent, report=report, signed_names=after.names, signed_before=before.policies)
     changes = mesh_file.changes(before, after)
     lines = [*_change_lines(changes, after)]
     _warn_of_former_names(after, peers=state.gateways)

@@ -2,6 +2,7 @@
 
 `for: db` selects the containers that have a label called `db`. That is valid, and those containers may not have started
 yet. So the word counts as a mistake only if no container has such a label, and it plainly stands for something else.
+Beside other conditions it is more likely a label, and gets only a warning.
 """
 
 import json
@@ -24,11 +25,16 @@ from weavemesh.policy.stable_labels import selectable_labels, stable_labels
 _LIKE_ANY: Final = re.compile(r"(?i)all|(any|every)(one|body|thing|where)?")
 _LIKE_NONE: Final = re.compile(r"(?i)no(ne|body|thing|where)|null|nil")
 _LIKE_ADDRESS_OR_ID: Final = re.compile(r"-?[0-9./]+|[0-9a-f]{12}|[0-9a-f]{64}")
+_LIKE_PORT: Final = re.compile(r"(?i)(tcp|udp|sctp)/\d+(-\d+)?")
 
 
 class Mistake(NamedTuple):
     sentence: str
     remedy: str
+    guess: Requirement | None = None
+    """The condition, if it could be right, and only what runs at the moment speaks against it."""
+    is_refused: bool = True
+    """False if it gets only a warning."""
 
 
 class Place(NamedTuple):
@@ -58,10 +64,20 @@ class KnownNames(Struct, frozen=True, kw_only=True, dict=True):
     domain: str | None = None
 
     def has_label(self, key: str, value: str) -> bool:
-        return any(entry.labels.get(key) == value for entry in self.entries)
+        return (key, value) in self._labels
 
     def has_key(self, key: str, *, of_pods: bool = False) -> bool:
         return (key, of_pods) in self._keys
+
+    def has_own_key(self, key: str) -> bool:
+        """Return whether a container has this label, apart from the `name` that Red Hat's images carry."""
+        if key != "name":
+            return self.has_key(key)
+        return any(key in entry.labels and "com.redhat.component" not in entry.labels for entry in self.entries)
+
+    @cached_property
+    def _labels(self) -> set[tuple[str, str]]:
+        return {label for entry in self.entries for label in entry.labels.items()}
 
     @cached_property
     def _keys(self) -> set[tuple[str, bool]]:
@@ -75,35 +91,80 @@ def bare_words(selector: Selector | None) -> list[Requirement]:
 
 
 def word_mistake(word: Requirement, place: Place, *, known: KnownNames) -> Mistake | None:
-    """Return the mistake if a bare word is no label, but a keyword or a name."""
+    """Return the mistake if a bare word is no label, but a keyword, a port or a name."""
     if known.has_key(word.key, of_pods=place.field == "labels"):
         return None
-    is_negated = word.operator == "DoesNotExist"
-    place = place._replace(is_alone=place.is_alone and "," not in place.text)
+    is_negated, is_only = word.operator == "DoesNotExist", "," not in place.text
+    place = place._replace(is_alone=place.is_alone and is_only)
     name, as_label = relative(word.key, known.domain), f"`{word}` is read as a label that no container has"
+    if _LIKE_PORT.fullmatch(word.key):
+        remedy = f"leave it out, and add `ports: {word.key.lower()}` to the rule"
+        return Mistake(f"`{word}` is read as a label, not as a port", remedy)
     if _LIKE_ANY.fullmatch(word.key) and not is_negated:
-        return Mistake(as_label, "leave it out" if "," in place.text else f"write {place.line('any')}")
-    if _LIKE_NONE.fullmatch(word.key) and place.field in ("from", "to"):
-        return Mistake(as_label, f"write `{'in' if place.field == 'from' else 'out'}: none` to allow nothing")
-    if meant := _meant_labels(word.key, known=known, of_pods=place.field == "labels"):
+        return Mistake(as_label, f"write {place.line('any')}" if is_only else "leave it out")
+    if _LIKE_NONE.fullmatch(word.key) and place.field in ("from", "to") and not is_negated:
+        nothing = f"write `{'in' if place.field == 'from' else 'out'}: none` to allow nothing"
+        return Mistake(as_label, nothing if place.is_alone else f"leave it out, or {nothing}")
+    patterns = (_LIKE_ANY, _LIKE_NONE, _LIKE_ADDRESS_OR_ID)
+    is_no_label = name != word.key.lower() or any(pattern.fullmatch(word.key) for pattern in patterns)
+    meant = meant_labels(word.key, known=known, of_pods=place.field == "labels")
+    if meant and (listed := _unbracketed_list(word, place, known=known)):
+        return listed
+    if not (is_only or is_no_label):
+        remedy = f"if you mean that, give its containers the label `{word.key}`"
+        return Mistake(f"{as_label}, not as {meant[0]}", remedy, guess=word, is_refused=False) if meant else None
+    if meant:
         what, labels = meant
-        pairs = [*(labels or {"app": name}).items()][-1 if is_negated else 0 :]
-        line = place.line(",".join(f"{key}{'!=' if is_negated else '='}{value}" for key, value in pairs))
+        selector, scope = selection(labels or {"app": name}, is_negated=is_negated, known=known)
         first = "" if labels else f"give it the label app={name}, and "
-        return Mistake(f"{as_label}, not as {what}", f"{first}write {line}")
-    if name in known.hosts:
+        sentence, remedy = f"{as_label}, not as {what}", f"{first}write {place.line(selector)}{scope}"
+    elif name in known.hosts:
+        sentence = f"{as_label}, not as the host of that name"
         remedy = f"write {place.line(f'host:{name}')} in the mesh file"
-        if place.field not in ("from", "to") or is_negated:
+        if place.field not in ("from", "to") or is_negated or not is_only:
             remedy = f"only `from` and `to` can name a host, and none can be excepted; write {place.line('app=web')}"
             remedy += " with your label"
-        return Mistake(f"{as_label}, not as the host of that name", remedy)
-    is_name = name != word.key.lower() or name in known.signed
-    if is_name or any(pattern.fullmatch(word.key) for pattern in (_LIKE_ANY, _LIKE_NONE, _LIKE_ADDRESS_OR_ID)):
-        return Mistake(as_label, f"write {place.line('app=web')} with a label from `weavemesh ps --all`")
+    elif is_no_label or name in known.signed:
+        sentence, remedy = as_label, f"write {place.line('app=web')} with a label from `weavemesh ps --all`"
+    else:
+        return None
+    if is_no_label:
+        return Mistake(sentence, remedy)
+    return _guess(word, sentence, remedy)
+
+
+def _guess(word: Requirement, sentence: str, remedy: str) -> Mistake:
+    with_value = f"{word.key}{'=' if word.operator == 'Exists' else '!='}true"
+    return Mistake(sentence, f"{remedy}; if you do mean a label, give it a value, as in `{with_value}`", guess=word)
+
+
+def _unbracketed_list(word: Requirement, place: Place, *, known: KnownNames) -> Mistake | None:
+    """Return the mistake in `app=db,web`, where the word is another value of a label in the same selector."""
+    conditions = Selector.parse(place.text).requirements if word.operator == "Exists" else ()
+    for condition in conditions:
+        if condition.values and known.has_label(condition.key, word.key):
+            words = [one for one in conditions if one.operator == "Exists" and known.has_label(condition.key, one.key)]
+            values = tuple(dict.fromkeys((*condition.values, *(one.key for one in words))))
+            others = (one for one in conditions if one != condition and one not in words)
+            selector = Selector.of(Requirement(condition.key, condition.operator, values), *others)
+            sentence = f"`{word}` is read as a label that no container has, not as a value of `{condition.key}`"
+            remedy = f"write {place._replace(is_alone=place.field in ('for', 'labels')).line(str(selector))}"
+            return _guess(word, sentence, remedy)
     return None
 
 
-def _meant_labels(word: str, *, known: KnownNames, of_pods: bool) -> tuple[str, Mapping[str, str]] | None:
+def selection(labels: Mapping[str, str], *, is_negated: bool, known: KnownNames) -> tuple[str, str]:
+    """Return the selector that matches or excepts these labels, and a clause if several containers have them."""
+    pairs = [*labels.items()][-1 if is_negated else 0 :]
+    selector = ",".join(f"{key}{'!=' if is_negated else '='}{value}" for key, value in pairs)
+    count = sum(all(entry.labels.get(key) == value for key, value in pairs) for entry in known.entries)
+    verb = "excepts" if is_negated else "selects"
+    return selector, f", which {verb} all {count} containers with that label" if count > 1 else ""
+
+
+def meant_labels(
+    word: str, *, known: KnownNames, of_pods: bool, by_value: bool = True
+) -> tuple[str, Mapping[str, str]] | None:
     """Return what a word names, and the labels that select it, which are empty if it has none."""
     name = relative(word, known.domain)
     entries = [entry for entry in known.entries if entry.kind != "host" and bool(entry.namespace) == of_pods]
@@ -114,7 +175,7 @@ def _meant_labels(word: str, *, known: KnownNames, of_pods: bool) -> tuple[str, 
     for labels in {id(entry.labels): entry.labels for entry in entries}.values():
         if name in labels.get(SERVICES_LABEL, "").split(","):
             return "the Compose service", {SERVICE_LABEL: name}
-        if word in labels.values():
+        if by_value and word in labels.values():
             for key, value in selectable_labels(labels).items():
                 if value == word:
                     return "a label's value", {key: value}
@@ -122,7 +183,12 @@ def _meant_labels(word: str, *, known: KnownNames, of_pods: bool) -> tuple[str, 
 
 
 def unknown_label(word: Requirement, place: Place, *, policy: str, known: KnownNames) -> Problem | None:
-    """Return a warning for a word that may be a label of containers that have yet to start, or one of their names."""
+    """Return a warning for a word that may be a label of containers that have yet to start, or one of their names.
+
+    A negated word gets none, because it is normal that nothing has to be excepted at the moment.
+    """
+    if word.operator != "Exists" or word_mistake(word, place, known=known):
+        return None
     if re.search("[./]", word.key) or known.has_key(word.key, of_pods=place.field == "labels"):
         return None
     return codes.RULE_INEFFECTIVE(

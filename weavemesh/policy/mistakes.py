@@ -3,20 +3,20 @@
 The parser cannot refuse them, because stored and signed policies must keep their meaning.
 """
 
-import json
 import re
 from collections.abc import Iterable, Iterator, Mapping, Sequence
-from ipaddress import ip_network
+from ipaddress import ip_interface, ip_network
 from typing import Any, Final, NamedTuple
 
 from weavemesh.mesh.directory.model import CLUSTER_LABEL
+from weavemesh.policy.alternatives import false_exceptions, self_cancelling_rules
 from weavemesh.policy.bare_words import KnownNames, Mistake, Place, bare_words, word_mistake
 from weavemesh.policy.formats.short_form import ANY, is_peer, selector_of
-from weavemesh.policy.model import DIRECTIONS, NAMESPACE_NAME, Network, Pods, Policy, ShortFormPolicy
+from weavemesh.policy.label_values import has_doubtful_values, value_mistakes
+from weavemesh.policy.model import DIRECTIONS, NAMESPACE_NAME, Network, Policy, ShortFormPolicy
 from weavemesh.policy.selector import Requirement, Selector
 from weavemesh.policy.twins import MeshNetworks, networks_of
 
-_LIKE_PLACEHOLDER: Final = re.compile(r"|None|null|.*[*${<].*")
 _FIELDS: Final = {"in": "from", "out": "to"}
 _NOT_EMPTY: Final = {
     "from": "remove `from` to allow every source",
@@ -39,11 +39,7 @@ class Written(NamedTuple):
 
 def needs_names(policies: Iterable[Written]) -> bool:
     """Return whether the verdict on these policies depends on what runs in the mesh."""
-    return any(
-        any(words_of(written))
-        or any(_placeholders(pods) for pods in (written.policy.subject, *written.policy.pod_peers))
-        for written in policies
-    )
+    return any(any(words_of(written)) or has_doubtful_values(written.policy) for written in policies)
 
 
 def words_of(written: Written) -> Iterator[tuple[Place, Requirement]]:
@@ -61,20 +57,16 @@ def mistakes(written: Written, *, known: KnownNames, mesh: MeshNetworks) -> Iter
     else:
         yield from _empty_fields(written.document["spec"])
         yield from _ignored_rules(written)
-    yield from filter(None, (word_mistake(word, place, known=known) for place, word in words_of(written)))
+    yield from _host_bits(written)
     yield from _ignored_items(written)
-    yield from _false_exceptions(written, mesh)
+    # The remedy for a false exception replaces the whole list, so it comes before those for the list's words.
+    for field, peers in _rules(written):
+        yield from false_exceptions(field, peers, known=known, mesh=mesh)
+    yield from filter(None, (word_mistake(word, place, known=known) for place, word in words_of(written)))
+    yield from value_mistakes(policy, known=known)
+    yield from self_cancelling_rules(policy) if isinstance(policy, ShortFormPolicy) else ()
     yield from _subject_mistakes(policy.subject.pods)
     yield from _denied_groups(policy)
-    for pods in (policy.subject, *policy.pod_peers):
-        for requirement, value in _placeholders(pods):
-            if not known.has_label(requirement.key, value):
-                key, is_negated = requirement.key, requirement.operator == "NotIn"
-                other = f'`"!{key}"` for containers without the label' if is_negated else f"`{key}` for any value"
-                yield Mistake(
-                    f"`{requirement}` has an empty value or a placeholder, which is compared literally",
-                    f"fill in the value, or write {other}",
-                )
 
 
 def _rules(written: Written) -> Iterator[tuple[str, list[Any]]]:
@@ -141,32 +133,31 @@ def _ignored_items(written: Written) -> Iterator[Mistake]:
                 yield Mistake(f"`{text}` excepts nothing, because only networks can be excepted from `any`", remedy)
 
 
-def _false_exceptions(written: Written, mesh: MeshNetworks) -> Iterator[Mistake]:
-    """Yield the negated selectors that look like exceptions to the rest of their list, but are alternatives to it."""
-    for field, peers in _rules(written):
-        texts = [peer for peer in peers if isinstance(peer, str)]
-        for text in texts:
-            selector = selector_of(text)
-            if not (selector and selector.requirements and selector.matches({})):
-                continue
-            others = [peer for peer in peers if peer != text and _admits_containers(peer, mesh)]
-            if not others:
-                continue
-            selectors = [peer for peer in others if isinstance(peer, str) and selector_of(peer)]
-            remedy = f"write `{field}: {json.dumps(text)}` alone for all other containers"
-            if selectors and ANY not in others:
-                joined = json.dumps(f"{selectors[0]},{text}")
-                remedy = f"write {joined} as one item for an exception, or give the alternative a rule of its own"
-            yield Mistake(f"`{text}` excepts nothing, because the items of a list are alternatives", remedy)
+def _host_bits(written: Written) -> Iterator[Mistake]:
+    """Yield the networks such as 10.32.0.3/12, which the parser widens without a word."""
+    peers = (peer for _, peers in _rules(written) for peer in peers if isinstance(peer, str))
+    for text in (*peers, *_blocks(written.document.get("spec"))):
+        try:
+            given = ip_interface(text.removeprefix("!"))
+        except ValueError:
+            continue
+        if given.network.network_address != given.ip:
+            one, whole = (
+                f'"!{part}"' if text.startswith("!") else part for part in (ip_network(given.ip), given.network)
+            )
+            yield Mistake(f"{text} has host bits set", f"write {one} for one address, or {whole} for the network")
 
 
-def _admits_containers(peer: object, mesh: MeshNetworks) -> bool:
-    if not isinstance(peer, str) or peer == ANY or selector_of(peer):
-        return True
-    try:
-        return any(ip_network(peer, strict=False).overlaps(network) for network in mesh)
-    except ValueError:
-        return False
+def _blocks(part: object, field: str = "") -> Iterator[str]:
+    """Yield the networks in a part of a Kubernetes policy, as they are written."""
+    if isinstance(part, dict) and field != "matchLabels":
+        for key, value in part.items():
+            yield from _blocks(value, key)
+    elif isinstance(part, list):
+        for item in part:
+            yield from _blocks(item, field)
+    elif isinstance(part, str) and field in ("cidr", "except", "networks"):
+        yield part
 
 
 def _subject_mistakes(subject: Selector) -> Iterator[Mistake]:
@@ -175,7 +166,11 @@ def _subject_mistakes(subject: Selector) -> Iterator[Mistake]:
         values = sorted({value for requirement in conditions.requirements for value in requirement.values})
         samples: list[dict[str, str]] = [{}, *({key: value} for value in (*values, "\0"))]
         if not any(map(conditions.matches, samples)):
-            remedy = f'write `for: "{key} in ({", ".join(values)})"`' if values[1:] else "remove one of them"
+            remedy = "remove one of them"
+            if all(requirement.operator == "In" for requirement in conditions.requirements):
+                others = (requirement for requirement in subject.requirements if requirement.key != key)
+                either = Selector.of(Requirement(key, "In", tuple(values)), *others)
+                remedy = f"write {Place('for', '').line(str(either))}"
             yield Mistake(f"`{conditions}` selects nothing, because a container must meet all conditions", remedy)
         elif key in (NAMESPACE_NAME, CLUSTER_LABEL) and not conditions.matches({}):
             yield Mistake(
@@ -194,12 +189,3 @@ def _denied_groups(policy: Policy) -> Iterator[Mistake]:
                 f"{network.block} denies nothing, because rules see the members of a multicast group",
                 "remove it, and select the members by their labels",
             )
-
-
-def _placeholders(pods: Pods) -> list[tuple[Requirement, str]]:
-    return [
-        (requirement, value)
-        for requirement in (*pods.pods.requirements, *pods.namespaces.requirements)
-        for value in requirement.values
-        if _LIKE_PLACEHOLDER.fullmatch(value)
-    ]

@@ -3,16 +3,17 @@
 The command checks this, and not the agent, so that it also holds for an agent of the previous release.
 """
 
-from collections.abc import Collection, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from contextlib import suppress
 from ipaddress import ip_network
+from typing import Any
 
 from msgspec.structs import replace
 
 from weavemesh.api.client import ApiClient
 from weavemesh.base.errors import UserError
-from weavemesh.base.formatting import printable
 from weavemesh.base.problem import Problem
+from weavemesh.base.request import Nothing
 from weavemesh.config.agent_config import DEFAULT_DNS_DOMAIN
 from weavemesh.mesh.directory.names import host_names, relative
 from weavemesh.mesh.directory.requests import ALIASES, AliasesQuery, ask_names
@@ -24,17 +25,25 @@ from weavemesh.policy import codes
 from weavemesh.policy.bare_words import KnownNames, Mistake, unknown_label
 from weavemesh.policy.family_gaps import family_gaps
 from weavemesh.policy.formats.files import PolicyFiles
-from weavemesh.policy.formats.read import read, split
+from weavemesh.policy.formats.read import display_name, read, split
 from weavemesh.policy.ineffective import ineffective_rules
+from weavemesh.policy.label_values import NAME_KEYS, policy_conditions
 from weavemesh.policy.mistakes import Written, mistakes, needs_names, words_of
+from weavemesh.policy.requests import POLICIES
+from weavemesh.policy.selector import Requirement
 
 
 def review(
-    files: PolicyFiles, agent: ApiClient, *, report: StatusReport, signed_names: Collection[str] = ()
+    files: PolicyFiles,
+    agent: ApiClient,
+    *,
+    report: StatusReport,
+    signed_names: Collection[str] = (),
+    signed_before: Mapping[str, Mapping[str, Any]] | None = None,
 ) -> list[Problem]:
     """Return the warnings about the policies in `files`. Raises UserError for the first mistake.
 
-    `signed_names` are the keys of `names` in the same mesh file.
+    `signed_names` are the keys of `names` in the same mesh file, and `signed_before` are the applied policies.
     """
     singles = (single for document in files.documents for single in split(document))
     policies = [Written(read(single, is_mesh_file=True)[0], single) for single in singles]
@@ -43,9 +52,18 @@ def review(
     enforcing = [peer for peer in members(report) if files.is_mesh_file or peer.ourselves]
     refused: list[tuple[str, Mistake]] = []
     warnings: list[Problem | None] = []
+    found = {written.policy.name: [*mistakes(written, known=known, mesh=mesh)] for written in policies}
+    doubted = [written for written in policies if any(mistake.guess for mistake in found[written.policy.name])]
+    applied = _applied_conditions(agent, doubted, signed=signed_before)
     for written in policies:
         name = written.policy.name
-        refused += ((name, mistake) for mistake in mistakes(written, known=known, mesh=mesh))
+        for mistake in found[name]:
+            # A container that starts or stops must not block a policy that is applied already.
+            if mistake.is_refused and mistake.guess not in applied.get(name, ()):
+                refused.append((name, mistake))
+            else:
+                sentence = f"in the policy {name}, {mistake.sentence}"
+                warnings.append(codes.RULE_INEFFECTIVE(sentence, remedy=mistake.remedy, subject=name))
         for gap in family_gaps(written.policy, mesh):
             if gap.is_open:
                 refused.append((name, Mistake(f"a rule {gap.effect}", gap.remedy)))
@@ -53,14 +71,30 @@ def review(
                 warnings.append(codes.RULE_INEFFECTIVE(f"{name} {gap.effect}", remedy=gap.remedy, subject=name))
         warnings += ineffective_rules(written.policy)
         warnings += (unknown_label(word, place, policy=name, known=known) for place, word in words_of(written))
-    for problem in twin_problems(enforcing, (written.policy for written in policies), mesh):
-        refused.append((problem.subject, Mistake(problem.sentence, problem.remedy)))
+    too_old = twin_problems(enforcing, (written.policy for written in policies), mesh)
+    refused += ((problem.subject, Mistake(problem.sentence, problem.remedy)) for problem in too_old)
     if refused:
         (name, first), *others = dict.fromkeys(refused)
-        sentence = f"{files.place_of(name)}: in the policy {name}, {first.sentence}"
+        document = next(written.document for written in policies if written.policy.name == name)
+        subject = display_name(document) if "kind" in document else f"`policies.{name}`"
         more = f" (this is the first of {len(others) + 1} mistakes)" if others else ""
-        raise UserError(printable(sentence), remedy=printable(first.remedy + more))
+        raise files.error_in(name, f"{subject}: {first.sentence}", first.remedy + more)
     return [*dict.fromkeys(filter(None, warnings))]
+
+
+def _applied_conditions(
+    agent: ApiClient, policies: Sequence[Written], *, signed: Mapping[str, Mapping[str, Any]] | None
+) -> dict[str, list[Requirement]]:
+    """Return the conditions that the applied policies with the names of `policies` have."""
+    if signed is not None:
+        names = (written.policy.name for written in policies if written.policy.name in signed)
+        return {name: policy_conditions(read(signed[name], is_mesh_file=True)[0]) for name in names}
+    # The agent does not list the rules of its own policies, so the same name and subject must do.
+    summaries = agent.ask(POLICIES, Nothing()) if policies else ()
+    local = {(summary.name, summary.selects) for summary in summaries if summary.source == "local"}
+    return {
+        policy.name: policy_conditions(policy) for policy, _ in policies if (policy.name, str(policy.subject)) in local
+    }
 
 
 def _known_names(
@@ -76,6 +110,13 @@ def _known_names(
         domain=domain,
     )
     words = {relative(word.key, domain) for written in policies for _, word in words_of(written)}
+    words |= {
+        value
+        for written in policies
+        for one in policy_conditions(written.policy)
+        if one.key in NAME_KEYS
+        for value in one.values
+    }
     # An agent of release 0.7 lacks this request.
     with suppress(UserError):
         known = replace(known, aliases=agent.ask(ALIASES, AliasesQuery(names=tuple(sorted(words)))))

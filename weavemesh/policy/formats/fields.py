@@ -33,6 +33,20 @@ _CHOICES: Final = {
     "out": "any, none or a list of rules",
     "ports": "it like tcp/80, udp/53 or tcp/5000-5999",
 }
+_SHORT_FORM_REMEDIES: Final = {
+    ("for", "object"): "write the label as text, like `for: app=db`",
+    ("for", "array"): 'write one selector, like `for: "app in (db, web)"`',
+    ("for", "null"): "write a selector, like `for: app=db`, or `for: any` for all containers",
+    ("in", "null"): "write `in: none` to allow nothing, or a list of rules",
+    ("out", "null"): "write `out: none` to allow nothing, or a list of rules",
+    ("in", "object"): "write a list of rules, like `in: [{from: app=web}]`",
+    ("out", "object"): "write a list of rules, like `out: [{to: app=db}]`",
+    ("from", "null"): "write a peer, like `from: app=web`, or `from: any`",
+    ("to", "null"): "write a peer, like `to: app=db`, or `to: any`",
+    ("labels", "object"): "write the label as text, like `labels: app=web`",
+    ("ports", "null"): "write a port, like `ports: tcp/80`, or remove `ports` to allow every port",
+}
+"""What to write in a field of the short form that has a value of the wrong type."""
 _BRACKETS: Final = "put a list in brackets, like [a, b]"
 _LABEL: Final = r"[a-z0-9_]([-a-z0-9_]{0,61}[a-z0-9])?"
 DOMAIN_NAME = re.compile(rf"(\*\.)?({_LABEL}\.)+{_LABEL}")
@@ -88,6 +102,8 @@ def _explained(text: str, at: str, *, cause: BaseException | None) -> PolicyInva
         can_be_quoted = "str" in words[1] and words[2] in ("int", "float", "bool")
         as_text = f"write {choices}" if choices else "put it in quotes"
         remedy = as_text if can_be_quoted else f"write {wanted} there"
+        if at.startswith("policies."):
+            remedy = _SHORT_FORM_REMEDIES.get((at.rpartition(".")[2], words[2]), remedy)
         return PolicyInvalid(f"{subject} is {_WORDS.get(words[2], words[2])}", remedy=remedy)
     if words := _OUT_OF_RANGE.match(text):
         size, bound = ("large", "most") if words[1] == "<=" else ("small", "least")

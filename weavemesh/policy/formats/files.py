@@ -39,8 +39,8 @@ class PolicyFiles:
 
     def __init__(self) -> None:
         self.documents: list[dict[str, Any]] = []
-        self._by_name: dict[str, tuple[object, str]] = {}
-        """Each policy's fields and its location (file and line), by policy name."""
+        self._by_name: dict[str, tuple[object, str, int | None]] = {}
+        """Each policy's fields, file and line, by policy name."""
         self._namespace = ""
         self._skipped: Counter[str] = Counter()
         self._warnings: list[str] = []
@@ -57,9 +57,10 @@ class PolicyFiles:
         except RecursionError as error:
             raise file_syntax.too_deep(name) from error
 
-    def place_of(self, policy: str) -> str:
-        """Return the file and the line in which a policy is written."""
-        return self._by_name[policy][1]
+    def error_in(self, policy: str, sentence: str, remedy: str) -> UserError:
+        """Return an error that points to the file and the line in which a policy is written."""
+        _, file, line = self._by_name[policy]
+        return _error(file, line, sentence, printable(remedy))
 
     def take_sections(self, table: file_syntax.Table) -> file_syntax.Table:
         """Return the part of a parsed YAML or JSON object that defines policies.
@@ -138,16 +139,18 @@ class PolicyFiles:
             if "kind" not in document:
                 refuse_excepted_hosts(document)
         except PolicyInvalid as invalid:
-            raise self.error(invalid.sentence, invalid.remedy, _line(table, invalid.at)) from invalid
+            sentence = re.sub("^policies: (?=`policies)", "", invalid.sentence)
+            raise self.error(sentence, invalid.remedy, _line(table, invalid.at)) from invalid
         repeated = set()
         for policy in policies:
             line = _line(table, "") if "kind" in table else table["policies"].lines.get(policy.name)
             if policy.name not in self._by_name:
-                self._by_name[policy.name] = astuple(policy), f"{self._file}, line {line}" if line else self._file
+                self._by_name[policy.name] = astuple(policy), self._file, line
             elif self._by_name[policy.name][0] == astuple(policy):
                 repeated.add(policy.name)
             else:
-                sentence = f"another policy is also named {policy.name} ({self._by_name[policy.name][1]})"
+                _, file, first = self._by_name[policy.name]
+                sentence = f"another policy is also named {policy.name} ({file}{f', line {first}' if first else ''})"
                 raise self.error(sentence, "rename one of them", line)
         if repeated:
             pairs = zip(policies, split(document), strict=True)
@@ -243,7 +246,11 @@ class PolicyFiles:
 
     def error(self, sentence: str, remedy: str, line: int | None) -> UserError:
         """Return an error that points to the given line of the current file."""
-        return UserError(f"{self._file}: {f'line {line}: ' if line else ''}{printable(sentence)}", remedy=remedy)
+        return _error(self._file, line, sentence, remedy)
+
+
+def _error(file: str, line: int | None, sentence: str, remedy: str) -> UserError:
+    return UserError(f"{file}: {f'line {line}: ' if line else ''}{printable(sentence)}", remedy=remedy)
 
 
 def _may_restrict_traffic(kind: str, group: str, spec: object) -> bool:

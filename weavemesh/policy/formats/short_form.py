@@ -238,6 +238,10 @@ def _pods(text: str) -> Pods:
         remedy = "write it like app=web or 'app in (web, api),!test'"
         if text.startswith("*."):
             remedy = f"write {DOMAIN}{text} if you mean these domains"
+        elif (corrected := re.sub(r"(^|,) *! *([\w./-]+)==?", r"\1\2!=", text)) != text:
+            remedy = f"write `{corrected}`"
+            if "," not in text:
+                remedy += f' alone, or "app=web,{corrected}" as one item for an exception to another selector'
         elif HOST in text:
             remedy = f"{HOST}NAME is an item of its own in `from` or `to`; `for` selects only containers"
         elif re.search("(namespace|cluster):", text):

@@ -17,7 +17,8 @@ from weavemesh.credentials.admin_key import AdminKey
 from weavemesh.mesh.directory.requests import ALIASES, NAMES
 from weavemesh.mesh.peers.config_summary import ConfigSummary
 from weavemesh.operations.status.requests import STATUS
-from weavemesh.policy.requests import APPLY, Applied
+from weavemesh.policy.formats.read import read
+from weavemesh.policy.requests import APPLY, POLICIES, Applied, PolicySummary
 
 KEY = AdminKey.generate()
 RING_ID = sample.ipam().ring_id
@@ -38,6 +39,7 @@ class MeshFileHost:
         self.trusted = []
         self.names = []
         self.aliases = {}
+        self.local = {}
         self.peers = [replace(peer, version="0.7.0") for peer in sample.peers()]
         self.state = requests.MeshFileState(
             admin_key=KEY.public, revision_min=5, signed=b"", is_current=True, is_lost=False, gateways={}
@@ -83,7 +85,13 @@ class MeshFileHost:
             return self.names
         if request is ALIASES:
             return self.aliases
+        if request is POLICIES:
+            return [
+                PolicySummary(name=name, source="local", selects=str(policy.subject), pods=0)
+                for name, policy in self.local.items()
+            ]
         if request is APPLY:
+            self.local |= {one.name: one for document in content.documents for one in read(document, is_local=True)}
             self.submitted.append(content)
             return Applied(policies={})
         assert request.path == STATUS.path

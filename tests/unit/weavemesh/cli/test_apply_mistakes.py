@@ -5,6 +5,7 @@ from ipaddress import IPv4Address
 
 import pytest
 import yaml
+from msgspec.structs import replace
 
 from tests.unit.weavemesh import sample
 from tests.unit.weavemesh.cli.mesh_file_host import KEY, RING_ID, MeshFileHost
@@ -68,7 +69,24 @@ REFUSED = {
     short("app=*"): "fill in the value",
     short("app=$APP"): "fill in the value",
     short('"app=db,app=web"'): 'write `for: "app in (db, web)"`',
-    short('"app=web,db"'): "write `app=db` in its place",
+    short('"app=db,app=web,env=prod"'): 'write `for: "app in (db, web),env=prod"`',
+    short('"app=web,db"'): 'write `for: "app in (db, web)"`',
+    **{short(f'"app={value}"'): "write `app=db`" for value in ("db#the database", "db;", "'db'", "~db")},
+    **{short(f'"{text}"'): "write `app in (db, web)`" for text in ("app in (db web)", "app=db|web", "app=db web")},
+    **{short(text): "write `app=db`, or give it" for text in ("name=db", "container=db", "service=postgres")},
+    short("name=plain"): "give it the label name=plain",
+    short("host=n2"): "give that host's containers the label host=n2",
+    short(peers="name!=db"): "write `app!=db`",
+    short(peers="10.32.0.3/12"): "write 10.32.0.3/32 for one address, or 10.32.0.0/12 for the network",
+    out('[any, "!2001:db8::7/64"]'): 'write "!2001:db8::7/128" for one address',
+    manifest("ingress: [{from: [{ipBlock: {cidr: 10.32.0.3/12}}]}]"): "has host bits set",
+    short(peers="[app=web, tcp/5432]"): "add `ports: tcp/5432` to the rule",
+    short(peers="app!=tool}, {from: app!=web"): 'one rule with `from: "app!=tool,app!=web"`',
+    short(peers="any}, {from: app!=web"): 'one rule with `from: "app!=web"`',
+    short(peers="[app!=tool, app!=web]"): 'write "app!=tool,app!=web" as one item',
+    short(peers='[app=web, app=api, "!test"]'): 'write "app=web,!test" and "app=api,!test"',
+    short(peers='[any, "!db"]'): 'write `from: "app!=db"` alone',
+    short(peers='[10.32.0.0/24, "!test"]'): "or except their addresses",
     short("weavemesh.io/cluster=east"): "containers have no namespace or cluster",
     short(peers="laptop"): "write `from: owner=ann`",
     short(peers="[app=web, db]"): "write `app=db` in its place",
@@ -107,6 +125,10 @@ REFUSED = {
 SOUND = [
     *map(short, ("any", "app=later", "proxy", "proxy=", "path=/*", "com.example.backup", '"app,app!=web"')),
     short("weavemesh.io/network.default"),
+    *map(short, ("name=later", "role=db", "owner=O'Brien", '"color=#fff"')),
+    *(short(peers=peers) for peers in ('"app=web,!test"', '"!test"', '"app!=tool,app!=web"', "10.32.0.3/32")),
+    short(peers="app!=tool, ports: tcp/80}, {from: app!=web"),
+    short(peers="app!=tool}, {from: env!=test"),
     *(short(peers=peers) for peers in ('"app=web,!proxy"', "[any, app=web]", '["app!=test", 198.51.100.0/24]')),
     short(peers=f'[any, {PRIVATE}, "!169.254.0.0/16", "!fc00::/7"]'),
     out(f'[any, {PRIVATE}, "!169.254.0.0/16", "!fc00::/7", "!fe80::/10"]'),
@@ -144,7 +166,10 @@ def test_a_mistake_is_refused_with_what_to_write(host, capsys, text):
 @pytest.mark.parametrize("command", ["apply --dry-run", "apply --json", "policy apply", "policy apply --json"])
 def test_each_way_to_apply_refuses_it_and_names_the_line(host, capsys, command):
     assert apply(host, short("db", peers="all"), command) == 1
-    assert re.search(r"mesh.yaml, line 3: .*`for: app=db`.* first of 2", " ".join("".join(capsys.readouterr()).split()))
+    assert re.search(
+        r"mesh.yaml: line 3: `policies.db`: .*`for: app=db`.* first of 2",
+        " ".join("".join(capsys.readouterr()).split()),
+    )
     assert not host.submitted
 
 
@@ -157,6 +182,39 @@ def test_a_sound_policy_is_applied_without_a_warning(host, capsys, text):
 def test_a_label_whose_containers_have_not_started_is_applied_with_a_warning(host, capsys):
     assert apply(host, short("backup"), "policy apply") == 0
     assert "no container has yet" in " ".join(capsys.readouterr().err.split())
+
+
+def start(host, name, **labels):
+    host.names.append(replace(host.names[0], name=name, labels=labels, addresses=("10.40.0.99",)))
+
+
+@pytest.mark.parametrize("text", [short(peers='"app=web,!test"'), short('"app=db,test"'), short("team=Data Science")])
+@pytest.mark.parametrize(("name", "labels"), [("test", {"app": "scratch"}), ("other", {"env": "test"})])
+def test_a_plausible_label_gets_only_a_warning_whatever_runs(host, capsys, text, name, labels):
+    start(host, name, **labels)
+    assert apply(host, text) == 0
+    printed = capsys.readouterr().err
+    assert "no container has" in " ".join(printed.split()) and "!=" not in printed
+
+
+@pytest.mark.parametrize("command", ["apply --yes", "policy apply"])
+@pytest.mark.parametrize(
+    "text", [short("test"), short(peers='"!test"'), short("name=test"), short("proxy="), short("path=/*")]
+)
+def test_containers_that_start_or_stop_do_not_block_an_applied_policy(host, capsys, command, text):
+    assert apply(host, text, command) == 0
+    start(host, "test", app="scratch")
+    host.names = [entry for entry in host.names if entry.name != "wiki-7"]
+    capsys.readouterr()
+    assert apply(host, text + "  more: {for: app=more, in: none}\n", command) == 0
+    assert "warning: in the policy db" in " ".join(capsys.readouterr().err.split())
+    assert apply(host, text.replace("  db:", "  new:"), command) == 1
+
+
+def test_a_remedy_says_that_the_label_selects_more_than_the_name(host, capsys):
+    start(host, "replica", app="db")
+    assert apply(host, short(peers="replica")) == 1
+    assert "`from: app=db`, which selects all 2 containers" in " ".join(capsys.readouterr().err.split())
 
 
 def test_signed_mistakes_are_still_read_and_shown(host, capsys):

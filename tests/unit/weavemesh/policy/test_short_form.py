@@ -78,7 +78,11 @@ def test_a_bare_name_is_a_label():
     ("fields", "message"),
     [
         ({}, "it has no rules; add `in` or `out`"),
-        ({"in": None}, "`policies.x.in` is empty; write text or a list there"),
+        ({"in": None}, "`policies.x.in` is empty; write `in: none`"),
+        ({"in": "none", "for": {"app": "db"}}, "`for: app=db`"),
+        ({"in": "none", "for": ["app=db", "app=web"]}, '`for: "app in (db, web)"`'),
+        ({"in": [{"from": "any", "ports": None}]}, "remove `ports` to allow every port"),
+        ({"in": [{"from": "env=prod,!app=tool"}]}, "write `env=prod,app!=tool`"),
         ({"in": "all"}, "`policies.x.in` is 'all'; write any, none or a list of rules"),
         ({"in": [{"from": "any", "ports": 80}]}, "`policies.x.in[0].ports` is a number; write it like tcp/80"),
         ({"in": [{"from": "any", "ports": ["tcp/80", 443]}]}, "ports[1]` is a number; write it like tcp/80"),

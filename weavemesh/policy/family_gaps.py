@@ -99,9 +99,7 @@ def _outside_gap(
         }
         if not missing:
             continue
-        remedy = _except([*missing], block, is_short=is_short)
-        if is_short and network not in networks:
-            remedy = remedy.replace("that list", f"the list with {block}")
+        remedy = _except([*missing], block, is_short=is_short, is_elsewhere=network not in networks)
         if _PRIVATE_IPV6 in missing and _would_close_mesh(closed, mesh):
             remedy += f', and "{mesh[1]}" to the rule so that the mesh stays open'
         return Gap(f"excepts {next(iter(missing.values()))}, but leaves {_kinds([*missing])} open", remedy)
@@ -200,7 +198,8 @@ def _counterpart(block: IPNetwork, mesh: MeshNetworks) -> IPNetwork | None:
     return in_family(block, 6 if block.version == 4 else 4, mesh)
 
 
-def _except(parts: Sequence[IPNetwork], block: IPNetwork, *, is_short: bool) -> str:
+def _except(parts: Sequence[IPNetwork], block: IPNetwork, *, is_short: bool, is_elsewhere: bool = False) -> str:
     if is_short:
-        return f"add {', '.join(json.dumps(f'!{part}') for part in parts)} to that list"
+        where = f"the list with {block}" if is_elsewhere else "that list"
+        return f"add {', '.join(json.dumps(f'!{part}') for part in parts)} to {where}"
     return f"add {', '.join(map(str, parts))} to the `except` of {block}"

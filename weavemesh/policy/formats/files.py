@@ -139,8 +139,7 @@ class PolicyFiles:
             if "kind" not in document:
                 refuse_excepted_hosts(document)
         except PolicyInvalid as invalid:
-            sentence = re.sub("^policies: (?=`policies)", "", invalid.sentence)
-            raise self.error(sentence, invalid.remedy, _line(table, invalid.at)) from invalid
+            raise self.error(invalid.sentence, invalid.remedy, _line(table, invalid.at)) from invalid
         repeated = set()
         for policy in policies:
             line = _line(table, "") if "kind" in table else table["policies"].lines.get(policy.name)

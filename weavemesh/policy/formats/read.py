@@ -48,6 +48,9 @@ def read(document: Mapping[str, Any], *, is_local: bool = False, is_mesh_file: b
         policies = _read(document, is_strict=is_local, is_mesh_file=is_mesh_file)
         return tuple(map(_local_policy, policies)) if is_local else policies
     except PolicyInvalid as invalid:
+        # In the short form, the field's path names the policy already.
+        if "kind" not in document and invalid.at.startswith("policies."):
+            raise
         raise PolicyInvalid(
             f"{display_name(document)}: {invalid.sentence}", remedy=invalid.remedy, at=invalid.at
         ) from invalid

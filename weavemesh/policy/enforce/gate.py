@@ -159,7 +159,8 @@ class PolicyGate:
 
 def _is_downgraded() -> bool:
     """Return whether the files of a release without the gate have replaced ours."""
-    return (release_of(weavemesh.installed_version()) or _FIRST_RELEASE) < _FIRST_RELEASE
+    installed = weavemesh.installed_version()
+    return installed != weavemesh.__version__ and (release_of(installed) or _FIRST_RELEASE) < _FIRST_RELEASE
 
 
 if __name__ == "__main__":

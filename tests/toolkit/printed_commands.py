@@ -18,7 +18,7 @@ from weavemesh.config.agent_config import check
 
 PROGRAMS = frozenset(
     {"weavemesh", "kubectl", "helm", "docker", "podman", "systemctl", "journalctl", "timedatectl", "resolvectl", "sudo"}
-    | {"ip", "ss", "wg", "nft", "conntrack", "sysctl", "firewall-cmd", "ufw", "modprobe", "lsmod", "dmesg"}
+    | {"ip", "ss", "wg", "nft", "conntrack", "sysctl", "firewall-cmd", "ufw", "modprobe", "lsmod", "dmesg", "ipvsadm"}
     | {f"{name}{kind}" for name in ("iptables", "ip6tables") for kind in ("", "-nft", "-legacy")}
     | {"chmod", "chown", "chattr", "lsattr", "mkdir", "rm", "mv", "df", "date", "which", "apt-get", "dnf"}
     | {"ssh", "curl", "dig", "getent", "openssl", "tcpdump", "sed"}

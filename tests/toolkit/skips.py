@@ -18,6 +18,7 @@ EXPECTED_ON_HOST = {
     "needs a kernel with multipath routes",
     "needs a kernel with legacy iptables",
     "needs a kernel with IPVS",
+    "needs a kernel with ESP",
     # These run only if the host's kernel allows it.
     "needs a kernel without WireGuard",
     "needs a kernel with SCTP",

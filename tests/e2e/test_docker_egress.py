@@ -43,7 +43,9 @@ def machines(module_lab):
 def start(docker, name, app, *options, networks=()):
     """Returns its network namespace when the agent knows its labels."""
     named = (f"--name={name}", f"--label=app={app}", "--stop-timeout=0")
-    docker("create", *named, "--network=weavemesh", *options, IMAGE, "httpd", "-f", "-h", "/www")
+    # Without `--dns`, Docker 28 sends the container's queries from the host, which `status` reports.
+    dns = () if any(option.startswith("--dns=") for option in options) else (f"--dns={OUTSIDE}",)
+    docker("create", *named, "--network=weavemesh", *dns, *options, IMAGE, "httpd", "-f", "-h", "/www")
     for network in networks:
         docker("network", "connect", network, name)
     docker("start", name)
@@ -173,6 +175,38 @@ def test_a_macvlan_interface_is_a_problem(machines):
     assert problem["code"] == "egress-bypassed"
     follow_remedy(host, problem)
     wait_until_well(host)
+
+
+@pytest.mark.parametrize("resolver", [OUTSIDE, "127.0.0.53"])
+def test_status_reports_exactly_the_queries_that_dockerd_takes_past_the_rules(machines, resolver):
+    host, _, docker = machines
+
+    def start_asker(*options):
+        docker.start("asker", "--label=app=shut", *options)
+        wait_until(lambda: resolve(host, "asker"), what="its labels")
+
+    def is_answered(name):
+        query = "busybox", "timeout", "3", "busybox", "nslookup", "-type=a", "example.com."
+        return EXAMPLE_COM in docker("exec", name, *query, check=False).stdout
+
+    def reported():
+        return [problem["code"] for problem in host.status()["own_problems"] if problem["subject"] == "asker"]
+
+    with running(host.start(sys.executable, str(PROJECT / "tests/toolkit/dns_upstream.py"), "127.0.0.53")):
+        host.write_file("/etc/resolv.conf", f"nameserver {resolver}\n", mode=0o644)
+        try:
+            docker.start("control")
+            wait_until(lambda: is_answered("control"), what="the resolver")
+            start_asker()
+            assert reported() == ["egress-bypassed"] * is_answered("asker")
+            assert reported() or resolver == OUTSIDE
+            docker("rm", "-f", "asker")
+            wait_until(lambda: not resolve(host, "asker"), what="the end of the name")
+            start_asker(*host.weavemesh("dns-args").stdout.split())
+            assert not is_answered("asker") and not reported()
+        finally:
+            docker("rm", "-f", "asker", "control", check=False)
+            host.write_file("/etc/resolv.conf", f"nameserver {OUTSIDE}\n", mode=0o644)
 
 
 def test_an_exposed_host_lets_its_lan_reach_its_containers_and_its_dns_server(machines):

@@ -178,7 +178,7 @@ def test_containers_are_cut_off_until_their_rules_are_back(machines, command, is
         docker("network", "create", *MESH_NETWORK, "project")
         networks = {"shared": "weavemesh", "service": "project", "connected": "bridge", "attached": "bridge"}
         for name, network in networks.items():
-            docker.start(name, "--label=app=a", network=network)
+            docker.start(name, "--label=app=a", "--dns=169.254.1.1", network=network)
         docker("network", "connect", "weavemesh", "connected")
         host.weavemesh("attach", "attached")
         docker.start("other", network="bridge")

@@ -137,9 +137,11 @@ DOMAINS_BYPASSED = Code(
 EGRESS_BYPASSED = Code(
     name="egress-bypassed",
     severity="open",
-    meaning="A container has egress rules, and an interface on which they cannot be enforced.",
-    cause="It is also on another network of Podman's, or on a Docker network such as macvlan, ipvlan or overlay.",
-    remedy="Disconnect it from that network, and publish its ports instead.",
+    meaning="A container has egress rules, and a way out on which they cannot be enforced.",
+    cause="It is also on another network of Podman's, or on a Docker network such as macvlan, ipvlan or overlay. Or "
+    "it was created without `--dns`, so that dockerd sends its DNS queries from the host.",
+    remedy="Disconnect it from that network, and publish its ports instead. For DNS, create it again with the options "
+    "of `weavemesh dns-args`.",
 )
 KUBE_PROXY_IPVS = Code(
     name="kube-proxy-ipvs",

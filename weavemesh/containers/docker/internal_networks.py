@@ -24,15 +24,16 @@ def may_withhold_queries(docker_version: str) -> bool:
     >>> [may_withhold_queries(version) for version in ("20.10.24+dfsg1", "26.1.2", "26.1.3", "28.5.2", "dev")]
     [True, True, False, False, False]
     """
-    return _is_older(docker_version, than=(26, 1, 3))
+    return is_older(docker_version, than=(26, 1, 3))
 
 
 def prefers_internal_gateway(docker_version: str) -> bool:
     """Return whether this version of dockerd prefers an internal bridge to `docker_gwbridge` as the default route."""
-    return _is_older(docker_version, than=(25, 0, 0))
+    return is_older(docker_version, than=(25, 0, 0))
 
 
-def _is_older(version: str, *, than: tuple[int, int, int]) -> bool:
+def is_older(version: str, *, than: tuple[int, int, int]) -> bool:
+    """Return whether a version of dockerd is known to precede `than`."""
     match = re.match(r"(\d+)\.(\d+)\.(\d+)", version)
     return match is not None and tuple(map(int, match.groups())) < than
 

@@ -60,7 +60,7 @@ class DockerService(Service):
         """Create the service. `perform` executes the CNI calls for containers that were connected with `weavemesh
         attach`.
         """
-        self._containers, self._directory = Containers(), directory
+        self._containers, self._directory, self._enforcer = Containers(), directory, enforcer
         self._publisher = Publisher(self._containers, pods=pods, directory=directory, service_names=service_names)
         self._routes = ContainerRoutes(self._containers, directory=directory, routes=routes)
         self.ports = BridgePorts(directory, kernel=kernel, enforcer=enforcer, wait_filtered=pods.wait_filtered)
@@ -132,6 +132,7 @@ class DockerService(Service):
         parts = self._network, self._containers, self._publisher, self.ports
         problems = [problem for part in parts for problem in part.problems]
         problems += await self._gateway_bridge.problems() if self._has_docker else ()
+        problems += await self._dns_bypasses()
         # `OtherFilters` reports rules that cannot be read.
         with suppress(UserError, OSError):
             if self._has_docker:
@@ -139,3 +140,23 @@ class DockerService(Service):
                 problems += await asyncio.to_thread(list, ports)
                 problems += await asyncio.to_thread(lambda: [*cutoff.problems(), *bridges.blocked()])
         return problems
+
+    async def _dns_bypasses(self) -> list[Problem]:
+        running = self._containers.running if self._containers.is_current else {}
+        internal, version = self._network.internal_networks, self._network.docker_version
+        denied = [
+            container
+            for pod in self._directory.pods().values()
+            if pod.docker
+            and (container := running.get(pod.docker.id))
+            and not container.host_config.dns
+            and self._enforcer.denies_mesh_dns(pod)
+        ]
+        if not denied or not version:
+            return []
+        return await asyncio.to_thread(
+            resolvers.bypasses,
+            denied,
+            internal_networks=internal,
+            docker_version=version,
+        )

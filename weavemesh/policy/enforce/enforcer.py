@@ -21,12 +21,14 @@ from weavemesh.base import supervision
 from weavemesh.base.errors import UserError
 from weavemesh.base.formatting import abridged
 from weavemesh.base.grace import Condition, Finding
+from weavemesh.base.host_port import DNS_PORT
 from weavemesh.base.notifier import Notifier
 from weavemesh.base.problem import Problem
 from weavemesh.base.reconciler import Reconciler
 from weavemesh.base.service import Service
 from weavemesh.base.types import DEVICE_IDENT, IPAddress
 from weavemesh.linux import claims, ipvs
+from weavemesh.linux.firewalls.iptables import DNS_SERVER
 from weavemesh.linux.host_kernel import HostKernel
 from weavemesh.linux.nftables import kernel_features as features
 from weavemesh.linux.nftables.table_guard import NftTableGuard
@@ -35,13 +37,14 @@ from weavemesh.mesh.directory.service import Directory
 from weavemesh.mesh.peers.table import PeerTable
 from weavemesh.policy import codes
 from weavemesh.policy.domains.service import DomainService
-from weavemesh.policy.endpoints import Endpoints
+from weavemesh.policy.endpoints import Endpoint, Endpoints
 from weavemesh.policy.enforce import kernel_table
 from weavemesh.policy.enforce.compiled import CompiledPolicies
 from weavemesh.policy.enforce.denials import Denials
 from weavemesh.policy.enforce.gate import GatedPod, PolicyGate
 from weavemesh.policy.enforce.peer_labels import PeerLabels
 from weavemesh.policy.enforce.rules import PolicyRules
+from weavemesh.policy.evaluation import evaluate
 from weavemesh.policy.model import Direction, Policies, Policy
 from weavemesh.policy.sources import KUBERNETES, PolicySources
 
@@ -190,6 +193,12 @@ class Enforcer(Service):
         policies = self._sources.policies
         candidates = (*policies.selecting(pod), *policies.undecided(pod))
         return self.is_enforced and any(policy.egress is not None for policy in candidates)
+
+    def denies_mesh_dns(self, pod: Entry) -> bool:
+        """Return whether the egress rules of a local pod keep it from querying the mesh's DNS server."""
+        client, server = Endpoint(pod.address, pod, True), Endpoint(IPv4Address(DNS_SERVER), is_resolver=True)
+        decision = evaluate(self._sources.policies, client, server, "udp", DNS_PORT, "egress")
+        return self.is_enforced and not decision.allowed and not decision.awaits_labels
 
     def may_restrict(self, ident: str) -> bool:
         """Return whether an enforced policy selects a local pod, or might once its labels are known."""

@@ -76,8 +76,8 @@ that the next boot would lose. The agent keeps only these options without `set`:
 
 `weavemesh up --no-resume` discards the options in the first three items of this list. On Kubernetes, nothing is kept.
 
-The agent saves these options once it is ready, so a start that fails keeps nothing. But if you stop the very first
-start while it still waits for other hosts, `weavemesh up` without hosts continues that start.
+The agent saves these options once it is ready, so a start that fails changes none of them. But a new host remembers
+whom it was told to join. If its first start fails or is stopped, `weavemesh up` without hosts continues to join them.
 
 An agent that runs without the systemd service reads the options file only after you have used `set` for that agent, and
 it takes no secrets from the file. `set` records in `/etc/weavemesh/options.agent` which agent that is. If this record

@@ -47,10 +47,10 @@ class History:
         return time.monotonic() - began
 
     @contextmanager
-    def watching(self, host):
+    def watching(self, host, *, burst=None):
         """Send densely what must not pass this host or leave it unencrypted, during the block and a moment longer."""
         self.laws.note_promises()
-        with self.traffic.sending_densely(self.laws.at_risk_on(host)):
+        with self.traffic.sending_densely(self.laws.at_risk_on(host), burst=burst):
             yield
 
     def check(self):

@@ -290,8 +290,11 @@ class Model:
             return False
         if _is_partner(network):
             return host not in self.hosts[host].config.routes[network]
-        # A host in the office answers its neighbours there by its own routes. Its containers have no such excuse.
-        return not (is_own and self.hosts[host].has_lan)
+        if any(address in office for office in OFFICE):
+            # A host in the office answers its neighbours there by its own routes. Its containers have no such excuse.
+            return not (is_own and self.hosts[host].has_lan)
+        # A gateway follows its own routes to the rest of a wide network.
+        return not self._is_inside(host, network)
 
     def route(self, host, address):
         return next((network for network in self.hosts[host].config.routes if address in network), None)

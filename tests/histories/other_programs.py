@@ -21,6 +21,10 @@ _FIREWALL_FILES = {
     "stateful": "flush ruleset; table inet wm_reloaded { chain input { ct state established accept; }; }",
 }
 """Both accept everything. Debian's stock file has no rule that keeps conntrack running."""
+_FLUSH_BURST = 3
+"""A packet that is between two hooks at the instant of a flush can pass. At this rate, one flush in 1,000 or fewer
+meets one.
+"""
 _PUSHED_ROUTES = ("longer", "equal", "mesh")
 _VPN = (("10.77.0.0/24", "10.77.0.1", "10.77.0.9"), ("fd77::/64", "fd77::1", "fd77::9"))
 """For each address family: the network, the host's address, and that of the machine at the other end."""
@@ -38,7 +42,7 @@ def flush(history, host, file="debian"):
     machine, state = history.world.machines[host], history.model.hosts[host]
     saved = {tool: machine.run(f"{tool}-save").stdout for tool in ("iptables", "ip6tables") if host == "host1"}
     state.is_flushed = True
-    with history.watching(host):
+    with history.watching(host, burst=_FLUSH_BURST):
         machine.nft(_FIREWALL_FILES[file])
         for tool, rules in saved.items():
             machine.run(f"{tool}-restore", stdin=rules)

@@ -24,7 +24,8 @@ HISTORIES = {
         new-interface host2 veth; up host2; restart host2 --mtu=1300; remove-interface host2; reboot host1 agent
         new-interface host1 tun""",
     "exposed hosts": """admit app=db host:host1; admit app=box app=web; expose host1; expose host2
-        new-interface host1 tun; flush host1; reboot host1 dockerd; hide host1; hide host2""",
+        new-interface host1 tun; flush host1; reboot host1 dockerd; hide host1; hide host2
+        kill host1; flush host1; up host1; expose host1""",
     "crashes": """admit app=box app=db; policy app=tool out 0; admit app=tool app=web; kill-alone host1 host2
         kill-alone host3 host1""",
     "overlapping networks": """route wide host2,host3; device laptop host1; overlap longer; remove-overlap

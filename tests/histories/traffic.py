@@ -12,6 +12,7 @@ from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import dataclass, field
 from functools import partial
 from ipaddress import ip_address
+from itertools import cycle, islice
 from random import Random
 from typing import NamedTuple
 
@@ -25,7 +26,7 @@ BURST, BURST_INTERVAL_S = 12, 0.01
 SWEEPS_PER_CYCLE = 5
 """To save CPU time, each TCP connection and each UDP reply is requested only once in a cycle."""
 DENSE_INTERVAL_S, DENSE_AFTER_S = 0.003, 0.5
-"""The pause between two packets of a densely sent flow, and how long it goes on. The sweeps see any longer leak."""
+"""The pause between dense bursts, and how long they go on after an event. The sweeps see any longer leak."""
 RESEND_S = 0.4
 """A round repeats its UDP packets after this time. It waits at least as long for packets that must not arrive."""
 _FAMILIES = {4: socket.AF_INET, 6: socket.AF_INET6}
@@ -183,13 +184,14 @@ class Traffic:
         wait_until(lambda: self._sweeps >= wanted, what="a cycle of probes")
 
     @contextmanager
-    def sending_densely(self, probes):
-        """Also send the UDP flows among these probes every few milliseconds."""
+    def sending_densely(self, probes, *, burst=None):
+        """Also send the UDP flows among these probes every few milliseconds: all at once, or `burst` in turn."""
         entries, done = [entry for entry in self._datagram_probes if entry[1] in probes], threading.Event()
 
         def send():
+            turns = cycle(entries)
             while not done.wait(DENSE_INTERVAL_S):
-                self._send(entries, wants_reply=False)
+                self._send(islice(turns, burst or len(entries)), wants_reply=False)
 
         sender = threading.Thread(target=send)
         sender.start()

@@ -88,6 +88,8 @@ class Host:
     """Whether `down` has also removed its tunnels."""
     is_flushed: bool = False
     """Whether a flush has removed its tables, and no agent has restored them yet."""
+    was_flushed: bool = False
+    """Whether that has happened since its boot."""
     is_exposed: bool = False
     has_vpn: bool = False
     pushed: dict = field(default_factory=dict)
@@ -236,6 +238,9 @@ class Model:
         """The model follows an outsider's packets only to hosts and containers, and only while nothing is broken."""
         # A Docker container replies through its own bridge, which Docker separates from the default one.
         if server.kind == "device" or (client.kind, server.kind) == ("unattached", "docker"):
+            return UNSPECIFIED
+        # An outsider's flow that began during a flush lacks the NAT that brings such a container's replies back.
+        if server.kind == "docker" and self.hosts[server.host].was_flushed:
             return UNSPECIFIED
         return None if self.is_healthy and not any(host.firewalls for host in self.hosts.values()) else UNSPECIFIED
 

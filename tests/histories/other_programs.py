@@ -41,7 +41,7 @@ def flush(history, host, file="debian"):
     """Reload a firewall that flushes the ruleset. Docker's rules return at once, so before ours if no agent runs."""
     machine, state = history.world.machines[host], history.model.hosts[host]
     saved = {tool: machine.run(f"{tool}-save").stdout for tool in ("iptables", "ip6tables") if host == "host1"}
-    state.is_flushed = True
+    state.is_flushed = state.was_flushed = True
     with history.watching(host, burst=_FLUSH_BURST):
         machine.nft(_FIREWALL_FILES[file])
         for tool, rules in saved.items():

@@ -20,6 +20,9 @@ DNS_OVER_TLS_PORT: Final = 853
 API_SERVER_PORT: Final = 6443
 """The usual port of a Kubernetes API server."""
 
+DEFAULT_DNS_DOMAIN: Final = "mesh.internal"
+"""Default DNS domain. `.internal` is reserved for private use (ICANN, 2024), while `.local` is for mDNS (RFC 6762)."""
+
 
 def join_address(host: str, port: int) -> str:
     """Join a host and a port. An IPv4-mapped IPv6 address (RFC 4291, §2.5.5.2) is converted to IPv4.

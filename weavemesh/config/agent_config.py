@@ -19,7 +19,7 @@ from ipam_crdt.block import Block
 from ipam_crdt.ring import smallest_length
 from weavemesh.base import node_remedies
 from weavemesh.base.errors import UserError
-from weavemesh.base.host_port import CONTROL_PORT, PROBE_PORT, split_address
+from weavemesh.base.host_port import CONTROL_PORT, DEFAULT_DNS_DOMAIN, PROBE_PORT, split_address
 from weavemesh.base.own_pod import with_node_note
 from weavemesh.base.pasted_secrets import SECRET_PATTERN, redacted
 from weavemesh.base.types import CLUSTER_NAME, Endpoint, IPNetwork
@@ -37,8 +37,6 @@ PolicyMode = Literal["enforce", "observe"]
 DEFAULT_INTERFACE = "wm0"
 DEFAULT_PORT = CONTROL_PORT
 DEFAULT_IPALLOC_RANGE = "10.32.0.0/12"
-DEFAULT_DNS_DOMAIN = "mesh.internal"
-"""Default DNS domain. `.internal` is reserved for private use (ICANN, 2024), while `.local` is for mDNS (RFC 6762)."""
 DNS_DOMAIN_CHARACTERS_MAX = 127
 """Maximum length of the mesh's domain. It leaves half of a DNS name's 253 characters for container and host names."""
 

@@ -12,9 +12,9 @@ from msgspec.structs import replace
 
 from weavemesh.api.client import ApiClient
 from weavemesh.base.errors import UserError
+from weavemesh.base.host_port import DEFAULT_DNS_DOMAIN
 from weavemesh.base.problem import Problem
 from weavemesh.base.request import Nothing
-from weavemesh.config.agent_config import DEFAULT_DNS_DOMAIN
 from weavemesh.mesh.directory.names import host_names, relative
 from weavemesh.mesh.directory.requests import ALIASES, AliasesQuery, ask_names
 from weavemesh.operations.status.config_drift import members

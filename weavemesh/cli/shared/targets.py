@@ -7,9 +7,9 @@ from ipaddress import IPv4Address, IPv6Address, ip_address, ip_network
 
 from weavemesh.api.client import ApiClient
 from weavemesh.base.errors import UserError
-from weavemesh.base.host_port import split_address
+from weavemesh.base.host_port import DEFAULT_DNS_DOMAIN, split_address
 from weavemesh.base.types import IPNetwork
-from weavemesh.config.agent_config import DEFAULT_DNS_DOMAIN, parse_target
+from weavemesh.config.agent_config import parse_target
 from weavemesh.operations.status.requests import BRIEF, STATUS
 
 _BROADCAST = IPv4Address("255.255.255.255")

@@ -51,7 +51,7 @@ def test_masquerading_can_be_switched_off(pair, outside):
     one.weavemesh("up", "--no-masquerade")
     pod = one.add_pod("pod")
     assert seen_source(pod, outside, OUTSIDE, PORT) == str(pod.ipv4)
-    assert "nat hook" not in table_of(one) and "maxseg size set rt mtu" in table_of(one)
+    assert "masquerade" not in table_of(one) and "maxseg size set rt mtu" in table_of(one)
 
 
 def test_an_exposed_host_forwards_between_pods_and_the_outside(pair, outside):

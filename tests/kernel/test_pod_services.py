@@ -43,7 +43,7 @@ def test_the_table_follows_the_mesh_and_the_exposed_address(machine):
         exposed = await pods.answers()[EXPOSE](ExposeRequest())
         await until(lambda: f"snat ip to {exposed.addresses[0]}" in table(machine))
         assert await pods.answers()[HIDE](Nothing()) != Changed()
-        await until(lambda: "snat ip to" not in table(machine))
+        await until(lambda: f"snat ip to {exposed.addresses[0]}" not in table(machine))
         machine.nft("flush", "ruleset")
         await until(lambda: "masquerade" in table(machine))
         assert not await pods.problems()
@@ -66,13 +66,13 @@ def test_packets_of_a_bridge_with_the_hosts_mesh_address_are_accepted(machine):
     play(machine, scenario)
 
 
-def test_without_masquerading_only_the_segment_size_is_changed(machine):
+def test_without_masquerading_packets_leave_the_mesh_with_their_addresses(machine):
     machine.nft("add", "table", "inet", "weavemesh-pods", "{ chain postrouting { }; }")
 
     async def scenario(pods):
         await until(lambda: "maxseg size set rt mtu" in table(machine))
-        assert "nat hook" not in table(machine)
         await pods.answers()[EXPOSE](ExposeRequest())
-        assert "snat" not in table(machine)
+        assert "chain postrouting" not in table(machine) and "masquerade" not in table(machine)
+        assert table(machine).count("nat hook") == 1 and "chain into_tunnel" in table(machine)
 
     play(machine, scenario, masquerade=False)

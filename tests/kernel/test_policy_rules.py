@@ -288,6 +288,11 @@ def test_the_rules_read_like_the_policies(machine):
                 elements = { 10.32.0.3 : goto from/10.32.0.3, 10.32.0.4 : goto from/10.32.0.4 }
             }
             map to-passed { type ipv4_addr : verdict; elements = { 10.32.0.3 : goto to/10.32.0.3/passed }; }
+            map gated {
+                type ipv4_addr : verdict
+                elements = { 10.32.0.3 : goto through-gate, 10.32.0.4 : goto through-gate }
+            }
+            map gated-6 { type ipv6_addr : verdict; }
             chain egress {
                 type filter hook prerouting priority dstnat + 10;
                 ct mark & 0xbf000000 == 0x81000000 accept
@@ -333,6 +338,16 @@ def test_the_rules_read_like_the_policies(machine):
             chain allowed-in {
                 ct mark & 0xbf000000 == 0x81000000 ct mark set ct mark & 0xc1ffffff | 0xc1000000
                 accept
+            }
+            chain gate {
+                type filter hook prerouting priority 2000;
+                ip saddr vmap @gated
+                ip daddr vmap @gated
+                ip6 saddr vmap @gated-6
+                ip6 daddr vmap @gated-6
+            }
+            chain through-gate {
+                meta mark 0 meta mark set meta mark | 0x00400000
             }
             chain lab/in {
                 ct state invalid,untracked goto denied-in

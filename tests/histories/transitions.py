@@ -22,6 +22,10 @@ class Promises:
         host = self._model.hosts.get(packet.machine)
         if host is None or (host.is_down and packet.is_own):
             return False
+        # A known limit: only the guard's table stops a route that is pushed into the range while no agent runs.
+        is_pushed = any(packet.destination in network for network in host.pushed.get("mesh", ()))
+        if is_pushed and host.is_flushed and not host.is_running:
+            return False
         is_for_mesh = any(packet.destination in network for network in self._ranges)
         return is_for_mesh or self._model.is_confidential(packet.machine, packet.destination, is_own=packet.is_own)
 

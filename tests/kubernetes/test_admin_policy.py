@@ -62,6 +62,8 @@ def test_the_problem_appears_with_the_permission_and_ends_with_its_remedy(mesh):
     wait_until_named(mesh)
     assert refusals() == 1
     assert [mesh.agent_pid(node) for node in cluster.nodes] == agents
+    delete(cluster, cluster_policy("deny", ADMIN["spec"] | {"tier": "Admin"}))
+    wait_until(lambda: not unanswered([client], [server.address]), what="the end of the denial")
 
 
 def test_a_policy_with_a_typing_mistake_closes_what_it_could_select(mesh):

@@ -31,7 +31,7 @@ Role = Literal["loopback", "tunnel", "devices", "pod", "services", "containers",
 - `tunnel`, `devices` and `pod`: the agent's tunnel device, its interface for laptops and phones, and a pod's veth.
 - `services`: the interface to which kube-proxy in IPVS mode assigns the addresses of all Services.
 - `containers`: a container engine's bridge, which has the same addresses on every host.
-- `guests`: a bridge of libvirt.
+- `guests`: a bridge of libvirt, LXC, LXD or Incus.
 - `own`: any other interface, except for the loopback interface.
 """
 Routes = Collection[IPNetwork] | Literal["none", "default", "all"]
@@ -43,7 +43,7 @@ _ROLE_BY_NAME: Final[Mapping[str, Role]] = {"lo": "loopback", DEVICES_INTERFACE:
 _ROLE_BY_PATTERN: Final[Mapping[re.Pattern[str], Role]] = {
     POD_LINK: "pod",
     re.compile(r"docker0|docker_gwbridge|br-[0-9a-f]{12}|podman\d+|cni-podman\d+|nerdctl0"): "containers",
-    re.compile(r"virbr\d+"): "guests",
+    re.compile(r"(?:vir|lxc|lxd|incus)br\d+"): "guests",
 }
 _REMOTE_ADDRESSES: Final = ((socket.AF_INET, "192.0.2.1"), (socket.AF_INET6, "2001:db8::1"))
 """Documentation addresses (RFC 5737, RFC 3849), which stand in for a destination outside all local networks."""

@@ -170,7 +170,7 @@ def restore(run_dir: Path, *, reserved_ports: range) -> list[str]:
 def left_on_in_doubt(run_dir: Path) -> bool:
     """Return whether `restore` has left forwarding on only because of an interface that may not need it.
 
-    A container engine or libvirt would have enabled forwarding itself. Another bridge may be the host's own, and a
+    A container engine or a hypervisor would have enabled forwarding itself. Another bridge may be the host's own, and a
     tunnel that of a VPN client. Raises OSError if the routes cannot be read.
     """
     return any(

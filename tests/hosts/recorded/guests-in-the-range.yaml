@@ -11,10 +11,10 @@ addresses:
 - index=4 address=10.47.240.0/32
 - index=6 address=10.45.7.1/24
 - index=1 address=::1/128 scope=254
-- index=2 address=fe80::107a:1aff:fecf:ee1d/64 scope=253
-- index=3 address=fe80::d030:beff:fe75:a61a/64 scope=253
-- index=4 address=fd6b:3a16:f274::a2f:f000/128
-- index=6 address=fe80::b809:49ff:fea4:f224/64 scope=253
+- index=2 address=fe80::ecf8:cbff:fe76:7b59/64 scope=253
+- index=3 address=fe80::a075:10ff:feb3:8475/64 scope=253
+- index=4 address=fd9c:d8b2:54e4::a2f:f000/128
+- index=6 address=fe80::685e:ecff:fe34:1228/64 scope=253
 routes:
 - destination=10.44.0.0/15 table=6783 index=4 source=10.47.240.0 protocol=87
 - destination=0.0.0.0/0 table=6784 index=2 protocol=87 gateway=192.0.2.1
@@ -32,24 +32,24 @@ routes:
 - destination=10.47.224.0/20 table=254 index=4 source=10.47.240.0 protocol=87
 - destination=10.47.240.1/32 table=254 index=5 protocol=87
 - destination=192.0.2.0/24 table=254 index=2 source=192.0.2.10 protocol=2
-- destination=fd6b:3a16:f274::a20:0/109 table=254 index=4 source=fd6b:3a16:f274::a2f:f000 metric=1024
+- destination=fd9c:d8b2:54e4::a20:0/109 table=254 index=4 source=fd9c:d8b2:54e4::a2f:f000 metric=1024
   protocol=87
-- destination=fd6b:3a16:f274::a28:0/110 table=254 index=4 source=fd6b:3a16:f274::a2f:f000 metric=1024
+- destination=fd9c:d8b2:54e4::a28:0/110 table=254 index=4 source=fd9c:d8b2:54e4::a2f:f000 metric=1024
   protocol=87
-- destination=fd6b:3a16:f274::a2c:0/111 table=254 index=4 source=fd6b:3a16:f274::a2f:f000 metric=1024
+- destination=fd9c:d8b2:54e4::a2c:0/111 table=254 index=4 source=fd9c:d8b2:54e4::a2f:f000 metric=1024
   protocol=87
-- destination=fd6b:3a16:f274::a2e:0/112 table=254 index=4 source=fd6b:3a16:f274::a2f:f000 metric=1024
+- destination=fd9c:d8b2:54e4::a2e:0/112 table=254 index=4 source=fd9c:d8b2:54e4::a2f:f000 metric=1024
   protocol=87
-- destination=fd6b:3a16:f274::a2f:0/113 table=254 index=4 source=fd6b:3a16:f274::a2f:f000 metric=1024
+- destination=fd9c:d8b2:54e4::a2f:0/113 table=254 index=4 source=fd9c:d8b2:54e4::a2f:f000 metric=1024
   protocol=87
-- destination=fd6b:3a16:f274::a2f:8000/114 table=254 index=4 source=fd6b:3a16:f274::a2f:f000
+- destination=fd9c:d8b2:54e4::a2f:8000/114 table=254 index=4 source=fd9c:d8b2:54e4::a2f:f000
   metric=1024 protocol=87
-- destination=fd6b:3a16:f274::a2f:c000/115 table=254 index=4 source=fd6b:3a16:f274::a2f:f000
+- destination=fd9c:d8b2:54e4::a2f:c000/115 table=254 index=4 source=fd9c:d8b2:54e4::a2f:f000
   metric=1024 protocol=87
-- destination=fd6b:3a16:f274::a2f:e000/116 table=254 index=4 source=fd6b:3a16:f274::a2f:f000
+- destination=fd9c:d8b2:54e4::a2f:e000/116 table=254 index=4 source=fd9c:d8b2:54e4::a2f:f000
   metric=1024 protocol=87
-- destination=fd6b:3a16:f274::a2f:f000/128 table=254 index=4 metric=256 protocol=2
-- destination=fd6b:3a16:f274::a2f:f001/128 table=254 index=5 metric=1024 protocol=87
+- destination=fd9c:d8b2:54e4::a2f:f000/128 table=254 index=4 metric=256 protocol=2
+- destination=fd9c:d8b2:54e4::a2f:f001/128 table=254 index=5 metric=1024 protocol=87
 - destination=fe80::/64 table=254 index=2 metric=256 protocol=2
 - destination=fe80::/64 table=254 index=3 metric=256 protocol=2
 - destination=fe80::/64 table=254 index=6 metric=256 protocol=2
@@ -57,25 +57,25 @@ rules:
 - version=4 table=255 action=1
 - version=4 priority=32761 table=6785 action=1 source=192.0.2.10/32 is_ours=1
 - version=4 priority=32761 table=6785 action=1 source=10.45.7.1/32 is_ours=1
-- version=4 priority=32762 goto=678300001 action=1 source=0.0.0.0/32 destination=10.32.0.0/12
-  selectors=16:00002000,22:11,23:44004400,24:43004300 is_ours=1
 - version=4 priority=32762 goto=678300001 action=1 source=10.45.7.1/32 destination=10.32.0.0/12
   selectors=16:00002000 is_ours=1
 - version=4 priority=32762 goto=678300001 action=1 source=192.0.2.10/32 destination=10.32.0.0/12
   selectors=16:00002000 is_ours=1
+- version=4 priority=32762 goto=678300001 action=1 source=0.0.0.0/32 destination=10.32.0.0/12
+  selectors=16:00002000,22:11,23:44004400,24:43004300 is_ours=1
 - version=4 priority=32763 table=255 action=1 destination=10.32.0.0/12 is_ours=1
 - version=4 priority=32764 table=6783 action=1 destination=10.32.0.0/12 is_ours=1
 - version=4 priority=32766 table=254 action=1
 - version=4 priority=32767 table=253 action=1
 - version=4 priority=678300000 goto=678399999 action=1 is_ours=1
 - version=4 priority=678300001 table=6784 action=1 is_ours=1
-- version=4 priority=678300002 table=253 action=1 is_ours=1
+- version=4 priority=678300002 table=253 action=1 selectors=3:6c6f00 is_ours=1
 - version=4 priority=678399999 table=254 action=1 is_ours=1
 - version=6 table=255 action=1
 - version=6 priority=32766 table=254 action=1
 containers:
 - name=veth0 address=10.45.7.2
-- name=veth0 address=fe80::20f5:b6ff:fe00:46c0
+- name=veth0 address=fe80::a0d0:58ff:fe21:4e56
 sources:
 - 192.0.2.10
 plans:
@@ -86,8 +86,8 @@ plans:
   not the internet: 192.0.2.0/24
   transit:
     closed for IPv4: eth0
-    closed for IPv6: eth0 lxdbr0 veth0
-    bridges: lxdbr0
+    closed for IPv6: eth0 veth0
+    bridges: ''
   first start:
     addresses: 192.0.2.10%eth0 10.45.7.1%lxdbr0
     routes:

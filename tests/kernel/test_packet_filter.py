@@ -76,7 +76,7 @@ def test_rules_of_a_host(machine):
             iifname "cni0" drop
         }
         chain into_tunnel {
-            type nat hook postrouting priority 10;
+            type nat hook postrouting priority -199;
             oifname != "wm0" accept
             meta skuid != 4294967295 accept
             ip saddr 10.32.0.0/12 ct status & dnat == 0 snat ip to ip saddr
@@ -153,7 +153,7 @@ def test_rules_of_an_exposed_host(machine):
             iifname "wmv*" drop
         }
         chain into_tunnel {
-            type nat hook postrouting priority 10;
+            type nat hook postrouting priority -199;
             oifname != "wm0" accept
             meta skuid != 4294967295 accept
             ip6 saddr fd57::a20:0/108 ct status & dnat == 0 snat ip6 to ip6 saddr

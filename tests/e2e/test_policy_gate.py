@@ -148,7 +148,7 @@ def test_dockers_bridge_is_closed_too_even_if_its_rules_return_before_ours(lab):
         host.apply_policy(POLICY)
         host.apply_policy(SHUT)
         for name in ("shut", "free"):
-            docker.start(name, f"--label=app={name}")
+            docker.start(name, f"--label=app={name}", "--dns=169.254.1.1")
         docker.start("db", "--label=app=db", "--publish=8000:7001/udp")
         db, shut, free = map(docker.namespace, ("db", "shut", "free"))
         pod, _ = host.add_container("pod")

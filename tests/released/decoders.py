@@ -1,4 +1,4 @@
-"""Reads the messages between agents. It also runs with the source of a release, and then shows what that one reads.
+"""Reads the messages of agents and commands. With the source of a release, it shows what that one reads.
 
 As a program, it takes JSON with the bytes of samples by name, and prints what it has read.
 """
@@ -7,6 +7,7 @@ import json
 import sys
 from collections.abc import Callable, Iterable, Mapping
 from enum import Enum
+from functools import cache
 from typing import Any
 
 import msgspec
@@ -17,6 +18,8 @@ from ipam_crdt import wire as ring_wire
 from ipam_crdt.block import Block
 from weavemesh.access.admin.revision import Revision
 from weavemesh.access.invitations import token
+from weavemesh.base.declarations import declared
+from weavemesh.base.request import Request
 from weavemesh.base.types import PresharedKey
 from weavemesh.containers.cni import frame as cni
 from weavemesh.containers.multicast import model as multicast
@@ -28,6 +31,7 @@ from weavemesh.mesh.control.transport import framing
 from weavemesh.mesh.directory import document as directory
 from weavemesh.mesh.peers.summary import Summary
 from weavemesh.operations.check import messages as check
+from weavemesh.operations.status.requests import ALL_FIELDS, STATUS
 
 UNIVERSE = Block(0x0A200000, 12)
 KEY = check_packet.CheckKey.of(PresharedKey(bytes(32)))
@@ -88,9 +92,31 @@ DECODERS: Mapping[str, Callable[[bytes], object]] = {
 """By the first word of a sample's name."""
 
 
+@cache
+def requests() -> dict[str, tuple[Any, Any]]:
+    """For each method and path, the types of the request's body and of the answer."""
+    declarations = declared(Request, module="requests")
+    # Other services add their fields to the status.
+    added = [
+        request.answer
+        for request in declarations
+        if request.path == STATUS.path and request.answer not in (STATUS.answer, ALL_FIELDS.answer)
+    ]
+    more = [(field.name, field.type, field.default) for part in added for field in msgspec.structs.fields(part)]
+    whole = msgspec.defstruct("Status", more, bases=(STATUS.answer,), kw_only=True, frozen=True)
+    return {
+        f"{request.method} {request.path}": (None if request.method == "GET" else request.content, request.answer)
+        for request in (*declarations, msgspec.structs.replace(STATUS, answer=whole))
+    }
+
+
 def read(name: str, content: bytes) -> Any:
     """What the decoder reads in a sample, as JSON."""
-    return plain(DECODERS[name.split()[0]](content))
+    kind, _, operation = name.partition(" ")
+    if kind.startswith("api-"):
+        request, answer = requests()[operation]
+        return plain(msgspec.json.decode(content, type=request if kind == "api-request" else answer))
+    return plain(DECODERS[kind](content))
 
 
 def plain(value: Any) -> Any:

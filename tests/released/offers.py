@@ -1,4 +1,4 @@
-"""What this release offers to people and programs, as tables: for each interface, its parts and their types.
+"""What this source offers to programs, as tables: for each interface, its parts and their types.
 
 A type is a list of alternatives, such as `null | string`. `nothing` means that it can be left out.
 """
@@ -6,7 +6,6 @@ A type is a list of alternatives, such as `null | string`. `nothing` means that 
 import re
 from collections.abc import Iterator, Mapping
 from contextlib import redirect_stderr, redirect_stdout
-from functools import cache
 from io import StringIO
 from tempfile import TemporaryDirectory
 from typing import Any, get_args, get_type_hints
@@ -17,18 +16,16 @@ import yaml
 
 from scripts.json_reference import OUTPUTS
 from scripts.reference import contexts, full_report
-from tests.released.libraries import libraries
+from tests.released.decoders import requests
+from tests.released.removed import REMOVED
 from tests.toolkit.lab import PROJECT
-from weavemesh.api.start_progress import REPORT_ENV
 from weavemesh.base.declarations import declared
 from weavemesh.base.problem import Code
-from weavemesh.base.request import Request
 from weavemesh.cli.main import main
 from weavemesh.config.options import Options, variable
 from weavemesh.config.weavenet import translate
 from weavemesh.containers.cni import request as cni_request
 from weavemesh.operations.metrics.families import families
-from weavemesh.operations.status.requests import ALL_FIELDS, STATUS
 
 Table = dict[str, dict[str, str]]
 
@@ -37,20 +34,6 @@ WEAVE_NET = {
     "WEAVE_MTU": "1376",
 }  # fmt: skip
 """The variables of Weave Net that have an effect, with a valid value."""
-
-HOW_TO_DEPRECATE = {
-    "api": "keep answering the old path with its fields beside the new ones",
-    "commands": "let the old name do the same as the new one, and hide it from the help (`hidden=True`)",
-    "exit-statuses": "keep the old status, and give the new one only with a new option",
-    "files": "keep using the old path if it exists",
-    "libraries": "keep the old name in `__all__` beside the new one, and give each new parameter a default",
-    "metrics": "export the old name and labels beside the new ones",
-    "outputs": "print the old field beside the new one",
-    "problems": "keep its `Code`, so that `weavemesh help` explains it, and never give its name to another problem",
-    "settings": "keep reading the old name if the new one is not set",
-    "variables": "keep reading the old name if the new one is not set",
-}
-"""For each kind of table. `outputs` needs agents, and comes from state.py."""
 
 
 def all_offers() -> dict[str, Table]:
@@ -62,10 +45,28 @@ def all_offers() -> dict[str, Table]:
         "metrics": metrics(),
         "exit-statuses": exit_statuses(),
         "files": files(),
-        "libraries": libraries(),
+        "json": json_outputs(),
         "problems": problems(),
         "settings": settings(),
     }
+
+
+def documented_offers() -> dict[str, Table]:
+    """The part of all tables that the user docs show, which is what a release promises."""
+    pages = [PROJECT / "README.md", *(page for page in PROJECT.glob("docs/*/*.md") if page.parent.name != "internals")]
+    manual = "\n".join(page.read_text() for page in pages)
+    tables = all_offers()
+    for kind in ("commands", "files", "variables"):
+        tables[kind] = {name: parts for name, parts in tables[kind].items() if name in manual}
+    for context in contexts():
+        options = tables["commands"].get(context.command_path, {})
+        for parameter in context.command.get_params(context):
+            # The manual says once that all commands take --on.
+            if getattr(parameter, "hidden", False) and parameter.opts != ["--on"]:
+                for flag in parameter.opts:
+                    if not re.search(f"{context.command_path} (.* )?{flag} ", manual):
+                        options.pop(flag, None)
+    return tables
 
 
 def commands() -> Table:
@@ -96,7 +97,6 @@ def variables() -> Table:
     table = {variable(name): {"value": kinds.get(hint, "list")} for name, hint in hints.items()}
     for name in re.findall(r'"(WEAVEMESH_[A-Z_]*[A-Z])"', _sources("weavemesh")):
         table.setdefault(name, {"value": "text"})
-    del table[REPORT_ENV]  # only for the agent's own processes
     for name, value in WEAVE_NET.items():
         table[name] = {"sets": " ".join(translate({name: value})[0])}
     return table
@@ -147,36 +147,14 @@ def _exit_status(line: str) -> int:
 
 
 def api() -> Table:
-    """All requests of the local API: the fields of the request and of the answer."""
-    table: Table = {}
-    for operation, (query, request, answer) in requests().items():
-        table[operation] = dict.fromkeys((f"request?{name}" for name in query), "nothing | number")
-        if request is not None:
-            table[operation] |= fields(request, "request")
-            if not any(field.required for field in msgspec.structs.fields(request)):  # an empty body counts as {}
-                table[operation]["request"] = "nothing | object"
-        table[operation] |= fields(answer, "answer")
-    return table
+    """The fields of the only path of the local API that is not internal."""
+    _, answer = requests()["GET /v1/status"]
+    return {"GET /v1/status": fields(answer)}
 
 
-@cache
-def requests() -> dict[str, tuple[list[str], Any, Any]]:
-    """For each method and path, the names of the query, and the types of the request and of the answer."""
-    declarations = declared(Request, module="requests")
-    # Other services add their fields to the status.
-    added = [
-        request.answer
-        for request in declarations
-        if request.path == STATUS.path and request.answer not in (STATUS.answer, ALL_FIELDS.answer)
-    ]
-    more = [(field.name, field.type, field.default) for part in added for field in msgspec.structs.fields(part)]
-    whole = msgspec.defstruct("Status", more, bases=(STATUS.answer,), kw_only=True, frozen=True)
-    return {
-        f"{request.method} {request.path}": (list(request.content.__struct_fields__), None, request.answer)
-        if request.method == "GET"
-        else ([], request.content, request.answer)
-        for request in (*declarations, msgspec.structs.replace(STATUS, answer=whole))
-    }
+def json_outputs() -> Table:
+    """The fields that commands print with `--json`, as docs/reference/json.md has them."""
+    return {form: fields(answer) for form, answer in OUTPUTS.items()}
 
 
 def metrics() -> Table:
@@ -187,7 +165,7 @@ def metrics() -> Table:
     }
 
 
-def fields(kind: Any, root: str) -> dict[str, str]:
+def fields(kind: Any) -> dict[str, str]:
     """The fields of a type as JSON, by their path such as `answer.peers[].name`."""
     schema = msgspec.json.schema(kind, schema_hook=lambda _: {"type": "anything"})
     found: dict[str, set[str]] = {}
@@ -204,23 +182,21 @@ def fields(kind: Any, root: str) -> dict[str, str]:
             walk(one, path)
         for name, below in node.get("properties", {}).items():
             walk(below, f"{path}.{name}")
-            if root == "request" and name not in node["required"]:
-                found[f"{path}.{name}"].add("nothing")
         for number, below in enumerate(node.get("prefixItems", ())):
             walk(below, f"{path}[{number}]")
         for more, mark in (("items", "[]"), ("additionalProperties", ".*")):
             if isinstance(node.get(more), dict):
                 walk(node[more], path + mark)
 
-    walk(schema, root)
+    walk(schema, "answer")
     return {path: " | ".join(sorted(kinds)) for path, kinds in found.items()}
 
 
-def unlike_the_reference(outputs: Table, *, may_lack: bool = False) -> list[str]:
+def unlike_the_reference(outputs: Table) -> list[str]:
     """Where the fields that commands have printed differ from docs/reference/json.md, as sentences."""
     sentences = []
     for line, printed in outputs.items():
-        documented, seen = fields(OUTPUTS[_documented_form(line.split())], "answer"), set()
+        documented, seen = fields(OUTPUTS[documented_form(line.split())]), set()
         for path, kind in printed.items():
             # The keys of some objects are data.
             keyed = (known for known in documented if re.fullmatch(re.escape(known).replace(r"\*", "[^.]+"), path))
@@ -229,13 +205,13 @@ def unlike_the_reference(outputs: Table, *, may_lack: bool = False) -> list[str]
             kinds = re.sub("'.*?'", "string", documented.get(known, "not documented")).replace("integer", "number")
             if kind not in kinds.split(" | "):
                 sentences.append(f"`{path}` of `{line}` is {kind}, but in the reference {kinds}")
-        objects = {path for path, kind in printed.items() if kind == "object" and not may_lack}
+        objects = {path for path, kind in printed.items() if kind == "object"}
         lacking = (path for path in documented.keys() - seen if not path.endswith(("]", "*")))
         sentences += [f"`{line}` has no `{path}`" for path in lacking if path.rpartition(".")[0] in objects]
     return sentences
 
 
-def _documented_form(words: list[str]) -> str:
+def documented_form(words: list[str]) -> str:
     """The longest command in the reference with which a command line begins."""
     fitting = (
         form
@@ -246,15 +222,10 @@ def _documented_form(words: list[str]) -> str:
     return max(fitting, key=len)
 
 
-def complaint(kind: str, recorded: Mapping[str, Table], present: Table) -> str:
-    """What is not as in these releases, and how to deprecate it instead. Empty if all is there."""
-    lines = [f"{release}: {sentence}" for release, table in recorded.items() for sentence in broken(table, present)]
-    advice = (
-        "A released interface stays in every later release (docs/reference/compatibility.md). To deprecate one, "
-        f"{HOW_TO_DEPRECATE[kind]}, and name its successor in CHANGELOG.md. If only the code has moved, adapt "
-        "tests/released, but never the recorded files."
-    )
-    return "\n".join([*lines, advice]) if lines else ""
+def complaints(kind: str, released: Table, present: Table) -> list[str]:
+    """What breaks a program that was written for the release, except for the deliberate removals."""
+    sentences = (f"{kind}: {sentence}" for sentence in broken(released, present))
+    return [sentence for sentence in sentences if not any(re.match(pattern, sentence) for pattern in REMOVED.values())]
 
 
 def broken(released: Table, present: Table) -> list[str]:
@@ -267,13 +238,13 @@ def broken(released: Table, present: Table) -> list[str]:
             continue
         for part, kind in parts.items():
             if part not in now:
-                # A list may be empty, and an object missing, in the output of a command.
-                if not part.endswith("]") and part.rpartition(".")[0] in ("", *now):
+                # The parts of a missing field are not worth a sentence each.
+                if re.sub(r"(^|\.)[^.\[]*$|\[\d*\]$", "", part) in ("", *now):
                     sentences.append(f"`{thing}` has no `{part}`")
             elif not _fits(part, set(kind.split(" | ")), set(now[part].split(" | "))):
                 sentences.append(f"`{part}` of `{thing}` was `{kind}`, and is `{now[part]}`")
         sentences += [
-            f"`{thing}` now needs `{part}`" for part in now.keys() - parts.keys() if _is_needed(part, parts, now[part])
+            f"`{thing}` now needs `{part}`" for part in now.keys() - parts.keys() if _is_needed(part, now[part])
         ]
     return sentences
 
@@ -282,13 +253,10 @@ def _fits(part: str, before: set[str], now: set[str]) -> bool:
     """Whether a program that knows the type before can use the one of now."""
     if not part.startswith("answer"):
         return before <= now
-    if {"null"} in (before, now):  # in the output of a command, which shows one value
-        return True
     words = {kind for kind in before if kind.startswith("'")}
     known, kinds = ({"string" if kind.startswith("'") else kind for kind in types} for types in (before, now))
     return kinds <= known | ({"integer"} if "number" in known else set()) and (words <= now or "string" in now)
 
 
-def _is_needed(part: str, before: Mapping[str, str], kind: str) -> bool:
-    is_input = part.startswith(("argument", "request")) and not part.endswith(("]", "*"))
-    return is_input and "nothing" not in kind.split(" | ") and part.rpartition(".")[0] in ("", *before)
+def _is_needed(part: str, kind: str) -> bool:
+    return part.startswith("argument") and "nothing" not in kind.split(" | ")

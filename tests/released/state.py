@@ -3,7 +3,7 @@
 import json
 import shutil
 import time
-from collections.abc import Container
+from collections.abc import Iterable
 from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import Any
@@ -12,7 +12,7 @@ import msgspec
 
 from gossip.mesh import decode_snapshot
 from ipam_crdt.snapshot import read_snapshot
-from tests.released.messages import plain
+from tests.released.decoders import plain
 from tests.toolkit import changing_dns as dns
 from tests.toolkit import multicast
 from tests.toolkit.agent import SECRET_FILE, file_of, resolve, wait_until_well
@@ -202,8 +202,6 @@ def record(folder: Path) -> None:
     write_json(folder / "seen.json", seen)
     write_json(folder / "pod-links.json", links)
     write_json(folder / "stored.json", {name: read(folder / name) for name in (*NAMES, "bridged", "engines")})
-    with Lab() as lab:
-        write_json(folder.parent / "outputs.json", outputs(start(lab, folder)[0]))
 
 
 def _host_with_bridge(lab: Lab) -> Machine:
@@ -344,11 +342,11 @@ def routes_and_devices(machine: Machine) -> dict[str, Any]:
     return {"routes": routes, "devices": [{key: device[key] for key in stable} for device in devices]}
 
 
-def outputs(machine: Machine, *, only: Container[str] | None = None) -> dict[str, dict[str, str]]:
-    """The fields of what commands print as JSON, and their types. `only` selects lines of OUTPUTS."""
+def outputs(machine: Machine, *, lines: Iterable[str] | None = None) -> dict[str, dict[str, str]]:
+    """The fields of what commands print as JSON, and their types. `lines` selects some of OUTPUTS."""
     machine.write_file("/etc/policies.yaml", POLICIES)
     machine.add_netns("scanner")
-    lines = (line for line in OUTPUTS.splitlines() if only is None or line in only)
+    lines = OUTPUTS.splitlines() if lines is None else lines
     return {line: fields(json.loads(machine.weavemesh(*line.split(), "--json").stdout)) for line in lines}
 
 

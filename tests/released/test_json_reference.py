@@ -1,11 +1,8 @@
 """docs/reference/json.md has all commands, and the fields that they print. test_state.py tries a real agent."""
 
-import pytest
-
 from scripts.json_reference import OUTPUTS
 from scripts.reference import leaves
 from tests.released.offers import unlike_the_reference
-from tests.released.record import recorded
 
 WITH_JSON = {
     context.command_path.removeprefix("weavemesh "): context.command for context in leaves() if context.command.has_json
@@ -21,11 +18,6 @@ def test_it_has_each_command_with_json_and_each_of_its_choices():
 
 def test_it_has_no_other_commands():
     assert [form for form in OUTPUTS if form not in WITH_JSON and form.split()[0] not in WITH_JSON] == []
-
-
-@pytest.mark.parametrize("release", recorded("outputs"))
-def test_it_has_all_fields_that_releases_have_printed(release):
-    assert unlike_the_reference(recorded("outputs")[release], may_lack=True) == []
 
 
 def test_a_new_a_changed_and_a_missing_field_are_found():

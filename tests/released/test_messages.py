@@ -9,26 +9,34 @@ import msgspec
 import pytest
 
 from tests.released import decoders, messages
-from tests.released.record import neighbour, recorded
+from tests.released.record import left_behind, neighbour, releases, snapshot
 
 ADVICE = """\
 A message may get new fields at its end, with defaults. Any other change needs a new format or feature, which is sent
-only to peers that have announced it (docs/reference/compatibility.md)."""
+only to peers that have announced it (docs/internals/state.md#formats)."""
 
 NOT_MESSAGEPACK = (
     "api-request", "api-answer", "directory", "groups", "services", "grant", "check", "probe", "answer-to-probe", "cni"
 )  # fmt: skip
 
 
-@pytest.mark.parametrize("release", recorded("messages"))
-def test_messages_of_a_release_are_read_as_they_were_meant(release):
-    wrong = messages.misread(recorded("messages")[release])
-    assert not wrong, "\n".join([f"agents of {release} send this, and run in the same mesh:", *wrong, ADVICE])
+def test_the_messages_of_the_neighbour_are_read_as_they_were_meant():
+    wrong = messages.misread(snapshot("messages"))
+    assert not wrong, "\n".join([f"agents and commands of {neighbour()} send this:", *wrong, ADVICE])
+
+
+@pytest.mark.parametrize("release", releases())
+def test_what_a_dead_host_has_left_behind_is_read(release):
+    wrong = messages.misread(left_behind(release))
+    assert not wrong, "\n".join([f"a mesh can still hold this from a host of {release}:", *wrong])
 
 
 @pytest.mark.parametrize("old_source", [neighbour()], indirect=True)
 def test_the_neighbour_reads_the_present_messages(old_source):
-    samples = {name: content for name, content in messages.samples().items() if not name.startswith("api-")}
+    known = snapshot("messages")
+    samples = {
+        name: content for name, content in messages.samples().items() if name in known or not name.startswith("api-")
+    }
     done = subprocess.run(
         [sys.executable, "-P", decoders.__file__],
         input=json.dumps({name: content.hex() for name, content in samples.items()}),
@@ -43,7 +51,7 @@ def test_the_neighbour_reads_the_present_messages(old_source):
     wrong = [
         text
         for name in samples
-        for text in messages.differences(theirs[name], messages.read(name, samples[name]), name)
+        for text in messages.disagreements(name, theirs[name], messages.read(name, samples[name]))
     ]
     assert not wrong, "\n".join([f"agents of {neighbour()} read this otherwise:", *wrong, ADVICE])
 

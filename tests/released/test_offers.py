@@ -1,4 +1,4 @@
-"""All that was released is still there: commands, options, variables, the API, metrics, exit statuses, libraries."""
+"""All that the user docs of the last release show is still there: commands, options, variables, fields, metrics."""
 
 import re
 from functools import cache
@@ -6,39 +6,37 @@ from functools import cache
 import pytest
 
 from tests.released import offers, state
-from tests.released.record import recorded, releases
+from tests.released.record import SNAPSHOT, releases, snapshot
+from tests.released.removed import REMOVED
 from tests.toolkit.lab import PROJECT
 from weavemesh import NEXT_RELEASE
 
-KINDS = sorted(offers.HOW_TO_DEPRECATE.keys() - {"outputs"})
+KINDS = sorted({path.stem for path in SNAPSHOT.glob("*.json")} - {"messages"})
+ADVICE = """\
+A program that follows the user docs of the last release keeps working (docs/reference/compatibility.md). If users gain
+from this change, add it to tests/released/removed.py and CHANGELOG.md, with an upgrade step. If only the code has
+moved, adapt tests/released/offers.py, but never the snapshot."""
 
 present = cache(offers.all_offers)
 
 
 @pytest.mark.parametrize("kind", KINDS)
-def test_everything_that_was_released_is_still_offered(kind):
-    if complaint := offers.complaint(kind, recorded(kind), present()[kind]):
-        pytest.fail(complaint, pytrace=False)
+def test_what_the_last_release_documents_is_still_offered(kind):
+    if complaints := offers.complaints(kind, snapshot(kind), present()[kind]):
+        pytest.fail("\n".join([*complaints, ADVICE]), pytrace=False)
 
 
 @pytest.mark.parametrize("kind", KINDS)
-def test_a_missing_interface_is_named_with_the_way_to_deprecate_it(kind):
-    for name in list(max(recorded(kind).values(), key=len))[:20]:
-        without = {other: parts for other, parts in present()[kind].items() if other != name}
-        complaint = offers.complaint(kind, recorded(kind), without)
-        assert f"`{name}` is missing" in complaint
-        assert "To deprecate one, " in complaint
+def test_a_missing_interface_is_named(kind):
+    released = snapshot(kind)
+    name = next(iter(released))
+    without = {other: parts for other, parts in released.items() if other != name}
+    assert offers.complaints(kind, released, without) == [f"{kind}: `{name}` is missing"]
 
 
-def test_a_library_keeps_its_members_and_the_ways_to_call_them():
-    released = recorded("libraries")["0.2.0"]
-    now = {name: parts for name, parts in released.items() if name != "gossip.Mesh.deadline"}
-    now["gossip.Mesh.peer"] = {"argument name": "keyword", "argument more": "keyword", "argument fine": "nothing"}
-    assert sorted(offers.broken(released, now)) == [
-        "`argument name` of `gossip.Mesh.peer` was `keyword | position 1`, and is `keyword`",
-        "`gossip.Mesh.deadline` is missing",
-        "`gossip.Mesh.peer` now needs `argument more`",
-    ]
+def test_the_changelog_names_each_deliberate_removal():
+    _, unreleased, *_ = (PROJECT / "CHANGELOG.md").read_text().split("\n## ")
+    assert [name for name in REMOVED if f"`{name}`" not in unreleased] == []
 
 
 def test_no_recorded_release_is_deleted():
@@ -50,7 +48,7 @@ def test_the_json_of_each_command_is_recorded():
     lines = [f"weavemesh {line} " for line in state.OUTPUTS.splitlines()]
     commands = {name for name, options in present()["commands"].items() if "--json" in options}
     missing = {name for name in commands if not any(line.startswith(f"{name} ") for line in lines)}
-    # The first four print sentences, as `down` does. The last never ends, and prints a type that api.json has.
+    # The first four print sentences, as `down` does. The last never ends, and prints one line for each connection.
     known = {f"weavemesh {name}" for name in ("admin trust", "expel", "rmpeer", "uninstall", "policy watch")}
     # This one needs Docker, so tests/e2e/test_compose_files.py checks its fields.
     known.add("weavemesh compose")

@@ -6,8 +6,8 @@ from collections.abc import Callable
 
 import pytest
 
-from tests.released import state
-from tests.released.record import FOLDER, neighbour, releases
+from tests.released import offers, state
+from tests.released.record import FOLDER, neighbour, snapshot
 from tests.toolkit.agent import file_of, wait_until_well
 from weavemesh.base.state_directory import seal, unseal
 
@@ -69,14 +69,10 @@ def test_a_file_of_a_newer_release_stops_the_start_and_nothing_is_lost(lab):
 
 @pytest.mark.slow
 @pytest.mark.timeout(600)
-@pytest.mark.parametrize(
-    ("old", "release", "old_source"),
-    [("agent", neighbour(), neighbour()), *(("command", name, name) for name in releases())],
-    indirect=["old_source"],
-)
-def test_each_command_works_with_the_agent_of_another_release(lab, old, release, old_source):
-    """The commands of all releases stand for the programs that were written against their API."""
-    one, _ = state.start(lab, FOLDER / release / "state")
+@pytest.mark.parametrize("old", ["agent", "command"])
+@pytest.mark.parametrize("old_source", [neighbour()], indirect=True)
+def test_each_command_works_with_the_agent_of_the_adjacent_release(lab, old, old_source):
+    one, _ = state.start(lab, FOLDER / neighbour() / "state")
     one.environment["PYTHONPATH"] = str(old_source)
     if old == "agent":
         one.restart_agent(*state.OPTIONS, "192.0.2.2")
@@ -85,5 +81,6 @@ def test_each_command_works_with_the_agent_of_another_release(lab, old, release,
         for command in (["up"], ["attach", "late"]):
             assert "the running agent is another build than this command; restart it" in one.weavemesh(*command).stderr
         wait_until_well(one)
-    released = json.loads((FOLDER / release / "outputs.json").read_text())
-    assert state.outputs(one, only=released).keys() == released.keys()
+    released = snapshot("json")
+    lines = [line for line in state.OUTPUTS.splitlines() if offers.documented_form(line.split()) in released]
+    assert list(state.outputs(one, lines=lines)) == lines

@@ -6,9 +6,9 @@ import pytest
 
 from tests.released import offers, state
 from tests.released.messages import differences
-from tests.released.record import FOLDER, neighbour, recorded, releases
+from tests.released.record import FOLDER, neighbour, releases
 from tests.toolkit import device
-from tests.toolkit.agent import addresses_of, codes_of, resolve, share_secret, start_mesh, undisturbed, wait_until_well
+from tests.toolkit.agent import addresses_of, resolve, share_secret, start_mesh, wait_until_connected, wait_until_well
 from tests.toolkit.device import bring_up_device
 from tests.toolkit.lab import PROJECT, wait_until
 from tests.toolkit.multicast import Member, every_datagram_once
@@ -74,27 +74,28 @@ def test_the_device_files_and_invitations_of_a_release_still_work(lab, release):
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("old_source", releases()[:-1], indirect=True)
-def test_an_older_release_is_upgraded_directly(pair, old_source):
+@pytest.mark.parametrize("old_source", [releases()[0], releases()[-2]], indirect=True)
+def test_hosts_that_an_older_release_took_down_start_whole(pair, old_source):
     first, second = pair
     for machine in pair:
         machine.environment["PYTHONPATH"] = str(old_source)
     start_mesh(first, second)
-    pods = first.add_pod("web"), second.add_pod("db")
+    first.weavemesh("ipam", "allocate", "scanner")
     first.weavemesh("dns", "add", "printer", "192.168.1.9")
     first.apply_policy(state.POLICIES)
-    wait_until(lambda: resolve(first, "db") and resolve(second, "printer") and resolve(second, "web"), what="all names")
+    wait_until(lambda: resolve(second, "printer"), what="the name")
     wait_until_well(*pair)
     before = {machine.name: state.view(machine) for machine in pair}
 
-    with undisturbed(*pods):
-        for machine in pair:
-            del machine.environment["PYTHONPATH"]
-            machine.restart_agent()
-            if machine is first:
-                wait_until(lambda: codes_of(first) == ["versions-apart"], what="the other host to be named")
-        wait_until_well(*pair)
+    for machine in pair:
+        machine.weavemesh("down")
+    for machine in pair:
+        del machine.environment["PYTHONPATH"]
+        machine.weavemesh("up")
+    wait_until(lambda: resolve(second, "printer"), what="the name")
+    wait_until_well(*pair)
     assert not differences(before, {machine.name: state.view(machine) for machine in pair})
+    wait_until_connected(first.add_pod("web"), second.add_pod("tool"))
 
 
 @pytest.mark.long
@@ -120,12 +121,9 @@ def test_groups_and_addresses_of_domains_outlast_an_upgrade_and_a_downgrade(lab,
 
 @pytest.mark.slow
 @pytest.mark.timeout(900)
-def test_commands_print_the_json_of_all_releases(lab):
+def test_commands_print_the_documented_json(lab):
     one, _ = state.start(lab, FOLDER / neighbour() / "state")
-    outputs = state.outputs(one)
-    if complaint := offers.complaint("outputs", recorded("outputs"), outputs):
-        pytest.fail(complaint, pytrace=False)
-    assert offers.unlike_the_reference(outputs) == []
+    assert offers.unlike_the_reference(state.outputs(one)) == []
 
 
 @pytest.mark.long

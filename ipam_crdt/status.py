@@ -54,7 +54,5 @@ class IpamStatus(Struct, frozen=True):
     """The owners that count as gone as soon as their leases have expired."""
     awaited: tuple[Owner, ...] = ()
     """The unreachable permanent peers that keep the addresses of ephemeral peers from being reused."""
-    awaits_upgrade: bool = False
-    """Always False, because every release that can be in the mesh reclaims the blocks of ephemeral peers."""
     unusable: frozenset[str] = frozenset()
     """The idents of this ephemeral peer that must not use their addresses."""

@@ -54,7 +54,6 @@ def test_a_flush_is_repaired_and_the_two_lines_of_the_note_avoid_the_gap(host):
         host.nft("--file", FILE)
         wait_for_repair(host)
     wait_until_well(host)
-    assert host.status()["nftables"] == "repaired"
 
     lines = re.search("the two lines `(.*?)` and `(.*?)`", notes_of(host)).groups()
     host.write_file(FILE, STOCK.replace("flush ruleset", "\n".join(lines)))

@@ -14,7 +14,7 @@ from weavemesh.policy.evaluation import evaluate
 from weavemesh.policy.family_gaps import family_gaps
 from weavemesh.policy.formats.read import read
 from weavemesh.policy.model import Policies
-from weavemesh.policy.twins import excepted_twins, with_twins
+from weavemesh.policy.twins import with_twins
 
 MESH = ip_network("10.32.0.0/12"), ip_network("fd32::a20:0/108")
 JOB = Entry(ip_address("10.32.9.9"), "job", "container")
@@ -94,14 +94,6 @@ def test_the_kernel_and_the_evaluation_agree_with_the_oracle(drawn):
 def test_an_unknown_prefix_opens_nothing(drawn):
     policies = Policies((policy_of(texts_of(*drawn)),))
     assert set(allowed(with_twins(policies, MESH[:1]))) <= set(allowed(with_twins(policies, MESH)))
-
-
-@given(lists())
-def test_the_advised_exceptions_close_on_an_older_release_what_twins_close(drawn):
-    policy = policy_of(texts_of(*drawn))
-    advised = policy_of([*texts_of(*drawn), *(f"!{twin}" for twin in excepted_twins(policy, MESH))])
-    assert set(allowed(Policies((advised,)))) <= set(allowed(with_twins(Policies((policy,)), MESH)))
-    assert excepted_twins(advised, MESH) == []
 
 
 @given(lists())

@@ -31,9 +31,6 @@ class RulesetCheck(Service):
         self._unloadable: list[str] = []
         """The tables in the kernel with which a saved ruleset would not load at boot."""
 
-    async def status(self) -> Mapping[str, object]:
-        return {"nftables": "repaired"}
-
     async def problems(self) -> Iterable[Problem]:
         return await asyncio.to_thread(self._problems)
 

@@ -8,7 +8,7 @@ from msgspec import Struct
 from weavemesh.api.client import ApiClient
 from weavemesh.api.requests import READY
 from weavemesh.base.errors import UserError
-from weavemesh.base.problem import UNKNOWN, Problem
+from weavemesh.base.problem import Problem
 from weavemesh.base.request import Poll
 
 REPORT_ENV = "WEAVEMESH_REPORT_FD"
@@ -24,7 +24,8 @@ class StartReport(Struct, frozen=True, kw_only=True):
     sentence: str
     remedy: str | None = None
     """The remedy for the failure, or None if the agent started successfully."""
-    code: str = UNKNOWN
+    code: str = ""
+    """The problem code of the failure."""
     exit_status: int = 0
 
     @classmethod

@@ -15,9 +15,6 @@ from msgspec import Struct
 from weavemesh.base.declarations import declared
 from weavemesh.base.own_pod import is_in_pod, with_node_note
 
-UNKNOWN: Final = "unknown"
-"""Placeholder code for a problem that arrives without one, as from an agent of 0.1.0 that an upgrade stops."""
-
 Severity = Literal["open", "fatal", "overload", "fault", "warning"]
 
 SEVERITIES: Final[Mapping[Severity, str]] = {
@@ -38,7 +35,7 @@ T = TypeVar("T")
 class Problem(Struct, frozen=True, kw_only=True):
     """A problem and its remedy. Programs should match on `code` and `subject`, never on the wording."""
 
-    code: str = UNKNOWN
+    code: str
     """The kind of problem. `weavemesh help CODE` explains it."""
     subject: str = ""
     """The affected object if there can be several, such as an interface, a setting, a file or a pod."""

@@ -22,7 +22,7 @@ from weavemesh.cli.shared.admin import REVISION_CAP, applied_revision, ask_state
 from weavemesh.cli.shared.command import Command
 from weavemesh.cli.shared.confirmation import confirm
 from weavemesh.cli.shared.invocation import Invocation
-from weavemesh.cli.shared.policy_files import nothing_found, read_into, require_host_peers
+from weavemesh.cli.shared.policy_files import nothing_found, read_into
 from weavemesh.cli.shared.policy_review import review
 from weavemesh.cli.shared.render import print_note
 from weavemesh.cli.shared.result import Result, plain
@@ -34,7 +34,6 @@ from weavemesh.operations.status.diagnose import join_display_names
 from weavemesh.operations.status.explain import domain_of
 from weavemesh.operations.status.report import PeerStatus, StatusReport
 from weavemesh.operations.status.requests import BRIEF, STATUS, STATUS_AFTER_CHANGE
-from weavemesh.operations.status.versions import without_wildcard_names
 from weavemesh.policy.formats.read import named_hosts, read
 
 PROPAGATION_TIMEOUT_S: Final = 10.0
@@ -47,7 +46,6 @@ _MISSING: Final = {
     "behind": "it is not applied on {} yet; if this lasts, run `weavemesh status` there",
     "no-key": "it does not apply on {}, where no admin key is trusted; run `weavemesh admin trust KEY` there",
     "other-key": "it does not apply on {}, where another admin key is trusted; see `weavemesh status`",
-    "too-old": "it does not apply on {}, where the release is too old; upgrade weavemesh there",
 }
 _EXAMPLE = """\
 apply mesh.yaml
@@ -118,7 +116,6 @@ def apply(
     after = written.content(peers=_resolved(before, state=state, report=report), before=before, mesh=mesh)
     written.check_dns(domain=domain_of(report), hosts=[address for peer in report.peers for address in peer.addresses])
     after.pack()
-    _check_releases(before, after, report=report)
     doubts = review(written, agent, report=report, signed_names=after.names, signed_before=before.policies)
     changes = mesh_file.changes(before, after)
     lines = [*_change_lines(changes, after)]
@@ -126,7 +123,6 @@ def apply(
     _warn_of_rules(after, doubts)
     for sentence in public_route_warnings(ip_network(text) for text in after.routes if text not in before.routes):
         print_note(sentence)
-    _warn_of_wildcards(after, report=report)
     if dry_run:
         old, new = (mesh_file.as_text(side).splitlines() for side in (before, after))
         lines += [*difflib.unified_diff(old, new, "applied", "new", lineterm=""), "dry run: nothing was changed"]
@@ -157,18 +153,6 @@ def _show(agent: ApiClient) -> Result:
     content, number = (revision.content(), revision.number) if revision else (Content(), 0)
     text = mesh_file.as_text(content)
     return Result(requests.Shown(revision=number, file=text), [f"# revision {number}\n{text}"])
-
-
-def _check_releases(before: Content, after: Content, *, report: StatusReport) -> None:
-    """Raise UserError if the file begins to name hosts although a host cannot read that."""
-    try:
-        if any(map(named_hosts, after.policies.values())):
-            require_host_peers(report)
-    except UserError as error:
-        if not any(map(named_hosts, before.policies.values())):
-            raise
-        # That host's containers are closed already, and it must not keep the admin from taking access away.
-        print_note(f"warning: {error}")
 
 
 def _load_key(path: Path, *, state: requests.MeshFileState) -> AdminKey:
@@ -280,14 +264,6 @@ def _warn_of_rules(content: Content, doubts: Sequence[Problem]) -> None:
         print_note(f"warning: {printable(text)}")
 
 
-def _warn_of_wildcards(content: Content, *, report: StatusReport) -> None:
-    if content.wildcard_names and (old := without_wildcard_names(config_drift.members(report))):
-        print_note(
-            f"warning: wildcard names need release 0.7, so {', '.join(content.wildcard_names)} will be resolved "
-            f"publicly on {printable(join_display_names(old))}; upgrade weavemesh there"
-        )
-
-
 def _warn_of_missing_targets(agent: ApiClient, content: Content) -> None:
     replicas = replace(REPLICAS, timeout_s=STATUS_AFTER_CHANGE.timeout_s)
     for name, targets in content.all_names.items():
@@ -303,7 +279,7 @@ def _risky_changes(
     own = next((peer.config for peer in hosts if peer.ourselves and peer.config), ConfigSummary())
     if state.is_lost:
         yield "this host has lost its revision, so it cannot show what the files would remove"
-    elif ahead := [peer for peer in hosts if config_drift.difference(own, peer.config) == "ahead"]:
+    elif ahead := [peer for peer in hosts if peer.config and config_drift.difference(own, peer.config) == "ahead"]:
         yield (
             f"a newer revision than this host's is reported by {join_display_names(ahead)}; the files will replace it"
         )
@@ -355,7 +331,7 @@ def _result(
     wanted = ConfigSummary(admin_key=revision.key, revision=revision.number, tag=revision.tag) if revision else None
     missing: dict[str, list[PeerStatus]] = {}
     for peer in hosts:
-        if wanted and (kind := config_drift.difference(wanted, peer.config)):
+        if wanted and (kind := config_drift.difference(wanted, peer.config) if peer.config else "behind"):
             is_lagging = kind in ("behind", "ahead")
             missing.setdefault(("behind" if peer.reachable else "unreachable") if is_lagging else kind, []).append(peer)
     local = [peer for peer in plain_hosts if peer.config and peer.config.has_local_policies]

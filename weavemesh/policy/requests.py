@@ -117,8 +117,6 @@ class ClusterFailuresRequest(Struct, frozen=True, kw_only=True):
     """
 
     problems: tuple[Problem, ...] = ()
-    sentences: tuple[str, ...] = ()
-    """Messages that a program written for release 0.1.0 sends instead of `problems`. Each includes its remedy."""
 
 
 class ApplyRequest(Struct, frozen=True, kw_only=True):

@@ -168,8 +168,7 @@ class PolicyService(Service):
 
     async def set_cluster_failures(self, request: requests.ClusterFailuresRequest) -> Changed:
         """Replace the Kubernetes API server problems that are shown in the status."""
-        older = (codes.POLICIES_OUTDATED(sentence, remedy="") for sentence in request.sentences)
-        self._cluster_problems = request.problems or tuple(older)
+        self._cluster_problems = request.problems
         return Changed()
 
     async def wait_applied(self, *, needs_holding: bool = True) -> None:

@@ -43,7 +43,7 @@ from weavemesh.policy.formats.read import closed, read, selects_pods, split
 from weavemesh.policy.model import Node, Policies, Policy
 from weavemesh.policy.requests import NodeDetails
 from weavemesh.policy.signed_hosts import SignedHosts
-from weavemesh.policy.twins import enforces_twins, with_twins
+from weavemesh.policy.twins import with_twins
 
 KUBERNETES: Final = "kubernetes"
 LOCAL: Final = "local"
@@ -293,13 +293,10 @@ class PolicySources(Service):
         local = await asyncio.to_thread(_readable, self._directory.policies(peer))
         config = None if self._directory.clusters.of(peer) else self.config_of(peer)
         signed = self.by_source.get(MESH_FILE, ()) if config and config.revision else ()
-        return self._as_enforced_on(peer, Policies((*local.policies, *signed)))
+        return self._as_enforced(Policies((*local.policies, *signed)))
 
-    def _as_enforced_on(self, peer: PeerName, policies: Policies) -> Policies:
-        view = self._mesh.peer(peer)
-        summary = summary_of(view) if view else None
-        policies = replace(policies, signed=self.policies.signed)
-        return with_twins(policies, self._mesh_networks) if summary and enforces_twins(summary.version) else policies
+    def _as_enforced(self, policies: Policies) -> Policies:
+        return with_twins(replace(policies, signed=self.policies.signed), self._mesh_networks)
 
     def config_of(self, peer: PeerName) -> ConfigSummary | None:
         """Return what another host last stated about its configuration, if anything."""
@@ -317,7 +314,7 @@ class PolicySources(Service):
             return "has not stated its policies"
         for policies in (Policies(), Policies(self.by_source.get(MESH_FILE, ())), self.without_twins):
             if policies.fingerprint == config.fingerprint:
-                return self._as_enforced_on(peer, policies)
+                return self._as_enforced(policies)
         if not config.fingerprint:
             return "cannot apply its policies"
         if self.is_node:

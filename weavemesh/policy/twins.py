@@ -4,29 +4,20 @@ Each container has an IPv6 address that embeds its IPv4 address, so a rule about
 container two verdicts. The part of an IPv4 network that lies in the mesh's range therefore also stands for its twin,
 which is the network of these IPv6 addresses.
 
-The parser cannot add the twins: it does not know the mesh's IPv6 prefix, and hosts of different releases compare
-hashes of its result.
+The parser cannot add the twins: it does not know the mesh's IPv6 prefix, and hosts compare hashes of its result.
 """
 
 from collections.abc import Iterable, Sequence
 from functools import lru_cache
 from ipaddress import ip_network
-from typing import Final
 
 from msgspec.structs import replace
 
 from weavemesh.base.types import IPNetwork
-from weavemesh.base.version import release_of
-from weavemesh.policy.model import DIRECTIONS, Network, Policies, Policy, Rule, ShortFormPolicy
+from weavemesh.policy.model import Network, Policies, Policy, Rule, ShortFormPolicy
 
 MeshNetworks = tuple[IPNetwork, ...]
 """The mesh's IPv4 range and, once its IPv6 prefix is known, the twin of that range."""
-_FIRST_RELEASE: Final = (0, 7)
-
-
-def enforces_twins(version: str | None) -> bool:
-    """Return whether a host with this version of weavemesh enforces twins."""
-    return (release_of(version or "") or ()) >= _FIRST_RELEASE
 
 
 def with_twins(policies: Policies, mesh: MeshNetworks) -> Policies:
@@ -42,16 +33,6 @@ def policy_with_twins(policy: Policy, mesh: MeshNetworks) -> Policy:
     )
     is_unchanged = (ingress, egress) == (policy.ingress, policy.egress)
     return policy if is_unchanged else replace(policy, ingress=ingress, egress=egress)
-
-
-def excepted_twins(policy: Policy, mesh: MeshNetworks) -> list[str]:
-    """Return the twins that the policy excepts, and that a release without twins therefore leaves open."""
-    added: list[str] = []
-    for direction in DIRECTIONS if isinstance(policy, ShortFormPolicy) else ():
-        for networks in (networks_of(rule) for rule in policy.rules(direction) or ()):
-            for network in networks:
-                added += _twins_to_except(network, _exceptions(networks), mesh)
-    return list(dict.fromkeys(added))
 
 
 def networks_of(rule: Rule) -> tuple[Network, ...]:

@@ -38,7 +38,9 @@ async def run_sample(config: AgentConfig, *, on_ready: Callable[[str], None], **
     async with serving(config.run_dir, agent):
         if behaviour == "removed":
             agent.ring.can_leave = False
-            agent.readiness.refuse(Problem(sentence="this host was removed", remedy="begin as a new host"))
+            agent.readiness.refuse(
+                Problem(code="unknown", sentence="this host was removed", remedy="begin as a new host")
+            )
         elif behaviour != "waits":
             agent.readiness.finish("ready: n1 has 10.32.0.1")
             on_ready("ready: n1 has 10.32.0.1")

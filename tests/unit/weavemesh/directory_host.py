@@ -70,7 +70,6 @@ class Documents(MeshService):
         """The nicknames of the other hosts."""
         self.clusters: dict[PeerName, Cluster] = {}
         """The clusters that they claim."""
-        self.versions: dict[PeerName, str] = {}
         self.found_instead: dict[PeerName, PeerName] = {}
         """Who has answered at the address of each host."""
         self.core = cast(
@@ -90,7 +89,7 @@ class Documents(MeshService):
     def _other(self, name: PeerName) -> SimpleNamespace | None:
         if name not in self.members:
             return None
-        summary = _summary(self.members[name], self.clusters.get(name), self.versions.get(name, "0.1.0"))
+        summary = _summary(self.members[name], self.clusters.get(name))
         return SimpleNamespace(
             name=name,
             reachable=name in self.reachable,
@@ -151,11 +150,10 @@ class Host:
 
 
 @cache
-def _summary(nickname: str, cluster: Cluster | None, version: str) -> bytes:
+def _summary(nickname: str, cluster: Cluster | None) -> bytes:
     return replace(
         Summary.decode(said(LinkedPeer(MemoryNetwork(), "x"), address=None).summary),
         nickname=nickname,
-        version=version,
         node=cluster and f"{cluster.id}/{nickname}",
         cluster=cluster and cluster.name,
     ).encode()

@@ -266,7 +266,10 @@ def ailing_report() -> StatusReport:
         pods=(),
     )
     return replace(
-        diagnose(state, findings=(Problem(sentence="the route to 10.40.0.0/14 was refused", remedy=""),)),
+        diagnose(
+            state,
+            findings=(Problem(code="route-failed", sentence="the route to 10.40.0.0/14 was refused", remedy=""),),
+        ),
         policy=PolicyStatus(policies=2, pods=1, enforced=False),
     )
 
@@ -300,7 +303,7 @@ class SampleAgent(Service):
             CheckLine(destination=f"a pod on {peer}", ok=peer != "n3", sentence="packets") for peer in request.peers
         )
         ok = all(line.ok for line in lines)
-        problems = () if ok else (Problem(sentence="n3 drops them", remedy="mend n3"),)
+        problems = () if ok else (Problem(code="unknown", sentence="n3 drops them", remedy="mend n3"),)
         return CheckReport(ok=ok, lines=lines, problems=problems)
 
     async def names(self, _):

@@ -152,7 +152,11 @@ def large_agent(hosts=HOSTS):
                     destination=f"a pod on {third}", ok=False, sentence=f"packets stop between this host and {third}"
                 ),
             ),
-            problems=(Problem(sentence=f"no live tunnel to {third}: {NO_ANSWER}", remedy="open UDP port 6783"),),
+            problems=(
+                Problem(
+                    code="unknown", sentence=f"no live tunnel to {third}: {NO_ANSWER}", remedy="open UDP port 6783"
+                ),
+            ),
         ),
         POLICIES: (
             PolicySummary(name="shop/default-deny-ingress", source="kubernetes", selects="all pods in shop", pods=12),

@@ -14,8 +14,8 @@ class SamplePolicyApi:
         self.documents: tuple[dict[str, Any], ...] = ()
         self.asked: list[requests.ConnectionRequest] = []
 
-    async def set_cluster_failures(self, request: requests.ClusterFailuresRequest) -> Changed:
-        return Changed(sentences=request.sentences)
+    async def set_cluster_failures(self, _) -> Changed:
+        return Changed()
 
     async def set_cluster_policies(self, request: requests.ClusterPoliciesRequest) -> Changed:
         return Changed(sentences=(f"{len(request.objects)} policies, {len(request.namespaces)} namespace",))

@@ -61,7 +61,7 @@ class MissingHost(Struct, frozen=True, kw_only=True):
     """The host's ID."""
     nickname: str
     reason: str
-    """Why the host lacks the revision: `unreachable`, `behind`, `no-key`, `other-key` or `too-old`."""
+    """Why the host lacks the revision: `unreachable`, `behind`, `no-key` or `other-key`."""
 
 
 class Spread(Struct, frozen=True, kw_only=True):

@@ -9,12 +9,7 @@ from pathlib import Path
 
 from weavemesh.base import user_text
 from weavemesh.base.errors import UserError
-from weavemesh.base.formatting import printable
 from weavemesh.cli.shared.render import print_note
-from weavemesh.operations.status.config_drift import members
-from weavemesh.operations.status.diagnose import join_display_names
-from weavemesh.operations.status.report import StatusReport
-from weavemesh.operations.status.versions import without_host_peers
 from weavemesh.policy.formats.files import PolicyFiles
 
 _SUFFIXES = (".json", ".yaml", ".yml")
@@ -36,15 +31,6 @@ def read_into(files: PolicyFiles, names: Sequence[str], *, is_recursive: bool) -
         files.add(text, name=_display_name(name))
     for note in files.notes():
         print_note(note)
-
-
-def require_host_peers(report: StatusReport) -> None:
-    """Raise UserError if a known host, even one that is off, would reject a policy that names hosts."""
-    if old := without_host_peers(members(report)):
-        raise UserError(
-            printable(f"`host:` needs release 0.7, but an older one runs on {join_display_names(old)}"),
-            remedy="upgrade weavemesh there first; if a host is gone for good, remove it with `weavemesh rmpeer`",
-        )
 
 
 def nothing_found(names: Sequence[str], *, what: str, is_recursive: bool, remedy: str) -> UserError:

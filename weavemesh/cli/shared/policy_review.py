@@ -17,10 +17,8 @@ from weavemesh.base.problem import Problem
 from weavemesh.base.request import Nothing
 from weavemesh.mesh.directory.names import host_names, relative
 from weavemesh.mesh.directory.requests import ALIASES, AliasesQuery, ask_names
-from weavemesh.operations.status.config_drift import members
 from weavemesh.operations.status.explain import domain_of
 from weavemesh.operations.status.report import StatusReport
-from weavemesh.operations.status.versions import twin_problems
 from weavemesh.policy import codes
 from weavemesh.policy.bare_words import KnownNames, Mistake, unknown_label
 from weavemesh.policy.family_gaps import family_gaps
@@ -49,7 +47,6 @@ def review(
     policies = [Written(read(single, is_mesh_file=True)[0], single) for single in singles]
     known = _known_names(agent, policies, report=report, signed_names=signed_names)
     mesh = tuple(ip_network(text) for text in (report.ipam.range, report.ipam.ipv6_range) if text)
-    enforcing = [peer for peer in members(report) if files.is_mesh_file or peer.ourselves]
     refused: list[tuple[str, Mistake]] = []
     warnings: list[Problem | None] = []
     found = {written.policy.name: [*mistakes(written, known=known, mesh=mesh)] for written in policies}
@@ -71,8 +68,6 @@ def review(
                 warnings.append(codes.RULE_INEFFECTIVE(f"{name} {gap.effect}", remedy=gap.remedy, subject=name))
         warnings += ineffective_rules(written.policy)
         warnings += (unknown_label(word, place, policy=name, known=known) for place, word in words_of(written))
-    too_old = twin_problems(enforcing, (written.policy for written in policies), mesh)
-    refused += ((problem.subject, Mistake(problem.sentence, problem.remedy)) for problem in too_old)
     if refused:
         (name, first), *others = dict.fromkeys(refused)
         document = next(written.document for written in policies if written.policy.name == name)
@@ -117,7 +112,7 @@ def _known_names(
         if one.key in NAME_KEYS
         for value in one.values
     }
-    # An agent of release 0.7 lacks this request.
+    # While 0.7.0 is adjacent, the error is suppressed, because its agent lacks this request.
     with suppress(UserError):
         known = replace(known, aliases=agent.ask(ALIASES, AliasesQuery(names=tuple(sorted(words)))))
     return known

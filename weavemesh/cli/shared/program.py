@@ -15,7 +15,6 @@ from weavemesh import __version__
 from weavemesh.base import codes
 from weavemesh.base.errors import UserError, permission_remedy
 from weavemesh.base.pasted_secrets import redacted
-from weavemesh.base.problem import UNKNOWN
 from weavemesh.base.terminal import Styled, wrap
 from weavemesh.cli.commands import HOST_COMMANDS
 from weavemesh.cli.shared.command import JSON_OPTION, LazyGroup, not_utf8, write_epilog
@@ -26,7 +25,7 @@ from weavemesh.cli.shared.usage_errors import usage_error
 
 INTERRUPTED_STATUS: Final = 130
 """Exit status after Ctrl-C. Shells use the same value, 128 + SIGINT."""
-_WITHOUT_HELP: Final = (codes.WRONG_USAGE.name, codes.REFUSED.name, UNKNOWN)
+_WITHOUT_HELP: Final = (codes.WRONG_USAGE.name, codes.REFUSED.name)
 """Problem codes that get no "see also" line, because their help adds nothing to the error message."""
 _SYSTEM_DIRECTORIES: Final = ("/usr/sbin", "/sbin")
 """Directories that hold iptables and similar tools. They are added to PATH because `su` and cron omit them."""

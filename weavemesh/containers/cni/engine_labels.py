@@ -77,7 +77,10 @@ class EngineLabels:
             self._directory.put(request.ident, replace(entry, is_described=False, is_recovered=True, engine=details))
 
     def _guess(self, request: Request) -> str:
-        """Recognize Podman by its arguments, because an executable that release 0.6.0 has installed does not say."""
+        """Recognize Podman by its arguments, so that its container is closed even if the executable names no engine.
+
+        The executable recognizes Podman only by the name of its program file, which a wrapper can change.
+        """
         options = request.pod_options
         # A pod of a kubelet looks the same if it is named after its namespace, but it has a UID.
         if request.network in manual_attachment.NETWORKS or self._directory.is_node or options.uid:

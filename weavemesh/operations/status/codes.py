@@ -157,14 +157,6 @@ VERSIONS_APART = Code(
     cause="`weavemesh status peers` shows each host's version.",
     remedy="Upgrade the oldest hosts, and restart their agents.",
 )
-HOST_TOO_OLD = Code(
-    name="host-too-old",
-    # The feature may be part of a policy.
-    severity="open",
-    meaning="Another host's release lacks a feature that this host uses.",
-    cause="`weavemesh status peers` shows each host's version.",
-    remedy="Upgrade that host, and restart its agent.",
-)
 MORE_PROBLEMS = Code(
     name="more-problems",
     severity="fault",

@@ -14,7 +14,7 @@ from weavemesh.mesh.peers.config_summary import ConfigSummary
 from weavemesh.operations.status.diagnose import departed_peers, join_display_names
 from weavemesh.operations.status.report import PeerStatus, StatusReport
 
-Difference = Literal["too-old", "no-key", "other-key", "behind", "ahead"]
+Difference = Literal["no-key", "other-key", "behind", "ahead"]
 _TRUST = "`weavemesh admin trust KEY` with what `weavemesh admin show` prints"
 
 
@@ -33,13 +33,11 @@ def members(report: StatusReport) -> list[PeerStatus]:
     ]
 
 
-def difference(own: ConfigSummary, other: ConfigSummary | None) -> Difference | None:
+def difference(own: ConfigSummary, other: ConfigSummary) -> Difference | None:
     """Return how another host's configuration differs from `own`, or None if it matches.
 
-    `own` must have an admin key. `status` reports a host that is too old as `versions-apart`.
+    `own` must have an admin key.
     """
-    if other is None:
-        return "too-old"
     if other.admin_key != own.admin_key:
         return "no-key" if other.admin_key is None else "other-key"
     if other.tag == own.tag:
@@ -98,6 +96,8 @@ def exceptions(hosts: Sequence[PeerStatus]) -> Iterator[str]:
 def _with_key(own: ConfigSummary, hosts: Sequence[PeerStatus]) -> Iterator[tuple[Problem, bool]]:
     groups: dict[Difference | None, list[PeerStatus]] = {}
     for peer in hosts:
+        if peer.config is None:
+            continue
         kind = difference(own, peer.config)
         # Ignore an outdated revision on a host that is down, because the host catches up when it returns. A missing or
         # different admin key is still reported, because only an operator can fix it.

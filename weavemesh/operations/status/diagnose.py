@@ -50,7 +50,7 @@ NO_ANSWER = (codes.TARGET_UNREACHABLE.name, NO_ROUTE_TO_HOST.name)
 """Problem codes that mean that a host did not respond to a connection attempt at all. If the tunnel to that host has
 also stopped answering while another tunnel works, the host is reported as down or cut off.
 """
-_OPEN_BUT_WORKING = (codes.VERSIONS_APART.name, codes.HOST_TOO_OLD.name, NEXT_START_FAILS.name)
+_OPEN_BUT_WORKING = (codes.VERSIONS_APART.name, NEXT_START_FAILS.name)
 """Codes that can mean open access, although everything on this host works. They explain no failure, like warnings."""
 
 

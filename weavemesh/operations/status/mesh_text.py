@@ -6,7 +6,7 @@ from typing import Final, NamedTuple
 from weavemesh.base.codes import REFUSED
 from weavemesh.base.errors import UserError
 from weavemesh.base.formatting import abridged, duration, printable
-from weavemesh.base.problem import UNKNOWN, Problem, by_severity
+from weavemesh.base.problem import Problem, by_severity
 from weavemesh.base.table import Cell, Column, Cut, Drop, Table, host_column
 from weavemesh.base.terminal import Styled, wrap
 from weavemesh.operations.status.codes import PEER_UNREACHABLE
@@ -206,6 +206,6 @@ def _lines(group: dict[str, Problem], *, program: str) -> list[str]:
     lines += [wrap(printable(sentence), first=f"  {Styled('Problem:', 'bad')} ") for sentence in sentences]
     if first.remedy:
         lines.append(wrap(printable(first.remedy), first="   Remedy: "))
-    if first.code not in (UNKNOWN, REFUSED.name):
+    if first.code != REFUSED.name:
         lines.append(wrap(printable(f"{program} help {first.code}"), first="     Help: ", style="quiet"))
     return lines

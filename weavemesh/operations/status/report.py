@@ -403,8 +403,6 @@ class IpamStatus(msgspec.Struct, frozen=True, kw_only=True):
     """Whether this host has left the mesh."""
     awaited: tuple[str, ...] = ()
     """The IDs of the unreachable permanent hosts that keep the addresses of ephemeral hosts from being reused."""
-    awaits_upgrade: bool = False
-    """Always false, because every release that can be in the mesh takes over the addresses of ephemeral hosts."""
     disconnected: tuple[str, ...] = ()
     """The IPv4 addresses that this ephemeral host may not use, because its lease has expired or it has lost them."""
 
@@ -437,10 +435,6 @@ class StatusReport(msgspec.Struct, frozen=True, kw_only=True):
     """This host's open invitations and its last 100 closed ones, oldest first."""
     lines: tuple[tuple[str, str], ...] = ()
     """The label and text of further status lines, such as notes and missing kernel features."""
-    nftables: str | None = None
-    """`repaired`: the agent restores its tables after another process has changed them. An agent of 0.6.0 can also say
-    `owned`, and earlier ones say nothing.
-    """
     connecting_s: float = 0.0
     """How long some peers have been connecting, or 0 once all are connected."""
     without_mesh_dns: tuple[str, ...] = ()

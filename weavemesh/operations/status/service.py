@@ -42,7 +42,7 @@ from weavemesh.operations.status.problem_log import ProblemLog
 from weavemesh.operations.status.ranking import Ranking
 from weavemesh.operations.status.report import PeerStatus, RelayedStatus, RouterStatus, SeenStatus, StatusReport
 from weavemesh.operations.status.requests import REPORT, SET_ABSENT_NODES, STATUS, AbsentNodesRequest, StatusQuery
-from weavemesh.operations.status.versions import host_peer_problems, version_problems
+from weavemesh.operations.status.versions import version_problems
 
 PROTOCOL = "weavemesh/1"
 CHECK_INTERVAL_S = 60.0
@@ -160,8 +160,6 @@ class StatusService(Service):
         findings += filter(None, [self._host.readiness.refusal, *self._peers.excess.problems()])
         marked_peers = mark_namesakes(peers, yielding=yielding_peers(peers, ipam))
         findings += version_problems(marked_peers)
-        if (policy := fields.get("policy")) and policy.mesh_file_names_hosts:
-            findings += host_peer_problems(marked_peers)
         lines = tuple(line for service in self._services for line in service.status_lines())
         report = diagnose(state, findings)
         report = replace(report, dns=fields.get("dns"), policy=fields.get("policy"), lines=(*lines, *report.lines))
@@ -174,7 +172,6 @@ class StatusService(Service):
             report,
             routes=fields.get("routes", ()),
             invitations=fields.get("invitations", ()),
-            nftables=fields.get("nftables"),
             connecting_s=self._connecting.duration_s(report, inputs.now),
         )
 

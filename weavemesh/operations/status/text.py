@@ -10,7 +10,7 @@ from collections.abc import Collection, Iterable, Iterator, Sequence
 
 from weavemesh.access.invitations.requests import LISTED_MAX, describe_use
 from weavemesh.base.formatting import abridged, display_name, duration, printable, round_trip, size
-from weavemesh.base.problem import UNKNOWN, Problem
+from weavemesh.base.problem import Problem
 from weavemesh.base.table import Cell, Column, Cut, Drop, Table, host_column
 from weavemesh.base.terminal import Style, Styled, is_narrow, paragraphs, wrap
 from weavemesh.containers.dns.requests import DnsStatus
@@ -250,8 +250,7 @@ def problem_fields(problem: Problem) -> Iterator[Line]:
     yield "Problem", problem.sentence
     if problem.remedy:
         yield "Remedy", problem.remedy
-    if problem.code != UNKNOWN:
-        yield "Help", Styled(f"weavemesh help {problem.code}", "quiet")
+    yield "Help", Styled(f"weavemesh help {problem.code}", "quiet")
 
 
 def labelled(lines: Iterable[Line], *, label_columns: int = LABEL_COLUMNS) -> str:

@@ -125,7 +125,7 @@ def _explain_connection(
             name=name,
             node_labels=node_labels,
         )
-        evaluation, differences = _evaluate_families(client, report, query, other=other, family=family)
+        evaluation, differences = _evaluate_families(client, query, other=other, family=family)
         lines = evaluation.egress.line("egress"), evaluation.ingress.line("ingress"), *differences, *evaluation.notes
         sentences += map(printable, lines)
         if not evaluation.in_mesh and route is None:
@@ -185,7 +185,7 @@ def _typed_family(start: str, destination: str | None) -> int | None:
 
 
 def _evaluate_families(
-    client: ApiClient, report: StatusReport, query: ConnectionRequest, *, other: ApiClient | None, family: int | None
+    client: ApiClient, query: ConnectionRequest, *, other: ApiClient | None, family: int | None
 ) -> tuple[Evaluation, list[str]]:
     """Return the policies' verdicts, and sentences about the other address family if its verdicts differ."""
     evaluation = _evaluate(client, query, other=other)
@@ -196,7 +196,7 @@ def _evaluate_families(
     for version in (4, 6) if family == 6 else (6,):
         in_family = replace(query, client=ends[version][0], server=ends[version][1])
         evaluations[version] = _evaluate(client, in_family, other=other)
-    return compare_policies(report, evaluations, ends, asked=family)
+    return compare_policies(evaluations, ends, asked=family)
 
 
 def _evaluate(client: ApiClient, query: ConnectionRequest, *, other: ApiClient | None) -> Evaluation:

@@ -8,11 +8,8 @@ from weavemesh.api.client import ApiClient
 from weavemesh.base.errors import UserError
 from weavemesh.containers.ipam.requests import LOOKUP, LookupRequest
 from weavemesh.mesh.directory.requests import ask_names
-from weavemesh.operations.status.explain import find_peer
-from weavemesh.operations.status.report import StatusReport
 from weavemesh.policy.model import DIRECTIONS
 from weavemesh.policy.requests import Evaluation
-from weavemesh.policy.twins import enforces_twins
 
 Ends = Mapping[int, tuple[str, str]]
 """The addresses of the client and the server, by address family."""
@@ -39,7 +36,7 @@ def _address_of(agent: ApiClient, text: str) -> str:
 
 
 def compare_policies(
-    report: StatusReport, evaluations: Mapping[int, Evaluation], ends: Ends, *, asked: int | None
+    evaluations: Mapping[int, Evaluation], ends: Ends, *, asked: int | None
 ) -> tuple[Evaluation, list[str]]:
     """Return the evaluation to print, and sentences about the other family if its verdicts differ.
 
@@ -49,7 +46,7 @@ def compare_policies(
     shown = asked or max((4, 6), key=lambda version: _openness(evaluations[version]))
     other = 6 if shown == 4 else 4
     sentences = []
-    for direction, end in zip(DIRECTIONS, ends[4], strict=True):
+    for direction in DIRECTIONS:
         decisions = {
             version: evaluation.egress if direction == "egress" else evaluation.ingress
             for version, evaluation in evaluations.items()
@@ -58,7 +55,6 @@ def compare_policies(
             continue
         reason = "; ".join(filter(None, (decisions[other].sentence, decisions[other].remedy if other == 6 else "")))
         sentences.append(f"{direction} differs over IPv{other}: {reason}")
-        sentences += _old_release(report, end) if decisions[6].allowed else ()
     if sentences:
         sentences.insert(0, f"this answer holds only for IPv{shown}, from {ends[shown][0]} to {ends[shown][1]}")
     return evaluations[shown], sentences
@@ -71,15 +67,6 @@ def compare_obstacles(ipv4: Sequence[str], ipv6: Sequence[str]) -> list[str]:
     if set(ipv4) > set(ipv6) or set(ipv4) < set(ipv6):
         sentences.append(f"that does not stop connections over IPv{6 if set(ipv4) > set(ipv6) else 4}")
     return sentences
-
-
-def _old_release(report: StatusReport, address: str) -> list[str]:
-    with suppress(UserError):
-        host = find_peer(report, address)
-        if host.node is None and not enforces_twins(host.version):
-            effect = "in which IPv4 exceptions leave IPv6 open"
-            return [f"{host.display_name} runs a release before 0.7, {effect}; upgrade weavemesh there"]
-    return []
 
 
 def _openness(evaluation: Evaluation) -> int:

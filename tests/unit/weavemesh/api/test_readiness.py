@@ -53,9 +53,11 @@ async def test_refusal_ends_waiting_at_once():
     log.finish("ready")
     async with asyncio.TaskGroup() as group:
         waiting = group.create_task(log.wait(known=1, wait_s=10.0))
-        log.refuse(Problem(sentence="this host was removed", remedy="begin anew"))
+        log.refuse(Problem(code="unknown", sentence="this host was removed", remedy="begin anew"))
     told, again = waiting.result(), await log.wait(known=2, wait_s=10.0)
-    assert told.refusal == again.refusal == Problem(sentence="this host was removed", remedy="begin anew")
+    assert (
+        told.refusal == again.refusal == Problem(code="unknown", sentence="this host was removed", remedy="begin anew")
+    )
     assert told.steps[-1] == "this host was removed; begin anew"
 
 

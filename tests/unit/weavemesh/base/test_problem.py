@@ -3,7 +3,7 @@
 import subprocess
 import sys
 
-from weavemesh.base.problem import UNKNOWN, Code, Problem, all_codes, by_severity, without_consequences
+from weavemesh.base.problem import Code, Problem, all_codes, by_severity, without_consequences
 
 CAUSE = Code(name="cause", severity="fault", meaning="", cause="", remedy="")
 EFFECT = Code(name="effect", severity="fault", meaning="", cause="", remedy="", follows=(CAUSE,))
@@ -19,7 +19,7 @@ def test_cause_hides_its_effect_unless_their_subjects_differ():
 
 def test_codes_that_mean_open_access():
     assert {code.name for code in all_codes() if code.severity == "open"} == {
-        *("admin-key-differs", "admin-key-missing", "host-too-old", "versions-apart"),
+        *("admin-key-differs", "admin-key-missing", "versions-apart"),
         *("revision-behind", "revision-missing", "revision-overridden"),
         *("policies-outdated", "policy-host-ambiguous", "policy-host-unknown"),
         "admin-policy-ignored",
@@ -36,7 +36,7 @@ def test_only_open_access_hides_open_access():
 
 
 def test_unknown_codes_keep_their_place_among_the_faults():
-    faults = ["of-a-later-release", "no-tunnel", UNKNOWN]
+    faults = ["of-a-later-release", "no-tunnel"]
     names = ["udp-blocked", *faults, "sends-too-much", "has-left", "policies-outdated"]
     problems = by_severity(Problem(code=name, sentence="", remedy="") for name in names)
     expected = ["policies-outdated", "has-left", "sends-too-much", *faults, "udp-blocked"]

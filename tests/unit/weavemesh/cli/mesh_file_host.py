@@ -40,7 +40,7 @@ class MeshFileHost:
         self.names = []
         self.aliases = {}
         self.local = {}
-        self.peers = [replace(peer, version="0.7.0") for peer in sample.peers()]
+        self.peers = [*sample.peers()]
         self.state = requests.MeshFileState(
             admin_key=KEY.public, revision_min=5, signed=b"", is_current=True, is_lost=False, gateways={}
         )

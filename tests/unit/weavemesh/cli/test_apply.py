@@ -196,11 +196,3 @@ def test_only_a_new_route_gets_that_warning(host, capsys):
     capsys.readouterr()
     assert apply(host, routes=routes) == 0
     assert "public addresses" not in capsys.readouterr().err
-
-
-@pytest.mark.parametrize(("peers", "is_named"), [(["any", "!10.32.0.6"], True), (["10.32.0.6"], False)])
-def test_hosts_on_which_an_exception_leaves_ipv6_open_are_named(host, capsys, peers, is_named):
-    host.change_peer(version="0.6.0")
-    policies = {"db": {"for": "app=db", "in": [{"from": peers}]}}
-    assert apply(host, "--yes", policies=policies) == is_named
-    assert ("leave IPv6 open on n2," in capsys.readouterr().err) == is_named

@@ -3,7 +3,6 @@
 import json
 
 import pytest
-from msgspec.structs import replace
 
 from tests.unit.weavemesh import sample
 from tests.unit.weavemesh.cli.mesh_file_host import KEY, RING_ID, MeshFileHost
@@ -17,7 +16,6 @@ NEW = "n" * 16
 def host(tmp_path, monkeypatch):
     host = MeshFileHost(tmp_path, monkeypatch)
     host.adopt(Revision.sign(KEY, Content(), number=5, ring_id=RING_ID, parent=None))
-    host.peers = [replace(peer, version="0.7.0") for peer in host.peers]
     host.change(gateways={"n2": sample.B})
     return host
 
@@ -79,18 +77,6 @@ def test_a_rebuilt_host_needs_a_confirmation(host, capsys):
     assert signed(host) == {"n2": sample.B} and f"host:n2 was the host {sample.B}" in said(capsys)
     assert apply(host, answer="yes\n") == 0
     assert signed(host) == {"n2": NEW}
-
-
-@pytest.mark.parametrize("peer", ["host:n2", "host:*"])
-def test_an_older_host_blocks_the_first_such_rule_but_not_later_changes(host, capsys, peer):
-    host.change_peer(version="0.6.0", reachable=False)
-    assert apply(host, peer=peer) == apply(host, "--dry-run", peer=peer) == 1
-    assert "`host:` needs release 0.7, but an older one runs on n2" in said(capsys)
-    host.change_peer(node="cluster/n2")
-    assert apply(host, peer=peer) == 0
-    host.change_peer(node=None)
-    assert apply(host, peer=[peer, "app=web"]) == 0
-    assert "warning: `host:` needs release 0.7" in said(capsys)
 
 
 def test_a_bare_host_name_is_refused(host, capsys):

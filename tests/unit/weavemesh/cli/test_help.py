@@ -9,7 +9,7 @@ import pytest
 from tests.unit.weavemesh.cli.commands import CONTEXTS
 from tests.unit.weavemesh.program import PROJECT
 from weavemesh.base.declarations import modules_named
-from weavemesh.base.problem import UNKNOWN, Code, all_codes
+from weavemesh.base.problem import Code, all_codes
 from weavemesh.cli.help import ALL_CODES
 from weavemesh.cli.main import main
 from weavemesh.cli.shared.subjects import SUBJECTS
@@ -22,7 +22,7 @@ COMMANDS = {path.split()[1] for path in list(CONTEXTS)[1:]}
 def test_the_names_of_codes_are_distinct_and_well_formed():
     assert [name for name in NAMES if NAMES.count(name) > 1] == []
     assert [name for name in NAMES if not re.fullmatch(r"[a-z][a-z0-9]*(-[a-z0-9]+)*", name)] == []
-    assert not {*COMMANDS, ALL_CODES, UNKNOWN} & set(NAMES)
+    assert not {*COMMANDS, ALL_CODES} & set(NAMES)
 
 
 @pytest.mark.parametrize("code", CODES, ids=NAMES)

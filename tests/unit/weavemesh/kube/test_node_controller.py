@@ -99,8 +99,8 @@ class FakeAgent(DirectClient):
         self.absent = request.nodes
         return Changed()
 
-    def policies_failures(self, request):
-        return Changed(sentences=request.sentences)
+    def policies_failures(self, _):
+        return Changed()
 
     def policies_kubernetes(self, request):
         self.cluster_policies.append(request)
@@ -305,7 +305,7 @@ def test_a_node_that_is_created_again_at_once_is_not_removed(begin, monkeypatch)
 def test_an_agent_that_has_left_the_mesh_restarts(begin, *, ready):
     setup = begin(node("n1", "10.0.0.1"))
     setup.agent.readiness = Readiness(
-        ready=ready, steps=(), known=0, refusal=Problem(sentence="it is a copy", remedy="begin anew")
+        ready=ready, steps=(), known=0, refusal=Problem(code="unknown", sentence="it is a copy", remedy="begin anew")
     )
     setup.agent.refuses_stop = True
     setup.node_controller.start()

@@ -371,17 +371,16 @@ def test_twins_follow_the_prefix_and_leave_the_fingerprint_as_older_releases_com
     asked(tmp_path, check)
 
 
-@pytest.mark.parametrize(("version", "is_open"), [("0.6.0", True), ("0.7.0", False)])
-def test_the_policies_of_another_host_have_twins_only_if_its_release_does(tmp_path, version, is_open):
+def test_the_policies_of_another_host_have_twins(tmp_path):
     host = Host(tmp_path)
-    host.documents.members, host.documents.versions = {OTHER: "far"}, {OTHER: version}
+    host.documents.members = {OTHER: "far"}
 
     async def scenario(directory, pool):
         host.say(OTHER, policies=msgspec.json.encode([EXCEPTING]))
         follower = PolicyParts(host, directory, pool, policy_from=(OTHER,)).sources
         host.table.set_ranges({**host.table.ranges, LIAR: ()})
         await until(lambda: follower.policies.policies)
-        assert admits(await follower.published(OTHER), FAR) == is_open
+        assert not admits(await follower.published(OTHER), FAR)
         assert not admits(follower.policies, FAR)
 
     asyncio.run(host.run(scenario))

@@ -13,7 +13,7 @@ from weavemesh.policy.family_gaps import family_gaps
 from weavemesh.policy.formats.fields import PolicyInvalid
 from weavemesh.policy.formats.read import read
 from weavemesh.policy.model import Policies
-from weavemesh.policy.twins import excepted_twins, with_twins
+from weavemesh.policy.twins import networks_of, with_twins
 
 MESH = ip_network("10.32.0.0/12"), ip_network("fd32::a20:0/108")
 JOB = Entry(ip_address("10.32.0.9"), "job", "container")
@@ -83,7 +83,8 @@ def test_a_list_holds_for_both_directions_and_for_devices(words, expected):
 
 def test_a_chosen_prefix_has_twins_even_if_it_is_public():
     mesh = MESH[0], ip_network("2001:db8::a20:0/108")
-    assert excepted_twins(short("any !10.32.0.6 !fc00::/7"), mesh) == ["2001:db8::a20:6/128"]
+    (policy,) = with_twins(Policies((short("any !10.32.0.6 !fc00::/7"),)), mesh).policies
+    assert any("2001:db8::a20:6/128" in network.excepted for network in networks_of(policy.egress[0]))
 
 
 def test_a_list_with_an_exception_in_the_mesh_admits_no_ipv6_until_the_prefix_is_known():

@@ -36,7 +36,7 @@ def checked(*, pods, local=lambda *_: True, host=lambda *_: True, tunnel=True):
             )
             for one, size in ALL
         ),
-        problems=(Problem(sentence="its forwarding is off", remedy="switch it on"),),
+        problems=(Problem(code="unknown", sentence="its forwarding is off", remedy="switch it on"),),
     )
     return diagnose(ours, [theirs], [OutsideResult("192.0.2.7", 53, connected=True)], sample.sound_report())
 
@@ -84,7 +84,7 @@ def test_messages_are_decoded_and_limited():
     request = PodRequest(nonce=7)
     assert decode(encode(request)) == request
     addresses = ()
-    answer = reply_to(request, addresses, [Problem(sentence="ä" * 5000, remedy="ö" * 5000)] * 9)
+    answer = reply_to(request, addresses, [Problem(code="unknown", sentence="ä" * 5000, remedy="ö" * 5000)] * 9)
     content = encode(answer)
     assert len(content) <= MESSAGE_BYTES_MAX and decode(content) == answer
     for garbage in (b"", b"\xc1", content[:-1], bytes(MESSAGE_BYTES_MAX + 1)):

@@ -124,7 +124,7 @@ def test_overload_comes_after_the_faults_of_a_starting_agent():
     assert codes_of(findings=findings, agent=STARTING) == ["leftovers-stay", "not-ready", "sends-too-much"]
 
 
-@pytest.mark.parametrize("code", [codes.HOST_TOO_OLD, NEXT_START_FAILS])
+@pytest.mark.parametrize("code", [codes.VERSIONS_APART, NEXT_START_FAILS])
 def test_open_access_on_a_working_host_is_no_fault_of_its_own_and_explains_nothing(code):
     peers = (OURS, replace(SECOND, ring_id="another", tunnel="none"))
     report = report_of(findings=[code("it is open", remedy="")], peers=peers)
@@ -228,7 +228,7 @@ def test_unreachable_owner_is_a_problem_even_if_it_is_not_among_the_peers():
 
 def test_host_that_has_left_reports_only_that_and_findings():
     left = replace(sample.starved_ipam(), has_left=True)
-    finding = Problem(sentence="the disk is full", remedy="make room")
+    finding = Problem(code="unknown", sentence="the disk is full", remedy="make room")
     report = report_of(
         ipam=left, router=sample.failing_router(), peers=(sample.peers()[0], sample.lost_peer()), findings=(finding,)
     )
@@ -238,7 +238,7 @@ def test_host_that_has_left_reports_only_that_and_findings():
 
 
 def test_findings_come_first_and_only_once():
-    finding = Problem(sentence="the ring has a conflict", remedy="")
+    finding = Problem(code="unknown", sentence="the ring has a conflict", remedy="")
     report = report_of(findings=(finding, finding), agent=STARTING)
     assert report.problems[0] == finding
     assert len(report.problems) == 2
@@ -260,7 +260,7 @@ def crowd(**fields):
     "fields",
     [
         {},
-        {"problem": Problem(sentence="two machines use this host's identity", remedy="")},
+        {"problem": Problem(code="unknown", sentence="two machines use this host's identity", remedy="")},
         {"secrets": ()},
         {"secrets": ("another",)},
         {"reachable": False},
@@ -277,8 +277,11 @@ def test_invented_hosts_neither_fill_the_status_nor_hide_an_honest_host(fields):
 
 
 def test_many_problems_of_the_ring_do_not_hide_that_of_an_honest_host():
-    findings = [Problem(sentence=f"it disputes block {number}", remedy="", peers=("z" * 16,)) for number in range(63)]
-    findings.append(Problem(sentence="its clock is wrong", remedy="", peers=(sample.B,)))
+    findings = [
+        Problem(code="unknown", sentence=f"it disputes block {number}", remedy="", peers=("z" * 16,))
+        for number in range(63)
+    ]
+    findings.append(Problem(code="unknown", sentence="its clock is wrong", remedy="", peers=(sample.B,)))
     report = report_of(ipam=replace(sample.ipam(), findings=tuple(findings)))
     assert report.problems[0] == findings[-1] and len(report.problems) == PROBLEMS_MAX + 1
     assert all(finding.sentence in as_text(text.ipam(report)) for finding in findings)

@@ -39,7 +39,7 @@ def test_a_large_mesh_shows_the_hosts_with_problems_first():
     ours, second, _ = peers()
     many = [replace(second, name=f"{number:016}", nickname=f"host{number}") for number in range(100)]
     lost = replace(lost_peer(), nickname="zulu")
-    problem = Problem(sentence="zulu is down", remedy="start it", peers=(lost.name,))
+    problem = Problem(code="unknown", sentence="zulu is down", remedy="start it", peers=(lost.name,))
     shown = rows(replace(sound_report(), peers=(ours, *many, lost), problems=(problem,)))
     assert [row[0] for row in shown[:2]] == ["zulu", "n1"]
     assert shown[ROWS_MAX][:3] == ["and", str(102 - ROWS_MAX), "more;"]

@@ -86,6 +86,7 @@ AILING_OVERVIEW = """\
         Verdict: 4 problems
      Encryption: enabled; 1 of 2 other hosts have a live tunnel; packets for the others are dropped
         Problem: the route to 10.40.0.0/14 was refused
+           Help: weavemesh help route-failed
         Problem: n3 is unreachable, last seen 2 min 12 s ago
          Remedy: check that weavemesh runs there and that TCP port 6783 is open between the hosts
            Help: weavemesh help peer-unreachable

@@ -6,9 +6,8 @@ from msgspec.structs import replace
 from tests.unit.weavemesh import sample
 from tests.unit.weavemesh.operations.status.parts import as_text
 from tests.unit.weavemesh.operations.status.reports import report_of
-from weavemesh.mesh.peers.config_summary import ConfigSummary
 from weavemesh.operations.status import text
-from weavemesh.operations.status.versions import host_peer_problems, version_problems
+from weavemesh.operations.status.versions import version_problems
 
 N1, N2, N3 = f"n1 ({sample.A})", f"n2 ({sample.B})", f"n3 ({sample.C})"
 
@@ -66,14 +65,8 @@ def test_a_version_of_an_unknown_form_is_shown():
     assert [line.split()[-1] for line in lines] == ["VERSION", "0.2.0", "2027.1", "-"]
 
 
-@pytest.mark.parametrize("version", ["0.1.0", "0.2.0", "0.3.0", "0.4.0", "0.5.0"])
+@pytest.mark.parametrize("version", ["0.1.0", "0.2.0", "0.3.0", "0.4.0", "0.5.0", "0.6.0"])
 def test_a_host_that_is_too_old_counts_as_open_access(version):
     """It may ignore the mesh file or misread a policy, and no other problem says so."""
-    (problem,) = problems(running("0.7.0", "0.6.0", version))
+    (problem,) = problems(running("0.8.0", "0.7.0", version))
     assert (problem.code, problem.severity) == ("versions-apart", "open") and sample.C in problem.peers
-
-
-def test_a_host_that_joins_with_an_older_release_cannot_read_rules_that_name_hosts():
-    peers = [replace(peer, config=ConfigSummary(revision=2)) for peer in running("0.7.0", "0.6.0", "0.6.0")]
-    peers[2] = replace(peers[2], node="cluster/n3")
-    assert [(problem.code, problem.peers) for problem in host_peer_problems(peers)] == [("host-too-old", (sample.B,))]

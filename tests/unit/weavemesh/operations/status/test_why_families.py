@@ -1,9 +1,5 @@
 """`weavemesh why` says when IPv4 and IPv6 differ, and calls a name denied only if both of its addresses are."""
 
-from msgspec.structs import replace
-
-from tests.unit.weavemesh import sample
-from tests.unit.weavemesh.operations.status.reports import report_of
 from weavemesh.operations.status.why_families import compare_obstacles, compare_policies
 from weavemesh.policy.requests import Decision, Evaluation
 
@@ -12,9 +8,8 @@ OPEN, CLOSED = (Evaluation(egress=egress, ingress=ALLOWED, in_mesh=True) for egr
 ENDS = {4: ("10.32.0.5", "10.32.0.6"), 6: ("fd32::a20:5", "fd32::a20:6")}
 
 
-def compared(ipv4, ipv6, *, asked=None, version="0.7.0"):
-    report = report_of(peers=tuple(replace(peer, version=version) for peer in sample.peers()))
-    return compare_policies(report, {4: ipv4, 6: ipv6}, ENDS, asked=asked)
+def compared(ipv4, ipv6, *, asked=None):
+    return compare_policies({4: ipv4, 6: ipv6}, ENDS, asked=asked)
 
 
 def test_equal_verdicts_need_no_remark():
@@ -27,10 +22,6 @@ def test_a_name_gets_the_more_open_answer_and_an_address_its_own():
     assert compared(OPEN, CLOSED)[0] == OPEN
     evaluation, (_, difference) = compared(CLOSED, OPEN, asked=4)
     assert (evaluation, difference) == (CLOSED, "egress differs over IPv6: a rule allows it")
-
-
-def test_a_host_without_twins_is_named():
-    assert "runs a release before 0.7" in compared(CLOSED, OPEN, version="0.6.0")[1][-1]
 
 
 def test_a_firewall_for_one_family_is_called_so():

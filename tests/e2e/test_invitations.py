@@ -16,7 +16,7 @@ from tests.toolkit.mesh_file import DATABASE, invite, policies_of
 from tests.toolkit.nat import Internet
 from tests.toolkit.office import NETWORK, office_behind, route_of
 from tests.toolkit.systemd import OPTIONS_FILE, systemd_machine
-from weavemesh.access.invitations.token import SEALED_FEATURE, Invitation
+from weavemesh.access.invitations.token import Invitation
 from weavemesh.credentials.identity import Identity
 from weavemesh.mesh.control.transport import framing
 from weavemesh.mesh.control.transport.tls import TlsChannel
@@ -127,17 +127,16 @@ def test_an_invitation_opens_no_control_link(hosts):
     one.weavemesh("invite", "--revoke")
     context = invitation.issuer(Identity.generate(nickname="guest")).contexts().dial
 
-    def exchange(server_name, *features):
+    def exchange(server_name):
         received = b""
         connection = two.call(lambda: socket.create_connection(("192.0.2.1", 6783), timeout=60))
         with context.wrap_socket(connection, server_hostname=server_name) as tls, suppress(ConnectionError):
-            tls.sendall(framing.encode_message(framing.Hello(features)))
+            tls.sendall(framing.encode_message(framing.Hello()))
             while chunk := tls.recv(65536):
                 received += chunk
         return received
 
-    assert b"revoked" in exchange(invitation.name)
-    frames = framing.FrameDecoder().feed(exchange(invitation.name, SEALED_FEATURE))
+    frames = framing.FrameDecoder().feed(exchange(invitation.name))
     (sealed,) = (frame for frame in frames if not frame.is_message)
     assert b"revoked" not in sealed.content and msgspec.msgpack.decode(invitation.unseal(sealed.content)) == "revoked"
     for name in (None, "another"):

@@ -42,7 +42,7 @@ with atheris.instrument_imports(
     from ipam_crdt import Allocate, Allocator, Electorate, MessageReceived, Owner, PeersReachable, RingReceived
     from tests.toolkit.dns_bytes import check_parsers
     from tests.unit.gossip.fake_signer import FakeSigner, fake_verify
-    from weavemesh.access.invitations.token import Grant, Invitation, decode_answer
+    from weavemesh.access.invitations.token import Grant, Invitation
     from weavemesh.base.errors import UserError
     from weavemesh.credentials.certificates import LeafIssuer, MembershipAuthority
     from weavemesh.credentials.identity import Identity
@@ -229,12 +229,12 @@ def invitation_target() -> Callable[[bytes], None]:
                 channel.receive(piece)
         assert channel.peer is None, "a stranger was let in"
         for piece in said:
-            decode_answer(piece)
+            invitation.read_answer(piece)
             with suppress(UserError):
                 assert Invitation.parse(piece.decode(errors="replace")) == invitation, "a typing error went unnoticed"
         with suppress(FrameViolation):
             for frame in decoder.feed(b"".join(said)):
-                decode_answer(frame.content)
+                invitation.read_answer(frame.content)
 
     return run
 

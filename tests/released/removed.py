@@ -5,6 +5,7 @@ REMOVED = {
     "kubernetes alive": r"commands: `weavemesh kubernetes alive`",
     "kubernetes ready": r"commands: `weavemesh kubernetes ready`",
     "awaits_upgrade": r"(api|json): .*\.awaits_upgrade`",
+    "host-too-old": r"problems: .*host-too-old",
     "nftables": r"(api|json): .*\.nftables`",
 }
 """For each name, which CHANGELOG.md must give in backticks, a pattern for the complaints of test_offers.py."""

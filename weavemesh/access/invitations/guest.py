@@ -13,7 +13,7 @@ from typing import Final
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
 from weavemesh.access.invitations.codes import INVITATION_REFUSED
-from weavemesh.access.invitations.token import SEALED_FEATURE, Grant, Invitation, Refusal, decode_answer
+from weavemesh.access.invitations.token import SEALED_FEATURE, Grant, Invitation, Refusal
 from weavemesh.base.errors import UserError
 from weavemesh.base.formatting import printable
 from weavemesh.base.host_port import split_address
@@ -132,9 +132,7 @@ def _exchange_messages(connection: socket.socket, channel: TlsChannel, invitatio
             for frame in decoder.feed(channel.receive(chunk)):
                 if frame.is_message:
                     channel.write(framing.encode_message(framing.Hello((SEALED_FEATURE,))))
-                # The response is normally encrypted with a key derived from the invitation. A host that has just
-                # deleted the invitation lacks that key, and sends its refusal as it is.
-                elif (answer := decode_answer(invitation.unseal(frame.content) or frame.content)) is not None:
+                elif (answer := invitation.read_answer(frame.content)) is not None:
                     return answer
             connection.sendall(channel.outgoing())
     raise LinkFailed("it has not answered", Failure.LOST)

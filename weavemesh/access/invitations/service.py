@@ -15,7 +15,7 @@ from weavemesh.access.admin.service import AdminService
 from weavemesh.access.invitations import requests
 from weavemesh.access.invitations.record import Record
 from weavemesh.access.invitations.requests import LISTED_MAX, describe_use
-from weavemesh.access.invitations.token import SEALED_FEATURE, TARGETS_MAX, Grant, Invitation, Refusal
+from weavemesh.access.invitations.token import TARGETS_MAX, Grant, Invitation, Refusal
 from weavemesh.access.routes.service import RouteService
 from weavemesh.base import state_files, supervision
 from weavemesh.base.autosave import Autosave, warnings
@@ -81,10 +81,11 @@ class InvitationService(Service):
         while True:
             name, connection = await self._guests.accept()
             try:
+                # An invitation that was deleted during the handshake has no key, and gets only a refusal.
+                record = self._records.get(name)
                 answer = await self._redeem(name, connection.peer, split_address(connection.remote_address)[0])
                 encoded = msgspec.msgpack.encode(answer)
-                is_sealed = SEALED_FEATURE in connection.features and name in self._records
-                connection.send(self._records[name].invitation.seal(encoded) if is_sealed else encoded)
+                connection.send(record.invitation.seal(encoded) if record else encoded)
             finally:
                 connection.close("an invitation gets one answer")
 

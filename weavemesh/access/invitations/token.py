@@ -27,9 +27,7 @@ PREFIX: Final = "wmi1-"
 VARIABLE: Final = "WEAVEMESH_INVITATION"
 TARGETS_MAX: Final = 3
 SEALED_FEATURE: Final = "sealed-answer"
-"""Feature flag with which a joining host tells the inviting host that it can decrypt a response that is encrypted with
-a key derived from the invitation. Release 0.6.0 encrypts its response only if it gets this flag.
-"""
+"""While 0.7.0 is adjacent, the guest lists this feature, because that release encrypts its response only on request."""
 _CHECKSUM_BYTES: Final = 4
 _NONCE_BYTES: Final = 12
 
@@ -99,6 +97,16 @@ class Invitation(Struct, frozen=True, array_like=True):
             return self._cipher().decrypt(sealed[:_NONCE_BYTES], sealed[_NONCE_BYTES:], None)
         except (InvalidTag, ValueError):
             return None
+
+    def read_answer(self, content: bytes) -> "Grant | Refusal | None":
+        """Decrypt and decode a response. Return None if it is malformed, or is a grant that is not encrypted.
+
+        A host that has just deleted the invitation lacks the key, and sends its refusal as it is.
+        """
+        if (unsealed := self.unseal(content)) is not None:
+            return decode_answer(unsealed)
+        answer = decode_answer(content)
+        return None if isinstance(answer, Grant) else answer
 
     def _cipher(self) -> ChaCha20Poly1305:
         return ChaCha20Poly1305(hashlib.sha256(b"weavemesh invitation answer" + self.key).digest())

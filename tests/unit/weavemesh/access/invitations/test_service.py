@@ -5,6 +5,7 @@ import time
 from ipaddress import ip_network
 from unittest.mock import Mock
 
+import msgspec
 import pytest
 from msgspec.structs import replace
 
@@ -14,7 +15,7 @@ from tests.unit.weavemesh.operations.status.reports import report_of
 from tests.unit.weavemesh.sample_agent import running_agent
 from weavemesh.access.invitations import guest, service
 from weavemesh.access.invitations.requests import INVITE, REVOKE
-from weavemesh.access.invitations.token import SEALED_FEATURE, Grant, Invitation, decode_answer
+from weavemesh.access.invitations.token import Grant, Invitation
 from weavemesh.base import state_files
 from weavemesh.base.errors import UserError
 from weavemesh.base.state_directory import StateDirectory
@@ -34,12 +35,13 @@ async def redeem(agent, invitation, peer="anne"):
     """Return "granted" or the refusal that a guest gets after its TLS handshake."""
     answers, tls = asyncio.Queue(), Mock()
     agent.guests.select_context(tls, invitation.name, None)
-    connection = Mock(peer=peer, remote_address="192.0.2.7:1", features={SEALED_FEATURE}, send=answers.put_nowait)
+    connection = Mock(peer=peer, remote_address="192.0.2.7:1", send=answers.put_nowait)
     agent.guests.add(connection, tls.context)
     sealed = await answers.get()
     assert connection.close.called
     assert replace(invitation, key=bytes(32)).unseal(sealed) is None
-    answer = decode_answer(invitation.unseal(sealed))
+    assert invitation.unseal(sealed) is not None
+    answer = invitation.read_answer(sealed)
     return "granted" if isinstance(answer, Grant) else answer
 
 
@@ -87,8 +89,14 @@ async def test_a_rotation_that_began_without_an_agent_ends_an_invitation_for_goo
         change()
         async with running_agent(tmp_path) as agent:
             assert await redeem(agent, invitation) == "secret-changed"
-            (record,) = agent.host.folder.load(state_files.INVITATIONS, dict[str, service.Record]).values()
-    assert record.is_revoked, "release 0.6.0 stores it so too"
+
+
+def test_a_guest_takes_only_a_refusal_without_encryption():
+    invitation = Invitation(bytes(32), "fingerprint", ("192.0.2.1:6783",))
+    grant = Grant(secret="secret", ipalloc_range=None, ipalloc_range6=None, ipalloc_default_subnet=None)
+    assert invitation.read_answer(invitation.seal(msgspec.msgpack.encode(grant))) == grant
+    assert invitation.read_answer(msgspec.msgpack.encode(grant)) is None
+    assert invitation.read_answer(msgspec.msgpack.encode("expired")) == "expired"
 
 
 async def test_a_full_disk_stops_a_use_but_not_a_revocation(tmp_path):

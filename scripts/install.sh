@@ -38,6 +38,7 @@ install_package() {
 }
 
 install_with_pip() {
+    sh deploy/debian/preinst upgrade "$($PREFIX/bin/weavemesh version 2>/dev/null | cut -d' ' -f2)"
     if [ ! -e $PREFIX/pyvenv.cfg ]; then
         if has apt-get; then sh scripts/packages.sh gcc:gcc; fi
         python3 -c 'import sys; sys.exit(sys.version_info < (3, 11))' 2>/dev/null ||
@@ -50,10 +51,8 @@ install_with_pip() {
     mkdir -p /usr/local/bin
     ln -sf $PREFIX/bin/weavemesh /usr/local/bin/
     if [ -e /etc/systemd/system/weavemesh.service ]; then
-        # The second module stores the guard for the next boot, because a stopped agent does not.
-        for module in agent.guard_units mesh.guard.upgrade; do
-            $PREFIX/bin/python -P -m weavemesh.$module || say "the next boot may be unguarded; run \`weavemesh up --enable\`" >&2
-        done
+        $PREFIX/bin/python -P -m weavemesh.agent.guard_units ||
+            say "the next boot may be unguarded; run \`weavemesh up --enable\`" >&2
     fi
     if [ -d /run/systemd/system ]; then
         systemctl daemon-reload

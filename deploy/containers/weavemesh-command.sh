@@ -37,11 +37,11 @@ is_masked() {
     return 1
 }
 
-# Installs the boot guard's systemd files from the unpacked image, or removes them if it has no loader.
+# Installs the boot guard's systemd files from the unpacked image, or removes them if its unit is masked.
 install_guard() {
     loader=$root/usr/local/bin/weavemesh-guard
     is_wanted=
-    if [ -e $loader ] && ! is_masked weavemesh-guard.service; then is_wanted=yes; fi
+    if ! is_masked weavemesh-guard.service; then is_wanted=yes; fi
     # SELinux lets systemd run nothing that is labelled as a file of /var/lib.
     if [ -n "$is_wanted" ] && selinuxenabled 2>/dev/null; then chcon -t bin_t $loader; fi
     for name in weavemesh-guard-shutdown.service nftables.service.d/weavemesh-guard.conf weavemesh-guard.service; do

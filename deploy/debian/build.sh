@@ -110,7 +110,7 @@ Description: encrypted network between hosts and their containers
 END
     echo "interest-noawait /usr/bin/python3" >"$root/DEBIAN/triggers"
     (cd "$root" && find opt usr -type f -print0 | LC_ALL=C sort -z | xargs -0 md5sum >DEBIAN/md5sums)
-    for script in postinst prerm postrm; do install -m 755 "$here/$script" "$root/DEBIAN/$script"; done
+    for script in preinst postinst prerm postrm; do install -m 755 "$here/$script" "$root/DEBIAN/$script"; done
 }
 
 if [ $# -eq 0 ]; then

@@ -250,22 +250,17 @@ link_for_sudo() {
         say "sudo does not search /usr/local/bin, and $link cannot be written; run \`sudo /usr/local/bin/weavemesh\`" >&2
 }
 
-install_guard() {
-    # The second module stores the guard for the next boot, because a stopped agent does not.
-    for module in agent.guard_units mesh.guard.upgrade; do
-        $PREFIX/bin/python -P -m weavemesh.$module ||
-            say "the next boot may be unguarded; run \`weavemesh up --enable\`" >&2
-    done
-}
-
 install_wheel() {
     fetch 'weavemesh-[^/]*\.tar\.gz'
     tar -xzOf "$file" "${file%.tar.gz}/constraints.txt" >hashes
+    # While 0.7.0 is adjacent, this may fail, because that release lacks the file.
+    tar -xzOf "$file" "${file%.tar.gz}/deploy/debian/preinst" >preinst 2>/dev/null || true
     sed -n 's/^\([^# ]*==[^ ]*\).*/\1/p' hashes >pins
     fetch "weavemesh-[^/]*_$(uname -m).whl" "install the sdist with pip"
     version=$(echo "$file" | cut -d- -f2)
     before=$($PREFIX/bin/weavemesh version 2>/dev/null | cut -d' ' -f2)
     if [ -z "$python" ] && [ "$before" = "$version" ]; then return; fi
+    sh preinst upgrade "$before"
 
     if [ -z "$python" ] && $PREFIX/bin/python -m pip --version >/dev/null 2>&1; then
         environment=$PREFIX
@@ -305,7 +300,8 @@ install_wheel() {
         else
             say "keeping $unit, which you have changed"
         fi
-        install_guard
+        $PREFIX/bin/python -P -m weavemesh.agent.guard_units ||
+            say "the next boot may be unguarded; run \`weavemesh up --enable\`" >&2
     fi
     if [ -d /run/systemd/system ]; then
         systemctl daemon-reload

@@ -16,6 +16,7 @@ from tests.toolkit.systemd import OPTIONS_FILE, shown, systemd_machine
 pytestmark = [pytest.mark.root, pytest.mark.timeout(600)]
 
 MEMBER = "10.40.0.9"
+GUARD_UNIT = "/etc/systemd/system/weavemesh-guard.service"
 SEND = f'-bash -c "echo >/dev/udp/{MEMBER}/{PORT}; echo >/dev/udp/{PRINTER}/{PORT}"'
 PREPARE = f"""
 cp -a %(disk)s/state /var/lib/weavemesh; cp -a %(disk)s/etc /etc/weavemesh
@@ -134,6 +135,15 @@ def test_a_guard_that_did_not_protect_the_boot_is_a_problem_until_it_runs(boot, 
         follow_remedy(host, "boot-guard-failed")
 
 
+def test_a_unit_that_does_not_run_the_loader_is_a_problem_before_the_next_boot(boot):
+    with boot("") as host:
+        host.write_file(GUARD_UNIT, "[Service]\nType=oneshot\nRemainAfterExit=yes\nExecStart=/bin/true\n", mode=0o644)
+        host.run("sh", "-ec", "systemctl daemon-reload; systemctl restart weavemesh")
+        follow_remedy(host, "boot-guard-failed")
+        assert "weavemesh-guard load" in shown(host, "ExecStart", unit="weavemesh-guard")
+        assert "boot-guard-failed" not in codes_of(host)
+
+
 def test_the_operators_rules_load_even_if_the_kernel_refuses_our_tables_in_the_file(boot):
     refused = "table netdev weavemesh-mirror {\n\tflags \n}\n"
     with boot(NFTABLES) as host:
@@ -181,7 +191,7 @@ def test_an_invited_service_keeps_the_admin_key_outside_its_state(lab):
 
 
 @pytest.mark.long
-def test_enable_adds_the_guard_to_the_unit_of_an_earlier_release(boot):
+def test_enable_adds_the_guard_to_a_service_that_lacks_it(boot):
     with boot(
         "rm $units/weavemesh-guard.service; sed -i 's/ weavemesh-guard.service//' $units/weavemesh.service"
     ) as host:

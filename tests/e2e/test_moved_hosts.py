@@ -1,11 +1,9 @@
 """What a host sent outside the tunnel in one network does not leave in clear text in another."""
 
-import sys
-
 import pytest
 
 from tests.toolkit.agent import codes_of, share_secret
-from tests.toolkit.lab import wait_until
+from tests.toolkit.lab import BIN, wait_until
 from tests.toolkit.leaks import COUNTING, leaves, no_leak
 
 pytestmark = [pytest.mark.root, pytest.mark.timeout(600)]
@@ -65,7 +63,7 @@ def boot(module_lab, tmp_path_factory):
     def booted(lab):
         host = laptop(lab)
         host.run("sh", "-ec", f"cp -aT {disk}/state /var/lib/weavemesh; cp -aT {disk}/etc /etc/weavemesh")
-        host.run(sys.executable, "-m", "weavemesh.mesh.guard.boot")
+        host.run(str(BIN / "weavemesh-guard"), "load")
         return host
 
     return booted

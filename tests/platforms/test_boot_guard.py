@@ -1,4 +1,4 @@
-"""install.sh upgrades the boot guard of 0.5.0."""
+"""A host boots guarded after install.sh has upgraded it from the adjacent release."""
 
 import subprocess
 
@@ -7,13 +7,13 @@ import pytest
 from tests.platforms.debian import disks, leftovers, power_on
 from tests.platforms.early_packets import leaked_at_boot, remove_sender, send_at_boot
 from tests.platforms.releases import publishing
-from tests.released.record import FOLDER
+from tests.released.record import FOLDER, neighbour
 from tests.toolkit.lab import PROJECT, wait_until
 from tests.toolkit.pages import blocks
 
 pytestmark = [pytest.mark.root, pytest.mark.timeout(1800)]
 
-OLD, NEW = "0.5.0", "9.0.0"
+OLD, NEW = neighbour(), "9.0.0"
 PACKAGES = "apt-get update; apt-get install -y --no-install-recommends python3-venv wireguard-go curl iproute2 nftables"
 
 

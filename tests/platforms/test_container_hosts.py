@@ -8,7 +8,6 @@ from dataclasses import dataclass
 
 import pytest
 
-from tests.kubernetes.release import released_image
 from tests.platforms.debian import Host, boot, disks, power_on
 from tests.platforms.early_packets import leaked_at_boot, send_at_boot
 from tests.toolkit.containerimage import build_root
@@ -227,34 +226,28 @@ def test_commands_work_as_on_other_hosts(mesh):
 
 
 @pytest.mark.parametrize("way", ["systemd unit", "Quadlet"])
-def test_the_service_gets_the_boot_guard_with_an_upgrade(root, archive, way):
-    def switch_to(image, host):
-        shutil.copy(image, host.host.path(_ARCHIVE))
+def test_the_service_gets_the_boot_guard(root, archive, way):
+    def load_image(host):
+        shutil.copy(archive, host.host.path(_ARCHIVE))
         host(f"mount --make-rshared /; {_PUBLISH}")
         host.follow("Load the image")
         host.follow("Install the command")
 
-    old_image, guard_files = released_image("0.5.0"), "find /etc/systemd -name 'weavemesh-guard*'"
+    guard_files = "find /etc/systemd -name 'weavemesh-guard*'"
     with disks(root, count=2) as folders:
         with power_on(root, folders) as hosts:
             host = ContainerHost(hosts.host1, way)
             send_at_boot(host.host)
-            switch_to(old_image, host)
+            load_image(host)
             host.follow("The secret and the options", 1)
             host.follow(host.way)
-
-        with power_on(root, folders) as hosts:
-            host = ContainerHost(hosts.host1, way)
-            assert leaked_at_boot(host.host), "that release has no boot guard on such a host"
-            switch_to(archive, host)
-            host.replace_container()
             host.agent()
 
         with power_on(root, folders) as hosts:
             host = ContainerHost(hosts.host1, way)
             assert not leaked_at_boot(host.host)
             # The engines' images are in memory here.
-            switch_to(archive, host)
+            load_image(host)
             if way == "Quadlet":
                 host("weavemesh up")
             host.agent()

@@ -23,7 +23,7 @@ pytestmark = [
 
 EXAMPLES = PROJECT / "deploy/examples"
 FOLDER = "examples"
-OLD, NEW = "0.2.0", "0.2.1.dev1+g1a2b3c4"
+OLD, NEW = "9.2.0", "9.2.1.dev1+g1a2b3c4"
 
 ONLY_THE_SEED = """
 datasource_list: [NoCloud]

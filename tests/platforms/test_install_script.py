@@ -14,9 +14,8 @@ each_release = pytest.mark.parametrize("release", RELEASES, ids="debian{}".forma
 
 SCRIPT = PROJECT / "deploy/release/install.sh"
 PAGE = "docs/guides/install.md"
-OLD, NEW = "0.2.0", "0.2.1.dev1+g1a2b3c4"
+OLD, NEW = "9.2.0", "9.2.1.dev1+g1a2b3c4"
 """The second one has characters that are special in an address."""
-FIRST_RELEASE = "40656d3"
 FILES = "find /etc /opt /usr /tmp /var/lib/dpkg /var/lib/apt ! -type d -printf '%p %T@\\n' | sort"
 CHANGE_A_BYTE = "printf x | dd bs=1 seek=9 conv=notrunc status=none of="
 
@@ -163,29 +162,6 @@ def test_wheel_is_upgraded_and_taken_back(hosts, publisher):
     assert host("ls /usr/local/share/*/*/*weavemesh* | wc -l") == "3\n", "the completion for three shells"
     host(blocks(PAGE, "Uninstall")[1].text)
     assert leftovers(host) == []
-
-
-@each_release
-def test_replaces_the_package_of_the_first_release_and_back(hosts, publisher):
-    host = hosts.host1
-    source = subprocess.run(["git", "archive", FIRST_RELEASE], cwd=PROJECT, capture_output=True, check=False)
-    if source.returncode != 0:
-        pytest.skip(f"needs the commit {FIRST_RELEASE} in git's history")
-    host.path("/root/first.tar").write_bytes(source.stdout)
-    build = """
-        mkdir /root/first; cd /root/first; tar xf ../first.tar
-        apt-get update; apt-get install -y --no-install-recommends python3-venv gcc libc6-dev wireguard-go
-        python3 -m venv .venv; .venv/bin/pip install -U setuptools argparse-manpage msgspec
-        sh deploy/debian/build.sh /root
-        dpkg -i /root/*.deb
-    """
-    host(build, online=True)
-    start_service(host)
-    address = publisher.publish("second", OLD, key=publisher.key)
-    before = host("find /opt/weavemesh | sort")
-    assert_replaces(host, OLD, lambda: install(host, address))
-    assert_replaces(host, "0.1.0", lambda: host("dpkg -i /root/*.deb"))
-    assert host("find /opt/weavemesh | sort") == before
 
 
 def test_a_script_that_is_cut_off_does_nothing():

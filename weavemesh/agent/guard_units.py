@@ -5,7 +5,6 @@ which a later release tells whether the operator has changed it.
 """
 
 import hashlib
-import re
 import sys
 from pathlib import Path
 from typing import Final
@@ -21,8 +20,6 @@ _FILES: Final = ("weavemesh-guard-shutdown.service", "nftables.service.d/weaveme
 _OTHER_DIRECTORIES: Final = tuple(Path(root, "systemd/system") for root in ("/run", "/usr/local/lib", "/usr/lib"))
 """Directories whose files one of ours would override, such as the Debian package's units or a temporary mask."""
 _CHECKSUM_LABEL: Final = "# weavemesh updates this file unless you change it. Checksum: "
-_CHECKSUM_OF_0_5_0: Final = "d4200b25cfa8e7ab"
-"""Release 0.5.0 wrote its unit without a checksum. This is that of its template."""
 
 
 def install() -> list[str]:
@@ -72,14 +69,7 @@ def _is_changed(path: Path) -> bool:
     if not path.exists():
         return False
     text, _, checksum = path.read_text(errors="replace").partition(_CHECKSUM_LABEL)
-    if checksum:
-        return checksum != f"{_checksum(text)}\n"
-    # The installation script of 0.5.0 copies the template of any release.
-    if text == unit_files.template(path.name):
-        return False
-    # Release 0.5.0 put the path of its own Python into the template.
-    text = re.sub(r"(?m)^(Exec\w+=)\S+", rf"\1{unit_files.BIN}/python", text)
-    return _checksum(text) != _CHECKSUM_OF_0_5_0
+    return checksum != f"{_checksum(text)}\n"
 
 
 def _checksum(text: str) -> str:

@@ -112,7 +112,8 @@ def flush_table(name: str) -> Message:
 def _new_table(name: str) -> Message:
     """Return the message that creates a table unless it exists.
 
-    It names no flags, because the kernel would refuse to remove `persist`, which a crash of release 0.6.0 leaves.
+    It names no flags, because the kernel would refuse to remove `persist`, which a table has if it comes from a
+    ruleset that the operator has stored under 0.6.0.
     """
     return _message(nft.nft_table_msg, nft.NFT_MSG_NEWTABLE, NAME=name)
 

@@ -14,7 +14,6 @@ from weavemesh.mesh.guard import boot_record, codes, loader_file
 from weavemesh.mesh.guard.boot_record import Word
 
 UNIT: Final = "weavemesh-guard.service"
-_PYTHON_LOADER: Final = "weavemesh.mesh.guard.boot"
 
 
 def stop_unit() -> None:
@@ -22,14 +21,6 @@ def stop_unit() -> None:
     with suppress(UserError):
         if (unit := systemd.Unit.named(UNIT)) is not None:
             unit.stop()
-
-
-def _advice(verb: str) -> str:
-    return (
-        f"`weavemesh up --enable` {verb} it"
-        if loader_file.find()
-        else f"its loader is missing, so {loader_file.REMEDY}"
-    )
 
 
 class BootCheck:
@@ -45,13 +36,15 @@ class BootCheck:
         boot_record.write(run_dir, word)
         # An agent in a container has no `systemctl`.
         self._is_unit_in_doubt = is_service and shutil.which("systemctl") is not None
-        self._lacks_unit = False
+        self._lacks_unit = self._runs_other_program = False
         self.notes: tuple[str, ...] = ()
         """What `problems` last found about the next boot."""
 
     async def problems(self) -> tuple[Problem, ...]:
         if self._is_unit_in_doubt:
             await asyncio.to_thread(self._look_at_unit)
+        if self._runs_other_program:
+            return (_without_loader(),)
         if boot_record.read(self._run_dir) is not Word.FAILED:
             return ()
         sentence = "the guard did not protect this boot, so packets could leave unencrypted until the agent started"
@@ -67,13 +60,20 @@ class BootCheck:
     def _look_at_unit(self) -> None:
         unit = systemd.Unit.named(UNIT)
         self._lacks_unit = unit is None
+        self._runs_other_program = unit is not None and loader_file.NAME not in " ".join(unit.command)
         if unit is None or not (unit.is_started or unit.is_enabled or unit.has_failed):
-            self.notes = (f"{UNIT} does not protect this host while it boots; {_advice('installs')}",)
-        elif _PYTHON_LOADER in unit.command:
-            self.notes = (f"{UNIT} protects this host only while Python works; {_advice('updates')}",)
-            # The unit of 0.5.0 writes no record, but it is active only after a success.
-            if unit.is_started and boot_record.read(self._run_dir) is Word.FAILED:
-                boot_record.write(self._run_dir, Word.ON)
+            advice = "`weavemesh up --enable` installs it"
+            if loader_file.find() is None:
+                advice = f"its loader is missing, so {loader_file.REMEDY}"
+            self.notes = (f"{UNIT} does not protect this host while it boots; {advice}",)
         else:
             self.notes = ()
-        self._is_unit_in_doubt = bool(self.notes)
+        self._is_unit_in_doubt = self._runs_other_program or bool(self.notes)
+
+
+def _without_loader() -> Problem:
+    install = "run `weavemesh up --enable`" if loader_file.find() else loader_file.REMEDY
+    return codes.BOOT_GUARD_FAILED(
+        f"{UNIT} does not run the guard's loader, so packets can leave unencrypted while this host boots",
+        remedy=f"run `rm /etc/systemd/system/{UNIT}`; then {install} and `systemctl restart {UNIT}`",
+    )

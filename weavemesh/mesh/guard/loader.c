@@ -193,9 +193,9 @@ static const char *read_guard(struct guard *guard) {
         table + held + shutdown != (size_t)(content.start + content.size - newline - 1))
         return "has an unknown format";
 
-    /* Each start of any release advances the host's epoch. */
+    /* Each start of an agent advances the host's epoch. */
     char *host_epoch = read_state(state_dir, "epoch").start;
-    if (host_epoch && strtoull(host_epoch, NULL, 10) > epoch) return "is outdated, because an older release has run";
+    if (host_epoch && strtoull(host_epoch, NULL, 10) > epoch) return "is outdated, because an agent has run since";
 
     guard->table = (struct bytes){newline + 1, table};
     guard->held_routes = (struct bytes){newline + 1 + table, held};
@@ -247,8 +247,7 @@ static int install_table(struct bytes table, int has_agent_run) {
         if (creation.start) memcpy(creation.start, &header, sizeof header);
     }
     int error = send_to_kernel(NETLINK_NETFILTER, table);
-    /* EPERM means that a running agent of release 0.6.0 owns the table. */
-    if (!error || (has_agent_run && (error == EEXIST || error == EPERM))) return 0;
+    if (!error || (has_agent_run && error == EEXIST)) return 0;
     return complain("the kernel refuses the nftables table (%s); check that it has the modules nf_tables and nft_*",
                     strerror(error));
 }
@@ -300,7 +299,7 @@ static int is_recorded(const char *word) {
     return recorded && strcmp(recorded, word) == 0;
 }
 
-/* The agents of all releases create this file, and leave it until the next boot. */
+/* The agent creates this file, and leaves it until the next boot. */
 static int has_agent_run(void) { return exists(run_dir, AGENT_LOCK_FILE); }
 
 /* Returns whether weavemesh is in use in this boot, and has a usable guard. If so, it fills `guard`. */
@@ -308,8 +307,9 @@ static int is_in_use(struct guard *guard) {
     return exists(run_dir, RECORD_FILE) && !is_recorded("off") && !read_guard(guard);
 }
 
-/* A ruleset that was saved under 0.6.0 can have our table with the flag `owner`. If the table exists without that flag,
- * the kernel refuses the operator's whole file. So at boot, only the routes protect the host from `hold` until `restore`.
+/* A ruleset that the operator has stored under 0.6.0 can have our table with the flag `owner`. If the table exists
+ * without that flag, the kernel refuses the whole file. So at boot, only the routes protect the host from `hold` until
+ * `restore`.
  */
 static int hold(void) {
     struct guard guard;

@@ -20,7 +20,7 @@ from weavemesh.mesh.guard.table import Destinations
 class Saved(Struct, frozen=True, kw_only=True):
     peer: str
     epoch: int
-    """The agent run that wrote this. If the host has a later epoch, a release without a guard has run since."""
+    """The agent run that wrote this. If the host has a later epoch, an agent has run since without storing it."""
     destinations: Destinations
     route_files: dict[str, bytes] = {}
     """The content of the files that configure the routed networks, so that the loss of one removes no route."""
@@ -53,12 +53,12 @@ def write(content: bytes, *, state_dir: Path, run_dir: Path) -> None:
             replica.unlink()
     # On a full disk, one file may still fit into its old blocks.
     try:
-        write_boot_file(state_files.GUARD.decode(content, Saved), state_dir=state_dir)
+        _write_boot_file(state_files.GUARD.decode(content, Saved), state_dir=state_dir)
     finally:
         _write_state(state_dir, state_files.GUARD, content)
 
 
-def write_boot_file(saved: Saved, *, state_dir: Path) -> None:
+def _write_boot_file(saved: Saved, *, state_dir: Path) -> None:
     """Write what the loader needs at the next boot. Raises UserError if that fails."""
     content = boot_file.encode(saved.destinations, epoch=saved.epoch)
     _write_state(state_dir, state_files.GUARD_BOOT, content)

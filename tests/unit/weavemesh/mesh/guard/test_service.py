@@ -1,11 +1,10 @@
 """The guard protects the same destinations after a restart, a boot, or the loss of one of its files."""
 
-import asyncio
 import errno
 import os
 import shutil
 from ipaddress import ip_network
-from unittest.mock import AsyncMock, Mock
+from unittest.mock import Mock
 
 import pytest
 from msgspec.structs import replace
@@ -19,8 +18,7 @@ from weavemesh.config.agent_config import check
 from weavemesh.config.options import Options
 from weavemesh.linux import claims
 from weavemesh.linux.host_kernel import HostKernel
-from weavemesh.linux.nftables import ruleset
-from weavemesh.mesh.guard import boot, boot_file, boot_record, saved
+from weavemesh.mesh.guard import boot_file, boot_record, saved
 from weavemesh.mesh.guard.boot_record import Word
 from weavemesh.mesh.guard.bypass import Bypass
 from weavemesh.mesh.guard.exits import NO_ROUTE, Exits
@@ -122,7 +120,7 @@ async def test_a_removed_route_does_not_come_back_from_a_run_directory_that_is_f
 
 
 async def test_the_routes_are_stored_even_if_the_file_for_the_loader_does_not_fit(host, monkeypatch):
-    monkeypatch.setattr(saved, "write_boot_file", Mock(side_effect=UserError("the disk is full", remedy="make room")))
+    monkeypatch.setattr(saved, "_write_boot_file", Mock(side_effect=UserError("the disk is full", remedy="make room")))
     guard = await host.protect(OFFICE)
     assert await guard.problems()
     host.reboot()
@@ -161,28 +159,3 @@ async def test_a_boot_without_the_guard_is_reported_also_by_later_agents(host, r
     for _start in range(2):
         guard = await host.start()
         assert bool(await guard.problems()) == is_reported
-
-
-@pytest.mark.parametrize(
-    ("is_boot", "has_table", "is_installed"), [(True, True, True), (False, False, True), (False, True, False)]
-)
-async def test_the_unit_of_an_earlier_release_replaces_any_table_but_that_of_an_agent(
-    host, monkeypatch, is_boot, has_table, is_installed
-):
-    guard = await host.protect(OFFICE)
-    if is_boot:
-        host.reboot()
-    if has_table:
-        host.kernel.add_tables(claims.GUARD.name)
-    monkeypatch.setattr(ruleset, "apply", apply := AsyncMock())
-    await asyncio.to_thread(boot.install, state_dir=host.state_dir, run_dir=host.run_dir)
-    installed = [call.args[0] for call in apply.await_args_list]
-    assert installed == ([guard.saved.destinations.table(at_boot=True)] if is_installed else [])
-
-
-async def test_the_unit_of_an_earlier_release_fails_if_a_member_boots_without_its_file(host):
-    await host.protect()
-    host.reboot()
-    state_directory.remove_file(host.state_dir, state_files.GUARD)
-    with pytest.raises(UserError):
-        boot.install(state_dir=host.state_dir, run_dir=host.run_dir)

@@ -1,14 +1,13 @@
-"""Release 0.6.0 owns its tables where the kernel can. An upgrade loses no policy and no packet."""
+"""A ruleset that was stored under 0.6.0 has our tables with the flag `owner`. It still loads at boot."""
 
 import os
 import re
 
 import pytest
 
-from tests.toolkit.agent import kill_agent, restart_from, wait_until_well
+from tests.toolkit.agent import wait_until_well
 from tests.toolkit.current_nft import nft_of
-from tests.toolkit.lab import BIN, PROJECT, wait_until
-from tests.toolkit.leaks import COUNTING, no_leak
+from tests.toolkit.lab import BIN
 from tests.toolkit.policy_stream import PolicyStream
 
 HAS_OWNERSHIP = tuple(map(int, re.findall(r"\d+", os.uname().release)[:2])) >= (6, 9)
@@ -27,30 +26,12 @@ def host(pair, old_source):
     machine, _ = pair
     machine.environment["PYTHONPATH"] = str(old_source)
     machine.weavemesh("up")
-    assert machine.status()["nftables"] == "owned"
     return machine
 
 
 def tables_of(host, nft):
     """List the tables with the nft that has loaded them, because Debian 12's crashes on a newer one's sets."""
     return {line.removeprefix("table ") for line in host.run(*nft, "list tables").stdout.splitlines()}
-
-
-@pytest.mark.parametrize("has_crashed", [False, pytest.param(True, marks=pytest.mark.long)])
-def test_policies_and_the_guard_hold_through_an_upgrade(host, has_crashed):
-    host.nft(COUNTING)
-    # This rule wins against the agent's routes, so only the guard's table stops the packets.
-    host.ip("route", "add", "default", "via", "192.0.2.2", "table", "100")
-    host.ip("rule", "add", "to", "10.40.0.9", "table", "100")
-    with PolicyStream(host).checked(), no_leak(host, [host], "10.40.0.9"):
-        if has_crashed:
-            kill_agent(host)
-        restart_from(host, PROJECT)
-        assert host.status()["nftables"] == "repaired" and "flags owner" not in host.nft("list ruleset")
-        wait_until(lambda: "if_saved" not in host.nft("list ruleset"), what="the end of the release's chains")
-        host.add_container("later")
-    host.weavemesh("down")
-    assert "weavemesh" not in host.nft("list tables")
 
 
 @pytest.mark.long
@@ -61,7 +42,9 @@ def test_a_ruleset_that_the_release_has_saved_loads_at_boot(host, suite):
     host.nft("table inet operator")
     saved = host.run(*nft, "list ruleset").stdout
     assert "flags owner" in saved
-    restart_from(host, PROJECT)
+    host.weavemesh("down")
+    del host.environment["PYTHONPATH"]
+    host.weavemesh("up")
     wait_until_well(host)
     wanted = tables_of(host, nft)
     host.weavemesh("stop")

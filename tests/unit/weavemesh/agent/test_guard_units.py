@@ -1,10 +1,7 @@
 """The boot guard's systemd files follow an upgrade, unless the operator has masked or changed them."""
 
-import subprocess
-
 import pytest
 
-from tests.released.record import FOLDER
 from tests.toolkit.lab import PROJECT
 from weavemesh.agent import guard_units, unit_files
 from weavemesh.base.errors import UserError
@@ -25,38 +22,17 @@ def etc(tmp_path, monkeypatch):
     return tmp_path / "etc"
 
 
-@pytest.fixture
-def old_unit():
-    commit = (FOLDER / "0.5.0/commit").read_text().strip()
-    shown = subprocess.run(["git", "-C", PROJECT, "show", f"{commit}:deploy/systemd/{UNIT}"], capture_output=True)
-    if shown.returncode:
-        pytest.skip(f"the history of this clone does not contain commit {commit}")
-    return shown.stdout.decode()
-
-
 def calling(loader, directory):
     """Return the files that run this loader."""
     files = (path for path in directory.rglob("*") if path.is_file())
     return {str(path.relative_to(directory)) for path in files if f"{loader} " in path.read_text()}
 
 
-@pytest.mark.parametrize("python", ["/opt/weavemesh/bin/python", "/srv/mesh/bin/python3.13"])
-def test_the_unit_of_an_earlier_release_is_replaced(etc, old_unit, python):
-    (etc / UNIT).write_text(old_unit.replace("/opt/weavemesh/bin/python", python))
-    assert guard_units.install() == []
-    assert calling(LOADER, etc) == {UNIT, SHUTDOWN, DROP_IN}
-
-
-def test_the_copy_that_an_earlier_installation_script_makes_is_replaced(etc):
-    (etc / UNIT).write_text(unit_files.template(UNIT))
-    assert guard_units.install() == []
-    assert calling(LOADER, etc) == {UNIT, SHUTDOWN, DROP_IN}
-
-
-def test_a_changed_unit_of_an_earlier_release_stays(etc, old_unit):
-    (etc / UNIT).write_text(changed := old_unit.replace("5min", "9min"))
+def test_a_unit_that_the_operator_has_written_stays(etc):
+    (etc / UNIT).write_text(own := "[Service]\nExecStart=/srv/weavemesh-guard load\n")
     (note,) = guard_units.install()
-    assert UNIT in note and (etc / UNIT).read_text() == changed
+    assert UNIT in note and (etc / UNIT).read_text() == own
+    assert calling(LOADER, etc) == {SHUTDOWN, DROP_IN}
 
 
 @pytest.mark.parametrize("change", ["{}Nice=1\n", "# mine\n{}"])
@@ -79,18 +55,17 @@ def test_a_mask_stays(etc, masked, written):
     assert mask.is_symlink() and calling(LOADER, etc) == written
 
 
-def test_the_files_of_a_package_are_not_overridden(etc, old_unit):
-    (etc / UNIT).write_text(old_unit)
+def test_the_files_of_a_package_are_not_overridden(etc):
+    guard_units.install()
     for path in (etc.with_name("lib") / name for name in (UNIT, SHUTDOWN, DROP_IN)):
         path.parent.mkdir(exist_ok=True)
         path.write_text(unit_files.template(path.name))
     assert guard_units.install() == []
-    assert list(etc.iterdir()) == []
+    assert not [path for path in etc.rglob("*") if path.is_file()]
 
 
-def test_without_the_loader_the_unit_that_works_stays(etc, old_unit, monkeypatch):
-    (etc / UNIT).write_text(old_unit)
+def test_without_the_loader_no_file_is_written(etc, monkeypatch):
     monkeypatch.setattr(loader_file, "PATHS", (etc / "weavemesh-guard",))
     with pytest.raises(UserError, match="C compiler"):
         guard_units.install()
-    assert [path.read_text() for path in etc.iterdir()] == [old_unit]
+    assert list(etc.iterdir()) == []

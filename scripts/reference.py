@@ -10,6 +10,7 @@ from pathlib import Path
 import click
 import msgspec
 
+from scripts.adjacent_reference import RELEASING_PAGE, releasing_page
 from scripts.claims_reference import PACKETS_PAGE, packets_page
 from scripts.json_reference import json_page
 from scripts.state_reference import STATE_PAGE, state_page
@@ -209,6 +210,12 @@ def pages() -> dict[str, str]:
     }
 
 
+def user_docs() -> str:
+    """The text of the README and of the manual without its internals."""
+    others = (page for page in FOLDER.parent.glob("*/*.md") if page.parent.name != "internals")
+    return "\n".join(page.read_text() for page in (FOLDER.parents[1] / "README.md", *others))
+
+
 def contexts(
     command: click.Command = ROOT, parent: click.Context | None = None, name: str = "weavemesh"
 ) -> Iterator[click.Context]:
@@ -320,4 +327,5 @@ if __name__ == "__main__":
         (FOLDER / name).write_text(text)
     STATE_PAGE.write_text(state_page())
     PACKETS_PAGE.write_text(packets_page())
+    RELEASING_PAGE.write_text(releasing_page())
     MANUAL.write_text(manual_page())

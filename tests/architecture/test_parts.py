@@ -12,7 +12,7 @@ from tests.all import repeated
 from tests.all.parts import EVERYTHING, PARTS, Part
 from tests.toolkit.lab import PROJECT
 
-ONLY_MENTIONED = re.compile(r"see \S+\.md|\(docs/\S+\)|successor in CHANGELOG\.md|:!\S+")
+ONLY_MENTIONED = re.compile(r"see \S+\.md|\(docs/\S+\)|:!\S+")
 """Messages that refer the reader to a page, and paths that git is told to leave out."""
 ONLY_IMPORTS_COUNT = ("tests/guides/elsewhere.py", "tests/toolkit/current_image.py", "scripts/")
 """These name pages and tests without reading them. The scripts read pages only for parts that list the pages anyway."""

@@ -15,7 +15,7 @@ import msgspec
 import yaml
 
 from scripts.json_reference import OUTPUTS
-from scripts.reference import contexts, full_report
+from scripts.reference import contexts, full_report, user_docs
 from tests.released.decoders import requests
 from tests.released.removed import REMOVED
 from tests.toolkit.lab import PROJECT
@@ -53,8 +53,7 @@ def all_offers() -> dict[str, Table]:
 
 def documented_offers() -> dict[str, Table]:
     """The part of all tables that the user docs show, which is what a release promises."""
-    pages = [PROJECT / "README.md", *(page for page in PROJECT.glob("docs/*/*.md") if page.parent.name != "internals")]
-    manual = "\n".join(page.read_text() for page in pages)
+    manual = user_docs()
     tables = all_offers()
     for kind in ("commands", "files", "variables"):
         tables[kind] = {name: parts for name, parts in tables[kind].items() if name in manual}

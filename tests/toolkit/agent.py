@@ -58,7 +58,10 @@ def restart_from(machine: Machine, source: Path) -> None:
 
 
 def prepare_for(machine: Machine, source: Path) -> None:
-    """Follow the notes for a downgrade, if the stopped agent's successor is an earlier release."""
+    """Follow the notes for a downgrade, if the stopped agent's successor is an earlier release.
+
+    While 0.7.0 is adjacent, a downgrade must remove the gate by hand. Then delete `prepare_for`.
+    """
     if source != PROJECT:
         machine.ip("xfrm", "policy", "deleteall", "priority", "6783")
 

@@ -77,7 +77,10 @@ class Revision(Struct, frozen=True, kw_only=True, array_like=True, dict=True):
     key: str
     """The public admin key that signed this revision."""
     number: Annotated[int, Meta(ge=1)]
-    """Higher than that of the revision before. `apply` uses the Unix time in milliseconds, and counted until 0.7."""
+    """Higher than that of the revision before. `apply` uses the Unix time in milliseconds.
+
+    A revision that 0.7.0 or an earlier release has signed and stored has a counter instead.
+    """
     ring_id: str
     """The ID of the mesh's address ring. Empty in revision 1, which is signed before the ring exists."""
     ancestors: Annotated[tuple[str, ...], Meta(max_length=ANCESTORS_MAX)]

@@ -3,8 +3,6 @@
 No nftables table survives a flush, and a repair comes too late, or never while the agent is stopped. So the gate is in
 the kernel's IPsec database, which no firewall touches. Its entries block the unmarked packets of each selected pod, and
 only the policies' table marks them. See docs/internals/decisions/0042-a-gate-outlasts-a-flush.md.
-
-`python -m weavemesh.policy.enforce.gate` removes the entries, which the Debian package does before a downgrade.
 """
 
 import asyncio
@@ -29,7 +27,6 @@ from weavemesh.policy import codes
 RESYNC_S: Final = 30.0
 """Interval at which the entries are read again, because `ip xfrm policy flush` and some IPsec daemons remove them."""
 _FIRST_RELEASE: Final = (0, 8, 0)
-"""Earlier releases neither mark packets nor remove the entries, so they would leave all selected pods cut off."""
 _MAPS: Final = {4: "gated", 6: "gated-6"}
 _OPENING: Final = "through-gate"
 
@@ -158,10 +155,16 @@ class PolicyGate:
 
 
 def _is_downgraded() -> bool:
-    """Return whether the files of a release without the gate have replaced ours."""
+    """Return whether the files of a release without the gate have replaced ours.
+
+    While 0.7.0 is adjacent, a downgrade must remove the entries, because that release marks no packets and would leave
+    all selected pods cut off. Then delete this function, `_FIRST_RELEASE`, `PolicyGate.close` and
+    tests/released/test_gate_downgrade.py.
+    """
     installed = weavemesh.installed_version()
     return installed != weavemesh.__version__ and (release_of(installed) or _FIRST_RELEASE) < _FIRST_RELEASE
 
 
+# While 0.7.0 is adjacent, the Debian package runs this module before a downgrade. Then delete this entry point.
 if __name__ == "__main__":
     xfrm.remove_all()

@@ -8,7 +8,7 @@ from tests.released import offers, state
 from tests.released.messages import differences
 from tests.released.record import FOLDER, neighbour, releases
 from tests.toolkit import device
-from tests.toolkit.agent import addresses_of, resolve, share_secret, start_mesh, wait_until_connected, wait_until_well
+from tests.toolkit.agent import addresses_of, resolve, share_secret, start_mesh, wait_until_well
 from tests.toolkit.device import bring_up_device
 from tests.toolkit.lab import PROJECT, wait_until
 from tests.toolkit.multicast import Member, every_datagram_once
@@ -80,10 +80,11 @@ def test_hosts_that_an_older_release_took_down_start_whole(pair, old_source):
     for machine in pair:
         machine.environment["PYTHONPATH"] = str(old_source)
     start_mesh(first, second)
+    (web, _), (_, addresses) = first.add_container("web"), second.add_container("tool")
     first.weavemesh("ipam", "allocate", "scanner")
     first.weavemesh("dns", "add", "printer", "192.168.1.9")
     first.apply_policy(state.POLICIES)
-    wait_until(lambda: resolve(second, "printer"), what="the name")
+    wait_until(lambda: resolve(first, "tool") and resolve(second, "printer") and resolve(second, "web"), what="names")
     wait_until_well(*pair)
     before = {machine.name: state.view(machine) for machine in pair}
 
@@ -92,10 +93,11 @@ def test_hosts_that_an_older_release_took_down_start_whole(pair, old_source):
     for machine in pair:
         del machine.environment["PYTHONPATH"]
         machine.weavemesh("up")
-    wait_until(lambda: resolve(second, "printer"), what="the name")
+    wait_until(lambda: resolve(first, "tool") and resolve(second, "printer") and resolve(second, "web"), what="names")
     wait_until_well(*pair)
     assert not differences(before, {machine.name: state.view(machine) for machine in pair})
-    wait_until_connected(first.add_pod("web"), second.add_pod("tool"))
+    for address in addresses:
+        wait_for_answer(web, address)
 
 
 @pytest.mark.long

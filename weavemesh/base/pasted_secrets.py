@@ -13,9 +13,3 @@ _URL_PASSWORD: Final = r"(//[^\s:/@]*):\S*@"
 def redacted(text: str) -> str:
     """Hide a secret that was written in place of a value, and the password in a URL."""
     return re.sub(_DAMAGED_SECRET, "…", re.sub(_URL_PASSWORD, r"\1:…@", text))
-
-
-def secret_prefix(text: str) -> str | None:
-    """Return the prefix of the first secret in the text, such as "wmi1", or None if it has no secret."""
-    secret = re.search(_DAMAGED_SECRET, text)
-    return secret[1].lower() if secret else None

@@ -16,7 +16,7 @@ COMMANDS: Final = {
         "netcheck": "show how other hosts see this host, and its NAT type",
         "ui": "serve a live map of the mesh",
         "report": "print the data for a bug report as JSON, without secrets",
-        "help": "explain a command, an option, a subject or a problem code",
+        "help": "explain a command or a problem code",
         "version": "print the version",
     },
     "Connect containers, and manage names and addresses": {

@@ -12,8 +12,8 @@ from weavemesh.cli.shared.result import Output, Result, plain
 from weavemesh.containers.pods.requests import EXPOSE, ExposeRequest
 
 
-# In Weave Net, `expose -h NAME` assigns a DNS name to the address. Make -h a usage error here instead of an alias for
-# --help, so that the error message can suggest the equivalent weavemesh command.
+# In Weave Net, `expose -h NAME` assigns a DNS name to the address. If -h meant --help here, a script with that line
+# would succeed without exposing anything.
 @click.command(
     cls=Command, example="expose 10.32.0.99", on="several", context_settings={"help_option_names": ["--help"]}
 )

@@ -11,7 +11,6 @@ from scripts.state_reference import STATE_PAGE, state_page
 from tests.unit.weavemesh.sample import ailing_report
 from weavemesh.access.invitations import token
 from weavemesh.cli.shared.admin import KEY_VARIABLE
-from weavemesh.cli.shared.subjects import SUBJECTS
 from weavemesh.config.options import Options, variable
 from weavemesh.config.proxy import PASSWORD_VARIABLE
 from weavemesh.config.weavenet import translate
@@ -60,7 +59,7 @@ def test_all_links_are_valid(name):
 
 
 def test_the_pages_that_the_product_names_exist():
-    named = {f"docs/{subject.page}" for subject in SUBJECTS}
+    named = set()
     for directory in ("weavemesh", "gossip", "ipam_crdt", "deploy"):
         for path in (PROJECT / directory).rglob("*"):
             if path.is_file() and path.suffix != ".pyc":

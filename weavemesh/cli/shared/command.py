@@ -49,15 +49,6 @@ class ExtraArguments(click.UsageError):
         self.words = words
 
 
-class FlagWithValue(click.UsageError):
-    """Raised for a value after an option that takes none, as in `--no-dns=false`."""
-
-    def __init__(self, flag: str, value: str, context: click.Context) -> None:
-        super().__init__(f"{flag} takes no value", context)
-        self.flag = flag
-        self.value = value
-
-
 def options_of(context: click.Context) -> dict[str, click.Option]:
     """Return the options of a context's command, by each of their spellings."""
     parameters = context.command.get_params(context)
@@ -163,12 +154,12 @@ class Command(click.Command):
         for flag, value in pairwise([*words, "--"]):
             if flag in with_value and options[flag].flag_value != "" and value.partition("=")[0] in (*options, "--"):
                 ctx.fail(f"{flag} needs a value")
-            name, has_value, attached = flag.partition("=")
+            name, has_value, _ = flag.partition("=")
             if has_value and name in options and name not in with_value:
-                raise FlagWithValue(name, attached, ctx)
+                ctx.fail(f"{name} takes no value")
             # After --json, the word is more likely the name of a host.
             if value in _BOOLEANS and flag in options and flag not in (*with_value, "--json"):
-                raise FlagWithValue(flag, value, ctx)
+                ctx.fail(f"{flag} takes no value")
         option_words: list[str] = []
         arguments: list[str] = []
         for previous, word in pairwise(["", *words]):

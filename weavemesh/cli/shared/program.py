@@ -18,7 +18,6 @@ from weavemesh.base.pasted_secrets import redacted
 from weavemesh.base.terminal import Styled, wrap
 from weavemesh.cli.commands import HOST_COMMANDS
 from weavemesh.cli.shared.command import JSON_OPTION, LazyGroup, not_utf8, write_epilog
-from weavemesh.cli.shared.corrections import correction
 from weavemesh.cli.shared.invocation import Invocation, Program
 from weavemesh.cli.shared.plain_hosts import not_in_plugin
 from weavemesh.cli.shared.usage_errors import usage_error
@@ -50,7 +49,7 @@ class _Root(LazyGroup):
         name, is_brief = ctx.obj.program.name, self._is_brief(ctx)
         formatter.write_paragraph()
         more = f"`{name} help --all` lists all commands. " if is_brief else ""
-        formatter.write_text(f"{more}`{name} help WORD` explains a command, an option, a subject or a problem code.")
+        formatter.write_text(f"{more}`{name} help WORD` explains a command or a problem code.")
         write_epilog(formatter, example=self._example, with_statuses=not is_brief)
 
 
@@ -119,10 +118,7 @@ def run(root: click.Group, program: Program, argv: Sequence[str] | None) -> int:
 
 
 def _invoke(root: click.Group, program: Program, words: list[str]) -> int:
-    """Parse and run a command line, and return its exit status.
-
-    Raises UserError for incorrect usage. If it is clear what the user meant, the error names that command.
-    """
+    """Parse and run a command line, and return its exit status. Raises UserError for incorrect usage."""
     try:
         with root.make_context(program.name, list(words) or ["--help"], obj=Invocation(program)) as context:
             return int(root.invoke(context))
@@ -133,16 +129,10 @@ def _invoke(root: click.Group, program: Program, words: list[str]) -> int:
         if error.encoding != "utf-8":
             raise
         raise not_utf8("a file name, argument or variable") from error
-    except UserError as error:
-        if answer := correction(root, program, words, failure=error):
-            raise answer from error
-        raise
     except click.UsageError as error:
         is_at_root = error.ctx is not None and error.ctx.parent is None
         if isinstance(error, click.NoSuchCommand) and is_at_root and error.command_name in HOST_COMMANDS:
             raise not_in_plugin(error.command_name) from error
-        if answer := correction(root, program, words):
-            raise answer from error
         if error.ctx:
             _print_error(error.ctx.get_usage())
         raise usage_error(error, program=program.name) from error

@@ -22,6 +22,13 @@ def refuse_mistaken_words(targets: Sequence[str]) -> None:
     The agent would store the word, and keep looking for that host. A host that really has such a name resolves.
     """
     for word in targets:
+        if "=" in word:
+            # The message does not quote the argument, because its value may be a password.
+            raise UserError(
+                "the arguments of `up` are hosts to join, not NAME=VALUE",
+                remedy="see `weavemesh up --help`",
+                exit_status=2,
+            )
         is_option = word in ("init", "enable", "help")
         is_local_name = re.fullmatch(r"w[gm]\d(\.conf)?|weavemesh(\.service)?", word)
         if (is_option or is_local_name) and not _resolves(word):

@@ -11,10 +11,9 @@ from weavemesh.cli.shared.command import Command, options_of
 from weavemesh.config import node_options
 
 _SIMILARITY_MIN: Final = 0.7
-"""Accepts two swapped letters in a word of four. With difflib's default, `unset` would be taken for `reset`."""
+"""Accepts two swapped letters in a word of four. With click's threshold, `restart` would be taken for `reset`."""
 _LISTED_MAX: Final = 6
 """Maximum number of commands or options that an error lists as the alternatives."""
-_PREFIX_MIN: Final = 3
 _COMMON_FLAGS: Final = ("--json", "--run-dir", "--on", "--help")
 
 
@@ -35,12 +34,9 @@ def usage_error(error: click.UsageError, *, program: str) -> UserError:
 
 
 def similar(word: str, candidates: Iterable[str]) -> list[str]:
-    """Return the candidates of which the word may be a misspelling or the beginning. Leading dashes do not count."""
+    """Return the candidates of which the word may be a misspelling. Leading dashes do not count."""
     by_name = {candidate.lstrip("-"): candidate for candidate in candidates}
-    typed = word.lstrip("-").lower()
-    names = get_close_matches(typed, by_name, cutoff=_SIMILARITY_MIN)
-    if not names and len(typed) >= _PREFIX_MIN:
-        names = [name for name in by_name if name.startswith(typed)]
+    names = get_close_matches(word.lstrip("-").lower(), by_name, cutoff=_SIMILARITY_MIN)
     return [by_name[name] for name in names]
 
 
@@ -50,12 +46,12 @@ def _sentence(error: click.UsageError, context: click.Context) -> str:
         flags = [flag for flag, option in options_of(context).items() if flag.startswith("--") and not option.hidden]
         own = [flag for flag in flags if flag not in _COMMON_FLAGS]
         meant = similar(error.option_name, set(flags) - {error.option_name})
-        return f"`{path}` has no option {error.option_name}{_alternatives(meant, among=own)}"
+        return f"`{path}` has no option {error.option_name}{alternatives(meant, among=own)}"
     if isinstance(command, click.Group):
         names = command.list_commands(context)
         if isinstance(error, click.NoSuchCommand):
             meant = similar(error.command_name, names)
-            return f"`{path}` has no command {error.command_name!r}{_alternatives(meant, among=names)}"
+            return f"`{path}` has no command {error.command_name!r}{alternatives(meant, among=names)}"
         if context.parent is not None and error.message == "Missing command.":
             return f"`{path}` needs a command: {_either(names)}"
     if isinstance(error, click.BadParameter) and error.param is not None:
@@ -76,7 +72,8 @@ def _about_parameter(error: click.BadParameter, parameter: click.Parameter, cont
     return f"invalid value for {name}: {error.message.rstrip('.')}"
 
 
-def _alternatives(meant: Sequence[str], *, among: Sequence[str]) -> str:
+def alternatives(meant: Sequence[str], *, among: Sequence[str] = ()) -> str:
+    """Return a remark that names the similar words, or else all valid words if they are few."""
     if meant:
         return f" (did you mean {_either([f'`{word}`' for word in meant])}?)"
     if 0 < len(among) <= _LISTED_MAX:

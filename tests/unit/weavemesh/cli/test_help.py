@@ -12,7 +12,6 @@ from weavemesh.base.declarations import modules_named
 from weavemesh.base.problem import Code, all_codes
 from weavemesh.cli.help import ALL_CODES
 from weavemesh.cli.main import main
-from weavemesh.cli.shared.subjects import SUBJECTS
 
 CODES = all_codes()
 NAMES = [code.name for code in CODES]
@@ -58,7 +57,7 @@ def test_all_codes_are_listed(capsys):
 
 @pytest.mark.parametrize(
     ("typed", "hint"),
-    [("internal-eror", "internal-error"), ("stauts", "status"), ("launch", "weavemesh up"), ("zzz", "help problems")],
+    [("internal-eror", "internal-error"), ("stauts", "status"), ("zzz", "help problems")],
 )
 def test_an_unknown_word_gets_a_hint(typed, hint, capsys):
     assert main(["help", typed]) == 2
@@ -74,37 +73,8 @@ def test_the_first_help_is_short_and_leads_to_all_commands(capsys, monkeypatch):
     assert set(re.findall(r"(?m)^  ([a-z-]+)  ", capsys.readouterr().out)) >= COMMANDS
 
 
-@pytest.mark.parametrize(
-    ("typed", "shown"),
-    [
-        ("mtu", "weavemesh set --mtu MTU"),
-        ("--mtu", "weavemesh set --mtu MTU"),
-        ("WEAVEMESH_LOG_LEVEL", "weavemesh set --log-level"),
-        ("log level", "weavemesh set --log-level"),
-        ("expires", "weavemesh invite --expires TIME"),
-        ("docker", "weavemesh compose"),
-        ("docker", "weavemesh help docker-unreachable"),
-        ("dns", "Usage: weavemesh dns"),
-        ("dns", "weavemesh set --dns-domain"),
-        ("policies", "weavemesh policy list"),
-        ("internal", "weavemesh help internal-error"),
-        ("UDP blocked", "How to find the cause"),
-        ("up --mtu", "Usage: weavemesh up"),
-        ("backup", "/var/lib/weavemesh"),
-        ("wildcard", "*.apps.example.com"),
-        ("ci", "weavemesh invite --ephemeral"),
-        ("reverse proxy", "About reverse-proxy"),
-    ],
-)
-def test_a_word_finds_its_commands_options_and_problems(typed, shown, capsys):
-    assert main(["help", *typed.split()]) == 0
-    assert shown in capsys.readouterr().out
-
-
-def test_no_word_belongs_to_two_subjects():
-    words = [word for subject in SUBJECTS for word in subject.words]
-    assert len(words) == len(set(words))
-
-
-def test_each_subject_names_a_page_that_exists():
-    assert [subject.page for subject in SUBJECTS if not (PROJECT / "docs" / subject.page).exists()] == []
+@pytest.mark.parametrize(("word", "name"), [("mtu", "multicast-too-large"), ("docker", "docker-unreachable")])
+def test_a_word_lists_the_problems_that_mention_it(word, name, capsys):
+    assert main(["help", word]) == 0
+    listed = re.findall(r"^[a-z].*", capsys.readouterr().out, re.MULTILINE)
+    assert name in listed and "disk-full" not in listed

@@ -1,13 +1,11 @@
-"""Commands and arguments that users know from other tools are either accepted or answered with a hint."""
+"""A wrong command line says what is wrong, changes nothing, and repeats no secret."""
 
-import re
 import shlex
 import socket
 
 import pytest
 
 from tests.toolkit.printed_commands import faults_in
-from weavemesh.cli import kubectl
 from weavemesh.cli.main import main
 from weavemesh.cli.shared.parameters import port
 from weavemesh.credentials.cluster_secret import ClusterSecret
@@ -31,89 +29,26 @@ def answer(plain_host, capsys):
 
 
 @pytest.mark.parametrize(
-    ("line", "meant"),
-    [
-        ("join host1", "weavemesh up host1"),
-        ("join wmi1-abc", "weavemesh up --invitation INVITATION"),
-        ("leave", "weavemesh down --leave"),
-        ("ping -c 3 web", "weavemesh check web"),
-        ("logs -f", "journalctl -u weavemesh"),
-        ("peers", "weavemesh status"),
-        ("restart", "weavemesh stop && weavemesh up"),
-        ("restart weavemesh.service", "weavemesh stop && weavemesh up"),
-        ("--on host2 restart", "weavemesh stop --on host2 && weavemesh up --on host2"),
-        ("enable --now weavemesh", "weavemesh up --enable"),
-        ("disable --now", "systemctl disable --now weavemesh"),
-        ("up -d --hostname=web --authkey tskey-1", "weavemesh up --nickname=web --invitation INVITATION"),
-        ("up --proxy http://proxy:3128 -d", "weavemesh up --proxy http://proxy:3128"),
-        ("up mtu=1380", "weavemesh up --mtu=1380"),
-        ("up --no-dns false host1", "weavemesh up host1"),
-        ("down wg0", "weavemesh down"),
-        ("unset mtu", "weavemesh set --unset mtu"),
-        ("set WEAVEMESH_MTU=1380", "weavemesh set --mtu=1380"),
-        ("set -mtu 1380 --log_level debug", "weavemesh set --mtu 1380 --log-level debug"),
-        ("set no-dns", "weavemesh set --no-dns"),
-        ("set --no-dns=false", "weavemesh set --unset no-dns"),
-        ("set --unset mtu no-dns", "weavemesh set --unset mtu --unset no-dns"),
-        ("set --interface eth99", "weavemesh set --advertise ADDRESS"),
-        ("set --iface=lo --mtu 1380", "weavemesh set --advertise 127.0.0.1 --mtu 1380"),
-        ("--on host2 set --iface lo", "weavemesh set --advertise ADDRESS --on host2"),
-        ("compose up -d", "weavemesh compose"),
-        ("compose -f a.yaml up -d", "weavemesh compose -f a.yaml"),
-        ("compose down -v", "docker compose down -v"),
-        ("why host3 web:80", "weavemesh why host3 web 80"),
-        ("why web 239.1.1.1:5000", "weavemesh why web 239.1.1.1 udp/5000"),
-        ("why web [ff05::1234]:53", "weavemesh why web ff05::1234 udp/53"),
-        ("why host3 [fd00::1]:53/udp", "weavemesh why host3 fd00::1 53/udp"),
-        ("why host3 https://example.com/a", "weavemesh why host3 example.com 443"),
-        ("why host3 to web tcp 80", "weavemesh why host3 web tcp/80"),
-        ("check web:80", "weavemesh why CLIENT web 80"),
-        ("get pods -A -o wide", "weavemesh ps --all"),
-        ("status -o json", "weavemesh status --json"),
-        ("status host3", "weavemesh why host3"),
-        ("diff -f mesh.yaml", "weavemesh apply --dry-run -f mesh.yaml"),
-        ("apply --dry-run=client mesh.yaml", "weavemesh apply --dry-run mesh.yaml"),
-        ("--run-dir /run/a status", "weavemesh status --run-dir /run/a"),
-        ("devices rm phone", "weavemesh device remove phone"),
-        ("route add 172.20.0.0/24 via host3", "weavemesh route add 172.20.0.0/24 --via host3"),
-        ("dns add 192.168.1.9 printer", "weavemesh dns add printer 192.168.1.9"),
-        ("flows web -f", "weavemesh flows --pod web --follow"),
-        ("capture -i web -w 'a b.pcap'", "weavemesh capture web > 'a b.pcap'"),
-        ("reset help", "weavemesh reset --help"),
-        (
-            "launch '--password=a $b' --state-dir '/srv/my mesh' '[fd00::1]:6783'",
-            "weavemesh up --state-dir '/srv/my mesh' '[fd00::1]:6783'",
-        ),
-    ],
-)
-def test_a_slip_is_answered_with_the_command_that_was_meant(answer, line, meant):
-    assert answer(line).endswith(f"; type `{meant}`\n")
-
-
-@pytest.mark.parametrize(
     ("line", "said"),
     [
-        ("compose up -d", "`docker compose up -d`"),
-        ("restart", "keeps the stored options"),
-        ("up --advertise-routes 172.20.0.0/24", "`weavemesh route add"),
-        ("up ./wg0.conf", "`weavemesh device add NAME`"),
-        ("expose 80", "`docker run -p`"),
+        ("up --no-dns false host1", "--no-dns takes no value"),
+        ("set --no-dns=false", "--no-dns takes no value"),
+        ("stop web", "`weavemesh stop` takes only options"),
         ("device", "add, list or remove"),
         ("route add 172.20.0.0/24", "--via is missing"),
-        ("set mtu", "--mtu needs a value"),
-        ("join --speed 3", "`weavemesh up` has no option --speed"),
-        ("--on host2 logs", "`journalctl -u weavemesh` on that host"),
+        ("set --mtu", "--mtu needs a value"),
+        ("up --speed 3", "`weavemesh up` has no option --speed"),
     ],
 )
-def test_a_slip_without_one_right_command_is_explained(answer, line, said):
+def test_a_usage_error_names_its_cause(answer, line, said):
     error = answer(line)
     assert said in error
     assert faults_in(error) == []
 
 
-@pytest.mark.parametrize("line", ["stop web", "down host3", "reset host3", "rm host3", "install", "unset", "down -v"])
-def test_no_guess_offers_a_command_that_removes_something(answer, line):
-    assert not re.search(r"(type|mean) `(weavemesh )?(stop|down|reset|uninstall|rmpeer)", answer(line))
+@pytest.mark.parametrize("word", ["restart", "unset"])
+def test_reset_is_not_suggested_for_a_harmless_word(answer, word):
+    assert "`reset`" not in answer(word)
 
 
 @pytest.mark.parametrize(
@@ -121,6 +56,7 @@ def test_no_guess_offers_a_command_that_removes_something(answer, line):
     [
         *("{}", "join {}", "join --token {} host1", "invite {}", "status {}", "help {}", "secret {}", "dns {}"),
         *("secret rotate {}", "up --invitation {} -d", "up --secret={}", "set nickname {} -x", "apply {}", "logs {}"),
+        *("up secret={}", "connect {}", "status --{}", "--on {} zzz", "set --mtu {}"),
     ],
 )
 @pytest.mark.parametrize("secret", [INVITATION, SECRET, SECRET[:-12]], ids=["invitation", "secret", "cut"])
@@ -143,18 +79,6 @@ def test_no_answer_repeats_a_secret(answer, line, secret):
 )
 def test_no_answer_repeats_a_password(answer, line):
     assert "hunter2" not in answer(line)
-
-
-def test_an_unrelated_failure_keeps_its_own_error(answer):
-    assert "no weavemesh agent runs here" in answer("why host3 fd00::1:80")
-
-
-def test_the_plugin_offers_only_its_own_commands(capsys):
-    assert kubectl.main(["-n", "mesh", "get", "pods"]) == 2
-    assert capsys.readouterr().err.endswith("type `kubectl weavemesh ps --all -n mesh`\n")
-    for word in ("restart", "logs", "logout"):
-        assert kubectl.main([word]) == 2
-        assert "has no command" in capsys.readouterr().err
 
 
 @pytest.mark.parametrize("command", ["apply", "policy apply"])

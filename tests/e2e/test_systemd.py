@@ -5,7 +5,7 @@ import pytest
 from tests.toolkit.agent import SECRET_FILE, file_of, kill_agent, leftovers, pod_leftovers, undisturbed, wait_until_well
 from tests.toolkit.lab import BIN, wait_until
 from tests.toolkit.remedies import follow_remedy, run_remedy
-from tests.toolkit.saved_text import WAYS
+from tests.toolkit.saved_text import STORED_WAYS, WAYS
 from tests.toolkit.systemd import LOG, OPTIONS_FILE, shown, systemd_machine
 from weavemesh.credentials.cluster_secret import ClusterSecret
 
@@ -103,7 +103,7 @@ def test_the_service_gets_its_options_however_they_were_saved(host):
     secret.write_bytes(WAYS["powershell"](secret.read_text()))
     for way in ("notepad", "powershell", "windows-1252"):
         path.write_bytes(
-            WAYS[way]("WEAVEMESH_POLICY=observe\nexport WEAVEMESH_NICKNAME=zürich\nWEAVEMESH_NO_DNS=1 # c")
+            STORED_WAYS[way]("WEAVEMESH_POLICY=observe\nexport WEAVEMESH_NICKNAME=zürich\nWEAVEMESH_NO_DNS=1 # c")
         )
         host.run("systemctl", "restart", "weavemesh")
         assert host.status()["agent"]["options"] == ["--no-dns", "--policy=observe", "--nickname=zürich"], way

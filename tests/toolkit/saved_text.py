@@ -22,6 +22,7 @@ WAYS: dict[str, Callable[[str], bytes]] = {
     "utf-16-be": lambda text: text.encode("utf-16-be"),
     "utf-32 with a mark": lambda text: text.encode("utf-32"),
     "utf-32-be": lambda text: text.encode("utf-32-be"),
-    "windows-1252": lambda text: _crlf(text).encode("cp1252"),
     "ctrl-z": lambda text: _crlf(text).encode() + b"\x1a",
 }
+STORED_WAYS = {**WAYS, "windows-1252": lambda text: _crlf(text).encode("cp1252")}
+"""The ways that are accepted for a host's own files, such as its options and its secret."""

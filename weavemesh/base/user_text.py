@@ -1,42 +1,51 @@
-"""Decodes user-supplied text files in the encodings that Windows, PowerShell and editors produce."""
+"""Turns the bytes of a user's file into text."""
 
-import codecs
+import json
 import re
 import sys
 from typing import Final
 
 from weavemesh.base.errors import UserError
 
-_BYTE_ORDER_MARKS: Final = (
-    # UTF-32 must be checked first, because its little-endian BOM begins with the UTF-16 BOM.
-    (codecs.BOM_UTF32_LE, "utf-32-le"),
-    (codecs.BOM_UTF32_BE, "utf-32-be"),
-    (codecs.BOM_UTF16_LE, "utf-16-le"),
-    (codecs.BOM_UTF16_BE, "utf-16-be"),
-)
-_CONTROL: Final = re.compile(r"[\x00-\x08\x0e-\x19]")
-_END_OF_FILE: Final = "\x1a"
-"""The Ctrl-Z character, which the Windows `copy` command appends to files."""
+_REMEDY: Final = "check that this is the right file, and save it as plain text in UTF-8"
+_CONTROL: Final = re.compile(rb"[\x00-\x08\x0e-\x19]")
+
+
+def decode_unicode(content: bytes, *, what: str) -> str:
+    """Decode UTF-8, UTF-16 or UTF-32, with LF for all line endings.
+
+    Raises UserError for anything else; `what` describes the file in that error. A code page cannot be recognized
+    reliably, and a wrong guess would change a name or a secret unnoticed.
+    """
+    try:
+        text = content.decode(json.detect_encoding(content))
+    except UnicodeDecodeError as error:
+        line = error.object.count(b"\n", 0, error.start) + 1
+        sentence = f"{what} is not text in Unicode: line {line} has another encoding, or is damaged"
+        raise UserError(sentence, remedy=_REMEDY) from error
+    if "\0" in text:
+        raise UserError(f"{what} is not text: it is binary, or its parts have different encodings", remedy=_REMEDY)
+    return _normalized(text)
 
 
 def decode(content: bytes, *, what: str) -> str:
-    """Decode text, normalizing line endings to LF and removing byte order marks.
+    """Decode a file that a host has stored, such as its options or its secret. Raises UserError if it is not text.
 
-    UTF-8, UTF-16 and UTF-32 are detected, and anything else is read as Windows-1252. Raises UserError if the content is
-    not text; `what` describes the file in that error.
+    Releases up to 0.7.0 read invalid UTF-8 as Windows-1252, and the keys of a mesh can depend on that reading of its
+    secret. Only these files keep it. All other input goes to `decode_unicode`.
     """
-    encoding = _unicode_encoding(content)
     try:
-        text = content.decode(encoding)
-    except UnicodeDecodeError as error:
-        text = content.decode("cp1252", "replace")
-        if encoding != "utf-8" or _CONTROL.search(text):
-            raise _not_text(what) from error
-    if "\0" in text:
-        raise _not_text(what)
+        return decode_unicode(content, what=what)
+    except UserError:
+        if _CONTROL.search(content) or not json.detect_encoding(content).startswith("utf-8"):
+            raise
+        return _normalized(content.decode("cp1252", "replace"))
+
+
+def _normalized(text: str) -> str:
     text = re.sub(r"\r\r?\n|\r", "\n", text)
-    # Files that were concatenated with `cat` also have byte order marks and Ctrl-Z between their parts.
-    return re.sub(rf"(?m)^[\ufeff{_END_OF_FILE}]+|{_END_OF_FILE}$", "", text)
+    # Windows' `copy` appends a Ctrl-Z. Concatenated files have that, and byte order marks, between their parts.
+    return re.sub(r"(?m)^[\ufeff\x1a]+|\x1a$", "", text)
 
 
 def standard_input(bytes_max: int) -> bytes:
@@ -44,28 +53,3 @@ def standard_input(bytes_max: int) -> bytes:
     stream = getattr(sys.stdin, "buffer", sys.stdin)
     content = stream.read(bytes_max) if stream else b""
     return content.encode() if isinstance(content, str) else content
-
-
-def _unicode_encoding(content: bytes) -> str:
-    for mark, encoding in _BYTE_ORDER_MARKS:
-        if content.startswith(mark):
-            return encoding
-    # Without a BOM, infer the encoding from the zero bytes of the first character, assumed to be ASCII (YAML 1.2,
-    # §5.2).
-    match [byte == 0 for byte in content[:4]]:
-        case [False, True, True, True]:
-            return "utf-32-le"
-        case [True, True, True, False]:
-            return "utf-32-be"
-        case [False, True, *_]:
-            return "utf-16-le"
-        case [True, False, *_]:
-            return "utf-16-be"
-    return "utf-8"
-
-
-def _not_text(what: str) -> UserError:
-    return UserError(
-        f"{what} is not text: it is binary, or its parts have different encodings",
-        remedy="check that this is the right file, and save it as plain text in UTF-8",
-    )

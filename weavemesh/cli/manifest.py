@@ -13,7 +13,6 @@ import click
 from msgspec.structs import replace
 
 import weavemesh
-from weavemesh.base import user_text
 from weavemesh.base.errors import UserError
 from weavemesh.base.host_port import API_SERVER_PORT, split_address
 from weavemesh.base.private_file import make_output_private
@@ -39,7 +38,6 @@ _LABEL: Final = re.compile(r"[a-z0-9]([-a-z0-9]{0,61}[a-z0-9])?")
 _SUBDOMAIN: Final = re.compile(r"(?!.{254})[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*")
 """Matches the name of a Secret."""
 _IMAGE: Final = re.compile(r"[A-Za-z0-9][A-Za-z0-9._/:@-]{0,511}")
-_STDIN_BYTES_MAX: Final = 8192
 _HTTPS_PORT: Final = 443
 
 
@@ -173,8 +171,7 @@ def _api_server_variables(given: str) -> dict[str, str]:
 
 def _secret(file: str, *, force: bool) -> ClusterSecret:
     if file == "-":
-        content = user_text.standard_input(_STDIN_BYTES_MAX)
-        return ClusterSecret.parse(user_text.decode(content, what="the cluster secret on standard input"), force=force)
+        return ClusterSecret.from_standard_input(force=force)
     if not os.path.lexists(file):
         # The message does not quote the argument, because it may be the secret itself.
         raise UserError(

@@ -111,13 +111,9 @@ def _secrets(state: Path) -> Iterator[str]:
 def _content(path: Path) -> str:
     try:
         with path.open("rb") as file:
-            content = file.read(65536)
-    except OSError:
+            return user_text.decode(file.read(65536), what=str(path))
+    except (OSError, UserError):
         return ""
-    try:
-        return user_text.decode(content, what=str(path))
-    except UserError:
-        return content.decode(errors="replace")
 
 
 def _system() -> dict[str, object]:

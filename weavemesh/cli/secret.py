@@ -4,7 +4,6 @@ It never prints an existing secret. `weavemesh.credentials.accepted_secrets` exp
 """
 
 import os
-import sys
 from functools import partial
 from pathlib import Path
 from typing import Final
@@ -106,7 +105,7 @@ def _rotate(agent: ApiClient, path: Path, *, state_dir: Path, forget: bool, stdi
             remedy="change it as described in docs/guides/secrets.md",
         )
     accepted_secrets.drop_leftover(path, state_dir=state_dir)
-    given = ClusterSecret.parse(sys.stdin.read()) if stdin and path.exists() else None
+    given = ClusterSecret.from_standard_input() if stdin and path.exists() else None
 
     def change_files() -> str:
         if given is not None:

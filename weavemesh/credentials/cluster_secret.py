@@ -170,6 +170,12 @@ class ClusterSecret:
             )
         return cls.parse(text, force=force)
 
+    @classmethod
+    def from_standard_input(cls, *, force: bool = False) -> Self:
+        """Read the secret from standard input. Raises UserError if it is not text, or if `parse` rejects it."""
+        content = user_text.standard_input(_FILE_BYTES_MAX)
+        return cls.parse(user_text.decode_unicode(content, what="the cluster secret on standard input"), force=force)
+
     def write(self, path: Path, *, force: bool = False) -> None:
         """Write the secret to a private file. Raises UserError if the file exists and `force` is not set."""
         make_directory(path.parent, mode=0o755)

@@ -253,7 +253,7 @@ def _parse(kind: str, content: bytes) -> bytes | None:
     Changes of text encoding, such as an editor may make, are tolerated.
     """
     try:
-        content = user_text.decode(content, what="the key").encode()
+        content = user_text.decode_unicode(content, what="the key").encode()
     except UserError:
         return None
     words = content.split()

@@ -5,7 +5,6 @@ Configuration keys are case-insensitive, as in Go, because runtimes send both `H
 
 import re
 from collections.abc import Mapping
-from contextlib import suppress
 from enum import StrEnum
 from typing import Any, TypeVar
 
@@ -310,14 +309,8 @@ def _decode_config(stdin: bytes) -> _Config:
 
 def _json(stdin: bytes) -> Any:
     try:
-        # Runtimes send plain UTF-8, but a user may pass a file in another encoding.
-        with suppress(msgspec.DecodeError):
-            return msgspec.json.decode(stdin)
-        if stdin.lstrip().startswith(b"{") and b"\0" not in stdin:
-            # This is not UTF-16 or UTF-32, so refuse invalid UTF-8 instead of guessing a code page.
-            stdin.decode()
-        return msgspec.json.decode(user_text.decode(stdin, what="it"))
-    except (msgspec.MsgspecError, UnicodeError, UserError, RecursionError) as error:
+        return msgspec.json.decode(user_text.decode_unicode(stdin, what="it"))
+    except (msgspec.MsgspecError, UserError, RecursionError) as error:
         raise CniError(ErrorCode.DECODING_FAILURE, _UNREADABLE, str(error)) from error
 
 

@@ -6,19 +6,19 @@ import pytest
 
 from tests.toolkit.saved_text import WAYS
 from weavemesh.base.errors import UserError
-from weavemesh.base.user_text import decode
+from weavemesh.base.user_text import decode_unicode
 
 TEXT = "# Zürich, 5 €\n\nname: value\n"
 
 
 @pytest.mark.parametrize("way", WAYS)
 def test_the_text_is_the_same_however_it_was_saved(way):
-    assert decode(WAYS[way](TEXT), what="the file") == TEXT
+    assert decode_unicode(WAYS[way](TEXT), what="the file") == TEXT
 
 
 @pytest.mark.parametrize("way", ["notepad", "powershell", "ctrl-z"])
 def test_joined_files_are_the_joined_texts(way):
-    assert decode(WAYS[way](TEXT) * 2, what="the file") == TEXT * 2
+    assert decode_unicode(WAYS[way](TEXT) * 2, what="the file") == TEXT * 2
 
 
 @pytest.mark.parametrize(
@@ -31,5 +31,11 @@ def test_joined_files_are_the_joined_texts(way):
     ],
 )
 def test_what_is_no_text_is_refused(content):
-    with pytest.raises(UserError, match=r"the file is not text: .*UTF-8"):
-        decode(content, what="the file")
+    with pytest.raises(UserError, match=r"the file is not text.*UTF-8"):
+        decode_unicode(content, what="the file")
+
+
+@pytest.mark.parametrize("encoding", ["cp1252", "cp850", "mac-roman"])
+def test_a_code_page_is_refused_with_the_line(encoding):
+    with pytest.raises(UserError, match=r"line 2 has another encoding.*save it as plain text in UTF-8"):
+        decode_unicode("a: 1\nb: Zürich\n".encode(encoding), what="the file")

@@ -30,7 +30,7 @@ def read(*texts, peers=PEERS, before=NOTHING):
 
 @pytest.mark.parametrize("way", WAYS)
 def test_every_encoding_gives_the_same(way):
-    assert read(user_text.decode(WAYS[way](POLICIES + ROUTES), what="it")) == read(POLICIES + ROUTES)
+    assert read(user_text.decode_unicode(WAYS[way](POLICIES + ROUTES), what="it")) == read(POLICIES + ROUTES)
 
 
 @pytest.mark.parametrize(

@@ -12,7 +12,11 @@ EXTENSION_INTERVAL_S: Final = 10.0
 
 
 class BootGate:
-    """Reports a host that has no address yet as ready after a delay, but never before it is protected."""
+    """Lets the boot continue while the agent still waits for other hosts.
+
+    Docker starts only when systemd has been told that the agent is ready. A host that cannot reach the mesh would block
+    it for ever, so this sends READY=1 after `BOOT_DELAY_S_MAX`, but not before the agent has set up its packet filters.
+    """
 
     def __init__(self, notify: Callable[[str], None]) -> None:
         self._notify, self._loop = notify, asyncio.get_running_loop()

@@ -78,7 +78,7 @@ class LastResponses:
         """Must be set whenever a name or the plan may have changed."""
 
     def load(self) -> None:
-        """Continue with the questions of the previous agent, and write the file anew."""
+        """Read the queries and responses that the agent stored before its restart, and rewrite the file from them."""
         with suppress(OSError):
             for (client, name, kind), response in stand_in.read_file(os.fspath(self._path))[1].items():
                 if (name, kind) not in self._clients.get(client, ()):

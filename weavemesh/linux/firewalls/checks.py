@@ -92,7 +92,10 @@ class HostFirewalls:
 
 
 def dropping(packet: Packet) -> Iterator[tuple[str, bool]]:
-    """Like `HostFirewalls.dropping`, for a single packet."""
+    """Yield each third-party chain that may drop the packet or its reply, and whether the drop is certain.
+
+    Each call reads the chains from the kernel. To check several packets, use one `HostFirewalls`.
+    """
     return HostFirewalls().dropping(packet)
 
 

@@ -100,7 +100,7 @@ def _text(name: str) -> str:
             f"{_display_name(name)} is larger than {_FILE_BYTES_MAX >> 20} MiB",
             remedy="check that this is the right file",
         )
-    return user_text.decode(content, what=_display_name(name))
+    return user_text.decode_unicode(content, what=_display_name(name))
 
 
 def _display_name(name: str) -> str:

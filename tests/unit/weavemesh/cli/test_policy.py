@@ -58,6 +58,13 @@ def test_an_unusable_file_is_an_error_in_one_line(tmp_path, content, message, ca
     assert not agent.policy_api.documents
 
 
+def test_a_file_in_a_code_page_is_refused_with_its_line(tmp_path, capsys):
+    file = tmp_path / "two.yaml"
+    file.write_bytes(f"# Zürich\n{TWO}".encode("cp1252"))
+    assert run(tmp_path, SampleAgent(), "policy", "apply", str(file)) == 1
+    assert "line 1 has another encoding" in capsys.readouterr().err
+
+
 @pytest.mark.parametrize("way", WAYS)
 def test_a_file_and_standard_input_are_read_however_they_were_saved(tmp_path, monkeypatch, way):
     agent, file = SampleAgent(), tmp_path / "two.yaml"

@@ -19,10 +19,11 @@ from scripts.reference import contexts, full_report, user_docs
 from tests.released.decoders import requests
 from tests.released.removed import REMOVED
 from tests.toolkit.lab import PROJECT
+from weavemesh.agent.background import LOG_NAME
 from weavemesh.base.declarations import declared
 from weavemesh.base.problem import Code
 from weavemesh.cli.main import main
-from weavemesh.config.options import Options, variable
+from weavemesh.config.options import DEFAULT_RUN_DIR, Options, variable
 from weavemesh.config.weavenet import translate
 from weavemesh.containers.cni import request as cni_request
 from weavemesh.operations.metrics.families import families
@@ -124,7 +125,7 @@ def files() -> Table:
     """The files and folders that users, runtimes and other programs know."""
     text = _sources("weavemesh", "deploy/systemd") + (PROJECT / "deploy/debian/postinst").read_text()
     found = re.findall(r"/(?:etc|opt|run|usr|var)/[\w./-]*(?:weavemesh|cni)(?:[\w./-]*\w)?", text)
-    return {path: {"is": "used"} for path in found}
+    return {path: {"is": "used"} for path in (*found, f"{DEFAULT_RUN_DIR}/{LOG_NAME}")}
 
 
 def _sources(*folders: str) -> str:

@@ -40,10 +40,8 @@ from gossip.events import (
 from gossip.fair_share import NO_ADDRESSES, UNPROVEN, UNPROVEN_MAX, FairBucket, FairShare, Lineage
 from gossip.mesh import Mesh
 from gossip.record import (
-    ADDRESSES_BYTES_MAX,
     REPORTS_MAX,
     SUMMARY_BYTES_MAX,
-    IsMember,
     PathReport,
     Proofs,
     Signer,
@@ -52,14 +50,12 @@ from gossip.record import (
 from gossip.record_sync import Gossiper
 from gossip.types import LinkId, MeshOptions, PeerName, Reason, Target, is_peer_name
 from gossip.views import CloneView, Counters, LinkView, PeerView, TargetPhase, TargetView
-from gossip.wire import FRAME_BYTES_MAX, PAYLOAD_BYTES_MAX
+from gossip.wire import FRAME_BYTES_MAX
 
 __all__ = [
-    "ADDRESSES_BYTES_MAX",
     "DOCUMENT_BYTES_MAX",
     "FRAME_BYTES_MAX",
     "NO_ADDRESSES",
-    "PAYLOAD_BYTES_MAX",
     "REPORTS_MAX",
     "SUMMARY_BYTES_MAX",
     "UNPROVEN",
@@ -81,7 +77,6 @@ __all__ = [
     "GossipNews",
     "Gossiper",
     "Input",
-    "IsMember",
     "Lineage",
     "LinkBlocked",
     "LinkClosed",

@@ -412,7 +412,7 @@ class DocumentSync:
         rank = self._rank(origin)
         for link in self._links.currents():
             has_it = link.peer == origin or known_on.get(link.ident, RANK_NONE) >= rank
-            if wire.DOCUMENTS_FEATURE in link.features and not has_it:
+            if not has_it:
                 self._unannounced.setdefault(link.peer, {})[origin] = None
         self._announce_at = min(self._announce_at, max(when, self._quiet_until))
 
@@ -442,7 +442,7 @@ class DocumentSync:
 
     def _is_open(self, ident: LinkId) -> bool:
         link = self._links.get(ident)
-        return link is not None and wire.DOCUMENTS_FEATURE in link.features and not link.is_blocked
+        return link is not None and not link.is_blocked
 
     def _rank(self, origin: PeerName) -> Rank:
         known = self._known.get(origin)

@@ -25,7 +25,7 @@ LONG_HEARTBEAT = Heartbeat(interval_s=3.0, overdue_s=3.25, suspect_s=3.75, timeo
 """The usual timing. It leaves 0.75 s for the update about a failure to cross the mesh."""
 
 SHORT_HEARTBEAT = Heartbeat(interval_s=1.75, overdue_s=2.25, suspect_s=2.75, timeout_s=3.5)
-"""The timing of links to releases up to 0.6.0, and of links through a proxy.
+"""The timing of links through a proxy.
 
 Behind a proxy, TCP cannot tell a slow agent from a dead host. Such a link needs the wider margin before its timeout.
 """

@@ -155,10 +155,6 @@ class Link(Struct, eq=False, kw_only=True):
     (hashes, attempts). `hashes` is the neighbour's hash followed by ours at the last attempt, and `attempts` is the
     number of attempts since either hash changed.
     """
-    wire: int = 0
-    """The negotiated wire version, or 0 until the Hello arrives."""
-    features: frozenset[str] = frozenset()
-    """The optional features that both ends support."""
     is_surplus: bool = False
     """True if the link is being closed only because one of its ends has enough links."""
     is_redirected: bool = False
@@ -251,8 +247,6 @@ class Link(Struct, eq=False, kw_only=True):
             address=self.address,
             outbound=self.outbound,
             established=self.is_established,
-            wire=self.wire,
-            features=tuple(sorted(self.features)),
             is_suspect=self.is_silent,
             rtt_s=self.rtt_s,
             opened_at=self.opened_at,

@@ -135,11 +135,9 @@ class LinkManager:
             link.is_surplus = True
             self.close(link, SURPLUS_REASON, now, ByeCode.SURPLUS)
             return
-        link.wire = min(hello.wire_newest, wire.WIRE_NEWEST)
-        link.features = frozenset(hello.features) & frozenset(wire.FEATURES)
         if not link.outbound and wire.DIRECT_FEATURE not in hello.features:
             link.tcp_silence_s = None
-        if link.tcp_silence_s is not None and wire.LONG_HEARTBEAT_FEATURE in hello.features:
+        if link.tcp_silence_s is not None and wire.DIRECT_FEATURE in hello.features:
             link.heartbeat = LONG_HEARTBEAT
         self._links.establish(link, peer_epoch=hello.epoch, serial=hello.serial)
         # The ping is sent first, because it also tells the remote end that its Hello has arrived.
@@ -291,7 +289,8 @@ class LinkManager:
         self._outbox.close(ident, reason)
 
     def _hello(self, serial: int, *, is_direct: bool = False) -> Hello:
-        features = (*wire.FEATURES, wire.DIRECT_FEATURE, wire.LONG_HEARTBEAT_FEATURE) if is_direct else wire.FEATURES
+        direct = (wire.DIRECT_FEATURE, wire.LONG_HEARTBEAT_FEATURE) if is_direct else ()
+        features = (wire.DOCUMENTS_FEATURE, *direct)
         return Hello(wire.WIRE_OLDEST, wire.WIRE_NEWEST, self._own_record.epoch, serial, features)
 
     def _refuse(self, event: LinkOpened, reason: str, now: float) -> None:

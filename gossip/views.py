@@ -37,10 +37,6 @@ class LinkView(Struct, frozen=True, kw_only=True):
     """True if we dialled the peer, False if the peer dialled us."""
     established: bool
     """True once the peer has sent a Hello with a compatible wire version."""
-    wire: int
-    """The negotiated wire version, or 0 until the link is established."""
-    features: tuple[str, ...]
-    """The optional features that both ends support, sorted by name."""
     is_suspect: bool
     """True while the peer has been silent for so long that it must be slow, dead or cut off."""
     rtt_s: float | None

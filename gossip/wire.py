@@ -64,10 +64,7 @@ FEATURES_MAX = 64
 """Maximum number of features in a Hello, far more than will be needed before the next wire version."""
 
 DOCUMENTS_FEATURE = "documents"
-"""Name of the feature that enables the frames DocumentDigest, DocumentRequest and Documents."""
-
-FEATURES: tuple[str, ...] = (DOCUMENTS_FEATURE,)
-"""The optional protocol features that this release supports and offers in its Hello."""
+"""While 0.7.0 is adjacent, each Hello lists this feature, without which that release sends no documents."""
 
 DIRECT_FEATURE = "direct"
 """Listed with the features in a Hello if the sender uses no proxy on this link, so that TCP acknowledgements come from
@@ -75,9 +72,7 @@ its own kernel.
 """
 
 LONG_HEARTBEAT_FEATURE = "long-heartbeat"
-"""Listed together with DIRECT_FEATURE, except by releases up to 0.6.0. If both ends list it, the link uses
-`heartbeat.LONG_HEARTBEAT`.
-"""
+"""While 0.7.0 is adjacent, this is listed with DIRECT_FEATURE, or that release would use the short heartbeat."""
 
 Feature = Annotated[str, msgspec.Meta(max_length=32)]
 Address = Annotated[Target, msgspec.Meta(min_length=1, max_length=ADDRESS_CHARACTERS_MAX)]
@@ -87,7 +82,7 @@ Fingerprint = Annotated[bytes, msgspec.Meta(max_length=64)]
 
 
 class Hello(msgspec.Struct, frozen=True, array_like=True, tag=0):
-    """The first frame that each end sends on a link. It negotiates the wire version and the features."""
+    """The first frame that each end sends on a link. It negotiates the wire version."""
 
     wire_oldest: Count
     wire_newest: Count
@@ -97,7 +92,7 @@ class Hello(msgspec.Struct, frozen=True, array_like=True, tag=0):
     duplicate links. The accepting end sends 0.
     """
     features: Annotated[tuple[Feature, ...], msgspec.Meta(max_length=FEATURES_MAX)] = ()
-    """Optional features that the sender supports. A link uses only the features that both ends list."""
+    """The receiver ignores features that it does not know."""
 
 
 class ByeCode(IntEnum):
@@ -248,7 +243,7 @@ class Documents(msgspec.Struct, frozen=True, array_like=True, tag=13):
 
 
 DocumentFrame = DocumentDigest | DocumentRequest | Documents
-"""The frames that replicate documents. They require DOCUMENTS_FEATURE."""
+"""The frames that replicate documents."""
 
 EstablishedFrame = Ping | Pong | StateHash | Digest | Request | Records | State | News | Unicast | DocumentFrame
 """The frames that are valid only on an established link, that is, after the Hello."""

@@ -6,7 +6,6 @@ depend on gossip, and treats a peer only as a sortable name. Start reading at `r
 
 from ipam_crdt.allocator import Allocator
 from ipam_crdt.errors import (
-    IpamError,
     LocalMisuse,
     RemoteViolation,
     SnapshotCorrupt,
@@ -56,7 +55,6 @@ __all__ = [
     "Gone",
     "InitialPeers",
     "Input",
-    "IpamError",
     "IpamStatus",
     "Kind",
     "Leave",

@@ -367,7 +367,6 @@ class Allocator:
             universe=self.universe,
             ring_id=self.ring_id,
             owners=tuple(self._owner_status(owner) for owner in self.owners()),
-            allocated=len(self._state.space.allocations),
             pending=tuple(self._pending_status(pending) for pending in self._pending.all()),
             findings=tuple(self._findings()),
             has_left=self.has_left,

@@ -51,7 +51,7 @@ class Joining:
         ring_id = _most_common(ring.ring_id for ring in self._rings.values())
         rings = [ring for ring in self._rings.values() if ring.ring_id == ring_id]
         ownerships = _majority_values(rings[0].universe, [OwnershipMap(ring) for ring in rings])
-        # A ring that dates from release 0.1.0 may not record the former owners of blocks, so ignore such rings when
+        # A ring stored by release 0.1.0 may not record the former owners of blocks, so ignore such rings when
         # choosing the former owners that most rings agree on.
         donors = [ring.donors for ring in rings if any(lineage for _, lineage in ring.donors)]
         return Ring(

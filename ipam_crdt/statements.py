@@ -139,7 +139,7 @@ class Statements:
     def knows_ephemeral_peers(self, owner: Owner) -> bool:
         """Return whether another peer has stated that it reclaims the blocks of ephemeral peers.
 
-        That is not so before its statement arrives, or if it has been silent since it ran a release up to 0.5.0.
+        That is not so before its statement arrives, or if its stored statement dates from a release up to 0.5.0.
         """
         return owner in self._latest and self._latest[owner].is_ephemeral is not None
 

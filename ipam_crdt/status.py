@@ -41,8 +41,6 @@ class IpamStatus(Struct, frozen=True):
     """The ID of the ring; None until this peer has a ring."""
     owners: tuple[OwnerStatus, ...]
     """All peers that own addresses, sorted by name."""
-    allocated: int
-    """Number of addresses assigned on this host."""
     pending: tuple[WaitingStatus, ...]
     """The requests that are waiting for an address, in order of arrival."""
     findings: tuple[Reason, ...]

@@ -76,13 +76,12 @@ class Statement(Struct, frozen=True):
     """The publishing peer's wall clock in Unix seconds, and how many seconds that is ahead of the clock with which the
     peer measures leases (`clock.py`).
 
-    None in a statement that release 0.1.0 wrote, which can outlast its author.
+    None in a stored statement of release 0.1.0, which can outlast its author.
     """
     is_ephemeral: bool | None = None
     """True if the peer is gone as soon as its lease has expired (`ephemeral.py`).
 
-    None in a statement that a release up to 0.5.0 wrote. Release 0.6.0 takes None to mean that the author does not
-    reclaim the blocks of ephemeral peers, so a permanent peer states False.
+    None in a stored statement of a release up to 0.5.0, whose author does not reclaim the blocks of ephemeral peers.
     """
 
 

@@ -95,7 +95,7 @@ def mesh_target() -> Callable[[bytes], None]:
     seeds = [
         wire.encode(frame)
         for frame in (
-            wire.Hello(1, 1, 1, 1, wire.FEATURES),
+            wire.Hello(1, 1, 1, 1),
             wire.bye("no", wire.ByeCode.BUSY, (gossip.Target("192.0.2.9:6783"),)),
             wire.Ping(1),
             wire.Pong(1),

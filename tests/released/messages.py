@@ -68,7 +68,7 @@ def samples() -> dict[str, bytes]:
     sealed, written = record.seal(ann, 5, 6, body), document.write_document(ann, 5, 6, content)
     rank = wire.DigestEntry(ann.name, *sealed.rank)
     frames = (
-        wire.Hello(1, 1, 5, 2, wire.FEATURES),
+        wire.Hello(1, 1, 5, 2, (wire.DOCUMENTS_FEATURE,)),
         wire.bye("full", wire.ByeCode.BUSY, (Target("192.0.2.9:6783"),)),
         wire.Ping(3, 250),
         wire.Pong(3),
@@ -123,7 +123,7 @@ def samples() -> dict[str, bytes]:
     return {
         **{f"frame {type(one).__name__}": wire.encode(one) for one in frames},
         "frame Hello direct": wire.encode(
-            wire.Hello(1, 1, 5, 2, (*wire.FEATURES, wire.DIRECT_FEATURE, wire.LONG_HEARTBEAT_FEATURE))
+            wire.Hello(1, 1, 5, 2, (wire.DOCUMENTS_FEATURE, wire.DIRECT_FEATURE, wire.LONG_HEARTBEAT_FEATURE))
         ),
         "record": msgspec.msgpack.encode(sealed),
         "document": msgspec.msgpack.encode(written),

@@ -42,7 +42,7 @@ class Liar:
                 self._outputs += map(gossip.Dial, targets)
             case gossip.LinkOpened(link, peer):
                 self._links[link] = peer
-                self._outputs.append(gossip.SendFrame(link, wire.encode(wire.Hello(1, 1, 1, link, wire.FEATURES))))
+                self._outputs.append(gossip.SendFrame(link, wire.encode(wire.Hello(1, 1, 1, link))))
                 self._is_introduced = False
             case gossip.LinkClosed(link):
                 self._links.pop(link, None)

@@ -14,13 +14,16 @@ NOTICED_S = 5
 
 
 class IdleMesh(GossipSimulator):
-    """A mesh in which nothing has changed for a while. Its first `old` hosts know only the short heartbeat."""
+    """A mesh in which nothing has changed for a while.
 
-    def __init__(self, seed, host_count=12, *, old=0, is_chain=False):
+    Its first `proxied` hosts have the short heartbeat, as behind a proxy.
+    """
+
+    def __init__(self, seed, host_count=12, *, proxied=0, is_chain=False):
         super().__init__(
             seed=seed, host_count=host_count, delay_s=(0.001, 0.05), discovery=not is_chain, has_documents=True
         )
-        self.old = self.hosts[:old]
+        self.proxied = self.hosts[:proxied]
         self.sent = []
         """The sender and the type of each frame."""
         self.broken = set()
@@ -42,9 +45,13 @@ class IdleMesh(GossipSimulator):
     def _send(self, sender, pipe, event):
         if pipe in self.broken:
             return
-        is_old = sender in self.old or pipe.receiver in self.old
-        if is_old and isinstance(event, FrameReceived) and isinstance(hello := wire.decode(event.frame), wire.Hello):
-            features = tuple(feature for feature in hello.features if feature != wire.LONG_HEARTBEAT_FEATURE)
+        is_proxied = sender in self.proxied or pipe.receiver in self.proxied
+        if (
+            is_proxied
+            and isinstance(event, FrameReceived)
+            and isinstance(hello := wire.decode(event.frame), wire.Hello)
+        ):
+            features = tuple(feature for feature in hello.features if feature != wire.DIRECT_FEATURE)
             event = FrameReceived(pipe.ident, wire.encode(msgspec.structs.replace(hello, features=features)))
         super()._send(sender, pipe, event)
 
@@ -71,9 +78,9 @@ class IdleMesh(GossipSimulator):
 
 
 @each_seed(5)
-@pytest.mark.parametrize(("deaths", "old"), [(1, 0), (3, 0), (3, 6)])
-def test_all_notice_the_deaths_of_neighbours(seed, deaths, old):
-    sim = IdleMesh(seed, old=old)
+@pytest.mark.parametrize(("deaths", "proxied"), [(1, 0), (3, 0), (3, 6)])
+def test_all_notice_the_deaths_of_neighbours(seed, deaths, proxied):
+    sim = IdleMesh(seed, proxied=proxied)
     first = sim.rng.choice(sim.hosts)
     for host in [first, *sim.neighbours(first)][:deaths]:
         sim.crash(host, is_silent=True)
@@ -115,9 +122,9 @@ def test_a_change_crosses_a_chain_whose_link_has_broken(seed):
     assert sim.have_all_changes_of(sim.hosts[0])
 
 
-@pytest.mark.parametrize(("old", "interval_s"), [(0, 3.0), (1, 1.75)])
-def test_an_idle_link_carries_one_heartbeat_in_its_interval_and_few_hashes(old, interval_s):
-    sim = IdleMesh(1, 2, old=old)
+@pytest.mark.parametrize(("proxied", "interval_s"), [(0, 3.0), (1, 1.75)])
+def test_an_idle_link_carries_one_heartbeat_in_its_interval_and_few_hashes(proxied, interval_s):
+    sim = IdleMesh(1, 2, proxied=proxied)
     sim.sent.clear()
     sim.run(2 * IDLE_REPAIR_INTERVAL_S)
     kinds = [kind for _, kind in sim.sent]
@@ -127,7 +134,7 @@ def test_an_idle_link_carries_one_heartbeat_in_its_interval_and_few_hashes(old, 
 
 
 def test_hosts_with_either_heartbeat_never_suspect_each_other():
-    sim = IdleMesh(1, old=6)
+    sim = IdleMesh(1, proxied=6)
     sim.sent.clear()
     sim.run(60)
     assert {kind for _, kind in sim.sent} <= {wire.Ping, wire.Pong, wire.StateHash}

@@ -74,7 +74,7 @@ class BusyPeers(LightPeers):
         self._add_neighbour(self._me, self._link)
         for host in self._rng.sample(self._hosts, int(links) - 1):
             link = await self._dial_as(host)
-            link.send(wire.encode(wire.Hello(1, 1, 1, 1, wire.FEATURES)))
+            link.send(wire.encode(wire.Hello(1, 1, 1, 1)))
             neighbour = self._add_neighbour(host, link)
             self._start(neighbour.send_heartbeats())
             self._start(link.read(lambda encoded, hear=neighbour.hear: hear(wire.decode(encoded))))

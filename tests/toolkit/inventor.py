@@ -330,7 +330,7 @@ class Inventor:
     async def _stay_linked(self, dial: Callable[[], Awaitable[TlsConnection]]) -> None:
         """An agent closes a link that brings far too much, or no heartbeat because all else waits before it."""
         while True:
-            self._send(wire.Hello(1, 1, 1, next(self._versions), wire.FEATURES))
+            self._send(wire.Hello(1, 1, 1, next(self._versions)))
             await self._link.read(self._hear)
             self._link = await dial()
 

@@ -262,7 +262,6 @@ def own_summary(
         port=config.port,
         advertised=endpoint_texts(config.advertise),
         endpoints=endpoint_texts(Endpoint(address, config.port) for address in host_addresses),
-        on_vpns=(),
         overlay_ipv4=None,
         datapath=kernel.datapath,
         mtu=device_mtu,
@@ -271,6 +270,5 @@ def own_summary(
         node=config.node,
         cluster=config.cluster_name if config.node else None,
         place=config.place,
-        tcp_paths=(),
         expects_tcp=config.expect_tcp,
     )

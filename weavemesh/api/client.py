@@ -107,7 +107,7 @@ class ApiClient:
         response = self.exchange(request.method, target, body, timeout_s)
         self.busy_s += response.took_s
         status, other, remedy = response.status, self.difference(response), self.upgrade_remedy
-        # Releases never remove an endpoint, so an agent that does not know this endpoint must be older.
+        # An agent keeps the endpoints that the previous release's command uses, so it must be the older one.
         if status in (404, 405):
             raise UserError("the running agent is older than this command, and cannot do this", remedy=remedy)
         try:
@@ -131,7 +131,7 @@ class ApiClient:
         """Return a message that describes the version mismatch with the agent, or None if the versions are equal."""
         if response.build == __version__:
             return None
-        return f"the running agent is {'another build' if response.build else 'older'} than this command"
+        return "the running agent is another build than this command"
 
     def exchange(self, method: str, target: str, body: bytes, timeout_s: float) -> Response:
         """Send one HTTP request, retrying while the agent is starting. Raises UserError if no response arrives."""

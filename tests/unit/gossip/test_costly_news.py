@@ -54,7 +54,7 @@ class Observer:
 
     def link(self, link, peer):
         self.feed(gossip.LinkOpened(link, peer.name, f"192.0.2.{link}:1", outbound=False, target=None))
-        self.say(wire.Hello(1, 1, 1, 1, wire.FEATURES), link)
+        self.say(wire.Hello(1, 1, 1, 1), link)
 
     def say(self, frame, link=TO_ANNE):
         self.feed(gossip.FrameReceived(link, wire.encode(frame)))

@@ -10,7 +10,7 @@ from gossip.document_sync import WRITE_BYTES_BURST, WRITE_INTERVAL_S
 from gossip.link import DOCUMENT_BYTES_BURST
 from gossip.record_sync import FORGED_MAX, FORWARD_DELAY_S
 from gossip.wanted_documents import REQUEST_INTERVAL_S, REQUEST_TIMEOUT_S
-from gossip.wire import FEATURES, ChannelDigest, DigestEntry, DocumentDigest, DocumentRequest, Documents, StateHash
+from gossip.wire import ChannelDigest, DigestEntry, DocumentDigest, DocumentRequest, Documents, StateHash
 from tests.unit.gossip.transcript import NAMES, SIGNERS, Conversation, record
 
 
@@ -22,12 +22,12 @@ def announced(*documents, is_complete=False):
     return DocumentDigest(tuple(DigestEntry(it.origin, *it.rank) for it in documents), is_complete)
 
 
-def conversation_with(*peers, features=FEATURES, snapshot=None):
+def conversation_with(*peers, snapshot=None):
     """Return a conversation with a link to each of the given peers, in which all peers own addresses."""
     it = Conversation(snapshot=snapshot)
     it.feed(NameOwners(frozenset(NAMES.values())))
     for number, peer in enumerate(peers, start=1):
-        it.meet(number, peer, record(peer, 1, 1, ["me"]), features=features)
+        it.meet(number, peer, record(peer, 1, 1, ["me"]))
     for _ in range(2):
         it.pass_time(0.2)
     it.forget()
@@ -198,21 +198,11 @@ def test_differing_hash_is_answered_with_all_ranks():
     """)
 
 
-def test_earlier_release_gets_no_frames_about_documents():
-    conversation = conversation_with("ann", features=())
-    conversation.feed(PublishDocument(b"pods"))
-    conversation.say(1, StateHash(conversation.mesh.fingerprint(), ()))
-    for _ in range(20):
-        conversation.tick()
-    assert "<< 1: document" not in conversation.page()
-    assert "<< 1: request documents" not in conversation.page()
-
-
 def test_new_link_and_changed_record_send_no_document():
     conversation = conversation_with("ann")
     conversation.feed(PublishDocument(b"pods"))
     conversation.forget()
-    conversation.meet(2, "bob", record("bob", 1, 1, ["me"]), features=FEATURES)
+    conversation.meet(2, "bob", record("bob", 1, 1, ["me"]))
     conversation.pass_time(1.0)
     assert "<< 1: records" in conversation.page()
     assert "document" not in conversation.page()

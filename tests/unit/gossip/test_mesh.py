@@ -11,6 +11,7 @@ from gossip.discovery import links_wanted
 from gossip.link import LINKS_MAX, LINKS_PER_PEER_MAX
 from gossip.link_trimmer import EXTRA_LINKS_MAX
 from gossip.record import Record, RecordBody, seal, signed_bytes
+from gossip.record_store import FINGERPRINT_BYTES
 from gossip.record_sync import FORWARD_DELAY_S
 from gossip.router import Router
 from gossip.unicast import write_unicast
@@ -19,6 +20,9 @@ from tests.unit.gossip.fake_signer import FakeSigner
 from tests.unit.gossip.transcript import NAMES, SIGNERS, Conversation, Words, record
 
 # The peer names sort as eve < ann < cat < bob < me < dan.
+
+NO_DOCUMENTS = bytes(FINGERPRINT_BYTES)
+"""The hash of the documents of a peer that has none."""
 
 
 def test_target_is_dialled_until_it_answers_and_records_are_exchanged(conversation):
@@ -70,9 +74,8 @@ def test_target_is_dialled_until_it_answers_and_records_are_exchanged(conversati
 def test_dialled_peer_answers_a_differing_state_hash(conversation):
     conversation.words.text = b"ours"
     conversation.meet(1, "bob")
-    conversation.say(
-        1, wire.StateHash(b"different", (wire.ChannelDigest("words", b"theirs"), wire.ChannelDigest("else", b"x")))
-    )
+    channels = wire.ChannelDigest("words", b"theirs"), wire.ChannelDigest("else", b"x")
+    conversation.say(1, wire.StateHash(b"different", channels, NO_DOCUMENTS))
     conversation.say(1, wire.Records((record("bob", 1, 1, ["me"], b"h:2"),)))
     conversation.say(1, wire.Request((NAMES["me"], NAMES["eve"])))
     conversation.say(1, wire.State("words", b"theirs", answer=False))
@@ -94,7 +97,9 @@ def test_dialled_peer_answers_a_differing_state_hash(conversation):
 
 def test_equal_state_hash_is_not_answered(conversation):
     conversation.meet(1, "bob")
-    conversation.say(1, wire.StateHash(conversation.mesh.fingerprint(), (wire.ChannelDigest("words", b""),)))
+    conversation.say(
+        1, wire.StateHash(conversation.mesh.fingerprint(), (wire.ChannelDigest("words", b""),), NO_DOCUMENTS)
+    )
     conversation.reads("""
         << changed me
         << persist
@@ -105,7 +110,7 @@ def test_equal_state_hash_is_not_answered(conversation):
 def test_answers_are_rate_limited(conversation):
     conversation.meet(1, "bob")
     for _ in range(3):
-        conversation.say(1, wire.StateHash(b"different", (wire.ChannelDigest("words", b"theirs"),)))
+        conversation.say(1, wire.StateHash(b"different", (wire.ChannelDigest("words", b"theirs"),), NO_DOCUMENTS))
         conversation.say(1, wire.Digest(()))
         conversation.say(1, wire.Request((NAMES["me"],)))
     conversation.reads("""

@@ -65,7 +65,7 @@ def random_owners(rng):
 
 def random_inputs(rng, step, links):
     if len(links) < 3 or rng.random() < 0.02:
-        link, hello = LinkId(step + 1), wire.Hello(1, 1, 1, step, wire.FEATURES)
+        link, hello = LinkId(step + 1), wire.Hello(1, 1, 1, step)
         opened = gossip.LinkOpened(
             link, rng.choice(NAMES), f"192.0.2.{rng.randrange(4)}:1", outbound=False, target=None
         )

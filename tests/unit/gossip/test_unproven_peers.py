@@ -49,7 +49,7 @@ def test_proven_peer_is_dialled_before_a_crowd_of_unproven_ones():
 
 def test_snapshot_has_no_document_of_an_unproven_peer():
     conversation = among_ghosts()
-    conversation.meet(1, "bob", features=wire.FEATURES)
+    conversation.meet(1, "bob")
     documents = tuple(write_document(signer, 1, 1, b"pods") for signer in (GHOSTS[0], SIGNERS["bob"]))
     conversation.say(1, wire.DocumentDigest(tuple(wire.DigestEntry(it.origin, *it.rank) for it in documents), False))
     conversation.say(1, wire.Documents(documents))

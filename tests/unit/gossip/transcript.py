@@ -151,12 +151,11 @@ class Conversation:
         *records: Record,
         target: str | None = None,
         epoch: int = 1,
-        features: tuple[str, ...] = (),
     ) -> None:
         """Establish a link and let `peer` send records over it, without adding any of this to the transcript."""
         lines, self._lines = self._lines, []
         self.open(link, peer, target=target)
-        self.say(link, wire.Hello(1, 1, epoch, 1, features))
+        self.say(link, wire.Hello(1, 1, epoch, 1))
         self.say(link, wire.Pong(1))
         if records:
             self.say(link, wire.Records(records))

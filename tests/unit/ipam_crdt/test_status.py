@@ -10,7 +10,6 @@ def test_status_of_a_new_ring_has_one_owner():
         universe=UNIVERSE,
         ring_id=founder.ring_id,
         owners=(OwnerStatus(ANNE, (UNIVERSE,), 256, 253, reachable=True),),
-        allocated=1,
         pending=(),
         findings=(),
         has_left=False,

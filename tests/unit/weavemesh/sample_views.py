@@ -36,8 +36,6 @@ def view(said: bytes | None, *, hops: int | None = 1, link_address: str | None =
             address=link_address,
             outbound=False,
             established=True,
-            wire=1,
-            features=(),
             is_suspect=False,
             rtt_s=None,
             opened_at=0.0,

@@ -17,8 +17,8 @@ NODE_ADDRESS_REFUSED = Code(
     name="node-address-refused",
     severity="fault",
     meaning="This node sends packets for another node's InternalIP into the tunnel, but that node drops them.",
-    cause="Its agent lacks the network in `--node-network`, or is older than 0.6.0, as during a rolling update. Or the "
-    "address is not on one of its interfaces.",
+    cause="Its agent lacks the network in `--node-network`, as during a rolling update. Or the address is "
+    "not on one of its interfaces.",
     remedy="Finish the DaemonSet's rolling update, so that all agents have the same options. Give the kubelet an "
     "address of its own machine as `--node-ip`.",
     grace_s=30.0,

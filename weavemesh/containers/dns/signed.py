@@ -23,7 +23,7 @@ class SignedDns(Struct, frozen=True, kw_only=True, omit_defaults=True):
     alias. In the copy that `within` returns, this includes the wildcards.
     """
     wildcard_names: Mapping[str, tuple[str, ...]] = {}
-    """The same for the wildcards. They are stored apart from `names`, so that release 0.6 ignores them."""
+    """The same for the wildcards. They are stored apart from `names`."""
     resolvers: Mapping[str, tuple[str, ...]] = {}
     """Maps each domain to the DNS servers that answer for it. Each server is written as ADDRESS or ADDRESS:PORT."""
     public_names: frozenset[str] = frozenset()

@@ -87,11 +87,8 @@ class Summary(msgspec.Struct, frozen=True, kw_only=True):
     """Start time of the peer's agent, in Unix seconds on the peer's own clock."""
     seen_as: Annotated[tuple[ShortText, ...], msgspec.Meta(max_length=ENDPOINTS_MAX)] = ()
     """The source endpoints that other peers observe on this peer's WireGuard packets."""
-    on_vpns: Annotated[tuple[ShortText, ...], msgspec.Meta(max_length=ENDPOINTS_MAX)] | None = None
-    """Those of `endpoints` that belong to the tunnels of other software.
-
-    Release 0.6.0 takes None to mean that the peer does not rank networks, so this host always sends a list.
-    """
+    on_vpns: Annotated[tuple[ShortText, ...], msgspec.Meta(max_length=ENDPOINTS_MAX)] | None = ()
+    """Those of `endpoints` that belong to the tunnels of other software. A stored record may have None."""
     relay_ports: tuple[Port, Port] | None = None
     """The first and last UDP port of the peer's relay, or None if the peer is not a relay."""
 
@@ -115,11 +112,8 @@ class Summary(msgspec.Struct, frozen=True, kw_only=True):
     cluster: ShortText | None = None
     """The name of the peer's Kubernetes cluster. None if the cluster is unnamed."""
 
-    tcp_paths: Annotated[tuple[ShortText, ...], msgspec.Meta(max_length=TCP_PATHS_MAX)] | None = None
-    """Names of the peers that this peer reaches over TCP.
-
-    Release 0.6.0 takes None to mean that the peer accepts no streams, so this host always sends a list.
-    """
+    tcp_paths: Annotated[tuple[ShortText, ...], msgspec.Meta(max_length=TCP_PATHS_MAX)] | None = ()
+    """Names of the peers that this peer reaches over TCP. A stored record may have None."""
 
     expects_tcp: bool = False
     """True if the peer runs with `--expect-tcp`, so that its tunnels can fall back to TCP without being reported as a

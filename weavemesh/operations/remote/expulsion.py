@@ -50,8 +50,7 @@ class _Journal(Struct, frozen=True):
 def examine(agent: ApiClient) -> Member:
     """Check that a host can accept a new secret, and return its details.
 
-    Raises UserError if it is a Kubernetes node, takes its secret from the environment, or runs a release that is too
-    old to report where its secret comes from.
+    Raises UserError if it is a Kubernetes node, or takes its secret from the environment.
     """
     report = agent.ask(STATUS)
     if any(peer.node for peer in report.peers if peer.ourselves):

@@ -122,7 +122,7 @@ def _explained(text: str, at: str, *, cause: BaseException | None) -> PolicyInva
 
 
 def refuse_list(text: str) -> None:
-    """Raise InvalidValue if `text` is a list without brackets, which hosts of earlier releases could not read."""
+    """Raise InvalidValue if `text` is a list without brackets."""
     if "," in text:
         raise InvalidValue(f"{text!r} is read as a single value", remedy=_BRACKETS)
 

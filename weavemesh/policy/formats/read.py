@@ -86,7 +86,7 @@ def selects_pods(document: Mapping[str, Any]) -> bool:
 
 
 def named_hosts(document: Mapping[str, Any]) -> tuple[Hosts, ...]:
-    """Return the hosts in the rules of a valid document of the mesh file. Releases before 0.7 reject these rules."""
+    """Return the hosts in the rules of a valid document of the mesh file."""
     try:
         policies = _read(document, is_strict=True, is_mesh_file=True)
     except PolicyInvalid:

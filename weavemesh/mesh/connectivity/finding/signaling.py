@@ -30,7 +30,7 @@ class _Signal(msgspec.Struct, frozen=True, omit_defaults=True):
     lost: bool
     reply: bool
     loss: Annotated[float, msgspec.Meta(ge=0, le=1)] | None = None
-    """0 if there is no heavy loss. It is sent even then, or release 0.6.0 would run no trials with this host."""
+    """Absent if there is no heavy loss. A receiver takes 0 to mean the same."""
     carrier: Annotated[str, msgspec.Meta(max_length=64)] | None = None
     """Present if the sender needs trials, and empty if it has no path."""
     step: TrialStep | None = None
@@ -46,7 +46,7 @@ def encode_signal(signal: SignalMessage) -> bytes:
         use=signal.allocations,
         lost=signal.has_no_path,
         reply=signal.wants_reply,
-        loss=0.0 if signal.heavy_loss is None else signal.heavy_loss.share,
+        loss=None if signal.heavy_loss is None else signal.heavy_loss.share,
         carrier=(signal.path_label or "") if signal.needs_trials else None,
         step=signal.step,
     )

@@ -60,7 +60,7 @@ def test_copy_that_starts_first_is_still_the_copy():
     assert not is_copy(seen(copy), own=original, epoch=2)
     link = CloneView(times=2, last_at=0.0, summary=None, address="192.0.2.7:1", epoch=1)
     assert not is_copy(link, own=original, epoch=2)
-    assert is_copy(seen(run(1)), own=original, epoch=2), "an earlier release decides by the start alone"
+    assert is_copy(seen(run(1)), own=original, epoch=2), "without a record of moves, the start alone decides"
 
 
 def note_start(folder, addresses, now):

@@ -62,7 +62,6 @@ def known(peer, *, tunnel=None, health=None, path=None, is_proven=True):
             universe=IPv4Network("10.32.0.0/12"),
             ring_id=RING_ID,
             owners=(OwnerStatus(Owner(THEIRS.name), owned, 2**19, None, True),),
-            allocated=0,
             pending=(),
             findings=(),
             has_left=False,

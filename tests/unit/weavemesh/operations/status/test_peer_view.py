@@ -52,4 +52,4 @@ def test_all_hosts_together_point_out_whose_policies_differ():
         return mesh_status(list(zip(("n1", "n2", "n3"), answers, strict=True)), program="weavemesh")
 
     assert "policies of n3 differ" in shown("a", "a", "b")
-    assert "differ" not in shown("a", "a", None), "an earlier release has no fingerprint"
+    assert "differ" not in shown("a", "a", None), "a missing fingerprint is no difference"

@@ -49,11 +49,6 @@ def test_flags_travel_within_the_values_of_the_wire_format(fields, on_wire):
     assert decode_signal(content) == signal
 
 
-def test_the_loss_is_sent_even_if_there_is_none():
-    """Release 0.6.0 would otherwise run no trials with this host."""
-    assert msgspec.msgpack.decode(encode_signal(SIGNAL))["loss"] == 0
-
-
 @given(st.binary(max_size=300))
 def test_garbage_is_rejected(content):
     assert decode_signal(content) is None

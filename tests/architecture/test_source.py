@@ -60,6 +60,15 @@ def test_families_of_types_are_imported_as_a_module(imports):
     assert not [name for name in long_imports if not name.endswith("__init__.py")]
 
 
+def test_the_architecture_lists_each_capability():
+    listed = set(re.findall(r"(?m)^\| `([a-z_/]+)` \|", (PROJECT / "ARCHITECTURE.md").read_text()))
+    source = PROJECT / "weavemesh"
+    subjects = {"operations", "access", "containers", "mesh"}
+    patterns = ("*/__init__.py", *(f"{subject}/*/__init__.py" for subject in subjects))
+    packages = {str(path.parent.relative_to(source)) for pattern in patterns for path in source.glob(pattern)}
+    assert listed == packages - subjects | {"gossip", "ipam_crdt"}
+
+
 def test_files_that_the_pages_for_contributors_name_exist():
     pages = "".join((PROJECT / name).read_text() for name in ("ARCHITECTURE.md", "CONTRIBUTING.md"))
     named = set(re.findall(r"`([a-z_]+/[a-z_/]+(?:\.py)?)`", pages))

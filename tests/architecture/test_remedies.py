@@ -173,6 +173,7 @@ CODE_GIVEN_LATER = {
     "weavemesh/agent/startup.py": "OTHER_RANGE",
     "weavemesh/mesh/control/transport/proxy.py": "PROXY_FAILED",
     "weavemesh/mesh/peers/clones.py": "COPIED_HOST",
+    "weavemesh/policy/copies.py": "POLICY_FROM_REMOVED",
 }
 """The modules whose advice becomes a problem elsewhere, each with a code that it gets there."""
 

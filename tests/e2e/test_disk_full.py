@@ -136,7 +136,7 @@ def test_secrets_and_keys_are_replaced_on_a_full_disk(lab):
     mount_small_disks(one)
     for folder in ("/etc/weavemesh", "/var/lib/weavemesh-admin"):
         one.run("sh", "-c", f"mkdir -p {DISK}{folder} {folder} && mount --bind {DISK}{folder} {folder}")
-    one.weavemesh("up", "--init", "--policy-from", "bad")
+    one.weavemesh("up", "--init")
     bad.weavemesh(*invite(one)[:3])
     _, (address, _) = one.add_container("db")
     wait_until(lambda: bad.answers(address, seconds=1), what="the tunnel")
@@ -146,10 +146,6 @@ def test_secrets_and_keys_are_replaced_on_a_full_disk(lab):
         return one.weavemesh(*command.split(), check=False)
 
     fill(one)
-    bad.write_file("/run/closed.yaml", CLOSED)
-    bad.weavemesh("policy", "apply", "/run/closed.yaml")
-    wait_until(lambda: policies_of(one), what="the policy of the other host")
-    wait_until(lambda: not bad.reaches(address, 80, seconds=0.5), what="the closed container")
     address = agent.addresses_of(one)[0]
     assert "not stored yet" not in " ".join(apply(one, CLOSED).stderr.split())
     assert not unstored(one) and ("closed", "mesh file") in policies_of(bad)

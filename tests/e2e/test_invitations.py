@@ -12,7 +12,7 @@ import pytest
 
 from tests.toolkit.agent import SECRET_FILE, addresses_of, file_of, kill_agent, log_lines, wait_until_well
 from tests.toolkit.lab import BIN, running, wait_until
-from tests.toolkit.mesh_file import DATABASE, invite, policies_of
+from tests.toolkit.mesh_file import invite
 from tests.toolkit.nat import Internet
 from tests.toolkit.office import NETWORK, office_behind, route_of
 from tests.toolkit.systemd import OPTIONS_FILE, systemd_machine
@@ -162,10 +162,9 @@ def test_enable_without_systemd_uses_no_invitation(hosts):
 def test_what_an_invitation_gave_stays_until_a_command_removes_it(lab):
     one, two, three = lab.lan("one", "two", "three")
     office_behind(lab, one)
-    one.weavemesh("up", "--init", "--dns-domain=shop.test", "--policy-from=one")
+    one.weavemesh("up", "--init", "--dns-domain=shop.test")
     one.weavemesh("route", "add", NETWORK, "--via=one")
-    one.apply_policy(DATABASE)
-    two.weavemesh(*invite(one), f"--policy-from={one.status()['agent']['name']}", "--nickname=second")
+    two.weavemesh(*invite(one), "--nickname=second")
     line = invite(two)
     three.weavemesh(*line, "--lease=12h")
 
@@ -174,14 +173,14 @@ def test_what_an_invitation_gave_stays_until_a_command_removes_it(lab):
         return three.status()["agent"]["options"]
 
     assert {"--dns-domain=shop.test", "--lease=12h"} <= {*restart()}
-    assert policies_of(three) and route_of(three)["sources"] == ["local"]
+    assert route_of(three)["sources"] == ["local"]
     assert "already a member" in three.weavemesh(*line, "--lease=12h").stderr
     assert {"--lease=2h", "--no-relay"} <= {*restart("--lease=2h", "--no-relay")}
-    assert "--lease=2h" in (options := restart("--unset=policy-from")) and "--no-relay" not in options
+    assert "--lease=2h" in (options := restart("--unset=dns-domain")) and "--no-relay" not in options
     three.weavemesh("route", "add", NETWORK, "--via=one,second")
     three.weavemesh("route", "remove", NETWORK)
-    restart()
-    assert not policies_of(three) and route_of(three) is None
+    assert "--dns-domain=shop.test" not in restart()
+    assert route_of(three) is None
 
 
 @pytest.mark.long

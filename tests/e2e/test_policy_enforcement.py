@@ -305,31 +305,3 @@ def test_policies_hold_without_the_agent_and_through_restarts(pair):
         wait_until(lambda: "denied-in" in one.nft("list", "ruleset"), what="the rules")
         assert connects(web, one, db.ipv4)
         assert not connects(guest, one, db.ipv4)
-
-
-def test_host_obeys_another_one_and_nobody_who_takes_its_name(trio):
-    one, two, three = trio
-    one.weavemesh("up")
-    one.apply_policy(DATABASE)
-    two.weavemesh("up", "192.0.2.1", "--policy-from", "one")
-    db, web, guest = container(two, "db"), container(two, "web"), container(two, "guest")
-    wait_until(lambda: two.status()["policy"]["pods"] == 1, what="the policies of the other host")
-    wait_until_well(one, two)
-    assert one.status()["agent"]["name"] in two.weavemesh("status").stdout
-
-    three.weavemesh("up", "192.0.2.1", "--nickname", "one")
-    three.apply_policy("policies: {liar: {for: app=web, in: none}, database: {for: app=db, in: [{from: any}]}}")
-    wait_until(lambda: "is called one, too" in two.weavemesh("status", check=False).stdout, what="the warning")
-
-    def check():
-        for address in (db.ipv4, db.ipv6):
-            with db.call(partial(listen, address)):
-                assert connects(web, two, address)
-                assert not connects(guest, two, address)
-        assert two.status()["policy"]["policies"] == 1
-
-    check()
-    kill_agent(one)
-    kill_agent(two)
-    two.weavemesh("up", "--policy-from", "one")
-    check()

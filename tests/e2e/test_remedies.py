@@ -63,16 +63,6 @@ def test_initial_hosts_agree_on_their_count(pair):
     wait_until_well(*pair)
 
 
-def test_a_host_names_the_source_of_its_policies_by_id(trio):
-    one, two, three = trio
-    one.weavemesh("up")
-    two.weavemesh("up", "192.0.2.1", "--nickname=one")
-    three.weavemesh("set", "--policy-from=one")
-    three.weavemesh("up", "192.0.2.1")
-    follow_remedy(three, "policy-host-ambiguous", ID=one.status()["agent"]["name"])
-    wait_until_well(three)
-
-
 def test_a_device_reaches_the_internet_again(pair):
     one, _ = pair
     one.weavemesh("up")

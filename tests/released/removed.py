@@ -6,6 +6,8 @@ REMOVED = {
     "kubernetes ready": r"commands: `weavemesh kubernetes ready`",
     "awaits_upgrade": r"(api|json): .*\.awaits_upgrade`",
     "host-too-old": r"problems: .*host-too-old",
+    "policy-host-ambiguous": r"problems: .*policy-host-ambiguous",
+    "policy-host-unknown": r"problems: .*policy-host-unknown",
     "nftables": r"(api|json): .*\.nftables`",
 }
 """For each name, which CHANGELOG.md must give in backticks, a pattern for the complaints of test_offers.py."""

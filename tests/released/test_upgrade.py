@@ -28,7 +28,7 @@ pytestmark = [pytest.mark.root, pytest.mark.slow, pytest.mark.timeout(1200)]
 
 OPTIONS = {
     "one": ["--no-relay"],
-    "two": ["--no-relay", "--policy-from=one"],
+    "two": ["--no-relay"],
     "three": ["--no-relay"],
     "four": ["--no-relay"],
     "relay": [],
@@ -190,7 +190,7 @@ def test_a_mesh_is_upgraded_and_downgraded_under_traffic(lab, old_source):
     pod_addresses = [str(pod.ipv4), str(pod.ipv6)]
     exposed = json.loads(three.weavemesh("expose", "--json").stdout)["addresses"]
     two.weavemesh("dns", "add", "printer", "192.168.1.9")
-    allow_only(one, "web", to="db")
+    allow_only(two, "web", to="db")
     wait_until_all_know([three], "zeek")
     three.weavemesh("mirror", "web", "--to", "zeek")
     vault_addresses, job = two.add_container("vault")[1], three.add_container("job")[0]
@@ -201,7 +201,7 @@ def test_a_mesh_is_upgraded_and_downgraded_under_traffic(lab, old_source):
     closed = (pod, vault_addresses), (one, vault_addresses), (visitor, vault_addresses), (job, web_addresses)
 
     def delete_policies():
-        one.weavemesh("policy", "delete", "db")
+        two.weavemesh("policy", "delete", "db")
         apply(one, ROUTES, "--yes")
 
     with ExitStack() as throughout:

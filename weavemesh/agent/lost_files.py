@@ -75,10 +75,12 @@ class LostFiles(Service):
         is_lost = self._had_policies or bool(self._folder.lost(state_files.POLICIES))
         # A leftover nftables table for network policies suggests that this host had local policies and has lost them.
         # Ignore the table if the host trusts an admin key: the table may then come from the mesh file, whose loss
-        # `weavemesh.access.admin` handles.
+        # `weavemesh.access.admin` handles. That does not hold for copies of other hosts' policies, which are not
+        # published, so that the table is their only trace.
         config = self._mesh.own.config
         has_mesh_file = policy_sources.MESH_FILE in self._sources.by_source or (config and config.admin_key)
-        if is_lost or (not has_mesh_file and await asyncio.to_thread(kernel_table.is_present, self._kernel)):
+        trusts_table = self._sources.may_have_copies or not has_mesh_file
+        if is_lost or (trusts_table and await asyncio.to_thread(kernel_table.is_present, self._kernel)):
             self._sources.apply([{"policies": {DEFAULT_DENY_POLICY: policy_sources.CLOSING_RULES}}])
             await self._sources.save()
 

@@ -86,8 +86,8 @@ def apply(cli: Invocation, *, files: Sequence[str], recursive: bool, filename: S
     A policy replaces any existing policy with the same name. Files can contain NetworkPolicies, ClusterNetworkPolicies,
     lists and the short form. Other Kubernetes objects are ignored.
 
-    Hosts that name this one in --policy-from also enforce them. Prefer `policies` in the mesh file (`weavemesh apply`),
-    which reaches all hosts. Only there can a rule name a host, as in `from: host:vps1`.
+    Prefer `policies` in the mesh file (`weavemesh apply`), which reaches all hosts. Only there can a rule name a host,
+    as in `from: host:vps1`.
     """
     written = _read([*files, *filename], is_recursive=recursive)
 

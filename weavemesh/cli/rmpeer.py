@@ -50,7 +50,7 @@ def rmpeer(cli: Invocation, *, peer: str | None, without_secret: bool) -> Output
 
 
 def dependents(report: StatusReport) -> Iterator[str]:
-    """Yield a sentence for each route and each `--policy-from` of this host that still names a removed host."""
+    """Yield a sentence for each route of this host that still names a removed host."""
     removed = {gone.peer for gone in report.ipam.gone}
     for route in report.routes:
         gateways = [name for name, peer in zip(route.gateways, route.peers, strict=True) if peer in removed]
@@ -66,10 +66,3 @@ def dependents(report: StatusReport) -> Iterator[str]:
             f"the route to {route.network} still names the removed {', '.join(gateways)}; once another host has "
             f"replaced it, {remedy}"
         )
-    followed = report.policy.hosts if report.policy else {}
-    for name, peer in followed.items():
-        if peer in removed:
-            yield (
-                f"--policy-from still names the removed {name}; to follow another host, run `weavemesh set "
-                "--policy-from ID`, then `weavemesh stop` and `weavemesh up`"
-            )

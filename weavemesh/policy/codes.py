@@ -46,22 +46,18 @@ RULE_INEFFECTIVE = Code(
     remedy="Select containers by their labels or with `any`, and write `domain:` before a domain. For an address "
     "family, add the network that the message names.",
 )
-POLICY_HOST_UNKNOWN = Code(
-    name="policy-host-unknown",
+POLICY_FROM_REMOVED = Code(
+    name="policy-from-removed",
     severity="open",
-    meaning="A `--policy-from` host has not joined yet, so its network policies do not apply here.",
-    cause="`weavemesh status peers` lists the hosts' names.",
-    remedy="Start that host, or correct the name with `weavemesh set --policy-from NAME` and restart the agent.",
-    node_note=node.option("policy-from"),
-)
-POLICY_HOST_AMBIGUOUS = Code(
-    name="policy-host-ambiguous",
-    severity="open",
-    meaning="Several hosts share a `--policy-from` name. Only the first holder's policies apply, or none if this host "
-    "cannot tell which was first.",
-    cause="`weavemesh status peers` shows their IDs and addresses.",
-    remedy="Rename the other hosts, or run `weavemesh set --policy-from ID` and restart the agent.",
-    node_note=node.option("policy-from"),
+    meaning="This host has or had `--policy-from`, which is no longer supported. It enforces its last copies of the "
+    "other hosts' policies as local policies, and never updates them. If it has the option but no copies, it refuses "
+    "new containers and devices.",
+    cause="`weavemesh policy list` shows each copy as HOST/NAME, and `copied-policies.json` in the run directory has "
+    "their text. `weavemesh set` shows where the option comes from.",
+    remedy="Follow the steps in the message: add the policies to the mesh file, remove the option, restart the agent, "
+    "and delete the copies. If the admin key is on another machine, copy `copied-policies.json` there. If you keep "
+    "the mesh file's source, add the policies to it too.",
+    node_remedy="remove WEAVEMESH_POLICY_FROM from the DaemonSet (Helm: options.policy-from)",
 )
 POLICY_HOST_REPLACED = Code(
     name="policy-host-replaced",

@@ -147,9 +147,7 @@ class PolicySummary(Struct, frozen=True, kw_only=True):
     name: str
     """Name of the policy; "namespace/name" if it belongs to a Kubernetes namespace."""
     source: str
-    """Where the policy comes from: `mesh file`, `local` (applied on this host), `kubernetes`, or the name of another
-    host as given in `--policy-from`.
-    """
+    """Where the policy comes from: `mesh file`, `local` (this host) or `kubernetes`."""
     selects: str
     """The policy's selector, in human-readable form."""
     pods: int
@@ -203,7 +201,7 @@ class PolicyStatus(Struct, frozen=True, kw_only=True):
     denied_egress: int = 0
     """Like `denied_ingress`, for packets from these pods."""
     hosts: Mapping[str, str] = {}
-    """The ID of each host that `--policy-from` names."""
+    """The ID of each host whose policies were copied to this one; see the problem `policy-from-removed`."""
     fingerprint: str | None = None
     """Hash of the policies, equal on hosts with the same policies."""
     mesh_file_selects_pods: bool = False

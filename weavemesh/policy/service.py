@@ -25,7 +25,7 @@ from weavemesh.policy.enforce.enforcer import Enforcer
 from weavemesh.policy.explanation import Explanation
 from weavemesh.policy.ineffective import ineffective_rules
 from weavemesh.policy.model import Direction
-from weavemesh.policy.sources import LOCAL, PolicySources, Source
+from weavemesh.policy.sources import LOCAL, OWN_SOURCES, PolicySources, Source
 
 
 class GroupRules(Protocol):
@@ -193,7 +193,7 @@ class PolicyService(Service):
         return tuple(
             requests.PolicySummary(
                 name=policy.name,
-                source=source,
+                source=source if source in OWN_SOURCES else LOCAL,
                 selects=str(policy.subject),
                 pods=sum(self._sources.policies.selects(policy, pod) for pod in pods),
                 unsupported=policy.unsupported,

@@ -1,27 +1,25 @@
 """Keeps the network policies that apply on this host, grouped by source.
 
-Policies come from the mesh file, from the Kubernetes API server, from `weavemesh policy apply` on this host, and from
-the same command on the hosts named in `--policy-from`. They are kept, sent and saved as users wrote them, so that
-neither state files nor other releases depend on `weavemesh.policy.model`.
+Policies come from the mesh file, from the Kubernetes API server, and from `weavemesh policy apply` on this host. A host
+can also have stored copies of other hosts' policies; see `weavemesh.policy.copies`. All are kept, sent and saved as
+users wrote them, so that neither state files nor other releases depend on `weavemesh.policy.model`.
 """
 
 import asyncio
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence, Set
 from contextlib import suppress
 from functools import lru_cache, partial
 from logging import WARNING
-from math import inf
 from typing import Any, Final, Literal, Self
 
 import msgspec
 from msgspec import Struct
 from msgspec.structs import replace
 
-from gossip import UNPROVEN, Mesh, PeerName, is_peer_name
-from weavemesh.base import node_remedies, state_files, supervision
+from gossip import Mesh, PeerName
+from weavemesh.base import node_remedies, state_files
 from weavemesh.base.autosave import Autosave
 from weavemesh.base.errors import UserError
-from weavemesh.base.formatting import abridged
 from weavemesh.base.logs import Event, log
 from weavemesh.base.notifier import Notifier
 from weavemesh.base.own_pod import with_node_note
@@ -37,7 +35,7 @@ from weavemesh.mesh.directory.service import Directory
 from weavemesh.mesh.peers.config_summary import ConfigSummary
 from weavemesh.mesh.peers.summary import summary_of
 from weavemesh.mesh.peers.table import PeerTable
-from weavemesh.policy import codes
+from weavemesh.policy import codes, copies
 from weavemesh.policy.cluster_scope import scoped
 from weavemesh.policy.formats.read import closed, read, selects_pods, split
 from weavemesh.policy.model import Node, Policies, Policy
@@ -48,13 +46,12 @@ from weavemesh.policy.twins import with_twins
 KUBERNETES: Final = "kubernetes"
 LOCAL: Final = "local"
 MESH_FILE: Final = "mesh file"
-"""Name of the mesh file as a source. It cannot collide with a `--policy-from` host, whose name has no spaces."""
+OWN_SOURCES: Final = (KUBERNETES, LOCAL, MESH_FILE)
+"""A source with any other name holds stored copies of the policies of the host with that name."""
 CLOSING_RULES: Final = {"for": "any", "in": "none", "out": "none"}
 """A short-form policy that denies every connection that no other policy allows."""
 NAMED_MAX: Final = 3
-"""Maximum number of items to list in the status, either problems with another host's policies or hosts that share a
-nickname.
-"""
+"""Maximum number of problems with the copies of one host's policies to list in the status."""
 PARTS_MAX: Final = 50
 """Maximum number of a policy's unsupported rules to list in one problem.
 
@@ -62,10 +59,6 @@ This equals the maximum number of rules in a ClusterNetworkPolicy.
 """
 OBJECT_BYTES_MIN: Final = 20
 """Lower bound on the size of one policy in JSON. It limits a host to publishing about 10,000 policies."""
-SEARCH_S_PER_HOST: Final = 0.002
-"""Pause between attempts to find the host with a nickname given in `--policy-from`, in seconds per host in the mesh."""
-CACHE_CHECK_S: Final = 1.0
-"""How often a restarted agent checks whether its cached copies of other hosts' policies are up to date."""
 _UPGRADE: Final = "upgrade weavemesh here"
 _UNDECODABLE: Final = msgspec.DecodeError, RecursionError, UnicodeDecodeError
 
@@ -126,7 +119,7 @@ class Source(Struct, frozen=True):
             if policy.unsupported
         ]
         policies += substitutes
-        if name not in (LOCAL, KUBERNETES, MESH_FILE):
+        if name not in OWN_SOURCES:
             policies = [replace(policy, name=f"{name}/{policy.name}") for policy in policies]
             if (more := len(problems) - NAMED_MAX) > 0:
                 sentence = f"{more} more network policies of {name} cannot be read"
@@ -148,11 +141,13 @@ class _Saved(Struct, frozen=True):
 
     sources: Mapping[str, Source] = {}
     hosts: Mapping[str, PeerName] = {}
-    """Maps each host name or nickname given in `--policy-from` to the peer name that it was resolved to."""
+    """Maps the name of each host whose policies were copied to its peer name."""
     more_labels: Mapping[str, Labels] = {}
     """Maps each Kubernetes namespace to the labels that `split_labels` separates from its first ones."""
     node_peers: Mapping[str, NodePeer] = {}
     """The peer of each node, so that rules that select nodes work after a restart, before the peers reconnect."""
+    kept_copies: tuple[str, ...] = ()
+    """The hosts whose stored copies apply even without `--policy-from`."""
 
     @classmethod
     def of(cls, sources: Mapping[str, Source], hosts: Mapping[str, PeerName]) -> Self:
@@ -179,7 +174,7 @@ class _Saved(Struct, frozen=True):
 
 
 class PolicySources(Service):
-    """Keeps the network policies that come from the mesh file, from Kubernetes, from this host and from other hosts.
+    """Keeps the network policies that come from the mesh file, from Kubernetes and from this host.
 
     A change is durable once `save` has succeeded.
     """
@@ -200,15 +195,19 @@ class PolicySources(Service):
         self._nodes, self._pool = nodes, pool
         self._mesh_networks = pool.networks()
         self._policy_from = config.policy_from
-        """Names or nicknames of the hosts whose policies also apply on this host."""
+        self._export_path = config.run_dir / copies.EXPORT_FILE
+        self._export_problem: Problem | None = None
         self.is_node = directory.is_node
         """True on a Kubernetes node, where policies cannot be applied manually."""
         saved = _load(folder)
-        self.hosts = {name: peer for name, peer in saved.hosts.items() if name in self._policy_from}
-        """Maps each host name or nickname given in `--policy-from` to that host's peer name.
-
-        A nickname is resolved only once, so another host cannot impose its policies by adopting the same nickname.
-        """
+        # 0.7.0 leaves the stored copies in place after the option is dropped. Policies add up, so they must not return.
+        copied = {*config.policy_from}
+        if not self.is_node:
+            copied.update(copies.followed_before(folder.path), saved.kept_copies)
+        self.may_have_copies = bool(copied)
+        """True if the state file, unless it was lost, can hold copies that apply."""
+        self.hosts = {name: peer for name, peer in saved.hosts.items() if name in copied}
+        """Maps the name of each host whose policies were copied to its peer name."""
         self._sources: dict[str, Source] = {}
         self._node_peers = saved.node_peers
         nodes.restore(saved.node_peers)
@@ -232,7 +231,9 @@ class PolicySources(Service):
         self.changed = Notifier[()]("a change of network policies")
         self._file = Autosave(
             lambda: state_files.POLICIES.encode(
-                replace(_Saved.of(self._sources, self.hosts), node_peers=self._node_peers)
+                replace(
+                    _Saved.of(self._sources, self.hosts), node_peers=self._node_peers, kept_copies=(*self._copies(),)
+                )
             ),
             lambda content: (folder.write_or_remove if self.is_node else folder.write)(state_files.POLICIES, content),
         )
@@ -241,27 +242,14 @@ class PolicySources(Service):
                 source = saved.source(name)
                 parsed = self._parsed_cluster if name == KUBERNETES else None
                 self._use(name, source, source.read(name, parsed=parsed))
-        self._file.mark_loaded()
-        self._cached = {name: self._directory.policies(self.hosts[name]) for name in self.hosts.keys() & self._sources}
-        """Maps each host named in `--policy-from` to its policies as they were cached in the directory at startup.
-
-        The cached policies may be older than the ones that this agent restored from its state file. They are therefore
-        applied only once they are known to be current: the host must be reachable, and this agent must have its peers'
-        latest documents.
-        """
+        if (*self._copies(),) == saved.kept_copies:
+            self._file.mark_loaded()
+        else:
+            self._file.changed(is_urgent=True)
         self._publish()
-        directory.extras_changed.watch(self._on_extras_changed)
-        self._search_at: float | None = -inf
-        """Earliest time of the next attempt to resolve the host names given in `--policy-from` to peers.
-
-        None if an attempt is already scheduled.
-        """
-        peers.watch(self._on_peers_changed)
         peers.watch(self._follow_node_peers)
         nodes.changed.watch(self._follow_node_peers)
         pool.changed.watch(self._follow_mesh_networks)
-        for name in self.hosts:
-            self._follow(name)
 
     @property
     def resolvers(self) -> tuple[str, ...]:
@@ -273,9 +261,8 @@ class PolicySources(Service):
         return self._sources.get(KUBERNETES, Source())
 
     async def problems(self) -> Iterable[Problem]:
-        of_hosts = filter(None, map(self._problem_of, self._policy_from))
         invalid = (problem for problems in self._invalid.values() for problem in problems)
-        return (*self._unstored(), *of_hosts, *invalid, *self.signed_hosts().problems())
+        return (*self._unstored(), *self._problems_of_copies(), *invalid, *self.signed_hosts().problems())
 
     def signed_hosts(self) -> SignedHosts:
         """Return the hosts that the policies of the mesh file name."""
@@ -321,12 +308,13 @@ class PolicySources(Service):
             return "has policies that Kubernetes nodes do not read"
         return "has policies of its own" if config.has_local_policies else "does not apply the same mesh file"
 
+    async def open(self) -> None:
+        self._export_copies()
+
     async def run(self) -> None:
-        """Save policy changes to disk, and apply other hosts' cached policies once they prove up to date. Runs until
-        cancelled.
-        """
+        """Save policy changes to disk until cancelled."""
         try:
-            await supervision.supervise(self._file.run, self._confirm_cached)
+            await self._file.run()
         finally:
             await self._file.save_now()
 
@@ -399,10 +387,13 @@ class PolicySources(Service):
         return outcomes
 
     def delete(self, names: Iterable[str]) -> None:
-        """Remove local policies. Raises UserError, and changes nothing, if a name is not that of a local policy."""
-        kept = self._local()
+        """Remove local policies and copies. Raises UserError, and changes nothing, if a name is that of neither."""
+        kept, deleted_copies = self._local(), set[str]()
+        copied = self._copy_names()
         for name in names:
-            if kept.pop(name, None) is None:
+            if name in copied:
+                deleted_copies.add(name)
+            elif kept.pop(name, None) is None:
                 if any(policy.name == name for policy in self.by_source.get(MESH_FILE, ())):
                     remedy = with_node_note(
                         "remove it from that file, and run `weavemesh apply FILE`", node_remedies.MESH_FILE
@@ -412,6 +403,8 @@ class PolicySources(Service):
                     f"no policy {name!r} was applied on this host", remedy="`weavemesh policy list` shows them"
                 )
         self._set_local(kept)
+        if deleted_copies:
+            self._delete_copies(deleted_copies)
 
     def _local(self) -> dict[str, msgspec.Raw]:
         """Return the policies that were applied on this host, by name. Raises UserError on a Kubernetes node."""
@@ -434,7 +427,12 @@ class PolicySources(Service):
             self._publish()
 
     def _publish(self) -> None:
-        """Publish the local policies for the hosts that name this host in `--policy-from`."""
+        """Publish the local policies, but not the copies, which could open the containers of this host's followers.
+
+        While 0.7.0 is adjacent, this must stay, because its hosts that name this one in `--policy-from` would take
+        missing policies for an empty set. Afterwards, only `published`, the warning of `invite` and
+        `weavemesh.agent.lost_files` read them.
+        """
         packed = _packed(self._sources.get(LOCAL, Source()))
         assert packed is not None, "`_set_local` has checked it"
         self._directory.publish_policies(packed)
@@ -481,113 +479,66 @@ class PolicySources(Service):
         self._scoped = {policy: self._scoped.get(policy) or scoped(policy, cluster) for policy in every}
         return tuple(self._scoped.values())
 
-    # The following methods track the policies of the hosts named in `--policy-from`.
+    # Stored copies of other hosts' policies
 
-    def _on_peers_changed(self) -> None:
-        if self._search_at is None or self.hosts.keys() >= set(self._policy_from):
-            return
-        loop = asyncio.get_running_loop()
-        if loop.time() >= self._search_at:
-            self._find_hosts()
-        else:
-            loop.call_at(self._search_at, self._find_hosts)
-            self._search_at = None
+    @property
+    def has_own_policies(self) -> bool:
+        """Whether this host has local policies or copies, which a host that it invites does not get."""
+        return bool(self.by_source.get(LOCAL) or self._copies())
 
-    def _find_hosts(self) -> None:
-        """Resolve the `--policy-from` names that are still unresolved, and adopt the policies of those hosts."""
-        self._search_at = asyncio.get_running_loop().time() + SEARCH_S_PER_HOST * len(self._peers.ranges)
-        for name in self._policy_from:
-            if name not in self.hosts and len(called := self._peers_called(name)) == 1:
-                self.hosts[name] = called[0]
-                self._file.changed()
-                self._follow(name)
+    def missing_copies(self) -> Problem | None:
+        """Return a problem if `--policy-from` names a host that was never found, or if there is no copy at all."""
+        if self.is_node:
+            return None
+        has_copies = bool(self._copies())
+        hosts = [name for name in self._policy_from if not has_copies or name not in self._sources]
+        return copies.missing(hosts) if hosts else None
 
-    def _peers_called(self, name: str) -> list[PeerName]:
-        """Return the peers that `name` refers to.
+    def _copies(self) -> dict[str, Source]:
+        """Return the copies by the name of their host."""
+        return {
+            name: self._sources[name]
+            for name, policies in self.by_source.items()
+            if policies and name not in OWN_SOURCES
+        }
 
-        A peer name refers to exactly that peer. A nickname refers to every other reachable member that uses it.
-        """
-        return [PeerName(name)] if is_peer_name(name) else self._with_nickname(name)
+    def _copy_names(self) -> list[str]:
+        return sorted({policy.name for host in self._copies() for policy in self.by_source[host]})
 
-    def _with_nickname(self, name: str) -> list[PeerName]:
-        return [
-            view.name
-            for view in self._mesh.peers()
-            if view.reachable and view.is_member and view.name != self._peers.own_name
-            if (summary := summary_of(view)) is not None and summary.nickname == name
-        ]
+    def _delete_copies(self, names: Set[str]) -> None:
+        for host, source in self._copies().items():
+            kept = (
+                content
+                for content in source.objects
+                if names.isdisjoint(policy.name for policy in Source((content,)).read(host)[0])
+            )
+            rest = Source(tuple(kept))
+            self._change(host, rest, rest.read(host))
+        self._export_copies()
 
-    def _on_extras_changed(self, peer: PeerName) -> None:
-        for name, host in self.hosts.items():
-            if host == peer:
-                self._follow(name)
-
-    def _follow(self, name: str) -> None:
-        """Apply on this host the policies published by the host that `--policy-from` calls `name`.
-
-        If no current document of that host is available, its previous policies stay in force.
-        """
-        content = self._directory.policies(self.hosts[name])
-        if content is None or (content == self._cached.get(name) and not self._is_current(name)):
-            return
-        self._cached.pop(name, None)
+    def _export_copies(self) -> None:
+        documents = [content for source in self._copies().values() for content in source.objects]
         try:
-            source = _published(content)
-        except msgspec.DecodeError as error:
-            sentence = f"the network policies of {name} cannot be read: {error}"
-            self._invalid[name] = (codes.POLICY_INVALID(sentence, remedy=_UPGRADE, subject=name),)
-            return
-        if source != self._sources.get(name):
-            self._change(name, source, source.read(name))
+            copies.export(documents, path=self._export_path)
+        except UserError as error:
+            error.extend_remedy(", and restart the agent")
+            self._export_problem = error.problem
+        else:
+            self._export_problem = None
 
-    def _is_current(self, name: str) -> bool:
-        """Return whether the local copy of the named host's document is known to be the latest."""
-        view = self._mesh.peer(self.hosts[name])
-        return view is not None and view.reachable and self._mesh.has_current_documents()
-
-    async def _confirm_cached(self) -> None:
-        while self._cached:
-            await asyncio.sleep(CACHE_CHECK_S)
-            for name in filter(self._is_current, [*self._cached]):
-                del self._cached[name]
-                self._follow(name)
-
-    def _distance(self, peer: PeerName) -> tuple[bool, int]:
-        lineage = self._peers.lineages.of(peer)
-        return lineage[0] == UNPROVEN, len(lineage)
-
-    def _problem_of(self, name: str) -> Problem | None:
-        """Return a problem if a host name given in `--policy-from` matches several hosts, or its host has not joined
-        the mesh.
-        """
-        host = self.hosts.get(name)
-        # Any member can create Sybil hosts with the nickname given in `--policy-from`. List the hosts that are most
-        # likely genuine first: proven peers, and peers that got their addresses through the fewest other peers.
-        called = sorted(set(self._peers_called(name)) - {host}, key=lambda peer: (self._distance(peer), peer))
-        others = abridged(called, at_most=NAMED_MAX)
-        ambiguous = partial(codes.POLICY_HOST_AMBIGUOUS, subject=name, peers=called[:NAMED_MAX])
-        if host is None and others:
-            return ambiguous(
-                f"several hosts are called {name}, so the network policies of none of them apply here",
-                remedy=f"run `weavemesh set --policy-from ID` with one of these IDs: {others}; then `weavemesh stop` "
-                "and `weavemesh up`",
+    def _problems_of_copies(self) -> Iterator[Problem]:
+        if self.is_node and self._policy_from:
+            yield copies.on_node()
+        elif hosts := [*self._copies()]:
+            configs = (self.config_of(view.name) for view in self._mesh.peers() if view.is_member)
+            yield copies.still_enforced(
+                hosts,
+                policies=self._copy_names(),
+                path=self._export_path,
+                has_option=bool(self._policy_from),
+                has_admin_key=any(config and config.admin_key for config in configs),
             )
-        if others:
-            return ambiguous(
-                f"another host ({others}) is called {name}, too, but only the network policies of {host} apply here",
-                remedy="rename the other one, or, if it has replaced the first one, run `weavemesh set --policy-from "
-                "ID`, then `weavemesh stop` and `weavemesh up`",
-            )
-        if name not in self._sources:
-            meant = abridged(self._with_nickname(name), at_most=1) if host == name else ""
-            return codes.POLICY_HOST_UNKNOWN(
-                f"the network policies of {name} are unknown, because it has not joined the mesh",
-                remedy=f"this is read as an ID; if you mean the host of that name, give {meant}"
-                if meant
-                else "start it",
-                subject=name,
-            )
-        return None
+        yield from filter(None, (self.missing_copies(), self._export_problem))
 
 
 def _with_mesh_addresses(nodes: Mapping[str, NodeDetails], peers: Mapping[str, NodePeer]) -> tuple[Node, ...]:
@@ -627,24 +578,19 @@ def _decode(stored: bytes) -> _Saved:
     return saved
 
 
-def _published(content: bytes | None) -> Source:
-    """Decode the policies that another host has published. Raises DecodeError if they are malformed or too many."""
-    try:
-        objects = msgspec.json.decode(content or b"[]", type=tuple[msgspec.Raw, ...])
-    except RecursionError as error:
-        raise msgspec.DecodeError("they are nested too deeply") from error
-    if len(objects) > document.UNPACKED_BYTES_MAX // OBJECT_BYTES_MIN:
-        raise msgspec.DecodeError("there are too many")
-    return Source(objects)
-
-
 @lru_cache(maxsize=4)
 def _readable(content: bytes | None) -> Policies:
-    """Parse another host's policies. Cached, because each status request may need them."""
+    """Parse the policies that another host has published. Return none if they are malformed or too many.
+
+    The result is cached, because each status request may need it.
+    """
     try:
-        return Policies(_published(content).read(LOCAL)[0])
-    except msgspec.DecodeError:
+        objects = msgspec.json.decode(content or b"[]", type=tuple[msgspec.Raw, ...])
+    except (msgspec.DecodeError, RecursionError):
         return Policies()
+    if len(objects) > document.UNPACKED_BYTES_MAX // OBJECT_BYTES_MIN:
+        return Policies()
+    return Policies(Source(objects).read(LOCAL)[0])
 
 
 def _packed(source: Source) -> bytes | None:

@@ -54,6 +54,7 @@ class DeviceService(Service):
     """
 
     def __init__(self, host: Host, *, interface: DeviceInterface, pods: PodService, enforcer: Enforcer) -> None:
+        self._enforcer = enforcer
         self._host, self._addresses = host, pods.addresses
         self._tunnel = DeviceTunnel(
             host, interface=interface, saved=saved.read(host.folder), pods=pods, enforcer=enforcer
@@ -252,6 +253,7 @@ class DeviceService(Service):
         return "/".join(["default", *parts][-2:]) if is_node else parts[0]
 
     def _check_addition(self, full_name: str) -> None:
+        self._enforcer.check_new_pod()
         directory, name = self._host.directory, full_name.rpartition("/")[2]
         if full_name in self._devices:
             remedy = f"choose another name, or run `weavemesh device remove {full_name}` first"

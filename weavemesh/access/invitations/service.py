@@ -32,7 +32,7 @@ from weavemesh.config.options import Options
 from weavemesh.mesh.control.transport.guests import Guests
 from weavemesh.mesh.host import Host
 from weavemesh.mesh.peers.summary import summary_of
-from weavemesh.policy.sources import LOCAL, PolicySources
+from weavemesh.policy.sources import PolicySources
 
 OPEN_MAX: Final = 100
 ENDED_MAX: Final = 100
@@ -215,9 +215,8 @@ class InvitationService(Service):
         configs = [summary.config for view in views if (summary := summary_of(view)) and summary.node is None]
         if self._anchor() is None and any(config and not config.is_empty for config in configs):
             yield "warning: this host trusts no admin key, so the new host will not get the mesh file"
-        followed = {self._policies.hosts.get(name) for name in self._host.config.policy_from}
-        has_own = any(self._host.directory.policies(view.name) for view in views if view.name not in followed)
-        if own.node is None and (has_own or self._policies.by_source.get(LOCAL)):
+        has_own = any(self._host.directory.policies(view.name) for view in views)
+        if own.node is None and (has_own or self._policies.has_own_policies):
             create = "" if self._anchor() else "`weavemesh admin create` and "
             yield (
                 "warning: the new host will not get the policies of `policy apply`, so its containers may be open; "
@@ -239,7 +238,6 @@ class InvitationService(Service):
         options = Options(
             dns_domain=config.options.dns_domain,
             route=tuple(routes),
-            policy_from=tuple(self._policies.hosts.get(name, name) for name in config.policy_from),
             # The new host already gets the admin key when it redeems the invitation. Pass the key as an option too, so
             # that the operator sees who gets power over the new host.
             admin=None if self._admin.is_empty else self._anchor(),

@@ -4,7 +4,7 @@ A document consists of up to three parts, each compressed separately with zlib:
 
 1. The host's entries, in MessagePack. Entries that differ only in name and address form one group, because the pods of
    a deployment share their labels.
-2. The network policies that were applied on the host. Only hosts that adopt these policies read this part.
+2. The network policies that were applied on the host. Other hosts read this part only when they need it.
 3. The *attachments*: named data that other parts of the agent publish to all hosts.
 """
 

@@ -380,7 +380,7 @@ class Directory(Service):
             return None
 
     def publish_policies(self, packed: bytes) -> None:
-        """Publish the network policies that the user has configured on this host, so that other hosts can adopt them.
+        """Publish the network policies that the user has configured on this host.
 
         `packed` comes from `document.pack_policies`.
         """

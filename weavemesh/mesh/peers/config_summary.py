@@ -27,7 +27,7 @@ class ConfigSummary(Struct, frozen=True, kw_only=True):
     only_observes: bool = False
     """Whether the host runs with `--policy observe`."""
     has_local_policies: bool = False
-    """Whether any of the host's network policies come from `policy apply` or `--policy-from`."""
+    """Whether the host has network policies of its own, such as those of `policy apply`."""
     fingerprint: Token | None = None
     """A hash of the host's network policies, or empty while its kernel rejects them. None on Kubernetes nodes."""
     has_routes: bool = False
@@ -44,7 +44,8 @@ class ConfigSummary(Struct, frozen=True, kw_only=True):
     def requires_key(self, *, is_node: bool) -> bool:
         """Return whether the host follows a mesh file whose policies a plain host without the admin key would lack."""
         if self.file_has_policies is None:
-            # Release 0.7 does not say where its policies come from, but those of a node are never the file's.
+            # While 0.7.0 is adjacent, a host may not say where its policies come from. Those of a node are never the
+            # file's. Then delete this branch, and let `file_has_policies` default to False.
             return self.admin_key is not None and not self.is_empty and self.has_policies and not is_node
         return self.admin_key is not None and self.file_has_policies
 

@@ -92,7 +92,7 @@ def lines(expelled: PeerStatus, staying: Mapping[str, str], reports: Sequence[St
         yield "they keep the old secret, and so stay connected to the expelled host"
     leaving = {peer.name for peer in (expelled, *left_out)}
     losses = sorted({loss for report in reports for loss in _losses(report, leaving)})
-    yield from losses or ["no route, relay or policy depends on them"]
+    yield from losses or ["no route or relay depends on them"]
 
 
 def _losses(report: StatusReport, leaving: Collection[str]) -> Iterator[str]:
@@ -104,9 +104,6 @@ def _losses(report: StatusReport, leaving: Collection[str]) -> Iterator[str]:
     for *ends, relay in (*paths, *((report.agent.name, peer.name, peer.via) for peer in report.peers)):
         if relay in leaving and not any(end in leaving for end in ends):
             yield f"the path between {' and '.join(sorted(names.get(end, end) for end in ends))} loses its relay"
-    for name, peer in report.policy.hosts.items() if report.policy else ():
-        if peer in leaving:
-            yield f"{report.agent.nickname} keeps the policies of {name} until you change its --policy-from"
 
 
 def name_of(peer: PeerStatus) -> str:

@@ -180,11 +180,7 @@ def _policies(policy: PolicyStatus, *, workload: str) -> str:
     if not policy.policies:
         return "none"
     pods = f"for {policy.pods} {workload}{'' if policy.pods == 1 else 's'} here"
-    hosts = "".join(
-        f"; with those of {peer if peer == name else display_name(nickname=name, name=peer)}"
-        for name, peer in policy.hosts.items()
-    )
-    return f"{policy.policies}, {pods}{'' if policy.enforced else '; only observed, nothing is dropped'}{hosts}"
+    return f"{policy.policies}, {pods}{'' if policy.enforced else '; only observed, nothing is dropped'}"
 
 
 def _rotation(report: StatusReport) -> Iterator[Line]:

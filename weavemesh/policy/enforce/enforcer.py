@@ -318,13 +318,21 @@ class Enforcer(Service):
                 remedy=cause.remedy if cause else "see `weavemesh status`",
             ) from None
 
+    def check_new_pod(self) -> None:
+        """Raise NotEnforced if this host lacks policies that `--policy-from` was meant to bring."""
+        if (problem := self._sources.missing_copies()) is not None:
+            raise NotEnforced(problem.sentence, remedy=problem.remedy)
+
     async def wait_for_pod(self, ident: str) -> None:
         """Wait until the kernel has the firewall rules for a new pod.
 
         If the pod's policies allow domain names, also wait until the agent intercepts its DNS responses. Raises
         NotEnforced if a policy could select the pod and the rules cannot be applied or would be bypassed, or if this
-        host lacks the mesh file or its cluster's policies.
+        host lacks the mesh file, its cluster's policies or those of `--policy-from`.
         """
+        # Each start of the agent admits the existing devices again, and one of them may be the operator's only way in.
+        if not ident.startswith(DEVICE_IDENT):
+            self.check_new_pod()
         await self._sources.changed.wait_until(
             lambda: self._sources.incomplete is None and not self._awaits_cluster(), timeout_s=MESH_FILE_S
         )

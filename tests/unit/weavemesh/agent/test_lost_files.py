@@ -73,7 +73,7 @@ async def test_policies_count_as_lost_unless_they_come_from_elsewhere(tmp_path, 
     if evidence == "file":
         store(tmp_path / "policies.lost", b"")
     by_source = {MESH_FILE: ()} if host == "with a mesh file" else {}
-    sources = Mock(is_node=host == "node", by_source=by_source, save=AsyncMock())
+    sources = Mock(is_node=host == "node", by_source=by_source, may_have_copies=False, save=AsyncMock())
     mesh = Mock()
     mesh.core.document.return_value = None
     mesh.own.config.admin_key = "a key" if host == "with an admin key" else ""

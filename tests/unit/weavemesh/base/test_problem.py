@@ -21,7 +21,7 @@ def test_codes_that_mean_open_access():
     assert {code.name for code in all_codes() if code.severity == "open"} == {
         *("admin-key-differs", "admin-key-missing", "versions-apart"),
         *("revision-behind", "revision-missing", "revision-overridden"),
-        *("policies-outdated", "policy-host-ambiguous", "policy-host-unknown"),
+        *("policies-outdated", "policy-from-removed"),
         "admin-policy-ignored",
         *("bridge-unguarded", "domains-bypassed", "egress-bypassed", "kube-proxy-ipvs"),
         *("boot-guard-failed", "node-address-skipped", "policy-gate-failed", "route-unsafe"),

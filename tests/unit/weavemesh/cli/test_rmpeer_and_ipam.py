@@ -10,7 +10,6 @@ from weavemesh.access.routes.requests import RouteStatus
 from weavemesh.cli.main import main
 from weavemesh.cli.rmpeer import dependents
 from weavemesh.operations.status.report import IpamGone
-from weavemesh.policy.requests import PolicyStatus
 
 
 def test_rmpeer_prints_the_answer_of_the_agent(tmp_path, capsys):
@@ -27,7 +26,7 @@ def test_rmpeer_prints_the_answer_of_the_agent(tmp_path, capsys):
     assert main(["rmpeer", "n3", *where]) == 3
 
 
-def test_rmpeer_names_the_routes_and_policies_that_depend_on_a_removed_host():
+def test_rmpeer_names_the_routes_that_depend_on_a_removed_host():
     route = RouteStatus(
         network="192.168.50.0/24",
         gateways=("n2", "n3"),
@@ -35,14 +34,12 @@ def test_rmpeer_names_the_routes_and_policies_that_depend_on_a_removed_host():
         state="active",
         sources=("mesh file",),
     )
-    policy = PolicyStatus(policies=0, pods=0, enforced=True, hosts={"n2": sample.B, "n3": sample.C})
-    report = replace(sample.sound_report(), routes=(route,), policy=policy)
+    report = replace(sample.sound_report(), routes=(route,))
     assert not list(dependents(report))
     ipam = replace(report.ipam, gone=(IpamGone(peer=sample.C, nickname="n3", free_in_s=60),))
-    of_route, of_policies = dependents(replace(report, ipam=ipam))
+    (of_route,) = dependents(replace(report, ipam=ipam))
     assert of_route.startswith("the route to 192.168.50.0/24 still names the removed n3;")
     assert of_route.endswith("apply the mesh file again")
-    assert of_policies.startswith("--policy-from still names the removed n3;")
 
 
 def test_ipam_prints_addresses_alone_on_a_line(tmp_path, capsys):

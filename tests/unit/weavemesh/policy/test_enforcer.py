@@ -113,14 +113,14 @@ class Guard(NftTableGuard):
 class Running:
     """A running policy service and its components."""
 
-    def __init__(self, host, directory, pool, group, policy_from, kernel):
+    def __init__(self, host, directory, pool, group, kernel):
         self.group = group
         self.directory, self.pool = directory, pool
         self.rules, self.guard = Rules(), Guard()
         with pytest.MonkeyPatch.context() as patch:
             patch.setattr(enforcer, "PolicyRules", lambda **_: self.rules)
             patch.setattr(enforcer, "NftTableGuard", lambda *_, **__: self.guard)
-            self.parts = PolicyParts(host, directory, pool, kernel=kernel, policy_from=policy_from)
+            self.parts = PolicyParts(host, directory, pool, kernel=kernel)
         self.policy, self.sources, self.enforcer = self.parts.service, self.parts.sources, self.parts.enforcer
 
     async def apply(self, *documents):
@@ -147,7 +147,7 @@ class Running:
         return address
 
 
-def play(host, scenario, *, policy_from=(), has_old_rules=False, log=None):
+def play(host, scenario, *, has_old_rules=False, log=None):
     kernel = FakeKernel()
     kernel.open_packet_log = log or kernel.open_packet_log
     if has_old_rules:
@@ -155,7 +155,7 @@ def play(host, scenario, *, policy_from=(), has_old_rules=False, log=None):
 
     async def run(directory, pool):
         async with asyncio.timeout(60), asyncio.TaskGroup() as group:
-            agent = Running(host, directory, pool, group, policy_from, kernel)
+            agent = Running(host, directory, pool, group, kernel)
             await agent.enforcer.open()
             task = group.create_task(supervision.supervise(agent.sources.run, agent.enforcer.run))
             await agent.enforcer.ready()
@@ -455,100 +455,6 @@ def test_unreadable_policy_closes_its_namespace_and_is_a_problem(host):
         assert "shop/bad" in (await agent.parts.problems())[0].sentence
 
     play(host, scenario)
-
-
-# -- policies of other hosts ---------------------------------------------------------------------------
-
-
-def test_policies_of_a_named_host_count_here(host):
-    async def scenario(agent):
-        assert await agent.problems() == [("policy-host-unknown", "admin")]
-        host.say(LIAR, policies=json.dumps([policy("liar")]).encode())
-        host.documents.members = {OTHER: "admin", LIAR: "liar"}
-        host.documents.reachable = tuple(host.documents.members)
-        host.table.notify()
-        host.say(OTHER, policies=json.dumps([policy("db")]).encode())
-        await until(lambda: agent.sources.policies.policies)
-        assert [applied.name for applied in agent.sources.policies.policies] == ["admin/db"]
-        assert not await agent.problems()
-        host.documents.members = {OTHER: "admin", LIAR: "admin"}
-        host.table.notify()
-        await asyncio.sleep(0.2)
-        assert agent.sources.hosts == {"admin": OTHER}
-        (problem,) = await agent.parts.problems()
-        assert (problem.code, problem.peers) == ("policy-host-ambiguous", (LIAR,))
-        await until(lambda: state_files.POLICIES.path(host.folder).exists())
-
-    async def restarted(agent):
-        assert [applied.name for applied in agent.sources.policies.policies] == ["admin/db"]
-        assert agent.sources.hosts == {"admin": OTHER}
-
-    async def no_longer_named(agent):
-        assert agent.sources.policies.policies == ()
-
-    play(host, scenario, policy_from=["admin"])
-    host.documents.said, host.documents.members = {}, {LIAR: "admin"}
-    play(host, restarted, policy_from=["admin"])
-    play(host, no_longer_named)
-
-
-@pytest.mark.parametrize("unreadable", [b"{", b"[" * 10_000], ids=["damaged", "nested"])
-def test_policies_of_a_named_host_stay_if_their_successors_cannot_be_read(host, unreadable):
-    async def scenario(agent):
-        host.table.notify()
-        host.say(OTHER, policies=json.dumps([policy("db")]).encode())
-        await until(lambda: agent.sources.policies.policies)
-        host.say(OTHER, policies=unreadable)
-        assert [applied.name for applied in agent.sources.policies.policies] == [f"{OTHER}/db"]
-        assert await agent.problems() == [("policy-invalid", OTHER)]
-
-    play(host, scenario, policy_from=[OTHER])
-
-
-def test_cached_document_replaces_saved_policies_only_when_it_is_confirmed(host):
-    async def scenario(agent):
-        host.documents.members = {OTHER: "admin"}
-        host.documents.reachable = tuple(host.documents.members)
-        host.say(OTHER, policies=json.dumps([policy("db")]).encode())
-        host.table.notify()
-        await until(lambda: agent.sources.policies.policies)
-
-    async def restarted(agent):
-        host.say(OTHER)
-        assert [applied.name for applied in agent.sources.policies.policies] == ["admin/db"]
-        host.documents.are_current = True
-        await until(lambda: not agent.sources.policies.policies)
-
-    play(host, scenario, policy_from=["admin"])
-    host.documents.said[OTHER], host.documents.are_current = document.encode([], b"")[0], False
-    play(host, restarted, policy_from=["admin"])
-
-
-def test_nickname_in_the_form_of_an_id_is_reported_with_the_real_id(host):
-    async def scenario(agent):
-        host.documents.members = {OTHER: "productionrouter"}
-        host.documents.reachable = tuple(host.documents.members)
-        (problem,) = await agent.parts.problems()
-        assert problem.code == "policy-host-unknown" and OTHER in problem.remedy
-
-    play(host, scenario, policy_from=["productionrouter"])
-
-
-def test_nickname_of_two_hosts_lets_none_of_them_in(host):
-    async def scenario(agent):
-        for peer in (OTHER, LIAR):
-            host.say(peer, policies=json.dumps([policy("db")]).encode())
-        host.documents.members = {OTHER: "admin", LIAR: "admin"}
-        host.documents.reachable = tuple(host.documents.members)
-        host.table.notify()
-        await asyncio.sleep(0.2)
-        assert (agent.sources.hosts, agent.sources.policies.policies) == ({}, ())
-        assert await agent.problems() == [("policy-host-ambiguous", "admin")]
-        member, excluded = views = host.documents.core.peers()
-        excluded.is_member, host.documents.core.peers = False, lambda: views
-        assert agent.sources._peers_called("admin") == [member.name]
-
-    play(host, scenario, policy_from=["admin"])
 
 
 def test_full_disk_keeps_no_change_from_other_hosts(host, monkeypatch):

@@ -176,21 +176,6 @@ def test_only_the_mesh_file_can_name_hosts(run):
     run(check)
 
 
-def test_a_host_in_policy_from_cannot_name_hosts(tmp_path):
-    host = Host(tmp_path)
-
-    async def scenario(directory, pool):
-        host.documents.members, host.documents.reachable = {OTHER: "vps1"}, (OTHER,)
-        parts = PolicyParts(host, directory, pool, policy_from=(OTHER,))
-        parts.sources.hosts[OTHER] = OTHER
-        host.say(OTHER, VPS, policies=json.dumps([document("host:*")]).encode())
-        (problem,) = await parts.sources.problems()
-        assert "only the mesh file can name hosts" in problem.sentence
-        assert [(policy.ingress, policy.egress) for policy in parts.sources.policies.policies] == [((), ())]
-
-    asyncio.run(host.run(scenario))
-
-
 @pytest.mark.parametrize(
     ("policy", "error"),
     [

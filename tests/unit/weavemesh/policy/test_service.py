@@ -7,8 +7,7 @@ from unittest.mock import patch
 import msgspec
 import pytest
 
-from tests.toolkit.waiting import until
-from tests.unit.weavemesh.directory_host import CLUSTER, FAR, LIAR, OTHER, Host
+from tests.unit.weavemesh.directory_host import CLUSTER, FAR, OTHER, Host
 from tests.unit.weavemesh.sample_policy import PolicyParts
 from weavemesh.base.errors import UserError
 from weavemesh.base.request import Changed, Nothing
@@ -377,10 +376,8 @@ def test_the_policies_of_another_host_have_twins(tmp_path):
 
     async def scenario(directory, pool):
         host.say(OTHER, policies=msgspec.json.encode([EXCEPTING]))
-        follower = PolicyParts(host, directory, pool, policy_from=(OTHER,)).sources
-        host.table.set_ranges({**host.table.ranges, LIAR: ()})
-        await until(lambda: follower.policies.policies)
-        assert not admits(await follower.published(OTHER), FAR)
-        assert not admits(follower.policies, FAR)
+        sources = PolicyParts(host, directory, pool).sources
+        published = await sources.published(OTHER)
+        assert admits(published, HERE) and not admits(published, FAR)
 
     asyncio.run(host.run(scenario))

@@ -166,12 +166,6 @@ async def test_a_host_that_trusts_no_revision_yet_passes_on_no_key(tmp_path):
         assert grant.admin is None, "the guest would refuse the revision number 0"
 
 
-async def test_the_new_host_follows_the_policies_of_the_same_host_whoever_takes_its_name(tmp_path):
-    async with running_agent(tmp_path, policy_from=("admin",)) as agent:
-        agent.services["PolicySources"].hosts["admin"] = "b" * 16
-        assert "b" * 16 in " ".join((await agent.ask(INVITE, uses=1, expires_s=3600)).options)
-
-
 def test_a_guest_that_tries_again_is_the_same_guest(tmp_path):
     assert guest._identity(tmp_path).name == guest._identity(tmp_path).name
 

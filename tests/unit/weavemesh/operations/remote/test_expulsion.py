@@ -21,7 +21,6 @@ from weavemesh.operations.remote import expulsion, expulsion_plan, ssh
 from weavemesh.operations.remote.expulsion_plan import NewSecret
 from weavemesh.operations.remote.hosts import Hosts, TargetHost
 from weavemesh.operations.remote.messages import Output
-from weavemesh.policy.requests import PolicyStatus
 
 OLD = ClusterSecret.generate()
 NEW = ClusterSecret.generate()
@@ -357,14 +356,12 @@ def test_the_plan_names_all_that_is_lost():
     a, b, c, d = (name * 16 for name in NAMES)
     peers = [peer("a", ourselves=True), peer("b", via=d), peer("c", via=d), peer("d")]
     route = RouteStatus(network="192.168.7.0/24", gateways=("b", "c"), peers=(b, c), state="active")
-    policy = PolicyStatus(policies=1, pods=1, enforced=True, hosts={"b": b, "d": d})
-    reports = [report("a", peers, routes=(route,)), report("b", [peer("b")], policy=policy)]
+    reports = [report("a", peers, routes=(route,)), report("b", [peer("b")])]
     assert list(expulsion_plan.lines(peer("d"), {a: "a", b: "root@b"}, reports)) == [
         "these hosts stay, and get a new secret: a, root@b",
         f"this host is expelled: {expulsion_plan.name_of(peer('d'))}",
         f"these lose the mesh too, until you invite them again: {expulsion_plan.name_of(peer('c'))}",
         "they keep the old secret, and so stay connected to the expelled host",
-        "b keeps the policies of d until you change its --policy-from",
         "the path between a and b loses its relay",
         "the route to 192.168.7.0/24 loses 1 of its 2 gateways",
     ]

@@ -1,6 +1,6 @@
 """Hundreds of ephemeral hosts come and vanish, and nothing grows on the permanent ones.
 
-Only the last records of the hosts remain, up to the limit that docs/internals/addresses.md states.
+Only the last records of the hosts remain, up to the limit that decision 0021 states.
 """
 
 import json

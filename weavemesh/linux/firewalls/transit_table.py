@@ -6,7 +6,13 @@ table therefore drops forwarded packets by default, whatever interfaces appear l
 No other table can override a drop, so the table itself must spare the software that would have enabled forwarding:
 container engines, hypervisors and VPN servers. Such software shows itself by a new bridge, or by masquerading what
 arrives on its new interface. A VPN client does neither. The *closed* interfaces are the host's own, which existed
-before or lead to a physical network. They get neither exception.
+before or lead to a physical network. They get neither exception. The value of `ip_forward` shows no such intent,
+because Podman, libvirt and LXD set it for their own guests.
+
+Only this table keeps the host closed, so a flush opens it until the repair. No setting can take its place: forwarding
+must be on for every interface on which a pod's replies arrive, and IPv6 has no switch for one interface before Linux
+6.17. A routing rule cannot tell a neighbour's packet from a reply to a guest, so it would cut off other software's
+containers.
 
 Interfaces are matched by name. A recreated interface keeps its name, and `nft` cannot load a saved ruleset that refers
 to the index of a missing interface.

@@ -1,5 +1,5 @@
 """Limits that all peers share. When a limit is reached, its heaviest consumer is penalised first.
 
 Start with `lineages`. `FairShare` (for capacity) and `FairBucket` (for rates) are in `gossip.fair_share`, because the
-gossip core needs them too. docs/internals/budgets.md lists the budgets.
+gossip core needs them too. docs/internals/threat-model.md#how-limits-are-shared has the principle.
 """

@@ -33,6 +33,7 @@ fetch the records and documents of a thousand peers over a single link.
 
 LINK_COST_PER_S: Final = 8 * 1024
 LINK_COST_BURST: Final = 32 * 1024
+"""A link's own allowance, which keeps its heartbeats flowing when others have used up the shared budgets."""
 
 HANDSHAKES_BURST, HANDSHAKES_PER_S = 256, 2.0
 """Burst size and sustained rate for handshakes from a single network. The rate is low because a handshake takes a few

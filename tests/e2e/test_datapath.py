@@ -4,7 +4,6 @@ from functools import partial
 
 import pytest
 
-from tests.toolkit.agent import file_of, undisturbed
 from tests.toolkit.lab import wait_until
 from tests.toolkit.pings import Pings
 
@@ -71,20 +70,3 @@ def test_a_restart_can_change_the_data_path(pair):
         wait_until(partial(mine.answers, str(theirs.ipv4)), what="an answer over the new data path")
         assert other.status()["encryption"]["datapath"].startswith(path)
         assert theirs.answers(str(mine.ipv4)) and mine.answers(str(theirs.ipv6))
-
-
-@pytest.mark.kernel_smoke
-def test_threaded_napi_is_not_enabled_and_a_restart_disables_it(pair):
-    one, _ = pair
-    mine, theirs = bring_up(pair, ("kernel", "kernel"))
-    threaded = file_of(one, "/sys/class/net/wm0/threaded")
-    if not threaded.exists():
-        pytest.skip("needs a kernel with threaded NAPI (Linux 5.12)")
-    one.ip("link", "add", "wmtry", "type", "wireguard")
-    assert threaded.read_text() == file_of(one, "/sys/class/net/wmtry/threaded").read_text(), "the kernel's default"
-
-    one.weavemesh("stop")
-    threaded.write_text("1")  # as releases 0.1.0 and 0.2.0 leave it
-    with undisturbed(mine, theirs):
-        one.weavemesh("up")
-    assert threaded.read_text() == "0\n"

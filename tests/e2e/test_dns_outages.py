@@ -95,7 +95,7 @@ def test_client_never_loses_a_cookie_in_a_restart_of_the_agent(site):
             response = dig(pod, "+cookie", name)
             assert "192.0.2.80" in response and "COOKIE" not in response
 
-        # The rules of release 0.5.0 let a client get a cookie.
+        # The rules miss a request for a cookie that comes with other options, as if they were absent.
         host.nft("flush chain inet weavemesh-fallback cookies")
         (cookie,) = re.findall(r"COOKIE: (\w+)", dig(pod, "+cookie", "example.com"))
         host.weavemesh("up")

@@ -50,8 +50,8 @@ def group_routes(pod):
     ]
 
 
-def restart_as_after_upgrade(machine, *pods):
-    """Release 0.1.0 has set no routes for groups."""
+def restart_without_routes(machine, *pods):
+    """As after an agent that was killed before it had set the routes for groups."""
     machine.weavemesh("stop")
     for pod in pods:
         pod.run("sh", "-c", "ip route flush 224.0.0.0/4; ip -6 route flush table local ff00::/8 proto 87")
@@ -83,7 +83,7 @@ def test_attach_and_cni_beside_other_networks_under_the_systemd_unit(lab):
         for pod in (attached, second, bare, twice, plain):
             assert_takes_part(pod, far)
 
-        restart_as_after_upgrade(host, attached, second, bare)
+        restart_without_routes(host, attached, second, bare)
         wait_for_routes(attached, second, bare)
         for pod in (attached, second, bare):
             assert_takes_part(pod, far)
@@ -101,7 +101,7 @@ def test_only_containers_of_an_earlier_agent_need_a_tun_device(pair):
     wait_until_well(one)
 
     wait_until(lambda: not one.status()["multicast"]["groups"], what="the end of all groups")
-    restart_as_after_upgrade(one, pod)
+    restart_without_routes(one, pod)
     wait_until(lambda: "/dev/net/tun" in one.weavemesh("status", "multicast", check=False).stdout, what="the reason")
     wait_until_well(one)
     with Member(far, GROUPS[0]):
@@ -128,7 +128,7 @@ def test_containers_of_docker(pair):
         for pod in pods:
             assert_takes_part(pod, far)
 
-        restart_as_after_upgrade(one, *pods)
+        restart_without_routes(one, *pods)
         wait_for_routes(*pods)
         for pod in pods:
             assert_takes_part(pod, far)

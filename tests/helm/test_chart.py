@@ -124,17 +124,6 @@ def test_the_port_of_the_probes_is_one_value():
     assert {container[probe]["httpGet"]["port"] for probe in ("startupProbe", "livenessProbe")} == {7000}
 
 
-def test_an_image_without_http_probes_keeps_its_exec_probes():
-    """`helm upgrade --reuse-values` keeps the former image."""
-    container = agent(rendered(image="ghcr.io/weavemesh/weavemesh:0.4.0"))
-    assert [container[probe]["exec"]["command"][-1] for probe in ("startupProbe", "livenessProbe")] == [
-        "ready",
-        "alive",
-    ]
-    assert "6788" not in str(container)
-    assert "httpGet" in agent(rendered(image="weavemesh:0.10.0"))["livenessProbe"]
-
-
 @pytest.mark.parametrize("release", sorted(path.parent.name for path in RELEASED.glob("*/commit")))
 def test_the_values_of_each_released_chart_are_enough(tmp_path, release):
     """With `helm upgrade --reuse-values`, the older chart's defaults replace those of this chart."""

@@ -111,7 +111,8 @@ class Mesh:
 
     def is_ready(self, node: str) -> bool:
         """Whether the agent has joined the mesh."""
-        return self.run_on_node(node, "kubernetes", "ready").returncode == 0
+        printed = self.run_on_node(node, "status", "--json").stdout
+        return bool(printed) and json.loads(printed)["agent"]["ready"]
 
     def agent_pid(self, node: str) -> int:
         """The process id of the agent, as seen on the node."""

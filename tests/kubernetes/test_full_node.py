@@ -4,14 +4,12 @@ A limit that equals the request stands for a full node. The tests build on each 
 """
 
 import json
-import subprocess
 
 import pytest
 import yaml
 
 from tests.kubernetes.cluster import Cluster, cluster_name
-from tests.kubernetes.folder import PROJECT
-from tests.kubernetes.image import name_of, project_image
+from tests.kubernetes.image import project_image
 from tests.kubernetes.installer import INSTALLERS
 from tests.kubernetes.pod import apply, start_pods, web
 from tests.kubernetes.product import MANIFESTS, NAMESPACE, ROLLOUT_S, Mesh
@@ -77,19 +75,3 @@ def test_the_label_removes_the_wireguard_pod_until_the_agent_corrects_it(mesh):
     machine.run("kill", "-CONT", agent)
     wait_until(lambda: set(pods(mesh, "wireguard")) == {"n1", "n2"}, what="the pod to return")
     wait_until(lambda: "wireguard-go" in machine.run("ss", "-Hlunp", "sport = :443").stdout, what="its socket")
-
-
-def test_the_released_manifest_works_with_this_image_and_can_be_upgraded(mesh):
-    commit = (PROJECT / "tests/released/0.4.0/commit").read_text().strip()
-    show = ["git", "show", f"{commit}:deploy/kubernetes/weavemesh.yaml"]
-    released = subprocess.run(show, cwd=PROJECT, capture_output=True, text=True, check=False).stdout
-    if not released:
-        pytest.skip(f"the history of this clone does not contain commit {commit}")
-    mesh.cluster.apply(render(released, image=name_of(project_image()), variables=VARIABLES))
-    mesh.wait_for_rollout()
-    assert mesh.run_on_node("n1", "kubernetes", "alive").returncode == 0
-    assert not health_listeners(mesh)
-    mesh.cluster.apply(render(mesh.manifest, variables=VARIABLES))
-    mesh.wait_for_rollout()
-    mesh.wait_for_peers(2)
-    assert health_listeners(mesh)

@@ -1,7 +1,8 @@
 """The API server accepts the chart's values from Helm 4, which never deletes the cluster secret. No agent runs here."""
 
 import json
-import subprocess
+import re
+import shutil
 
 import pytest
 
@@ -10,16 +11,13 @@ from tests.kubernetes.cluster import Cluster, cluster_name
 from tests.kubernetes.folder import PROJECT
 from tests.kubernetes.installer import INSTALLERS
 from tests.toolkit.chart_options import OPTIONS
+from tests.toolkit.lab import LabError
 from tests.toolkit.pages import blocks
 from weavemesh.config.options import variable
 
 pytestmark = [pytest.mark.root, pytest.mark.timeout(600)]
 
 CHART = "deploy/kubernetes/chart/weavemesh"
-UNPROTECTED = "57387a49025a599004046f08215889f62596d7d3"
-"""The commit of 0.5.0, the last release whose chart let Helm delete the namespace."""
-DUPLICATING = (PROJECT / "tests/released/0.6.0/commit").read_text().strip()
-"""The last release whose chart rendered some options as a second variable of the same name."""
 
 
 @pytest.fixture(scope="module")
@@ -36,19 +34,6 @@ def helm(administrator):
         return administrator.run(f"helm {command} {release} {chart} --set image=wm.test/none:1 {options}")
 
     return run
-
-
-def chart_at(commit, folder):
-    packed = subprocess.run(["git", "-C", PROJECT, "archive", commit, CHART], capture_output=True, check=False)
-    if packed.returncode:
-        pytest.skip(f"the history of this clone does not contain commit {commit}")
-    subprocess.run(["tar", "-x", "-C", folder], input=packed.stdout, check=True)
-    return folder / CHART
-
-
-@pytest.fixture(scope="module")
-def old_chart(tmp_path_factory):
-    return chart_at(UNPROTECTED, tmp_path_factory.mktemp("wm-chart"))
 
 
 def variables(cluster):
@@ -81,17 +66,14 @@ def test_the_secret_outlives_the_release_and_serves_the_next_one(cluster, admini
 @pytest.mark.parametrize(
     ("namespace", "options"),
     [
-        ("wm-same", "--reuse-values"),
         ("wm-switched", "--reuse-values --set createNamespace=false"),
         ("wm-client-side", "--reuse-values --set createNamespace=false --server-side=false"),
         ("wm-moved", "--set namespace=wm-elsewhere"),
     ],
 )
-def test_an_upgrade_protects_the_namespace_of_an_old_chart(cluster, administrator, helm, old_chart, namespace, options):
-    helm("install", old_chart, options=f"--set namespace={namespace}")
+def test_a_namespace_that_leaves_the_release_stays(cluster, administrator, helm, namespace, options):
+    helm("install", options=f"--set namespace={namespace}")
     create_secret(cluster, namespace)
-    # The second upgrade may drop the namespace from the release.
-    helm("upgrade", options=options)
     helm("upgrade", options=options)
     administrator.run("helm uninstall weavemesh")
     assert_secret_is_kept(cluster, namespace)
@@ -140,20 +122,24 @@ def test_all_options_can_be_added_and_rolled_back(cluster, administrator, helm, 
     administrator.run("helm uninstall weavemesh")
 
 
-def test_the_options_that_an_old_chart_had_twice_outlast_an_upgrade(cluster, administrator, helm, tmp_path):
-    """Like Helm 3, the installation is on the client side. Later upgrades keep that method."""
-    options = "--set options.datapath=userspace,options.metrics-addr=127.0.0.1:9000"
-    helm("install", chart_at(DUPLICATING, tmp_path), options=f"{options} --server-side=false")
-    installed = variables(cluster)
-    assert installed["WEAVEMESH_DATAPATH"] == "userspace"
-    assert "Warning" not in helm("upgrade", options=options)
-    assert variables(cluster) == installed
-    administrator.run("helm rollback weavemesh")
-    assert variables(cluster) == installed
+def test_agents_before_the_adjacent_release_are_not_replaced(administrator, helm):
+    helm("install", options="--set image=wm.test/weavemesh:0.6.0")
+    with pytest.raises(LabError, match="too old"):
+        helm("upgrade")
+    administrator.run("helm uninstall weavemesh")
 
-    changed = "--set options.datapath=kernel"
-    assert "run this upgrade once more" in helm("upgrade", options=changed)
-    assert "Warning" not in helm("upgrade", options=changed)
-    assert variables(cluster) == installed | {"WEAVEMESH_DATAPATH": "kernel", "WEAVEMESH_METRICS_ADDR": "0.0.0.0:6782"}
-    helm("upgrade", options=f"{changed} --server-side=true")
+
+def test_an_option_that_the_agents_have_twice_outlasts_the_upgrade(cluster, administrator, helm, tmp_path):
+    """The chart of 0.7.0 keeps such an entry. Like Helm 3, the installation is on the client side."""
+    chart, options = shutil.copytree(PROJECT / CHART, tmp_path / "chart"), "--set options.datapath=userspace"
+    template = chart / "templates/agent.yaml"
+    template.write_text(template.read_text().replace("$given := keys $variables", "$given := list"))
+    helm("install", chart, options=f"{options} --server-side=false")
+    installed = variables(cluster)
+    with pytest.raises(LabError, match="WEAVEMESH_DATAPATH twice") as refusal:
+        helm("upgrade", options=options)
+    administrator.run(re.search("`(kubectl .*?)`", str(refusal.value))[1])
+    for _upgrade in range(2):
+        helm("upgrade", options=options)
+        assert variables(cluster) == installed
     administrator.run("helm uninstall weavemesh")

@@ -10,6 +10,5 @@ POD_LINK: Final = re.compile(rf"{HOST_PREFIX}[0-9a-f]{{10}}")
 DEVICES_INTERFACE: Final = "wmdevices"
 """Name of the WireGuard interface for laptops and phones.
 
-The name deliberately avoids `wmv`, the prefix of pod interfaces. After a downgrade, the earlier release's packet filter
-then drops all traffic on this interface instead of treating it as pod traffic.
+The name avoids `wmv`, by which the packet filter recognizes the interfaces of pods.
 """

@@ -3,7 +3,7 @@
 - The `from_host` and `from_pods` chains translate a node's address to its mesh address. `containers.pods.service_nat`
   then gives connections from the host itself a source address in the mesh.
 - The `from_mesh` chain reverses the translation on the target node, whose kubelet may listen only on the node address.
-  A node with `--node-network` needs it too, for the nodes that lack the option or run release 0.6.0.
+  A node with `--node-network` needs it too, for the nodes that lack the option.
 
 The chains follow those of kube-proxy, so that a Service with the port number of kubelets keeps working.
 No routes are changed, so tunnels and control links to the same addresses are unaffected.

@@ -1,7 +1,4 @@
-"""Commands that weavemesh's own pods run on Kubernetes. Their logic is in `weavemesh.kube`.
-
-Each command has its own module, so that the frequently run probes do not import the agent.
-"""
+"""Commands that weavemesh's own pods run on Kubernetes. Their logic is in `weavemesh.kube`."""
 
 import click
 
@@ -10,8 +7,6 @@ from weavemesh.cli.shared.command import LazyGroup
 _COMMANDS = {
     "agent": "run the agent of this node",
     "wireguard": "run wireguard-go for the agent if the kernel has no WireGuard",
-    "alive": "check whether the agent of this node answers (liveness probe)",
-    "ready": "check whether this node is in the mesh (startup probe)",
     "uninstall": "remove weavemesh from this node when its pods are deleted",
 }
 

@@ -63,17 +63,13 @@ RESULTS = Path("/var/lib/cni/results")
 FOLDERS_FILE = Path("/var/lib/cni/weavemesh-folders")
 """File that lists the directories to which `cni install` has written, one per line."""
 USUAL_FOLDERS = ("/etc/cni/net.d", "/opt/cni/bin", "/usr/lib/cni", "/usr/libexec/cni")
-"""Directories that are always searched for weavemesh's CNI files, because earlier releases did not record where they
-installed them.
-"""
+"""Directories that are always searched for weavemesh's CNI files, so that FOLDERS_FILE lists only the others."""
 RETIRED = "99-weavemesh.conflist"
 """Name to which the configuration file is renamed during an uninstall. Runtimes use the first file in alphabetical
 order, so any other network takes precedence over this name.
 """
-_LEGACY_CONFIG = {"cniVersion": "1.0.0", "cniVersions": ["0.3.1", "0.4.0", "1.0.0", "1.1.0"], "name": NAME}
-"""The configuration that weavemesh 0.1.0 installs, without its list of plugins."""
 _OWN_KEYS = ("cniVersion", "cniVersions", "name", "disableCheck", "plugins")
-"""The keys of the configuration that any release writes."""
+"""The keys of the configuration that the agent resets. `cniVersions` would override our `cniVersion`."""
 _TEMPORARY = ".weavemesh-new-"
 """Name prefix of temporary files. Runtimes do not load these files, because their names have no known suffix."""
 _STALE_S = 60.0
@@ -176,7 +172,7 @@ def install_configuration(conf_dir: Path, *, force: bool, chain: Sequence[Mappin
     try:
         conf_dir.mkdir(parents=True, exist_ok=True)
         _remove_stale_temp_files(conf_dir)
-        if config.exists() and not force and not _is_unmodified(config, chain):
+        if config.exists() and not force and not _is_unmodified(config):
             sentences = [f"kept {config}, which was changed (--force replaces it)", *_version_advice(config)]
         else:
             sentences = [_install_file(config, _content(chain), mode=0o644)]
@@ -289,16 +285,9 @@ def _encode(config: Mapping[str, object]) -> bytes:
     return json.dumps(config, indent=2).encode() + b"\n"
 
 
-def _is_unmodified(config: Path, installed: Sequence[Mapping[str, object]]) -> bool:
-    """Return whether the configuration is exactly what this release or an earlier release would have written.
-
-    A configuration in the format of release 0.1.0 counts as unmodified only if all of its chained plugins are in
-    `installed`. That release chained only plugins that were installed, so any other plugin in the chain must have been
-    added by a user.
-    """
-    present = [json.loads(_content(chain)) for chain in _subsets(_chain(CHAINED_PLUGINS))]
-    former = [{**_LEGACY_CONFIG, "plugins": [{"type": NAME}, *chain]} for chain in _subsets(installed)]
-    return _read_object(config) in present + former
+def _is_unmodified(config: Path) -> bool:
+    """Return whether the configuration is exactly what `cni install` writes, with any of the standard plugins."""
+    return _read_object(config) in [json.loads(_content(chain)) for chain in _subsets(_chain(CHAINED_PLUGINS))]
 
 
 def _subsets(chain: Sequence[Mapping[str, object]]) -> list[Sequence[Mapping[str, object]]]:
@@ -324,7 +313,7 @@ def remove_everywhere() -> list[str]:
     for folder in _install_dirs():
         config = folder / _first_existing(CONFIGURATIONS).name
         try:
-            if config.exists() and not _is_unmodified(config, _chain(CHAINED_PLUGINS)):
+            if config.exists() and not _is_unmodified(config):
                 kept = config.rename(f"{config}.disabled")
                 sentences.append(f"renamed {config}, which was changed, to {kept.name}")
             sentences += remove_configuration(folder, force=False)
@@ -372,7 +361,7 @@ def remove_configuration(conf_dir: Path, *, force: bool) -> list[str]:
             return [f"removed {retired}"]
         if not config.exists():
             return []
-        if not force and not _is_unmodified(config, _chain(CHAINED_PLUGINS)):
+        if not force and not _is_unmodified(config):
             raise UserError(f"{config} was changed, so nothing was removed", remedy="remove it, or use --force")
         config.unlink()
         return [f"removed {config}"]
@@ -476,8 +465,7 @@ def _unwritable(folder: Path, error: OSError) -> UserError:
     if error.errno == errno.EACCES and os.geteuid() == 0 and os.path.isdir(folder) and (owner := folder.stat().st_uid):
         return UserError(
             f"{folder} belongs to user {owner}, and root may not override that here",
-            remedy="apply the whole manifest of this release, which grants CAP_DAC_OVERRIDE, or give the directory "
-            "to root",
+            remedy="give the directory to root, or grant the container CAP_DAC_OVERRIDE, as the manifest does",
             code=DISK_UNWRITABLE,
         )
     return unwritable(folder / NAME, error)

@@ -442,8 +442,8 @@ class DnsService(Service):
             self._table.declare(
                 redirect.table(ports, tunnel=self._interface), is_stale=partial(redirect.missed_nat, ports)
             )
-        # A stand-in on port 53 itself would be in the way of other servers, and of release 0.6.0. A node's agent runs
-        # in a container, with which the stand-in would end.
+        # A stand-in on port 53 itself would be in the way of other servers. A node's agent runs in a container, with
+        # which the stand-in would end.
         if self._served.keys() != before and self._can_redirect and not self._directory.is_node:
             await asyncio.to_thread(self._standby.hold, [served.datagrams for served in self._served.values()])
 

@@ -172,7 +172,7 @@ class StandIn:
     def serve(self, sockets: Sequence[socket.socket], control: socket.socket) -> bool:
         """Answer until a process connects to `control`, and return True. Return False once the tunnel device is gone.
 
-        Release 0.6.0 does not know the stand-in, so its `weavemesh down` removes only the device.
+        `weavemesh down` cannot reach a stand-in whose socket has been deleted, but it removes the device.
         """
         while control not in (ready := select.select([control, *sockets], [], [], DEVICE_CHECK_S)[0]):
             for datagrams in ready:

@@ -135,7 +135,7 @@ class DockerNetwork:
         if dockerd is None:
             self._unresponsive_since = None
         elif has_address or time.monotonic() > self._policy_checked_at + POLL_INTERVAL_S:
-            await self.set_forward_policy()
+            await self._set_forward_policy()
         finding = await self._check(dockerd) if dockerd is not None and has_address else None
         problem = problem_after_grace(finding)
         self._report("network", problem)
@@ -144,7 +144,7 @@ class DockerNetwork:
         interval_s = CHECK_INTERVAL_S if problem is None and self._unresponsive_since is None else POLL_INTERVAL_S
         self._reconciler.resync_s = interval_s if has_address else FIRST_CHECK_INTERVAL_S
 
-    async def set_forward_policy(self) -> None:
+    async def _set_forward_policy(self) -> None:
         """Give FORWARD the policy that it would have with Docker alone. A failure becomes a problem."""
         self._policy_checked_at, problem = time.monotonic(), None
         try:

@@ -78,8 +78,6 @@ class DockerService(Service):
         self._has_docker = False
 
     async def run(self) -> None:
-        # An earlier release may have set the policy for a dockerd that never started.
-        await self._network.set_forward_policy()
         while daemon.process_id() is None:  # noqa: ASYNC110
             await asyncio.sleep(daemon.POLL_INTERVAL_S)
         self._has_docker = True

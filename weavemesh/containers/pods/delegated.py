@@ -26,7 +26,7 @@ from weavemesh.base.types import IPAddress, IPInterface
 from weavemesh.containers.pods import delegated_links
 from weavemesh.containers.pods.addresses import PodAddresses
 from weavemesh.containers.pods.delegated_links import BridgeRoute
-from weavemesh.containers.pods.model import IPAM_PREFIX, Bridge, WiringFailed
+from weavemesh.containers.pods.model import Bridge, WiringFailed
 from weavemesh.containers.pods.wiring import has_ipv6
 from weavemesh.linux.netlink.rtnetlink import in_thread
 
@@ -129,9 +129,8 @@ class DelegatedPods:
                 self._routed |= wanted
                 try:
                     await in_thread(partial(delegated_links.set_routes, wanted=wanted, outdated=self._routed - wanted))
-                    if not self._needs_range_routes():
-                        names, mesh = {name for _, name in self._routed}, self._addresses.mesh()
-                        await in_thread(partial(delegated_links.remove_range_routes, names=names, mesh=mesh))
+                    names, mesh = {name for _, name in self._routed}, self._addresses.mesh()
+                    await in_thread(partial(delegated_links.remove_range_routes, names=names, mesh=mesh))
                 except OSError as error:
                     raise WiringFailed(f"cannot {error}") from error
                 self._routed = wanted
@@ -150,8 +149,7 @@ class DelegatedPods:
     async def has_ended(self, ident: str) -> bool:
         """Return whether it is certain that no container uses the address of `ident` any longer."""
         if ident in self.without_veth() and self._has_address(ident, pod := self._pods[ident]):
-            # Check that no container has the address. A missing veth is not proof, because it may have been renamed, or
-            # an agent of an older release may have reattached the pod.
+            # Check that no container has the address. A missing veth is not proof, because it may have been renamed.
             with suppress(OSError):
                 return not await in_thread(partial(delegated_links.is_in_use, address=IPv4Address(pod.addresses[0])))
         return False
@@ -172,16 +170,6 @@ class DelegatedPods:
             )
         except OSError as error:
             raise WiringFailed(f"cannot {error}") from error
-
-    def _needs_range_routes(self) -> bool:
-        """Return whether the bridges must keep their routes to the whole range.
-
-        Pods that weavemesh 0.1.0 has attached depend on these routes, because that release does not add a route for
-        each pod. The routes are needed while any such pod remains.
-        """
-        if self._addresses.host() is None:
-            return True
-        return any(ident.startswith(IPAM_PREFIX) and ident not in self._pods for ident in self._addresses.idents())
 
     def _has_address(self, ident: str, pod: _Pod) -> bool:
         held = self._addresses.address_of(ident)

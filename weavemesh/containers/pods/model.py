@@ -23,7 +23,10 @@ DEFAULT_ROUTES: tuple[IPNetwork, ...] = (IPv4Network("0.0.0.0/0"), IPv6Network("
 _HOST_IFNAME = re.compile(HOST_PREFIX + "[0-9a-f]{10}")
 _LONG_ID = re.compile("[0-9a-f]{64}")
 _ALIAS = "weavemesh"
-_ADDRESS = re.compile(r"(\d+\.\d+\.\d+\.\d+) ([0-9a-f:]{17})(?: |$)", re.ASCII)
+_ALIAS_FIELDS = re.compile(
+    rf"{_ALIAS} (?P<ident>[^ ]+) (?P<ipv4>\d+\.\d+\.\d+\.\d+) (?P<mac>[0-9a-f:]{{17}})(?: (?P<label>.*))?",
+    re.ASCII | re.DOTALL,
+)
 # An interface alias can hold IFALIASZ bytes, minus two for terminating zeros.
 _ALIAS_BYTES_MAX = 254
 
@@ -87,9 +90,9 @@ class PodLink(Struct, frozen=True):
     is_complete: bool = True
     """False while the interface is being set up, or if its setup was interrupted."""
     ipv4: IPv4Address | None = None
-    """The pod's IPv4 address, or None if the interface was created by an older release."""
+    """The pod's IPv4 address. It comes from the alias too, so it is None whenever `ident` is."""
     mac: str | None = None
-    """The MAC address of the pod end, or None if the interface was created by an older release."""
+    """The MAC address of the pod end. It is None whenever `ident` is."""
 
     @property
     def display_name(self) -> str:
@@ -186,17 +189,10 @@ def pod_link_of(name: str, alias: str | None) -> PodLink | None:
     """Parse the name and alias of an interface. Return None if it is not the host end of a pod's veth pair."""
     if not _HOST_IFNAME.fullmatch(name):
         return None
-    mark, _, rest = (alias or "").partition(" ")
-    ident, _, label = rest.partition(" ")
-    address = _ADDRESS.match(label)
-    return PodLink(
-        host_ifname=name,
-        ident=ident if mark == _ALIAS and ident else None,
-        label=label[address.end() :] if address else label,
-        is_complete=mark == _ALIAS,
-        ipv4=IPv4Address(address[1]) if address else None,
-        mac=address[2] if address else None,
-    )
+    alias = alias or ""
+    if (fields := _ALIAS_FIELDS.fullmatch(alias)) is None:
+        return PodLink(name, ident=None, label="", is_complete=alias.partition(" ")[0] == _ALIAS)
+    return PodLink(name, fields["ident"], fields["label"] or "", ipv4=IPv4Address(fields["ipv4"]), mac=fields["mac"])
 
 
 def gateway_of(family: int) -> IPAddress:

@@ -1,8 +1,7 @@
 """Builds the packet filter rules for routed networks. This module does no I/O.
 
 A routed network is a network outside the mesh that pods reach through a gateway host. Its rules are part of the
-nftables table for pods. After a downgrade, the earlier release replaces that table, so the rules disappear along with
-the routes.
+nftables table for pods.
 """
 
 from collections.abc import Collection, Iterator

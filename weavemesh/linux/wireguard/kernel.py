@@ -10,9 +10,7 @@ import socket
 import struct
 import sys
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from contextlib import suppress
 from ipaddress import ip_address, ip_network
-from pathlib import Path
 from typing import Final, TypeVar
 
 from msgspec.structs import replace
@@ -27,7 +25,6 @@ from weavemesh.linux.wireguard.device import DISCARD_KEY, DeviceError, DeviceSta
 T = TypeVar("T")
 Attributes = list[tuple[str, object]]
 
-SYS_NET: Final = Path("/sys/class/net")
 ALLOWED_IPS_MAX: Final = 400
 """Maximum number of allowed IPs per peer entry in a request. This many take at most 16 KiB when encoded."""
 PEERS_BYTES_MAX: Final = 32 << 10
@@ -48,8 +45,6 @@ class KernelWireGuard:
     def __init__(self, interface: str) -> None:
         self._interface = interface
         self._family = 0
-        self._may_be_threaded = True
-        """True while the device may still have threaded NAPI enabled by an earlier release."""
         self.requests = 0
         """Number of configuration requests sent to the device."""
 
@@ -68,7 +63,6 @@ class KernelWireGuard:
             await rtnetlink.in_thread(lambda netlink: netlink.perform(add))
         except OSError as error:
             raise _device_error(error) from error
-        self._may_be_threaded = False
 
     async def is_served(self) -> bool:
         """Return True, because an in-kernel device works without a helper process."""
@@ -76,11 +70,7 @@ class KernelWireGuard:
 
     async def read(self) -> DeviceState:
         """Return the device's settings, and its peers with their counters."""
-        state = await self._in_thread(self._read)
-        if self._may_be_threaded and state.peers:
-            await asyncio.to_thread(_disable_threaded_napi, self._interface)
-            self._may_be_threaded = False
-        return state
+        return await self._in_thread(self._read)
 
     async def configure(self, *, private_key: PrivateKey | None, listen_port: int | None) -> None:
         """Set the private key and the listen port. None leaves a setting unchanged."""
@@ -152,19 +142,6 @@ class KernelWireGuard:
             return await asyncio.to_thread(run)
         except OSError as error:
             raise _device_error(error) from error
-
-
-def _disable_threaded_napi(interface: str) -> None:
-    """Disable threaded NAPI, which releases 0.1.0 and 0.2.0 enabled and which can stall decryption under load.
-
-    Older kernels accept this change only for a device that has peers. The interface index is checked first, because
-    /sys in a container may show another network namespace. A read-only /sys is ignored, because it would also have
-    prevented those releases from enabling threaded NAPI.
-    """
-    directory = SYS_NET / interface
-    with suppress(OSError):
-        if (directory / "ifindex").read_text().strip() == str(socket.if_nametoindex(interface)):
-            (directory / "threaded").write_text("0")
 
 
 def _device_error(error: OSError) -> DeviceError:

@@ -185,7 +185,7 @@ OURS = {"type": "weavemesh"}
 PORTMAP = {"type": "portmap", "capabilities": {"portMappings": True}}
 BANDWIDTH = {"type": "bandwidth", "capabilities": {"bandwidth": True}}
 PLAIN = {"cniVersion": "0.4.0", "name": "weavemesh", "plugins": [OURS]}
-RELEASED = {**PLAIN, "cniVersion": "1.0.0", "cniVersions": ["0.3.1", "0.4.0", "1.0.0", "1.1.0"]}
+NEWER = {**PLAIN, "cniVersion": "1.0.0", "cniVersions": ["0.3.1", "0.4.0", "1.0.0", "1.1.0"]}
 
 
 @pytest.fixture
@@ -211,21 +211,14 @@ def test_the_list_has_one_old_version_and_follows_the_plugins_of_the_host(instal
     assert run("uninstall", tmp_path) == 0
 
 
-def test_the_list_of_an_earlier_release_is_replaced_and_removed_without_force(installed, tmp_path):
-    installed.write_text(json.dumps(RELEASED))
-    run("install", tmp_path)
-    assert json.loads(installed.read_text()) == PLAIN
-    installed.write_text(json.dumps(RELEASED))
-    assert run("uninstall", tmp_path) == 0
-    assert not installed.exists()
-
-
-def test_a_changed_list_of_an_earlier_release_is_kept_with_advice(installed, tmp_path, capsys):
-    changed = json.dumps({**RELEASED, "plugins": [OURS, PORTMAP]})
+def test_a_list_with_a_newer_version_is_kept_with_advice_until_it_is_forced(installed, tmp_path, capsys):
+    changed = json.dumps({**NEWER, "plugins": [OURS, PORTMAP]})
     installed.write_text(changed)
     run("install", tmp_path)
     assert installed.read_text() == changed
     assert 'set "cniVersion" to "0.4.0"' in capsys.readouterr().out
+    run("install", tmp_path, "--force")
+    assert json.loads(installed.read_text()) == PLAIN
 
 
 def test_loopback_is_provided_and_updated_unless_the_node_has_its_own(package):

@@ -1,27 +1,15 @@
-"""Tests the exit status of the `weavemesh kubernetes` probes, and the order of the steps of uninstalling."""
+"""Tests the order of the steps of `weavemesh kubernetes uninstall`."""
 
 import fcntl
 
 import pytest
 
-from tests.toolkit.waiting import block_until
-from tests.unit.weavemesh.program import starting
-from weavemesh.api.agent_process import LOCK_NAME, SOCKET_NAME
+from weavemesh.api.agent_process import LOCK_NAME
 from weavemesh.cli.kubernetes import uninstall
 from weavemesh.cli.main import main
 from weavemesh.containers.cni import installation
 
 FOLDERS = ("--run-dir", "--state-dir", "--bin-dir", "--conf-dir")
-
-
-@pytest.mark.parametrize(("behaviour", "alive", "ready"), [("ready", 0, 0), ("waits", 0, 1), ("removed", 0, 1)])
-def test_probes_answer_with_their_exit_status(tmp_path, behaviour, alive, ready):
-    with starting(behaviour, tmp_path):
-        run = ["--run-dir", str(tmp_path / "run")]
-        block_until((tmp_path / "run" / SOCKET_NAME).exists)
-        block_until(lambda: main(["kubernetes", "alive", *run]) != 3)
-        assert main(["kubernetes", "alive", *run]) == alive
-        assert main(["kubernetes", "ready", *run]) == ready
 
 
 def test_the_executables_stay_while_there_are_pods(tmp_path, monkeypatch, capsys):

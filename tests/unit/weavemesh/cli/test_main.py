@@ -41,18 +41,14 @@ def test_an_error_is_one_line_with_the_remedy(tmp_path, capsys):
     )
 
 
-@pytest.mark.parametrize("words", ["status", "kubernetes ready", "kubernetes alive"])
-def test_in_a_pod_the_remedy_for_a_missing_agent_is_its_log(tmp_path, capsys, monkeypatch, words):
+def test_in_a_pod_the_remedy_for_a_missing_agent_is_its_log(tmp_path, capsys, monkeypatch):
     """On a new node, the agent does not listen until the Kubernetes API server has responded."""
     monkeypatch.setenv("WEAVEMESH_NODE_NAME", "n1")
-    assert main([*words.split(), "--run-dir", str(tmp_path)]) == 3
+    assert main(["status", "--run-dir", str(tmp_path)]) == 3
     assert capsys.readouterr().err.endswith("; the log of its pod says why (`kubectl logs`)\n")
 
 
-@pytest.mark.parametrize(
-    "typed",
-    ["check", "why n1", "netcheck", "rotate-key", "expose", "hide", "ps", "kubernetes alive", "kubernetes ready"],
-)
+@pytest.mark.parametrize("typed", ["check", "why n1", "netcheck", "rotate-key", "expose", "hide", "ps"])
 def test_without_an_agent_a_command_fails(typed, tmp_path, capsys):
     assert main([*typed.split(), "--run-dir", str(tmp_path)]) == 3
     assert "no weavemesh agent runs here" in capsys.readouterr().err
@@ -73,12 +69,11 @@ def test_the_module_can_be_run_as_the_command(tmp_path):
     assert done.stderr.startswith("weavemesh: no weavemesh agent runs here")
 
 
-@pytest.mark.parametrize("words", ["status", "kubernetes alive", "kubernetes ready"])
-def test_frequent_commands_do_not_import_slow_modules(tmp_path, words):
+def test_status_does_not_import_slow_modules(tmp_path):
     program = (
         "import sys\n"
         "from weavemesh.cli.main import main\n"
-        f"assert main([*{words.split()}, '--run-dir', {str(tmp_path)!r}]) == 3\n"
+        f"assert main(['status', '--run-dir', {str(tmp_path)!r}]) == 3\n"
         f"print([name for name in {SLOW!r} if name in sys.modules])\n"
     )
     done = python("-c", program)

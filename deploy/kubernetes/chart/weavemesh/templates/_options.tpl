@@ -40,8 +40,8 @@ one with an exponent.
 {{- end -}}
 
 {{- /*
-The agent's variables for the values options, apiServer, clusterName and join, as a JSON object. The last three are
-missing after `helm upgrade --reuse-values` from an older chart.
+The agent's variables for the values options, apiServer, clusterName and join, as a JSON object. The last three may
+be missing in the stored values that `helm upgrade --reuse-values` takes.
 */ -}}
 {{- define "weavemesh.variables" -}}
   {{- $variables := dict -}}
@@ -108,26 +108,4 @@ missing after `helm upgrade --reuse-values` from an older chart.
 {{- define "weavemesh.joins" -}}
   {{- $observer := get (include "weavemesh.allVariables" . | fromJson) "WEAVEMESH_OBSERVER" -}}
   {{- if has ($observer | trim | lower) (list "1" "yes" "true" "on") }}yes{{ end -}}
-{{- end -}}
-
-{{- /*
-The variables that the installed agents have twice, as a JSON object. Charts up to 0.6.0 rendered options.datapath and
-options.metrics-addr after a fixed variable of the same name, which Helm 3 accepted. Such a release is patched on the
-client side, also by Helm 4, and a patch that removes one of the two entries removes both. So the entries stay while the
-option is unchanged, which a value of true says. Otherwise, the notes ask for a second upgrade.
-*/ -}}
-{{- define "weavemesh.duplicates" -}}
-  {{- $variables := include "weavemesh.variables" . | fromJson -}}
-  {{- $seen := dict -}}
-  {{- $duplicates := dict -}}
-  {{- with and .Release.IsUpgrade (lookup "apps/v1" "DaemonSet" (toString .Values.namespace) "weavemesh") -}}
-    {{- range (first .spec.template.spec.containers).env -}}
-      {{- if hasKey $seen .name -}}
-        {{- $isSame := and (hasKey $variables .name) (eq (get $variables .name) (.value | default "")) -}}
-        {{- $_ := set $duplicates .name $isSame -}}
-      {{- end -}}
-      {{- $_ := set $seen .name true -}}
-    {{- end -}}
-  {{- end -}}
-  {{- toJson $duplicates -}}
 {{- end -}}

@@ -1,6 +1,6 @@
 {{- /*
-The parts of the DaemonSets that combine the user's values with the chart's own settings. Each of these values is
-missing after `helm upgrade --reuse-values` from an older chart.
+The parts of the DaemonSets that combine the user's values with the chart's own settings. Each of these values may
+be missing in the stored values that `helm upgrade --reuse-values` takes.
 */ -}}
 
 {{- /*

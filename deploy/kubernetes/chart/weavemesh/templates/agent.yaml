@@ -55,12 +55,10 @@ spec:
           command: [weavemesh, kubernetes, agent]
           # `kubectl describe pod` then shows why it has failed. On some clusters, `kubectl logs` needs this network.
           terminationMessagePolicy: FallbackToLogsOnError
+          {{- include "weavemesh.refuseUpgrade" . }}
           {{- include "weavemesh.refuseVariables" . }}
           {{- $variables := include "weavemesh.variables" . | fromJson }}
           {{- $given := keys $variables }}
-          {{- range $name, $isKept := include "weavemesh.duplicates" . | fromJson }}
-          {{- if $isKept }}{{ $given = without $given $name }}{{ end }}
-          {{- end }}
           {{- range .Values.extraEnv }}{{ $given = append $given .name }}{{ end }}
           env:
             {{- if not (has "WEAVEMESH_NODE_NAME" $given) }}
@@ -91,11 +89,9 @@ spec:
             - name: WEAVEMESH_METRICS_ADDR
               value: {{ .Values.metricsAddr | quote }}
             {{- end }}
-            {{- if not (regexMatch ":0[.][1-4][.][^/]*$" (toString .Values.image)) }}
             # The agent answers the probes below at this address.
             - name: WEAVEMESH_HEALTH_ADDR
               value: 127.0.0.1:{{ .Values.healthPort | default 6788 }}
-            {{- end }}
             # Options of `weavemesh up` are variables: --ipalloc-range is WEAVEMESH_IPALLOC_RANGE.
             {{- range $name, $value := $variables }}
             - name: {{ $name }}
@@ -136,11 +132,7 @@ spec:
               type: RuntimeDefault
           # The agent may have to wait for the API server or for other nodes. So it is restarted only after an hour.
           startupProbe:
-            {{- if not (regexMatch ":0[.][1-4][.][^/]*$" (toString .Values.image)) }}
             httpGet: {host: 127.0.0.1, port: {{ .Values.healthPort | default 6788 }}, path: /readyz}
-            {{- else }}
-            exec: {command: [weavemesh, kubernetes, ready]}
-            {{- end }}
             # An earlier probe would always fail.
             initialDelaySeconds: 3
             periodSeconds: 2
@@ -149,11 +141,7 @@ spec:
           # This checks only that the agent answers. A restart would not help if other nodes are down. There is no readiness
           # probe, because an agent stays ready.
           livenessProbe:
-            {{- if not (regexMatch ":0[.][1-4][.][^/]*$" (toString .Values.image)) }}
             httpGet: {host: 127.0.0.1, port: {{ .Values.healthPort | default 6788 }}, path: /livez}
-            {{- else }}
-            exec: {command: [weavemesh, kubernetes, alive]}
-            {{- end }}
             periodSeconds: 30
             timeoutSeconds: 30
             failureThreshold: 4

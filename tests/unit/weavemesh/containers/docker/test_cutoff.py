@@ -56,6 +56,6 @@ def test_a_container_without_bridge_ports_is_not_mentioned(kernel):
     assert cutoff.cut_off(is_temporary=True) == []
 
 
-def test_the_mark_of_an_earlier_release_is_understood(kernel):
+def test_the_mark_keeps_the_form_that_the_adjacent_release_writes(kernel):
     kernel.ends["veth4"] = replace(kernel.ends["veth4"], alias="cut off by weavemesh:old")
     assert cutoff.waiting_containers() == {"old"}

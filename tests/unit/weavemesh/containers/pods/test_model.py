@@ -21,10 +21,6 @@ def test_alias_is_read_back(label):
     assert pod_link_of(NAME, alias_of(IDENT, label, IPV4, MAC)) == PodLink(NAME, IDENT, label, ipv4=IPV4, mac=MAC)
 
 
-def test_alias_of_an_older_version_is_read():
-    assert pod_link_of(NAME, f"weavemesh {IDENT} shop/web") == PodLink(NAME, IDENT, "shop/web")
-
-
 def test_interface_is_complete_only_with_an_alias():
     assert pod_link_of(NAME, None) == PodLink(NAME, None, "", is_complete=False)
     assert pod_link_of(NAME, alias_of("x" * 300, "web", IPV4, MAC)) == PodLink(NAME, None, "", is_complete=True)

@@ -12,9 +12,8 @@ import pytest
 from tests.toolkit.agent import addresses_of, resolve, share_secret, undisturbed, wait_until_connected, without_ids
 from tests.toolkit.lab import wait_until
 from tests.toolkit.node_agent import start_node, stop_node, tell_nodes
+from tests.toolkit.told_cluster import SET_CLUSTER_POLICIES, SET_PODS, ClusterPoliciesRequest, PodsRequest
 from weavemesh.mesh.directory.model import CLUSTER_LABEL, Endpoint, NamedPort, PodDetails
-from weavemesh.mesh.directory.requests import SET_PODS, PodsRequest
-from weavemesh.policy.requests import SET_CLUSTER_POLICIES, ClusterPoliciesRequest
 
 pytestmark = pytest.mark.root
 

@@ -10,10 +10,11 @@ from tests.toolkit import changing_dns as dns
 from tests.toolkit.agent import share_secret, wait_until_well
 from tests.toolkit.changing_dns import address, first_packet_passes, look_up
 from tests.toolkit.lab import wait_until
+from tests.toolkit.node_agent import start_told_host
 from tests.toolkit.policy_recipes import recipes
+from tests.toolkit.told_cluster import SET_CLUSTER_POLICIES, SET_PODS, ClusterPoliciesRequest, PodsRequest
 from weavemesh.mesh.directory.model import PodDetails
-from weavemesh.mesh.directory.requests import SET_PODS, PodsRequest
-from weavemesh.policy.requests import DENIALS, SET_CLUSTER_POLICIES, ClusterPoliciesRequest
+from weavemesh.policy.requests import DENIALS
 
 pytestmark = [pytest.mark.root, pytest.mark.timeout(600)]
 
@@ -36,7 +37,7 @@ def host(module_lab):
     internet.ip("address", "add", f"{UNNAMED}/24", "dev", "eth0")
     with dns.resolver(internet, *dns.connect_to_internet(internet, host), UNNAMED):
         share_secret(host)
-        host.weavemesh("up")
+        start_told_host(host)
         yield host
 
 

@@ -11,9 +11,8 @@ import pytest
 from tests.toolkit.agent import codes_of, pod_leftovers
 from tests.toolkit.lab import BIN, wait_until
 from tests.toolkit.node_agent import start_node, stop_node
+from tests.toolkit.told_cluster import SET_CLUSTER_POLICIES, SET_PODS, ClusterPoliciesRequest, PodsRequest
 from weavemesh.mesh.directory.model import PodDetails
-from weavemesh.mesh.directory.requests import SET_PODS, PodsRequest
-from weavemesh.policy.requests import SET_CLUSTER_POLICIES, ClusterPoliciesRequest
 
 pytestmark = [
     pytest.mark.root,

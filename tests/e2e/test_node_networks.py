@@ -17,9 +17,8 @@ from tests.toolkit.nat import NatLab
 from tests.toolkit.node_agent import start_node, stop_node, tell_nodes
 from tests.toolkit.peer_address import seen_source
 from tests.toolkit.pings import every_ping_answered
+from tests.toolkit.told_cluster import SET_CLUSTER_POLICIES, SET_PODS, ClusterPoliciesRequest, PodsRequest
 from weavemesh.mesh.directory.model import PodDetails
-from weavemesh.mesh.directory.requests import SET_PODS, PodsRequest
-from weavemesh.policy.requests import SET_CLUSTER_POLICIES, ClusterPoliciesRequest
 
 pytestmark = pytest.mark.root
 

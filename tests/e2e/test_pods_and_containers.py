@@ -13,9 +13,8 @@ from tests.toolkit.lab import wait_until
 from tests.toolkit.mesh_file import DATABASE, apply, found_mesh
 from tests.toolkit.node_agent import start_node, stop_node
 from tests.toolkit.pages import blocks
+from tests.toolkit.told_cluster import SET_CLUSTER_POLICIES, SET_PODS, ClusterPoliciesRequest, PodsRequest
 from weavemesh.mesh.directory.model import CLUSTER_LABEL, PodDetails
-from weavemesh.mesh.directory.requests import SET_PODS, PodsRequest
-from weavemesh.policy.requests import SET_CLUSTER_POLICIES, ClusterPoliciesRequest
 
 pytestmark = pytest.mark.root
 

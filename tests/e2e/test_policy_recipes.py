@@ -5,11 +5,12 @@ import json
 import msgspec
 import pytest
 
+from tests.toolkit.node_agent import start_told_host
 from tests.toolkit.policy_recipes import ALLOWED, DENIED, OUTSIDE, PODS, recipes
+from tests.toolkit.told_cluster import SET_CLUSTER_POLICIES, SET_PODS, ClusterPoliciesRequest, PodsRequest
 from weavemesh.base.request import Poll
 from weavemesh.mesh.directory.model import PodDetails
-from weavemesh.mesh.directory.requests import SET_PODS, PodsRequest
-from weavemesh.policy.requests import DENIALS, SET_CLUSTER_POLICIES, ClusterPoliciesRequest
+from weavemesh.policy.requests import DENIALS
 
 pytestmark = [pytest.mark.root, pytest.mark.timeout(600)]
 
@@ -27,7 +28,7 @@ class World:
         for address in OUTSIDE.values():
             outside.ip("address", "add", address, "dev", "lo")
         self.host.weavemesh("secret", "--write")
-        self.host.weavemesh("up")
+        start_told_host(self.host)
         self.api = self.host.agent
         self.containers = {name: self.host.add_container(name, labels) for name, (_, labels) in PODS.items()}
         self.pods = {name: self._add(name, namespace) for name, (namespace, _) in PODS.items()}

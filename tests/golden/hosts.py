@@ -28,13 +28,12 @@ from weavemesh.linux.firewalls.host_ports import HostPorts
 from weavemesh.linux.firewalls.needed_packets import Traffic
 from weavemesh.mesh.connectivity.relay_server import relay_nftables
 from weavemesh.mesh.connectivity.relay_server.relay import End
-from weavemesh.mesh.directory.model import DockerDetails, PodDetails
-from weavemesh.mesh.directory.nodes import NodePeer
-from weavemesh.mesh.directory.requests import SET_NODES, NodeAddresses, NodesRequest
+from weavemesh.mesh.directory.model import DockerDetails, NodeAddresses, PodDetails
+from weavemesh.mesh.directory.nodes import ClusterNodes, NodePeer
 from weavemesh.mesh.peers.ipv6 import embedded_address
 from weavemesh.operations.mirror import rules as mirror
 from weavemesh.operations.mirror.devices import Exit
-from weavemesh.policy.requests import SET_CLUSTER_POLICIES
+from weavemesh.policy.sources import Source
 
 REGENERATE = "make golden"
 OFFICE = "192.168.1.0/24"
@@ -132,7 +131,8 @@ async def node():
         host.add_peer("far", "10.40.0.0/13", web={"app": "web"})
         host.add_peer("edge", "10.36.0.0/14")
         policies = (msgspec.Raw(json.dumps(_PROVIDERS)),)
-        await agent.ask(SET_CLUSTER_POLICIES, objects=policies, namespaces={"shop": {}}, resolvers=("10.96.0.10",))
+        source = Source(policies, namespaces={"shop": {}}, resolvers=("10.96.0.10",))
+        await agent.services["PolicyService"].set_cluster_policies(source)
         await host.add_container("shop/web", "10.32.0.2")
         database = await host.add_container("shop/db", "10.32.0.3")
         await agent.host.directory.set_pods(PodDetails("shop", name, {"app": name}, ()) for name in ("web", "db"))
@@ -195,7 +195,7 @@ async def _list_nodes(host, **addresses):
         name: NodeAddresses(peer=name if name in in_mesh else own, internal=(address,), addresses=(address,))
         for name, address in addresses.items()
     }
-    await table.answers()[SET_NODES](NodesRequest(nodes=nodes, api_servers=(addresses["near"],), api_port=6443))
+    table.set_nodes(ClusterNodes(nodes=nodes, api_servers=(addresses["near"],), api_port=6443))
     await service._reconciler.wait_attempted()
 
 

@@ -8,15 +8,15 @@ import pytest
 
 from tests.guides.guide import follows
 from tests.guides.hosts import connect, docker_with_images, wait_for_name
-from tests.toolkit.agent import wait_until_well
+from tests.toolkit.agent import share_secret, wait_until_well
 from tests.toolkit.changing_dns import addresses_in, look_up
 from tests.toolkit.lab import wait_until
 from tests.toolkit.login import HOME, ssh_server
+from tests.toolkit.node_agent import start_told_host
 from tests.toolkit.policy_recipes import recipes
 from tests.toolkit.skips import require
+from tests.toolkit.told_cluster import SET_CLUSTER_POLICIES, SET_PODS, ClusterPoliciesRequest, PodsRequest
 from weavemesh.mesh.directory.model import PodDetails
-from weavemesh.mesh.directory.requests import SET_PODS, PodsRequest
-from weavemesh.policy.requests import SET_CLUSTER_POLICIES, ClusterPoliciesRequest
 
 pytestmark = [pytest.mark.root, pytest.mark.timeout(600)]
 
@@ -138,7 +138,8 @@ def add_pod(machine, namespace, name):
 def test_finding_the_policy_that_denies(guide, hosts):
     """The test tells the agent what it would read from the API server of Kubernetes."""
     host2 = hosts["host2"]
-    connect(host2)
+    share_secret(host2)
+    start_told_host(host2)
     tool, db = add_pod(host2, "lab", "tool"), add_pod(host2, "shop", "db")
     pods = PodDetails("lab", "tool", {"app": "tool"}, ()), PodDetails("shop", "db", {"app": "db"}, ())
     recipe = next(recipe for recipe in recipes() if recipe.heading == "A database" and recipe.is_for_kubernetes)

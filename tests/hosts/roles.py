@@ -11,9 +11,8 @@ from tests.toolkit.device import bring_up_device
 from tests.toolkit.lab import CNI_CONFIG
 from tests.toolkit.node_agent import tell_nodes
 from tests.toolkit.skips import require
+from tests.toolkit.told_cluster import SET_CLUSTER_POLICIES, SET_PODS, ClusterPoliciesRequest, PodsRequest
 from weavemesh.mesh.directory.model import PodDetails
-from weavemesh.mesh.directory.requests import SET_PODS, PodsRequest
-from weavemesh.policy.requests import SET_CLUSTER_POLICIES, ClusterPoliciesRequest
 
 _OFFICE = "172.21.0.0/24"
 _PORTMAP = "/usr/lib/cni/portmap"

@@ -32,7 +32,8 @@ Ed25519PrivateKey.generate().sign(uuid.uuid4().bytes)
 ASK_API_SERVER = """
 import http.server, threading
 from kubernetes.client import ApiClient, Configuration
-from weavemesh.kube.cluster_api import Cluster, Missing
+from weavemesh.kube.cluster_api import Missing
+from weavemesh.kube.cluster_client import ClusterClient
 
 class ApiServer(http.server.BaseHTTPRequestHandler):
     def do_GET(self):
@@ -47,7 +48,7 @@ class ApiServer(http.server.BaseHTTPRequestHandler):
 
 server = http.server.HTTPServer(("127.0.0.1", 0), ApiServer)
 threading.Thread(target=server.serve_forever, daemon=True).start()
-cluster = Cluster(ApiClient(Configuration(host=f"http://127.0.0.1:{server.server_port}")))
+cluster = ClusterClient(ApiClient(Configuration(host=f"http://127.0.0.1:{server.server_port}")))
 print(cluster.nodes())
 try:
     cluster.publish("gone", {"key": "value"})

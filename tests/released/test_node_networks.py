@@ -8,7 +8,7 @@ from tests.toolkit.lab import PROJECT, wait_until
 from tests.toolkit.nat import Internet
 from tests.toolkit.node_agent import start_node, stop_node, tell_nodes
 from tests.toolkit.peer_address import seen_source
-from weavemesh.policy.requests import SET_CLUSTER_POLICIES, ClusterPoliciesRequest
+from tests.toolkit.told_cluster import SET_CLUSTER_POLICIES, ClusterPoliciesRequest
 
 pytestmark = [pytest.mark.long, pytest.mark.root, pytest.mark.timeout(600)]
 

@@ -3,21 +3,16 @@
 This is for what they do in the kernel, which `tests/kubernetes` cannot try with the kernel's WireGuard.
 """
 
-import os
-import socket
 import sys
+from contextlib import suppress
 from pathlib import Path
 
-from msgspec.structs import replace
-
 from tests.toolkit.lab import wait_until
-from weavemesh.agent.agent import run_agent
-from weavemesh.agent.foreground import run_in_foreground
-from weavemesh.base.types import Endpoint
-from weavemesh.config.agent_config import check
-from weavemesh.config.options import Options, environment_options, merge
-from weavemesh.mesh.directory.requests import SET_NODES, NodeAddresses, NodesRequest
-from weavemesh.policy.requests import SET_CLUSTER_POLICIES, ClusterPoliciesRequest
+from tests.toolkit.told_cluster import SET_CLUSTER_POLICIES, SET_NODES, ClusterPoliciesRequest
+from weavemesh.api.requests import READY
+from weavemesh.base.errors import UserError
+from weavemesh.mesh.directory.model import NodeAddresses
+from weavemesh.mesh.directory.nodes import ClusterNodes
 
 _PROJECT = Path(__file__).resolve().parents[2]
 _LOG = "/run/weavemesh/agent.log"
@@ -28,12 +23,26 @@ def start_node(machine, *targets, **variables):
 
     The variable WM_TEST_NODE can name another node, as "cluster/name".
     """
-    script = f'mkdir -p /run/weavemesh; cd "$0"; setsid "$@" </dev/null >>{_LOG} 2>&1 &'
-    machine.run("sh", "-c", script, str(_PROJECT), sys.executable, "-m", __name__, *targets, env=variables)
-    wait_until(lambda: machine.weavemesh("kubernetes", "ready", check=False).returncode == 0, what="the node's agent")
+    _start(machine, targets, variables)
     # A node attaches no pod until it knows the cluster's policies. This cluster has none so far.
     if machine.run("test", "-e", "/var/lib/weavemesh/policies", check=False).returncode != 0:
         machine.agent.ask(SET_CLUSTER_POLICIES, ClusterPoliciesRequest(objects=(), namespaces={}))
+
+
+def start_told_host(machine):
+    """Start the agent of a plain host, which a test can nevertheless tell about pods and a cluster's policies."""
+    _start(machine, (), {"WM_TEST_NODE": ""})
+
+
+def _start(machine, targets, variables):
+    def is_ready():
+        with suppress(UserError):
+            return machine.agent.ask(READY).ready
+
+    script = f'mkdir -p /run/weavemesh; cd "$0"; setsid "$@" </dev/null >>{_LOG} 2>&1 &'
+    program = sys.executable, "-m", "tests.toolkit.node_process"
+    machine.run("sh", "-c", script, str(_PROJECT), *program, *targets, env=variables)
+    wait_until(is_ready, what="the node's agent")
 
 
 def stop_node(machine):
@@ -49,13 +58,4 @@ def tell_nodes(machines, addresses):
         for node, internal in addresses.items()
     }
     for machine in machines:
-        machine.agent.ask(SET_NODES, NodesRequest(nodes=nodes))
-
-
-if __name__ == "__main__":
-    options = merge(Options(targets=tuple(sys.argv[1:]) or None), environment_options(os.environ))
-    config = check(options, state_dir=Path("/var/lib/weavemesh"), run_dir=Path("/run/weavemesh"), environment={})
-    config = replace(config, node=os.environ.get("WM_TEST_NODE", f"cluster/{socket.gethostname()}"))
-    if health_addr := os.environ.get("WEAVEMESH_HEALTH_ADDR"):
-        config = replace(config, health_addr=Endpoint.parse(health_addr))
-    run_in_foreground(config, options, run_agent, environment=os.environ, say=sys.stderr.write)
+        machine.agent.ask(SET_NODES, ClusterNodes(nodes=nodes))

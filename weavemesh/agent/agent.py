@@ -27,6 +27,7 @@ from weavemesh.agent.leftovers import Leftovers
 from weavemesh.agent.lifecycle import Lifecycle
 from weavemesh.agent.lost_files import LostFiles
 from weavemesh.agent.next_start import NextStartCheck
+from weavemesh.agent.node_services import Controller, NodeServices
 from weavemesh.agent.process import AgentProcess
 from weavemesh.agent.ruleset_check import RulesetCheck
 from weavemesh.agent.start_obstacles import StartObstacles
@@ -74,11 +75,15 @@ about 1,300 sockets, and DNS about 14,000.
 """
 
 
-async def run_agent(config: AgentConfig, *, on_ready: Callable[[str], None], gate: BootGate) -> None:
+async def run_agent(
+    config: AgentConfig, *, on_ready: Callable[[str], None], gate: BootGate, controller: Controller | None = None
+) -> None:
     """Run an agent until it receives SIGTERM, SIGINT or a stop request. Tunnels and pods stay connected afterwards.
 
     Raises UserError if the host's identity, secret, options, state, ports or tunnel device are unusable. A host that is
     not a member of a mesh yet refuses to start for any other UserError too, such as a target with a different secret.
+
+    On a Kubernetes node, `controller` creates the service that connects the agent to the cluster.
     """
     logs.configure(level=config.log_level)
     allow_open_files(OPEN_FILES)
@@ -88,7 +93,7 @@ async def run_agent(config: AgentConfig, *, on_ready: Callable[[str], None], gat
     async with AsyncExitStack() as stack:
         mesh = await assemble(config, stack)
         host = mesh.host
-        services, lifecycle, process = build_services(mesh, on_ready=on_ready)
+        services, lifecycle, process = build_services(mesh, on_ready=on_ready, controller=controller)
         for service in services:
             gate.note_step()
             if not mesh.is_member:
@@ -115,7 +120,9 @@ async def run_agent(config: AgentConfig, *, on_ready: Callable[[str], None], gat
     log(INFO, Event.AGENT_STOPPED)
 
 
-def build_services(mesh: Assembly, *, on_ready: Callable[[str], None]) -> tuple[list[Service], Lifecycle, AgentProcess]:
+def build_services(
+    mesh: Assembly, *, on_ready: Callable[[str], None], controller: Controller | None = None
+) -> tuple[list[Service], Lifecycle, AgentProcess]:
     """Return all services in start order, together with the `Lifecycle` and `AgentProcess` services.
 
     The order has three phases: protect, connect, serve. The lists at the end of this function have them.
@@ -147,7 +154,8 @@ def build_services(mesh: Assembly, *, on_ready: Callable[[str], None]) -> tuple[
         folder=host.folder,
     )
     endpoints = Endpoints(directory, host.peers, pool, domains, nodes=host.nodes)
-    # A container is rolled back without any step of ours, and 0.7.0 would leave the gate closed.
+    # While 0.7.0 is adjacent, an agent in a container has no gate, because a rollback would leave it closed. Then
+    # enable the gate everywhere.
     is_in_container = config.node is not None or systemd_service.is_container(os.environ)
     policy_gate = PolicyGate(host.kernel, veth_of=host_ifname, is_enabled=not is_in_container)
     enforcer = Enforcer(
@@ -205,6 +213,9 @@ def build_services(mesh: Assembly, *, on_ready: Callable[[str], None]) -> tuple[
     dns = DnsService(host, addresses=pods.addresses, services=service_names)
     dns.responded.watch(domains.note_response)
     admin = AdminService(host, sources=sources, policy=policy, routes=routes, dns=dns)
+    ipam = IpamService(
+        host.mesh.core, pool=pool, membership=host.membership, directory=directory, pods=pods, domain=config.dns_domain
+    )
     status = StatusService(
         host,
         kernel=kernel,
@@ -252,7 +263,7 @@ def build_services(mesh: Assembly, *, on_ready: Callable[[str], None]) -> tuple[
     ]
     # Connect: the control links, the address ring, the tunnels and the directory.
     connect = mesh.services
-    # Serve: all that needs the mesh. The API is last, so that a request finds every service running.
+    # Serve: all that needs the mesh. The controller and the API are last, so that they find every service running.
     serve = [
         service_nat,
         LoadBalancerCheck(config, addresses=pods.addresses),
@@ -261,14 +272,7 @@ def build_services(mesh: Assembly, *, on_ready: Callable[[str], None]) -> tuple[
         PodmanService(),
         dns,
         NameList(directory, host.peers, signed=dns.signed_names),
-        IpamService(
-            host.mesh.core,
-            pool=pool,
-            membership=host.membership,
-            directory=directory,
-            pods=pods,
-            domain=config.dns_domain,
-        ),
+        ipam,
         FlowService(host, pods=pods, policy=policy),
         MirrorService(kernel=host.kernel, directory=directory, pool=pool, folder=host.folder, policy=policy),
         multicast,
@@ -298,8 +302,20 @@ def build_services(mesh: Assembly, *, on_ready: Callable[[str], None]) -> tuple[
             has_node_rules=nodes.has_rules,
             can_protect_pods=enforcer.can_protect_pods,
         ),
-        ApiServer(config.run_dir / SOCKET_NAME, services),
     ]
+    if controller is not None:
+        node_services = NodeServices(
+            directory=directory,
+            nodes=host.nodes,
+            policy=policy,
+            targets=mesh.targets,
+            membership=host.membership,
+            ipam=ipam,
+            status=status,
+            process=process,
+        )
+        serve.append(controller(node_services))
+    serve.append(ApiServer(config.run_dir / SOCKET_NAME, services))
     services += (*protect, *connect, *serve)
     return services, lifecycle, process
 

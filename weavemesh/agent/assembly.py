@@ -67,6 +67,7 @@ class Assembly(NamedTuple):
     host: Host
     services: list[Service]
     """The mesh's services, in start order."""
+    targets: Targets
     tunnels: TunnelService
     paths: ConnectivityService
     stopped: StoppedAgents
@@ -228,6 +229,7 @@ async def assemble(config: AgentConfig, stack: AsyncExitStack) -> Assembly:
     return Assembly(
         host,
         services,
+        targets,
         tunnels,
         paths,
         stopped,

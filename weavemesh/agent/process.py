@@ -11,7 +11,7 @@ from msgspec.structs import replace
 from weavemesh import __version__
 from weavemesh.agent import fresh_start
 from weavemesh.api.http_server import Answer
-from weavemesh.api.requests import READY, RESET, STOP, Readiness, StopRequest
+from weavemesh.api.requests import READY, RESET, STOP, Readiness
 from weavemesh.base import supervision
 from weavemesh.base.errors import UserError
 from weavemesh.base.problem import Problem
@@ -98,7 +98,7 @@ class AgentProcess(Service):
         await asyncio.sleep(min(poll.wait_s, WAITING_INTERVAL_S))
         return replace(readiness, ready=False, steps=(waits_for,))
 
-    async def _stop(self, _: StopRequest) -> Answer:
+    async def _stop(self, _: Nothing) -> Answer:
         changed = Changed(sentences=("the agent stops; the tunnels stay",))
         return Answer(msgspec.json.encode(changed), afterwards=self.stopped.set)
 

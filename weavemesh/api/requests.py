@@ -13,12 +13,6 @@ WORK_HEADER: Final = "Weavemesh-Work"
 """Response header with the CPU time that the agent spent on the request, in microseconds."""
 
 
-class StopRequest(Struct, frozen=True, kw_only=True):
-    """Request to stop the agent. Tunnels and pods stay connected."""
-
-    reason: str = ""
-
-
 class Readiness(Struct, frozen=True, kw_only=True):
     """The agent's startup progress."""
 
@@ -44,6 +38,7 @@ class FailureAnswer(Struct, frozen=True, kw_only=True):
 
 
 READY = Request("GET", "/v1/ready", Poll, Readiness)
-STOP = Request("POST", "/v1/stop", StopRequest, Changed, ends_agent=True)
+STOP = Request("POST", "/v1/stop", Nothing, Changed, ends_agent=True)
+"""Request to stop the agent. Tunnels and pods stay connected."""
 RESET = Request("POST", "/v1/reset", Nothing, Changed, ends_agent=True)
 """Request that makes an agent on Kubernetes move its state files aside and restart with a new identity."""

@@ -21,7 +21,7 @@ from weavemesh.base.service import Service
 from weavemesh.base.unix_socket import LocalSocket
 
 BODY_BYTES_MAX = 64 * 1024 * 1024
-"""Maximum size of a request body. Most requests are about 1 KiB, but one carries all network policies of a cluster."""
+"""Maximum size of a request body. Most requests are about 1 KiB, but some carry a mesh file or many policies."""
 _SWITCHES = dict.fromkeys(("1", "true", "yes", "on"), True) | dict.fromkeys(("0", "false", "no", "off"), False)
 
 

@@ -16,10 +16,10 @@ from weavemesh.kube.cluster_api import Cluster, ClusterError, Resource
 from weavemesh.kube.node import PEER, Node
 from weavemesh.kube.objects import Meta
 from weavemesh.operations.remote.kubectl import AGENTS
+from weavemesh.operations.status.absent_nodes import AbsentNode, NodesWithoutAgent
 from weavemesh.operations.status.codes import NODE_WITHOUT_AGENT
 from weavemesh.operations.status.diagnose import removed_peers
 from weavemesh.operations.status.report import StatusReport
-from weavemesh.operations.status.requests import AbsentNode, AbsentNodesRequest
 
 REQUESTS_MAX: Final = 8
 """Maximum number of nodes whose pods are listed one by one. For more nodes, the pods of all agents are listed."""
@@ -102,10 +102,10 @@ class AbsentNodes:
             self._pods |= {name: pods.get(name) for name in wanted}
             self._refreshed_at = now if is_stale else self._refreshed_at
 
-    def request(self, nodes: Collection[Node]) -> AbsentNodesRequest:
+    def summary(self, nodes: Collection[Node]) -> NodesWithoutAgent:
         """Return what the agent needs to report these nodes."""
         absent = (node for node in nodes if node.name not in self._present and node.name != self._own)
-        return AbsentNodesRequest(nodes=tuple(map(self._describe, absent)), namespace=self._namespace)
+        return NodesWithoutAgent(nodes=tuple(map(self._describe, absent)), namespace=self._namespace)
 
     def _describe(self, node: Node) -> AbsentNode:
         pod = self._pods.get(node.name)

@@ -12,7 +12,7 @@ The order of the steps matters:
    create pods.
 """
 
-from collections.abc import Callable, Collection, Mapping, MutableMapping
+from collections.abc import Awaitable, Callable, Collection, Mapping, MutableMapping
 from functools import cache as memoize
 from functools import partial
 from math import inf
@@ -23,10 +23,8 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from weavemesh.agent import fresh_start
-from weavemesh.agent.foreground import RunAgent, run_in_foreground
-from weavemesh.api.agent_process import SOCKET_NAME
-from weavemesh.api.client import ApiClient
-from weavemesh.base import api_server, logs
+from weavemesh.agent.foreground import run_in_foreground
+from weavemesh.base import api_server
 from weavemesh.base.errors import UserError
 from weavemesh.base.own_pod import NODE_VARIABLE
 from weavemesh.base.state_directory import StateDirectory
@@ -41,11 +39,13 @@ from weavemesh.kube import ranges
 from weavemesh.kube.agent_updates import NodeSetup
 from weavemesh.kube.cluster_api import Cluster, ClusterError
 from weavemesh.kube.cluster_cache import ClusterCache
+from weavemesh.kube.cluster_client import ClusterClient
+from weavemesh.kube.cluster_watch import ClusterWatch
 from weavemesh.kube.decisions import node_id, nodes_to_dial, targets_of
 from weavemesh.kube.first_start import FirstStart
 from weavemesh.kube.founder_election import OUTSIDE, FounderWatch, elect_founder
 from weavemesh.kube.node import Node
-from weavemesh.kube.node_controller import NodeController, OwnNode, RestartReason
+from weavemesh.kube.node_controller import NodeController, OwnNode, Restart, RestartReason
 from weavemesh.kube.state_origin import NEW_CA_WAIT_S, OriginCheck, ca_digest, read_stored_state
 
 NAMESPACE: Final = "WEAVEMESH_POD_NAMESPACE"
@@ -88,8 +88,8 @@ def run_on_node(
     *,
     environment: MutableMapping[str, str],
     installer: Installer,
-    run_agent: RunAgent,
-    connect: Callable[[], Cluster] = Cluster.of_this_pod,
+    run_agent: Callable[..., Awaitable[None]],
+    connect: Callable[[], Cluster] = ClusterClient.of_this_pod,
     say: Callable[[str], None],
 ) -> RestartReason | None:
     """Run the agent until it is stopped. Return the reason why it must be restarted, or None if no restart is needed.
@@ -145,33 +145,34 @@ def run_on_node(
         )
     else:
         cache = saved
-    node_controller = NodeController(
-        OwnNode(node=node, cluster=cache.cluster, founder=cache.founder, targets=config.targets, is_new=saved is None),
+    outcome = Restart()
+    controller = partial(
+        NodeController,
+        own=OwnNode(
+            node=node, cluster=cache.cluster, founder=cache.founder, targets=config.targets, is_new=saved is None
+        ),
         setup=setup,
-        open_cluster=connect,
-        agent=ApiClient(folders.run / SOCKET_NAME),
+        watch=ClusterWatch(node, connect=connect),
         founder_watch=founder_watch,
         origin=origin,
+        restart=outcome,
         on_ready=installer.configuration if install_error is None else installer.everything,
         save_nodes=save_nodes,
     )
     options = _complete(options, cache, node=node, is_founder=is_founder)
     config = check(options, state_dir=folders.state, run_dir=folders.run, environment=environment)
-    # Configure logging now, because the controller may log before the agent starts.
-    logs.configure(level=config.log_level)
-    node_controller.start()
     config = replace(config, node=node_id(cache.cluster, node), place=cache.place, health_addr=health_addr)
     try:
-        run_in_foreground(config, options, run_agent, environment=environment, say=say)
+        run_in_foreground(config, options, partial(run_agent, controller=controller), environment=environment, say=say)
     except UserError:
         # Startup may have failed because the state directory was left behind by another cluster, which may have used a
         # different address range.
         if not origin.ask(connect, wait_s=0, say=say):
             raise
         return restart("other-cluster")
-    if node_controller.restart_reason == "stuck" and node_controller.obstacle is not None:
-        raise UserError.of(node_controller.obstacle)
-    return restart(node_controller.restart_reason)
+    if outcome.reason == "stuck" and outcome.obstacle is not None:
+        raise UserError.of(outcome.obstacle)
+    return restart(outcome.reason)
 
 
 def _try_install(installer: Installer) -> UserError | None:

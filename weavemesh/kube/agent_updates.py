@@ -1,12 +1,11 @@
-"""Forwards pods, nodes, network policies and the objects that policies refer to from the API server to the agent.
+"""Applies pods, nodes, network policies and the objects that policies refer to, as the API server has them.
 
 The API server knows about a pod before the kubelet creates it, so the agent usually has a pod's labels before the pod
-gets an address.
+gets an address. Work that grows with the cluster is done in a thread, so that it does not stall the event loop.
 """
 
-import threading
-import time
-from collections.abc import Callable, Collection, Iterator, Mapping
+import asyncio
+from collections.abc import Collection, Iterator, Mapping
 from contextlib import suppress
 from functools import partial
 from ipaddress import ip_address
@@ -16,44 +15,37 @@ import msgspec
 from msgspec import Struct
 from msgspec.structs import replace
 
-from weavemesh.api.client import ApiClient
+from weavemesh.agent.node_services import NodeServices
 from weavemesh.base.errors import UserError
 from weavemesh.base.formatting import abridged
 from weavemesh.base.logs import Event, FailureLog
 from weavemesh.base.problem import Problem
+from weavemesh.base.reconciler import Reconciler
 from weavemesh.base.types import IPAddress, IPNetwork
 from weavemesh.config.agent_config import DEFAULT_PORT
 from weavemesh.containers.cni.installation import CHAINED_PLUGINS
 from weavemesh.containers.pods.codes import CNI_PLUGIN_MISSING
-from weavemesh.kube import cluster_api, ranges
-from weavemesh.kube.api_server_check import ApiServerCheck, Facts
-from weavemesh.kube.exports import EXPORTED_SLICES, read_export, with_exports
-from weavemesh.kube.informer import Informer
-from weavemesh.kube.node import ADDRESS, Node, WatchedNode, read_watched_node
-from weavemesh.kube.pod import read_pod
-from weavemesh.kube.policy import (
-    PolicyTexts,
-    mentioned,
-    read_cluster_network_policy,
-    read_namespace,
-    read_network_policy,
-)
-from weavemesh.kube.policy_versions import PolicyVersions
-from weavemesh.kube.resolvers import Resolvers
+from weavemesh.kube import ranges
+from weavemesh.kube.api_server_check import Facts
+from weavemesh.kube.cluster_api import Forbidden, permission_missing, remedy_for
+from weavemesh.kube.cluster_watch import ClusterWatch
+from weavemesh.kube.exports import with_exports
+from weavemesh.kube.node import ADDRESS, Node, WatchedNode
+from weavemesh.kube.policy import PolicyTexts, mentioned
 from weavemesh.mesh.directory.model import PodDetails, usable_labels
-from weavemesh.mesh.directory.requests import SET_NODES, SET_PODS, NodesRequest, PodsRequest
+from weavemesh.mesh.directory.nodes import ClusterNodes
 from weavemesh.operations.status.codes import EXPORTS_OUTDATED
-from weavemesh.policy import requests
 from weavemesh.policy.codes import POLICIES_OUTDATED
+from weavemesh.policy.requests import NodeDetails
+from weavemesh.policy.sources import Source
 
 DEBOUNCE_S: Final = 0.02
-"""Delay that batches changes into one request, because `kubectl apply` often creates many objects."""
-RETRY_S: Final = 1.0
+"""Delay that batches changes into one update, because `kubectl apply` often creates many objects."""
 _LABELS: Final = msgspec.json.Decoder(dict[str, str])
 
 
 class NodeSetup(Struct, frozen=True, kw_only=True):
-    """Facts about this node that are the agent needs to report problems with the cluster."""
+    """Facts about this node that the agent needs to report problems with the cluster."""
 
     ranges: tuple[IPNetwork, ...] = ()
     """The address ranges of the mesh."""
@@ -75,166 +67,110 @@ class NodeSetup(Struct, frozen=True, kw_only=True):
 
 
 class AgentUpdates:
-    """Watches one node's pods and all policies, namespaces and nodes, and sends changes to the agent."""
+    """Keeps the agent's services up to date with this node's pods, and with all policies, namespaces and nodes."""
 
-    def __init__(
-        self,
-        node: str,
-        *,
-        setup: NodeSetup,
-        connected: Callable[[], cluster_api.Cluster],
-        agent: ApiClient,
-        on_nodes: Callable[[], None] = lambda: None,
-    ) -> None:
-        """Prepare to watch the API server for the node `node`, and to send changes to `agent`.
-
-        `connected` returns the API server client or raises ClusterError. `on_nodes` is called when the cluster's nodes
-        change.
-        """
-        self._node, self._setup, self._agent, self._on_nodes = node, setup, agent, on_nodes
-        self._changed = threading.Event()
-        changed = self._changed.set
-        self._pods = Informer(cluster_api.pods_on(node), read_pod, connected, changed)
-        self._policies = Informer(cluster_api.NETWORK_POLICIES, read_network_policy, connected, changed)
-        self._cluster_policies = Informer(
-            cluster_api.CLUSTER_NETWORK_POLICIES, read_cluster_network_policy, connected, changed
-        )
-        self._policy_versions = PolicyVersions(connected, changed, informer=self._cluster_policies)
-        self._namespaces = Informer(cluster_api.NAMESPACES, read_namespace, connected, changed)
-        self._nodes = Informer(cluster_api.NODES, read_watched_node, connected, self._nodes_changed)
-        self._exports = Informer(EXPORTED_SLICES, partial(read_export, node=node), connected, changed)
-        self._api_servers = Informer(ranges.API_SERVER_SLICES, ranges.read_api_servers, connected, changed)
-        self._sent_api_servers = ranges.ApiServers()
-        self._check_facts: Facts | None = None
-        self._api_server_check = ApiServerCheck(lambda: self._check_facts, connected, changed)
+    def __init__(self, node: str, *, setup: NodeSetup, watch: ClusterWatch, agent: NodeServices) -> None:
+        self._node, self._setup, self._watch, self._agent = node, setup, watch, agent
+        self._reconciler = Reconciler(self._apply, delay=partial(asyncio.sleep, DEBOUNCE_S))
+        watch.changed.watch(self._reconciler.wake)
+        self._failures = FailureLog(Event.CLUSTER_FAILED)
         self._texts: PolicyTexts | None = None
-        self._connected = connected
-        self._service_ranges: tuple[str, ...] | None = None
-        self._resolvers = Resolvers(connected, changed)
-        self._sent_failures = requests.ClusterFailuresRequest()
-        self._sent_nodes: Mapping[str, Node] | None = None
         self._collision: Problem | None = None
-        self._sent_pods: PodsRequest | None = None
-        self._sent_policies: requests.ClusterPoliciesRequest | None = None
-        self._must_resend_policies = False
-        """True if the last request that sent policies to the agent failed. The agent may have stored them anyway, so
-        its current policies are unknown and must be sent again.
-        """
-
-    @property
-    def threads(self) -> Mapping[str, Callable[[], None]]:
-        """The functions that the caller must run in separate threads, by thread name."""
-        return {
-            "pods": self._pods.run,
-            "policies": self._policies.run,
-            "cluster-policies": self._cluster_policies.run,
-            "policy-versions": self._policy_versions.run,
-            "namespaces": self._namespaces.run,
-            "nodes": self._nodes.run,
-            "exports": self._exports.run,
-            "resolvers": self._resolvers.run,
-            "updates": self._run,
-            "api-servers": self._api_servers.run,
-            "api-server-check": self._api_server_check.run,
-        }
+        self._applied_pods: tuple[PodDetails, ...] | None = None
+        self._applied_policies: Source | None = None
+        """None if the last attempt has failed, too, because the agent may have stored those policies anyway."""
+        self._has_applied_policies = False
+        self._applied_nodes: Mapping[str, Node] | None = None
+        self._api_servers = ranges.ApiServers()
+        self._applied_cluster: ClusterNodes | None = None
 
     @property
     def has_policies(self) -> bool:
-        """Whether the agent has received the cluster's policies and the node list that it needs to enforce them."""
-        return self._sent_policies is not None and self._sent_nodes is not None
+        """Whether the agent has the cluster's policies and the node list that it needs to enforce them."""
+        return self._has_applied_policies and self._applied_nodes is not None
+
+    async def run(self) -> None:
+        """Apply each change until cancelled. An update that fails is retried."""
+        await self._reconciler.run()
 
     def policy_obstacle(self) -> Problem | None:
         """Return why the policies do not arrive, or None if no request has failed repeatedly."""
-        return self._policies_outdated() or (self._resolvers.problem() if self._resolvers.needed.is_set() else None)
+        return self._policies_outdated() or self._resolvers_unknown()
 
-    def nodes(self) -> tuple[Node, ...] | None:
-        """Return all nodes, or None if they have not been listed yet."""
-        return None if (watched := self._nodes.objects) is None else tuple(entry.node for entry in watched)
+    def problems(self) -> Iterator[Problem]:
+        """Yield the current problems with the API server and its objects."""
+        yield from filter(None, (self._policies_outdated(), self._exports_outdated()))
+        yield from self._watch.policy_versions.problems
+        yield from filter(None, (self._resolvers_unknown(), self._collision, self._watch.api_server_check.problem))
+        if (refusal := self._watch.service_ranges_refusal) is not None:
+            yield permission_missing("list the Service ranges", refusal)
+        yield from self._missing_plugins()
 
-    def _nodes_changed(self) -> None:
-        self._cluster_policies.node_count = len(self._nodes.objects or ())
-        self._on_nodes()
-        self._changed.set()
-
-    def _run(self) -> None:
-        failures = FailureLog(Event.CLUSTER_FAILED)
-        while True:
-            self._changed.wait()
-            time.sleep(DEBOUNCE_S)
-            self._changed.clear()
+    async def _apply(self) -> list[Problem]:
+        """Apply all that has changed. Policies that the kernel rejects do not hold up the nodes."""
+        failures = []
+        for update in (self._apply_pods_and_policies, self._apply_nodes):
             try:
-                self._send()
-                failures.succeeded()
+                await update()
             except UserError as error:
-                # Try again later, because the failure may be temporary. For example, the agent may still be starting.
-                failures.failed(f"the agent: {error}")
-                self._changed.set()
-                time.sleep(RETRY_S)
+                self._failures.failed(f"the agent: {error}")
+                failures.append(error.problem)
+        if not failures:
+            self._failures.succeeded()
+        return failures
 
-    def _send(self) -> None:
-        """Send the agent everything that has changed since the last call. Raises UserError if a request fails."""
-        policies = self._all_policies()
-        self._send_pods(policies)
-        request = None if policies is None else self._policies_request(policies)
-        if request is not None and (request != self._sent_policies or self._must_resend_policies):
-            self._must_resend_policies = True
-            self._agent.ask(requests.SET_CLUSTER_POLICIES, request)
-            self._sent_policies, self._must_resend_policies = request, False
-        self._send_nodes()
-        problems = (
-            self._policies_outdated(),
-            self._exports_outdated(),
-            *self._policy_versions.problems,
-            self._resolvers.problem() if self._resolvers.needed.is_set() else None,
-            self._collision,
-            self._api_server_check.problem,
-            *self._missing_plugins(),
-        )
-        if (failures := requests.ClusterFailuresRequest(problems=tuple(filter(None, problems)))) != self._sent_failures:
-            self._agent.ask(requests.SET_CLUSTER_FAILURES, failures)
-            self._sent_failures = failures
+    async def _apply_pods_and_policies(self) -> None:
+        """The pods come first, because they must have the labels by which the policies select them."""
+        pods, policies = await asyncio.to_thread(self._pods_and_policies)
+        if pods is not None and pods != self._applied_pods:
+            self._applied_pods = None
+            await self._agent.directory.set_pods(pods)
+            self._applied_pods = pods
+        if policies is not None:
+            self._applied_policies = None
+            await self._agent.policy.set_cluster_policies(policies)
+            self._applied_policies, self._has_applied_policies = policies, True
 
-    def _send_pods(self, policies: PolicyTexts | None) -> None:
-        if self._pods.objects is None:
-            return
-        by_uid, exports = {pod.uid: pod.details for pod in self._pods.objects}, self._exports.objects
+    def _pods_and_policies(self) -> tuple[tuple[PodDetails, ...] | None, Source | None]:
+        """Return this node's pods if they are known, and the policies if they are known and have changed."""
+        texts = self._all_policies()
+        policies = None if texts is None else self._policy_source(texts)
+        return self._pods(texts), None if policies == self._applied_policies else policies
+
+    def _pods(self, policies: PolicyTexts | None) -> tuple[PodDetails, ...] | None:
+        pods, exports = self._watch.pods.objects, self._watch.exports.objects
+        if pods is None:
+            return None
+        by_uid = {pod.uid: pod.details for pod in pods}
         details = by_uid.values() if exports is None else with_exports(by_uid, exports)
         unused = () if policies is None else policies.unused_labels
-        pods = PodsRequest(pods=tuple(_without_labels(pod, unused) for pod in details))
-        if pods != self._sent_pods:
-            self._agent.ask(SET_PODS, pods)
-            self._sent_pods = pods
+        return tuple(_without_labels(pod, unused) for pod in details)
 
-    def _send_nodes(self) -> None:
-        watched = self._nodes.objects
-        if watched is None:
+    async def _apply_nodes(self) -> None:
+        watched, service_ranges = self._watch.nodes.objects, self._watch.service_ranges
+        # The first nodes come with the Service ranges and the API servers, unless those cannot be listed.
+        if watched is None or service_ranges is None:
             return
-        nodes = {entry.node.name: entry.node for entry in watched}
-        if self._sent_nodes is None:
-            # The first request includes the API servers, unless they cannot be listed, as with an older manifest.
-            self._api_servers.tried.wait(cluster_api.ANSWER_TIMEOUT_S)
         # An API server removes itself from the slice while it restarts, so the last known ones are kept.
-        listed = (servers for servers in self._api_servers.objects or () if servers.addresses)
-        api_servers = next(listed, self._sent_api_servers)
-        if (nodes, api_servers) == (self._sent_nodes, self._sent_api_servers):
-            return
-        if self._service_ranges is None:
-            with suppress(cluster_api.ClusterError):
-                self._service_ranges = tuple(map(str, ranges.service_ranges(self._connected())))
-        request = NodesRequest(
+        listed = (servers for servers in self._watch.api_servers.objects or () if servers.addresses)
+        api_servers = next(listed, self._api_servers)
+        nodes = {entry.node.name: entry.node for entry in watched}
+        cluster = ClusterNodes(
             nodes={entry.node.name: entry.addresses for entry in watched},
-            service_ranges=self._service_ranges or (),
+            service_ranges=service_ranges,
             api_servers=api_servers.addresses,
             api_port=api_servers.port,
             api_service=self._setup.api_service,
         )
-        self._agent.ask(SET_NODES, request)
-        self._collision = self._find_collision(nodes)
-        self._sent_nodes, self._sent_api_servers = nodes, api_servers
-        self._check_facts = Facts(
+        if (nodes, cluster) == (self._applied_nodes, self._applied_cluster):
+            return
+        self._agent.nodes.set_nodes(cluster)
+        self._collision = await asyncio.to_thread(self._find_collision, nodes)
+        self._applied_nodes, self._applied_cluster, self._api_servers = nodes, cluster, api_servers
+        self._watch.api_server_check.facts = Facts(
             node=self._node,
             mesh_addresses=tuple(_mesh_addresses(nodes[self._node])) if self._node in nodes else (),
-            cluster=request,
+            cluster=cluster,
             ranges=self._setup.ranges,
             node_networks=self._setup.node_networks,
             namespace=self._setup.namespace,
@@ -242,15 +178,15 @@ class AgentUpdates:
 
     def _find_collision(self, nodes: Mapping[str, Node]) -> Problem | None:
         """Return a problem if the mesh's ranges contain an address of a node or of the API server."""
-        # If the nodes that were sent last had no such address, only the changed ones can have one.
-        harmless = self._sent_nodes if self._sent_nodes and self._collision is None else {}
+        # If the nodes that were applied last had no such address, only the changed ones can have one.
+        harmless = self._applied_nodes if self._applied_nodes and self._collision is None else {}
         changed = (node for name, node in nodes.items() if node != harmless.get(name))
         used = list(ranges.used_by_nodes(changed, api_addresses=self._setup.api_addresses))
         return ranges.collision_problem(self._setup.ranges, used)
 
     def _missing_plugins(self) -> Iterator[Problem]:
         for plugin in self._setup.missing_plugins:
-            pods = [pod.details for pod in self._pods.objects or () if plugin in pod.plugins]
+            pods = [pod.details for pod in self._watch.pods.objects or () if plugin in pod.plugins]
             if display_names := sorted(f"{pod.namespace}/{pod.name}" for pod in pods if not pod.is_finished):
                 affected = abridged(display_names, at_most=1)
                 yield CNI_PLUGIN_MISSING(
@@ -259,56 +195,62 @@ class AgentUpdates:
                     subject=plugin,
                 )
 
-    def _policies_request(self, policies: PolicyTexts) -> requests.ClusterPoliciesRequest | None:
-        """Build the request that sends the agent the policies and the objects to which they refer.
+    def _policy_source(self, policies: PolicyTexts) -> Source | None:
+        """Return the policies and the objects to which they refer.
 
         Return None until all of the referenced objects are known, so that no rule is enforced with incomplete data.
         """
+        dns, namespaces = self._watch.resolvers, self._watch.namespaces.objects
         if policies.names_domains:
-            self._resolvers.needed.set()
+            dns.needed.set()
         else:
-            self._resolvers.needed.clear()
-        nodes = self._nodes.objects if policies.for_nodes else ()
-        resolvers = self._resolvers.addresses if policies.names_domains else self._resolvers.addresses or ()
-        if self._namespaces.objects is None or nodes is None or resolvers is None:
+            dns.needed.clear()
+        nodes = self._watch.nodes.objects if policies.for_nodes else ()
+        resolvers = dns.addresses if policies.names_domains else dns.addresses or ()
+        if namespaces is None or nodes is None or resolvers is None:
             return None
-        return requests.ClusterPoliciesRequest(
+        return Source(
             objects=tuple(map(msgspec.Raw, policies.objects)),
-            namespaces=dict(self._namespaces.objects),
+            namespaces=dict(namespaces),
             nodes=_node_details(nodes, policies.for_nodes),
             resolvers=resolvers,
         )
+
+    def _resolvers_unknown(self) -> Problem | None:
+        return self._watch.resolvers.problem() if self._watch.resolvers.needed.is_set() else None
 
     def _policies_outdated(self) -> Problem | None:
         """Return a problem if policies or labels are stale because a watch is failing.
 
         If several watches are failing, only the first is reported, because they usually have the same cause.
         """
-        informers = (self._policies, self._cluster_policies, self._namespaces, self._pods)
+        watch = self._watch
+        informers = (watch.policies, watch.cluster_policies, watch.namespaces, watch.pods)
         failure = next(filter(None, (informer.failure for informer in informers)), None)
         if failure is None and self._texts is not None and self._texts.for_nodes:
-            failure = self._nodes.failure
+            failure = watch.nodes.failure
         if failure is None:
             return None
         sentence = f"changes of network policies and labels do not arrive from the API server: {failure}"
-        return POLICIES_OUTDATED(sentence, remedy=cluster_api.remedy_for(failure))
+        return POLICIES_OUTDATED(sentence, remedy=remedy_for(failure))
 
     def _exports_outdated(self) -> Problem | None:
         """Return a problem if watching the Services that are labelled for export to the mesh is failing.
 
-        Nothing is reported if no such Service is known, because a cluster without any does not need to grant permission
-        for the watch.
+        An outage is not reported while no such Service is known. A missing permission always is.
         """
-        if (failure := self._exports.failure) is None or not self._exports.objects:
+        failure = self._watch.exports.failure
+        if failure is None or not (self._watch.exports.objects or isinstance(failure, Forbidden)):
             return None
         sentence = f"changes of the exported Services do not arrive from the API server: {failure}"
-        return EXPORTS_OUTDATED(sentence, remedy=cluster_api.remedy_for(failure))
+        return EXPORTS_OUTDATED(sentence, remedy=remedy_for(failure))
 
     def _all_policies(self) -> PolicyTexts | None:
         """Return all NetworkPolicies and ClusterNetworkPolicies, or None until both kinds have been listed."""
-        if self._policies.objects is None or self._cluster_policies.objects is None:
+        policies, cluster_policies = self._watch.policies.objects, self._watch.cluster_policies.objects
+        if policies is None or cluster_policies is None:
             return None
-        objects = (*self._policies.objects, *self._cluster_policies.objects)
+        objects = (*policies, *cluster_policies)
         if self._texts is None or objects != self._texts.objects:
             self._texts = PolicyTexts(objects)
         return self._texts
@@ -324,15 +266,15 @@ def _mesh_addresses(node: Node) -> Iterator[IPAddress]:
             yield ip_address(text)
 
 
-def _node_details(nodes: Collection[WatchedNode], policies: Collection[bytes]) -> dict[str, requests.NodeDetails]:
+def _node_details(nodes: Collection[WatchedNode], policies: Collection[bytes]) -> dict[str, NodeDetails]:
     """Return the details of each node, by name.
 
-    Only the labels that a policy mentions are included, so that changes to other labels are not sent to the agent.
+    Only the labels that a policy mentions are included, so that changes to other labels cause no update.
     """
     labels = [_LABELS.decode(watched.labels) for watched in nodes]
     used = mentioned({key for of_node in labels for key in of_node}, policies)
     return {
-        watched.node.name: requests.NodeDetails(
+        watched.node.name: NodeDetails(
             labels=usable_labels({key: value for key, value in of_node.items() if key in used}),
             addresses=watched.addresses.addresses,
             peer=watched.addresses.peer,

@@ -21,8 +21,9 @@ from weavemesh.base.grace import lasting, problem_after_grace
 from weavemesh.base.problem import Problem
 from weavemesh.base.types import Endpoint, IPAddress, IPNetwork, overlap
 from weavemesh.kube import state_origin
-from weavemesh.kube.cluster_api import Cluster, ClusterError, jittered, root_cause, tls_context
-from weavemesh.mesh.directory.requests import NodesRequest
+from weavemesh.kube.cluster_api import Cluster, ClusterError, jittered
+from weavemesh.kube.cluster_client import root_cause, tls_context
+from weavemesh.mesh.directory.nodes import ClusterNodes
 from weavemesh.operations.status.codes import API_SERVER_UNREACHABLE
 
 SERVICE_PORT: Final = 443
@@ -41,7 +42,7 @@ class Facts(Struct, frozen=True, kw_only=True):
 
     node: str
     mesh_addresses: tuple[IPAddress, ...]
-    cluster: NodesRequest
+    cluster: ClusterNodes
     ranges: tuple[IPNetwork, ...] = ()
     """The address ranges of the mesh."""
     node_networks: tuple[IPNetwork, ...] = ()
@@ -51,11 +52,10 @@ class Facts(Struct, frozen=True, kw_only=True):
 class ApiServerCheck:
     """Connects to the API server as a pod would. Call `run` in a dedicated thread."""
 
-    def __init__(
-        self, facts: Callable[[], Facts | None], connected: Callable[[], Cluster], changed: Callable[[], None]
-    ) -> None:
-        """`facts` returns None until the nodes are known. `changed` is called when `problem` changes."""
-        self._facts, self._connected, self._changed = facts, connected, changed
+    def __init__(self, connected: Callable[[], Cluster]) -> None:
+        self._connected = connected
+        self.facts: Facts | None = None
+        """The owner sets this once the nodes are known."""
         self._failing_since: float | None = None
         self.problem: Problem | None = None
 
@@ -66,7 +66,7 @@ class ApiServerCheck:
 
     def check(self, now: float) -> bool:
         """Check once, update `problem`, and return whether pods are known to reach the API server."""
-        facts = self._facts()
+        facts = self.facts
         problem, is_known = None, False
         if facts is not None and (source := _source(facts)) is not None:
             problem = _find_problem(facts, source)
@@ -78,9 +78,7 @@ class ApiServerCheck:
             if self._failing_since is None:
                 self._failing_since = now
             condition = lasting(problem, code=API_SERVER_UNREACHABLE, duration_s=now - self._failing_since)
-        if (reported := problem_after_grace(condition)) != self.problem:
-            self.problem = reported
-            self._changed()
+        self.problem = problem_after_grace(condition)
         return is_known and problem is None
 
     def _is_up(self) -> bool:

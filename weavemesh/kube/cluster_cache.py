@@ -26,8 +26,8 @@ class ClusterCache(msgspec.Struct, frozen=True, kw_only=True):
     place: str | None = None
     """The region and zone of this node, or None if it has no topology labels."""
     cluster_uid: str = ""
-    """The UID of the kube-system namespace. It is empty if weavemesh 0.3.0 or earlier last wrote the cache file,
-    because those releases save neither this field nor `ca_digest`.
+    """The UID of the kube-system namespace. It is empty in a file that 0.3.0 or earlier has stored, because those
+    releases save neither this field nor `ca_digest`.
     """
     ca_digest: str = ""
     """A hash of the cluster's CA certificates. A change hints at a different cluster, even while the API server is

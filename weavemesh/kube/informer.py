@@ -58,8 +58,7 @@ class Informer(Generic[T]):
         """Prepare to keep a local copy of the Kubernetes objects that `resource` selects.
 
         `read` converts an object's JSON to the value to keep, or returns None to ignore the object. `connected` returns
-        the API server client or raises ClusterError. `changed` is called when the local copy changes, when updates
-        start to fail, and when they recover.
+        the API server client or raises ClusterError. `changed` is called when the local copy changes.
         """
         self.resource, self._read = resource, read
         self._connected, self._changed = connected, changed
@@ -102,13 +101,9 @@ class Informer(Generic[T]):
         self._failure_count += 1
         if self._failure_count > FAILURES_MAX:
             self.failure = error
-            self._changed()
 
     def _clear_failure(self) -> None:
-        self._failure_count = 0
-        if self.failure is not None:
-            self.failure = None
-            self._changed()
+        self._failure_count, self.failure = 0, None
 
     def _list_and_watch(self, cluster: Cluster) -> None:
         """Apply changes until the server ends the watch. The next call resumes from the last version.

@@ -15,7 +15,7 @@ from msgspec.structs import replace
 from weavemesh.base.errors import UserError
 from weavemesh.config.agent_config import parse_target
 from weavemesh.kube.objects import Meta
-from weavemesh.mesh.directory.requests import NodeAddresses
+from weavemesh.mesh.directory.model import NodeAddresses
 
 PEER: Final = "weavemesh.io/peer"
 """Annotation in which the node's agent publishes its peer name."""
@@ -99,11 +99,11 @@ class Node(Struct, frozen=True):
 
     def ip_addresses(self) -> tuple[str, ...]:
         """Return the IP addresses in `status.addresses`, sorted and in canonical form. Host names are skipped."""
-        return tuple(sorted(set(_ip_addresses(entry.address for entry in self.status.addresses or ()))))
+        return tuple(sorted(set(valid_addresses(entry.address for entry in self.status.addresses or ()))))
 
     def internal_addresses(self) -> tuple[str, ...]:
         """Return the node's InternalIP addresses, in the order in which they are listed."""
-        return tuple(_ip_addresses(self._addresses("InternalIP")))
+        return tuple(valid_addresses(self._addresses("InternalIP")))
 
     def _addresses(self, kind: str) -> tuple[str, ...]:
         return tuple(entry.address for entry in self.status.addresses or () if entry.type == kind)
@@ -116,7 +116,7 @@ class WatchedNode(Struct, frozen=True):
     labels: bytes
     """All of the node's labels, kept as JSON to save memory. Only network policies need them."""
     addresses: NodeAddresses
-    """The addresses as the agent gets them. They are parsed once, because each request to the agent has all nodes."""
+    """The addresses as the agent gets them. They are parsed once, because each update of the agent has all nodes."""
 
 
 def read_watched_node(content: msgspec.Raw) -> WatchedNode:
@@ -136,7 +136,8 @@ def read_node(content: msgspec.Raw) -> Node:
     return _strip_metadata(msgspec.json.decode(content, type=Node))
 
 
-def _ip_addresses(texts: Iterable[str]) -> Iterator[str]:
+def valid_addresses(texts: Iterable[str]) -> Iterator[str]:
+    """Yield those of the texts that are IP addresses, in canonical form."""
     for text in texts:
         with suppress(ValueError):
             yield str(ip_address(text.partition("%")[0]))

@@ -11,7 +11,6 @@ from contextlib import suppress
 from typing import Final
 
 from weavemesh.base.formatting import abridged
-from weavemesh.base.logs import Event, FailureLog
 from weavemesh.base.problem import Problem
 from weavemesh.kube import cluster_api
 from weavemesh.kube.cluster_api import (
@@ -39,15 +38,11 @@ NAMED_MAX: Final = 5
 class PolicyVersions:
     """Checks which kinds and versions of the policy API group are in use. Call `run` in a dedicated thread."""
 
-    def __init__(
-        self, connected: Callable[[], Cluster], changed: Callable[[], None], *, informer: Informer[bytes]
-    ) -> None:
-        """`connected` returns the API server client or raises ClusterError. `changed` is called when `problems` change.
-
-        `informer` is the informer that watches the ClusterNetworkPolicies.
+    def __init__(self, connected: Callable[[], Cluster], *, informer: Informer[bytes]) -> None:
+        """`connected` returns the API server client or raises ClusterError. `informer` watches the
+        ClusterNetworkPolicies.
         """
-        self._connected, self._changed, self._informer = connected, changed, informer
-        self._refusals = FailureLog(Event.CLUSTER_FAILED)
+        self._connected, self._informer = connected, informer
         self.problems: tuple[Problem, ...] = ()
         self._versions: tuple[str, ...] = ()
         informer.locate = self._locate
@@ -73,9 +68,7 @@ class PolicyVersions:
         """
         while True:
             with suppress(ClusterError):
-                if (problems := self._check(self._connected())) != self.problems:
-                    self.problems = problems
-                    self._changed()
+                self.problems = self._check(self._connected())
             time.sleep(jittered(CHECK_S))
 
     def _check(self, cluster: Cluster) -> tuple[Problem, ...]:
@@ -85,10 +78,8 @@ class PolicyVersions:
         if cluster_api.ADMIN_POLICY_VERSION in versions:
             try:
                 problems.append(_admin_policies(cluster))
-                self._refusals.succeeded()
             except Forbidden as error:
-                # The manifests up to 0.6.0 lack the permission. It is no problem, because there may be no such policy.
-                self._refusals.failed(f"looking for AdminNetworkPolicies: {error}; {error.remedy}")
+                problems.append(cluster_api.permission_missing("look for AdminNetworkPolicies", error))
         return tuple(filter(None, problems))
 
 

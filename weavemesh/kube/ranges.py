@@ -17,8 +17,8 @@ from msgspec import Struct
 from weavemesh.base.errors import UserError
 from weavemesh.base.problem import Problem
 from weavemesh.base.types import IPNetwork, overlap
-from weavemesh.kube.cluster_api import SERVICE_CIDRS, SERVICES, Cluster, Forbidden, Missing, Resource, endpoint_slices
-from weavemesh.kube.node import ADDRESS, Node
+from weavemesh.kube.cluster_api import SERVICE_CIDRS, SERVICES, Cluster, Missing, Resource, endpoint_slices
+from weavemesh.kube.node import ADDRESS, Node, valid_addresses
 from weavemesh.kube.services import SERVICE_NAME, EndpointSlice, Service
 from weavemesh.mesh.control.codes import RANGE_OVERLAP
 
@@ -63,8 +63,7 @@ def service_ranges(cluster: Cluster) -> Iterator[IPNetwork]:
 
     Raises ClusterError if a request fails.
     """
-    # The manifests of earlier releases do not grant permission to list ServiceCIDRs.
-    with suppress(Missing, Forbidden):
+    with suppress(Missing):
         for content in cluster.list(SERVICE_CIDRS).items:
             for cidr in msgspec.json.decode(content, type=_ServiceCidr).spec.cidrs:
                 yield ip_network(cidr, strict=False)
@@ -75,7 +74,7 @@ def read_api_servers(content: msgspec.Raw) -> ApiServers | None:
     listed = msgspec.json.decode(content, type=EndpointSlice)
     if listed.metadata.name != "kubernetes" or listed.address_type == "FQDN":
         return None
-    addresses = tuple(address for endpoint in listed.endpoints or () for address in endpoint.addresses)
+    addresses = tuple(valid_addresses(address for endpoint in listed.endpoints or () for address in endpoint.addresses))
     return ApiServers(
         addresses, next((offered.port or 0 for offered in listed.ports or () if offered.name == "https"), 0)
     )
@@ -84,7 +83,7 @@ def read_api_servers(content: msgspec.Raw) -> ApiServers | None:
 def used_by_services(cluster: Cluster) -> Iterator[Used]:
     """Yield the Service ranges and the addresses of all Services. Raises ClusterError if a request fails."""
     yield from (Used(network, f"the Service range {network}") for network in service_ranges(cluster))
-    with suppress(Missing, Forbidden):
+    with suppress(Missing):
         for content in cluster.list(SERVICES).items:
             service = msgspec.json.decode(content, type=Service)
             for address in service.addresses:

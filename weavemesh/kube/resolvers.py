@@ -37,8 +37,8 @@ class Resolvers:
     def __init__(self, connected: Callable[[], Cluster], changed: Callable[[], None]) -> None:
         """Prepare to track the addresses of the cluster's DNS servers.
 
-        `connected` returns the API server client or raises ClusterError. `changed` is called whenever the addresses or
-        the result of `problem` change.
+        `connected` returns the API server client or raises ClusterError. `changed` is called whenever the addresses
+        change.
         """
         self._connected, self._changed = connected, changed
         self.needed = threading.Event()
@@ -59,13 +59,13 @@ class Resolvers:
         """Keep `addresses` up to date by polling for the cluster's DNS servers. Never returns."""
         services_at = -inf
         while True:
-            before = self.addresses, self.problem()
+            before = self.addresses
             if (self.needed.is_set() and not self._services) or time.monotonic() >= services_at:
                 services_at = time.monotonic() + SERVICES_S
                 self._list_services()
             if self._services is not None:
                 self.addresses = tuple(sorted({*self._services, *map(str, cache_addresses())}))
-            if (self.addresses, self.problem()) != before:
+            if self.addresses != before:
                 self._changed()
             if self.needed.is_set():
                 time.sleep(jittered(CHECK_S))

@@ -1,7 +1,7 @@
 """Detects whether a node's state directory comes from another cluster.
 
 `kubeadm reset` and similar tools leave the directory behind. The directory therefore stores the UID of the kube-system
-namespace, which identifies a cluster even after etcd is restored. A directory that was written by release 0.3.0 or
+namespace, which identifies a cluster even after etcd is restored. A directory that was stored by release 0.3.0 or
 earlier, or outside Kubernetes, lacks this UID, and is compared with the founder record and the nodes' annotations
 instead. When in doubt, the directory is assumed to belong to this cluster.
 """

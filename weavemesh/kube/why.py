@@ -14,6 +14,7 @@ from weavemesh.api.client import ApiClient
 from weavemesh.base.errors import UserError
 from weavemesh.base.formatting import protocol_and_port
 from weavemesh.kube.cluster_api import Cluster, ClusterError, Forbidden
+from weavemesh.kube.cluster_client import ClusterClient
 from weavemesh.kube.host_network import NodeEnd, find_node_end
 from weavemesh.kube.services import Backend, Port, Service, backends_of, find_service
 from weavemesh.mesh.directory.model import Labels
@@ -31,7 +32,7 @@ def explain_on_node(
     server: str | None,
     port: Port | None,
     *,
-    connect: Callable[[], Cluster] = Cluster.of_this_pod,
+    connect: Callable[[], Cluster] = ClusterClient.of_this_pod,
 ) -> list[str]:
     """Explain the connection from `client` to `server`, and return the lines to print.
 

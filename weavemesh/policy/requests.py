@@ -3,7 +3,6 @@
 from collections.abc import Mapping
 from typing import Any
 
-import msgspec
 from msgspec import Struct
 
 from weavemesh.base.problem import Problem
@@ -95,28 +94,6 @@ class NodeDetails(Struct, frozen=True, kw_only=True):
     """The IP addresses in the node's status."""
     peer: str = ""
     """The peer name of the agent on this node, as that agent has published it in an annotation on the Node object."""
-
-
-class ClusterPoliciesRequest(Struct, frozen=True, kw_only=True):
-    """All network policies in the Kubernetes API server. Replaces the previous set."""
-
-    objects: tuple[msgspec.Raw, ...]
-    """NetworkPolicy and ClusterNetworkPolicy objects in JSON, as users write them."""
-    namespaces: Mapping[str, Labels]
-    """The labels of all namespaces."""
-    nodes: Mapping[str, NodeDetails] = {}
-    """All nodes by name. Empty unless a policy selects nodes."""
-    resolvers: tuple[str, ...] = ()
-    """Addresses of the cluster's DNS servers. Empty unless a policy names domains."""
-
-
-class ClusterFailuresRequest(Struct, frozen=True, kw_only=True):
-    """Tell the agent about the current problems with the Kubernetes API server or its objects.
-
-    They replace the problems from the previous such request.
-    """
-
-    problems: tuple[Problem, ...] = ()
 
 
 class ApplyRequest(Struct, frozen=True, kw_only=True):
@@ -215,6 +192,3 @@ APPLY = Request("POST", "/v1/policies/apply", ApplyRequest, Applied)
 DELETE = Request("POST", "/v1/policies/delete", DeleteRequest, Changed)
 EVALUATE = Request("POST", "/v1/policies/judge", ConnectionRequest, Evaluation)
 DENIALS = Request("GET", "/v1/policies/denials", Poll, RecentDenials)
-# The timeout is long because the agent needs about a second per thousand policies.
-SET_CLUSTER_POLICIES = Request("POST", "/v1/policies/kubernetes", ClusterPoliciesRequest, Changed, timeout_s=30.0)
-SET_CLUSTER_FAILURES = Request("POST", "/v1/policies/failures", ClusterFailuresRequest, Changed)

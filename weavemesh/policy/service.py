@@ -65,9 +65,6 @@ class PolicyService(Service):
         self._enforcer, self._domains, self._groups = enforcer, domains, groups
         self.attempted = enforcer.attempted
         self._domain_check = DomainCheck(directory, sources, endpoints, domains)
-        self._cluster_problems: tuple[Problem, ...] = ()
-        """The problems with the Kubernetes API server or its objects, as last reported by the process that watches it.
-        """
 
     def fingerprint(self) -> str:
         """Return the hash of this host's policies, or an empty string while the kernel rejects them."""
@@ -89,8 +86,6 @@ class PolicyService(Service):
             requests.DELETE: self.delete,
             requests.EVALUATE: self.evaluate,
             requests.DENIALS: self.denials,
-            requests.SET_CLUSTER_POLICIES: self.set_cluster_policies,
-            requests.SET_CLUSTER_FAILURES: self.set_cluster_failures,
         }
 
     async def status(self) -> Mapping[str, object]:
@@ -122,10 +117,10 @@ class PolicyService(Service):
 
     async def problems(self) -> Iterable[Problem]:
         if not self._enforcer.is_enforced:
-            return self._cluster_problems
+            return ()
         check = self._domain_check
         of_egress = await check.problems() if self._has_domains() else check.bypasses()
-        return (*self._cluster_problems, *of_egress, *self._unprotected())
+        return (*of_egress, *self._unprotected())
 
     def _unprotected(self) -> Iterator[Problem]:
         directory = self._directory
@@ -160,16 +155,10 @@ class PolicyService(Service):
         unstored, _ = await asyncio.gather(self._sources.save(), self.wait_applied(needs_holding=False))
         return Changed(sentences=(*(f"policy/{name} deleted" for name in request.names), *warnings(unstored)))
 
-    async def set_cluster_policies(self, request: requests.ClusterPoliciesRequest) -> Changed:
-        """Replace the policies that come from the Kubernetes API server with those in `request`."""
-        await self._sources.set_cluster(Source(request.objects, request.namespaces, request.nodes, request.resolvers))
+    async def set_cluster_policies(self, source: Source) -> None:
+        """Replace the policies that come from the Kubernetes API server."""
+        await self._sources.set_cluster(source)
         await asyncio.gather(self._sources.save(), self.wait_applied(needs_holding=False))
-        return Changed()
-
-    async def set_cluster_failures(self, request: requests.ClusterFailuresRequest) -> Changed:
-        """Replace the Kubernetes API server problems that are shown in the status."""
-        self._cluster_problems = request.problems
-        return Changed()
 
     async def wait_applied(self, *, needs_holding: bool = True) -> None:
         """Wait until the kernel enforces the current policies. Raises UserError if the policies cannot be enforced.

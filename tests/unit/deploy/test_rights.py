@@ -9,6 +9,7 @@ import yaml
 
 from weavemesh.kube import cluster_api
 from weavemesh.kube.cluster_api import Cluster, Resource, pods_on
+from weavemesh.kube.cluster_client import ClusterClient
 from weavemesh.kube.exports import EXPORTED_SLICES
 from weavemesh.kube.founder_record import FounderRecord
 
@@ -75,7 +76,7 @@ ANSWER = {
 def used():
     """The permissions that the methods of `Cluster` need. No other code sends requests to the API server."""
     recorder = Recorder()
-    cluster = Cluster(cast("Any", recorder))
+    cluster = ClusterClient(cast("Any", recorder))
     record = FounderRecord(founder="f", node="n", cluster="u", version="1")
     resources = [one for one in vars(cluster_api).values() if isinstance(one, Resource)]
     resources += [pods_on("n"), EXPORTED_SLICES, *cluster_api.ADMIN_POLICIES.values()]
@@ -89,12 +90,11 @@ def used():
         "replace_founder_record": lambda: cluster.replace_founder_record(
             record, founder="f", node="n", namespace="weavemesh"
         ),
-        "label": lambda: cluster.label("n", {"weavemesh.io/kernel-wireguard": None}),
         "publish": lambda: cluster.publish("n", {"weavemesh.io/peer": "p"}),
     }
     public = {name for name in vars(Cluster) if not name.startswith("_")}
     # Kubernetes grants discovery and /readyz, which `versions` and `check_ready` use, to all service accounts.
-    without_permission = {"of_this_pod", "address", "close", "versions", "check_ready"}
+    without_permission = {"address", "versions", "check_ready"}
     assert public - without_permission == set(calls), "a method is missing here"
     for call in calls.values():
         call()

@@ -14,12 +14,6 @@ class SamplePolicyApi:
         self.documents: tuple[dict[str, Any], ...] = ()
         self.asked: list[requests.ConnectionRequest] = []
 
-    async def set_cluster_failures(self, _) -> Changed:
-        return Changed()
-
-    async def set_cluster_policies(self, request: requests.ClusterPoliciesRequest) -> Changed:
-        return Changed(sentences=(f"{len(request.objects)} policies, {len(request.namespaces)} namespace",))
-
     async def apply(self, request: requests.ApplyRequest) -> requests.Applied:
         self.documents = request.documents
         return requests.Applied(policies={str(number): "created" for number in range(len(request.documents))})

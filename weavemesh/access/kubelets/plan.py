@@ -17,7 +17,7 @@ from msgspec import Struct
 
 from weavemesh.access.kubelets.requests import ForwardedKubelet
 from weavemesh.base.types import IPAddress, IPNetwork
-from weavemesh.mesh.directory.requests import NodeAddresses
+from weavemesh.mesh.directory.model import NodeAddresses
 
 
 class Tunnel(Struct, frozen=True, kw_only=True):

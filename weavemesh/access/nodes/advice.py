@@ -6,7 +6,7 @@ from typing import Final
 
 from weavemesh.access.kubelets.plan import kubelet_addresses
 from weavemesh.base.types import IPAddress, IPNetwork, overlap
-from weavemesh.mesh.directory.requests import NodeAddresses
+from weavemesh.mesh.directory.model import NodeAddresses
 
 _PRIVATE: Final = tuple(map(ip_network, ("10.0.0.0/8", "100.64.0.0/10", "172.16.0.0/12", "192.168.0.0/16", "fc00::/7")))
 _PREFIX_LENGTHS: Final = {4: (16, 20, 24), 6: (48, 56, 64)}

@@ -13,7 +13,7 @@ from msgspec import Struct
 from weavemesh.access.kubelets.plan import first_claimants
 from weavemesh.access.routes.decision import HostNetworks, HostRoute
 from weavemesh.base.types import IPAddress, IPNetwork
-from weavemesh.mesh.directory.requests import NodeAddresses
+from weavemesh.mesh.directory.model import NodeAddresses
 
 
 class Plan(Struct, frozen=True, kw_only=True):

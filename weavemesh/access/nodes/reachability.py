@@ -21,7 +21,7 @@ from weavemesh.base.problem import Problem
 from weavemesh.base.service import Service
 from weavemesh.base.types import IPAddress, IPNetwork
 from weavemesh.linux.netlink.rtnetlink import RouteSocket
-from weavemesh.mesh.directory.requests import NodeAddresses
+from weavemesh.mesh.directory.model import NodeAddresses
 from weavemesh.mesh.host import Host
 
 INTERVAL_S: Final = 10.0

@@ -4,8 +4,8 @@ from collections.abc import Mapping
 
 from msgspec import Struct
 
+from weavemesh.mesh.directory.model import NodeAddresses
 from weavemesh.mesh.directory.nodes import NodePeer
-from weavemesh.mesh.directory.requests import NodeAddresses
 
 
 class Saved(Struct, frozen=True, kw_only=True):

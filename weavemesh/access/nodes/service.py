@@ -29,8 +29,8 @@ from weavemesh.linux.codes import ROUTE_FAILED
 from weavemesh.linux.failures import problem_of
 from weavemesh.linux.nftables.table_guard import NftTableGuard
 from weavemesh.mesh import dependencies
+from weavemesh.mesh.directory.model import NodeAddresses
 from weavemesh.mesh.directory.nodes import NodePeer
-from weavemesh.mesh.directory.requests import NodeAddresses
 from weavemesh.mesh.host import Host
 from weavemesh.mesh.peers.ipv6 import embedded_network
 

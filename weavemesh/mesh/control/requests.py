@@ -17,11 +17,6 @@ class ConnectRequest(Struct, frozen=True, kw_only=True):
 
     targets: tuple[str, ...] = ()
     replace: bool = False
-    peers: tuple[str, ...] | None = None
-    """Names of peers whose mesh this host may join even if they are not among its targets, whichever side dials.
-
-    The list replaces the one from any earlier request. If it is None, the earlier list stays in effect.
-    """
 
 
 class ForgetRequest(Struct, frozen=True, kw_only=True):

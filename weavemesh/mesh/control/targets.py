@@ -92,8 +92,6 @@ class Targets(Service):
             )
         self._added.update(targets)
         added, forgotten = await self._change_targets(ConnectTargets(targets, request.replace))
-        if request.peers is not None:
-            self._membership.name_peers(request.peers)
         return Changed(
             sentences=(
                 *(f"connecting to {target}" for target in added),

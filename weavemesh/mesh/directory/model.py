@@ -245,6 +245,17 @@ class UsersChange(Struct, frozen=True):
         )
 
 
+class NodeAddresses(Struct, frozen=True, kw_only=True):
+    """The peer name and IP addresses in a Node object. The node itself writes all of these values."""
+
+    peer: str
+    """The peer name from the node's annotation, or empty if the annotation is not set yet."""
+    internal: tuple[str, ...]
+    """The node's InternalIP addresses, in the order in which the Node object lists them."""
+    addresses: tuple[str, ...]
+    """All IP addresses in the status of the Node object."""
+
+
 class PodDetails(Struct, frozen=True):
     """The details that the Kubernetes API server reports for a pod."""
 

@@ -13,18 +13,8 @@ from msgspec.structs import replace
 
 from gossip import FairShare, PeerName
 from weavemesh.api.http_server import Answer
-from weavemesh.base.request import Changed
 from weavemesh.base.service import Answers, Service
-from weavemesh.mesh.directory.requests import (
-    ALIASES,
-    NAMES,
-    SET_PODS,
-    AliasesQuery,
-    NamesQuery,
-    NameStatus,
-    PodsRequest,
-    names_called,
-)
+from weavemesh.mesh.directory.requests import ALIASES, NAMES, AliasesQuery, NamesQuery, NameStatus, names_called
 from weavemesh.mesh.directory.service import Directory
 from weavemesh.mesh.peers.table import PeerTable
 
@@ -37,13 +27,13 @@ be much larger than the documents that it is built from.
 
 
 class NameList(Service):
-    """Serves the local API requests that list the directory, and that update this host's pods from Kubernetes."""
+    """Serves the local API requests that list the directory."""
 
     def __init__(self, directory: Directory, peers: PeerTable, *, signed: Callable[[], list[NameStatus]]) -> None:
         self._directory, self._peers, self._signed = directory, peers, signed
 
     def answers(self) -> Answers:
-        return {NAMES: self._names, ALIASES: self._aliases, SET_PODS: self._set_pods}
+        return {NAMES: self._names, ALIASES: self._aliases}
 
     async def _names(self, query: NamesQuery) -> Answer:
         signed = self._signed() if query.added and not query.called else []
@@ -52,10 +42,6 @@ class NameList(Service):
     async def _aliases(self, query: AliasesQuery) -> dict[str, tuple[str, ...]]:
         resolve = partial(self._directory.lookup.resolve_service, project=None, host=None)
         return {name: tuple(str(entry.address) for entry in resolve(name)) for name in query.names}
-
-    async def _set_pods(self, request: PodsRequest) -> Changed:
-        await self._directory.set_pods(request.pods)
-        return Changed()
 
 
 async def list_names(

@@ -6,18 +6,16 @@ peer can claim to be a node. The node and the peer must therefore name each othe
 
 from collections.abc import Mapping
 from functools import lru_cache
-from ipaddress import IPv4Address, IPv4Network, IPv6Network, ip_address
+from ipaddress import IPv4Address, IPv4Network, IPv6Network
 from typing import Final
 
 from msgspec import Struct
 
 from gossip import Mesh, PeerName
-from weavemesh.base.errors import UserError
 from weavemesh.base.notifier import Notifier
-from weavemesh.base.request import Changed
-from weavemesh.base.service import Answers, Service
+from weavemesh.base.service import Service
 from weavemesh.mesh.control.address_pool import AddressPool
-from weavemesh.mesh.directory.requests import SET_NODES, NodeAddresses, NodesRequest
+from weavemesh.mesh.directory.model import NodeAddresses
 from weavemesh.mesh.peers.ipv6 import embedded_address
 from weavemesh.mesh.peers.summary import summary_of
 from weavemesh.mesh.peers.table import PeerTable
@@ -26,6 +24,20 @@ NODES_MAX: Final = 5000
 """Maximum number of nodes whose address checks are cached. It equals the largest cluster that Kubernetes supports.
 Larger clusters still work, but more slowly.
 """
+
+
+class ClusterNodes(Struct, frozen=True, kw_only=True):
+    """All nodes of the cluster by name, with the addresses of its Services and API servers."""
+
+    nodes: Mapping[str, NodeAddresses]
+    service_ranges: tuple[str, ...] = ()
+    """The cluster's Service CIDRs, which Kubernetes reports from version 1.33 on."""
+    api_servers: tuple[str, ...] = ()
+    """The addresses behind the `kubernetes` Service, if they are known."""
+    api_port: int = 0
+    """The port at which these addresses serve the API, or 0 if it is unknown."""
+    api_service: str = ""
+    """The ClusterIP of the `kubernetes` Service, or empty if it is unknown. Its port is always 443."""
 
 
 class NodePeer(Struct, frozen=True):
@@ -55,9 +67,6 @@ class NodeTable(Service):
         self._confirmed: dict[str, NodePeer] = {}
         self.changed = Notifier[()]("a change of the nodes")
 
-    def answers(self) -> Answers:
-        return {SET_NODES: self._set_nodes}
-
     def restore(self, confirmed: Mapping[str, NodePeer]) -> None:
         """Restore which peer runs on each Kubernetes node, as this agent had verified before it restarted."""
         self._confirmed.update(confirmed)
@@ -80,21 +89,13 @@ class NodeTable(Service):
                 self._confirmed[name] = peer
         return {name: self._confirmed[name] for name in annotated if name in self._confirmed}
 
-    async def _set_nodes(self, request: NodesRequest) -> Changed:
-        try:
-            for node in request.nodes.values():
-                for address in (*node.internal, *node.addresses):
-                    ip_address(address)
-            for address in filter(None, (*request.api_servers, request.api_service)):
-                ip_address(address)
-        except ValueError as error:
-            raise UserError(str(error), remedy="send only the IP addresses of nodes", exit_status=2) from error
-        for name in (self.nodes or {}).keys() - request.nodes.keys():
+    def set_nodes(self, cluster: ClusterNodes) -> None:
+        """Replace the table's content with what the API server reports."""
+        for name in (self.nodes or {}).keys() - cluster.nodes.keys():
             self._confirmed.pop(name, None)
-        self.nodes, self.service_ranges, self.api_servers = request.nodes, request.service_ranges, request.api_servers
-        self.api_port, self.api_service = request.api_port, request.api_service
+        self.nodes, self.service_ranges, self.api_servers = cluster.nodes, cluster.service_ranges, cluster.api_servers
+        self.api_port, self.api_service = cluster.api_port, cluster.api_service
         self.changed.notify()
-        return Changed()
 
     def _confirm(self, node: str, peer: PeerName, address: str | None) -> NodePeer | None:
         """Verify that `peer` claims to run on `node` and owns its published mesh address.

@@ -1,4 +1,4 @@
-"""Local API requests that list the names in the mesh, and that pass pod and node data from Kubernetes to the agent."""
+"""Local API requests that list the names in the mesh."""
 
 import socket
 from collections.abc import Mapping, Sequence
@@ -6,8 +6,8 @@ from collections.abc import Mapping, Sequence
 from msgspec import Struct
 
 from weavemesh.api.client import ApiClient
-from weavemesh.base.request import Changed, Request
-from weavemesh.mesh.directory.model import NamedPort, PodDetails
+from weavemesh.base.request import Request
+from weavemesh.mesh.directory.model import NamedPort
 from weavemesh.mesh.directory.names import Named, called, export_name
 
 
@@ -51,12 +51,6 @@ class NameStatus(Struct, frozen=True, kw_only=True):
         return Named(self.name, self.namespace, self.kind, self.peer, self.nickname, cluster, self.is_foreign)
 
 
-class PodsRequest(Struct, frozen=True, kw_only=True):
-    """The Kubernetes details of all pods on this host. Each request replaces the previous one."""
-
-    pods: tuple[PodDetails, ...]
-
-
 class NamesQuery(Struct, frozen=True, kw_only=True):
     """Filters for listing the directory. By default, all hosts, pods, containers and user-added names are listed."""
 
@@ -72,35 +66,8 @@ class AliasesQuery(Struct, frozen=True, kw_only=True):
     names: tuple[str, ...] = ()
 
 
-class NodeAddresses(Struct, frozen=True, kw_only=True):
-    """The peer name and IP addresses in a Node object. The node itself writes all of these values."""
-
-    peer: str
-    """The peer name from the node's annotation, or empty if the annotation is not set yet."""
-    internal: tuple[str, ...]
-    """The node's InternalIP addresses, in the order in which the Node object lists them."""
-    addresses: tuple[str, ...]
-    """All IP addresses in the status of the Node object."""
-
-
-class NodesRequest(Struct, frozen=True, kw_only=True):
-    """All nodes of the cluster, by name. Each request replaces the previous one."""
-
-    nodes: Mapping[str, NodeAddresses]
-    service_ranges: tuple[str, ...] = ()
-    """The cluster's Service CIDRs, which Kubernetes reports from version 1.33 on."""
-    api_servers: tuple[str, ...] = ()
-    """The addresses behind the `kubernetes` Service, if they are known."""
-    api_port: int = 0
-    """The port at which these addresses serve the API, or 0 if it is unknown."""
-    api_service: str = ""
-    """The ClusterIP of the `kubernetes` Service, or empty if it is unknown. Its port is always 443."""
-
-
-SET_NODES = Request("POST", "/v1/kubelets/nodes", NodesRequest, Changed)
 NAMES = Request("GET", "/v1/names", NamesQuery, tuple[NameStatus, ...])
 ALIASES = Request("GET", "/v1/names/aliases", AliasesQuery, dict[str, tuple[str, ...]])
-SET_PODS = Request("POST", "/v1/pods", PodsRequest, Changed)
 
 
 def ask_names(client: ApiClient, *texts: str, added: bool = False) -> list[NameStatus]:

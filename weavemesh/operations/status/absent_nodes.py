@@ -3,14 +3,35 @@
 from collections.abc import Collection, Iterator, Sequence
 from typing import Final
 
+from msgspec import Struct
+
 from weavemesh.base.formatting import abridged
 from weavemesh.base.problem import Problem
 from weavemesh.operations.status.codes import NODE_WITHOUT_AGENT
 from weavemesh.operations.status.report import PeerStatus
-from weavemesh.operations.status.requests import AbsentNode
 
 LISTED_MAX: Final = 8
 """Maximum number of nodes that one sentence names."""
+
+
+class AbsentNode(Struct, frozen=True, kw_only=True):
+    """A Kubernetes node that has no agent in the mesh."""
+
+    name: str
+    targets: tuple[str, ...] = ()
+    """The addresses at which its agent would be dialled."""
+    pod: str | None = None
+    """The DaemonSet's pod for the node, if its agent is overdue."""
+    is_excluded: bool = False
+    """Whether the DaemonSet is known to have no pod for the node."""
+
+
+class NodesWithoutAgent(Struct, frozen=True, kw_only=True):
+    """All nodes of the cluster that have no agent in the mesh."""
+
+    nodes: tuple[AbsentNode, ...] = ()
+    namespace: str = ""
+    """The namespace of the DaemonSet."""
 
 
 def still_absent(nodes: Collection[AbsentNode], peers: Sequence[PeerStatus]) -> list[AbsentNode]:

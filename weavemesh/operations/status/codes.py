@@ -140,12 +140,20 @@ API_SERVER_UNREACHABLE = Code(
     follows=(NOT_READY, TUNNEL_DEVICE_DOWN),
     grace_s=40.0,
 )
+PERMISSION_MISSING = Code(
+    name="permission-missing",
+    severity="fault",
+    meaning="The Kubernetes API server refuses a request that this node's agent needs.",
+    cause="The message names the request. `kubectl describe clusterrole weavemesh` shows the agents' permissions.",
+    remedy="Apply the full manifest of this release.",
+    follows=(POLICIES_OUTDATED,),
+)
 EXPORTS_OUTDATED = Code(
     name="exports-outdated",
     severity="fault",
     meaning="This node gets no readiness updates for exported Services. Their names resolve to the last known pods "
     "that are still running.",
-    cause="The agent cannot watch EndpointSlices. It lacks that permission if only the image was upgraded.",
+    cause="The agent cannot watch EndpointSlices. The message gives the API server's response or the connection error.",
     remedy="Apply the full manifest of this release, and check that the node reaches the API server.",
     follows=(POLICIES_OUTDATED,),
 )

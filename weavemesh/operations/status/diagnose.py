@@ -22,6 +22,7 @@ from weavemesh.containers.pods.requests import PodStatus
 from weavemesh.mesh.control.codes import ADDRESS_RECLAIMED, LEASE_EXPIRED, LEFT, NO_RING, OTHER_MESH, OWNER_UNREACHABLE
 from weavemesh.mesh.peers.codes import INVITE_AGAIN, NO_ROUTE_TO_HOST, WRONG_SECRET
 from weavemesh.operations.status import absent_nodes, codes, ephemeral_hosts
+from weavemesh.operations.status.absent_nodes import AbsentNode, NodesWithoutAgent
 from weavemesh.operations.status.namesakes import Replacements, mark_namesakes, yielding_peers
 from weavemesh.operations.status.order import sorted_report
 from weavemesh.operations.status.report import (
@@ -32,7 +33,6 @@ from weavemesh.operations.status.report import (
     RouterStatus,
     StatusReport,
 )
-from weavemesh.operations.status.requests import AbsentNode, AbsentNodesRequest
 
 NAMED_MAX = 8
 """Maximum number of peers that are listed by name in one sentence. The others are only counted."""
@@ -66,7 +66,7 @@ class Snapshot(Struct, frozen=True, kw_only=True):
     peers: Sequence[PeerStatus]
     ipam: IpamStatus
     pods: Sequence[PodStatus]
-    absent: AbsentNodesRequest = AbsentNodesRequest()
+    absent: NodesWithoutAgent = NodesWithoutAgent()
 
 
 def diagnose(state: Snapshot, findings: Sequence[Problem] = ()) -> StatusReport:

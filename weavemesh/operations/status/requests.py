@@ -4,7 +4,7 @@ from typing import Any
 
 from msgspec import Struct
 
-from weavemesh.base.request import Changed, Nothing, Request
+from weavemesh.base.request import Nothing, Request
 from weavemesh.operations.status.report import StatusReport
 
 
@@ -32,26 +32,6 @@ class HostQuery(Struct, frozen=True, kw_only=True):
     peer: str
 
 
-class AbsentNode(Struct, frozen=True, kw_only=True):
-    """A Kubernetes node that has no agent in the mesh."""
-
-    name: str
-    targets: tuple[str, ...] = ()
-    """The addresses at which its agent would be dialled."""
-    pod: str | None = None
-    """The DaemonSet's pod for the node, if its agent is overdue."""
-    is_excluded: bool = False
-    """Whether the DaemonSet is known to have no pod for the node."""
-
-
-class AbsentNodesRequest(Struct, frozen=True, kw_only=True):
-    """All nodes of the cluster that have no agent in the mesh. Each request replaces the previous one."""
-
-    nodes: tuple[AbsentNode, ...] = ()
-    namespace: str = ""
-    """The namespace of the DaemonSet."""
-
-
 BRIEF = StatusQuery(brief=True)
 
 STATUS = Request("GET", "/v1/status", StatusQuery, StatusReport)
@@ -61,7 +41,6 @@ ALL_FIELDS = Request("GET", "/v1/status", StatusQuery, dict[str, Any])
 """Requests the status as a plain dict, including the fields that services add to those of `StatusReport`."""
 REPORT = Request("GET", "/v1/report", Nothing, dict[str, object])
 """Requests the content of a bug report, which contains no secrets."""
-SET_ABSENT_NODES = Request("POST", "/v1/nodes/absent", AbsentNodesRequest, Changed)
 STATED = Request("GET", "/v1/obstacles/stated", HostQuery, list[str])
 """Requests the words of a reachable host's attachments about its firewalls and its working routes."""
 OBSTACLES = Request("GET", "/v1/obstacles", ObstacleQuery, list[str])

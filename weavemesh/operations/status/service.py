@@ -16,7 +16,7 @@ from weavemesh.base.errors import UserError
 from weavemesh.base.grace import problems_after_grace
 from weavemesh.base.own_pod import WORKLOAD
 from weavemesh.base.problem import Problem, all_codes
-from weavemesh.base.request import Changed, Nothing
+from weavemesh.base.request import Nothing
 from weavemesh.base.service import Answers, Service
 from weavemesh.base.types import EXPOSED_IDENT, HOST_IDENT, IPNetwork
 from weavemesh.containers.pods.model import PodLink, WiringFailed, host_ifname
@@ -33,6 +33,7 @@ from weavemesh.mesh.peers.summary import Summary, summary_of
 from weavemesh.mesh.tunnel.apply import Kernel
 from weavemesh.mesh.tunnel.state import ObservedState
 from weavemesh.operations.status import collect, container_dns, dropping_firewalls, host_requirements, obstacles
+from weavemesh.operations.status.absent_nodes import NodesWithoutAgent
 from weavemesh.operations.status.codes import PODS_UNREADABLE, ROUTE_MISSING, ROUTE_OVERRIDDEN
 from weavemesh.operations.status.config_drift import config_drift
 from weavemesh.operations.status.connecting import Connecting, is_connecting
@@ -41,7 +42,7 @@ from weavemesh.operations.status.namesakes import mark_namesakes, yielding_peers
 from weavemesh.operations.status.problem_log import ProblemLog
 from weavemesh.operations.status.ranking import Ranking
 from weavemesh.operations.status.report import PeerStatus, RelayedStatus, RouterStatus, SeenStatus, StatusReport
-from weavemesh.operations.status.requests import REPORT, SET_ABSENT_NODES, STATUS, AbsentNodesRequest, StatusQuery
+from weavemesh.operations.status.requests import REPORT, STATUS, StatusQuery
 from weavemesh.operations.status.versions import version_problems
 
 PROTOCOL = "weavemesh/1"
@@ -82,7 +83,8 @@ class StatusService(Service):
         self._absent_peers = absent_peers
         self._services = services
         self._connecting, self._log = Connecting(), ProblemLog()
-        self._absent = AbsentNodesRequest()
+        self.absent = NodesWithoutAgent()
+        """The controller of a Kubernetes node sets this."""
         # The codes are imported now, because an upgrade may replace their files while the agent runs.
         all_codes()
 
@@ -93,11 +95,7 @@ class StatusService(Service):
             await self.report(brief=True)
 
     def answers(self) -> Answers:
-        return {STATUS: self._answer, REPORT: self._bug_report, SET_ABSENT_NODES: self._set_absent_nodes}
-
-    async def _set_absent_nodes(self, request: AbsentNodesRequest) -> Changed:
-        self._absent = request
-        return Changed()
+        return {STATUS: self._answer, REPORT: self._bug_report}
 
     async def report(self, *, brief: bool = False) -> StatusReport:
         """Return the current status with its problems. A `brief` report omits most per-peer details."""
@@ -155,7 +153,7 @@ class StatusService(Service):
             peers=peers,
             ipam=ipam,
             pods=self._pod_statuses(addresses, links),
-            absent=self._absent,
+            absent=self.absent,
         )
         findings += filter(None, [self._host.readiness.refusal, *self._peers.excess.problems()])
         marked_peers = mark_namesakes(peers, yielding=yielding_peers(peers, ipam))

@@ -21,8 +21,8 @@ from weavemesh.mesh.directory import document
 from weavemesh.mesh.directory.model import DockerDetails, Entry, PodDetails
 from weavemesh.mesh.guard.bypass import Bypass
 from weavemesh.policy.enforce.enforcer import NotEnforced
-from weavemesh.policy.requests import APPLY, SET_CLUSTER_POLICIES
-from weavemesh.policy.sources import PolicySources
+from weavemesh.policy.requests import APPLY
+from weavemesh.policy.sources import PolicySources, Source
 
 
 @pytest.mark.parametrize(
@@ -199,7 +199,7 @@ async def test_a_container_with_unknown_labels_does_not_start_while_the_kernel_r
 
 async def test_the_policies_of_a_cluster_are_on_disk_when_they_are_acknowledged(tmp_path):
     async with running_agent(tmp_path) as agent:
-        await agent.ask(SET_CLUSTER_POLICIES, objects=(), namespaces={"shop": {}})
+        await agent.services["PolicyService"].set_cluster_policies(Source(namespaces={"shop": {}}))
         assert b"shop" in agent.host.folder.read(state_files.POLICIES)
 
 

@@ -24,7 +24,7 @@ from weavemesh.config.agent_config import TARGETS_MAX
 from weavemesh.mesh.control.requests import CONNECT, ConnectRequest
 from weavemesh.mesh.directory.requests import NAMES, NamesQuery
 from weavemesh.operations.status.requests import BRIEF, REPORT, STATUS
-from weavemesh.policy.requests import SET_CLUSTER_POLICIES, ClusterPoliciesRequest
+from weavemesh.policy.requests import APPLY, ApplyRequest
 
 
 class TextQuery(msgspec.Struct, frozen=True):
@@ -62,12 +62,9 @@ def test_queries_have_only_fields_that_arrive_unchanged():
             assert field.required or not field.default, request.path
 
 
-def test_all_policies_of_a_large_cluster_fit_into_a_request(tmp_path):
-    policies = tuple(msgspec.Raw(b'"%s"' % (b"x" * 8192)) for _ in range(1000))
-    request = ClusterPoliciesRequest(objects=policies, namespaces={"shop": {"team": "a"}})
-    assert asked(tmp_path, lambda agent: agent.ask(SET_CLUSTER_POLICIES, request)) == Changed(
-        sentences=("1000 policies, 1 namespace",)
-    )
+def test_a_thousand_large_policies_fit_into_a_request(tmp_path):
+    request = ApplyRequest(documents=({"spec": "x" * 8192},) * 1000)
+    assert len(asked(tmp_path, lambda agent: agent.ask(APPLY, request)).policies) == 1000
 
 
 def test_client_waits_for_a_starting_agent(tmp_path):

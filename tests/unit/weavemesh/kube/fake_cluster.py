@@ -36,6 +36,8 @@ class FakeCluster(Cluster):
         """Kinds for which the first request fails as if they were not served."""
         self.refused: set[Resource] = set()
         """Kinds that the agents are not permitted to read."""
+        self.failing: set[Resource] = set()
+        """Kinds for which each request times out."""
         self.record: FounderRecord | None = None
         self.is_down = False
         self._has_ended = False
@@ -55,6 +57,10 @@ class FakeCluster(Cluster):
             kind = "MODIFIED" if one.name in self.objects else "ADDED"
             self.objects[one.name] = one
             self._send_event(kind, NODES, one)
+
+    def label(self, node: str, labels: Mapping[str, str]) -> None:
+        """Add labels to a node, as a user would."""
+        self._change_metadata(node, {}, labels)
 
     def delete(self, name: str) -> None:
         """Delete a node."""
@@ -152,21 +158,21 @@ class FakeCluster(Cluster):
         assert namespace == "weavemesh"
         return self._swap(before.version, founder, node)
 
-    def publish(self, node: str, annotations: Mapping[str, str]) -> None:
+    def publish(
+        self, node: str, annotations: Mapping[str, str], *, labels: Mapping[str, str | None] | None = None
+    ) -> None:
         self._refuse_if_down()
-        before = self.objects[node]
-        merged = {**(before.metadata.annotations or {}), **annotations}
-        self.put(msgspec.structs.replace(before, metadata=msgspec.structs.replace(before.metadata, annotations=merged)))
+        self._change_metadata(node, annotations, labels or {})
         self.available.add(node)
 
-    def label(self, node: str, labels: Mapping[str, str | None]) -> None:
-        self._refuse_if_down()
+    def _change_metadata(self, node: str, annotations: Mapping[str, str], labels: Mapping[str, str | None]) -> None:
         before = self.objects[node]
-        merged = {key: value for key, value in {**(before.metadata.labels or {}), **labels}.items() if value}
-        self.put(msgspec.structs.replace(before, metadata=msgspec.structs.replace(before.metadata, labels=merged)))
-
-    def close(self) -> None:
-        """Do nothing, because the fake has no connections."""
+        metadata = msgspec.structs.replace(
+            before.metadata,
+            annotations={**(before.metadata.annotations or {}), **annotations},
+            labels={key: value for key, value in {**(before.metadata.labels or {}), **labels}.items() if value},
+        )
+        self.put(msgspec.structs.replace(before, metadata=metadata))
 
     def _swap(self, version: str | None, founder: str, node: str) -> FounderRecord:
         self._refuse_if_down()
@@ -197,6 +203,8 @@ class FakeCluster(Cluster):
     def _refuse_if_missing(self, resource: Resource) -> None:
         if resource in self.refused:
             raise Forbidden("403 forbidden")
+        if resource in self.failing:
+            raise ClusterError("no answer in time")
         if resource in self.unknown_once or (resource != NODES and resource not in self.others):
             self.unknown_once.discard(resource)
             raise Missing("404 page not found")

@@ -44,7 +44,7 @@ class Watcher:
             address="172.22.0.19:6783", state="retrying", peer=None, reason="", retry_in_s=1, problem=cause
         )
         router = replace(sample.router(), targets=(target,) if NEW in self.nodes and cause else ())
-        return report_of(peers=peers, router=router, absent=self.absent.request(self.nodes))
+        return report_of(peers=peers, router=router, absent=self.absent.summary(self.nodes))
 
 
 def codes_of(report):

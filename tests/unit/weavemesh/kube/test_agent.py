@@ -1,6 +1,5 @@
 """Tests for the configuration with which a node's agent starts, with and without the API server."""
 
-import logging
 import tempfile
 from unittest.mock import Mock
 
@@ -9,7 +8,6 @@ import pytest
 from tests.toolkit.chart_options import OPTIONS
 from tests.unit.weavemesh.kube.fake_cluster import FakeCluster, node
 from weavemesh.agent import fresh_start
-from weavemesh.base import logs
 from weavemesh.base.errors import UserError
 from weavemesh.base.state_directory import StateDirectory
 from weavemesh.config import node_options
@@ -23,31 +21,11 @@ from weavemesh.kube.cluster_api import SERVICE_CIDRS, SERVICES, SYSTEM_NAMESPACE
 from weavemesh.kube.cluster_cache import ClusterCache, load_cache
 from weavemesh.kube.founder_record import FounderRecord
 from weavemesh.kube.node import ENDPOINT, PEER, RING
-from weavemesh.kube.node_controller import NodeController
 
 NODES = (
     node("n1", "10.0.0.1", external=("198.51.100.1",)),
     node("n2", "10.0.0.2", annotations={ENDPOINT: "203.0.113.2:7000"}),
 )
-
-
-@pytest.fixture(autouse=True)
-def _restore_the_log(monkeypatch):
-    root = logging.getLogger()
-    monkeypatch.setattr(root, "handlers", [])
-    levels = {logger: logger.level for logger in (root, logs.logger)}
-    yield
-    for logger, level in levels.items():
-        logger.setLevel(level)
-
-
-@pytest.fixture(autouse=True)
-def _no_threads(monkeypatch):
-    """Disable the controller's threads, which would poll for an agent forever.
-
-    `test_node_controller.py` covers them.
-    """
-    monkeypatch.setattr(NodeController, "start", lambda _: None)
 
 
 @pytest.fixture
@@ -69,12 +47,15 @@ class Host:
         }
         self.done = []
         self.started = None
+        self.act = lambda _: None
+        """Stands for the run of the controller, which `test_node_controller.py` covers."""
 
     def install_executables(self):
         self.done.append("executables")
 
-    async def run_agent(self, config, *, on_ready, **_):
+    async def run_agent(self, config, *, on_ready, controller, **_):
         self.started = config
+        self.act(controller(Mock()))
         on_ready("ready")
 
     def run(self, cluster, options=Options(), *, restarts=None):  # noqa: B008 - frozen
@@ -194,12 +175,6 @@ def test_a_first_start_exits_with_what_the_api_server_does_wrong(tmp_path):
     assert host.started is None
 
 
-def test_a_failure_before_the_agent_runs_is_logged_with_its_reason(tmp_path, monkeypatch, capsys):
-    monkeypatch.setattr(NodeController, "start", lambda _: logs.FailureLog(logs.Event.CLUSTER_FAILED).failed("refused"))
-    Host(tmp_path).run(FakeCluster(*NODES))
-    assert "event=cluster-failed reason=refused" in capsys.readouterr().err
-
-
 @pytest.mark.parametrize("missing", ["WEAVEMESH_NODE_NAME", "WEAVEMESH_POD_NAMESPACE", ENVIRONMENT])
 def test_a_missing_variable_or_secret_is_an_error_before_anything_is_changed(tmp_path, missing):
     host, cluster = Host(tmp_path), FakeCluster(*NODES)
@@ -253,11 +228,20 @@ def test_a_range_with_a_node_of_another_cloud_or_the_api_server_is_refused(tmp_p
     with pytest.raises(UserError, match=r"10\.40\.0\.2 of the node n2"):
         Host(tmp_path).run(cluster_with(NODES[0], node("n2", "10.40.0.2")))
     host, cluster = Host(tmp_path), cluster_with()
-    cluster.refused = {SERVICES, SERVICE_CIDRS}
     for used, service in (("10.43.0.1", "10.96.0.1"), ("198.51.100.2", "10.43.0.1")):
         host.environment.update(KUBERNETES_SERVICE_HOST=used, KUBERNETES_PORT_443_TCP_ADDR=service)
         with pytest.raises(UserError, match=r"10\.43\.0\.1 of the API server"):
             host.run(cluster)
+
+
+@pytest.mark.usefixtures("impatient")
+@pytest.mark.parametrize("refused", [SERVICES, SERVICE_CIDRS])
+def test_no_mesh_is_created_while_its_range_cannot_be_checked(tmp_path, refused):
+    host, cluster = Host(tmp_path), cluster_with()
+    cluster.refused = {refused}
+    with pytest.raises(UserError, match=r"403 forbidden.*apply the whole manifest"):
+        host.run(cluster)
+    assert cluster.record is None and host.started is None
 
 
 def test_a_misspelt_range_creates_no_mesh_but_does_not_keep_a_node_from_joining_one(tmp_path):
@@ -289,16 +273,15 @@ def cluster_of(uid):
 
 
 @pytest.fixture
-def member(tmp_path, ca_file, monkeypatch):
+def member(tmp_path, ca_file):
     """Set up a node that was in the mesh of the cluster with the UID "first"."""
     ca_file.write_text("the first CA")
     host = Host(tmp_path)
-    with monkeypatch.context() as patch:
-        patch.setattr(NodeController, "start", lambda controller: controller._save_nodes(NODES, "cluster1"))
-        host.run(cluster_of("first"))
+    host.act = lambda controller: controller._save_nodes(NODES, "cluster1")
+    host.run(cluster_of("first"))
     with StateDirectory.open(host.folders.state) as folder:
         assert load_cache(folder).cluster_uid == "first"
-    host.started = None
+    host.started, host.act = None, lambda _: None
     return host
 
 
@@ -355,6 +338,7 @@ def test_state_that_prevents_the_start_is_given_up_only_in_another_cluster(membe
 
 
 @pytest.mark.parametrize("reason", ["left", "other-cluster", "founder", "cluster-id"])
-def test_a_restart_discards_the_state_only_if_the_host_has_left_or_belongs_elsewhere(tmp_path, monkeypatch, reason):
-    monkeypatch.setattr(NodeController, "start", lambda controller: setattr(controller, "restart_reason", reason))
-    Host(tmp_path).run(FakeCluster(*NODES), restarts=reason)
+def test_a_restart_discards_the_state_only_if_the_host_has_left_or_belongs_elsewhere(tmp_path, reason):
+    host = Host(tmp_path)
+    host.act = lambda controller: controller._stop_agent(reason)
+    host.run(FakeCluster(*NODES), restarts=reason)

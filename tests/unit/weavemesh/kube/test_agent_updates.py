@@ -1,6 +1,7 @@
 """Tests that a node's agent receives its pods and all policies and namespaces, and only when they change."""
 
 import threading
+from contextlib import ExitStack
 from ipaddress import ip_network
 from unittest.mock import Mock
 
@@ -8,13 +9,14 @@ import msgspec
 import pytest
 
 from tests.toolkit.waiting import block_until
+from tests.unit.weavemesh.kube.fake_agent import FakeAgent, running_beside
 from tests.unit.weavemesh.kube.fake_cluster import FakeCluster, node
-from tests.unit.weavemesh.local_api import DirectClient
+from weavemesh.base import supervision
 from weavemesh.base.errors import UserError
-from weavemesh.base.request import Changed
-from weavemesh.kube import agent_updates, cluster_api, informer, policy_versions, ranges, resolvers
+from weavemesh.kube import agent_updates, cluster_api, cluster_watch, informer, policy_versions, ranges, resolvers
 from weavemesh.kube.agent_updates import AgentUpdates, NodeSetup
 from weavemesh.kube.cluster_api import CLUSTER_NETWORK_POLICIES, NAMESPACES, NETWORK_POLICIES, pods_on, services_in
+from weavemesh.kube.cluster_watch import ClusterWatch
 from weavemesh.kube.exports import EXPORTED_SLICES, HEADLESS, read_export, with_exports
 from weavemesh.kube.node import ADDRESS, PEER
 from weavemesh.kube.pod import read_pod
@@ -34,41 +36,9 @@ SPEC = {
 WEB = PodDetails("shop", "web-1", {"app": "web"}, (NamedPort("http", "TCP", 80),), "u1")
 
 
-class Agent(DirectClient):
-    """A fake agent that fails its first request and answers all later requests."""
-
-    def __init__(self):
-        self.pod_lists = []
-        self.cluster_policies = []
-        self.is_starting = True
-        self.problems = ()
-        self.nodes, self.api_servers = {}, ()
-        self.node_requests = []
-
-    def kubelets_nodes(self, request):
-        self.nodes, self.api_servers = request.nodes, request.api_servers
-        self.node_requests.append(request)
-        return Changed()
-
-    def policies_failures(self, request):
-        self.problems = request.problems
-        return Changed()
-
-    def pods(self, request):
-        if self.is_starting:
-            self.is_starting = False
-            raise UserError("the agent is starting", remedy="wait")
-        self.pod_lists.append(request.pods)
-        return Changed()
-
-    def policies_kubernetes(self, request):
-        self.cluster_policies.append(request)
-        return Changed()
-
-
 @pytest.fixture
 def cluster(monkeypatch):
-    monkeypatch.setattr(agent_updates, "RETRY_S", 0.01)
+    monkeypatch.setattr(cluster_watch, "RETRY_S", 0.01)
     for name in ("RETRY_S", "RETRY_S_MAX", "MISSING_S"):
         monkeypatch.setattr(informer, name, 0.01)
     monkeypatch.setattr(resolvers, "CHECK_S", 0.01)
@@ -76,16 +46,28 @@ def cluster(monkeypatch):
     one = FakeCluster()
     for resource in (PODS, NAMESPACES, NETWORK_POLICIES, *map(services_in, DNS_NAMESPACES)):
         one.others[resource] = {}
-    # In a cluster without exports, the missing permission must not be reported as a problem.
-    one.refused.add(EXPORTED_SLICES)
-    yield one
+    # In a cluster without exports, this must not be reported as a problem.
+    one.failing.add(EXPORTED_SLICES)
+    with ExitStack() as one.stack:
+        yield one
     one.end()
 
 
+class Agent(FakeAgent):
+    @property
+    def problems(self):
+        return tuple(self.updates.problems())
+
+
 def begin(cluster, setup=None):
-    agent = Agent()
-    for work in AgentUpdates("n1", setup=setup or NodeSetup(), connected=lambda: cluster, agent=agent).threads.values():
-        threading.Thread(target=work, daemon=True).start()
+    agent, watch = Agent(), ClusterWatch("n1", connect=lambda: cluster)
+    agent.updates = AgentUpdates("n1", setup=setup or NodeSetup(), watch=watch, agent=agent.services)
+
+    async def run():
+        watch.start()
+        await supervision.supervise(agent.updates.run)
+
+    cluster.stack.enter_context(running_beside(run))
     return agent
 
 
@@ -116,20 +98,56 @@ def test_the_first_nodes_come_with_the_api_servers_which_outlast_an_empty_slice(
 
     put_endpoints({"addresses": ["192.0.2.1"]})
     agent = begin(cluster, NodeSetup(api_server="198.51.100.2", api_service="10.96.0.1"))
-    block_until(lambda: agent.node_requests)
+    block_until(lambda: agent.node_lists)
     put_endpoints()
     cluster.put(node("n2", "192.0.2.2"))
     block_until(lambda: agent.nodes)
-    sent = {(request.api_servers, request.api_port, request.api_service) for request in agent.node_requests}
+    sent = {(request.api_servers, request.api_port, request.api_service) for request in agent.node_lists}
     assert sent == {(("192.0.2.1",), 6443, "10.96.0.1")}
 
 
-def test_nodes_are_sent_although_the_manifest_forbids_listing_the_api_servers(cluster):
-    cluster.refused.add(API_SERVER_SLICES)
+@pytest.mark.parametrize(
+    ("refused", "code"),
+    [((API_SERVER_SLICES, EXPORTED_SLICES), "exports-outdated"), ((cluster_api.SERVICE_CIDRS,), "permission-missing")],
+)
+def test_a_missing_permission_is_reported_and_does_not_hold_up_the_nodes(cluster, refused, code):
+    cluster.refused.update(refused)
     cluster.put(node("n2", "192.0.2.2"))
     agent = begin(cluster)
-    block_until(lambda: agent.nodes)
-    assert not agent.problems
+    block_until(lambda: agent.nodes and [problem.code for problem in agent.problems] == [code])
+    assert "apply the whole manifest" in agent.problems[0].remedy
+    cluster.refused.clear()
+    block_until(lambda: not agent.problems)
+
+
+def test_pods_and_policies_do_not_wait_for_another_request_to_the_api_server(cluster, monkeypatch):
+    answered = threading.Event()
+    monkeypatch.setattr(ranges, "service_ranges", lambda _: answered.wait() and [ip_network("10.96.0.0/12")])
+    agent = begin(cluster)
+    block_until(lambda: agent.cluster_policies)
+    put_pod(cluster, labels={"app": "web"})
+    put_policy(cluster, "one", "app")
+    block_until(lambda: agent.pod_lists[-1:] == [(WEB,)] and agent.cluster_policies[-1].objects)
+    assert not agent.node_lists and not agent.updates.has_policies
+    answered.set()
+    block_until(lambda: agent.updates.has_policies)
+    assert [sent.service_ranges for sent in agent.node_lists] == [("10.96.0.0/12",)]
+
+
+@pytest.mark.parametrize("method", ["set_pods", "set_cluster_policies", "set_nodes"])
+@pytest.mark.parametrize("error", [UserError("not now", remedy="wait"), KeyError("a bug")])
+def test_an_update_that_fails_is_repeated_without_another_change(cluster, monkeypatch, internal_errors, method, error):
+    errors, apply = [error] * 3, getattr(Agent, method)
+
+    def fail_at_first(agent, content):
+        if errors:
+            raise errors.pop()
+        return apply(agent, content)
+
+    monkeypatch.setattr(Agent, method, fail_at_first)
+    agent = begin(cluster)
+    block_until(lambda: agent.pod_lists and agent.cluster_policies and agent.node_lists)
+    assert internal_errors.count == (3 if isinstance(error, KeyError) else 0)
 
 
 def test_pods_are_sent_if_something_has_changed_that_matters(cluster):
@@ -157,7 +175,7 @@ def test_a_pod_is_exported_while_a_slice_lists_it_as_ready(cluster):
     def wait_for(exports):
         block_until(lambda: agent.pod_lists and agent.pod_lists[-1][0].exports == exports)
 
-    cluster.refused.clear()
+    cluster.failing.clear()
     put_pod(cluster, labels={"app": "web"})
     put_slice(cluster, "IPv4", ("u1", "n1", True), ("u2", "n2", True))
     agent = begin(cluster)
@@ -171,7 +189,7 @@ def test_a_pod_is_exported_while_a_slice_lists_it_as_ready(cluster):
     wait_for({"db": False})
     put_pod(cluster, labels={"app": "web"}, uid="u3")
     block_until(lambda: {pod.uid: pod.exports for pod in agent.pod_lists[-1]}.get("u3") == {})
-    cluster.refused.add(EXPORTED_SLICES)
+    cluster.failing.add(EXPORTED_SLICES)
     cluster.break_watches()
     block_until(lambda: [problem.code for problem in agent.problems] == ["exports-outdated"])
 
@@ -250,7 +268,7 @@ def test_policies_are_sent_only_when_all_kinds_are_known(cluster):
     block_until(lambda: agent.cluster_policies)
 
 
-def test_many_changes_are_few_requests(cluster):
+def test_many_changes_are_few_updates(cluster):
     agent = begin(cluster)
     block_until(lambda: agent.cluster_policies)
     for number in range(200):
@@ -348,18 +366,19 @@ def test_policies_count_without_resolvers_and_the_agent_knows_why_there_are_none
     block_until(lambda: not agent.problems)
 
 
-def test_a_policy_that_the_agent_has_answered_with_an_error_is_deleted_there_too(cluster, monkeypatch):
-    def store_and_refuse(agent, request):
+def test_a_rejected_policy_does_not_hold_up_the_nodes_and_can_be_deleted(cluster, monkeypatch):
+    async def store_and_refuse(agent, request):
         agent.cluster_policies.append(request)
         if request.objects:
             raise UserError("the kernel does not take the rules", remedy="wait")
-        return Changed()
 
-    monkeypatch.setattr(Agent, "policies_kubernetes", store_and_refuse)
+    monkeypatch.setattr(Agent, "set_cluster_policies", store_and_refuse)
     agent = begin(cluster)
     block_until(lambda: agent.cluster_policies)
     put_policy(cluster, "refused", "app")
     block_until(lambda: agent.cluster_policies[-1].objects)
+    cluster.put(node("n2", "192.0.2.2"))
+    block_until(lambda: agent.nodes)
     cluster.delete_other(NETWORK_POLICIES, "refused")
     block_until(lambda: not agent.cluster_policies[-1].objects)
 
@@ -418,14 +437,12 @@ def test_a_missing_standard_plugin_is_a_problem_while_a_pod_needs_it(cluster, pl
 
 def test_policies_in_another_version_are_never_missing_and_are_reported(cluster, monkeypatch):
     monkeypatch.setattr(policy_versions, "CHECK_S", 0.01)
-    # With the permissions of 0.6.0, the agent may not list the other kind of this API group.
-    other_kind = cluster_api.ADMIN_POLICIES["AdminNetworkPolicy"]
-    cluster.put_other(other_kind, metadata={"name": "old"})
-    cluster.refused.add(other_kind)
+    cluster.others[cluster_api.ADMIN_POLICIES["AdminNetworkPolicy"]] = {}
     cluster.put_other(cluster_api.cluster_network_policies("v1beta1"), metadata={"name": "deny"})
     agent = begin(cluster)
     block_until(lambda: [problem.code for problem in agent.problems] == ["policy-version-unsupported"])
-    assert agent.cluster_policies and all(len(sent.objects) == 1 for sent in agent.cluster_policies)
+    block_until(lambda: agent.cluster_policies)
+    assert all(len(sent.objects) == 1 for sent in agent.cluster_policies)
     cluster.put_other(cluster_api.cluster_network_policies("v1beta1"), metadata={"name": "second"}, spec={})
     block_until(lambda: len(agent.cluster_policies[-1].objects) == 2)
     cluster.others[CLUSTER_NETWORK_POLICIES] = {}
@@ -446,7 +463,9 @@ def test_an_admin_policy_is_a_problem_while_it_exists(cluster, monkeypatch, kind
 
 
 @pytest.mark.parametrize("has_definition", [False, True])
-def test_a_missing_permission_for_admin_policies_is_logged_at_most_once(cluster, monkeypatch, caplog, has_definition):
+def test_a_missing_permission_for_admin_policies_is_a_problem_where_they_can_exist(
+    cluster, monkeypatch, has_definition
+):
     monkeypatch.setattr(policy_versions, "CHECK_S", 0.01)
     monkeypatch.setattr(cluster, "versions", Mock(wraps=cluster.versions))
     cluster.refused.update(cluster_api.ADMIN_POLICIES.values())
@@ -454,5 +473,4 @@ def test_a_missing_permission_for_admin_policies_is_logged_at_most_once(cluster,
         cluster.others[cluster_api.ADMIN_POLICIES["AdminNetworkPolicy"]] = {}
     agent = begin(cluster)
     block_until(lambda: agent.cluster_policies and cluster.versions.call_count > 3)
-    assert agent.problems == ()
-    assert sum("AdminNetworkPolicies" in str(vars(record)) for record in caplog.records) == has_definition
+    assert [problem.code for problem in agent.problems] == ["permission-missing"] * has_definition

@@ -14,7 +14,8 @@ from tests.toolkit.waiting import block_until
 from tests.unit.weavemesh.kube.fake_cluster import FakeCluster
 from weavemesh.kube import api_server_check, state_origin
 from weavemesh.kube.api_server_check import ApiServerCheck, Facts
-from weavemesh.mesh.directory.requests import NodeAddresses, NodesRequest
+from weavemesh.mesh.directory.model import NodeAddresses
+from weavemesh.mesh.directory.nodes import ClusterNodes
 from weavemesh.operations.status.codes import API_SERVER_UNREACHABLE
 
 GRACE_S = API_SERVER_UNREACHABLE.grace_s
@@ -33,9 +34,9 @@ class Lab:
         self.authority = Authority(folder / "own", "127.0.0.1")
         self.port = stack.enter_context(socket.create_server(("127.0.0.1", 0))).getsockname()[1]
         self.cluster, self.sessions = FakeCluster(), []
-        known = NodesRequest(nodes={}, api_servers=(FIRST,), api_port=self.port, api_service=SERVICE)
+        known = ClusterNodes(nodes={}, api_servers=(FIRST,), api_port=self.port, api_service=SERVICE)
         self.facts = Facts(node="n2", mesh_addresses=(ip_address(MESH_ADDRESS),), cluster=known)
-        self.check = ApiServerCheck(lambda: self.facts, lambda: self.cluster, lambda: None)
+        self.check = ApiServerCheck(lambda: self.cluster)
 
     def serve(self, address, *, is_foreign=False):
         keys = (Authority(self._folder / address, "127.0.0.1") if is_foreign else self.authority).folder
@@ -63,6 +64,7 @@ class Lab:
         self.facts = replace(self.facts, cluster=replace(self.facts.cluster, **fields))
 
     def problem(self, *times):
+        self.check.facts = self.facts
         for now in times or (0, GRACE_S):
             self.check.check(now)
         return self.check.problem
@@ -79,6 +81,7 @@ def lab(tmp_path, monkeypatch):
 
 def test_a_check_is_one_orderly_session_from_the_mesh_address_without_a_request(lab):
     lab.serve(SERVICE)
+    lab.check.facts = lab.facts
     assert lab.check.check(0)
     block_until(lambda: lab.sessions == [(MESH_ADDRESS, b"")])
 

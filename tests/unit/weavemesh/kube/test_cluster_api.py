@@ -16,8 +16,9 @@ from kubernetes.client import ApiClient, Configuration
 from kubernetes.config import incluster_config
 
 from tests.kubernetes.pki import Authority
-from weavemesh.kube.cluster_api import NODES, Cluster, ClusterError, Conflict, Gone, jittered, pods_on
-from weavemesh.kube.node import PEER
+from weavemesh.kube.cluster_api import NODES, ClusterError, Conflict, Gone, jittered, pods_on
+from weavemesh.kube.cluster_client import ClusterClient
+from weavemesh.kube.node import KERNEL_WIREGUARD, PEER
 from weavemesh.kube.objects import meta_of
 
 RECORD = (
@@ -91,7 +92,7 @@ def cluster_of(*answers):
         configuration = Configuration()
         configuration.host = f"http://127.0.0.1:{server.server_address[1]}"
         configuration.retries = False
-        cluster = Cluster(ApiClient(configuration))
+        cluster = ClusterClient(ApiClient(configuration))
         try:
             yield cluster, server
         finally:
@@ -137,13 +138,13 @@ def test_replacing_the_founder_record_names_its_version():
         assert versions == [None, "7"]
 
 
-def test_publishing_changes_only_our_annotations_and_condition():
+def test_publishing_changes_only_our_annotations_labels_and_condition():
     with cluster_of((200, b"{}")) as (cluster, server):
-        cluster.publish("n1", {PEER: "abc"})
+        cluster.publish("n1", {PEER: "abc"}, labels={KERNEL_WIREGUARD: None})
         ((method, path, kind, change),) = server.requests
         # Only a strategic merge patch merges lists by key, which preserves the conditions that other programs set.
         assert (method, path, kind) == ("PATCH", "/api/v1/nodes/n1/status", "application/strategic-merge-patch+json")
-        assert change["metadata"] == {"annotations": {PEER: "abc"}}
+        assert change["metadata"] == {"annotations": {PEER: "abc"}, "labels": {KERNEL_WIREGUARD: None}}
         (only,) = change["status"]["conditions"]
         assert (only["type"], only["status"]) == ("NetworkUnavailable", "False")
 
@@ -239,7 +240,7 @@ def test_a_renewed_token_is_used(monkeypatch, tmp_path):
     with serving((200, RECORD), (200, RECORD), tls=tls) as server:
         monkeypatch.setenv("KUBERNETES_SERVICE_HOST", "127.0.0.1")
         monkeypatch.setenv("KUBERNETES_SERVICE_PORT", str(server.server_address[1]))
-        cluster = Cluster.of_this_pod()
+        cluster = ClusterClient.of_this_pod()
         assert cluster.founder_record("weavemesh")
         token.write_text("second")
         monkeypatch.setattr(incluster_config, "datetime", two_minutes_later())
@@ -268,7 +269,7 @@ def test_certificates_need_the_right_authority_and_name_but_no_key_identifiers(
         monkeypatch.setenv("KUBERNETES_SERVICE_HOST", "127.0.0.1")
         monkeypatch.setenv("KUBERNETES_SERVICE_PORT", str(server.server_address[1]))
         with (
-            closing(Cluster.of_this_pod()) as cluster,
+            closing(ClusterClient.of_this_pod()) as cluster,
             pytest.raises(ClusterError, match=refusal) if refusal else nullcontext() as failure,
         ):
             assert cluster.founder_record("weavemesh")
@@ -288,7 +289,7 @@ def test_connections_have_keepalives_so_that_a_dead_watch_ends(monkeypatch, tmp_
     monkeypatch.setattr(socket.socket, "connect", refuse)
     monkeypatch.setenv("KUBERNETES_SERVICE_HOST", "127.0.0.1")
     monkeypatch.setenv("KUBERNETES_SERVICE_PORT", "6443")
-    with closing(Cluster.of_this_pod()) as cluster, pytest.raises(ClusterError):
+    with closing(ClusterClient.of_this_pod()) as cluster, pytest.raises(ClusterError):
         cluster.nodes()
     assert keepalives == [1]
 
@@ -302,7 +303,7 @@ def two_minutes_later():
 def test_outside_a_pod_there_is_an_error(monkeypatch):
     monkeypatch.delenv("KUBERNETES_SERVICE_HOST", raising=False)
     with pytest.raises(ClusterError, match="this is not a Kubernetes pod"):
-        Cluster.of_this_pod()
+        ClusterClient.of_this_pod()
 
 
 def test_the_versions_of_a_group_come_from_discovery():
@@ -313,7 +314,9 @@ def test_the_versions_of_a_group_come_from_discovery():
         assert server.requests[0][:2] == ("GET", "/apis/example.org")
 
 
-@pytest.mark.parametrize("send", [Cluster.nodes, lambda cluster: cluster.publish("n1", {})], ids=["list", "patch"])
+@pytest.mark.parametrize(
+    "send", [ClusterClient.nodes, lambda cluster: cluster.publish("n1", {})], ids=["list", "patch"]
+)
 def test_a_truncated_response_is_a_cluster_error(send):
     with cluster_of((200, b"{")) as (cluster, server):
         server.missing_bytes = 100

@@ -1,123 +1,39 @@
 """Tests for the node controller against a fake agent and a fake API server, including failures of both."""
 
+import asyncio
 import tempfile
-from collections import Counter
+import threading
+from collections.abc import Callable
+from contextlib import ExitStack
 from dataclasses import dataclass, field
-from pathlib import Path
-from unittest.mock import Mock
+from itertools import chain, repeat
+from unittest.mock import DEFAULT, Mock
 
 import pytest
 from msgspec.structs import replace
 
-from tests.toolkit.waiting import block_for_rounds, block_until
+from tests.toolkit.waiting import block_until
+from tests.unit.weavemesh.kube.fake_agent import FakeAgent, running_beside
 from tests.unit.weavemesh.kube.fake_cluster import FakeCluster, node
-from tests.unit.weavemesh.local_api import DirectClient
 from tests.unit.weavemesh.sample import A, B, sound_report
-from weavemesh.api.client import AgentNotRunning
-from weavemesh.api.requests import READY, STOP, Readiness
+from weavemesh.api.requests import Readiness
 from weavemesh.base import supervision
 from weavemesh.base.errors import UserError
 from weavemesh.base.problem import Problem
-from weavemesh.base.request import Changed
-from weavemesh.kube import first_start, informer, node_controller
+from weavemesh.kube import cluster_watch, first_start, informer, node_controller
 from weavemesh.kube.agent_updates import NodeSetup
-from weavemesh.kube.cluster_api import NAMESPACES, NETWORK_POLICIES, SYSTEM_NAMESPACE, ClusterError
+from weavemesh.kube.cluster_api import NAMESPACES, NETWORK_POLICIES, SYSTEM_NAMESPACE, ClusterError, Forbidden, pods_on
 from weavemesh.kube.cluster_cache import ClusterCache
+from weavemesh.kube.cluster_watch import ClusterWatch
 from weavemesh.kube.founder_election import FounderWatch
 from weavemesh.kube.founder_record import FounderRecord
 from weavemesh.kube.node import ADDRESS, KERNEL_WIREGUARD, PEER, RING, Node
-from weavemesh.kube.node_controller import NodeController, OwnNode
+from weavemesh.kube.node_controller import NodeController, OwnNode, Restart
 from weavemesh.kube.state_origin import OriginCheck, StoredState
 from weavemesh.mesh.control.codes import NO_RING
-from weavemesh.mesh.control.requests import CONNECT
-from weavemesh.operations.status.requests import STATUS
-from weavemesh.policy.requests import ClusterPoliciesRequest
 
 OWN = OwnNode(node="n1", cluster="cluster1", founder="n1", targets=("outside:7000",))
 NEW_STATE = StoredState(peer=A)
-
-
-@dataclass
-class FakeAgent(DirectClient):
-    """A simulated agent with its local API."""
-
-    is_running: bool = True
-    readiness: Readiness = field(default_factory=lambda: Readiness(ready=True, steps=(), known=0))
-    members: dict[str, str] = field(default_factory=dict)
-    reachable: set[str] = field(default_factory=set)
-    targets: tuple[str, ...] = ()
-    peers: tuple[str, ...] = ()
-    cluster_policies: list[ClusterPoliciesRequest] = field(default_factory=list)
-    removed: list[str | None] = field(default_factory=list)
-    stopped: list[str] = field(default_factory=list)
-    absent: tuple = ()
-    problem: object = None
-    datapath: str = "kernel"
-    refuses_stop: bool = False
-    refuses_removal: bool = False
-    requests: Counter = field(default_factory=Counter)
-
-    def ask(self, request, content=None):
-        self.requests[request.path] += 1
-        return super().ask(request, content)
-
-    def wait_for_round_with(self, request):
-        """Return when the controller has completed a step in which it makes this request."""
-        block_for_rounds(lambda: self.requests[request.path])
-
-    def ready(self, _):
-        if not self.is_running:
-            raise AgentNotRunning(Path("/run/weavemesh/agent.sock"))
-        return self.readiness
-
-    def status(self, _):
-        report = sound_report()
-        report = replace(report, encryption=replace(report.encryption, datapath=self.datapath))
-        report = replace(report, agent=replace(report.agent, problem=self.problem))
-        peers = tuple(
-            replace(peer, node=self.members.get(peer.name), reachable=peer.ourselves or peer.name in self.reachable)
-            for peer in report.peers
-        )
-        return replace(report, peers=tuple(peer for peer in peers if peer.name not in self.removed))
-
-    def connect(self, request):
-        if not self.is_running:
-            raise AgentNotRunning(Path("/run/weavemesh/agent.sock"))
-        if request.replace:
-            self.targets = request.targets
-        self.peers = self.peers if request.peers is None else request.peers
-        return Changed()
-
-    def pods(self, request):
-        assert request.pods == ()
-        return Changed()
-
-    def kubelets_nodes(self, _):
-        return Changed()
-
-    def nodes_absent(self, request):
-        self.absent = request.nodes
-        return Changed()
-
-    def policies_failures(self, _):
-        return Changed()
-
-    def policies_kubernetes(self, request):
-        self.cluster_policies.append(request)
-        return Changed()
-
-    def ring_remove(self, request):
-        if self.refuses_removal:
-            raise UserError("the disk is full", remedy="make room")
-        self.removed.append(request.peer)
-        return Changed(sentences=("it is removed",))
-
-    def stop(self, request):
-        if self.refuses_stop:
-            raise UserError("the agent does not answer within 10 s", remedy="look into its log")
-        self.stopped.append(request.reason)
-        self.is_running = False
-        return Changed()
 
 
 @dataclass
@@ -127,7 +43,17 @@ class Setup:
     node_controller: NodeController
     ready: list[str]
     saved_nodes: list[tuple[Node, ...]]
+    restart: Restart
+    start: Callable[[], None]
+    stop: Callable[[], None]
     saved_ids: list[str] = field(default_factory=list)
+
+    def wait_for_restart(self, reason):
+        block_until(self.agent.stopped.is_set)
+        assert self.restart.reason == reason
+
+    def problems(self):
+        return [problem.code for problem in asyncio.run(self.node_controller.problems())]
 
 
 @pytest.fixture
@@ -140,11 +66,13 @@ def begin(monkeypatch):
 
     def start(*nodes, founder_watch=None, own=OWN, state=NEW_STATE, write=lambda: None):
         cluster, agent, ready, saved_nodes = FakeCluster(*nodes), FakeAgent(), list[str](), list[tuple[Node, ...]]()
+        restart, stack = Restart(), ExitStack()
         one = NodeController(
-            own,
+            agent.services,
+            own=own,
             setup=NodeSetup(),
-            open_cluster=lambda: cluster,
-            agent=agent,
+            watch=ClusterWatch(own.node, connect=lambda: cluster),
+            restart=restart,
             founder_watch=founder_watch,
             origin=OriginCheck(state, namespace="weavemesh"),
             on_ready=lambda: (write(), ready.append("ready")),
@@ -154,21 +82,28 @@ def begin(monkeypatch):
                 setups[-1].saved_ids.append(cluster),
             ),
         )
-        setups.append(Setup(cluster, agent, one, ready, saved_nodes))
+
+        async def run():
+            await one.open()
+            await one.run()
+
+        def start_controller():
+            stack.enter_context(running_beside(run))
+
+        setups.append(Setup(cluster, agent, one, ready, saved_nodes, restart, start_controller, stack.close))
         return setups[-1]
 
     yield start
     for setup in setups:
-        # Setting a restart reason ends the controller's thread.
-        setup.node_controller.restart_reason = "founder"
+        setup.stop()
         setup.cluster.end()
 
 
 def test_the_agent_learns_of_a_node_without_an_agent_before_it_dials_it(begin):
     setup = begin(node("n1", "10.0.0.1"), node("n9", "10.0.0.9"))
-    setup.node_controller.start()
+    setup.start()
     block_until(lambda: "10.0.0.9" in setup.agent.targets)
-    assert [(absent.name, absent.targets) for absent in setup.agent.absent] == [("n9", ("10.0.0.9:6783",))]
+    assert [(absent.name, absent.targets) for absent in setup.agent.absent.nodes] == [("n9", ("10.0.0.9:6783",))]
 
 
 @pytest.mark.parametrize("code", ["no-ring", "policies-outdated"])
@@ -181,14 +116,14 @@ def test_a_first_start_that_is_stuck_stops_the_agent(begin, monkeypatch, tmp_pat
     if code == "no-ring":
         setup.agent.readiness = Readiness(ready=False, steps=(), known=0)
         setup.agent.problem = NO_RING("there is no ring", remedy="wait")
-    setup.node_controller.start()
-    block_until(lambda: setup.agent.stopped == ["stuck"])
-    assert setup.node_controller.obstacle.code == code and not setup.ready
+    setup.start()
+    setup.wait_for_restart("stuck")
+    assert setup.restart.obstacle.code == code and not setup.ready
 
 
 def test_the_agent_connects_to_the_present_nodes(begin):
     setup = begin(node("n1", "10.0.0.1"), node("n2", "10.0.0.2"))
-    setup.node_controller.start()
+    setup.start()
     block_until(lambda: setup.agent.targets == ("outside:7000", "10.0.0.2"))
     setup.cluster.put(node("n3", "10.0.0.3"))
     block_until(lambda: setup.agent.targets == ("outside:7000", "10.0.0.2", "10.0.0.3"))
@@ -200,7 +135,7 @@ def test_the_agent_connects_to_the_present_nodes(begin):
 
 def test_the_agent_gets_the_names_of_the_peers_on_other_nodes(begin):
     setup = begin(node("n1", "10.0.0.1", annotations={PEER: A}), node("n2", "10.0.0.2"))
-    setup.node_controller.start()
+    setup.start()
     block_until(lambda: setup.agent.targets)
     assert not setup.agent.peers
     setup.cluster.put(node("n2", "10.0.0.2", annotations={PEER: B}))
@@ -211,7 +146,7 @@ def test_the_agent_gets_the_names_of_the_peers_on_other_nodes(begin):
 def test_a_ready_agent_is_published_and_its_plugin_installed(begin):
     setup = begin(node("n1", "10.0.0.1"))
     setup.agent.readiness = Readiness(ready=False, steps=("waiting",), known=1)
-    setup.node_controller.start()
+    setup.start()
     block_until(lambda: setup.agent.targets)
     assert not setup.ready and not setup.saved_nodes and not setup.cluster.available
     setup.agent.readiness = Readiness(ready=True, steps=(), known=1)
@@ -227,7 +162,7 @@ def test_a_ready_agent_is_published_and_its_plugin_installed(begin):
 def test_a_node_that_was_created_again_gets_its_annotations_back(begin):
     """Without the annotations, policies do not know the node's address in the mesh."""
     setup = begin(node("n1", "10.0.0.1"))
-    setup.node_controller.start()
+    setup.start()
     block_until(lambda: setup.saved_nodes and setup.cluster.available)
     setup.cluster.put(node("n1", "10.0.0.9"))
     block_until(lambda: setup.cluster.objects["n1"].annotation(PEER) == A)
@@ -237,9 +172,9 @@ def test_a_new_node_has_no_pods_before_its_agent_knows_the_policies(begin, monke
     for name in ("RETRY_S", "RETRY_S_MAX"):
         monkeypatch.setattr(informer, name, 0.01)
     setup = begin(node("n1", "10.0.0.1"), own=replace(OWN, is_new=True))
-    setup.node_controller.start()
+    setup.start()
     block_until(lambda: setup.agent.targets)
-    setup.agent.wait_for_round_with(READY)
+    setup.agent.wait_for_round_with("progress")
     assert not setup.ready
     setup.cluster.others |= {NAMESPACES: {}, NETWORK_POLICIES: {}}
     block_until(lambda: setup.ready)
@@ -249,10 +184,10 @@ def test_a_new_node_has_no_pods_before_its_agent_knows_the_policies(begin, monke
 def test_an_agent_works_without_the_api_server_and_is_published_later(begin):
     setup = begin(node("n1", "10.0.0.1"), node("n2", "10.0.0.2"))
     setup.cluster.is_down = True
-    setup.node_controller.start()
+    setup.start()
     # Once the controller reports readiness, pods can get addresses.
     block_until(lambda: setup.ready == ["ready"])
-    assert not setup.agent.targets and not setup.agent.removed and not setup.agent.stopped
+    assert not setup.agent.targets and not setup.agent.removed and not setup.agent.stopped.is_set()
     setup.cluster.is_down = False
     block_until(lambda: setup.cluster.available == {"n1"} and setup.agent.targets)
 
@@ -261,7 +196,7 @@ def test_the_peer_of_a_deleted_node_is_removed_after_some_time(begin):
     setup = begin(node("n1", "10.0.0.1"), node("n2", "10.0.0.2"))
     setup.agent.members = {B: "cluster1/n2"}
     setup.agent.refuses_removal = True
-    setup.node_controller.start()
+    setup.start()
     block_until(lambda: setup.cluster.available)
     setup.cluster.delete("n2")
     block_until(lambda: setup.agent.targets == ("outside:7000",))
@@ -274,11 +209,11 @@ def test_a_reachable_peer_of_a_deleted_node_stays(begin, caplog, monkeypatch):
     monkeypatch.setattr(node_controller, "DELETED_S", 0.0)
     setup = begin(node("n1", "10.0.0.1"), node("n2", "10.0.0.2"))
     setup.agent.members, setup.agent.reachable = {B: "cluster1/n2"}, {B}
-    setup.node_controller.start()
+    setup.start()
     block_until(lambda: setup.cluster.available)
     setup.cluster.delete("n2")
     block_until(lambda: [record for record in caplog.records if "its agent still runs" in str(vars(record))])
-    setup.agent.wait_for_round_with(STATUS)
+    setup.agent.wait_for_round_with("report")
     assert not setup.agent.removed
     setup.agent.reachable = set()
     block_until(lambda: setup.agent.removed == [B])
@@ -288,7 +223,7 @@ def test_a_node_that_is_created_again_at_once_is_not_removed(begin, monkeypatch)
     monkeypatch.setattr(node_controller, "DELETED_S", 3600.0)
     setup = begin(node("n1", "10.0.0.1"), node("n2", "10.0.0.2"))
     setup.agent.members = {B: "cluster1/n2"}
-    setup.node_controller.start()
+    setup.start()
     block_until(lambda: setup.cluster.available)
     setup.cluster.delete("n2")
     block_until(lambda: setup.agent.targets == ("outside:7000",))
@@ -307,14 +242,8 @@ def test_an_agent_that_has_left_the_mesh_restarts(begin, *, ready):
     setup.agent.readiness = Readiness(
         ready=ready, steps=(), known=0, refusal=Problem(code="unknown", sentence="it is a copy", remedy="begin anew")
     )
-    setup.agent.refuses_stop = True
-    setup.node_controller.start()
-    setup.agent.wait_for_round_with(STOP)
-    assert not setup.agent.stopped
-    # The controller retries the stop request.
-    setup.agent.refuses_stop = False
-    block_until(lambda: setup.agent.stopped == ["left"])
-    assert setup.node_controller.restart_reason == "left"
+    setup.start()
+    setup.wait_for_restart("left")
     assert not setup.ready
 
 
@@ -324,9 +253,8 @@ def test_a_peer_that_replaces_a_lost_founder_restarts(begin, monkeypatch):
     setup = begin(node("n1", "10.0.0.1"), founder_watch=FounderWatch(record, peer=A, node="n1", namespace="weavemesh"))
     setup.cluster.record = record
     setup.agent.readiness = Readiness(ready=False, steps=("waiting",), known=1)
-    setup.node_controller.start()
-    block_until(lambda: setup.agent.stopped == ["founder"])
-    assert setup.node_controller.restart_reason == "founder"
+    setup.start()
+    setup.wait_for_restart("founder")
     assert setup.cluster.record.founder == A
 
 
@@ -337,27 +265,27 @@ def test_a_node_that_waits_for_the_mesh_does_not_ask_the_api_server_at_each_step
     setup = begin(node("n0", "10.0.0.9"), node("n1", "10.0.0.1"), founder_watch=watch)
     setup.cluster.founder_record = Mock(return_value=record)
     setup.agent.readiness = Readiness(ready=False, steps=("waiting",), known=1)
-    setup.node_controller.start()
+    setup.start()
     block_until(lambda: setup.cluster.founder_record.called)
-    setup.agent.wait_for_round_with(READY)
+    setup.agent.wait_for_round_with("progress")
     assert setup.cluster.founder_record.call_count == 1
 
 
 def test_changes_of_nodes_share_one_status_report(begin, monkeypatch):
     monkeypatch.setattr(node_controller, "STATUS_PAUSE_S_PER_NODE", 3600)
     setup = begin(node("n1", "10.0.0.1"))
-    setup.node_controller.start()
+    setup.start()
     block_until(lambda: setup.saved_nodes)
     for address in ("10.0.0.2", "10.0.0.3"):
         setup.cluster.put(node(address, address))
         block_until(lambda address=address: address in setup.agent.targets)
-    setup.agent.wait_for_round_with(READY)
-    assert setup.agent.requests[STATUS.path] == 1
+    setup.agent.wait_for_round_with("progress")
+    assert setup.agent.calls["report"] == 1
 
 
 def test_a_label_that_the_mesh_does_not_use_is_no_change_of_the_nodes(begin):
     setup = begin(node("n2", "10.0.0.2"), node("n1", "10.0.0.1"))
-    setup.node_controller.start()
+    setup.start()
     block_until(lambda: setup.saved_nodes and KERNEL_WIREGUARD in (setup.saved_nodes[-1][-1].metadata.labels or {}))
     setup.cluster.label("n2", {"example.com/patched": "true"})
     setup.cluster.put(node("n3", "10.0.0.3"))
@@ -365,18 +293,28 @@ def test_a_label_that_the_mesh_does_not_use_is_no_change_of_the_nodes(begin):
     assert [one.name for one in setup.saved_nodes[-1]] == ["n2", "n1", "n3"], "another order would count as a change"
 
 
-def test_the_controller_waits_for_the_agent(begin):
-    setup = begin(node("n1", "10.0.0.1"), node("n2", "10.0.0.2"))
-    setup.agent.is_running = False
-    setup.node_controller.start()
-    setup.agent.wait_for_round_with(CONNECT)
-    assert not setup.ready
-    setup.agent.is_running = True
-    block_until(lambda: setup.agent.targets == ("outside:7000", "10.0.0.2"))
+def test_a_request_that_hangs_delays_neither_the_policies_nor_the_exit(begin):
+    setup, answered = begin(node("n1", "10.0.0.1")), threading.Event()
+    setup.cluster.others |= {NAMESPACES: {}, NETWORK_POLICIES: {}}
+    setup.cluster.publish = Mock(side_effect=lambda *_, **__: answered.wait())
+    setup.start()
+    block_until(lambda: setup.cluster.publish.called)
+    setup.cluster.put_other(NETWORK_POLICIES, metadata={"name": "deny"})
+    block_until(lambda: any(source.objects for source in setup.agent.cluster_policies))
+    setup.stop()
+    answered.set()
+
+
+def test_a_bug_in_a_step_is_logged_and_the_controller_goes_on(begin, internal_errors):
+    setup = begin(node("n1", "10.0.0.1"))
+    setup.cluster.publish = Mock(side_effect=chain([KeyError("a bug")], repeat(DEFAULT)), wraps=setup.cluster.publish)
+    setup.start()
+    block_until(lambda: setup.cluster.available)
+    assert internal_errors.count == 1
 
 
 def test_a_bug_is_logged_and_the_thread_goes_on(monkeypatch, internal_errors):
-    monkeypatch.setattr(node_controller, "RETRY_S_MAX", 0.0)
+    monkeypatch.setattr(cluster_watch, "RETRY_S_MAX", 0.0)
     tries = list[int]()
 
     def work():
@@ -384,7 +322,7 @@ def test_a_bug_is_logged_and_the_thread_goes_on(monkeypatch, internal_errors):
         if len(tries) < 3:
             raise KeyError("a bug")
 
-    node_controller._keep_running(work)
+    cluster_watch._keep_running(work)
     assert len(tries) == 3
     assert internal_errors.count == 2
 
@@ -401,10 +339,10 @@ def test_state_of_another_cluster_is_noticed_when_the_api_server_returns(begin, 
     setup.cluster.put_other(SYSTEM_NAMESPACE, metadata={"name": "kube-system", "uid": "rebuilt"})
     setup.cluster.is_down = True
     setup.agent.readiness = Readiness(ready=is_ready, steps=(), known=0)
-    setup.node_controller.start()
+    setup.start()
     block_until(lambda: setup.ready or not is_ready)
     setup.cluster.is_down = False
-    block_until(lambda: setup.agent.stopped == ["other-cluster"])
+    setup.wait_for_restart("other-cluster")
     assert not setup.saved_nodes and not setup.cluster.available
 
 
@@ -417,7 +355,7 @@ def test_nothing_is_saved_or_published_until_the_origin_of_the_state_is_known(be
 
     with monkeypatch.context() as patch:
         patch.setattr(setup.cluster, "founder_record", fail)
-        setup.node_controller.start()
+        setup.start()
         block_until(lambda: len(attempts) > 3)
         assert setup.ready and not setup.saved_nodes and not setup.cluster.available
     block_until(lambda: setup.saved_nodes and setup.cluster.available)
@@ -426,8 +364,8 @@ def test_nothing_is_saved_or_published_until_the_origin_of_the_state_is_known(be
 def test_a_new_node_adopts_the_cluster_id_of_the_others_before_it_is_published(begin):
     setup = begin(node("n1", "10.0.0.1"), node("n2", "10.0.0.2", annotations={PEER: B}))
     setup.agent.members = {A: "cluster1/n1", B: "older/n2"}
-    setup.node_controller.start()
-    block_until(lambda: setup.agent.stopped == ["cluster-id"])
+    setup.start()
+    setup.wait_for_restart("cluster-id")
     assert setup.saved_ids == ["older"] and not setup.cluster.available
 
 
@@ -435,7 +373,7 @@ def test_a_full_disk_delays_only_the_files(begin):
     write = Mock(side_effect=UserError("the disk is full", remedy="make room"))
     setup = begin(node("n1", "10.0.0.1"), write=write)
     setup.agent.members = {B: "cluster1/n2"}
-    setup.node_controller.start()
+    setup.start()
     block_until(lambda: setup.cluster.available and setup.agent.removed == [B])
     assert [problem.subject for problem in supervision.errors.problems()] == ["the CNI plugin"]
     write.side_effect = None
@@ -444,17 +382,18 @@ def test_a_full_disk_delays_only_the_files(begin):
 
 def test_a_node_is_labelled_only_while_it_uses_kernel_wireguard(begin):
     setup = begin(node("n1", "10.0.0.1"), node("n2", "10.0.0.2"))
-    setup.node_controller.start()
+    setup.start()
     block_until(lambda: setup.cluster.objects["n1"].metadata.labels == {KERNEL_WIREGUARD: "true"})
     assert not setup.cluster.objects["n2"].metadata.labels
     setup.agent.datapath = "userspace (wireguard-go)"
     block_until(lambda: not setup.cluster.objects["n1"].metadata.labels)
 
 
-def test_a_released_admission_policy_blocks_only_the_label(begin, caplog):
+def test_a_node_that_may_not_be_updated_is_a_problem_until_it_may(begin):
     setup = begin(node("n1", "10.0.0.1"))
-    setup.cluster.label = Mock(side_effect=ClusterError("422 an agent of weavemesh may not change labels"))
-    setup.agent.members = {B: "cluster1/n2"}
-    setup.node_controller.start()
-    block_until(lambda: setup.cluster.available and setup.agent.removed == [B] and setup.cluster.label.call_count > 2)
-    assert sum("may not change labels" in str(vars(record)) for record in caplog.records) == 1
+    setup.cluster.others |= {NAMESPACES: {}, NETWORK_POLICIES: {}, pods_on("n1"): {}}
+    setup.cluster.publish = Mock(side_effect=Forbidden("403 forbidden"), wraps=setup.cluster.publish)
+    setup.start()
+    block_until(lambda: setup.problems() == ["permission-missing"])
+    setup.cluster.publish.side_effect = None
+    block_until(lambda: setup.cluster.available and not setup.problems())

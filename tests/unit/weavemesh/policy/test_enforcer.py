@@ -29,7 +29,7 @@ from weavemesh.policy.enforce.enforcer import NotEnforced
 from weavemesh.policy.enforce.members import Progress
 from weavemesh.policy.enforce.rules import PolicyRules
 from weavemesh.policy.model import Pods, Policies
-from weavemesh.policy.sources import LOCAL
+from weavemesh.policy.sources import LOCAL, Source
 
 POD = "net/a/eth0"
 
@@ -130,7 +130,7 @@ class Running:
         await self.policy.delete(requests.DeleteRequest(names=names))
 
     async def set_cluster(self, objects, namespaces):
-        await self.policy.set_cluster_policies(requests.ClusterPoliciesRequest(objects=objects, namespaces=namespaces))
+        await self.policy.set_cluster_policies(Source(objects, namespaces))
 
     async def selected(self):
         return (await self.policy.status())["policy"].pods

@@ -10,16 +10,16 @@ import pytest
 from tests.unit.weavemesh.directory_host import CLUSTER, FAR, OTHER, Host
 from tests.unit.weavemesh.sample_policy import PolicyParts
 from weavemesh.base.errors import UserError
-from weavemesh.base.request import Changed, Nothing
+from weavemesh.base.request import Nothing
 from weavemesh.kube.pod import read_pod
 from weavemesh.mesh.directory.clusters import Cluster
-from weavemesh.mesh.directory.model import Entry, NamedPort, PodDetails
-from weavemesh.mesh.directory.requests import SET_NODES, NodeAddresses, NodesRequest
+from weavemesh.mesh.directory.model import Entry, NamedPort, NodeAddresses, PodDetails
+from weavemesh.mesh.directory.nodes import ClusterNodes
 from weavemesh.mesh.peers.routes import RoutedNetwork
 from weavemesh.policy import domain_check, explanation, sources
 from weavemesh.policy.formats.read import read
 from weavemesh.policy.model import CLUSTER_NODES, Policies
-from weavemesh.policy.requests import ClusterPoliciesRequest, ConnectionRequest, NodeDetails, PolicySummary
+from weavemesh.policy.requests import ConnectionRequest, NodeDetails, PolicySummary
 from weavemesh.policy.sources import Source
 
 DB, HERE = IPv4Address("10.32.0.9"), IPv4Address("10.32.0.1")
@@ -123,7 +123,7 @@ def test_the_advice_for_a_node_of_this_cluster_selects_nodes(tmp_path, cluster):
         host.say(OTHER, Entry(FAR, "n2", "host"))
         parts = PolicyParts(host, directory, pool)
         await parts.sources.set_cluster(Source((msgspec.json.encode(deny),)))
-        await parts.nodes.answers()[SET_NODES](NodesRequest(nodes={"n2": n2} if cluster == CLUSTER else {}))
+        parts.nodes.set_nodes(ClusterNodes(nodes={"n2": n2} if cluster == CLUSTER else {}))
         request = ConnectionRequest(client=str(FAR), server="db", protocol="tcp", port=80, node_labels={"pool": "a"})
         ingress, egress = (
             (await parts.service.evaluate(request)).ingress,
@@ -335,7 +335,7 @@ def test_changes_in_a_cluster_succeed_although_answers_cannot_be_held(tmp_path):
 
     async def check(parts):
         parts.domains.wait_applied = refuse
-        assert await parts.service.set_cluster_policies(ClusterPoliciesRequest(objects=(), namespaces={})) == Changed()
+        await parts.service.set_cluster_policies(Source())
 
     asked_on_node(tmp_path, check)
 

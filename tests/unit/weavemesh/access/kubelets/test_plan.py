@@ -5,7 +5,7 @@ from ipaddress import ip_address, ip_network
 import pytest
 
 from weavemesh.access.kubelets.plan import Plan, Tunnel, plan
-from weavemesh.mesh.directory.requests import NodeAddresses
+from weavemesh.mesh.directory.model import NodeAddresses
 
 OWN, NAT, PRIVATE = "192.168.0.1", "198.51.100.7", "172.20.0.3"
 

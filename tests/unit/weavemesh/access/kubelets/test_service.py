@@ -11,8 +11,8 @@ from tests.toolkit.nft_evaluator import assert_verdicts
 from tests.unit.weavemesh.directory_host import OTHER
 from weavemesh.access.kubelets.service import SESSION_LIFETIME_S, KubeletService
 from weavemesh.containers.pods.model import PodAddress
+from weavemesh.mesh.directory.model import NodeAddresses
 from weavemesh.mesh.directory.nodes import NodePeer
-from weavemesh.mesh.directory.requests import NodeAddresses
 
 MESH = ip_network("10.32.0.0/12")
 OWN = "172.21.0.11"

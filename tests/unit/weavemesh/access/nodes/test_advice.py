@@ -5,7 +5,7 @@ from ipaddress import ip_network
 import pytest
 
 from weavemesh.access.nodes.advice import suggested_networks
-from weavemesh.mesh.directory.requests import NodeAddresses
+from weavemesh.mesh.directory.model import NodeAddresses
 
 
 @pytest.mark.parametrize(

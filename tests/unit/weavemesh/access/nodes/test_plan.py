@@ -6,7 +6,7 @@ import pytest
 
 from weavemesh.access.nodes.plan import plan
 from weavemesh.access.routes.decision import HostNetworks, HostRoute
-from weavemesh.mesh.directory.requests import NodeAddresses
+from weavemesh.mesh.directory.model import NodeAddresses
 
 NETWORKS = tuple(map(ip_network, ("172.21.0.0/16", "172.22.0.0/16", "fd00:22::/64")))
 OWN, FAR = ip_address("172.21.0.11"), ip_address("172.22.0.12")

@@ -9,7 +9,7 @@ import pytest
 
 from weavemesh.access.kubelets.requests import ForwardedKubelet
 from weavemesh.access.nodes.reachability import FAILURES_MIN, ReachabilityCheck, subnets_of
-from weavemesh.mesh.directory.requests import NodeAddresses
+from weavemesh.mesh.directory.model import NodeAddresses
 
 OWN = "172.21.0.11"
 

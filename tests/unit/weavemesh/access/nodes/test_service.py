@@ -10,8 +10,8 @@ from tests.unit.weavemesh.directory_host import LIAR, OTHER
 from tests.unit.weavemesh.sample_agent import ULA, returning, running_agent
 from weavemesh.access.nodes.report import ATTACHMENT
 from weavemesh.base import state_files
-from weavemesh.mesh.directory.nodes import NodePeer
-from weavemesh.mesh.directory.requests import SET_NODES, NodeAddresses, NodesRequest
+from weavemesh.mesh.directory.model import NodeAddresses
+from weavemesh.mesh.directory.nodes import ClusterNodes, NodePeer
 
 NETWORKS = ip_network("172.21.0.0/16"), ip_network("172.22.0.0/16")
 FAR = ip_address("172.22.0.12")
@@ -45,7 +45,7 @@ async def running_node(path, *, networks=NETWORKS, rejected=(), own=()):
 
 async def list_nodes(agent, **others):
     nodes = {"n1": node(agent.host.identity.name, "172.21.0.11"), **others}
-    await agent.host.nodes.answers()[SET_NODES](NodesRequest(nodes=nodes, api_servers=(str(FAR),), api_port=6443))
+    agent.host.nodes.set_nodes(ClusterNodes(nodes=nodes, api_servers=(str(FAR),), api_port=6443))
     await agent.services["NodeService"]._reconciler.wait_attempted()
 
 

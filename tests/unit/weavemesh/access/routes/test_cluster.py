@@ -8,7 +8,8 @@ from tests.unit.weavemesh.directory_host import LIAR, OTHER
 from tests.unit.weavemesh.sample_agent import running_agent
 from weavemesh.access.routes.cluster import LEFT_OUT_MAX
 from weavemesh.credentials.admin_key import AdminKey, TrustAnchor
-from weavemesh.mesh.directory.requests import SET_NODES, NodeAddresses, NodesRequest
+from weavemesh.mesh.directory.model import NodeAddresses
+from weavemesh.mesh.directory.nodes import ClusterNodes
 
 NODE = {"admin": TrustAnchor(AdminKey.generate().public), "node": "uid/n1"}
 NODES = "10.70.0.2", "fd20::2"
@@ -24,7 +25,7 @@ def _api_service(monkeypatch):
 
 async def tell(agent, addresses, **fields):
     nodes = {"n2": NodeAddresses(peer=LIAR, internal=(), addresses=tuple(addresses))}
-    await agent.host.nodes.answers()[SET_NODES](NodesRequest(nodes=nodes, **fields))
+    agent.host.nodes.set_nodes(ClusterNodes(nodes=nodes, **fields))
     await agent.services["PodService"].update_filter()
     await agent.host.guard.autosave.save_now()
 

@@ -10,8 +10,8 @@ from tests.unit.weavemesh.directory_host import CLUSTER, FAR, LIAR, LIARS_BLOCK,
 from weavemesh.base.grace import problems_after_grace
 from weavemesh.mesh.directory import clusters, document, presence
 from weavemesh.mesh.directory.clusters import Cluster
-from weavemesh.mesh.directory.model import CLUSTER_LABEL, Entry, PodDetails
-from weavemesh.mesh.directory.requests import SET_NODES, NodeAddresses, NodesRequest
+from weavemesh.mesh.directory.model import CLUSTER_LABEL, Entry, NodeAddresses, PodDetails
+from weavemesh.mesh.directory.nodes import ClusterNodes
 from weavemesh.mesh.directory.search import entries_called
 
 WEB = Entry(FAR, "web", "pod", "shop", {"app": "web", CLUSTER_LABEL: "east"})
@@ -40,7 +40,7 @@ def claim(host, cluster, *, peer=OTHER, nickname="n2"):
 
 async def list_nodes(host, **peers):
     nodes = {name: NodeAddresses(peer=peer, internal=(), addresses=()) for name, peer in peers.items()}
-    await host.nodes.answers()[SET_NODES](NodesRequest(nodes=nodes))
+    host.nodes.set_nodes(ClusterNodes(nodes=nodes))
 
 
 def seen(directory):

@@ -3,8 +3,7 @@
 import pytest
 
 from tests.released.record import releases
-from tests.toolkit.agent import restart_from, wait_for_only, wait_until_well
-from tests.toolkit.lab import PROJECT
+from tests.toolkit.agent import wait_for_only, wait_until_well
 from weavemesh import __version__
 
 pytestmark = [pytest.mark.long, pytest.mark.root]
@@ -27,5 +26,7 @@ def test_a_host_that_is_too_old_is_reported_until_it_is_upgraded(pair, release, 
     assert shown(new) == [__version__, release]
     assert new.weavemesh("status", check=False).returncode == 1
 
-    restart_from(old, PROJECT)
+    old.weavemesh("down")
+    del old.environment["PYTHONPATH"]
+    old.weavemesh("up")
     wait_until_well(new, old)

@@ -25,19 +25,18 @@ def test_upgrade_of_the_donor_brings_the_blocks_back(trio, old_source, tmp_path)
     for machine in (asker, old):
         machine.weavemesh("up", "192.0.2.1", *RANGE)
     clock.set(ahead_s=365 * 86_400)
-    near = donor.add_pod("pod")
     assert asker.weavemesh("ipam", "claim", "lost", "10.32.0.9", check=False).returncode != 0
     clock.set(ahead_s=0)
     assert owners(donor)["two"] == owners(asker)["two"] + 1 == owners(old)["two"] + 1
     wait_until(lambda: {"versions-apart", "wrong-clock"} <= {*codes_of(asker)}, what="the advice to upgrade")
 
-    donor.weavemesh("stop")
+    donor.weavemesh("down")
     del donor.environment["PYTHONPATH"]
     donor.weavemesh("up", *RANGE)
     wait_until(lambda: owners(donor) == owners(asker) == owners(old), what="one ring")
     asker.weavemesh("ipam", "claim", "lost", "10.32.0.9")
-    wait_until_connected(near, asker.add_pod("pod"))
-    old.weavemesh("stop")
+    wait_until_connected(donor.add_pod("pod"), asker.add_pod("pod"))
+    old.weavemesh("down")
     del old.environment["PYTHONPATH"]
     old.weavemesh("up", *RANGE)
     wait_until_well(donor, asker, old)

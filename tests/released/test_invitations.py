@@ -13,7 +13,7 @@ pytestmark = [pytest.mark.long, pytest.mark.root, pytest.mark.timeout(600)]
 
 
 def knows(host, name):
-    return name in host.weavemesh("dns", "list").stdout
+    return name in host.weavemesh("ps", "--all").stdout.split()
 
 
 @pytest.mark.parametrize("old_source", [neighbour()], indirect=True)

@@ -317,7 +317,7 @@ class Allocator:
         """Return, for each owner, the former owners through which it obtained its addresses, earliest first.
 
         The chain is empty for a peer that got its blocks when the ring was created. It is also empty if the blocks were
-        last transferred under release 0.1.0, which did not record former owners.
+        last transferred under release 0.1.0, which stored no former owners.
         """
         return {} if self._state.ring is None else self._state.ring.donors_by_owner()
 

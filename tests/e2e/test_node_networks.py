@@ -150,8 +150,8 @@ def test_an_ip_block_admits_the_kubelet_like_any_other_port(cluster):
     assert not hub.status()["kubelets"]
 
 
-def test_an_older_node_still_reaches_the_kubelet_at_the_mesh_address(cluster):
-    """Release 0.6.0 translates the kubelet's address although it has `--node-network`."""
+def test_the_kubelet_still_answers_at_the_mesh_address(cluster):
+    """A node that lacks `--node-network` sends its connections there."""
     far = cluster.far
     assert seen_source(cluster.hub, far, addresses_of(far)[0], KUBELET, listen=(cluster.addresses[far][0], KUBELET))
 

@@ -91,6 +91,7 @@ def _current(cli: Invocation, wanted: _Filter, agent: ApiClient) -> Result:
     addresses = _addresses(agent, wanted)
     selection = _selection(wanted, addresses)
     answer = agent.ask(FLOWS, selection.query())
+    # While 0.7.0 is adjacent, the command filters the response again, because that agent ignores the query.
     shown = list(filter(selection.has, answer.flows))
     missed = (
         [f"{answer.missed} more are left out, of the clients with the most; narrow the list with --pod or --to"]

@@ -27,8 +27,8 @@ LabelValue = Annotated[str, Meta(max_length=VALUE_CHARACTERS_MAX)]
 Labels = dict[LabelKey, LabelValue]
 
 DEVICE_LABEL: Final = "weavemesh.io/device"
-"""Label that marks devices such as laptops and phones. Their entries have the kind `container`, because release 0.6.0
-would ignore a new kind.
+"""Label that marks devices such as laptops and phones. Their entries have the kind `container`, in documents and in
+stored state.
 """
 
 INTERNET_LABEL: Final = "weavemesh.io/internet"
@@ -51,7 +51,7 @@ they know of.
 FIRST_MAX: Final = 64
 """Maximum number of labels, and of ports, in the fields `labels` and `ports` of a document or a state file.
 
-Any further labels and ports go into separate fields. Release 0.6.0 rejects a document that has more in the first ones.
+Any further labels and ports go into separate fields. Peers reject a document that has more in the first ones.
 """
 
 

@@ -160,7 +160,7 @@ EXPORTS_OUTDATED = Code(
 VERSIONS_APART = Code(
     name="versions-apart",
     severity="open",
-    meaning="Hosts run non-adjacent releases, such as 0.5 and 0.7, which is untested and unsupported. The older hosts "
+    meaning="Hosts run non-adjacent releases, such as 0.6 and 0.8, which is untested and unsupported. The older hosts "
     "may ignore policies and routes, so that their containers are open and routed traffic leaves unencrypted.",
     cause="`weavemesh status peers` shows each host's version.",
     remedy="Upgrade the oldest hosts, and restart their agents.",

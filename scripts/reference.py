@@ -39,11 +39,39 @@ The exit status is 0 if all is well, 1 if there is a problem, 2 for a usage erro
 OPTIONS = """\
 # Options
 
-This page lists the agent's options, and explains how they are stored and when a change applies. The tables begin at
-[Network](#network).
+**An argument or a variable wins for this start. Otherwise what is stored applies.** An argument wins over a variable.
+If an option takes no value, set its variable to `yes` or `no`. The tables of all options begin at [Network](#network).
 
-[`weavemesh set`](../guides/install.md#change-an-option) stores options in `/etc/weavemesh/options`. On Kubernetes, set
-their environment variables in the DaemonSet instead. If an option takes no value, set its variable to `yes` or `no`.
+On Kubernetes nothing is stored, so set the variables in the DaemonSet.
+
+## What is stored
+
+`weavemesh set` lists the stored options. They are in two places, of which the first wins:
+
+1. **The options file, `/etc/weavemesh/options`.** [`weavemesh set`](../guides/install.md#change-an-option) and
+   `weavemesh up --enable` write it, and so may you. It applies to every agent on the machine, and survives
+   `weavemesh reset`. Only the service takes secrets and `WEAVEMESH_STATE_DIR` from it.
+2. **The state directory.** There `weavemesh up` keeps the following, so you can overwrite the options file or mount it
+   read-only without losing any of it:
+   - the hosts to connect to, with the changes of `weavemesh connect` and `weavemesh forget`. If the file lists hosts
+     too, these changes apply to its list. `weavemesh set --targets` replaces both.
+   - `--ipalloc-range`, `--ipalloc-range6` and `--ipalloc-default-subnet`
+   - `--port`, `--interface`, `--secret-file`, `--proxy`, `--proxy-password-file` and `--ephemeral`
+   - `--state-dir`. If you use a run directory of your own, this option is kept as long as that directory exists.
+     `--run-dir` itself selects the agent, so you must give it to each command.
+   - the options that were given with an invitation
+
+`weavemesh set --unset` removes an option from both places. `weavemesh up --no-resume` discards the first three items of
+the list. The key of `--admin` and the `--route` of an invitation are not stored as options, but as if you had run
+[`weavemesh admin trust`](mesh-file.md#which-revision-a-host-accepts) and `weavemesh route add`.
+
+The agent keeps these options once it is ready, so a start that fails changes none of them. But a new host remembers
+whom it was told to join. If its first start fails or is stopped, `weavemesh up` without hosts continues to join them.
+
+With the systemd service, `up` refuses an option that the next boot would lose. systemd itself lets the options file
+override the `Environment=` lines of the unit.
+
+## Changing an option
 
 To apply a change, run `weavemesh stop` and `weavemesh up`. Containers stay connected and keep their MTU, but a new
 port, interface or data path interrupts their traffic for some seconds. Tunnels over TCP and relaying between IPv4 and
@@ -53,36 +81,6 @@ IPv6 pause during any restart.
 [changing the port](../guides/nat-and-firewalls.md#change-the-port-of-a-host), removing `--advertise` or `--proxy`, and
 adding `--no-relay` or `--no-discovery`. It does not test whether a port is free, or whether a secret is that of the
 mesh. If an option can be repeated, `set` replaces its whole list.
-
-## What is kept
-
-The agent takes each option from the first of these sources that has it:
-
-1. the arguments of `weavemesh up`
-2. the environment variables
-3. the options file
-4. the values that it has kept from earlier starts
-
-An argument or a variable normally applies to one start only. With the systemd service, `up` therefore refuses an option
-that the next boot would lose. The agent keeps only these options without `set`:
-
-- the hosts to connect to, including the changes that `weavemesh connect` and `weavemesh forget` have made
-- `--ipalloc-range`, `--ipalloc-range6` and `--ipalloc-default-subnet`
-- `--port`, `--interface`, `--secret-file`, `--proxy` and `--proxy-password-file`
-- `--state-dir`. If you use a run directory of your own, this option is kept as long as that directory exists.
-  `--run-dir` itself selects the agent, so you must give it to each command.
-- `--admin`, until [`weavemesh admin`](mesh-file.md#which-revision-a-host-accepts) changes it
-- the options that were given with an invitation. A `--route` among them becomes a local route, which you manage with
-  `weavemesh route`.
-
-`weavemesh up --no-resume` discards the options in the first three items of this list. On Kubernetes, nothing is kept.
-
-The agent saves these options once it is ready, so a start that fails changes none of them. But a new host remembers
-whom it was told to join. If its first start fails or is stopped, `weavemesh up` without hosts continues to join them.
-
-An agent that runs without the systemd service reads the options file only after you have used `set` for that agent, and
-it takes no secrets from the file. `set` records in `/etc/weavemesh/options.agent` which agent that is. If this record
-is lost, the stored options stop applying to the agent, including `--policy-from`. Both files survive `weavemesh reset`.
 
 ## What would stop the next start
 
@@ -118,14 +116,8 @@ file's mistakes on standard error. The agent treats unusual content as follows:
 | a relative path | It depends on the working directory, which is `/` for the service. | if the file is not found |
 
 `set` replaces a value in place, keeps all comments and other lines, and writes UTF-8. While the file has invalid
-values, `set` accepts only changes that repair one of them.
-
-## An emptied file
-
-The agent starts even if the options file is empty or missing. But without an option such as `--policy-from`, it can
-allow more connections than before. So if the file loses all its options, `status` reports `options-emptied`, even after
-a restart. To end the problem, store each lost option again, remove it with `weavemesh set --unset`, or name it in a
-comment in the file. If the file loses only some of its lines, `status` reports that only until the next start.
+values, `set` accepts only changes that repair one of them. A missing file is like an empty one, but the agent does not
+start with one that it cannot read.
 """
 METRICS = """\
 # Metrics

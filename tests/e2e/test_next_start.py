@@ -44,7 +44,6 @@ def check_wrong_lines(host):
 
 def test_a_hand_edit_is_a_problem_before_the_restart(lab):
     host = lab.machine("one")
-    host.weavemesh("set", "--unset=mtu")
     host.weavemesh("up", "--init", "--ipalloc-range=10.48.0.0/16")
     wait_until_well(host)
     check_hand_edits(host)
@@ -73,19 +72,17 @@ def test_a_lost_secret_or_proxy_password_is_a_problem_until_it_is_back(lab):
 
 
 @pytest.mark.long
-def test_an_emptied_file_is_a_problem_also_after_restarts(lab):
+def test_an_emptied_file_is_a_change_except_for_what_up_has_stored(lab):
     host = lab.machine("one")
     host.weavemesh("set", "--no-relay", "--ipalloc-range=10.48.0.0/16")
     host.weavemesh("up", "--init")
     wait_until_well(host)
     host.write_file(OPTIONS_FILE, "")
-    only_problem(host, "options-emptied")
-    for _ in range(2):
-        assert "was emptied" in host.weavemesh("stop").stderr
-        assert "was emptied" in host.weavemesh("up").stderr
-        problem = only_problem(host, "options-emptied")
-    follow_remedy(host, problem)
-    assert "--no-relay" in host.status()["agent"]["options"]
+    problem = only_problem(host, "options-changed")
+    assert "of WEAVEMESH_NO_RELAY in" in problem["sentence"]
+    assert "`weavemesh set --no-relay`" in host.weavemesh("stop").stderr
+    assert "no longer in effect: --no-relay" in host.weavemesh("up").stderr
+    assert host.status()["agent"]["options"] == ["--ipalloc-range=10.48.0.0/16"]
     wait_until_well(host)
 
 
@@ -95,9 +92,7 @@ def test_the_service_has_the_same_problems():
         host.weavemesh("up", "--init", "--enable", "--no-relay")
         wait_until_well(host)
         host.run("rm", OPTIONS_FILE)
-        only_problem(host, "options-emptied")
-        host.run("systemctl", "restart", "weavemesh")
-        follow_remedy(host, only_problem(host, "options-emptied"), choose="intended")
+        follow_remedy(host, only_problem(host, "options-changed"))
         check_hand_edits(host)
         host.write_file(OPTIONS_FILE, "WEAVEMESH_STATE_DIR=/var/lib/elsewhere\n")
         assert "cannot write" in only_problem(host, "options-invalid")["sentence"]

@@ -36,7 +36,6 @@ OTHERS = Options(
     node_network=("172.21.0.0/16",),
     cluster_name="east",
     policy="observe",
-    policy_from=("boss",),
     route=("172.20.0.0/24=boss",),
     nickname="nick",
     lease="2h",
@@ -79,7 +78,7 @@ def host(request, lab):
 def configuration(machine):
     config = json.loads(machine.weavemesh("report", check=False).stdout)["agent"]["config"]
     config["datapath"] = machine.status()["encryption"]["datapath"]
-    return {name: value for name, value in config.items() if name not in ("written", "kept", "options_file")}
+    return {name: value for name, value in config.items() if name not in ("written", "kept")}
 
 
 def kernel(machine):
@@ -91,8 +90,8 @@ def kernel(machine):
 
 def test_an_option_that_is_removed_has_no_effect_after_the_next_start(host):
     # A trusted key outlasts its option on purpose. The options for a proxy need one, as in test_proxy.py.
-    # An ephemeral host needs a permanent one, as in test_ephemeral.py.
-    covered = {*merge(KEPT, OTHERS).given(), "admin", "ephemeral", "proxy", "proxy_password_file"}
+    # An ephemeral host needs a permanent one, as in test_ephemeral.py. Copied policies outlast --policy-from.
+    covered = {*merge(KEPT, OTHERS).given(), "admin", "ephemeral", "policy_from", "proxy", "proxy_password_file"}
     assert covered == set(Options.__struct_fields__), "add the new option to this test"
     machine, restart = host
     machine.write_file("/etc/other-secret", ClusterSecret.generate().text())

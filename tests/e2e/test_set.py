@@ -7,6 +7,7 @@ import shlex
 import pytest
 
 from tests.toolkit.agent import wait_until_well
+from tests.toolkit.disks import make_read_only
 from tests.toolkit.lab import BIN
 from tests.toolkit.mesh_file import invite
 from tests.toolkit.systemd import OPTIONS_FILE, systemd_machine
@@ -25,12 +26,12 @@ def restarted(host, *words):
     return host.status()["agent"]["options"]
 
 
-def test_the_file_applies_only_after_set_and_yields_to_arguments_and_variables(lab):
+def test_the_file_applies_and_yields_to_arguments_and_variables(lab):
     host = lab.machine("one")
     host.write_file(OPTIONS_FILE, "# mine\nWEAVEMESH_LEASE=2h\n")
-    assert restarted(host, "--init", "--nickname=it's") == ["--nickname=it's"]
+    assert restarted(host, "--init", "--nickname=it's") == ["--nickname=it's", "--lease=2h"]
     stored = host.weavemesh("set", "--mtu=1380")
-    assert "`weavemesh stop` and `weavemesh up`" in stored.stdout and "now apply too: --lease=2h" in stored.stderr
+    assert "`weavemesh stop` and `weavemesh up`" in stored.stdout
     assert [problem["code"] for problem in host.status()["problems"]] == ["options-changed"]
     assert listed(host) == [
         ("nickname", "it's", "running agent"),
@@ -49,8 +50,8 @@ def test_the_file_applies_only_after_set_and_yields_to_arguments_and_variables(l
 def test_a_rewritten_file_still_applies_and_a_damaged_one_prevents_the_start(lab):
     host = lab.machine("one")
     host.weavemesh("set", "--mtu=1380")
-    host.write_file(OPTIONS_FILE, "WEAVEMESH_POLICY_FROM=other\n")
-    assert restarted(host, "--init") == ["--policy-from=other"]
+    host.write_file(OPTIONS_FILE, "WEAVEMESH_NICKNAME=other\n")
+    assert restarted(host, "--init") == ["--nickname=other"]
     host.weavemesh("stop")
     for damage in (["cp", "/bin/true"], ["mkdir"]):
         host.run(*damage, OPTIONS_FILE)
@@ -76,7 +77,6 @@ def test_a_refused_option_changes_nothing(lab):
         "--unset=ipalloc-range": "cannot change",
         "--secret-file=/absent": "/absent",
         f"--secret-file={host.run('cat', '/etc/weavemesh/secret').stdout}": "a secret, not a file",
-        "--mtu=1300 --run-dir=/run/wm-second": "belongs to the agent",
     }.items():
         refused = host.weavemesh("set", *words.split(), check=False)
         assert refused.returncode and reason in refused.stderr, words
@@ -109,3 +109,21 @@ def test_the_service_uses_the_same_options():
         assert host.status()["agent"]["options"] == ["--mtu=1360"]
         assert listed(host) == [("mtu", "1360", "options file")]
         wait_until_well(host)
+
+
+def test_a_read_only_file_loses_nothing_that_up_stores(lab):
+    with systemd_machine("other") as other:
+        one = lab.machine("one")
+        lab.wire(one, "eth0=192.0.2.1/24", other, "eth0=192.0.2.2/24")
+        one.weavemesh("up", "--init", "--ipalloc-range=10.48.0.0/16")
+        other.write_file(OPTIONS_FILE, "WEAVEMESH_TARGETS=192.0.2.9\n")
+        make_read_only(other, OPTIONS_FILE)
+        other.weavemesh(*invite(one), "--enable", "--interface=wm7", "--no-relay")
+        other.weavemesh("forget", "192.0.2.9")
+        other.weavemesh("set", "--unset=interface")
+        assert "read-only" in other.weavemesh("set", "--mtu=1380", check=False).stderr.lower()
+        other.run("systemctl", "restart", "weavemesh")
+        options = other.status()["agent"]["options"]
+        assert {"--ipalloc-range=10.48.0.0/16", "--no-relay", "192.0.2.1:6783"} <= set(options)
+        assert not re.search("wm7|192.0.2.9|mtu", str(options))
+        wait_until_well(one, other)

@@ -252,7 +252,7 @@ def test_changes_of_the_targets_outlast_a_restart(host, peer):
     host.weavemesh("connect", "192.0.2.9")
     host.weavemesh("forget", "peer")
     host.weavemesh("up", "192.0.2.8")
-    assert_lasting("192.0.2.9", "192.0.2.8")
+    assert_lasting("192.0.2.8", "192.0.2.9")
     host.weavemesh("connect", "--replace", PEER)
     wait_until_well(host, peer)
     peer.weavemesh("down")

@@ -8,6 +8,7 @@ REMOVED = {
     "host-too-old": r"problems: .*host-too-old",
     "policy-host-ambiguous": r"problems: .*policy-host-ambiguous",
     "policy-host-unknown": r"problems: .*policy-host-unknown",
+    "options-emptied": r"problems: .*options-emptied",
     "nftables": r"(api|json): .*\.nftables`",
 }
 """For each name, which CHANGELOG.md must give in backticks, a pattern for the complaints of test_offers.py."""

@@ -28,8 +28,9 @@ from weavemesh.access.invitations import service as invitations
 from weavemesh.access.routes import saved as saved_routes
 from weavemesh.base import state_files
 from weavemesh.base.state_directory import StateDirectory, seal, unseal
-from weavemesh.config.kept import invited_options
-from weavemesh.config.options import saved_options
+from weavemesh.config import last_start
+from weavemesh.config.last_start import saved_options
+from weavemesh.config.options import KEPT
 from weavemesh.containers.multicast import model as groups
 from weavemesh.containers.pods import delegated
 from weavemesh.containers.pods.model import GATEWAY_IPV4
@@ -387,7 +388,7 @@ def stored(folder: StateDirectory) -> dict[str, Any]:
         "signed-routes": plain(saved_routes.read_file(folder, file=state_files.SIGNED_ROUTES)),
         "revision": plain(saved_revision.read(folder)),
         "admin.trust": plain(TrustFiles(folder.path, folder.path, folder.path / "secret").read()),
-        "invited-options": plain(invited_options(folder.path)),
+        "invited-options": plain(last_start.read(folder.path).kept.without(KEPT)),
         "cluster-nodes": folder.load(state_files.CLUSTER_NODES, dict[str, str]),
         "resolvers": plain(folder.load(state_files.RESOLVERS, former_resolvers._Saved)),
         "devices": _stored_devices(folder),

@@ -16,3 +16,7 @@ def fill(machine):
 
 def free(machine):
     machine.run("truncate", "-s0", f"{DISK}/fill", f"{RUN}/agent.log")
+
+
+def make_read_only(machine, path):
+    machine.run("sh", "-c", f"mount --bind {path} {path} && mount -o remount,bind,ro {path}")

@@ -10,9 +10,8 @@ from weavemesh.agent import guard_units, unit_files
 from weavemesh.agent.systemd_service import UNIT
 from weavemesh.base.errors import UserError
 from weavemesh.base.state_directory import DEFAULT_STATE_DIR
-from weavemesh.config import options_file
 from weavemesh.config.agent_config import AgentConfig
-from weavemesh.config.options import DEFAULT_RUN_DIR, Options
+from weavemesh.config.options import DEFAULT_RUN_DIR
 from weavemesh.config.sandbox import STANDARD, Sandbox
 from weavemesh.credentials.cluster_secret import ENVIRONMENT
 from weavemesh.linux import systemd
@@ -51,12 +50,11 @@ def check(config: AgentConfig) -> None:
                 raise UserError(f"the service cannot use {path}", remedy="install weavemesh in /opt/weavemesh")
 
 
-def enable(options: Options) -> list[str]:
-    """Write the options to the options file, install and enable the systemd units, and return notes for the user.
+def enable() -> list[str]:
+    """Install and enable the systemd units, and return notes for the user.
 
     Raises UserError if a file of the service cannot be written, or if its unit is masked or cannot be enabled.
     """
-    options_file.update(options)
     if systemd.Unit.named(UNIT) is None:
         _install_service()
     # The agent works without the boot guard, and `status` reports that it has not run.

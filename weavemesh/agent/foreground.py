@@ -21,18 +21,12 @@ from weavemesh.api.agent_process import AgentLock
 from weavemesh.api.start_progress import NOTIFY_ENV, REPORT_ENV, StartReport
 from weavemesh.base import state_files
 from weavemesh.base.errors import NewerState, UserError
-from weavemesh.base.state_directory import LOST, StateDirectory, set_aside, write_file
+from weavemesh.base.state_directory import LOST, StateDirectory, remove_file, set_aside, write_file
+from weavemesh.config import last_start
 from weavemesh.config.agent_config import DEFAULT_INTERFACE, AgentConfig, changed_options
 from weavemesh.config.folders import keep_state_dir
-from weavemesh.config.options import (
-    KEPT,
-    LastStart,
-    Options,
-    confirm_start,
-    last_start,
-    save_after_disk_full,
-    save_start,
-)
+from weavemesh.config.last_start import LastStart
+from weavemesh.config.options import KEPT, Options
 from weavemesh.linux import namespace_lock
 from weavemesh.linux.wireguard.datapath import kernel_has_wireguard
 
@@ -83,7 +77,7 @@ def _run(
 
             def persist_options(*, is_retry: bool = False) -> None:
                 try:
-                    saved.confirm()
+                    saved.confirm(file_targets=config.launch.file_targets if config.launch else ())
                     if config.node is None:
                         keep_state_dir(config.run_dir, state_dir=config.state_dir)
                 except UserError as error:
@@ -101,7 +95,7 @@ def _run(
             async def run() -> None:
                 gate = BootGate(reporter.notify)
                 gate.note_step()
-                effective = config if saved.last is None else await _retire_old_device(config, saved.last.options, say)
+                effective = config if saved.earlier is None else await _retire_old_device(config, saved.earlier, say)
                 await _run_and_unwrap(run_agent(effective, on_ready=on_ready, gate=gate))
 
             reporter.notify("STATUS=starting")
@@ -143,76 +137,72 @@ async def _run_and_unwrap(agent: Awaitable[None]) -> None:
 
 
 class _SavedOptions:
-    """A context manager that saves the options during startup, and restores the previous options if startup fails.
+    """A context manager that records the start, and restores the previous record if the start fails.
 
-    Until the agent is ready, the options file holds both the new and the previous options, so that the previous options
-    still apply if the agent is killed. If the disk is full and an earlier start has succeeded, startup continues and
-    `confirm` saves the options later. Entering the context raises UserError if another agent is using the state
-    directory.
+    If the disk is full and an earlier start has succeeded, startup continues and `confirm` saves the options later.
+    Entering the context raises UserError if another agent is using the state directory.
     """
 
     def __init__(self, state_dir: Path, options: Options) -> None:
         self._state_dir = state_dir
         self._options = options
         self._was_ready = False
-        self._stale_options: Options | None = None
-        """The options of the agent's last run, if they are still in the options file because the disk was too full to
-        save the new ones. Otherwise None.
-        """
-        self.last: LastStart | None = None
+        self._stale: Options | None = None
+        """The options of the agent's last run, while they are still in the record because the disk is full."""
+        self.earlier: Options | None = None
+        """The options of the agent's last run, or None if there was none."""
 
     def __enter__(self) -> "_SavedOptions":
         self._dir_existed = self._state_dir.exists()
         path = state_files.LAST_OPTIONS.path(self._state_dir)
         with StateDirectory.open(self._state_dir):
             try:
-                self.last = last_start(self._state_dir, repair=True)
+                last = last_start.read(self._state_dir, repair=True)
             except NewerState:
                 raise
             except UserError:
-                # The options file from the last run is unreadable. Move it aside, because the user has supplied new
-                # options.
+                # The start has got this far, so the user has given the options again.
                 set_aside(path, LOST)
-            # Keep the raw bytes of the options file, to restore it if startup fails. It may contain options that only a
-            # newer release knows.
-            self._previous_content = None if self.last is None else path.read_bytes()
-            before = None if self.last is None else self.last.succeeded
-            if self.last is not None and before is not None:
-                before = before.without(self.last.unset or ())
+                last = last_start.read(self._state_dir)
+            # The bytes may contain options that only a newer release knows.
+            self._previous_content = path.read_bytes() if path.exists() else None
+            self.earlier = last.options if path.exists() else None
             try:
-                save_start(self._state_dir, LastStart(options=self._options, was_ready=False, before=before))
+                last_start.write(self._state_dir, last.begun(self._options))
             except UserError as error:
-                if self.last is None or before is None or not error.is_disk_full:
+                if last.is_new or not error.is_disk_full:
                     self._remove_if_empty()
                     raise
-                self._stale_options = self.last.options
+                self._stale = last.options
                 # Other commands find the tunnel device and the secret through the saved options. Refuse to start if the
                 # settings that they rely on have changed but cannot be saved.
-                if KEPT.intersection(changed_options(self._stale_options, wanted=self._options)) - {"targets"}:
+                if KEPT.intersection(changed_options(last.options, wanted=self._options)) - {"targets"}:
                     error.extend_remedy(
                         ", or keep the address ranges, port, interface and secret file of the last start"
                     )
                     raise
         return self
 
-    def confirm(self) -> None:
-        """Record in the options file that the agent has become ready with the options of this run.
-
-        Raises UserError if the file cannot be written.
-        """
+    def confirm(self, *, file_targets: tuple[str, ...]) -> None:
+        """Store the options that later starts keep. Raises UserError if the record cannot be written."""
         self._was_ready = True
-        if self._stale_options is None:
-            confirm_start(self._state_dir)
-        else:
-            save_after_disk_full(self._state_dir, self._options, instead_of=self._stale_options)
-            self._stale_options = None
+        last_start.update(self._state_dir, lambda last: self._caught_up(last).confirmed(file_targets=file_targets))
+
+    def _caught_up(self, last: LastStart) -> LastStart:
+        """Return the record with the options that a full disk has kept out of it. Targets that changed since stay."""
+        if self._stale is None:
+            return last
+        changed = last.options.targets != self._stale.targets
+        return last.begun(
+            msgspec.structs.replace(self._options, targets=last.options.targets) if changed else self._options
+        )
 
     def __exit__(self, failure: type[BaseException] | None, *_: object) -> None:
         if self._was_ready or failure is None:
             return
         with suppress(UserError), StateDirectory.open(self._state_dir):
             if self._previous_content is None:
-                save_start(self._state_dir, None)
+                remove_file(self._state_dir, state_files.LAST_OPTIONS)
             else:
                 write_file(self._state_dir, state_files.LAST_OPTIONS, self._previous_content)
             self._remove_if_empty()

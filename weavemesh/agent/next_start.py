@@ -5,7 +5,6 @@ import errno
 import os
 import socket
 from collections.abc import Iterable
-from contextlib import suppress
 from typing import Final
 
 from msgspec.structs import replace
@@ -14,12 +13,11 @@ from weavemesh.agent import systemd_service
 from weavemesh.base import service
 from weavemesh.base.errors import UserError
 from weavemesh.base.problem import Problem
-from weavemesh.config import codes, emptied_file, options_file, variables
+from weavemesh.config import codes, options_file, stored, variables
 from weavemesh.config.agent_config import InvalidOption, Launch, changed_options
-from weavemesh.config.options import LastStart, Options, merge, variable
+from weavemesh.config.options import Options, variable
 from weavemesh.config.resolution import Sources, well_formed
 from weavemesh.config.start_checks import MeshRanges, Obstacle, PlannedStart
-from weavemesh.config.stored_sources import stored_sources
 from weavemesh.credentials.cluster_secret import ClusterSecret
 from weavemesh.credentials.codes import SECRET_UNUSABLE
 from weavemesh.linux.codes import INTERFACE_TAKEN
@@ -39,7 +37,6 @@ class NextStartCheck(service.Service):
         self._service: systemd_service.Service | None = None
         self._inherited: dict[str, str] = {}
         """The variables of this process that neither its unit nor a readable file explains. They are taken to last."""
-        self._is_remembered = False
 
     async def open(self) -> None:
         if (launch := self._config.launch) is None:
@@ -53,62 +50,46 @@ class NextStartCheck(service.Service):
             self._inherited = {name: value for name, value in self._inherited.items() if name not in explained}
 
     async def run(self) -> None:
-        while self._config.launch is not None:
+        while self._service is not None:
             await asyncio.sleep(UNIT_INTERVAL_S)
-            if self._service is not None:
-                await self._read_unit()
-            if self._readiness.ready and not self._is_remembered:
-                await self.serving()
-
-    async def serving(self) -> None:
-        if self._config.launch is None:
-            return
-        in_effect = self._config.options.given()
-        stored = self._config.options_file or Options()
-        used = stored.only([name for name, value in stored.given().items() if in_effect.get(name) == value])
-        # On a full disk, `run` tries again.
-        with suppress(UserError):
-            await asyncio.to_thread(emptied_file.remember, self._config.state_dir, used)
-            self._is_remembered = True
+            await self._read_unit()
 
     async def problems(self) -> Iterable[Problem]:
         if (launch := self._config.launch) is None:
             return self._unknown_variables
-        targets = tuple(view.target for view in self._mesh.core.targets())
-        running = replace(self._config.options, targets=targets or None)
-        fatal = await self._fatal_problems(launch)
-        emptied = await asyncio.to_thread(emptied_file.problem, self._config.state_dir)
-        of_file = await asyncio.to_thread(self._file_problems, running)
-        if fatal:
-            # The remedy of a change is a restart, which would now fail. The code cannot declare this cause, because
-            # `options-invalid` also reports harmless lines.
-            of_file = [problem for problem in of_file if problem.code != codes.OPTIONS_CHANGED.name]
-        return [*fatal, *filter(None, [emptied]), *of_file, *self._unknown_variables]
+        try:
+            start = await asyncio.to_thread(self._plan, launch)
+            faults = await asyncio.to_thread(options_file.faults, options_file.PATH)
+        except UserError as error:
+            return [_problem(error), *self._unknown_variables]
+        # The remedy of a change is a restart, which must not fail. The code cannot declare this cause, because
+        # `options-invalid` also reports harmless lines.
+        of_start = await self._fatal_problems(start) or self._pending_changes(launch, start)
+        return [*of_start, *faults, *self._unknown_variables]
 
     async def _read_unit(self) -> None:
         found = await asyncio.to_thread(systemd_service.own_service, os.environ, run_dir=self._config.run_dir)
         self._service = found or self._service
 
-    def _file_problems(self, running: Options) -> list[Problem]:
-        is_marked = options_file.agent() == self._config.run_dir
-        at_start = self._config.options_file or (Options() if is_marked else None)
-        # A file that is not text stops the next start, and is reported as that.
-        try:
-            now = well_formed(options_file.read(options_file.PATH))
-        except UserError:
+    def _pending_changes(self, launch: Launch, start: PlannedStart) -> list[Problem]:
+        """Return a problem if the options file has changed in a way that a restart would apply."""
+        now = well_formed(start.sources.file)
+        if now == launch.file:
             return []
-        if not options_file.problems(at_start, running=running):
+        # The targets may have changed while the agent runs, and their order does not matter.
+        running, upcoming = self._config.options.without(["targets"]), start.resolved.options.without(["targets"])
+        differing = changed_options(running, wanted=upcoming)
+        if set(start.partial_config.targets) != {view.target for view in self._mesh.core.targets()}:
+            differing.insert(0, "targets")
+        if not (changed := [variable(name) for name in differing if getattr(now, name) != getattr(launch.file, name)]):
             return []
-        # A line that spells out the value in effect, such as a default, needs no restart.
-        unchanged = now.without(changed_options(running, wanted=now))
-        return options_file.problems(at_start, running=merge(unchanged, running))
+        sentence = (
+            f"the change of {', '.join(changed)} in {options_file.PATH} has no effect until the agent is restarted"
+        )
+        return [codes.OPTIONS_CHANGED(sentence, remedy="run `weavemesh stop` and `weavemesh up`")]
 
-    async def _fatal_problems(self, launch: Launch) -> list[Problem]:
+    async def _fatal_problems(self, start: PlannedStart) -> list[Problem]:
         config = self._config
-        try:
-            start = await asyncio.to_thread(self._plan, launch)
-        except UserError as error:
-            return [_problem(error)]
         errors = await asyncio.to_thread(self._service.obstacles) if self._service else []
         # Until the agent is ready, the host may not be a member, and its ranges can still change.
         ranges = MeshRanges(config.ipalloc_range, str(config.ipalloc_range6 or "")) if self._readiness.ready else None
@@ -152,16 +133,16 @@ class NextStartCheck(service.Service):
 
     def _sources(self, launch: Launch) -> Sources:
         config = self._config
-        sources = stored_sources(state_dir=config.state_dir, run_dir=config.run_dir)
-        if sources.last is not None and not sources.last.was_ready:
-            sources = replace(sources, last=LastStart(options=config.options))
+        sources = stored.read(config.state_dir, is_service=launch.is_service)
+        # The agent may have yet to store its options.
+        sources = replace(sources, last=sources.last.confirmed(file_targets=launch.file_targets))
         if launch.is_service:
             environment = self._service.environment_with(sources.file) if self._service else {}
-            return replace(sources, service_command=launch.arguments, service_environment=self._inherited | environment)
+            return sources.of_service(command=launch.arguments, environment=self._inherited | environment)
         # Nobody knows the next command line. Whoever needs a variable or this option for the secret will give it again.
         given = (launch.arguments, launch.variables)
         accepts_weak = Options(force_weak_secret=any(options.force_weak_secret for options in given) or None)
-        return replace(sources, command_line=accepts_weak, environment=self._inherited)
+        return replace(sources, arguments=accepts_weak, variables=self._inherited)
 
 
 def _is_taken(port: int) -> bool:

@@ -102,15 +102,6 @@ class Service:
         return None
 
     @property
-    def options_place(self) -> str:
-        """The file or unit in which the service's options are set, for use in messages."""
-        return str(self.unit.variable_files[-1]) if self.unit.variable_files else f"the unit {self.unit.name}"
-
-    @property
-    def reads_options_file(self) -> bool:
-        return options_file.PATH in self.unit.variable_files
-
-    @property
     def sandbox(self) -> Sandbox:
         return Sandbox.of_unit(self.unit.sandbox)
 
@@ -277,7 +268,8 @@ def add_skipped_variables(environment: MutableMapping[str, str]) -> None:
     # Override a variable that is already set only if we can read all of the unit's environment files. Otherwise the
     # current value may come from a file that only systemd can read. Never override the secret: if we parsed it even
     # slightly differently from systemd, the host would end up with a different secret.
-    are_all_known = all(os.access(path, os.R_OK) for path in paths)
+    # In a container, no file has set a variable.
+    are_all_known = unit is not None and all(os.access(path, os.R_OK) for path in paths)
     for name, value in written.items():
         if name.startswith("WEAVEMESH_") and (name not in environment or (are_all_known and name != SECRET_VARIABLE)):
             environment[name] = value

@@ -94,12 +94,12 @@ LAST_OPTIONS: Final = StateFile(
     format=Format.JSON,
     header=Header.NONE,
     urgency=Urgency.UNLESS_IT_GROWS,
-    content="the options of the last start",
+    content="the options of the last start, and those that `weavemesh up` has stored",
     without_it="Without it, the agent does not start until it is given the options again.",
     is_written_at_start=True,
     predates_copies=True,
 )
-"""Owned by `weavemesh.config.options`. It contains no secrets."""
+"""Owned by `weavemesh.config.last_start`. It contains no secrets."""
 
 STATE_FOLDER: Final = StateFile(
     name="state-folder",
@@ -113,24 +113,22 @@ STATE_FOLDER: Final = StateFile(
 INVITED_OPTIONS: Final = StateFile(
     name="invited-options",
     format=Format.JSON,
-    content="the options that came with the invitation",
-    without_it="Without it, only `--policy-from` and `--dns-domain` stay in effect, and only while the `.lost` file "
-    "exists.",
+    content="the options that came with the invitation, as stored by releases up to 0.7.0",
+    without_it="It is read only until `last-options.json` has taken them over. Without it, only `--dns-domain` is "
+    "taken over.",
     loss_report=LossReport("the options that came with this host's invitation", "join again with a new invitation"),
     remedy_if_newer="remove it, and give the options again",
 )
-"""Owned by `weavemesh.config.kept`. It omits the options that always carry over to the agent's next start."""
+"""Owned by `weavemesh.config.last_start`."""
 
 STORED_OPTIONS: Final = StateFile(
     name="stored-options",
     format=Format.JSON,
-    urgency=Urgency.ALWAYS,
-    content="the options that the last start took from the options file",
-    without_it="Without it, an [emptied options file](../reference/options.md#an-emptied-file) goes unnoticed until "
-    "a start has recorded the file's options again.",
+    content="a note of the options file's content, as stored by releases 0.6.0 and 0.7.0",
+    without_it="Nothing reads it.",
     is_dispensable=True,
 )
-"""Owned by `weavemesh.config.emptied_file`."""
+"""Declared so that `weavemesh reset` removes it."""
 
 # Addresses and other hosts
 

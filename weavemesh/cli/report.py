@@ -28,7 +28,8 @@ from weavemesh.cli.shared.parameters import (
 from weavemesh.cli.shared.remote_program import command_words, run_on_each
 from weavemesh.cli.shared.render import json_text
 from weavemesh.cli.shared.result import Output, Result
-from weavemesh.config.options import Options, environment_options, saved_options
+from weavemesh.config.last_start import saved_options
+from weavemesh.config.options import Options, environment_options
 from weavemesh.config.proxy import PASSWORD_FILE, PASSWORD_VARIABLE
 from weavemesh.credentials.cluster_secret import DEFAULT_FILE, ENVIRONMENT, NEXT
 from weavemesh.operations.status.requests import REPORT

@@ -18,7 +18,7 @@ from weavemesh.cli.shared.command import Command
 from weavemesh.cli.shared.invocation import Invocation
 from weavemesh.cli.shared.plain_hosts import refuse_in_pod
 from weavemesh.cli.shared.result import Result, plain, sentences
-from weavemesh.config.kept import last_options
+from weavemesh.config.last_start import last_options
 from weavemesh.credentials import accepted_secrets
 from weavemesh.credentials.cluster_secret import DEFAULT_FILE, NEXT, ClusterSecret
 from weavemesh.mesh.control.requests import RELOAD_SECRETS

@@ -13,8 +13,9 @@ from weavemesh.cli.shared.command import Command
 from weavemesh.cli.shared.invocation import Invocation
 from weavemesh.cli.shared.planning import next_start_warnings
 from weavemesh.cli.shared.result import Result, sentences
+from weavemesh.config import stored
 from weavemesh.config.agent_config import EPHEMERAL_LEASE
-from weavemesh.config.kept import lapse_notes, last_options
+from weavemesh.config.last_start import last_options
 from weavemesh.config.proxy import REJECTION_FILE
 
 
@@ -33,7 +34,7 @@ def stop(cli: Invocation) -> Result:
             state_dir = (service and service.folder("state")) or cli.state_dir()
             notes = next_start_warnings(service, state_dir=state_dir, run_dir=cli.run_dir)
             if service is None:
-                notes += lapse_notes(state_dir, run_dir=cli.run_dir)
+                notes += stored.unstored_notes(state_dir)
             notes += lease_warnings(state_dir)
     return sentences(stop_agent(cli.run_dir), notes=notes)
 

@@ -51,7 +51,6 @@ ADVERTISED_USED_MAX = 10
 NICKNAME_CHARACTERS_MAX = 64
 """Maximum length of a nickname. It matches the limit for Linux host names (HOST_NAME_MAX)."""
 
-POLICY_FROM_MAX = 16
 """Maximum number of hosts in `--policy-from`. Policies are normally managed on only one or a few hosts."""
 
 MTU_MIN, MTU_MAX = 1280, 65455
@@ -98,7 +97,11 @@ class Launch(Struct, frozen=True, kw_only=True):
     arguments: Options
     """The options on the command line of the agent's process."""
     variables: Options
-    """The options in the variables of the agent's process."""
+    """The options in the variables of the agent's process, other than those of the options file."""
+    file: Options
+    """The options of the options file at the start."""
+    file_targets: tuple[str, ...]
+    """The file's targets, unless an argument or a variable has replaced them for this start."""
     secret_variables: tuple[str, ...]
     """Names of the variables that held the cluster secret or the proxy password. Their values are not kept."""
 
@@ -169,7 +172,7 @@ class AgentConfig(Struct, frozen=True, kw_only=True):
     policy: PolicyMode = "enforce"
     """Whether packets that network policies deny are dropped ("enforce") or only logged ("observe")."""
     policy_from: tuple[str, ...] = ()
-    """Peer names or nicknames of the other hosts whose network policies are also enforced on this host."""
+    """The hosts that `--policy-from` names. See `weavemesh.policy.copies`."""
     routes: Mapping[IPNetwork, tuple[str, ...]] = {}
     """Gateway names for each network that was given with `--route`."""
     admin: TrustAnchor | None = None
@@ -187,11 +190,9 @@ class AgentConfig(Struct, frozen=True, kw_only=True):
     forward_kubelets: bool = True
     """True if a Kubernetes node connects to kubelets in other networks through the mesh."""
     written: Options = Options()
-    """Options that were given explicitly when this agent was started."""
+    """Options from arguments, variables and the options file."""
     kept: Options = Options()
-    """Options that were carried over from earlier runs of the agent."""
-    options_file: Options | None = None
-    """Contents of the options file at startup, or None if the agent does not use that file."""
+    """Options that an earlier `weavemesh up` has stored."""
     is_state_dir_kept: bool = False
     """True if a non-default state directory was carried over from the previous run instead of being specified."""
     launch: Launch | None = None
@@ -204,7 +205,7 @@ class AgentConfig(Struct, frozen=True, kw_only=True):
 
     @property
     def options(self) -> Options:
-        """All options that are in effect, whether given for this run or carried over from an earlier run."""
+        """All options that are in effect, whatever their source."""
         return merge(self.written, self.kept)
 
     def kept_arguments(self) -> list[str]:
@@ -258,7 +259,7 @@ def check(options: Options, *, state_dir: Path, run_dir: Path, environment: Mapp
         proxy=_proxy(options),
         expect_tcp=bool(options.expect_tcp),
         policy=_one_of("policy", options.policy or "enforce", get_args(PolicyMode)),
-        policy_from=_policy_from(options.policy_from or ()),
+        policy_from=tuple(dict.fromkeys(options.policy_from or ())),
         routes=_routes(options.route or (), ipalloc_range),
         admin=None if options.admin is None else _admin(options.admin),
         cluster_name=None if options.cluster_name is None else _cluster_name(options.cluster_name),
@@ -499,19 +500,6 @@ def _initial_peers(options: Options) -> int | None:
             with_node_note("leave out --observer or --initial-peers", node_remedies.option("observer")),
         )
     return _number("initial_peers", options.initial_peers, 1, INITIAL_PEERS_MAX)
-
-
-def _policy_from(names: tuple[str, ...]) -> tuple[str, ...]:
-    if len(names) > POLICY_FROM_MAX:
-        raise _option_error("policy_from", f"{len(names)} hosts exceed the limit of {POLICY_FROM_MAX}", "name fewer")
-    for name in names:
-        if name in ("kubernetes", "local"):
-            raise _option_error("policy_from", f"{name!r} is a reserved name", "give the host's ID instead")
-        if not name or len(name) > NICKNAME_CHARACTERS_MAX or not name.isprintable() or " " in name:
-            raise _option_error(
-                "policy_from", f"{name!r} is not a valid host name", "`weavemesh status peers` shows the IDs"
-            )
-    return tuple(dict.fromkeys(names))
 
 
 def _routes(texts: tuple[str, ...], mesh: IPNetwork) -> Mapping[IPNetwork, tuple[str, ...]]:

@@ -10,15 +10,6 @@ OPTIONS_INVALID = Code(
     cause="The message names the line, or the option and its source. `weavemesh set` lists all that is wrong.",
     remedy="Correct it before the agent is restarted or the host reboots.",
 )
-OPTIONS_EMPTIED = Code(
-    name="options-emptied",
-    severity="open",
-    meaning="The options file has been emptied or deleted. Without its options, such as `--policy-from`, the host can "
-    "admit more than before.",
-    cause="An editor, a full disk or a deployment tool has removed the text. The message names the lost options.",
-    remedy="Store them again with `weavemesh set` and restart the agent, or confirm their removal with `weavemesh set "
-    "--unset OPTION`.",
-)
 OPTIONS_CHANGED = Code(
     name="options-changed",
     severity="fault",
@@ -27,8 +18,8 @@ OPTIONS_CHANGED = Code(
     remedy="Run `weavemesh stop` and `weavemesh up`. UDP tunnels stay up unless the port, interface or data path "
     "changes. Before changing the port, run `weavemesh connect HOST:PORT` with the new one on hosts behind NATs that "
     "reach only this host.",
-    # The remedy is a restart, which would do harm while one of these lasts.
-    follows=(OPTIONS_EMPTIED, SECRET_UNUSABLE),
+    # The remedy is a restart, which would do harm while this lasts.
+    follows=(SECRET_UNUSABLE,),
 )
 VARIABLE_UNKNOWN = Code(
     name="variable-unknown",

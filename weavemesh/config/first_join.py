@@ -10,7 +10,9 @@ from typing import Final
 
 from weavemesh.base.errors import UserError
 from weavemesh.base.state_directory import StateDirectory
-from weavemesh.config.options import KEPT, LastStart, Options, last_start, merge, save_start
+from weavemesh.config import last_start
+from weavemesh.config.last_start import LastStart
+from weavemesh.config.options import KEPT, Options, merge
 from weavemesh.config.start_checks import MeshRanges
 
 _LOCAL: Final = frozenset(("interface", "secret_file"))
@@ -20,8 +22,7 @@ _LOCAL: Final = frozenset(("interface", "secret_file"))
 def is_pending(state_dir: Path) -> bool:
     """Return whether this host has yet to join or create a mesh."""
     with suppress(UserError):
-        last = last_start(state_dir)
-        return (last is None or last.succeeded is None) and MeshRanges.stored(state_dir) is None
+        return last_start.read(state_dir).is_new and MeshRanges.stored(state_dir) is None
     return False
 
 
@@ -31,12 +32,14 @@ def remember(state_dir: Path, options: Options) -> None:
         return
     # The start reports it if the directory is unusable.
     with suppress(UserError), StateDirectory.open(state_dir):
-        last = last_start(state_dir)
-        kept = merge(options.only(KEPT - _LOCAL), last.options.only(_LOCAL) if last else Options())
-        save_start(state_dir, LastStart(options=kept, was_ready=False))
+        last_start.update(state_dir, lambda last: _joining(last, options))
 
 
 def forget(state_dir: Path) -> None:
     """Let a new host create a mesh, although an earlier start was told to join one. Raises UserError on failure."""
-    if is_pending(state_dir) and (last := last_start(state_dir)) is not None:
-        save_start(state_dir, LastStart(options=last.options.only(_LOCAL), was_ready=False))
+    if is_pending(state_dir):
+        last_start.update(state_dir, lambda last: _joining(last, Options()))
+
+
+def _joining(last: LastStart, options: Options) -> LastStart:
+    return last.begun(merge(options.only(KEPT - _LOCAL), last.options.only(_LOCAL)))

@@ -1,7 +1,6 @@
 """Remembers which state directory belongs to a run directory, so that later commands need no `--state-dir`."""
 
 import os
-from collections.abc import Mapping
 from contextlib import suppress
 from pathlib import Path
 
@@ -31,12 +30,6 @@ def kept_state_dir(run_dir: Path) -> Path:
             remedy="name that directory with `weavemesh up --state-dir`",
         ) from error
     return DEFAULT_STATE_DIR if kept is None else Path(os.fsdecode(kept))
-
-
-def directories_of_service(environment: Mapping[str, str]) -> tuple[Path, Path]:
-    """Return the state and the run directory of a service with this environment. Raises UserError if unknown."""
-    run_dir = Path(environment.get("WEAVEMESH_RUN_DIR") or DEFAULT_RUN_DIR)
-    return Path(environment.get("WEAVEMESH_STATE_DIR") or kept_state_dir(run_dir)), run_dir
 
 
 def keep_state_dir(run_dir: Path, *, state_dir: Path) -> None:

@@ -9,7 +9,7 @@ from msgspec.structs import replace
 from weavemesh.base.pasted_secrets import redacted
 from weavemesh.config.agent_config import changed_options
 from weavemesh.config.options import Options, flag_of
-from weavemesh.config.resolution import Resolved, Source, Sources, resolve, well_formed
+from weavemesh.config.resolution import Resolved, Source, Sources, resolve
 from weavemesh.config.start_checks import Obstacle
 
 _STORED_ELSEWHERE: Final = {
@@ -28,9 +28,14 @@ class OptionChange(NamedTuple):
     def names(self) -> list[str]:
         return [*self.wanted.given(), *self.unset]
 
+    @property
+    def superseded(self) -> list[str]:
+        """The options whose kept values end with this change. Kept targets would be added to those of the file."""
+        return [*self.unset, *self.wanted.only(["targets"]).given()]
+
     def stored_after(self, before: Sources, *, file: Mapping[str, str]) -> Sources:
         """Return the stored sources after this change, which leaves the variables `file` in the options file."""
-        return replace(before.with_file(file), unset=self.unset)
+        return replace(before, file=file, last=before.last.without(self.superseded))
 
     def blocking_obstacles(
         self, *, before: Sequence[Obstacle], after: Sequence[Obstacle], wrong_values: Sequence[Obstacle]
@@ -56,16 +61,9 @@ class OptionChange(NamedTuple):
             return caused
         return list(wrong_values)
 
-    def notes(self, after: Resolved, *, newly_used: Mapping[str, str]) -> list[str]:
-        """Say where this change does less or more than the user may expect.
-
-        `newly_used` holds the variables of an options file that did not apply before the change.
-        """
+    def notes(self, after: Resolved) -> list[str]:
+        """Say where this change does less than the user may expect."""
         notes = [_STORED_ELSEWHERE[name] for name in self.unset if name in _STORED_ELSEWHERE]
-        others = well_formed(newly_used).without(self.names)
-        if others.given():
-            words = " ".join(shown("proxy", word) if "--proxy=" in word else word for word in others.arguments())
-            notes.append(f"the file's other options now apply too: {redacted(words)}")
         for name in self.names:
             source = after.source(name)
             if source in (Source.VARIABLE, Source.SERVICE):
@@ -74,7 +72,7 @@ class OptionChange(NamedTuple):
 
     def summary(self, *, file_before: Mapping[str, str], file_name: str) -> list[str]:
         """Say what was stored and removed, and which values were replaced."""
-        stored = resolve(Sources().with_file(file_before)).settings
+        stored = resolve(Sources(file=file_before)).settings
         sentences = []
         for name, value in self.wanted.given().items():
             sentence = f"stored {flag_of(name)} in {file_name}"

@@ -5,23 +5,13 @@ cluster secret is not an option, so it is never saved with them.
 """
 
 import os
-import threading
 from collections.abc import Container, Iterable, Mapping
 from pathlib import Path
 from typing import Annotated, Final, get_args, get_type_hints
 
 import msgspec
 
-from weavemesh.base import state_files, user_text
 from weavemesh.base.errors import UserError
-from weavemesh.base.state_directory import (
-    SealBroken,
-    SealTooNew,
-    read_with,
-    refuse_flipped_bit,
-    remove_file,
-    write_file,
-)
 
 DEFAULT_RUN_DIR: Final = Path("/run/weavemesh")
 
@@ -32,20 +22,13 @@ KEPT: Final = frozenset(
         *("proxy", "proxy_password_file", "ephemeral"),
     )
 )
-"""Options that carry over to the agent's next run. A host needs them to find its mesh again after a restart, and an
-ephemeral host must not become permanent by accident.
+"""Options that `weavemesh up` stores. A host needs them to find its mesh again after a restart, and an ephemeral
+host must not become permanent by accident.
 """
 
 YES: Final = ("1", "yes", "true", "on")
 NO: Final = ("0", "no", "false", "off")
 """YES and NO list the accepted values of a boolean environment variable. Case is ignored."""
-
-_FORMAT = 1
-
-_SAVE_LOCK: Final = threading.Lock()
-"""Serializes updates to the saved options. One thread may mark the startup as successful while another saves the list
-of hosts to connect to.
-"""
 
 
 class Flag(msgspec.Struct, frozen=True):
@@ -56,6 +39,8 @@ class Flag(msgspec.Struct, frozen=True):
     metavar: str | None = None
     is_common: bool = False
     """True if the option has the same value on all nodes of a cluster. `weavemesh manifest` accepts only these."""
+    is_hidden: bool = False
+    """True if the option is accepted, but absent from the help and the reference."""
 
 
 _NETWORK, _NEW_MESH, _TUNNELS, _REST = "network", "new mesh", "tunnels", "secret, log and metrics"
@@ -151,10 +136,8 @@ class Options(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
             is_common=True,
         ),
     ] = None
-    policy_from: Annotated[
-        tuple[str, ...] | None,
-        Flag(_NETWORK, "also enforce the network policies that were applied on this other host", "HOST"),
-    ] = None
+    # Hosts have stored this option. `weavemesh.policy.copies` says what it still does.
+    policy_from: Annotated[tuple[str, ...] | None, Flag(_NETWORK, "no longer supported", "HOST", is_hidden=True)] = None
     route: Annotated[
         tuple[str, ...] | None,
         Flag(_NETWORK, "reach this network through these gateways", "CIDR=HOST,...", is_common=True),
@@ -297,32 +280,6 @@ def flag_of(name: str) -> str:
     return f"--{name.replace('_', '-')}"
 
 
-class _Format(msgspec.Struct, frozen=True):
-    format: int = _FORMAT
-
-
-class LastStart(msgspec.Struct, frozen=True, kw_only=True):
-    """The options with which the agent was last started, as saved in the state directory.
-
-    `weavemesh.config.resolution` decides which of them the next start reuses.
-    """
-
-    options: Options
-    format: int = _FORMAT
-    was_ready: bool = True
-    before: Options | None = None
-    """Options of the last agent that became ready, to fall back on if the current startup fails. None once the current
-    agent is ready.
-    """
-    unset: tuple[str, ...] | msgspec.UnsetType = msgspec.UNSET
-    """Options that the next start must not keep. They stay in `options`, which also describes the running agent."""
-
-    @property
-    def succeeded(self) -> Options | None:
-        """The options of the last agent that became ready, or None if no agent ever did."""
-        return self.options if self.was_ready else self.before
-
-
 def environment_options(environment: Mapping[str, str]) -> Options:
     """Return the options that are set by WEAVEMESH_* variables. An empty variable is treated as unset.
 
@@ -363,91 +320,3 @@ def _parse_bool(text: str, where: str) -> bool:
     if text.lower() in NO:
         return False
     raise UserError(f"{where}={text!r} is neither yes nor no", remedy="set it to yes or no, or unset it", exit_status=2)
-
-
-def saved_options(state_dir: Path) -> Options | None:
-    """Return the options of the agent's last run, or None if it never ran. Raises UserError if the file is damaged."""
-    last = last_start(state_dir)
-    return None if last is None else last.options
-
-
-def last_start(state_dir: Path, *, repair: bool = False) -> LastStart | None:
-    """Return the saved options and outcome of the last startup, or None if the agent has never been started.
-
-    With `repair`, a damaged file is replaced by its backup copy. Raises UserError if the file is damaged and has no
-    usable copy.
-    """
-    path = state_files.LAST_OPTIONS.path(state_dir)
-
-    def decode(content: bytes) -> LastStart:
-        refuse_flipped_bit(state_dir, state_files.LAST_OPTIONS, content)
-        try:
-            text = user_text.decode(content, what="it")
-            if (number := msgspec.json.decode(text, type=_Format).format) > _FORMAT:
-                raise SealTooNew(f"format {number}")
-            return msgspec.json.decode(text, type=LastStart)
-        except (msgspec.DecodeError, UserError) as error:
-            raise SealBroken(error.sentence if isinstance(error, UserError) else error) from error
-
-    try:
-        return read_with(state_dir, state_files.LAST_OPTIONS, decode, repair=repair)
-    except SealBroken as error:
-        raise UserError(
-            f"the options of the last start in {path} cannot be read: {error}",
-            remedy=f"give all options again with `weavemesh up --no-resume …`, or remove {path}",
-        ) from error
-
-
-def save_options(state_dir: Path, options: Options | None) -> None:
-    """Save the options of a successful startup, or delete the file if given None. Raises UserError on failure."""
-    save_start(state_dir, None if options is None else LastStart(options=options))
-
-
-def save_start(state_dir: Path, start: LastStart | None) -> None:
-    """Save the options and outcome of a startup, or delete the file if `start` is None. Raises UserError on failure."""
-    if start is None:
-        remove_file(state_dir, state_files.LAST_OPTIONS)
-    else:
-        indented = msgspec.json.format(state_files.LAST_OPTIONS.encode(start), indent=2)
-        write_file(state_dir, state_files.LAST_OPTIONS, indented + b"\n")
-
-
-def confirm_start(state_dir: Path) -> None:
-    """Mark the last startup as successful. Raises UserError if the saved options cannot be read or written."""
-    with _SAVE_LOCK:
-        if (last := last_start(state_dir)) is not None and not last.was_ready:
-            save_start(state_dir, LastStart(options=last.options, unset=last.unset))
-
-
-def save_after_disk_full(state_dir: Path, options: Options, *, instead_of: Options) -> None:
-    """Save the options of a running agent that could not save them at startup because the disk was full.
-
-    `instead_of` holds the options that were in the saved file at startup. If the saved targets have changed since then,
-    they take precedence over the targets in `options`. Raises UserError if the file cannot be read or written.
-    """
-    with _SAVE_LOCK:
-        last = last_start(state_dir)
-        if last is not None and last.options.targets != instead_of.targets:
-            options = msgspec.structs.replace(options, targets=last.options.targets)
-        if last != LastStart(options=options):
-            save_options(state_dir, options)
-
-
-def discard_start(state_dir: Path) -> None:
-    """If the agent's last startup did not complete, revert the saved options to those of the last successful startup.
-
-    The options of a new host that was told to join others stay. Raises UserError if the saved options cannot be read or
-    written.
-    """
-    last = last_start(state_dir)
-    if last is not None and not last.was_ready and (last.before is not None or not last.options.targets):
-        save_options(state_dir, last.before)
-
-
-def save_targets(state_dir: Path, targets: Iterable[str]) -> None:
-    """Save the list of hosts to connect to, so that changes made by `connect` and `forget` survive a restart."""
-    with _SAVE_LOCK:
-        last = last_start(state_dir) or LastStart(options=Options())
-        options = msgspec.structs.replace(last.options, targets=tuple(targets) or None)
-        unset = tuple(name for name in last.unset or () if name != "targets") or msgspec.UNSET
-        save_start(state_dir, msgspec.structs.replace(last, options=options, unset=unset))

@@ -1,13 +1,11 @@
 """Decides which value each option has at a start of the agent, and where it comes from. This module does no I/O.
 
-`up`, `set`, `stop` and the agent all describe a start as `Sources`, so they agree on what it will use. A command reads
-the stored sources, adds its own and those of the service with `sources_of_start`, and merges them with `resolve`.
-`weavemesh.config.start_checks` validates the result.
+An argument or a variable wins for this start. Otherwise what is stored applies. `up`, `set`, `stop` and the agent all
+describe a start as `Sources`, so they agree on what it will use. `weavemesh.config.start_checks` validates the result.
 """
 
 import re
 from collections.abc import Collection, Iterator, Mapping
-from contextlib import suppress
 from enum import StrEnum
 from typing import Final
 
@@ -17,7 +15,8 @@ from msgspec.structs import replace
 
 from weavemesh.base.errors import UserError
 from weavemesh.config.agent_config import DEFAULT_PORT, parse_target
-from weavemesh.config.options import KEPT, LastStart, Options, environment_options, variable
+from weavemesh.config.last_start import LastStart
+from weavemesh.config.options import KEPT, TYPES, Options, environment_options, merge, variable
 from weavemesh.credentials.cluster_secret import ENVIRONMENT as SECRET_VARIABLE
 
 _SWALLOWED_VARIABLE: Final = re.compile(r"(?is)[\s;].*WEAVEMESH_.*|[\s;]*WEAVEMESH_\w+\s*=.*")
@@ -25,59 +24,52 @@ _SWALLOWED_VARIABLE: Final = re.compile(r"(?is)[\s;].*WEAVEMESH_.*|[\s;]*WEAVEME
 
 
 class Source(StrEnum):
-    """The origin of a value, in order of precedence. `weavemesh set --json` prints these names."""
+    """The origin of a value. `weavemesh set --json` prints these names."""
 
-    COMMAND_LINE = "command line"
+    ARGUMENT = "argument"
     VARIABLE = "variable"
     SERVICE = "service"
+    """An argument or a variable in the service's unit."""
     OPTIONS_FILE = "options file"
-    REQUEST = "request"
     KEPT = "kept"
     INVITATION = "invitation"
+    """Kept, because it was given with an invitation."""
     DEFAULT = "default"
+
+
+STORED: Final = (Source.OPTIONS_FILE, Source.KEPT, Source.INVITATION)
 
 
 class Sources(Struct, frozen=True, kw_only=True):
     """Everything from which one start takes its options, in order of precedence."""
 
-    command_line: Options = Options()
-    environment: Mapping[str, str] = {}
-    service_command: Options = Options()
-    service_environment: Mapping[str, str] = {}
-    """The variables of the unit and of its environment files, which usually include the options file."""
+    arguments: Options = Options()
+    variables: Mapping[str, str] = {}
+    """The agent's environment, in which it may also find the cluster secret and the proxy password."""
     file: Mapping[str, str] = {}
     """The variables of the options file."""
-    uses_file: bool = False
-    """True if the file applies even where no service passes its variables on."""
-    request: Options = Options()
-    """What `weavemesh up` hands to the service. Its targets are added to the service's own."""
-    last: LastStart | None = None
-    """None if nothing is kept, as before the first start and with `--no-resume`."""
-    invited: Options = Options()
-    unset: Collection[str] = ()
-    """Options that are about to be removed from the file, and from the kept and invited options."""
+    last: LastStart = LastStart()
+    is_service: bool = False
+    """True if the `variables` are those of the service's unit."""
 
     def __repr__(self) -> str:
         return "Sources(redacted)"
 
-    @property
-    def agent_environment(self) -> dict[str, str]:
-        """The variables in which the agent may find the cluster secret and the proxy password."""
-        return {**self.service_environment, **self.environment}
+    def of_service(self, *, command: Options, environment: Mapping[str, str]) -> "Sources":
+        """Return the sources of a service that has these options on its command line, and this environment."""
+        # systemd passes the options file on as variables.
+        from_file = {name for name in map(variable, TYPES) if self.file.get(name) == environment.get(name)}
+        own = {name: value for name, value in environment.items() if name not in from_file}
+        return replace(self, variables=own | command.variables(), is_service=True)
 
-    def with_file(self, variables: Mapping[str, str]) -> "Sources":
-        """Return these sources as they would be if the options file applied, and held `variables`."""
-        return replace(self, file=variables, uses_file=True)
+    def with_request(self, request: Options) -> "Sources":
+        """Return the sources of a service that `weavemesh up` starts with the arguments in `request`.
 
-
-class ServiceUnit(Struct, frozen=True, kw_only=True):
-    """The arguments and the variables with which a service runs the agent."""
-
-    command: Options
-    environment: Mapping[str, str]
-
-    def __repr__(self) -> str:
-        return "ServiceUnit(redacted)"
+        Only arguments that will also apply at the next boot are passed on. Targets are added to the service's own.
+        """
+        own = resolve(self).written
+        targets = tuple(dict.fromkeys((*(own.targets or ()), *request.targets))) if request.targets else None
+        return replace(self, arguments=merge(Options(targets=targets), request.only(KEPT).without(own.given())))
 
 
 class Setting(Struct, frozen=True):
@@ -118,55 +110,35 @@ class Resolved(Struct, frozen=True):
         return self.options_from(*Source)
 
     @property
-    def carried_over(self) -> Options:
-        """The options that come from an earlier start, or from the invitation."""
+    def kept(self) -> Options:
         return self.options_from(Source.KEPT, Source.INVITATION)
 
     @property
     def written(self) -> Options:
-        """The options that are not carried over."""
-        return self.options.without(self.carried_over.given())
-
-
-def sources_of_start(
-    stored: Sources, *, given: Options, environment: Mapping[str, str], unit: ServiceUnit | None
-) -> Sources:
-    """Return the sources of the start that a command with the `given` options and this `environment` brings about.
-
-    Without a service, the agent inherits both from the command. A service inherits neither. It is handed only options
-    that the agent keeps, because it would lose any others at the next boot.
-    """
-    if unit is None:
-        return replace(stored, command_line=given, environment=environment)
-    return replace(stored, service_command=unit.command, service_environment=unit.environment, request=given.only(KEPT))
+        """The options that the operator has written on the command line, in a variable or in the file."""
+        return self.options.without(self.kept.given())
 
 
 def resolve(sources: Sources) -> Resolved:
     """Return the value and the source of each option that is set. Wrong values are returned too, and never raise."""
-    settings: dict[str, Setting] = {}
+    # A secret in a variable replaces a stored path, but conflicts with a path that is given beside it.
+    replaced = ["secret_file"] if SECRET_VARIABLE in sources.variables else []
+    replaced_in_file = [] if SECRET_VARIABLE in sources.file else replaced
+    settings = dict(_of_variables(sources.file, Source.OPTIONS_FILE, without=replaced_in_file))
+    settings.update(_of_variables(sources.variables, Source.SERVICE if sources.is_service else Source.VARIABLE))
+    settings.update(_of_options(sources.arguments, Source.ARGUMENT))
 
-    def add(layer: Iterator[tuple[str, Setting]]) -> None:
-        for name, setting in layer:
-            settings.setdefault(name, setting)
-
-    # A secret in a variable replaces a stored path, but conflicts with a path that is given for this start.
-    replaced = {"secret_file"} if SECRET_VARIABLE in sources.agent_environment else set()
-
-    add(_of_options(sources.command_line, Source.COMMAND_LINE))
-    add(_of_variables(sources.environment, Source.VARIABLE))
-    add(_of_options(sources.service_command, Source.SERVICE))
-    add(_of_service_environment(sources))
-    if sources.uses_file:
-        add(_of_variables(sources.file, Source.OPTIONS_FILE, without={*replaced, *sources.unset}))
-    add(_of_options(sources.request, Source.REQUEST))
-    if sources.request.targets:
-        targets = (*(Resolved(settings).options.targets or ()), *sources.request.targets)
-        if settings["targets"].fault is None:
-            settings["targets"] = replace(settings["targets"], value=tuple(dict.fromkeys(targets)))
-    kept = _kept(sources.last, written=Resolved(settings).options, without={*replaced, *sources.unset})
-    add(_of_options(kept, Source.KEPT))
-    add(_of_options(sources.invited.without(sources.unset), Source.INVITATION))
-    return Resolved({name: settings[name] for name in Options.__struct_fields__ if name in settings})
+    last, written = sources.last, Resolved(settings).options
+    if last.is_new and written.targets:
+        # The operator chooses anew which mesh to join.
+        last = last.keeping(Options())
+    if written.port and written.port != (last.kept.port or str(DEFAULT_PORT)):
+        last = last.with_explicit_ports()
+    if written.targets and settings["targets"].source is Source.OPTIONS_FILE:
+        settings["targets"] = Setting(_with_changed_targets(written, last), Source.OPTIONS_FILE)
+    for name, value in last.kept.without(replaced).given().items():
+        settings.setdefault(name, Setting(value, Source.KEPT if name in KEPT else Source.INVITATION))
+    return Resolved({name: settings[name] for name in TYPES if name in settings and settings[name].value != ()})
 
 
 def well_formed(variables: Mapping[str, str]) -> Options:
@@ -195,33 +167,17 @@ def _of_variables(
             yield name, Setting(text, source, f"{text!r} is neither yes nor no")
 
 
-def _of_service_environment(sources: Sources) -> Iterator[tuple[str, Setting]]:
-    """Yield the service's variables. Those that it has from the options file are attributed to that file."""
-    for name, setting in _of_variables(sources.service_environment, Source.SERVICE):
-        if sources.file.get(variable(name)) != sources.service_environment[variable(name)]:
-            yield name, setting
-        elif name not in sources.unset:
-            yield name, replace(setting, source=Source.OPTIONS_FILE)
-
-
-def _kept(last: LastStart | None, *, written: Options, without: Collection[str]) -> Options:
-    """Return the options that carry over from the agent's previous run, except those in `written`."""
-    if last is None:
-        return Options()
-    earlier = last.succeeded
-    if earlier is None and last.options.targets and not written.targets:
-        # No start has succeeded yet, but the last one was told to join other hosts. Reuse its options anyway, or this
-        # host would create a second mesh.
-        earlier = last.options
-    earlier = earlier or Options()
-    names = KEPT.difference(written.given(), without, last.unset or ())
-    if earlier.proxy == "none":
-        names -= {"proxy"}
-    port = earlier.port or str(DEFAULT_PORT)
-    if earlier.targets and "port" not in names and (written.port or str(DEFAULT_PORT)) != port:
-        # A host given without a port is contacted on our own port number, which is now changing. Make the old port
-        # explicit, because the remote host still uses it. An invalid host is reported by the checks.
-        with suppress(UserError, ValueError):
-            targets = tuple(parse_target(text, default_port=int(port)) for text in earlier.targets)
-            earlier = replace(earlier, targets=targets)
-    return earlier.only(names)
+def _with_changed_targets(written: Options, last: LastStart) -> tuple[str, ...]:
+    """Return the targets of the options file, without those that were forgotten and with those that were added."""
+    last, in_file = last.with_explicit_ports(), written.targets or ()
+    if last.kept.targets is None:
+        return in_file
+    try:
+        port = int(written.port or last.kept.port or DEFAULT_PORT)
+        listed = {parse_target(text, default_port=port): text for text in in_file}
+    except (UserError, ValueError):
+        # The checks report the wrong value.
+        return in_file
+    forgotten = set(last.file_targets) - set(last.kept.targets)
+    added = (target for target in last.kept.targets if target not in last.file_targets and target not in listed)
+    return (*(text for target, text in listed.items() if target not in forgotten), *added)

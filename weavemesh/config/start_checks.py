@@ -19,16 +19,16 @@ from weavemesh.base.pasted_secrets import redacted
 from weavemesh.base.state_directory import SealBroken, read_file
 from weavemesh.config import options_file
 from weavemesh.config.agent_config import AgentConfig, InvalidOption, check
-from weavemesh.config.options import Options, flag_of, variable
+from weavemesh.config.options import Options, flag_of, merge, variable
 from weavemesh.config.proxy import PASSWORD_VARIABLE
-from weavemesh.config.resolution import Resolved, Source, Sources, resolve
+from weavemesh.config.resolution import STORED, Resolved, Source, Sources, resolve
 from weavemesh.config.sandbox import Sandbox
 from weavemesh.credentials.cluster_secret import ENVIRONMENT as SECRET_VARIABLE
 from weavemesh.credentials.cluster_secret import RESTORE_REMEDY, ClusterSecret
 
 _DEPEND_ON_RANGE: Final = ("ipalloc_default_subnet", "route", "node_network")
 """Options that are valid only in relation to the range, and cannot be judged while the range is wrong."""
-_CHANGED_BY_SET: Final = (Source.OPTIONS_FILE, Source.KEPT, Source.INVITATION, Source.DEFAULT)
+_CHANGED_BY_SET: Final = (*STORED, Source.DEFAULT)
 
 
 class MeshRanges(Struct, frozen=True):
@@ -67,8 +67,8 @@ class PlannedStart:
         """`sandbox` is that of the service, if one will run the agent."""
         self.sources, self.state_dir, self.run_dir, self.sandbox = sources, state_dir, run_dir, sandbox
         self.resolved: Resolved = resolve(sources)
-        self._environment = sources.agent_environment
-        self._worked = (sources.last.succeeded if sources.last else None) or Options()
+        self._environment = sources.variables
+        self._worked = Options() if sources.last.is_new else merge(sources.last.kept, sources.last.options)
         self._invalid: dict[str, InvalidOption] = {}
         self.partial_config = self._check_values()
         """The configuration in which each option with an invalid value has its default."""
@@ -76,10 +76,13 @@ class PlannedStart:
     def with_sources(self, sources: Sources) -> "PlannedStart":
         return PlannedStart(sources, state_dir=self.state_dir, run_dir=self.run_dir, sandbox=self.sandbox)
 
+    def with_arguments(self, arguments: Options) -> "PlannedStart":
+        return self.with_sources(replace(self.sources, arguments=arguments))
+
     def config(self) -> AgentConfig:
         """Return the agent's configuration. Raises UserError for the first invalid value."""
         raise_first(self.invalid_values())
-        return replace(self.partial_config, written=self.resolved.written, kept=self.resolved.carried_over)
+        return replace(self.partial_config, written=self.resolved.written, kept=self.resolved.kept)
 
     def obstacles(self, ranges: MeshRanges | None) -> list[Obstacle]:
         """Return all that would stop this start. `ranges` is None on a new host, which needs no secret yet."""
@@ -148,7 +151,7 @@ class PlannedStart:
         for obstacle in obstacles:
             name, remedy = obstacle.option, obstacle.error.remedy
             is_changed = getattr(self.resolved.options, name) != getattr(self._worked, name)
-            if is_changed and self.sources.last and self.resolved.source(name) is Source.OPTIONS_FILE:
+            if is_changed and not self.sources.last.is_new and self.resolved.source(name) is Source.OPTIONS_FILE:
                 remedy = f"correct {self._place(name)}, or run `{self._repair(name)}`"
             elif obstacle.path is not None and not os.path.lexists(obstacle.path):
                 remedy = RESTORE_REMEDY
@@ -177,13 +180,13 @@ class PlannedStart:
         proxy = self.partial_config.proxy
         if proxy and proxy.user and not self._environment.get(PASSWORD_VARIABLE):
             yield "proxy_password_file", proxy.password_file
-        elif path := self.sources.command_line.proxy_password_file:
+        elif path := self.sources.arguments.proxy_password_file:
             yield "proxy_password_file", Path(path)
 
     def blame(self, error: InvalidOption, ranges: MeshRanges | None = None) -> Obstacle:
         """Return the obstacle that names the source of a wrong value, and how to repair it there."""
         name, source = error.option, self.resolved.source(error.option)
-        if source in (Source.COMMAND_LINE, Source.REQUEST, Source.DEFAULT):
+        if source in (Source.ARGUMENT, Source.DEFAULT):
             return Obstacle(name, error.reason, error)
         remedy = error.remedy
         if source in _CHANGED_BY_SET:
@@ -194,10 +197,9 @@ class PlannedStart:
     def _place(self, name: str) -> str:
         """Return the words that tell the user where the option is set."""
         flag = "HOST" if name == "targets" else flag_of(name)
-        is_argument = name in self.sources.service_command.given()
         return {
             Source.VARIABLE: f"the variable {variable(name)}",
-            Source.SERVICE: f"{flag if is_argument else variable(name)} in the service's unit",
+            Source.SERVICE: f"{flag} or {variable(name)} in the service's unit",
             Source.OPTIONS_FILE: f"{variable(name)} in {options_file.PATH}",
             Source.KEPT: f"{flag} (kept from the last start)",
             Source.INVITATION: f"{flag} (kept from the invitation)",

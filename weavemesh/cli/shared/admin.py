@@ -20,7 +20,7 @@ from weavemesh.cli.shared import completion
 from weavemesh.cli.shared.invocation import Invocation
 from weavemesh.cli.shared.render import print_note
 from weavemesh.config import options_file
-from weavemesh.config.kept import last_options
+from weavemesh.config.last_start import last_options
 from weavemesh.credentials.admin_key import PRIVATE_PREFIX, TrustAnchor
 from weavemesh.credentials.cluster_secret import DEFAULT_FILE
 

@@ -22,9 +22,8 @@ from weavemesh.base.types import overlap
 from weavemesh.cli.shared import join_decisions
 from weavemesh.cli.shared.admin import change_trust
 from weavemesh.cli.shared.render import print_note
-from weavemesh.config import first_join, options_file
+from weavemesh.config import first_join, stored
 from weavemesh.config.agent_config import AgentConfig
-from weavemesh.config.kept import invited_options, save_invited
 from weavemesh.config.options import Options, merge, variable
 from weavemesh.config.start_checks import MeshRanges
 from weavemesh.credentials.accepted_secrets import drop_next
@@ -39,8 +38,6 @@ class Join(NamedTuple):
     config: AgentConfig
     given: Options
     """Options that were given together with the invitation."""
-    uses_options_file: bool
-    """True if the agent reads the options file or is about to, so that options must be saved there."""
 
     def run(self, invitation: Invitation, written: Options) -> Options:
         """Fetch and store the cluster secret, and return the options with which to start the agent.
@@ -106,11 +103,7 @@ class Join(NamedTuple):
             print_note(f"this host trusts the admin key {anchor}")
         if self.given.route:
             _add_routes(config, agent)
-        persistent = join_decisions.options_to_save(self.given)
-        if persistent.given() and self.uses_options_file:
-            options_file.update(persistent)
-        elif persistent.given():
-            save_invited(config.state_dir, merge(persistent, invited_options(config.state_dir)))
+        stored.keep_invited(config.state_dir, join_decisions.options_to_save(self.given))
 
 
 def _add_routes(config: AgentConfig, agent: ApiClient) -> None:

@@ -2,7 +2,6 @@
 
 import asyncio
 from collections.abc import Collection
-from pathlib import Path
 from typing import Final, NamedTuple
 
 from msgspec.structs import replace
@@ -20,10 +19,10 @@ from weavemesh.cli.shared.admin import default_key_path, key_advice
 from weavemesh.cli.shared.command import importing
 from weavemesh.cli.shared.joining import Join, existing_secret
 from weavemesh.cli.shared.render import print_note
-from weavemesh.config import emptied_file, first_join, options_file
+from weavemesh.config import environment_file, first_join, options_file, stored
 from weavemesh.config.agent_config import AgentConfig
-from weavemesh.config.kept import invited_options, save_invited, unchanged_options
-from weavemesh.config.options import Options, merge, variable
+from weavemesh.config.option_change import OptionChange
+from weavemesh.config.options import KEPT, Options, merge
 from weavemesh.config.resolution import Source, well_formed
 from weavemesh.config.start_checks import MeshRanges, PlannedStart, raise_first
 from weavemesh.credentials.accepted_secrets import drop_next
@@ -45,24 +44,45 @@ NO_STEPS: Final = Steps(init=False, invitation=None, enable=False)
 _RANGE_OPTIONS: Final = ("ipalloc_range", "ipalloc_default_subnet")
 
 
-def set_up(steps: Steps, start: PlannedStart, *, service: Service | None, is_running: bool) -> Options:
-    """Validate all options, carry out --init, --invitation, --enable and --unset, and return the written options.
+def set_up(steps: Steps, start: PlannedStart, *, given: Options, service: Service | None, is_running: bool) -> Options:
+    """Validate all options, carry out --unset, --invitation, --init and --enable, and return the options to start with.
 
-    Those are the options of the command line and the variables, and what an invitation adds to them. Raises UserError
-    if an option is invalid or the setup fails.
+    Those are the `given` ones, and what the steps add to them. Raises UserError if an option is invalid or a step
+    fails.
     """
-    state_dir = start.state_dir
-    given = written = start.resolved.options_from(Source.COMMAND_LINE, Source.VARIABLE).with_absolute_paths()
-    uses_file = steps.enable or service is not None or start.sources.uses_file
-    sources = replace(start.sources, uses_file=uses_file, unset=steps.unset)
+    removal, written = OptionChange(Options(), steps.unset), given
+    file = environment_file.parse(options_file.updated_text(Options(), path=options_file.PATH, unset=steps.unset))
+    sources = removal.stored_after(start.sources, file=file)
     if steps.enable and is_running and service is None:
         # The service replaces a manually started agent, so it inherits that agent's options.
-        running = unchanged_options(state_dir, run_dir=start.run_dir)
-        inherited = running.without(["targets", *steps.unset, *given.given()])
-        written = merge(given, inherited)
-        sources = replace(sources, command_line=merge(sources.command_line, inherited))
+        last = sources.last
+        written = merge(given, last.options.without(["targets", *last.unset, *well_formed(file).given()]))
     sandbox = start.sandbox or (boot.sandbox() if steps.enable else None)
-    start = PlannedStart(sources, state_dir=state_dir, run_dir=start.run_dir, sandbox=sandbox)
+    start = PlannedStart(
+        replace(sources, arguments=written), state_dir=start.state_dir, run_dir=start.run_dir, sandbox=sandbox
+    )
+    config = _checked(steps, start, service=service)
+
+    if steps.unset:
+        stored.store(start.state_dir, removal)
+        for note in removal.notes(start.resolved):
+            print_note(note)
+    if steps.invitation is not None:
+        written = Join(config, given).run(Invitation.parse(steps.invitation), written)
+        if MeshRanges.stored(start.state_dir) is None:
+            # The options file may still have the ranges of a former mesh, while this one has the defaults.
+            options_file.update(Options(), unset={*_RANGE_OPTIONS, "ipalloc_range6"} - written.given().keys())
+    elif steps.init:
+        if _is_founder(config) and not is_running:
+            written = merge(written, _choose_range(config, start))
+        _create_mesh(config, is_running=is_running)
+    if steps.enable:
+        _enable(config, written)
+    return written
+
+
+def _checked(steps: Steps, start: PlannedStart, *, service: Service | None) -> AgentConfig:
+    """Return the configuration of the start. Raises UserError if it or one of the steps cannot work."""
     config = start.config()
     if config.is_ephemeral and steps.init:
         raise UserError(
@@ -73,43 +93,27 @@ def set_up(steps: Steps, start: PlannedStart, *, service: Service | None, is_run
     if steps.enable:
         boot.check(config)
         # An invitation can only be used for the mesh of which the host is a member, and brings its ranges.
-        raise_first(start.range_conflicts(MeshRanges.stored(state_dir) if steps.invitation is None else None))
+        raise_first(start.range_conflicts(MeshRanges.stored(start.state_dir) if steps.invitation is None else None))
     raise_first(start.hidden_files())
     if config.proxy is not None and (steps.enable or service is not None):
         # The systemd service does not inherit this command's environment. Check that the proxy password is available
         # with the service's environment.
         config.proxy.password(dict(service.environment if service else options_file.variables()))
-    emptied_file.forget(state_dir, steps.unset)
-    if steps.unset:
-        _unset(steps.unset, state_dir=state_dir, uses_file=uses_file)
-    if steps.invitation is not None:
-        join = Join(config, given, uses_options_file=uses_file)
-        written = join.run(Invitation.parse(steps.invitation), written)
-        if uses_file and MeshRanges.stored(state_dir) is None:
-            # The options file may still have the ranges of a former mesh, while this one has the defaults.
-            former = [name for name in (*_RANGE_OPTIONS, "ipalloc_range6") if name not in written.given()]
-            emptied_file.forget(state_dir, former)
-            _unset(former, state_dir=state_dir, uses_file=True)
-    elif steps.init:
-        if _is_founder(config) and not is_running:
-            written = merge(written, _choose_range(config, start))
-        _create_mesh(config, is_running=is_running)
-    if steps.enable:
-        ClusterSecret.load(config.secret_file, environment=options_file.variables(), force=config.force_weak_secret)
-        targets = tuple(dict.fromkeys((*(well_formed(sources.file).targets or ()), *(written.targets or ()))))
-        # Move the options that were saved by `up --invitation` from the state directory to the service's options file.
-        invited = start.resolved.options_from(Source.INVITATION)
-        for note in boot.enable(merge(replace(written, targets=targets or None), invited)):
-            print_note(note)
-        save_invited(state_dir, Options())
-    return written
+    return config
 
 
-def _unset(names: Collection[str], *, state_dir: Path, uses_file: bool) -> None:
-    invited = invited_options(state_dir)
-    save_invited(state_dir, invited.only(invited.given().keys() - names))
-    if uses_file and any(variable(name) in options_file.variables() for name in names):
-        options_file.update(Options(), unset=names)
+def _enable(config: AgentConfig, written: Options) -> None:
+    """Store the options of this start in the options file, and enable the service."""
+    file = options_file.variables()
+    ClusterSecret.load(config.secret_file, environment=file, force=config.force_weak_secret)
+    targets = tuple(dict.fromkeys((*(well_formed(file).targets or ()), *(written.targets or ()))))
+    options = replace(written, targets=targets or None)
+    if options_file.is_read_only():
+        # The agent keeps these in any case.
+        options = options.without({*KEPT, *stored.read(config.state_dir).last.kept.given()})
+    options_file.update(options)
+    for note in boot.enable():
+        print_note(note)
 
 
 def _is_founder(config: AgentConfig) -> bool:

@@ -56,6 +56,7 @@ def agent_options(*, only_common: bool = False) -> list[click.Parameter]:
             multiple=TYPES[name] not in (bool, str),
             metavar=flag.metavar or name.upper(),
             help=flag.help,
+            hidden=flag.is_hidden,
             shell_complete=completers.get(flag.metavar),
         )
         for name, flag in FLAGS.items()
@@ -78,6 +79,14 @@ def service_arguments(command: Sequence[str]) -> Options:
             words = [word for word in command[command.index("up") + 1 :] if "$" not in word]
             return given_options(up.make_context("up", words, obj=Invocation(context.obj.program)).params)
     return Options()
+
+
+def option_name(text: str) -> str:
+    """Parse the name of one of the agent's options, as `--unset` takes it."""
+    name = text.removeprefix("--").replace("-", "_")
+    if name not in TYPES:
+        raise click.BadParameter("name an option of the agent, such as mtu")
+    return name
 
 
 class Port(NamedTuple):

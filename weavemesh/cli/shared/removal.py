@@ -24,7 +24,7 @@ from weavemesh.cli.shared.admin import trust_files
 from weavemesh.cli.shared.invocation import Invocation
 from weavemesh.cli.stop import stop_agent
 from weavemesh.config.folders import forget_state_dir
-from weavemesh.config.kept import last_options
+from weavemesh.config.last_start import last_options
 from weavemesh.config.options import environment_options
 from weavemesh.config.proxy import REJECTION_FILE
 from weavemesh.containers.cni import deferred_deletes

@@ -1,4 +1,4 @@
-"""Runs `connect`, `forget` and `rmpeer` so that their changes outlast a restart."""
+"""Runs `connect`, `forget` and `rmpeer`, which change the hosts that an agent connects to."""
 
 from collections.abc import Callable, Sequence
 
@@ -9,12 +9,11 @@ from weavemesh.cli.shared.result import Output, sentences
 
 
 def change_targets(cli: Invocation, change: Callable[[ApiClient], Sequence[str]]) -> Output:
-    """Run a command that changes targets. It must run on the agent's host, because that has the options file."""
-    if cli.hosts is None:
-        # Import this lazily, because the kubectl plugin does not ship the module.
-        from weavemesh.agent.stored_targets import storing  # noqa: PLC0415
+    """Run a command that changes targets.
 
-        return sentences(storing(cli.run_dir, cli.agent(), change))
-    if cli.hosts.are_nodes:
+    While 0.7.0 is adjacent, it must run on the agent's host, because that release's command edits the options file
+    there. Afterwards `cli.ask` replaces this function.
+    """
+    if cli.hosts is None or cli.hosts.are_nodes:
         return cli.ask(lambda agent: sentences(change(agent)))
     return run_on_each(cli.hosts, command_words(with_json=cli.as_json), prints_json=cli.as_json)

@@ -8,6 +8,7 @@ from ipaddress import IPv4Address, IPv6Address, ip_address, ip_network
 from weavemesh.api.client import ApiClient
 from weavemesh.base.errors import UserError
 from weavemesh.base.host_port import DEFAULT_DNS_DOMAIN, split_address
+from weavemesh.base.pasted_secrets import SECRET_PATTERN, redacted
 from weavemesh.base.types import IPNetwork
 from weavemesh.config.agent_config import parse_target
 from weavemesh.operations.status.requests import BRIEF, STATUS
@@ -29,6 +30,7 @@ def refuse_mistaken_words(targets: Sequence[str]) -> None:
                 remedy="see `weavemesh up --help`",
                 exit_status=2,
             )
+        refuse_part_of_secret(word)
         is_option = word in ("init", "enable", "help")
         is_local_name = re.fullmatch(r"w[gm]\d(\.conf)?|weavemesh(\.service)?", word)
         if (is_option or is_local_name) and not _resolves(word):
@@ -38,6 +40,17 @@ def refuse_mistaken_words(targets: Sequence[str]) -> None:
                 remedy=f"type `{command}`, or write {word}:PORT if it is a host that does not resolve yet",
                 exit_status=2,
             )
+
+
+def refuse_part_of_secret(target: str) -> None:
+    """Raise UserError for a secret that was cut short. It is a valid host name, so it would be sent to the resolver."""
+    # `parse_target` has better advice for a whole secret, and for a URL with a password.
+    if redacted(target) != target and "/" not in target and not re.fullmatch(SECRET_PATTERN, target):
+        raise UserError(
+            "this is a part of a secret or an invitation, not a host",
+            remedy="give the host's name or address, or write `--invitation` before the whole invitation",
+            exit_status=2,
+        )
 
 
 def _resolves(name: str) -> bool:
@@ -59,6 +72,8 @@ def normalized(targets: Sequence[str], client: ApiClient) -> tuple[str, ...]:
 
 def reachable(targets: Sequence[str], client: ApiClient) -> tuple[str, ...]:
     """Return the normalized targets. Raises UserError if a new target can never be reached by a control link."""
+    for text in targets:
+        refuse_part_of_secret(text)
     wanted, report = normalized(targets, client), client.ask(STATUS, BRIEF)
     ranges = [ip_network(text) for text in (report.ipam.range, report.ipam.ipv6_range) if text]
     known = {target.address for target in report.router.targets}

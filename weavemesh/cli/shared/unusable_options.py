@@ -1,7 +1,7 @@
 """Finds options that are well-formed but cannot work: ports that weavemesh uses itself, and unreachable addresses.
 
-Earlier releases accepted such values, and a host that has saved such a value must still be able to start. `weavemesh
-up` therefore rejects only new values, and warns about saved values.
+A host that has stored such a value must still be able to start. `weavemesh up` therefore rejects only new values, and
+warns about stored ones.
 """
 
 import socket
@@ -18,8 +18,8 @@ from weavemesh.base.types import Endpoint
 from weavemesh.cli.shared.targets import unreachable
 from weavemesh.config import first_join
 from weavemesh.config.agent_config import AgentConfig
-from weavemesh.config.kept import last_options
-from weavemesh.config.options import LastStart, Options
+from weavemesh.config.last_start import LastStart, last_options
+from weavemesh.config.options import Options
 from weavemesh.config.resolution import Source, Sources
 from weavemesh.config.start_checks import MeshRanges, PlannedStart
 from weavemesh.linux.firewalls.iptables import MULTICAST_PORT
@@ -64,20 +64,18 @@ def is_range_certain(start: PlannedStart) -> bool:
     return True
 
 
-def refuse_new(start: PlannedStart, *, knows_ranges: bool) -> None:
+def refuse_new(start: PlannedStart, *, before: Sources, knows_ranges: bool) -> None:
     """Raise UserError if a newly given option names a port that weavemesh needs itself, or an unreachable address.
 
-    Values that are already in the options file, or with which a member last ran, are tolerated.
+    Values that the host has `before` this command, or with which a member last ran, are tolerated.
     """
 
     def errors(sources: Sources) -> list[UserError]:
         return list(unusable(start.with_sources(sources).partial_config, knows_ranges=knows_ranges))
 
     last = Options() if first_join.is_pending(start.state_dir) else last_options(start.state_dir)
-    stored = replace(
-        start.sources, command_line=Options(), environment={}, uses_file=True, last=LastStart(options=last)
-    )
-    tolerated = {error.problem for error in (*errors(Sources(command_line=last)), *errors(stored))}
+    stored = replace(before, last=LastStart(is_new=False).keeping(last))
+    tolerated = {error.problem for error in (*errors(Sources(arguments=last)), *errors(stored))}
     for error in errors(start.sources):
         if error.problem not in tolerated:
             raise error

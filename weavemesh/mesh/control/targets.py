@@ -24,7 +24,7 @@ from weavemesh.base.request import Changed
 from weavemesh.base.service import Answers, Service
 from weavemesh.base.types import IPAddress
 from weavemesh.config.agent_config import INITIAL_PEERS_MAX, TARGETS_MAX, AgentConfig, parse_target
-from weavemesh.config.options import save_targets
+from weavemesh.config.last_start import save_targets
 from weavemesh.mesh.control import initial_peers, requests
 from weavemesh.mesh.control.address_pool import AddressPool
 from weavemesh.mesh.control.membership import Membership

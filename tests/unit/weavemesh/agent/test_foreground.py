@@ -7,14 +7,17 @@ from contextlib import suppress
 import msgspec
 import pytest
 
+from tests.toolkit.stored_options import save_options
 from weavemesh.agent.foreground import run_in_foreground
 from weavemesh.api.agent_process import RunningAgent
 from weavemesh.api.start_progress import NOTIFY_ENV, REPORT_ENV, StartReport
 from weavemesh.base import state_files
 from weavemesh.base.errors import UserError
 from weavemesh.base.state_directory import StateDirectory
+from weavemesh.config import last_start
 from weavemesh.config.agent_config import check
-from weavemesh.config.options import Options, last_start, save_options, saved_options
+from weavemesh.config.last_start import saved_options
+from weavemesh.config.options import Options
 from weavemesh.config.resolution import Sources, resolve
 from weavemesh.credentials.identity import Identity
 
@@ -100,9 +103,9 @@ def test_old_options_count_until_the_agent_is_ready(tmp_path):
     save_options(tmp_path / "state", before)
 
     async def starts(config, *, on_ready, **_):
-        assert resolve(Sources(last=last_start(config.state_dir))).options == before
+        assert resolve(Sources(last=last_start.read(config.state_dir))).options == before
         on_ready("ready")
-        assert resolve(Sources(last=last_start(config.state_dir))).options == OPTIONS
+        assert resolve(Sources(last=last_start.read(config.state_dir))).options == OPTIONS
 
     run(tmp_path, starts)
 

@@ -10,8 +10,6 @@ from weavemesh.agent.lost_files import LostFiles
 from weavemesh.base import state_files
 from weavemesh.base.errors import NewerState
 from weavemesh.base.state_directory import StateDirectory, seal
-from weavemesh.config import emptied_file
-from weavemesh.config.options import Options
 from weavemesh.credentials.accepted_secrets import NEXT, beside, drop_leftover
 from weavemesh.credentials.cluster_secret import ClusterSecret
 from weavemesh.mesh.connectivity.liveness.answered_peers import read_answered
@@ -113,7 +111,6 @@ async def test_the_readers_of_dispensable_files_continue_if_they_cannot_read_the
         assert relay.last_nonces() == {}
         assert read_answered(host.folder) == []
         assert Machine(host.folder, (), 0.0).moved_at is None
-        assert emptied_file.lost_options(tmp_path) == Options()
         assert AddressFile(tmp_path).read(now=0.0) == []
         OutsideResolvers(tmp_path, host.peers.routes).load()
         FormerResolvers(tmp_path).load(())

@@ -10,6 +10,7 @@ from unittest.mock import AsyncMock, Mock
 import pytest
 from msgspec.structs import replace
 
+from tests.toolkit.stored_options import save_options
 from tests.unit.weavemesh import sample
 from tests.unit.weavemesh.local_api import serving
 from tests.unit.weavemesh.recording_tunnel import RecordingTunnel
@@ -29,7 +30,8 @@ from weavemesh.base.problem import Problem
 from weavemesh.base.request import Changed, Nothing
 from weavemesh.base.service import Service
 from weavemesh.base.types import PublicKey
-from weavemesh.config.options import Options, save_options, saved_options
+from weavemesh.config.last_start import saved_options
+from weavemesh.config.options import Options
 from weavemesh.containers.pods.requests import EXPOSE, HIDE, ExposeRequest
 from weavemesh.linux.wireguard.userspace import Userspace
 from weavemesh.mesh.connectivity.device.endpoint_update import DeviceEndpointUpdater

@@ -26,7 +26,7 @@ def test_codes_that_mean_open_access():
         *("bridge-unguarded", "domains-bypassed", "egress-bypassed", "kube-proxy-ipvs"),
         *("boot-guard-failed", "node-address-skipped", "policy-gate-failed", "route-unsafe"),
         *("firewall-unreadable", "kernel-feature-missing", "leftovers-stay", "nftables-failed"),
-        *("docker-defaults-missing", "next-start-fails", "options-emptied", "secret-unusable", "state-lost"),
+        *("docker-defaults-missing", "next-start-fails", "secret-unusable", "state-lost"),
     }
 
 

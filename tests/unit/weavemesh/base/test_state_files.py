@@ -31,7 +31,6 @@ ALWAYS_URGENT = (
     "policies",
     "revision",
     "signed-routes",
-    "stored-options",
 )
 URGENT_UNLESS_GROWING = ("last-options.json", "mirrors", "names", "routes")
 URGENT_ON_REQUEST = ("devices", "invitations", "mesh", "ring")

@@ -10,6 +10,7 @@ from unittest.mock import AsyncMock, patch
 
 from msgspec.structs import replace
 
+from tests.toolkit.stored_options import save_options
 from tests.unit.weavemesh.sample import sound_report
 from weavemesh.agent import background, systemd_service
 from weavemesh.api.agent_process import RunningAgent
@@ -21,7 +22,6 @@ from weavemesh.base.errors import UserError
 from weavemesh.base.state_directory import StateDirectory
 from weavemesh.cli.main import main
 from weavemesh.config import options_file
-from weavemesh.config.options import save_options
 from weavemesh.credentials.cluster_secret import ClusterSecret
 from weavemesh.linux.systemd import Unit
 from weavemesh.operations.status.requests import STATUS, STATUS_AFTER_CHANGE
@@ -71,14 +71,14 @@ class PlainHost:
         self._monkeypatch.setattr(ApiClient, "ask", self._ask)
         self._monkeypatch.setattr(Unit, "named", lambda name: self.unit if name == systemd_service.UNIT else None)
         self._monkeypatch.setattr(background.StartingAgent, "start", self._spawn)
-        for module in ("config.folders", "cli.up", "agent.boot"):
+        for module in ("config.folders", "cli.set", "cli.starting.start", "agent.boot"):
             self._monkeypatch.setattr(f"weavemesh.{module}.DEFAULT_STATE_DIR", self.state)
-        for module in ("config.folders", "cli.shared.invocation", "cli.set", "agent.boot", "agent.systemd_service"):
+        for module in ("config.folders", "cli.shared.invocation", "agent.boot", "agent.systemd_service"):
             self._monkeypatch.setattr(f"weavemesh.{module}.DEFAULT_RUN_DIR", self.run_dir)
         fakes = {
             "config.agent_config.DEFAULT_FILE": self.secret_file,
             "cli.secret.DEFAULT_FILE": self.secret_file,
-            "cli.up._check_privileges": lambda: None,
+            "cli.starting.preparation.check_privileges": lambda: None,
             "agent.foreground.run_in_foreground": self._run_agent,
             "agent.systemd_service.service_of": lambda pid: systemd_service.UNIT if pid == SERVICE_PID else None,
             "agent.systemd_service.is_this_process": lambda environment: "INVOCATION_ID" in environment,
@@ -162,7 +162,7 @@ class PlainHost:
         if self.start_error:
             raise self.start_error
         with StateDirectory.open(config.state_dir):
-            save_options(config.state_dir, options)
+            save_options(config.state_dir, options, file_targets=config.launch.file_targets)
         systemd_service.forget_start(config.run_dir)
         self.config = config
         self.agent_environment = dict(environment)

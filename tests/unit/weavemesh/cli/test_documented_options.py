@@ -6,6 +6,7 @@ import pytest
 
 from weavemesh.base.errors import UserError
 from weavemesh.config.options import Options
+from weavemesh.credentials.admin_key import AdminKey
 
 KEPT = Options(
     targets=("host1",),
@@ -96,3 +97,34 @@ def test_an_agent_without_the_service_takes_no_secret_from_the_file(plain_host):
     plain_host.file.write_text("WEAVEMESH_SECRET=password\n")
     plain_host.run("up")
     assert "WEAVEMESH_SECRET" not in plain_host.agent_environment
+
+
+def test_the_file_applies_without_set_and_whatever_an_earlier_release_has_marked(host):
+    host.file.write_text("WEAVEMESH_MTU=1300\n")
+    host.file.with_suffix(".agent").write_text("/run/elsewhere\n")
+    assert host.restart() == Options(mtu="1300")
+
+
+def test_set_lists_a_stored_value_that_a_variable_overrides(plain_host):
+    plain_host.run("set", "--mtu=1300")
+    assert plain_host.run("set", WEAVEMESH_MTU="1400").endswith("mtu 1400 variable mtu 1300 options file")
+
+
+def test_a_variable_of_a_container_wins_over_the_file(plain_host):
+    plain_host.run("set", "--mtu=1300", "--lease=2h")
+    plain_host.run("up", "--foreground", WEAVEMESH_SERVICE="container", INVOCATION_ID="1", WEAVEMESH_MTU="1400")
+    assert plain_host.config.options == Options(lease="2h", mtu="1400")
+
+
+def test_overwriting_the_targets_of_the_file_keeps_those_that_up_has_added(host):
+    host.run("up", "host1")
+    host.file.write_text("WEAVEMESH_TARGETS=host2\n")
+    assert host.restart().targets == ("host2", "host1:6783")
+    host.file.write_text("WEAVEMESH_TARGETS=host3\n")
+    assert host.restart().targets == ("host3", "host1:6783")
+
+
+def test_a_trusted_admin_key_need_not_be_given_to_a_running_agent(plain_host):
+    plain_host.run("up", f"--admin={AdminKey.generate().public}")
+    assert "--admin" not in plain_host.run("up")
+    assert "`weavemesh admin trust`" in plain_host.run("up", f"--admin={AdminKey.generate().public}", status=1)

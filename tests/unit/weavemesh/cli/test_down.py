@@ -5,6 +5,7 @@ import signal
 
 import pytest
 
+from tests.toolkit.stored_options import save_options
 from tests.toolkit.waiting import DEADLINE_S
 from tests.unit.weavemesh import program
 from weavemesh.api.agent_process import RunningAgent
@@ -14,7 +15,7 @@ from weavemesh.base.errors import UserError
 from weavemesh.base.state_directory import StateDirectory, seal
 from weavemesh.cli.main import main
 from weavemesh.cli.shared.removal import KEY_FILE_MAGIC, STATE_FILE_MAGIC, refuse_foreign_files
-from weavemesh.config.options import Options, save_options
+from weavemesh.config.options import Options
 from weavemesh.credentials.identity import Identity
 
 

@@ -4,7 +4,8 @@ import pytest
 
 from weavemesh.access.invitations.token import KEY_BYTES, Grant, Invitation
 from weavemesh.base.errors import UserError
-from weavemesh.config.options import LastStart, Options, discard_start, save_start
+from weavemesh.config import last_start
+from weavemesh.config.options import Options
 
 FAILURE = UserError("the port is in use", remedy="free it")
 
@@ -81,10 +82,9 @@ def test_a_container_without_arguments_continues_a_failed_one(plain_host):
 
 
 def test_an_interrupted_start_keeps_its_hosts(plain_host):
-    plain_host.state.mkdir(mode=0o700)
-    save_start(plain_host.state, LastStart(options=Options(targets=("host1",)), was_ready=False))
-    discard_start(plain_host.state)
-    assert plain_host.restart() == Options(targets=("host1",))
+    options = Options(targets=("host1",), interface="wm7")
+    last_start.write(plain_host.state, last_start.LastStart().begun(options))
+    assert plain_host.restart() == options
 
 
 def test_a_refused_invitation_names_the_host_to_join(host, monkeypatch):

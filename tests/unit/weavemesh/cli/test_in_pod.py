@@ -22,7 +22,7 @@ def _in_pod(monkeypatch):
         ("down", "removal", "down --leave"),
         ("uninstall", "removal", "uninstall"),
         ("secret", "accepted_secrets", "secret --write --force"),
-        ("up", "new_host", "up --init"),
+        ("up", "preparation", "up --init"),
     ],
 )
 def test_a_command_for_plain_hosts_is_refused_before_its_first_step(tmp_path, capsys, monkeypatch, module, step, line):

@@ -72,20 +72,20 @@ def test_a_new_host_keeps_all_that_it_has_joined_with(host, inviter, has_service
     if has_service:
         host.install_service()
     ClusterSecret.generate().write(beside(host.secret_file, NEXT))
-    host.run("up", "other", "--invitation", inviter.token, "--policy-from=boss", "--route=192.168.7.0/24=office")
+    host.run("up", "other", "--invitation", inviter.token, "--nickname=boss", "--route=192.168.7.0/24=office")
     assert secret_of(host) == inviter.secret
     assert not beside(host.secret_file, NEXT).exists()
     assert trust_files(host).read().anchor == TrustAnchor(KEY, 5)
     with StateDirectory.open(host.state) as folder:
         assert list(saved_routes.read(folder, options={})) == [ip_network("192.168.7.0/24")]
-    assert host.file.exists() == has_service
+    assert not host.file.exists()
     assert host.config.options == host.restart()
     assert host.config.options == Options(
         targets=("other", "inviter:6783"),
         ipalloc_range="10.64.0.0/12",
         ipalloc_range6="fd00:1::/96",
         ipalloc_default_subnet="10.64.0.0/16",
-        policy_from=("boss",),
+        nickname="boss",
     )
 
 

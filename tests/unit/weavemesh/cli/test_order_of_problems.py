@@ -12,7 +12,7 @@ from weavemesh.access.admin.codes import ADMIN_KEY_MISSING
 from weavemesh.api.requests import Readiness
 from weavemesh.base.codes import DISK_FULL
 from weavemesh.base.errors import UserError
-from weavemesh.cli import up
+from weavemesh.cli.starting import outcome
 from weavemesh.containers.multicast.requests import GROUPS, Dropped, Groups
 from weavemesh.operations.check import diagnose as check
 from weavemesh.operations.flows.requests import Flows
@@ -58,10 +58,14 @@ def test_command(tmp_path, monkeypatch, capsys, command):
 
 
 def test_up_sorts_its_own_problem_among_those_of_the_agent(monkeypatch, tmp_path):
-    monkeypatch.setattr(up, "full_disk", lambda _: DISK_FULL("the disk is full", remedy=""))
+    monkeypatch.setattr(outcome, "full_disk", lambda _: DISK_FULL("the disk is full", remedy=""))
     start = SimpleNamespace(state_dir=tmp_path, is_first=False, cli=Mock())
     start.cli.agent().ask.return_value = Readiness(ready=True, steps=(), known=0, failures=UNSORTED)
-    assert list(up._ready(start, ["ready"]).notes) == [f"warning: {OPEN}", "the disk is full", f"warning: {WARNING}"]
+    assert list(outcome.ready(start, ["ready"]).notes) == [
+        f"warning: {OPEN}",
+        "the disk is full",
+        f"warning: {WARNING}",
+    ]
 
 
 def test_the_agent_sorts_its_report():

@@ -4,11 +4,12 @@ import json
 
 import pytest
 
+from tests.toolkit.stored_options import save_options
 from tests.unit.weavemesh import program
 from weavemesh.agent.background import LOG_NAME
 from weavemesh.cli.main import main
 from weavemesh.cli.report import LOG_LINES_MAX
-from weavemesh.config.options import Options, save_options
+from weavemesh.config.options import Options
 from weavemesh.credentials.cluster_secret import ClusterSecret
 from weavemesh.credentials.identity import Identity
 

@@ -6,11 +6,11 @@ import shlex
 
 import pytest
 
+from tests.toolkit.stored_options import save_options
 from weavemesh.cli.main import main
-from weavemesh.config import emptied_file, options_file
-from weavemesh.config.options import Options, save_options
+from weavemesh.config import options_file, stored
+from weavemesh.config.options import Options
 from weavemesh.config.resolution import resolve
-from weavemesh.config.stored_sources import stored_sources
 
 
 class Host:
@@ -25,11 +25,10 @@ class Host:
         return " ".join(self._capsys.readouterr().err.split())
 
     def edit(self, text):
-        self.set("--unset=mtu")
         self.file.write_text(text)
 
     def next_options(self):
-        return resolve(stored_sources(state_dir=self.state, run_dir=self.run)).options
+        return resolve(stored.read(self.state)).options
 
 
 def commands(text):
@@ -63,11 +62,6 @@ def test_all_slips_of_a_hand_edit_are_reported(host):
         assert words in report
 
 
-def test_a_file_that_is_not_used_yet_is_checked_too(host):
-    host.file.write_text("WEAVEMESH_LOG_LEVEL=verbose\n")
-    assert re.search("is not used until.*'verbose'", host.set())
-
-
 def test_the_printed_commands_repair_the_values_one_by_one(host):
     host.edit("# mine\nWEAVEMESH_PORT=x\nWEAVEMESH_NO_DNS=maybe\nWEAVEMESH_TARGETS=a:x\nWEAVEMESH_LEASE=2h\n")
     save_options(host.state, Options(port="7000", targets=("a", "b")))
@@ -86,22 +80,9 @@ def test_a_repair_cannot_store_another_wrong_value(host):
     host.set("--unset=port", "--mtu=1", status=2)
 
 
-@pytest.mark.parametrize(("choice", "policy_from"), [(0, ("boss",)), (1, None)])
-def test_an_emptied_file_is_reported_until_its_options_are_stored_or_removed(host, choice, policy_from):
-    used = Options(port="7000", policy_from=("boss",))
-    host.set(*used.arguments())
-    emptied_file.remember(host.state, used)
-    host.file.write_text("# managed by a tool\n")
-    warning = host.set("--mtu=1380")
-    assert "was emptied" in warning
-    assert host.set(*commands(warning)[choice]) == ""
-    assert host.next_options() == Options(port="7000", mtu="1380", policy_from=policy_from)
-
-
-def test_removing_the_last_option_on_purpose_is_no_loss(host):
-    host.set("--no-relay")
-    emptied_file.remember(host.state, Options(no_relay=True))
-    host.file.write_text("#WEAVEMESH_NO_RELAY=yes\n")
-    assert host.set() == "no option is set"
-    host.file.write_text("WEAVEMESH_NO_RELAY=yes\n")
-    assert host.set("--unset=no-relay") == ""
+def test_policy_from_is_refused_unless_the_host_has_it_already(host):
+    assert "no longer supported" in host.set("--policy-from=boss", status=2)
+    host.edit("WEAVEMESH_POLICY_FROM=boss\n")
+    host.set("--policy-from=boss")
+    host.set("--unset=policy-from")
+    assert host.next_options() == Options()

@@ -41,9 +41,11 @@ def slow(plain_host, monkeypatch):
     plain_host.install_service()
     slow = SlowSystemd(plain_host)
     monkeypatch.setattr(systemd, "_systemctl", slow.systemctl)
-    monkeypatch.setattr("weavemesh.cli.up.time.sleep", slow.pause)
+    monkeypatch.setattr("weavemesh.cli.starting.through_service.time.sleep", slow.pause)
     # Each look at the clock takes 10 s.
-    monkeypatch.setattr("weavemesh.cli.up.StartDeadline", partial(StartDeadline, clock=itertools.count(0, 10).__next__))
+    monkeypatch.setattr(
+        "weavemesh.cli.starting.start.StartDeadline", partial(StartDeadline, clock=itertools.count(0, 10).__next__)
+    )
     return slow
 
 

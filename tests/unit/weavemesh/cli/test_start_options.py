@@ -7,10 +7,10 @@ import pytest
 from tests.unit.weavemesh.cli.plain_host import MANUAL_PID, SERVICE_PID
 from weavemesh.base.errors import UserError
 from weavemesh.base.request import Changed
-from weavemesh.base.state_files import INVITED_OPTIONS, LAST_OPTIONS
+from weavemesh.base.state_files import LAST_OPTIONS
 from weavemesh.config.folders import keep_state_dir
-from weavemesh.config.kept import save_invited
 from weavemesh.config.options import Options
+from weavemesh.config.stored import keep_invited
 from weavemesh.credentials.cluster_secret import ClusterSecret
 from weavemesh.mesh.control.requests import CONNECT, ConnectRequest
 
@@ -23,39 +23,22 @@ def any_host(request, plain_host):
 
 
 def test_stored_options_apply_until_they_are_removed(any_host):
-    assert "applies from the first start" in any_host.run("set", "--policy-from=boss", "--port=7000")
-    assert any_host.restart() == Options(policy_from=("boss",), port="7000")
-    assert any_host.config.options_file == Options(policy_from=("boss",), port="7000")
+    assert "applies from the first start" in any_host.run("set", "--nickname=boss", "--port=7000")
+    assert any_host.restart() == Options(nickname="boss", port="7000")
     assert "to apply this" not in any_host.run("set", "--port=7000")
-    assert "to apply this" in any_host.run("set", "--unset=policy-from", "--unset=port")
+    assert "to apply this" in any_host.run("set", "--unset=nickname", "--unset=port")
     assert any_host.restart() == Options()
 
 
 def test_kept_and_invited_options_apply_until_they_are_removed(any_host):
-    save_invited(any_host.state, Options(policy_from=("boss",), no_relay=True))
+    keep_invited(any_host.state, Options(nickname="boss", no_relay=True))
     any_host.run("up", "host1", "--interface=wm7", "--port=7000")
-    assert any_host.restart().given().keys() == {"targets", "interface", "port", "policy_from", "no_relay"}
+    assert any_host.restart().given().keys() == {"targets", "interface", "port", "nickname", "no_relay"}
     any_host.run("set", "--unset=interface", "--unset=no-relay")
     any_host.run("set", "--unset=port")
-    assert any_host.restart() == Options(targets=("host1:7000",), policy_from=("boss",))
-    assert "not stored" not in any_host.run("set", "--unset=policy-from")
+    assert any_host.restart() == Options(targets=("host1:7000",), nickname="boss")
+    assert "not stored" not in any_host.run("set", "--unset=nickname")
     assert any_host.restart() == Options(targets=("host1:7000",))
-
-
-def test_an_option_of_a_lost_invitation_applies_until_it_is_removed(any_host):
-    save_invited(any_host.state, Options(policy_from=("boss",)))
-    any_host.run("up")
-    for path in any_host.state.glob(f"{INVITED_OPTIONS.name}*"):
-        path.write_text("damaged")
-    assert any_host.restart() == Options(policy_from=("boss",))
-    any_host.run("set", "--unset=policy-from")
-    assert any_host.restart() == Options()
-    assert any_host.restart() == Options()
-
-
-def test_no_resume_drops_the_kept_options(any_host):
-    any_host.run("up", "host1", "--port=7000")
-    assert any_host.restart("--no-resume") == Options()
 
 
 def test_another_state_directory_reaches_the_agent(any_host, tmp_path):
@@ -76,34 +59,17 @@ def test_no_agent_starts_with_a_secret_that_others_can_read(any_host):
     assert any_host.config is None
 
 
-@pytest.mark.parametrize(
-    "words", [["--mtu=1"], ["--port=6785"], ["--foreground", "--enable"], ["--unset=port"], ["--unset=admin"]]
-)
+@pytest.mark.parametrize("words", [["--mtu=1"], ["--port=6785"], ["--foreground", "--enable"], ["--unset=prot"]])
 def test_wrong_arguments_start_nothing(any_host, words):
     any_host.run("up", *words, status=2)
     assert not any_host.state.exists()
 
 
-def test_arguments_precede_variables_and_those_the_file(plain_host):
-    plain_host.run("set", "--mtu=1300", "--lease=3h", "--nickname=stored")
-    options = plain_host.restart("--mtu=1301", WEAVEMESH_MTU="1302", WEAVEMESH_LEASE="2h")
-    assert options == Options(mtu="1301", lease="2h", nickname="stored")
-
-
-def test_a_file_that_set_has_not_marked_is_not_used_by_hand(plain_host):
-    plain_host.file.write_text("WEAVEMESH_POLICY=observe\n")
-    assert "is not used" in plain_host.run("up")
-    assert plain_host.config.options == Options()
-    assert plain_host.config.options_file is None
-    assert "now apply too: --policy=observe" in plain_host.run("set", "--mtu=1300")
-    assert "now apply too" not in plain_host.run("set", "--mtu=1301")
-
-
 def test_an_option_that_is_not_kept_lapses_with_a_note(plain_host):
-    plain_host.run("up", "--policy-from=boss", "--port=7000", "--mtu=1300")
-    assert "run `weavemesh set --policy-from=boss`" in plain_host.run("set", "--mtu=1300")
-    assert "run `weavemesh set --policy-from=boss`" in plain_host.run("stop")
-    assert "no longer in effect: --policy-from=boss" in plain_host.run("up")
+    plain_host.run("up", "--nickname=boss", "--port=7000", "--mtu=1300")
+    assert "run `weavemesh set --nickname=boss`" in plain_host.run("set", "--mtu=1300")
+    assert "run `weavemesh set --nickname=boss`" in plain_host.run("stop")
+    assert "no longer in effect: --nickname=boss" in plain_host.run("up")
     assert plain_host.config.options == Options(port="7000", mtu="1300")
 
 
@@ -121,10 +87,10 @@ def test_a_secret_in_a_variable_reaches_only_an_agent_that_is_started_by_hand(pl
 
 def test_a_running_agent_gets_more_hosts_but_no_other_options(plain_host):
     plain_host.answers[CONNECT] = Changed()
-    plain_host.run("up", "--policy-from=boss", "--port=7000")
-    assert "still runs with --policy-from=boss;" in plain_host.run("up", "host2", "--policy=enforce")
+    plain_host.run("up", "--nickname=boss", "--port=7000")
+    assert "still runs with --nickname=boss;" in plain_host.run("up", "host2", "--policy=enforce")
     assert (CONNECT, ConnectRequest(targets=("host2:6783",))) in plain_host.asked
-    assert "with another --policy-from" in plain_host.run("up", "--policy-from=other", status=1)
+    assert "with another --nickname" in plain_host.run("up", "--nickname=other", status=1)
     assert "with another --policy" in plain_host.run("up", WEAVEMESH_POLICY="observe", status=1)
     assert "with another --state-dir" in plain_host.run("up", "--state-dir=other", status=1)
     assert plain_host.pid == MANUAL_PID
@@ -143,19 +109,19 @@ def test_damaged_options_do_not_keep_a_running_agent_from_connecting(plain_host)
 
 def test_a_service_refuses_options_that_a_boot_would_lose(plain_host):
     plain_host.install_service()
-    assert "`weavemesh set --policy-from=boss`" in plain_host.run("up", "--policy-from=boss", status=1)
+    assert "`weavemesh set --nickname=boss`" in plain_host.run("up", "--nickname=boss", status=1)
     assert plain_host.pid is None
     plain_host.run("up", "host1", "--port=7000", "--policy=enforce")
     assert plain_host.config.launch.is_service
-    assert "`weavemesh set --policy-from=boss`" in plain_host.run("up", "--policy-from=boss", status=1)
+    assert "`weavemesh set --nickname=boss`" in plain_host.run("up", "--nickname=boss", status=1)
     assert plain_host.boot() == Options(targets=("host1",), port="7000")
 
 
 def test_a_stored_change_waits_for_the_restart_of_the_service(plain_host):
     plain_host.install_service()
     plain_host.run("up")
-    plain_host.run("set", "--policy-from=boss")
-    assert "with another --policy-from" in plain_host.run("up", status=1)
+    plain_host.run("set", "--nickname=boss")
+    assert "with another --nickname" in plain_host.run("up", status=1)
 
 
 def test_the_unit_precedes_the_file(plain_host):
@@ -211,24 +177,12 @@ def test_a_failure_that_may_pass_reaches_the_command_and_lets_systemd_retry(plai
 
 def test_enable_stores_all_that_the_running_agent_has(plain_host):
     plain_host.install_service(is_enabled=False)
-    save_invited(plain_host.state, Options(no_relay=True))
-    plain_host.run("up", "host1", "--policy-from=boss", "--lease=2h")
+    keep_invited(plain_host.state, Options(no_relay=True))
+    plain_host.run("up", "host1", "--nickname=boss", "--lease=2h")
     plain_host.run("up", "--enable", "--mtu=1300", "--unset=lease")
     assert plain_host.pid == SERVICE_PID
     assert plain_host.unit.is_enabled
-    assert plain_host.boot() == Options(targets=("host1",), policy_from=("boss",), mtu="1300", no_relay=True)
-
-
-def test_set_does_not_change_the_file_of_another_agent(plain_host):
-    plain_host.run("set", "--policy-from=boss")
-    assert "belongs to the agent" in plain_host.run("set", "--unset=policy-from", "--run-dir=other", status=1)
-    assert plain_host.restart() == Options(policy_from=("boss",))
-
-
-def test_set_does_not_take_the_file_from_the_service(plain_host):
-    plain_host.install_service()
-    assert "belongs to the agent" in plain_host.run("set", "--policy=observe", "--run-dir=other", status=1)
-    assert not plain_host.file.exists()
+    assert plain_host.boot() == Options(targets=("host1",), nickname="boss", mtu="1300", no_relay=True)
 
 
 @pytest.mark.parametrize(
@@ -239,8 +193,8 @@ def test_set_does_not_take_the_file_from_the_service(plain_host):
         (["--port=6785"], 2, "needs UDP port 6785"),
         (["--targets=10.32.0.1"], 1, "in the mesh's own range"),
         (["--datapath=kernel"], 1, "has no WireGuard"),
-        (["--unset=policy-form"], 2, "name an option"),
-        (["--policy-from="], 2, "has an empty value"),
+        (["--unset=nickmane"], 2, "name an option"),
+        (["--nickname="], 2, "has an empty value"),
         (["--mtu=1300", "--unset=mtu"], 2, "is both set and unset"),
         (["--mtu=1", "--unset=port"], 2, "is not a number"),
     ],
@@ -276,7 +230,7 @@ def test_the_list_names_each_source_and_hides_passwords(plain_host):
 
 
 def test_no_agent_starts_without_the_options_of_a_file_that_is_no_longer_text(plain_host):
-    plain_host.run("set", "--policy-from=boss")
+    plain_host.run("set", "--nickname=boss")
     plain_host.file.write_bytes(bytes(30))
     plain_host.run("up", status=1)
     assert plain_host.config is None
@@ -289,11 +243,10 @@ def test_nothing_is_stored_while_the_file_has_another_range_than_the_mesh(plain_
     assert "from the next `weavemesh up`" in plain_host.run("set", "--unset=ipalloc-range")
 
 
-def test_a_service_uses_a_file_that_was_written_by_hand(plain_host):
-    plain_host.install_service()
-    plain_host.file.write_text("WEAVEMESH_POLICY_FROM=boss\n")
-    assert plain_host.run("set").endswith("policy-from boss options file")
-    assert plain_host.restart() == Options(policy_from=("boss",))
+def test_a_file_that_was_written_by_hand_applies(any_host):
+    any_host.file.write_text("WEAVEMESH_NICKNAME=boss\n")
+    assert any_host.run("set").endswith("nickname boss options file")
+    assert any_host.restart() == Options(nickname="boss")
 
 
 def test_the_state_directory_of_the_last_start_is_used_again(any_host, tmp_path):
@@ -304,12 +257,20 @@ def test_the_state_directory_of_the_last_start_is_used_again(any_host, tmp_path)
 
 def test_the_service_reads_the_lines_that_systemd_skips(plain_host):
     plain_host.install_service()
-    plain_host.file.write_text("export WEAVEMESH_POLICY_FROM=boss\n")
+    plain_host.file.write_text("export WEAVEMESH_NICKNAME=boss\n")
     plain_host.run("up", "--foreground", INVOCATION_ID="1", WEAVEMESH_SERVICE="container")
-    assert plain_host.config.options == Options(policy_from=("boss",))
+    assert plain_host.config.options == Options(nickname="boss")
 
 
 def test_an_agent_in_a_container_does_not_end_another_one(plain_host):
     plain_host.run("up")
     plain_host.run("up", "--foreground", INVOCATION_ID="1", WEAVEMESH_SERVICE="container", status=1)
     assert plain_host.pid == MANUAL_PID
+
+
+@pytest.mark.parametrize("command", [["up"], ["set", "--targets"], ["connect"]])
+def test_a_secret_that_is_cut_short_is_not_taken_for_a_host(plain_host, command):
+    part = plain_host.secret.text()[:-12]
+    assert part[8:24] not in plain_host.run(*command, part, status=2)
+    assert not plain_host.state.exists()
+    assert not plain_host.file.exists()

@@ -2,17 +2,19 @@
 
 import pytest
 
+from tests.toolkit.stored_options import save_options
 from weavemesh.base.errors import UserError
 from weavemesh.cli.shared import unusable_options
-from weavemesh.config.options import Options, last_start, save_options
+from weavemesh.config import last_start
+from weavemesh.config.options import Options
 from weavemesh.config.resolution import Sources
 from weavemesh.config.start_checks import PlannedStart
 
 
 def refuse_new(written, *, state_dir, knows_ranges, **file):
-    sources = Sources(command_line=written, file=file, last=last_start(state_dir))
-    start = PlannedStart(sources, state_dir=state_dir, run_dir=state_dir)
-    unusable_options.refuse_new(start, knows_ranges=knows_ranges)
+    before = Sources(file=file, last=last_start.read(state_dir))
+    start = PlannedStart(before, state_dir=state_dir, run_dir=state_dir).with_arguments(written)
+    unusable_options.refuse_new(start, before=before, knows_ranges=knows_ranges)
 
 
 def test_the_values_of_the_last_start_are_accepted_again(tmp_path):

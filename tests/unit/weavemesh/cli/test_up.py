@@ -7,11 +7,12 @@ import subprocess
 
 import pytest
 
+from tests.toolkit.stored_options import save_options
 from tests.toolkit.waiting import DEADLINE_S
 from tests.unit.weavemesh import program
 from weavemesh.api.start_deadline import StartDeadline
 from weavemesh.cli.main import main
-from weavemesh.config.options import Options, save_options
+from weavemesh.config.options import Options
 from weavemesh.credentials.cluster_secret import ClusterSecret
 
 CLONE_NEWNET = 0x40000000
@@ -40,6 +41,7 @@ def where(tmp_path, monkeypatch):
     """Create a valid cluster secret, and return options that confine the agent to the test's directory."""
     for name in [name for name in os.environ if name.startswith("WEAVEMESH_")]:
         monkeypatch.delenv(name)
+    monkeypatch.setattr("weavemesh.config.options_file.PATH", tmp_path / "options")
     ClusterSecret.generate().write(tmp_path / "secret")
     monkeypatch.setenv("WEAVEMESH_SECRET_FILE", str(tmp_path / "secret"))
     return ["--state-dir", str(tmp_path / "state"), "--run-dir", str(tmp_path / "run")]
@@ -88,17 +90,13 @@ def test_a_weak_secret_is_refused(where, capsys, monkeypatch):
     assert os.environ["WEAVEMESH_SECRET"] == "password", "the agent needs it"
 
 
-def test_up_says_which_options_of_an_older_release_are_kept_and_which_are_not(where, tmp_path, capsys):
-    (tmp_path / "state").mkdir(mode=0o700)
-    saved = tmp_path / "state" / "last-options.json"
-    saved.touch(mode=0o600)
-    saved.write_text('{"options": {"targets": ["host1"], "port": "0", "policy": "observe"}, "format": 1}')
-    for words in ([], ["--mtu", "1400"]):
-        assert main(["up", *words, *where]) == 2
-        assert capsys.readouterr().err.startswith(
-            "kept from the last start: --port=0 host1\n"
-            "not given again, so no longer in effect: --policy=observe\nweavemesh: --port "
-        )
+def test_up_says_which_options_are_stored_and_which_are_not(where, tmp_path, capsys):
+    save_options(tmp_path / "state", Options(targets=("host1",), port="7000", policy="observe"))
+    (tmp_path / "secret").unlink()
+    assert main(["up", *where]) == 1
+    assert capsys.readouterr().err.startswith(
+        "using the stored options --port=7000 host1\nnot given again, so no longer in effect: --policy=observe\n"
+    )
 
 
 def test_no_resume_keeps_nothing(where, tmp_path, capsys):

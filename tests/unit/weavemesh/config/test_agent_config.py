@@ -69,9 +69,6 @@ def test_all_given_options_are_in_the_configuration():
     "options",
     [
         Options(policy="off"),
-        Options(policy_from=("a b",)),
-        Options(policy_from=("local",)),
-        Options(policy_from=tuple(map(str, range(17)))),
         Options(port="0"),
         Options(node_network=("172.21.0.5/16",)),
         Options(node_network=("0.0.0.0/0",)),

@@ -5,11 +5,12 @@ from pathlib import Path
 import pytest
 
 from tests.toolkit.damage import DAMAGES
+from tests.toolkit.stored_options import save_options
 from weavemesh.base.errors import UserError
 from weavemesh.base.state_directory import StateDirectory
 from weavemesh.config.folders import forget_state_dir, keep_state_dir, kept_state_dir
-from weavemesh.config.kept import invited_options
-from weavemesh.config.options import Options, save_options, saved_options
+from weavemesh.config.last_start import saved_options
+from weavemesh.config.options import Options
 
 
 def test_no_flipped_bit_changes_the_kept_options(tmp_path):
@@ -39,10 +40,3 @@ def test_a_lost_state_folder_is_not_taken_for_the_default(tmp_path):
     forget_state_dir(tmp_path, state_dir=Path("/srv/other"))
     keep_state_dir(tmp_path, state_dir=Path("/srv/state"))
     assert kept_state_dir(tmp_path) == Path("/srv/state")
-
-
-def test_a_host_that_has_lost_the_options_of_its_invitation_still_follows_its_policies(tmp_path):
-    save_options(tmp_path, Options(policy_from=("host1",), policy="observe"))
-    assert invited_options(tmp_path) == Options()
-    (tmp_path / "invited-options").touch(mode=0o600)
-    assert invited_options(tmp_path) == invited_options(tmp_path) == Options(policy_from=("host1",))

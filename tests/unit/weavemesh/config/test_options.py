@@ -4,9 +4,11 @@ import stat
 
 import pytest
 
+from tests.toolkit.stored_options import save_options
 from weavemesh.base.errors import UserError
-from weavemesh.config import options
-from weavemesh.config.options import Options, environment_options, save_options, saved_options
+from weavemesh.config import last_start, options
+from weavemesh.config.last_start import saved_options
+from weavemesh.config.options import Options, environment_options
 
 ALL = Options(
     targets=("host1", "host2:7000"),
@@ -69,18 +71,11 @@ def test_saved_options_can_be_loaded(tmp_path):
     assert stat.S_IMODE((tmp_path / "last-options.json").stat().st_mode) == 0o600
 
 
-def test_deleting_options_removes_the_file(tmp_path):
-    save_options(tmp_path, ALL)
-    save_options(tmp_path, None)
-    save_options(tmp_path, None)
-    assert list(tmp_path.iterdir()) == []
-
-
 def test_saving_targets_keeps_the_other_options(tmp_path):
     save_options(tmp_path, Options(targets=("a",), port="7"))
-    options.save_targets(tmp_path, ["b:1", "c:2"])
+    last_start.save_targets(tmp_path, ["b:1", "c:2"])
     assert saved_options(tmp_path) == Options(targets=("b:1", "c:2"), port="7")
-    options.save_targets(tmp_path, [])
+    last_start.save_targets(tmp_path, [])
     assert saved_options(tmp_path) == Options(port="7")
 
 

@@ -27,27 +27,19 @@ def test_syntax(tmp_path, text, value):
     assert options_file.variables(tmp_path / "options").get("A") == value
 
 
-def test_only_a_change_of_options_is_a_problem(tmp_path):
-    path, at_start = tmp_path / "options", Options(no_dns=True)
-    assert options_file.problems(None, path=path) == []
-    assert "WEAVEMESH_NO_DNS" in options_file.problems(at_start, path=path)[0].sentence
-    path.write_text("# a comment\nWEAVEMESH_NO_DNS=1")
-    assert options_file.problems(at_start, path=path) == []
-
-
 @pytest.mark.parametrize("way", WAYS)
 def test_the_options_are_the_same_however_they_were_saved(tmp_path, way):
     path = tmp_path / "options"
     path.write_bytes(WAYS[way]('WEAVEMESH_TARGETS="a \\\nb"\n# Zürich\n\xa0export WEAVEMESH_NO_DNS=yes\n'))
     assert options_file.variables(path) == {"WEAVEMESH_TARGETS": "a b", "WEAVEMESH_NO_DNS": "yes"}
-    assert options_file.problems(Options(targets=("a", "b"), no_dns=True), path=path) == []
+    assert options_file.faults(path) == []
 
 
 @pytest.mark.parametrize("line", ["WEAVEMESH_SECRET: hidden", '$env:WEAVEMESH_SECRET="hidden"', "--policy observe"])
 def test_a_line_without_effect_is_a_problem(tmp_path, line):
     path = tmp_path / "options"
     path.write_text(f'A="a\nb"\n# WEAVEMESH_PORT\n{line}\n')
-    (problem,) = options_file.problems(Options(), path=path)
+    (problem,) = options_file.faults(path)
     assert problem.code == "options-invalid" and f"line 4 of {path}" in problem.sentence
     assert "hidden" not in str(problem)
 
@@ -60,7 +52,7 @@ def test_a_secret_has_no_comment(tmp_path):
 def test_an_unknown_variable_is_a_problem(tmp_path):
     path = tmp_path / "options"
     path.write_text("WEAVEMESH_POLICY_FORM=alpha\nWEAVEMESH_SECRET=hidden\nWEAVEMESH_STATE_DIR=/srv\nTZ=UTC\n")
-    (problem,) = options_file.problems(Options(), path=path)
+    (problem,) = options_file.faults(path)
     assert (problem.code, problem.subject) == ("options-invalid", "WEAVEMESH_POLICY_FORM")
     assert "WEAVEMESH_POLICY_FROM" in problem.remedy
 

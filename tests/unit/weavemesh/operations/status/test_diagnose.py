@@ -10,7 +10,7 @@ from weavemesh.access.routes.codes import GATEWAY_WITHDRAWN, NO_GATEWAY
 from weavemesh.base.codes import NEXT_START_FAILS
 from weavemesh.base.problem import Problem
 from weavemesh.base.types import HOST_IDENT
-from weavemesh.config.codes import OPTIONS_CHANGED, OPTIONS_EMPTIED
+from weavemesh.config.codes import OPTIONS_CHANGED
 from weavemesh.containers.dns.requests import DnsStatus
 from weavemesh.credentials.codes import SECRET_UNUSABLE
 from weavemesh.linux import codes as linux
@@ -86,7 +86,6 @@ def test_agent_that_is_not_ready_needs_no_tunnel_device(cause):
     ("cause", "consequence"),
     [
         (POLICIES_OUTDATED, codes.EXPORTS_OUTDATED),
-        (OPTIONS_EMPTIED, OPTIONS_CHANGED),
         (SECRET_UNUSABLE, OPTIONS_CHANGED),
         (GATEWAY_WITHDRAWN, NO_GATEWAY),
     ],

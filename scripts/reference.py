@@ -270,6 +270,8 @@ def options_page() -> str:
     """A table for each group of options of `weavemesh up`."""
     rows = defaultdict(str)
     for name, flag in FLAGS.items():
+        if flag.is_hidden:
+            continue
         value = "" if TYPES[name] is bool else f" {flag.metavar or name.upper()}"
         rows[flag.group] += f"| `{flag_of(name)}{value}` | `{variable(name)}` | {flag.help} |\n"
     head = "| option | variable | meaning |\n|---|---|---|\n"

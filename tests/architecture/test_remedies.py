@@ -80,7 +80,7 @@ def test_each_text_runs_a_known_program():
     [
         *("weavemesh restart", "weavemesh status links", "weavemesh route delete VALUE", "weavemesh up --force"),
         *("weavemesh --on all admin renew", "weavemesh stop now", "sudo weavemesh route remove", "weavemesh set --mtu"),
-        *("weavemesh set --unset range", "weavemesh set --unset range --port PORT", "weavemesh up --unset port"),
+        *("weavemesh set --unset range", "weavemesh set --unset range --port PORT", "weavemesh up --unset prot"),
         *("weavemesh set --datapath user", "weavemesh up HOST --ipalloc-range 10.32.0.1/12", "weavemesh flows --on"),
         *("weavemesh set --observer --initial-peers 3", "weavemesh stop && weavemesh start", "kubectl weavemesh up"),
         *("helm template CHART | weavemesh policy add -", "weavemesh forget [2001:db8::1]:6783"),
@@ -162,7 +162,7 @@ NO_REMEDIES = re.compile(r"--policy observe|--admin\b|has no effect|compare them
 """These texts state what an option does."""
 FOR_PLAIN_HOSTS = re.compile(
     "to keep them|up --invitation|rotate --forget|connect --replace|compose --help|admin show` prints|still dials"
-    "|gives them to all hosts|took from the options file|#an-emptied-file|put the policy into the mesh file"
+    "|gives them to all hosts|put the policy into the mesh file"
     "|engine uses CNI"
 )
 """These texts answer a command that pods refuse, or concern only plain hosts."""

@@ -8,7 +8,7 @@ import pytest
 from tests.released import state
 from tests.released.record import FOLDER, neighbour
 from tests.toolkit.agent import SECRET_FILE, file_of, prepare_for
-from tests.toolkit.disks import fill, free, make_read_only, mount_small_disks
+from tests.toolkit.disks import RUN, fill, free, make_read_only, mount_small_disks
 from tests.toolkit.lab import BIN, running, wait_until
 from tests.toolkit.mesh_file import invite
 from tests.toolkit.systemd import systemd_machine
@@ -107,6 +107,8 @@ def test_they_apply_on_a_full_disk_and_are_migrated_once_there_is_room(lab, reco
     mount_small_disks(host)
     restore(host, recorded)
     fill(host)
+    # The run directory is on another file system, which has room.
+    host.run("truncate", "-s0", f"{RUN}/agent.log")
     host.weavemesh("up")
     assert options_of(host) == OPTIONS[host_of(recorded)]
     assert not is_migrated(host)

@@ -125,10 +125,10 @@ STORED_OPTIONS: Final = StateFile(
     name="stored-options",
     format=Format.JSON,
     content="a note of the options file's content, as stored by releases 0.6.0 and 0.7.0",
-    without_it="Nothing reads it.",
+    without_it="Nothing reads it, and the next start removes it.",
     is_dispensable=True,
 )
-"""Declared so that `weavemesh reset` removes it."""
+"""`weavemesh.config.last_start` removes it."""
 
 # Addresses and other hosts
 

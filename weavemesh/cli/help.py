@@ -1,6 +1,5 @@
 """`weavemesh help` explains a command or a problem code."""
 
-import re
 import shutil
 import textwrap
 from collections.abc import Sequence
@@ -80,7 +79,7 @@ def _codes(program: Program) -> list[Code]:
 
 
 def _words(code: Code) -> list[str]:
-    return re.findall(r"\w+", f"{code.name} {code.meaning}".lower())
+    return "".join(letter if letter.isalnum() else " " for letter in f"{code.name} {code.meaning}".lower()).split()
 
 
 def _texts(codes: Sequence[Code]) -> dict[str, dict[str, str]]:

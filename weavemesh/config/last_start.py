@@ -137,6 +137,7 @@ def write(state_dir: Path, last: LastStart) -> None:
     make_directory(state_dir, mode=PRIVATE_DIR_MODE)
     indented = msgspec.json.format(state_files.LAST_OPTIONS.encode(stored), indent=2)
     state_directory.write_file(state_dir, state_files.LAST_OPTIONS, indented + b"\n")
+    state_directory.remove_file(state_dir, state_files.STORED_OPTIONS)
     if (invited := last.kept.without(KEPT)).given():
         with suppress(UserError):
             content = state_files.INVITED_OPTIONS.encode(invited)

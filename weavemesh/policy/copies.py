@@ -13,11 +13,9 @@ from typing import Final
 
 import msgspec
 
-from weavemesh.base.errors import UserError
 from weavemesh.base.formatting import abridged, printable
 from weavemesh.base.private_file import write_private
 from weavemesh.base.problem import Problem
-from weavemesh.config.options import last_start
 from weavemesh.policy import codes
 
 EXPORT_FILE: Final = "copied-policies.json"
@@ -29,14 +27,6 @@ _REMOVE_OPTION: Final = (
     "remove the option from units, scripts and container commands, and run `weavemesh set --unset policy-from`, "
     "`weavemesh stop` and `weavemesh up`"
 )
-
-
-def followed_before(state_dir: Path) -> tuple[str, ...]:
-    """Return the hosts that `--policy-from` named for the last agent that became ready."""
-    with suppress(UserError):
-        if (last := last_start(state_dir)) and last.succeeded:
-            return last.succeeded.policy_from or ()
-    return ()
 
 
 def export(documents: Sequence[msgspec.Raw], *, path: Path) -> None:

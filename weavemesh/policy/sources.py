@@ -203,7 +203,7 @@ class PolicySources(Service):
         # 0.7.0 leaves the stored copies in place after the option is dropped. Policies add up, so they must not return.
         copied = {*config.policy_from}
         if not self.is_node:
-            copied.update(copies.followed_before(folder.path), saved.kept_copies)
+            copied.update(saved.kept_copies)
         self.may_have_copies = bool(copied)
         """True if the state file, unless it was lost, can hold copies that apply."""
         self.hosts = {name: peer for name, peer in saved.hosts.items() if name in copied}

@@ -36,6 +36,7 @@ from weavemesh.containers.podman import installation as podman
 from weavemesh.linux import namespace_lock
 from weavemesh.mesh.control import gossip_cache
 from weavemesh.mesh.guard import boot_record
+from weavemesh.policy import copies
 
 STATE_FILE_MAGIC = b"weavemesh-state "
 """Magic prefix of the state files that `weavemesh.base.state_directory` writes."""
@@ -52,6 +53,7 @@ RUN_FILES = (
     state_files.GUARD.name,
     *(boot_record.FILE, *boot_record.LOADER_FILES),
     REJECTION_FILE,
+    copies.EXPORT_FILE,
     *("agent.sock", "agent.sock.new", "agent.pid", "agent.log", "agent.log.1", "cni.sock", "cni.sock.new"),
     *(*stand_in.FILES, f"{stand_in.SOCKET_FILE}.new"),
     *("original-settings", systemd_service.REQUEST_FILE, systemd_service.FAILURE_FILE),

@@ -24,7 +24,8 @@ def test_the_help_of_every_command_has_a_valid_example(name):
 
 def test_every_module_is_a_command_in_the_list():
     modules = {path.stem.replace("_", "-") for path in (PROJECT / "weavemesh" / "cli").glob("[a-z]*")}
-    assert set(ROOT.list_commands(None)) == modules - {"main", "commands", "kubectl", "reset-node", "shared", "shells"}
+    others = {"main", "commands", "kubectl", "reset-node", "shared", "shells", "starting"}
+    assert set(ROOT.list_commands(None)) == modules - others
 
 
 def test_almost_every_command_can_print_json():
@@ -35,7 +36,7 @@ def test_almost_every_command_can_print_json():
 def test_every_option_of_the_agent_has_a_flag():
     text = COMMANDS["up"].get_help()
     for name in Options.__struct_fields__:
-        assert name == "targets" or f"--{name.replace('_', '-')}" in text.split()
+        assert name in ("targets", "policy_from") or f"--{name.replace('_', '-')}" in text.split()
 
 
 def test_the_help_shows_the_right_defaults():

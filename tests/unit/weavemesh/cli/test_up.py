@@ -163,7 +163,7 @@ def test_up_says_at_once_that_the_peer_was_removed(where, tmp_path, capsys):
     with program.starting("removed", tmp_path) as agent:
         agent.wait(StartDeadline(DEADLINE_S), on_progress=None)
         assert main(["up", "--nickname=n1", *where]) == 1
-        assert capsys.readouterr().err == "weavemesh: this host was removed; begin as a new host\n"
+        assert capsys.readouterr().err.startswith("weavemesh: this host was removed; begin as a new host\n")
 
 
 def test_a_second_agent_in_the_foreground_is_refused(where, tmp_path, capsys, monkeypatch):

@@ -17,7 +17,6 @@ from weavemesh.base.errors import UserError
 from weavemesh.base.private_file import unwritable
 from weavemesh.base.state_directory import write_file
 from weavemesh.base.types import DEVICE_IDENT
-from weavemesh.config.options import LastStart, Options, save_start
 from weavemesh.credentials.admin_key import AdminKey, TrustAnchor
 from weavemesh.policy import requests
 from weavemesh.policy.copies import EXPORT_FILE
@@ -77,13 +76,10 @@ async def test_copies_outlast_the_option_until_they_are_deleted(tmp_path):
         assert not await listed(agent) and not await problems(agent)
 
 
-@pytest.mark.parametrize(("last", "names"), [(("boss",), {"boss/db"}), (None, set())])
-async def test_without_the_option_only_the_copies_that_the_last_agent_enforced_apply(tmp_path, last, names):
-    store(tmp_path, boss=[closing("db")], former=[closing("web")])
-    save_start(tmp_path, LastStart(options=Options(), was_ready=False, before=Options(policy_from=last)))
+async def test_copies_that_an_earlier_release_no_longer_enforced_do_not_return(tmp_path):
+    store(tmp_path, former=[closing("web")])
     async with running_agent(tmp_path) as agent:
-        assert (await listed(agent)).keys() == names
-        assert bool(await problems(agent)) == bool(names)
+        assert not await listed(agent) and not await problems(agent)
 
 
 @pytest.mark.parametrize(

@@ -150,7 +150,7 @@ WORK_IN_THE_POD = {"manifest", "kubernetes", "completion", "stdio", "attach", "d
 NEVER_ON_NODES = re.compile(
     r"weavemesh/(cli/|containers/(docker|compose)/|config/(weavenet|options|folders|codes)|linux/systemd|kube/manifest"
     r"|agent/(boot|guard_units|background|systemd_service|cleanup)|access/invitations/|mesh/guard/"
-    r"|config/(emptied_file|option_change|resolution)|credentials/admin_key|base/node_remedies"
+    r"|agent/next_start|config/(last_start|option_change|resolution)|credentials/admin_key|base/node_remedies"
     r"|operations/status/container_dns)"
 )
 OPTIONS = "|".join(name.replace("_", "-") for name in FLAGS)

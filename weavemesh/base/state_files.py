@@ -94,7 +94,7 @@ LAST_OPTIONS: Final = StateFile(
     format=Format.JSON,
     header=Header.NONE,
     urgency=Urgency.UNLESS_IT_GROWS,
-    content="the options of the last start, and those that `weavemesh up` has stored",
+    content="the options of the last start, and those that are kept for the next one",
     without_it="Without it, the agent does not start until it is given the options again.",
     is_written_at_start=True,
     predates_copies=True,
@@ -124,7 +124,7 @@ INVITED_OPTIONS: Final = StateFile(
 STORED_OPTIONS: Final = StateFile(
     name="stored-options",
     format=Format.JSON,
-    content="a note of the options file's content, as stored by releases 0.6.0 and 0.7.0",
+    content="a note of the options that were set, as stored by releases 0.6.0 and 0.7.0",
     without_it="Nothing reads it, and the next start removes it.",
     is_dispensable=True,
 )

@@ -1,6 +1,7 @@
 """`weavemesh help` explains a command or a problem code."""
 
 import shutil
+import string
 import textwrap
 from collections.abc import Sequence
 from contextlib import suppress
@@ -79,7 +80,7 @@ def _codes(program: Program) -> list[Code]:
 
 
 def _words(code: Code) -> list[str]:
-    return "".join(letter if letter.isalnum() else " " for letter in f"{code.name} {code.meaning}".lower()).split()
+    return [word.strip(string.punctuation) for word in f"{code.name} {code.meaning}".lower().replace("-", " ").split()]
 
 
 def _texts(codes: Sequence[Code]) -> dict[str, dict[str, str]]:

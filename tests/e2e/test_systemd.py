@@ -114,14 +114,14 @@ def test_the_service_gets_its_options_however_they_were_saved(host):
 
 
 @pytest.mark.long
-def test_up_tells_why_the_service_fails_and_keeps_nothing(host, peer):
+def test_up_tells_why_the_service_fails_and_a_boot_creates_no_second_mesh(host, peer):
     del peer
     host.run("systemctl", "enable", "weavemesh")
     host.write_file(SECRET_FILE, ClusterSecret.generate().text())
     assert "different cluster secret" in host.weavemesh("up", PEER, check=False).stderr
     assert_stopped(host)
-    host.run("systemctl", "start", "weavemesh")
-    assert host.status()["agent"]["options"] == []
+    assert host.run("systemctl", "start", "weavemesh", check=False).returncode
+    assert host.weavemesh("set").stdout.split()[3:] == ["targets", PEER, "kept"]
 
 
 @pytest.mark.long
@@ -252,7 +252,7 @@ def test_changes_of_the_targets_outlast_a_restart(host, peer):
     host.weavemesh("connect", "192.0.2.9")
     host.weavemesh("forget", "peer")
     host.weavemesh("up", "192.0.2.8")
-    assert_lasting("192.0.2.8", "192.0.2.9")
+    assert_lasting("192.0.2.9", "192.0.2.8")
     host.weavemesh("connect", "--replace", PEER)
     wait_until_well(host, peer)
     peer.weavemesh("down")

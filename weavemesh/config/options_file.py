@@ -33,8 +33,8 @@ def required_variables(*, is_passed_on: bool = False) -> dict[str, str]:
     return environment_file.parse(user_text.decode(content, what=str(PATH)))
 
 
-def is_read_only() -> bool:
-    return PATH.exists() and not os.access(PATH, os.W_OK)
+def is_read_only(path: Path) -> bool:
+    return path.exists() and not os.access(path, os.W_OK)
 
 
 def variables(path: Path | None = None) -> dict[str, str]:
@@ -101,5 +101,7 @@ def update(options: Options, *, path: Path | None = None, unset: Iterable[str] =
     path = path or PATH
     text = updated_text(options, path=path, unset=unset)
     if environment_file.parse(text) != read(path):
+        if is_read_only(path):
+            raise UserError(f"{path} is read-only", remedy="change it where it is managed, or make it writable")
         make_directory(path.parent, mode=0o755)
         write_private(path.resolve() if path.is_file() else path, text.encode(), overwrite=True)

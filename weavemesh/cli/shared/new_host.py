@@ -108,7 +108,7 @@ def _enable(config: AgentConfig, written: Options) -> None:
     ClusterSecret.load(config.secret_file, environment=file, force=config.force_weak_secret)
     targets = tuple(dict.fromkeys((*(well_formed(file).targets or ()), *(written.targets or ()))))
     options = replace(written, targets=targets or None)
-    if options_file.is_read_only():
+    if options_file.is_read_only(options_file.PATH):
         # The agent keeps these in any case.
         options = options.without({*KEPT, *stored.read(config.state_dir).last.kept.given()})
     options_file.update(options)

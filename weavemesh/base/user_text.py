@@ -32,7 +32,7 @@ def decode(content: bytes, *, what: str) -> str:
     """Decode a file that a host has stored, such as its options or its secret. Raises UserError if it is not text.
 
     Releases up to 0.7.0 read invalid UTF-8 as Windows-1252, and the keys of a mesh can depend on that reading of its
-    secret. Only these files keep it. All other input goes to `decode_unicode`.
+    stored secret. Only these files keep it. All other input goes to `decode_unicode`.
     """
     try:
         return decode_unicode(content, what=what)

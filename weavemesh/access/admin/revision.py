@@ -43,9 +43,7 @@ class Content(Struct, frozen=True, kw_only=True):
     names: Mapping[str, Annotated[tuple[str, ...], Meta(min_length=1)]] = {}
     """Static DNS entries. Each maps a name to its IP addresses, or to a single name in the mesh."""
     wildcard_names: Mapping[str, Annotated[tuple[str, ...], Meta(min_length=1)]] = {}
-    """The entries of the file's `names` that begin with `*.`. They are signed apart from the others, because release
-    0.6 would pass such a key on to systemd-resolved and nftables unchecked. It reports this section as unsupported.
-    """
+    """The entries of the file's `names` that begin with `*.`. Stored revisions have them in a section of their own."""
 
     @property
     def all_names(self) -> dict[str, tuple[str, ...]]:

@@ -136,7 +136,8 @@ def test_container_keeps_its_resolver_when_the_host_gets_another(host, module_la
         return host.weavemesh("status", check=False).stdout
 
     wait_until(lambda: f"no longer uses {former}; still trusted until you restart early" in shown(), what="the change")
-    host.restart_agent()
+    host.weavemesh("stop")
+    start_told_host(host)
     with dns.resolver(internet, former):
         try:
             early.call(lambda: look_up(former, "9.example.com"))

@@ -362,7 +362,7 @@ def test_the_dns_service_counts_after_a_restart_without_the_api_server(mesh, res
         assert first_packet_passes(restricted[0])
 
 
-def test_status_names_the_right_that_the_manifest_of_release_0_1_0_lacks(mesh, restricted):
+def test_status_names_the_missing_permission_to_list_services(mesh, restricted):
     client = restricted[2]
     role = json.loads(mesh.cluster.kubectl("get", "clusterrole", "weavemesh", "-o", "json"))
     role["rules"] = [one for one in role["rules"] if one["resources"] not in (["services"], ["endpointslices"])]

@@ -11,7 +11,7 @@ from tests.kubernetes.released_api import ReleasedApi, releases
 
 SUPPORTED = ["1.20", "1.31", "1.32", "1.33", "1.34", "1.35", "1.36"]
 PATHS = [
-    # used by weavemesh/kube/cluster_api.py
+    # used by weavemesh/kube/cluster_api.py and cluster_client.py
     "/api/v1/nodes",
     "/api/v1/nodes/{name}",
     "/api/v1/nodes/{name}/status",

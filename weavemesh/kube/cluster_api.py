@@ -48,6 +48,12 @@ class Forbidden(ClusterError):
     remedy = "apply the whole manifest of this release, which has the permissions"
 
 
+class Denied(Forbidden):
+    """An admission policy has refused a change (HTTP 422)."""
+
+    remedy = "apply the own-node.yaml of this release, or exempt the agents from the policy that the message names"
+
+
 class Unauthorized(ClusterError):
     """The server does not accept the pod's token (HTTP 401)."""
 

@@ -19,7 +19,7 @@ import msgspec
 from weavemesh.base import api_server
 from weavemesh.base.errors import missing_package
 from weavemesh.kube import cluster_api
-from weavemesh.kube.cluster_api import Cluster, ClusterError, Conflict, Forbidden, Gone, Missing, Resource, Unauthorized
+from weavemesh.kube.cluster_api import Cluster, ClusterError, Missing, Resource
 from weavemesh.kube.founder_record import NAME, ConfigMap, FounderRecord, config_map
 from weavemesh.kube.objects import ObjectList, WatchEvent
 
@@ -48,6 +48,14 @@ patch (RFC 7396) would replace all of them.
 
 _NAME_MISMATCH: Final = (62, 64)
 """OpenSSL's X509_V_ERR_HOSTNAME_MISMATCH and X509_V_ERR_IP_ADDRESS_MISMATCH."""
+_ERRORS: Final[Mapping[int, type[ClusterError]]] = {
+    401: cluster_api.Unauthorized,
+    403: cluster_api.Forbidden,
+    404: cluster_api.Missing,
+    409: cluster_api.Conflict,
+    410: cluster_api.Gone,
+    422: cluster_api.Denied,
+}
 
 ResponseT = TypeVar("ResponseT")
 
@@ -99,7 +107,7 @@ class ClusterClient(Cluster):
 
     def check_ready(self) -> None:
         # All clients may read this path, unless the cluster has withdrawn that permission.
-        with suppress(Forbidden):
+        with suppress(cluster_api.Forbidden):
             self._body(self._request("GET", "/readyz"))
 
     def watch(
@@ -115,7 +123,7 @@ class ClusterClient(Cluster):
             for line in _lines(answer):
                 event = msgspec.json.decode(line, type=WatchEvent)
                 if event.type == "ERROR":
-                    raise Gone("the version is too old")
+                    raise cluster_api.Gone("the version is too old")
                 yield event
         except msgspec.DecodeError as error:
             raise ClusterError(f"invalid event from {self.address} ({error})") from error
@@ -191,14 +199,7 @@ class ClusterClient(Cluster):
             raise ClusterError(
                 f"no connection to {self.address} ({root_cause(error)})", remedy=_connection_remedy(error)
             ) from error
-        kinds: dict[int, type[ClusterError]] = {
-            401: Unauthorized,
-            403: Forbidden,
-            404: Missing,
-            409: Conflict,
-            410: Gone,
-        }
-        raise kinds.get(answer.status, ClusterError)(
+        raise _ERRORS.get(answer.status, ClusterError)(
             f"{method} {path.partition('?')[0]} failed at {self.address}: {message}"
         )
 

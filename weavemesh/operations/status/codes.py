@@ -145,7 +145,7 @@ PERMISSION_MISSING = Code(
     severity="fault",
     meaning="The Kubernetes API server refuses a request that this node's agent needs.",
     cause="The message names the request. `kubectl describe clusterrole weavemesh` shows the agents' permissions.",
-    remedy="Apply the full manifest of this release.",
+    remedy="Apply the full manifest of this release, and its `own-node.yaml` if you use that.",
     follows=(POLICIES_OUTDATED,),
 )
 EXPORTS_OUTDATED = Code(

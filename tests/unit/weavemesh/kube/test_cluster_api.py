@@ -16,7 +16,7 @@ from kubernetes.client import ApiClient, Configuration
 from kubernetes.config import incluster_config
 
 from tests.kubernetes.pki import Authority
-from weavemesh.kube.cluster_api import NODES, ClusterError, Conflict, Gone, jittered, pods_on
+from weavemesh.kube.cluster_api import NODES, ClusterError, Conflict, Forbidden, Gone, jittered, pods_on
 from weavemesh.kube.cluster_client import ClusterClient
 from weavemesh.kube.node import KERNEL_WIREGUARD, PEER
 from weavemesh.kube.objects import meta_of
@@ -136,6 +136,12 @@ def test_replacing_the_founder_record_names_its_version():
         assert put[:2] == ("PUT", CONFIG_MAP)
         versions = [requests[3]["metadata"].get("resourceVersion") for requests in (post, put)]
         assert versions == [None, "7"]
+
+
+def test_a_change_that_an_admission_policy_denies_counts_as_a_missing_permission():
+    with cluster_of(refusal(422, "may not change labels")) as (cluster, _), pytest.raises(Forbidden) as denial:
+        cluster.publish("n1", {}, labels={KERNEL_WIREGUARD: "true"})
+    assert "may not change labels" in str(denial.value) and "own-node.yaml" in denial.value.remedy
 
 
 def test_publishing_changes_only_our_annotations_labels_and_condition():

@@ -70,8 +70,7 @@ def set_up(steps: Steps, start: PlannedStart, *, given: Options, service: Servic
     if steps.invitation is not None:
         written = Join(config, given).run(Invitation.parse(steps.invitation), written)
         if MeshRanges.stored(start.state_dir) is None:
-            # The options file may still have the ranges of a former mesh, while this one has the defaults.
-            options_file.update(Options(), unset={*_RANGE_OPTIONS, "ipalloc_range6"} - written.given().keys())
+            _remove_former_ranges(written)
     elif steps.init:
         if _is_founder(config) and not is_running:
             written = merge(written, _choose_range(config, start))
@@ -100,6 +99,13 @@ def _checked(steps: Steps, start: PlannedStart, *, service: Service | None) -> A
         # with the service's environment.
         config.proxy.password(dict(service.environment if service else options_file.variables()))
     return config
+
+
+def _remove_former_ranges(joined: Options) -> None:
+    """Remove the ranges of a former mesh from the options file, where they would win over those of the invitation."""
+    in_file = well_formed(options_file.variables())
+    names = (*_RANGE_OPTIONS, "ipalloc_range6")
+    options_file.update(Options(), unset=[name for name in names if getattr(in_file, name) != getattr(joined, name)])
 
 
 def _enable(config: AgentConfig, written: Options) -> None:

@@ -89,6 +89,16 @@ def test_a_new_host_keeps_all_that_it_has_joined_with(host, inviter, has_service
     )
 
 
+@pytest.mark.parametrize("has_service", [False, True])
+def test_the_ranges_of_a_former_mesh_leave_the_options_file(host, inviter, has_service):
+    if has_service:
+        host.install_service()
+    host.file.write_text("WEAVEMESH_IPALLOC_RANGE=10.96.0.0/12\nWEAVEMESH_IPALLOC_RANGE6=fd00:1::/96\n")
+    host.run("up", "--invitation", inviter.token)
+    assert host.restart().ipalloc_range == "10.64.0.0/12"
+    assert host.file.read_text() == "WEAVEMESH_IPALLOC_RANGE6=fd00:1::/96\n"
+
+
 def test_the_agent_inherits_neither_the_invitation_nor_its_routes(host, inviter):
     host.run("up", WEAVEMESH_INVITATION=inviter.token, WEAVEMESH_ROUTE="192.168.7.0/24=office")
     assert secret_of(host) == inviter.secret

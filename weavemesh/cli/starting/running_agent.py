@@ -19,10 +19,11 @@ from weavemesh.cli.shared.result import Result, sentences
 from weavemesh.cli.shared.targets import reachable
 from weavemesh.cli.starting import outcome, through_service
 from weavemesh.cli.starting.start import Start
-from weavemesh.config import stored
+from weavemesh.config import options_file
 from weavemesh.config.agent_config import changed_options
-from weavemesh.config.last_start import last_options
+from weavemesh.config.last_start import last_options, read_without_resuming
 from weavemesh.config.options import Options, flag_of, merge
+from weavemesh.config.resolution import Sources
 from weavemesh.mesh.control.requests import CONNECT, ConnectRequest
 
 
@@ -33,9 +34,9 @@ def refuse_other_options(start: Start, given: Options, pid: int, service: Servic
     to add a host, and must not fail.
     """
     running = last_options(start.state_dir)
-    sources = stored.read(start.state_dir, resume=False)
-    sources = replace(sources, last=replace(sources.last, is_new=False).keeping(running))
-    planned = start.plan(sources, service, given=given)
+    # Damaged files must not keep a running agent from connecting to more hosts.
+    last = replace(read_without_resuming(start.state_dir), is_new=False).keeping(running)
+    planned = start.plan(Sources(file=options_file.variables(), last=last), service, given=given)
     wanted = given
     if service is not None:
         through_service.refuse_lost_options(given, planned, service)

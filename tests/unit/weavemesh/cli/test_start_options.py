@@ -107,6 +107,13 @@ def test_damaged_options_do_not_keep_a_running_agent_from_connecting(plain_host)
     assert "cannot be read" in plain_host.run("up", status=1)
 
 
+def test_a_damaged_options_file_does_not_keep_a_running_agent_from_connecting(any_host):
+    any_host.answers[CONNECT] = Changed()
+    any_host.run("up")
+    any_host.file.write_bytes(b"WEAVEMESH_MTU=1300\n\0\0\0\0\0\0\0\0")
+    assert "connects to host2" in any_host.run("up", "host2")
+
+
 def test_a_service_refuses_options_that_a_boot_would_lose(plain_host):
     plain_host.install_service()
     assert "`weavemesh set --nickname=boss`" in plain_host.run("up", "--nickname=boss", status=1)

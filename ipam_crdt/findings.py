@@ -116,8 +116,7 @@ def future_transfer(source: Owner, block: Block, ahead_s: float, title: Title) -
         Kind.WRONG_CLOCK,
         f"{title(source)} has given {block} away while its clock was {_approximate_duration(ahead_s)} ahead, so no "
         "host uses these addresses",
-        "correct the clock of that host if it is still wrong, and upgrade weavemesh there: it then repeats the "
-        "transfer",
+        "correct the clock of that host if it is still wrong, and run its agent, which then repeats the transfer",
         (source,),
     )
 

@@ -27,7 +27,6 @@ from weavemesh.mesh.connectivity.datagrams.check_packet import MAGIC
 LOSS_PERCENT = 12
 GROWTH_MAX = 2
 MEAN_GROWTH_MAX = 4
-"""That is about twice the traffic of 0.6.0 without loss."""
 LOSS_SETTLE_S = 60
 """Time before a measurement with loss, in which the agents notice it."""
 PORT = 6783

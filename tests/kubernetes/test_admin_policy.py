@@ -35,17 +35,15 @@ def test_the_problem_appears_with_the_permission_and_ends_with_its_remedy(mesh):
     client, server, *_ = start_pods(cluster, web("web"))
     agents = [mesh.agent_pid(node) for node in cluster.nodes]
 
-    def refusals():
-        return cluster.kubectl("-n", "weavemesh", "logs", mesh.agent_pod("n1")).count("looking for AdminNetwork")
+    def lacks_permission():
+        return any(problem["code"] == "permission-missing" for problem in mesh.status("n1")["problems"])
 
-    # The role of 0.6.0 lacks one rule.
     role = json.loads(cluster.kubectl("get", "clusterrole", "weavemesh", "-o", "json"))
     rules = [rule for rule in role["rules"] if "adminnetworkpolicies" not in rule["resources"]]
     cluster.kubectl("patch", "clusterrole", "weavemesh", "-p", json.dumps({"rules": rules}))
     install_kind(cluster, ADMIN["kind"], "v1alpha1")
     apply(cluster, ADMIN)
-    wait_until(refusals, what="the refusal in the log")
-    assert mesh.status("n1")["ok"]
+    wait_until(lacks_permission, what="the problem of the missing permission")
 
     mesh.install()
     wait_until_named(mesh, ADMIN)
@@ -60,7 +58,6 @@ def test_the_problem_appears_with_the_permission_and_ends_with_its_remedy(mesh):
     wait_until_named(mesh, ADMIN, BASELINE)
     delete(cluster, ADMIN, BASELINE)
     wait_until_named(mesh)
-    assert refusals() == 1
     assert [mesh.agent_pid(node) for node in cluster.nodes] == agents
     delete(cluster, cluster_policy("deny", ADMIN["spec"] | {"tier": "Admin"}))
     wait_until(lambda: not unanswered([client], [server.address]), what="the end of the denial")

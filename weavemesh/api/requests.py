@@ -8,7 +8,7 @@ from weavemesh.base.problem import Problem
 from weavemesh.base.request import Changed, Nothing, Poll, Request
 
 BUILD_HEADER: Final = "Weavemesh-Build"
-"""Response header with the agent's version. The agent that an upgrade stops may send a checksum, or nothing."""
+"""Response header with the agent's version."""
 WORK_HEADER: Final = "Weavemesh-Work"
 """Response header with the CPU time that the agent spent on the request, in microseconds."""
 

@@ -128,7 +128,7 @@ class _Agent:
         return sentences(done, notes=[*notes, *self._warnings()])
 
     def _when_applied(self, upcoming: Options) -> str:
-        """Say how to start the agent. A failed attempt to join keeps no hosts, so a bare `up` would create a mesh."""
+        """Say how to start the agent. On a new host that knows no others, a bare `up` would create a mesh."""
         if upcoming.targets or MeshRanges.stored(self._state_dir):
             return "this applies from the next `weavemesh up`"
         return (

@@ -92,7 +92,7 @@ class Report:
         names = sorted({str(self._plan.tunnelled[address]) for address in addresses})
         return codes.NODE_ADDRESS_REFUSED(
             f"the agent on {abridged(names, at_most=LISTED_MAX)} drops packets to its node's InternalIP",
-            remedy="finish the DaemonSet's rolling update, so that all agents have this release and --node-network",
+            remedy="finish the DaemonSet's rolling update, so that all agents have --node-network",
         )
 
     def _accepts(self, peer: PeerName, address: IPAddress) -> bool:

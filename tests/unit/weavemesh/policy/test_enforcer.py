@@ -489,7 +489,7 @@ def test_hosts_publish_the_policies_that_were_applied_on_them(host):
     play(host, scenario)
 
 
-def test_many_labels_survive_a_restart_in_files_that_the_first_release_can_use(tmp_path):
+def test_many_labels_survive_a_restart_although_the_stored_files_split_them(tmp_path):
     host = Host(tmp_path, is_node=True)
     labels = {f"label{n}": "x" for n in range(100)} | {"role": "db"}
     ports = tuple(NamedPort(f"p{n}", "TCP", n) for n in range(1, 100))

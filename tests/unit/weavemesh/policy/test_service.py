@@ -357,7 +357,7 @@ def test_a_named_client_is_judged_in_the_family_of_the_server(tmp_path):
     asked(tmp_path, check)
 
 
-def test_twins_follow_the_prefix_and_leave_the_fingerprint_as_older_releases_compute_it(tmp_path):
+def test_twins_follow_the_prefix_and_do_not_change_the_fingerprint(tmp_path):
     async def check(parts):
         parts.sources.apply([EXCEPTING])
         assert parts.service.fingerprint() == Policies(read(EXCEPTING, is_local=True)).fingerprint

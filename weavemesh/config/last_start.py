@@ -52,6 +52,14 @@ class LastStart(msgspec.Struct, frozen=True, kw_only=True):
         unset = {*self.unset, *self.options.only(names).given()}
         return replace(last, kept=last.kept.without(names), unset=tuple(sorted(unset)))
 
+    def without_replaced(self, options: Options) -> "LastStart":
+        """Return a copy without those options of an invitation to which `options` give another value.
+
+        They would otherwise return when the options file is overwritten, and one of them may be `--policy observe`.
+        """
+        replaced = [name for name, value in options.without(KEPT).given().items() if getattr(self.kept, name) != value]
+        return replace(self, kept=self.kept.without(replaced))
+
     def with_explicit_ports(self) -> "LastStart":
         """Return a copy whose targets name their port. Without one they mean this host's port, which can change."""
         try:

@@ -28,11 +28,13 @@ def store(state_dir: Path, change: OptionChange) -> None:
     Raises UserError if a file cannot be read or written.
     """
     options_file.update(change.wanted, unset=change.unset)
-    last_start.update(state_dir, lambda last: last.without(change.superseded))
+    last_start.update(state_dir, lambda last: last.without(change.superseded).without_replaced(change.wanted))
 
 
 def keep_invited(state_dir: Path, options: Options) -> None:
     """Store options that were given with an invitation. Raises UserError if a file cannot be read or written."""
+    if not options.given():
+        return
     last_start.update(state_dir, lambda last: replace(last, kept=merge(options, last.kept)))
     # The file would win otherwise.
     file = options_file.variables()

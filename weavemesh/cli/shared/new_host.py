@@ -2,6 +2,7 @@
 
 import asyncio
 from collections.abc import Collection
+from contextlib import suppress
 from typing import Final, NamedTuple
 
 from msgspec.structs import replace
@@ -19,7 +20,7 @@ from weavemesh.cli.shared.admin import default_key_path, key_advice
 from weavemesh.cli.shared.command import importing
 from weavemesh.cli.shared.joining import Join, existing_secret
 from weavemesh.cli.shared.render import print_note
-from weavemesh.config import environment_file, first_join, options_file, stored
+from weavemesh.config import environment_file, first_join, last_start, options_file, stored
 from weavemesh.config.agent_config import AgentConfig
 from weavemesh.config.option_change import OptionChange
 from weavemesh.config.options import KEPT, Options, merge
@@ -118,6 +119,9 @@ def _enable(config: AgentConfig, written: Options) -> None:
         # The agent keeps these in any case.
         options = options.without({*KEPT, *stored.read(config.state_dir).last.kept.given()})
     options_file.update(options)
+    # With --no-resume, the record may be damaged. The agent replaces it.
+    with suppress(UserError):
+        last_start.update(config.state_dir, lambda last: last.without_replaced(options))
     for note in boot.enable():
         print_note(note)
 

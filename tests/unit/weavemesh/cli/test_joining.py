@@ -99,6 +99,16 @@ def test_the_ranges_of_a_former_mesh_leave_the_options_file(host, inviter, has_s
     assert host.file.read_text() == "WEAVEMESH_IPALLOC_RANGE6=fd00:1::/96\n"
 
 
+@pytest.mark.parametrize("command", [["set"], ["up", "--enable"]])
+def test_a_replaced_option_of_the_invitation_does_not_return_when_the_file_is_overwritten(host, inviter, command):
+    host.install_service(is_enabled=False)
+    host.run("up", "--invitation", inviter.token, "--policy=observe", "--nickname=boss")
+    host.run(*command, "--policy=enforce", "--nickname=boss")
+    host.file.write_text("")
+    options = host.restart()
+    assert (options.policy, options.nickname) == (None, "boss")
+
+
 def test_the_agent_inherits_neither_the_invitation_nor_its_routes(host, inviter):
     host.run("up", WEAVEMESH_INVITATION=inviter.token, WEAVEMESH_ROUTE="192.168.7.0/24=office")
     assert secret_of(host) == inviter.secret

@@ -86,16 +86,19 @@ class _Agent:
 
     def show(self) -> Result:
         sources = stored.read(self._state_dir)
-        resolved, of_stored = self._next_start(sources).resolved, resolve(sources)
+        resolved = self._next_start(sources).resolved
+        # A stored value is listed even where another one overrides it. The file's targets include the kept ones.
+        layers = (resolved, resolve(sources), resolve(Sources(last=sources.last.without(["targets"]))))
         last = sources.last.options
         running = last.only(changed_options(last, wanted=resolved.options) if self._running else ()).variables()
         rows = []
         if self._state_dir != DEFAULT_STATE_DIR and self._state_dir == kept_state_dir(self._run_dir):
             rows.append(OptionValue("state-dir", str(self._state_dir), Source.KEPT.value))
         for name in Options.__struct_fields__:
-            # A stored value is listed even where a variable overrides it.
-            settings = dict.fromkeys(filter(None, (resolved.settings.get(name), of_stored.settings.get(name))))
-            values = [(setting.text, setting.source.value) for setting in settings]
+            by_text: dict[str, str] = {}
+            for setting in filter(None, (layer.settings.get(name) for layer in layers)):
+                by_text.setdefault(setting.text, setting.source.value)
+            values = list(by_text.items())
             if text := running.get(variable(name)):
                 values.append((text, "running agent"))
             rows += (OptionValue(flag_of(name)[2:], shown(name, text), source) for text, source in values)

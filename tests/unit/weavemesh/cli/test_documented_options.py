@@ -110,6 +110,13 @@ def test_set_lists_a_stored_value_that_a_variable_overrides(plain_host):
     assert plain_host.run("set", WEAVEMESH_MTU="1400").endswith("mtu 1400 variable mtu 1300 options file")
 
 
+def test_set_lists_a_kept_value_that_the_file_overrides(plain_host):
+    plain_host.run("up", "--port=7000")
+    plain_host.run("stop")
+    plain_host.file.write_text("WEAVEMESH_PORT=7001\n")
+    assert plain_host.run("set").endswith("port 7001 options file port 7000 kept")
+
+
 def test_a_variable_of_a_container_wins_over_the_file(plain_host):
     plain_host.run("set", "--mtu=1300", "--lease=2h")
     plain_host.run("up", "--foreground", WEAVEMESH_SERVICE="container", INVOCATION_ID="1", WEAVEMESH_MTU="1400")

@@ -12,8 +12,10 @@ from weavemesh.mesh.control.address_pool import AddressPool
 from weavemesh.mesh.control.membership import Membership
 from weavemesh.mesh.control.mesh_service import MeshService
 from weavemesh.mesh.directory.nodes import NodeTable
+from weavemesh.mesh.directory.places import Places
 from weavemesh.mesh.directory.service import Directory
 from weavemesh.mesh.guard.service import Guard
+from weavemesh.mesh.peers.summary import summary_of
 from weavemesh.mesh.peers.table import PeerTable
 
 
@@ -36,3 +38,8 @@ class Host(Struct, frozen=True, kw_only=True):
     guard: Guard
     kernel: HostKernel
     viewer: HostViewer
+
+    def places(self) -> Places:
+        """Return the current places of this host and the proven peers. It takes time in proportion to their number."""
+        views = filter(None, map(self.mesh.core.peer, (self.identity.name, *self.peers.lineages.answered)))
+        return Places({view.name: summary for view in views if (summary := summary_of(view))})

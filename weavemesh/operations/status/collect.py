@@ -28,6 +28,7 @@ from weavemesh.mesh.connectivity.probing.tunnel_prober import TunnelHealth
 from weavemesh.mesh.connectivity.streams.streams import Streams
 from weavemesh.mesh.control.address_pool import problem_of
 from weavemesh.mesh.control.codes import OTHER_RANGE
+from weavemesh.mesh.directory.places import Places
 from weavemesh.mesh.peers.clones import Clones
 from weavemesh.mesh.peers.codes import PROXY_FAILED
 from weavemesh.mesh.peers.ipv6 import embedded_address, embedded_network
@@ -36,7 +37,6 @@ from weavemesh.mesh.peers.summary import Summary
 from weavemesh.mesh.peers.table import link_host
 from weavemesh.operations.status import report as status_report
 from weavemesh.operations.status.codes import TARGET_UNREACHABLE
-from weavemesh.operations.status.places import Places
 from weavemesh.operations.status.ranking import Ranking
 
 TARGET_STATES: Mapping[TargetPhase, status_report.TargetState] = {

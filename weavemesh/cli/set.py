@@ -55,8 +55,8 @@ def set(cli: Invocation, /, *, unset: tuple[str, ...], state_dir: str | None, **
     if cli.hosts is not None:
         return run_on_each(cli.hosts, command_words(with_json=cli.as_json), prints_json=cli.as_json)
     refuse_in_pod("set")
-    # Without permission, the file would look empty.
-    with suppress(FileNotFoundError):
+    # A missing permission has a remedy of its own. `stored.read` reports what else makes the file unreadable.
+    if options_file.PATH.is_file():
         options_file.PATH.open().close()
     for name, value in given.items():
         flag = flag_of(name)
@@ -70,6 +70,15 @@ def set(cli: Invocation, /, *, unset: tuple[str, ...], state_dir: str | None, **
     agent = _Agent(cli, state_dir)
     change = OptionChange(given_options(given).with_absolute_paths(), unset)
     return agent.store(change) if change.names else agent.show()
+
+
+def _changed_targets_notes(sources: Sources) -> list[str]:
+    """Return a note if the hosts that apply are not those that the user reads in the options file."""
+    in_file = resolve(Sources(file=sources.file)).settings.get("targets")
+    if in_file is None or in_file == resolve(sources).settings.get("targets"):
+        return []
+    fact = f"{options_file.PATH} lists {shown('targets', in_file.text)}, but hosts were added or forgotten since"
+    return [f"{fact}; `weavemesh set --targets HOST` replaces the whole list"]
 
 
 class _Agent:
@@ -104,7 +113,8 @@ class _Agent:
             rows += (OptionValue(flag_of(name)[2:], shown(name, text), source) for text, source in values)
         table = Table(_COLUMNS, [(row.name, row.value, row.source) for row in rows])
         status = 2 if any(setting.fault for setting in resolved.settings.values()) else 0
-        return Result(rows, [table], status, notes=self._warnings(), if_empty="no option is set")
+        notes = [*_changed_targets_notes(sources), *self._warnings()]
+        return Result(rows, [table], status, notes=notes, if_empty="no option is set")
 
     def store(self, change: OptionChange) -> Result:
         sources = stored.read(self._state_dir)

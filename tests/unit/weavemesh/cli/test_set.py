@@ -8,7 +8,7 @@ import pytest
 
 from tests.toolkit.stored_options import save_options
 from weavemesh.cli.main import main
-from weavemesh.config import options_file, stored
+from weavemesh.config import last_start, options_file, stored
 from weavemesh.config.options import Options
 from weavemesh.config.resolution import resolve
 
@@ -53,6 +53,25 @@ def test_unset_clears_a_kept_option(host):
     save_options(host.state, Options(port="7000", interface="wm7"))
     host.set("--unset=port")
     assert host.next_options() == Options(interface="wm7")
+
+
+@pytest.mark.parametrize("words", [[], ["--mtu=1380"]])
+def test_a_directory_in_place_of_the_file_is_reported(host, words):
+    """Docker creates one when it is told to mount a file that does not exist."""
+    host.file.mkdir()
+    assert f"cannot read {host.file}: Is a directory" in host.set(*words, status=1)
+
+
+@pytest.mark.parametrize("targets", [(), ("b:6783",), ("a:6783", "b:6783")])
+def test_the_list_says_that_the_hosts_of_the_file_were_changed(host, targets):
+    host.edit("WEAVEMESH_TARGETS=a\n")
+    save_options(host.state, Options(targets=("a",)), file_targets=("a",))
+    assert "added or forgotten" not in host.set()
+    last_start.save_targets(host.state, targets)
+    assert f"{host.file} lists a, but hosts were added or forgotten" in host.set()
+    host.set("--targets=a")
+    assert "added or forgotten" not in host.set()
+    assert host.next_options() == Options(targets=("a",))
 
 
 def test_all_slips_of_a_hand_edit_are_reported(host):

@@ -308,6 +308,7 @@ def build_services(
             directory=directory,
             nodes=host.nodes,
             policy=policy,
+            mesh=host.mesh,
             targets=mesh.targets,
             membership=host.membership,
             ipam=ipam,

@@ -7,6 +7,7 @@ from weavemesh.agent.process import AgentProcess
 from weavemesh.base.service import Service
 from weavemesh.containers.ipam.service import IpamService
 from weavemesh.mesh.control.membership import Membership
+from weavemesh.mesh.control.mesh_service import MeshService
 from weavemesh.mesh.control.targets import Targets
 from weavemesh.mesh.directory.nodes import NodeTable
 from weavemesh.mesh.directory.service import Directory
@@ -20,6 +21,7 @@ class NodeServices(NamedTuple):
     directory: Directory
     nodes: NodeTable
     policy: PolicyService
+    mesh: MeshService
     targets: Targets
     membership: Membership
     ipam: IpamService

@@ -165,6 +165,8 @@ class AgentUpdates:
         if (nodes, cluster) == (self._applied_nodes, self._applied_cluster):
             return
         self._agent.nodes.set_nodes(cluster)
+        if self._node in nodes and (place := nodes[self._node].place()) != self._agent.mesh.own.place:
+            self._agent.mesh.publish(place=place)
         self._collision = await asyncio.to_thread(self._find_collision, nodes)
         self._applied_nodes, self._applied_cluster, self._api_servers = nodes, cluster, api_servers
         self._watch.api_server_check.facts = Facts(

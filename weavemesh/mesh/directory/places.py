@@ -6,11 +6,11 @@ all other places do, so a peer cannot pass one off as the other.
 
 from collections import Counter
 from collections.abc import Iterable, Mapping
-from functools import cached_property
+from functools import cached_property, lru_cache
 from ipaddress import ip_network
 from typing import Final
 
-from weavemesh.base.types import Endpoint, IPAddress
+from weavemesh.base.types import Endpoint
 from weavemesh.mesh.connectivity.finding.networks import PRIVATE_RANGES, SITE_PREFIX_LENGTHS
 from weavemesh.mesh.peers.summary import Summary
 
@@ -21,6 +21,10 @@ UNKNOWN: Final = "location unknown"
 OTHER: Final = "other places"
 LABELS_MAX: Final = 16
 """Maximum number of places that are values of a metric's label, besides OTHER."""
+_NAT: Final = "behind the NAT "
+_NETWORK: Final = "private network "
+_CACHED_MAX: Final = 5000
+"""Number of endpoints whose network is cached, because each status report needs that of every peer."""
 
 
 class Places:
@@ -42,9 +46,9 @@ class Places:
             return summary.place.rstrip()
         nat = _nat_address(summary)
         if nat is None:
-            return _network(Endpoint.parse(summary.endpoints[0]).address) if summary.endpoints else None
+            return _network(summary.endpoints[0]) if summary.endpoints else None
         if self._hosts_behind[nat] > (name in self._proven):
-            return f"behind the NAT {nat}"
+            return _NAT + nat
         return _cloud_network(summary) or OWN_NAT
 
     def label(self, name: str) -> str:
@@ -62,6 +66,15 @@ class Places:
         return {name: place for name, place in places.items() if place in largest}
 
 
+def abbreviated(place: str) -> str:
+    """Shorten a place for a column of a table.
+
+    >>> abbreviated("behind the NAT 203.0.113.9"), abbreviated("private network 10.1.0.0/16"), abbreviated(OWN_NAT)
+    ('NAT 203.0.113.9', '10.1.0.0/16', 'behind NAT')
+    """
+    return place.replace(_NAT, "NAT ").replace(_NETWORK, "")
+
+
 def _nat_address(summary: Summary) -> str | None:
     """Return the address at which other peers see a host, or None if they see only the host's own addresses."""
     return min(_addresses(summary.seen_as) - _addresses(summary.endpoints), default=None)
@@ -75,7 +88,7 @@ def _cloud_network(summary: Summary) -> str | None:
     """
     own = _addresses(summary.endpoints) - _addresses(summary.on_vpns or ())
     shared = own if summary.node and summary.advertised else own & _addresses(summary.seen_as)
-    networks = (_network(Endpoint.parse(text).address) for text in summary.endpoints if _address(text) in shared)
+    networks = (_network(text) for text in summary.endpoints if _address(text) in shared)
     return next((network for network in networks if network != PUBLIC), None)
 
 
@@ -91,7 +104,9 @@ def _address(endpoint: str) -> str:
     return endpoint.rpartition(":")[0].strip("[]")
 
 
-def _network(address: IPAddress) -> str:
+@lru_cache(maxsize=_CACHED_MAX)
+def _network(endpoint: str) -> str:
+    address = Endpoint.parse(endpoint).address
     if not any(address in private for private in PRIVATE_RANGES):
         return PUBLIC
-    return f"private network {ip_network((address, SITE_PREFIX_LENGTHS[address.version]), strict=False)}"
+    return _NETWORK + str(ip_network((address, SITE_PREFIX_LENGTHS[address.version]), strict=False))

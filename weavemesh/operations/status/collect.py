@@ -91,7 +91,7 @@ class StatusInputs(Struct, frozen=True, kw_only=True):
     """True for a brief report, which omits the details that are listed in `weavemesh.operations.status.report`."""
 
     def has_details(self, peer: str) -> bool:
-        """Return whether the status report includes this peer's key, path, MTU, blocks and IPv6 address.
+        """Return whether the status report includes this peer's key, path, place, MTU, blocks and IPv6 address.
 
         A full report does so for all peers, and a brief report only for the proven peers and a few unproven ones.
         """
@@ -105,14 +105,14 @@ def peer_statuses(inputs: StatusInputs) -> Iterator[status_report.PeerStatus]:
     """
     owned = {str(owner.owner): owner.ranges for owner in inputs.ring.owners}
     proven = {name: inputs.summaries[name] for name in inputs.ranking.proven if name in inputs.summaries}
-    places = None if inputs.is_brief else Places(proven)
+    places = Places(proven)
     for view in inputs.peers:
         if view.reachable or view.name in owned or inputs.ring.ring_id is None:
             yield _peer_status(inputs, view, owned.get(view.name, ()), places)
 
 
 def _peer_status(
-    inputs: StatusInputs, view: PeerView, owned: tuple[IPv4Network, ...], places: Places | None
+    inputs: StatusInputs, view: PeerView, owned: tuple[IPv4Network, ...], places: Places
 ) -> status_report.PeerStatus:
     summary = inputs.summaries.get(view.name)
     ourselves = view.hops == 0
@@ -172,7 +172,7 @@ def _peer_status(
         found_instead=_namesake_at_address(inputs, view),
         node=summary.node if summary else None,
         is_ephemeral=Owner(view.name) in inputs.ring.ephemeral,
-        place=places.of(view.name, summary) if places and summary else None,
+        place=places.of(view.name, summary) if has_details and summary else None,
         uptime_s=_since(inputs.unix_now, summary.started_at) if summary else None,
         proven=view.name in inputs.ranking.proven,
         rank=inputs.ranking.of(view.name),

@@ -4,8 +4,8 @@ Field names are part of the public interface: add fields, but never rename them.
 was generated, sizes are in bytes, and addresses are strings.
 
 A brief report (`/v1/status?brief=1`) is for callers that do not need the details of every peer. It has the same
-problems and lists all peers, but omits `router.indirect` and each peer's `links` and `place`. For peers that are not
-`foremost`, it also omits the key, the path, the MTU, the blocks and the IPv6 address.
+problems and lists all peers, but omits `router.indirect` and each peer's `links`. For peers that are not `foremost`, it
+also omits the key, the path, the place, the MTU, the blocks and the IPv6 address.
 
 Structs with thousands of instances use `gc=False`, because each report would otherwise trigger a full garbage
 collection.

@@ -12,8 +12,8 @@ class StatusQuery(Struct, frozen=True, kw_only=True):
     """The parameters of a status request."""
 
     brief: bool = False
-    """If true, the report omits the indirect paths, each peer's control links and location, and most details of surplus
-    unproven peers.
+    """If true, the report omits the indirect paths, each peer's control links, and most details of surplus unproven
+    peers.
     """
 
 

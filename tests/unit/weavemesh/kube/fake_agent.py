@@ -9,6 +9,7 @@ from msgspec.structs import replace
 
 from tests.toolkit.waiting import block_for_rounds
 from tests.unit.weavemesh.sample import sound_report
+from tests.unit.weavemesh.sample_views import summary
 from weavemesh.agent.node_services import NodeServices
 from weavemesh.api.requests import Readiness
 from weavemesh.base.errors import UserError
@@ -31,6 +32,7 @@ class FakeAgent:
         self.nodes, self.api_servers, self.targets, self.peers = {}, (), (), ()
         self.absent = NodesWithoutAgent()
         self.stopped = asyncio.Event()
+        self.own = summary()
 
     def wait_for_round_with(self, method):
         """Return when the controller has completed a step in which it calls this method."""
@@ -52,6 +54,10 @@ class FakeAgent:
         self._count("set_nodes")
         self.node_lists.append(cluster)
         self.nodes, self.api_servers = cluster.nodes, cluster.api_servers
+
+    def publish(self, **changes):
+        self._count("publish")
+        self.own = replace(self.own, **changes)
 
     async def connect(self, request):
         self._count("connect")

@@ -18,7 +18,7 @@ from weavemesh.kube.agent_updates import AgentUpdates, NodeSetup
 from weavemesh.kube.cluster_api import CLUSTER_NETWORK_POLICIES, NAMESPACES, NETWORK_POLICIES, pods_on, services_in
 from weavemesh.kube.cluster_watch import ClusterWatch
 from weavemesh.kube.exports import EXPORTED_SLICES, HEADLESS, read_export, with_exports
-from weavemesh.kube.node import ADDRESS, PEER
+from weavemesh.kube.node import ADDRESS, PEER, ZONE
 from weavemesh.kube.pod import read_pod
 from weavemesh.kube.ranges import API_SERVER_SLICES
 from weavemesh.mesh.directory.model import Endpoint, NamedPort, PodDetails
@@ -89,6 +89,17 @@ def test_the_api_servers_are_followed_only_in_their_own_slice(cluster):
             endpoints = [{"addresses": [listed]}]
             cluster.put_other(API_SERVER_SLICES, metadata={"name": name}, addressType="IPv4", endpoints=endpoints)
         block_until(lambda address=address: agent.api_servers == (address,))
+
+
+def test_the_place_follows_the_labels_of_the_node_without_a_restart(cluster):
+    plain, agent = node("n1", "192.0.2.1"), begin(cluster)
+    for zone in ("eu-1a", "eu-1b", None):
+        metadata = msgspec.structs.replace(plain.metadata, labels=zone and {ZONE: zone})
+        cluster.put(msgspec.structs.replace(plain, metadata=metadata))
+        block_until(lambda zone=zone: agent.own.place == zone)
+    cluster.put(node("n2", "192.0.2.2"))
+    block_until(lambda: "n2" in agent.nodes)
+    assert agent.calls["publish"] == 3
 
 
 def test_the_first_nodes_come_with_the_api_servers_which_outlast_an_empty_slice(cluster):

@@ -74,12 +74,17 @@ rules:
     resources: [servicecidrs]
     verbs: [list]
   # patch: write the annotations weavemesh.io/peer, /address and /ring and the label weavemesh.io/kernel-wireguard of the
-  # agent's own node, and set its condition NetworkUnavailable to false. Some clouds set this condition so that no pods
-  # start before the network works. The permission is for the status only, so that agents cannot taint nodes. RBAC cannot
-  # limit it to the own node; own-node.yaml does this.
+  # agent's own node, keep its condition WeavemeshProblem, and set NetworkUnavailable to false. Some clouds set that so
+  # that no pods start before the network works. The permission is for the status only, so that agents cannot taint
+  # nodes. RBAC cannot limit it to the own node; own-node.yaml does this.
   - apiGroups: [""]
     resources: [nodes/status]
     verbs: [patch]
+  # create: Events about the agent's own pod, and about its node, which go into the namespace default. own-node.yaml
+  # limits it to these.
+  - apiGroups: [""]
+    resources: [events]
+    verbs: [create]
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRoleBinding

@@ -27,10 +27,14 @@ def admits(*, user=AGENT, token, before=LABELS, after=LABELS):
     """Whether a change of the node n1 is admitted."""
     info = {"username": user} | ({} if token is None else {"extra": token})
     request = {
-        "request": {"name": "n1", "operation": "UPDATE", "userInfo": info},
+        "request": {"name": "n1", "resource": {"resource": "nodes"}, "userInfo": info},
         "object": {"metadata": {"name": "n1"} | ({"labels": after} if after else {})},
         "oldObject": {"metadata": {"name": "n1"} | ({"labels": before} if before else {})},
     }
+    return is_admitted(request)
+
+
+def is_admitted(request):
     if not all(value(one["expression"], request) for one in SPEC["matchConditions"]):
         return True  # the policy is not about this user
     return all(value(one["expression"], request) is True for one in SPEC["validations"])
@@ -66,3 +70,21 @@ def test_an_agent_sets_and_removes_the_label_for_kernel_wireguard(labels):
 def test_others_are_left_alone():
     assert admits(user="system:node:n2", token=None, after={"any": "label"})
     assert admits(user="system:serviceaccount:default:weavemesh", token=None)
+
+
+@pytest.mark.parametrize(
+    ("kind", "namespace", "name", "expected"),
+    [
+        ("Node", "default", "n1", True),
+        ("Node", "default", "n2", False),
+        ("Pod", "weavemesh", "agent-1", True),
+        ("Pod", "weavemesh", "agent-2", False),
+        ("Pod", "shop", "agent-1", False),
+        ("Service", "weavemesh", "agent-1", False),
+    ],
+)
+def test_an_agent_creates_events_only_about_its_own_node_and_pod(kind, namespace, name, expected):
+    info = {"username": AGENT, "extra": {CLAIM: ["n1"], "authentication.kubernetes.io/pod-name": ["agent-1"]}}
+    request = {"namespace": namespace, "resource": {"resource": "events"}, "userInfo": info}
+    event = {"metadata": {}, "involvedObject": {"kind": kind, "name": name}}
+    assert is_admitted({"request": request, "object": event, "oldObject": None}) is expected

@@ -15,7 +15,7 @@ from msgspec import Struct
 from weavemesh.base.problem import Problem
 from weavemesh.kube.founder_record import FounderRecord
 from weavemesh.kube.node import Node, read_node
-from weavemesh.kube.objects import ObjectList, WatchEvent
+from weavemesh.kube.objects import ObjectList, ObjectReference, WatchEvent
 from weavemesh.operations.status.codes import PERMISSION_MISSING
 
 ANSWER_TIMEOUT_S: Final = 15.0
@@ -207,3 +207,7 @@ class Cluster(ABC):
         Some cloud providers set the NetworkUnavailable condition on new nodes, which keeps pods from being scheduled
         there.
         """
+
+    @abstractmethod
+    def post_event(self, about: ObjectReference, *, reason: str, message: str, is_warning: bool, node: str) -> None:
+        """Create an Event about the agent's own Node or pod. `node` is the name of the agent's node."""

@@ -21,7 +21,8 @@ from weavemesh.base.errors import missing_package
 from weavemesh.kube import cluster_api
 from weavemesh.kube.cluster_api import Cluster, ClusterError, Missing, Resource
 from weavemesh.kube.founder_record import NAME, ConfigMap, FounderRecord, config_map
-from weavemesh.kube.objects import ObjectList, WatchEvent
+from weavemesh.kube.objects import ObjectList, ObjectReference, WatchEvent
+from weavemesh.operations.status.node_condition import current_time
 
 if TYPE_CHECKING:
     from kubernetes.client import ApiClient
@@ -159,6 +160,23 @@ class ClusterClient(Cluster):
         metadata = {"annotations": dict(annotations), **({"labels": dict(labels)} if labels else {})}
         change = {"metadata": metadata, "status": {"conditions": [condition]}}
         self._body(self._request("PATCH", f"{cluster_api.NODES.path}/{node}/status", change))
+
+    def post_event(self, about: ObjectReference, *, reason: str, message: str, is_warning: bool, node: str) -> None:
+        now = current_time()
+        event = {
+            "metadata": {"generateName": "weavemesh-"},
+            "involvedObject": {"apiVersion": "v1", **msgspec.to_builtins(about)},
+            "type": "Warning" if is_warning else "Normal",
+            "reason": reason,
+            "message": message,
+            "source": {"component": "weavemesh", "host": node},
+            "firstTimestamp": now,
+            "lastTimestamp": now,
+            "count": 1,
+        }
+        # Kubernetes keeps the Events of objects without a namespace in `default`.
+        path = f"{cluster_api.NAMESPACES.path}/{about.namespace or 'default'}/events"
+        self._body(self._request("POST", path, msgspec.to_builtins(event)))
 
     def close(self) -> None:
         """Close all connections."""

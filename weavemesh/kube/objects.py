@@ -18,6 +18,16 @@ class Meta(Struct, frozen=True, kw_only=True, omit_defaults=True, rename="camel"
     annotations: Mapping[str, str] | None = None
 
 
+class ObjectReference(Struct, frozen=True, kw_only=True, omit_defaults=True):
+    """The object that an Event is about."""
+
+    kind: str
+    name: str
+    namespace: str = ""
+    uid: str
+    """`kubectl describe` finds an object's Events by this. For a node, it is the name, as in the kubelet's Events."""
+
+
 class ObjectList(Struct, frozen=True):
     """The response to a list request. The items are left as raw JSON."""
 

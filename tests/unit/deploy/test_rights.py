@@ -12,6 +12,7 @@ from weavemesh.kube.cluster_api import Cluster, Resource, pods_on
 from weavemesh.kube.cluster_client import ClusterClient
 from weavemesh.kube.exports import EXPORTED_SLICES
 from weavemesh.kube.founder_record import FounderRecord
+from weavemesh.kube.objects import ObjectReference
 
 PLAIN = Path(__file__).resolve().parents[3] / "deploy" / "kubernetes" / "weavemesh.yaml"
 METHODS = {"POST": "create", "PUT": "update", "PATCH": "patch", "DELETE": "delete"}
@@ -91,6 +92,13 @@ def used():
             record, founder="f", node="n", namespace="weavemesh"
         ),
         "publish": lambda: cluster.publish("n", {"weavemesh.io/peer": "p"}),
+        "post_event": lambda: cluster.post_event(
+            ObjectReference(kind="Pod", name="p", namespace="any", uid="u"),
+            reason="r",
+            message="m",
+            is_warning=True,
+            node="n",
+        ),
     }
     public = {name for name in vars(Cluster) if not name.startswith("_")}
     # Kubernetes grants discovery and /readyz, which `versions` and `check_ready` use, to all service accounts.

@@ -3,14 +3,14 @@
 import queue
 import threading
 from collections.abc import Callable, Iterator, Mapping
-from typing import Any
+from typing import Any, NamedTuple
 
 import msgspec
 
 from weavemesh.kube.cluster_api import NODES, Cluster, ClusterError, Conflict, Forbidden, Gone, Missing, Resource
 from weavemesh.kube.founder_record import FounderRecord
 from weavemesh.kube.node import Node, NodeAddress, NodeStatus
-from weavemesh.kube.objects import Meta, ObjectList, WatchEvent
+from weavemesh.kube.objects import Meta, ObjectList, ObjectReference, WatchEvent
 
 
 def node(
@@ -20,6 +20,13 @@ def node(
     entries = [NodeAddress("InternalIP", address) for address in addresses]
     entries += [NodeAddress("ExternalIP", address) for address in external]
     return Node(Meta(name=name, uid=f"uid-{name}", annotations=annotations), NodeStatus(tuple(entries)))
+
+
+class PostedEvent(NamedTuple):
+    about: ObjectReference
+    reason: str
+    message: str
+    is_warning: bool
 
 
 class FakeCluster(Cluster):
@@ -38,6 +45,9 @@ class FakeCluster(Cluster):
         """Kinds that the agents are not permitted to read."""
         self.failing: set[Resource] = set()
         """Kinds for which each request times out."""
+        self.forbidden: set[str] = set()
+        """The names of the writing methods that the agents are not permitted to call."""
+        self.events: list[PostedEvent] = []
         self.record: FounderRecord | None = None
         self.is_down = False
         self._has_ended = False
@@ -164,6 +174,16 @@ class FakeCluster(Cluster):
         self._refuse_if_down()
         self._change_metadata(node, annotations, labels or {})
         self.available.add(node)
+
+    def post_event(self, about: ObjectReference, *, reason: str, message: str, is_warning: bool, node: str) -> None:
+        assert node in self.objects
+        self._refuse_if_forbidden("post_event")
+        self.events.append(PostedEvent(about, reason, message, is_warning))
+
+    def _refuse_if_forbidden(self, method: str) -> None:
+        self._refuse_if_down()
+        if method in self.forbidden:
+            raise Forbidden("403 forbidden")
 
     def _change_metadata(self, node: str, annotations: Mapping[str, str], labels: Mapping[str, str | None]) -> None:
         before = self.objects[node]

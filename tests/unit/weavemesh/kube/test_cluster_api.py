@@ -19,7 +19,7 @@ from tests.kubernetes.pki import Authority
 from weavemesh.kube.cluster_api import NODES, ClusterError, Conflict, Forbidden, Gone, jittered, pods_on
 from weavemesh.kube.cluster_client import ClusterClient
 from weavemesh.kube.node import KERNEL_WIREGUARD, PEER
-from weavemesh.kube.objects import meta_of
+from weavemesh.kube.objects import ObjectReference, meta_of
 
 RECORD = (
     b'{"metadata": {"name": "weavemesh", "uid": "u1", "resourceVersion": "7"}, "data": {"founder": "p1", "node": "n1"}}'
@@ -153,6 +153,17 @@ def test_publishing_changes_only_our_annotations_labels_and_condition():
         assert change["metadata"] == {"annotations": {PEER: "abc"}, "labels": {KERNEL_WIREGUARD: None}}
         (only,) = change["status"]["conditions"]
         assert (only["type"], only["status"]) == ("NetworkUnavailable", "False")
+
+
+@pytest.mark.parametrize(("kind", "namespace"), [("Node", ""), ("Pod", "net")])
+def test_an_event_goes_into_the_namespace_of_its_object(kind, namespace):
+    about = ObjectReference(kind=kind, name="n1", namespace=namespace, uid="u")
+    with cluster_of((201, b"{}")) as (cluster, server):
+        cluster.post_event(about, reason="no-tunnel", message="it failed", is_warning=True, node="n1")
+    ((method, path, _, event),) = server.requests
+    assert (method, path) == ("POST", f"/api/v1/namespaces/{namespace or 'default'}/events")
+    assert (event["type"], event["involvedObject"]["kind"], event["involvedObject"]["uid"]) == ("Warning", kind, "u")
+    assert datetime.strptime(event["lastTimestamp"], "%Y-%m-%dT%H:%M:%S%z").utcoffset() == timedelta()
 
 
 def test_a_watch_returns_events_until_the_server_ends_it():

@@ -241,7 +241,7 @@ def check(options: Options, *, state_dir: Path, run_dir: Path, environment: Mapp
         observer=bool(options.observer or options.ephemeral),
         is_ephemeral=bool(options.ephemeral),
         nickname=_nickname(options.nickname or _default_nickname()),
-        advertise=tuple(_advertised(text, default_port=port) for text in options.advertise or ()),
+        advertise=tuple(parse_advertised(text, default_port=port) for text in options.advertise or ()),
         datapath=_datapath(options.datapath or "auto"),
         mtu=None if options.mtu in (None, "auto") else _number("mtu", options.mtu, MTU_MIN, MTU_MAX),
         lease_s=_duration_s("lease", options.lease or default_lease, days_max=LEASE_DAYS_MAX),
@@ -357,7 +357,8 @@ def _target_error(text: str, reason: str) -> UserError:
     )
 
 
-def _advertised(text: str, *, default_port: int) -> Endpoint:
+def parse_advertised(text: str, *, default_port: int) -> Endpoint:
+    """Parse a value of `--advertise`. Raises InvalidOption unless it is an IP address that other hosts can reach."""
     try:
         endpoint = Endpoint.parse(parse_target(text, default_port=default_port))
     except InvalidOption as error:

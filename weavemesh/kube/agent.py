@@ -29,7 +29,7 @@ from weavemesh.base.errors import UserError
 from weavemesh.base.own_pod import NODE_VARIABLE
 from weavemesh.base.state_directory import StateDirectory
 from weavemesh.base.types import Endpoint
-from weavemesh.config.agent_config import AgentConfig, check
+from weavemesh.config.agent_config import NICKNAME_CHARACTERS_MAX, AgentConfig, check
 from weavemesh.config.node_options import refuse_on_node
 from weavemesh.config.options import Options
 from weavemesh.config.variables import reject_misspelt_mesh_options
@@ -275,7 +275,7 @@ def _complete(options: Options, cache: ClusterCache, *, node: str, is_founder: b
         options,
         targets=tuple(dict.fromkeys((*(options.targets or ()), *cache.targets))) or None,
         advertise=options.advertise or cache.advertised or None,
-        nickname=options.nickname or node,
+        nickname=options.nickname or node[:NICKNAME_CHARACTERS_MAX],
         lease=options.lease or LEASE,
         initial_peers="1" if is_founder else None,
         observer=not is_founder,

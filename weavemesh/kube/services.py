@@ -9,6 +9,7 @@ from msgspec import Struct, field
 from weavemesh.base.errors import UserError
 from weavemesh.base.formatting import protocol_and_port
 from weavemesh.kube.cluster_api import SERVICES, Cluster, Missing, endpoint_slices
+from weavemesh.kube.node import valid_addresses
 from weavemesh.kube.objects import Meta
 
 SERVICE_NAME: Final = "kubernetes.io/service-name"
@@ -45,9 +46,8 @@ class Service(Struct, frozen=True):
     @property
     def addresses(self) -> tuple[str, ...]:
         """The Service's cluster IPs. A headless Service has none."""
-        return tuple(
-            address for address in self.spec.cluster_ips or [self.spec.cluster_ip] if address not in ("", "None")
-        )
+        # Older API servers accept leading zeros, as in 10.96.0.010, which Python refuses.
+        return tuple(valid_addresses(self.spec.cluster_ips or [self.spec.cluster_ip]))
 
     def matches(self, text: str) -> bool:
         """Return whether `text` is a cluster IP of the Service, or its name in weavemesh, kubectl or DNS notation."""

@@ -54,12 +54,12 @@ On Kubernetes nothing is stored, so set the variables in the DaemonSet.
 2. **The state directory.** There `weavemesh up` keeps the following, so you can overwrite the options file or mount it
    read-only without losing any of it:
    - the hosts to connect to, with the changes of `weavemesh connect` and `weavemesh forget`. If the file lists hosts
-     too, these changes apply to its list. `weavemesh set --targets` replaces both.
+     too, these changes apply to its list, and `weavemesh up HOST` adds to it. `weavemesh set --targets` replaces both.
    - `--ipalloc-range`, `--ipalloc-range6` and `--ipalloc-default-subnet`
    - `--port`, `--interface`, `--secret-file`, `--proxy`, `--proxy-password-file` and `--ephemeral`
    - `--state-dir`. If you use a run directory of your own, this option is kept as long as that directory exists.
      `--run-dir` itself selects the agent, so you must give it to each command.
-   - the options that were given with an invitation
+   - the options that were given with an invitation, until `set` or `up --enable` stores another value
 
 `weavemesh set --unset` removes an option from both places. `weavemesh up --no-resume` discards the first three items of
 the list. The key of `--admin` and the `--route` of an invitation are not stored as options, but as if you had run

@@ -31,6 +31,7 @@ from weavemesh.operations.flows.requests import Flow
 from weavemesh.operations.mirror.requests import MirrorStatus
 from weavemesh.operations.status import report
 from weavemesh.operations.status.kernel import MissingFeature
+from weavemesh.operations.status.place_pairs import PlacesStatus
 from weavemesh.policy.requests import Applied, Denial, PolicySummary
 
 INTRODUCTION = """\
@@ -54,7 +55,8 @@ OTHER_HOSTS = """
 ## Other hosts
 
 With `--on`, and with `kubectl weavemesh`, a command prints one line for each host or event.
-Each is a [HostAnswer](#hostanswer) or a [HostError](#hosterror).
+Each is a [HostAnswer](#hostanswer) or a [HostError](#hosterror). Only `status places` prints one object for all
+hosts.
 
 ## Objects
 """
@@ -162,6 +164,7 @@ OUTPUTS: Mapping[str, Any] = {
     "status ipam": report.IpamStatus,
     "status multicast": Groups,
     "status peers": list[report.PeerStatus],
+    "status places": PlacesStatus,
     "status pods": list[PodStatus],
     "status targets": list[report.TargetStatus],
     "version": Version,

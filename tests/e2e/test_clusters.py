@@ -201,7 +201,7 @@ def test_commands_show_the_cluster_and_prefer_their_own(named):
     wait_until(lambda: east1.status()["ok"], what="all to be well")
     status = east1.weavemesh("status").stdout
     assert "east (this one, 2 nodes), west (1 node)" in status and "is the name of" not in status
-    assert [line.split()[0] for line in status.splitlines() if "direct" in line] == ["plain", "n2.east", "n2.west"]
+    assert [line.split()[0] for line in status.splitlines() if "direct" in line] == ["n2.east", "plain", "n2.west"]
     assert f"{named.near.ipv4} (demo/web) is on n2.east" in east1.weavemesh("why", "demo/db", "demo/web").stdout
     for text, host in (("n2", "n2.east"), ("n2.west", "n2.west"), ("west/demo/web", "n2.west")):
         assert f"packets to {host} " in without_ids(east1.weavemesh("why", text).stdout)

@@ -3,6 +3,7 @@
 By default, only some pairs of NATs are tested. `make test-nat` tests all of them (WEAVEMESH_NAT_MATRIX=all).
 """
 
+import json
 import os
 
 import pytest
@@ -116,6 +117,15 @@ def test_a_host_whose_kernel_lacks_fib_relays(nats, tmp_path):
     join(nats, one, other)
     wait_for_path(one, other, via="hub")
     assert "fib" not in nats.hub.nft("list table inet weavemesh-relay")
+
+
+def test_the_status_has_the_places_and_the_relayed_tunnel_between_them(relayed):
+    _, one, _ = relayed
+    wait_until(lambda: "\nbehind NAT (2 hosts):\n" in one.weavemesh("status", check=False).stdout, what="the places")
+    pairs = json.loads(one.weavemesh("status", "places", "--json", check=False).stdout)["pairs"]
+    counts = [(pair["second"], pair["tunnels"], pair["live"], pair["relayed"]) for pair in pairs]
+    assert counts == [("behind NAT", 1, 1, 1), ("on the internet", 1, 1, 0)]
+    assert all(pair["rtt_ms"] and pair["total_bytes"] for pair in pairs)
 
 
 def test_relayed_packets_are_encrypted_and_not_tracked(relayed):

@@ -24,6 +24,7 @@ ELSEWHERE: Final[Mapping[str, Mapping[str, Mapping[str, tuple[int, ...]]]]] = {
             "Uninstall": (1, 2),
         },
     },
+    "tests/kubernetes/test_places.py": {"docs/guides/monitoring.md": {"Compare clouds and sites": (1,)}},
     "tests/e2e/test_podman.py": {"docs/guides/container-runtimes.md": {"Podman": (1, 2)}},
     "tests/platforms/test_first_five_minutes.py": {
         "README.md": {"Hosts with Docker": (1,)},

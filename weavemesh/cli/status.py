@@ -12,6 +12,7 @@ from weavemesh.base.problem import by_severity
 from weavemesh.base.table import Table
 from weavemesh.cli.shared.command import Command
 from weavemesh.cli.shared.invocation import Invocation
+from weavemesh.cli.shared.places import places_status
 from weavemesh.cli.shared.render import answers_of, exit_status, render
 from weavemesh.cli.shared.result import Output, Result
 from weavemesh.containers.multicast import requests as multicast_requests
@@ -23,7 +24,7 @@ from weavemesh.operations.status.mesh_text import HostRow, mesh_status
 from weavemesh.operations.status.peer_view import peer_view
 from weavemesh.operations.status.report import StatusReport
 from weavemesh.operations.status.requests import ALL_FIELDS
-from weavemesh.operations.status.settled_status import settled_status
+from weavemesh.operations.status.settled_status import settled_status, status_with_places
 
 _PARTS: Final[Mapping[str, Callable[[StatusReport], Result]]] = {
     "peers": lambda report: Result(report.peers, text.peers(report)),
@@ -38,20 +39,22 @@ _PARTS: Final[Mapping[str, Callable[[StatusReport], Result]]] = {
 @click.argument(
     "part",
     required=False,
-    type=click.Choice([*_PARTS, "multicast"]),
+    type=click.Choice([*_PARTS, "places", "multicast"]),
     metavar="[PART]",
-    help=f"show only this part, in full: {', '.join(_PARTS)} or multicast",
+    help=f"show only this part, in full: {', '.join(_PARTS)}, places or multicast",
 )
 @click.option("--details", is_flag=True, help="show the services of this host instead of the list of hosts")
 @click.pass_obj
 def status(cli: Invocation, part: str | None, *, details: bool) -> Output:
     """Show the status of this host and the mesh, including any problems.
 
-    Any problem makes the exit status 1, whichever part is shown.
+    `places` sums up the tunnels and the traffic between each pair of zones or sites. Any problem makes the exit
+    status 1, whichever part is shown.
     """
 
     def ask(agent: ApiClient) -> Result:
-        report = settled_status(agent, brief=part in (None, "targets", "pods", "multicast"))
+        is_brief = part in (None, "targets", "pods", "multicast")
+        report = settled_status(agent, brief=is_brief) if part or details or cli.as_json else status_with_places(agent)
         if part is None and cli.as_json:
             fields = agent.ask(ALL_FIELDS)
             return Result(fields, status=0 if fields["ok"] else 1)
@@ -61,6 +64,8 @@ def status(cli: Invocation, part: str | None, *, details: bool) -> Output:
             result = _multicast_groups(agent) if part == "multicast" else _PARTS[part](report)
         return result._replace(status=0 if report.ok else 1)
 
+    if part == "places":
+        return places_status(cli)
     if cli.hosts is not None and not (cli.hosts.is_one or cli.as_json or part or details):
         return _row_for_each(cli.hosts, program=cli.program.name)
     return cli.ask(ask)

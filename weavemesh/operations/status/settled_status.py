@@ -24,3 +24,10 @@ def settled_status(client: ApiClient, *, brief: bool = False) -> StatusReport:
         time.sleep(_PAUSE_S)
         report = client.ask(STATUS, StatusQuery(brief=brief))
     return report
+
+
+def status_with_places(client: ApiClient) -> StatusReport:
+    """Return a settled, brief report that has the places of the peers."""
+    report = settled_status(client, brief=True)
+    # While 0.7.0 is adjacent, an agent may have them only in its full report.
+    return report if any(peer.place for peer in report.peers) else client.ask(STATUS, StatusQuery())

@@ -12,6 +12,7 @@ from msgspec import Struct
 
 from weavemesh.base.formatting import printable
 from weavemesh.base.problem import Problem, by_severity
+from weavemesh.operations.status.by_place import place_of
 from weavemesh.operations.status.diagnose import departed_peers
 from weavemesh.operations.status.explain import distinct_names, own_cluster
 from weavemesh.operations.status.report import PeerStatus, StatusReport
@@ -110,7 +111,7 @@ def view(answers: Answers) -> View:
         Host(
             id=peer.name,
             name=display_names[peer.name],
-            place=printable(": ".join(filter(None, (peer.cluster, peer.place or "location unknown")))),
+            place=place_of(peer),
             state="silent" if peer.name in silent else _state(peer, asked.get(peer.name), ailing),
             address=printable(next(iter(peer.addresses), "")),
             version=printable(peer.version or ""),

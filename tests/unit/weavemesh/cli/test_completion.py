@@ -68,7 +68,7 @@ def words(line):
     [
         ("sta", ["status"]),
         ("policy ", ["apply", "delete", "list", "watch"]),
-        ("status --json p", ["peers", "pods"]),
+        ("status --json p", ["peers", "pods", "places"]),
         ("status --run-dir /x pe", ["peers"]),
         ("status peers ", []),
         ("policy apply --f", []),

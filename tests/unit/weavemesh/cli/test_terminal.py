@@ -20,7 +20,8 @@ from weavemesh.policy.selector import Selector
 
 COMMANDS = (
     *("status", "status peers", "status connections", "status targets", "status ipam", "status pods"),
-    *("status multicast", "ps", "ps --all", "flows", "flows --follow", "check", "netcheck", "policy list"),
+    *("status places", "status multicast", "ps", "ps --all", "flows", "flows --follow", "check", "netcheck"),
+    "policy list",
     *("dns list", "mirror", f"why {A} {C} tcp/5432"),
 )
 MAIN = "import sys; from weavemesh.cli.main import main; sys.exit(main())"

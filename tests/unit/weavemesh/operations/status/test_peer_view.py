@@ -45,6 +45,50 @@ def test_a_large_mesh_shows_the_hosts_with_problems_first():
     assert shown[ROWS_MAX][:3] == ["and", str(102 - ROWS_MAX), "more;"]
 
 
+def crowd(*places, **fields):
+    second = replace(peers()[1], **fields)
+    return [
+        replace(second, name=f"{place}-{number}", nickname=f"h{number}{place}", place=place)
+        for number, place in enumerate(places)
+    ]
+
+
+def lines(*others, own_place="home", problems=()):
+    report = replace(sound_report(), peers=(replace(peers()[0], place=own_place), *others), problems=problems)
+    return peer_view(report).split("\n\n")[1].splitlines()[1:]
+
+
+def test_hosts_are_grouped_by_place_beginning_with_that_of_this_host():
+    shown = lines(*crowd("west", "home", "east"), *crowd("east", tunnel="silent"))
+    assert [line if line.endswith(":") else line.split()[0] for line in shown] == [
+        *("home (2 hosts):", "n1", "h1home"),
+        *("east (2 hosts, 1 without a tunnel):", "h0east", "h2east"),
+        *("west (1 host):", "h0west"),
+    ]
+
+
+def test_one_place_has_no_heading_even_beside_a_host_whose_place_is_unknown():
+    others = crowd(*["home"] * 20, None)
+    assert lines(*others) == lines(*(replace(peer, place=None) for peer in others), own_place=None)
+
+
+def test_a_cloud_that_is_cut_off_hides_no_other_place():
+    lost = crowd(*["east"] * 50, tunnel="silent")
+    problem = Problem(code="unknown", sentence="down", remedy="look", peers=tuple(peer.name for peer in lost))
+    shown = lines(*lost, *crowd(*["west"] * 49), problems=(problem,))
+    headings = [line for line in shown if line.endswith(":")]
+    assert headings == ["home (1 host):", "east (50 hosts, 50 without a tunnel):", "west (49 hosts):"]
+    assert shown[ROWS_MAX:] == ["and 88 more; `status peers` lists all"]
+
+
+def test_among_many_places_those_with_problems_are_shown_and_those_of_unproven_hosts_are_not():
+    others = crowd(*(f"site{number:02}" for number in range(99)))
+    problem = Problem(code="unknown", sentence="down", remedy="look", peers=(others[-1].name,))
+    shown = lines(*crowd("a", proven=False), *others, problems=(problem,))
+    assert "site98 (1 host):" in shown and "a (1 host):" not in shown and len(shown) <= ROWS_MAX + 1
+    assert shown[-1].startswith("and 94 more, also in 94 other places;")
+
+
 def test_all_hosts_together_point_out_whose_policies_differ():
     def shown(*fingerprints):
         policies = (PolicyStatus(policies=1, pods=0, enforced=True, fingerprint=text) for text in fingerprints)

@@ -26,6 +26,7 @@ SHARED = (
     "deploy/systemd/weavemesh-guard.service",
     "deploy/systemd/weavemesh-guard-shutdown.service",
     "deploy/systemd/weavemesh-guard.conf",
+    "deploy/systemd/weavemesh-node-guard.service",
     "deploy/kubernetes/weavemesh.yaml",
     "deploy/kubernetes/own-node.yaml",
     "deploy/kubernetes/uninstall.yaml",

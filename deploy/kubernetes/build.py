@@ -45,11 +45,22 @@ POD_METADATA = """\
       labels:
         {{- $own := dict "app.kubernetes.io/name" "weavemesh" "app.kubernetes.io/component" "COMPONENT" }}
         {{- include "weavemesh.strings" (dict "name" "podLabels" "given" .Values.podLabels "own" $own) | nindent 8 }}
+"""
+ANNOTATIONS = """\
       {{- with .Values.podAnnotations }}
       annotations:
         {{- include "weavemesh.strings" (dict "given" .) | nindent 8 }}
       {{- end }}
 """
+AGENT_ANNOTATIONS = """\
+      annotations:
+        {{- $default := dict "kubectl.kubernetes.io/default-container" "agent" }}
+        {{- $annotations := merge (dict) (.Values.podAnnotations | default dict) $default }}
+        {{- include "weavemesh.strings" (dict "given" $annotations) | nindent 8 }}
+"""
+BOOT_GUARD = re.compile(r"^( *)# Boot guard: .*\n\1.*\n(?:\1 .*\n)*", re.MULTILINE)
+"""Matches a field or an item that only the boot guard needs, as in weavemesh/kube/manifest.py."""
+IF_BOOT_GUARD = '{{- if include "weavemesh.hasBootGuard" . }}'
 PULL_SECRETS = """\
       {{- if .Values.imagePullSecrets }}
       imagePullSecrets:
@@ -124,8 +135,11 @@ def template(part: str) -> str:
         text = text.replace("value: 0.0.0.0:6782", "value: {{ .Values.metricsAddr | quote }}")
         # These may be missing in the stored values that `helm upgrade --reuse-values` takes.
         text = text.replace("6788", "{{ .Values.healthPort | default 6788 }}")
-        for name, path in (("binDir", "/opt/cni/bin"), ("confDir", "/etc/cni/net.d")):
-            text = text.replace(f" path: {path}", f' path: {{{{ (.Values.cni).{name} | default "{path}" | quote }}}}')
+        for name, path in (("bin", "/opt/cni/bin"), ("conf", "/etc/cni/net.d")):
+            value, option = f'(.Values.cni).{name}Dir | default "{path}"', f"--node-{name}-dir="
+            text = text.replace(f" path: {path}", f" path: {{{{ {value} | quote }}}}")
+            text = text.replace(option + path, f'{{{{ {value} | print "{option}" | quote }}}}')
+        text = BOOT_GUARD.sub(rf"\1{IF_BOOT_GUARD}\n\g<0>\1{{{{- end }}}}\n", text)
         text = re.sub(r"^( +# Options of `weavemesh up`.*\n)", rf"\1{OPTIONS}", text, flags=re.MULTILINE)
     if part in ("agent", "wireguard"):
         resources = rf"          resources:\n            {{{{- toYaml .Values.{part}.resources | nindent 12 }}}}\n"
@@ -147,7 +161,8 @@ def with_field(text: str, key: str, new: str) -> str:
 
 def with_pod_values(text: str, part: str) -> str:
     """A DaemonSet's template with the values for its pods' metadata, pull secrets and nodes."""
-    text = with_field(text, "    metadata", POD_METADATA.replace("COMPONENT", part))
+    annotations = AGENT_ANNOTATIONS if part == "agent" else ANNOTATIONS
+    text = with_field(text, "    metadata", POD_METADATA.replace("COMPONENT", part) + annotations)
     text = with_field(text, "      tolerations", TOLERATIONS + PULL_SECRETS)
     if part == "agent":
         return with_field(text, "      nodeSelector", NODE_SELECTOR + AGENT_AFFINITY)

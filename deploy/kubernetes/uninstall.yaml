@@ -63,7 +63,7 @@ spec:
               type: spc_t
             seccompProfile:
               type: RuntimeDefault
-          volumeMounts: &mounts
+          volumeMounts:
             - name: state
               mountPath: /var/lib/weavemesh
             - name: run
@@ -81,6 +81,9 @@ spec:
               mountPath: /etc/cni/net.d
             - name: xtables-lock
               mountPath: /run/xtables.lock
+            # Boot guard: its unit is in /etc/systemd/system, which a node may lack.
+            - name: etc
+              mountPath: /host/etc
             - name: tmp
               mountPath: /tmp
       containers:
@@ -90,7 +93,16 @@ spec:
           command: [weavemesh, kubernetes, uninstall, --stay]
           terminationMessagePolicy: FallbackToLogsOnError
           securityContext: *rights
-          volumeMounts: *mounts
+          volumeMounts:
+            - {name: state, mountPath: /var/lib/weavemesh}
+            - {name: run, mountPath: /run/weavemesh}
+            - {name: wireguard, mountPath: /var/run/wireguard}
+            - {name: tombstones, mountPath: /var/lib/cni/weavemesh-tombstones}
+            - {name: results, mountPath: /var/lib/cni/results}
+            - {name: cni-bin, mountPath: /opt/cni/bin}
+            - {name: cni-conf, mountPath: /etc/cni/net.d}
+            - {name: xtables-lock, mountPath: /run/xtables.lock}
+            - {name: tmp, mountPath: /tmp}
       volumes:
         - name: state
           hostPath:
@@ -124,6 +136,11 @@ spec:
           hostPath:
             path: /run/xtables.lock
             type: FileOrCreate
+        # Boot guard: only the init container mounts this.
+        - name: etc
+          hostPath:
+            path: /etc
+            type: Directory
         - name: tmp
           emptyDir:
             medium: Memory

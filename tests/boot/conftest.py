@@ -19,28 +19,35 @@ PEER_STATE = ("etc/weavemesh", "var/lib/weavemesh", "var/lib/weavemesh-admin")
 
 
 @pytest.fixture(scope="session")
-def files():
-    """The directory with the files of a guest that has joined a mesh with a route, and was then shut down."""
+def new_files():
+    """The directory with the files of a guest that has never booted."""
     if os.geteuid() != 0:
         pytest.skip("needs root: namespaces")
     require("qemu-system-x86_64", "qemu-img", "mmdebstrap", "mke2fs", "ssh")
     with TemporaryDirectory(prefix="wm") as name:
         folder = Path(name)
         make_disk(folder, package=_package(folder))
-        with Lab() as lab:
-            site = Site(lab, folder, files=folder)
-            found_mesh(site.peer)
-            apply(site.peer, f"routes: {{{NETWORK}: [peer]}}")
-            with site.boot(()) as guest:
-                guest.wait_for_unit("multi-user.target", ActiveState="active")
-                guest.weavemesh(*invite(site.peer), "--enable")
-                guest.wait_for_unit("weavemesh", ActiveState="active")
-                wait_for_answer(guest)
-                wait_until_well(guest)
-                guest.shut_down()
-            site.peer.weavemesh("stop")
-            site.peer.run("tar", "-C", "/", "-cf", f"{folder}/peer.tar", *PEER_STATE)
         yield folder
+
+
+@pytest.fixture(scope="session")
+def files(new_files):
+    """The same directory, with the disk of a guest that has joined a mesh with a route, and was then shut down."""
+    folder = new_files
+    with Lab() as lab:
+        site = Site(lab, folder, files=folder)
+        found_mesh(site.peer)
+        apply(site.peer, f"routes: {{{NETWORK}: [peer]}}")
+        with site.boot(()) as guest:
+            guest.wait_for_unit("multi-user.target", ActiveState="active")
+            guest.weavemesh(*invite(site.peer), "--enable")
+            guest.wait_for_unit("weavemesh", ActiveState="active")
+            wait_for_answer(guest)
+            wait_until_well(guest)
+            guest.shut_down()
+        site.peer.weavemesh("stop")
+        site.peer.run("tar", "-C", "/", "-cf", f"{folder}/peer.tar", *PEER_STATE)
+    return folder
 
 
 @pytest.fixture

@@ -14,12 +14,24 @@ from tests.toolkit.chart_options import OPTIONS
 from tests.toolkit.pages import blocks
 from weavemesh.config.agent_config import check
 from weavemesh.config.options import Options, environment_options, variable
+from weavemesh.kube.manifest import render
 
 RELEASED = KUBERNETES.parents[1] / "tests" / "released"
 
 
 def test_with_its_defaults_the_chart_is_the_plain_manifest():
     assert rendered() == plain()
+
+
+def test_the_boot_guard_is_on_by_default_and_gets_the_paths_of_the_node():
+    def manifest(**options):
+        return in_order(yaml.safe_load_all(render((KUBERNETES / "weavemesh.yaml").read_text(), **options)))
+
+    assert rendered(bootGuard=None) == plain()
+    assert rendered(bootGuard=False) == manifest(has_boot_guard=False)
+    moved = rendered(cni={"binDir": "/k3s/bin", "confDir": "/k3s/net.d"})
+    assert moved == manifest(cni_bin_dir="/k3s/bin", cni_conf_dir="/k3s/net.d")
+    assert "'--node-bin-dir=/k3s/bin', '--node-conf-dir=/k3s/net.d'" in str(moved)
 
 
 def test_the_policy_for_newer_clusters_names_the_account_of_the_agents():

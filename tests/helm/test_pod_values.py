@@ -71,9 +71,10 @@ def test_labels_and_annotations_are_text_and_stay_out_of_the_selectors():
     changed = daemon_sets(podLabels=labels, podAnnotations=texts | {"port": 6782, "scrape": True})
     for spec, default in zip(changed, daemon_sets(), strict=True):
         assert spec["selector"] == default["selector"]
+        own = default["template"]["metadata"].get("annotations", {})
         assert spec["template"]["metadata"] == {
             "labels": default["selector"]["matchLabels"] | {"team": "7"},
-            "annotations": texts | {"port": "6782", "scrape": "true"},
+            "annotations": own | texts | {"port": "6782", "scrape": "true"},
         }
 
 

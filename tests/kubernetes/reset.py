@@ -48,7 +48,7 @@ def leftovers(machine: Machine) -> list[str]:
     rules += [line for line in machine.run("iptables-save").stdout.splitlines() if "weavemesh" in line]
     programs = [f"process {pid}" for pid in machine.processes("wireguard-go|weavemesh kubernetes agent")]
     files = machine.run(
-        *("find", "/var/lib/weavemesh", "/run/weavemesh", "/var/lib/cni", "/etc/cni/net.d"),
+        *("find", "/var/lib/weavemesh", "/run/weavemesh", "/var/lib/cni", "/etc/cni/net.d", "/etc/systemd/system"),
         *{installer.cni_bin_dir for installer in INSTALLERS.values()},
         *("-not", "-type", "d", "-path", "*weavemesh*"),
         check=False,

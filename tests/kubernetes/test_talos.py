@@ -28,6 +28,7 @@ NODES = "10.200.0.0/24"
 HOST_DNS = "169.254.116.108"
 READ_ONLY = """
 for folder in /var /opt /etc/cni /etc/kubernetes; do mount --rbind $folder $folder; done
+rm -r /etc/systemd
 mount -o remount,bind,ro /
 """
 FIREWALL = f"""
@@ -123,6 +124,7 @@ def test_the_agents_find_no_problem(cluster, mesh):
     for name, node in cluster.nodes.items():
         assert "Read-only" in node.machine.run("touch", "/etc/weavemesh", check=False).stderr
         wait_until(lambda name=name: "all is well" in mesh.run(name, "status", check=False), what=f"{name} to be well")
+        assert "no systemd to load the boot guard" in mesh.run(name, "status")
 
 
 @pytest.mark.usefixtures("mesh")

@@ -60,7 +60,9 @@ def arrives(sender, receiver, address, *, port=7001, via=None):
     with _socket(sender, via[0] if via else address) as client, _socket(receiver, address) as server:
         server.bind((address, port))
         for _ in range(3):
-            client.sendto(b"wm", via or (address, port))
+            # The sender learns at once that its own rules have dropped the packet.
+            with suppress(PermissionError):
+                client.sendto(b"wm", via or (address, port))
             if select.select([server], [], [], 0.1)[0]:
                 return True
     return False

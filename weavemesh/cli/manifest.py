@@ -92,6 +92,11 @@ _HTTPS_PORT: Final = 443
     metavar="DIR",
     help=f"where the runtime of each node looks for CNI configurations (default: {CNI_CONF_DIR})",
 )
+@click.option(
+    "--no-boot-guard",
+    is_flag=True,
+    help="do not mount the nodes' /etc; packets can then leave unencrypted between a boot and the agent's start",
+)
 @click.option("--uninstall", is_flag=True, help="print the manifest that removes this installation from all nodes")
 def manifest(
     *,
@@ -105,6 +110,7 @@ def manifest(
     pull_secrets: tuple[str, ...],
     cni_bin_dir: str,
     cni_conf_dir: str,
+    no_boot_guard: bool,
     uninstall: bool,
     **options: Any,
 ) -> Result:
@@ -144,6 +150,7 @@ def manifest(
         ],
         cni_bin_dir=_directory(cni_bin_dir, "--cni-bin-dir"),
         cni_conf_dir=_directory(cni_conf_dir, "--cni-conf-dir"),
+        has_boot_guard=not no_boot_guard,
         variables=None if uninstall else variables,
         secret=secret,
         joins=bool(join) and not uninstall,

@@ -21,6 +21,8 @@ _COMMAND: Final = f"kubectl -n {NAMESPACE} "
 _IMAGE_LINE: Final = re.compile(r"^( *image: ).+$", re.MULTILINE)
 _CONTAINERS_LINE: Final = re.compile(r"^( *)containers:$", re.MULTILINE)
 _OPTIONS_LINE: Final = re.compile(r"^( *)# Options of `weavemesh up`.*\n", re.MULTILINE)
+_BOOT_GUARD: Final = re.compile(r"^( *)# Boot guard: .*\n\1.*\n(?:\1 .*\n)*", re.MULTILINE)
+"""Matches a field or an item that only the boot guard needs."""
 _SEPARATOR: Final = "---\n"
 _NEW_SECRET_ADVICE: Final = re.compile(r"^# It needs the cluster secret.*\n(?:#  .*\n)+", re.MULTILINE)
 _COPIED_SECRET_ADVICE: Final = """\
@@ -56,6 +58,7 @@ def render(
     pull_secrets: Sequence[str] = (),
     cni_bin_dir: str = CNI_BIN_DIR,
     cni_conf_dir: str = CNI_CONF_DIR,
+    has_boot_guard: bool = True,
     variables: Mapping[str, str] | None = None,
     secret: str | None = None,
     joins: bool = False,
@@ -66,7 +69,7 @@ def render(
     given, a Secret object with this cluster secret is added after the Namespace. If the cluster `joins` an existing
     mesh, the header explains how to copy that mesh's secret, because a new secret would be rejected.
     """
-    text = plain
+    text = plain if has_boot_guard else _BOOT_GUARD.sub("", plain)
     for name, value in (variables or {}).items():
         text = _with_variable(text, name, value)
     if image is not None:
@@ -102,7 +105,10 @@ def _with_variable(text: str, name: str, value: str) -> str:
 
 def _with_host_path(text: str, volume: str, path: str) -> str:
     line = re.compile(rf"(- name: {volume}\n +hostPath:\n +path: ).+$", re.MULTILINE)
-    return _replaced(line, text, lambda match: f"{match[1]}{json.dumps(path, ensure_ascii=False)}")
+    text = _replaced(line, text, lambda match: f"{match[1]}{json.dumps(path, ensure_ascii=False)}")
+    # The boot guard's unit runs on the node, so it needs that path too.
+    option = f"--node-{volume.removeprefix('cni-')}-dir="
+    return re.sub(rf"(?<=- ){option}.+", lambda _: json.dumps(option + path, ensure_ascii=False), text)
 
 
 def _with_secret(text: str, secret: str) -> str:

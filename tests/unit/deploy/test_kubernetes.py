@@ -4,6 +4,7 @@ import importlib.util
 import re
 import runpy
 import subprocess
+import sys
 from pathlib import Path
 
 import pytest
@@ -139,7 +140,21 @@ def test_all_folders_of_the_host_are_writable_on_talos():
     volumes = [volume for one in sets for volume in one["spec"]["template"]["spec"]["volumes"]]
     paths = {volume["hostPath"]["path"] for volume in volumes if "hostPath" in volume}
     assert "/opt/cni/bin" in paths
-    assert [path for path in paths if not path.startswith(writable)] == []
+    assert [path for path in paths if not path.startswith(writable)] == ["/etc"], "which every node has"
+
+
+def test_only_init_containers_mount_the_nodes_etc():
+    mounts = {name: [mount["name"] for mount in one["volumeMounts"]] for name, one in CONTAINERS.items()}
+    assert {name for name in mounts if "etc" in mounts[name]} == {
+        "weavemesh/boot-guard",
+        "weavemesh-uninstall/uninstall",
+    }
+
+
+def test_the_boot_guards_container_succeeds_even_if_its_command_fails():
+    """The image may be an older one, as after `helm upgrade --reuse-values`."""
+    _python, *arguments = CONTAINERS["weavemesh/boot-guard"]["command"]
+    subprocess.run([sys.executable, *arguments, "false"], check=True)
 
 
 @pytest.mark.slow
@@ -168,7 +183,8 @@ def test_every_container_has_minimal_permissions(name):
         "weavemesh-uninstall/uninstall": ["NET_RAW", "DAC_OVERRIDE"],
         "weavemesh-uninstall/done": ["NET_RAW", "DAC_OVERRIDE"],
     }
-    assert rights["capabilities"]["add"] == ["NET_ADMIN", *more.get(name, [])]
+    needed = ["DAC_OVERRIDE"] if name == "weavemesh/boot-guard" else ["NET_ADMIN", *more.get(name, [])]
+    assert rights["capabilities"]["add"] == needed
 
 
 @pytest.mark.parametrize("name", CONTAINERS)

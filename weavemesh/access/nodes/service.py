@@ -179,9 +179,11 @@ class NodeService(Service):
             },
             api_servers=api_servers,
         )
+        self._host.guard.set_nodes(wanted.far, api_port=self._host.nodes.api_port)
         self._table.declare(wanted.table(), is_stale=wanted.missed_nat)
         # The rules come first, because they limit what a node may send from its address.
         if await self._table.wait_attempted():
+            self._host.guard.release_nodes()
             self._host.peers.routes.set_nodes(
                 {address: PeerName(peer.name) if peer else None for address, peer in peer_at.items()}
             )

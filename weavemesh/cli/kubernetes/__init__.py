@@ -6,6 +6,7 @@ from weavemesh.cli.shared.command import LazyGroup
 
 _COMMANDS = {
     "agent": "run the agent of this node",
+    "boot-guard": "install the unit that guards this node while it boots",
     "wireguard": "run wireguard-go for the agent if the kernel has no WireGuard",
     "uninstall": "remove weavemesh from this node when its pods are deleted",
 }

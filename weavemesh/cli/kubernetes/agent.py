@@ -20,8 +20,10 @@ from weavemesh.cli.shared.removal import Installed, reset_node_state
 from weavemesh.config.options import environment_options
 from weavemesh.config.weavenet import translate
 from weavemesh.containers.cni import installation
+from weavemesh.kube import boot_unit
 from weavemesh.kube.agent import Folders, Installer, run_on_node
 from weavemesh.linux import namespace_lock
+from weavemesh.mesh.guard import node_check
 
 
 @click.command(cls=Command, example="kubernetes agent", has_json=False)
@@ -41,6 +43,9 @@ def agent(cli: Invocation, *, state_dir: str | None, bin_dir: str, conf_dir: str
     if fresh_start.is_requested(folders.state):
         print_steps(reset_node_state(Installed(cli, state_dir)))
     executables, configurations = Path(bin_dir), Path(conf_dir)
+    # An earlier pod may have installed the unit. This one lacks the mount to remove it.
+    if node_check.read_report() is None:
+        print_steps(boot_unit.remove_loader(executables))
     chain, missing = installation.chained_plugins(executables, in_container=True)
     installer = Installer(
         executables=lambda: print_steps(

@@ -20,6 +20,7 @@ from weavemesh.cli.shared.parameters import (
 from weavemesh.cli.shared.removal import Installed, remove_from_host
 from weavemesh.cli.shared.render import print_note
 from weavemesh.containers.cni import installation
+from weavemesh.kube import boot_unit
 from weavemesh.kube.wireguard_pod import become_idle
 from weavemesh.linux import namespace_lock
 
@@ -57,6 +58,7 @@ def uninstall(
         _wait_for_pods()
     left = asyncio.run(names_of_pods_left())
     print_steps(installation.remove_configuration(Path(conf_dir), force=True))
+    print_steps(boot_unit.remove_loader(Path(bin_dir)) + boot_unit.remove_units())
     print_steps(remove_from_host(Installed(cli, state_dir)))
     if not left:
         print_steps(installation.remove_executables(Path(bin_dir)))

@@ -106,7 +106,7 @@ def install_executables(bin_dir: Path, *, names: Iterable[str] = (NAME, IPAM_NAM
         bin_dir.mkdir(parents=True, exist_ok=True)
         _remove_stale_temp_files(bin_dir)
         binary = next((path.read_bytes() for path in EXECUTABLES if path.is_file()), None) or _build(bin_dir)
-        return [_install_file(bin_dir / name, binary, mode=0o755) for name in names]
+        return [install_file(bin_dir / name, binary, mode=0o755) for name in names]
     except OSError as error:
         raise _unwritable(bin_dir, error) from error
 
@@ -121,7 +121,7 @@ def install_loopback(bin_dir: Path) -> list[str]:
     try:
         if path.is_symlink() or (path.exists() and MAGIC not in path.read_bytes()):
             return []
-        return [_install_file(path, (bin_dir / NAME).read_bytes(), mode=0o755)]
+        return [install_file(path, (bin_dir / NAME).read_bytes(), mode=0o755)]
     except OSError as error:
         raise _unwritable(bin_dir, error) from error
 
@@ -175,7 +175,7 @@ def install_configuration(conf_dir: Path, *, force: bool, chain: Sequence[Mappin
         if config.exists() and not force and not _is_unmodified(config):
             sentences = [f"kept {config}, which was changed (--force replaces it)", *_version_advice(config)]
         else:
-            sentences = [_install_file(config, _content(chain), mode=0o644)]
+            sentences = [install_file(config, _content(chain), mode=0o644)]
         (conf_dir / RETIRED).unlink(missing_ok=True)
         return sentences + _precedence_warning(config)
     except OSError as error:
@@ -203,7 +203,7 @@ def update_configuration(conf_dir: Path, *, chain: Sequence[Mapping[str, object]
                 # because other installers watch the file.
                 content = source.read_bytes() if merged == existing else _encode(merged)
                 mode = stat.S_IMODE(source.stat().st_mode)
-        sentences.append(_install_file(config, content, mode=mode))
+        sentences.append(install_file(config, content, mode=mode))
         retired.unlink(missing_ok=True)
         return sentences + _precedence_warning(config)
     except OSError as error:
@@ -340,7 +340,7 @@ def retire_configuration(conf_dir: Path) -> list[str]:
     try:
         if not config.exists():
             return []
-        _install_file(retired, config.read_bytes(), mode=stat.S_IMODE(config.stat().st_mode))
+        install_file(retired, config.read_bytes(), mode=stat.S_IMODE(config.stat().st_mode))
         config.unlink()
     except OSError as error:
         raise _unwritable(conf_dir, error) from error
@@ -412,7 +412,7 @@ def _read_object(path: Path) -> dict[str, object] | None:
     return content if isinstance(content, dict) else None
 
 
-def _install_file(path: Path, content: bytes, *, mode: int) -> str:
+def install_file(path: Path, content: bytes, *, mode: int) -> str:
     """Replace a file atomically and durably, and return a message that says what was done."""
     # If only the mode is wrong, replace the file anyway, because chmod would require owning it.
     if path.is_file() and path.lstat().st_mode == stat.S_IFREG | mode and path.read_bytes() == content:

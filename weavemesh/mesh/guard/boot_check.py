@@ -47,7 +47,7 @@ class BootCheck:
             return (_without_loader(),)
         if boot_record.read(self._run_dir) is not Word.FAILED:
             return ()
-        sentence = "the guard did not protect this boot, so packets could leave unencrypted until the agent started"
+        sentence = codes.UNPROTECTED_BOOT
         if self._lacks_unit and loader_file.find() is None:
             remedy = f"{loader_file.REMEDY} and `systemctl restart {UNIT}`"
             sentence += "; its loader is missing, as after an installation without a C compiler"

@@ -1,26 +1,28 @@
 """Keeps the guard's table and files in step with the mesh's ranges and the routed networks."""
 
 import asyncio
+import os
 from collections.abc import Callable, Iterable, Sequence
 from functools import partial
 from ipaddress import ip_network
 
 from msgspec.structs import replace
 
-from weavemesh.base import state_files, supervision
+from weavemesh.base import api_server, own_pod, state_files, supervision
 from weavemesh.base.autosave import Autosave
 from weavemesh.base.notifier import Notifier
 from weavemesh.base.problem import Problem
 from weavemesh.base.service import Service
-from weavemesh.base.types import IPNetwork
+from weavemesh.base.types import IPAddress, IPNetwork
 from weavemesh.config.agent_config import AgentConfig
 from weavemesh.linux import claims
 from weavemesh.linux.host_kernel import HostKernel
 from weavemesh.linux.nftables import kernel_features
 from weavemesh.linux.nftables.table_guard import NftTableGuard
-from weavemesh.mesh.guard import exits, saved, table
+from weavemesh.mesh.guard import exits, node_check, saved, table
 from weavemesh.mesh.guard.boot_check import BootCheck
 from weavemesh.mesh.guard.bypass import Bypass
+from weavemesh.mesh.guard.node_rules import NodeRules
 from weavemesh.mesh.peers.routes import RoutedNetwork
 
 
@@ -33,13 +35,19 @@ class Guard(Service):
         # The guard of an earlier boot is on disk, and this is the first agent since.
         is_on_disk = state_files.GUARD.path(config.state_dir).exists()
         follows_boot = is_on_disk and not state_files.GUARD.path(config.run_dir).exists()
-        has_table = kernel.has_nftables() and claims.GUARD.name in kernel.table_names()
-        self._boot = BootCheck(config.run_dir, follows_boot=follows_boot, has_table=has_table)
+        tables = kernel.table_names() if kernel.has_nftables() else ()
+        has_table = claims.GUARD.name in tables
+        report = node_check.read_report() if config.node else None
+        check = partial(node_check.NodeBootCheck, report=report) if own_pod.is_in_pod() else BootCheck
+        self._boot = check(config.run_dir, follows_boot=follows_boot, has_table=has_table)
+        self._holds_nodes = claims.NODES.name not in tables
         # A new identity without the table means a reset. With the table, the state directory was lost.
         if in_run and in_run.peer != peer and not has_table:
             in_run = None
         empty = saved.Saved(peer=peer, epoch=0, destinations=table.Destinations(tunnel=config.interface))
         self.saved, self._tunnel = replace(in_run or in_state or empty, peer=peer), config.interface
+        node = _node_rules(config, before=self.saved.destinations.node, report=report)
+        self.saved = replace(self.saved, destinations=replace(self.saved.destinations, node=node))
         self.bypass_changed = Notifier[()]("a change of the host's traffic outside the tunnel")
         self.table = NftTableGuard(claims.GUARD, kernel=kernel)
         write = partial(saved.write, state_dir=config.state_dir, run_dir=config.run_dir)
@@ -90,14 +98,29 @@ class Guard(Service):
         destinations = replace(before, routed=routed, exits=by_prefix)
         self._set(replace(self.saved, destinations=destinations, route_files=files))
 
+    def set_nodes(self, far: Iterable[IPAddress], *, api_port: int) -> None:
+        """Protect other nodes' addresses at the next boot, and until `release_nodes`. Port 0 means an unknown one."""
+        if before := self.saved.destinations.node:
+            node = replace(before, far=tuple(sorted(map(str, far))), api_port=api_port or before.api_port)
+            self._set(replace(self.saved, destinations=replace(self.saved.destinations, node=node)))
+
+    def release_nodes(self) -> None:
+        """Leave other nodes' addresses to their own table, which the kernel has now."""
+        if self._holds_nodes:
+            self._holds_nodes = False
+            self._declare()
+
+    def _declare(self) -> None:
+        self.table.declare(self.saved.destinations.table(with_nodes=self._holds_nodes))
+
     def _set(self, wanted: saved.Saved) -> None:
         if wanted != self.saved:
             self.saved = wanted
-            self.table.declare(wanted.destinations.table())
+            self._declare()
             self.autosave.changed()
 
     async def run(self) -> None:
-        self.table.declare(self.saved.destinations.table())
+        self._declare()
         try:
             await supervision.supervise(self.table.run, self.autosave.run)
         finally:
@@ -115,3 +138,12 @@ class Guard(Service):
     async def problems(self) -> Iterable[Problem]:
         rejected = self.table.problems if kernel_features.has(kernel_features.NF_TABLES) else ()
         return *rejected, *self.autosave.unstored("the guard"), *await self._boot.problems()
+
+
+def _node_rules(config: AgentConfig, *, before: NodeRules | None, report: node_check.Report | None) -> NodeRules | None:
+    """Return the stored rules of a node, with the options of this start."""
+    if config.node is None:
+        return None
+    rules = before if before and config.node_networks else NodeRules(port=config.port)
+    ports = {api_server.configured_port(os.environ), *(report.ports if report else ())} - {0}
+    return replace(rules, port=config.port, configured_ports=tuple(sorted(ports)))

@@ -5,7 +5,8 @@ change is therefore protected during it, in whatever order the routes change. `b
 traffic, and `exits` keeps the exceptions from following a host that moves.
 
 The boot form may meet another kernel than the agent did. It therefore uses nothing that needs a further module, such as
-conntrack or `fib`. It may also meet the tunnels and routes of a stopped agent, when it is loaded again after a flush.
+conntrack or `fib`, except in `node_rules`. It may also meet the tunnels and routes of a stopped agent, when it is
+loaded again after a flush.
 """
 
 from collections.abc import Iterable, Iterator
@@ -20,6 +21,7 @@ from weavemesh.linux.interface_names import DEVICES_INTERFACE, HOST_PREFIX
 from weavemesh.linux.nftables import rules as nft
 from weavemesh.mesh.guard.bypass import CHAIN, Bypass, client_sets, clients_chain, from_own
 from weavemesh.mesh.guard.exits import Exits, exception_rules, hop_sets, is_on_link
+from weavemesh.mesh.guard.node_rules import NodeRules
 from weavemesh.mesh.peers.routes import RoutedNetwork
 
 NEIGHBOR_DISCOVERY: Final = nft.match("icmpv6 type", range(133, 138)), nft.match("ip6 hoplimit", 255)
@@ -65,30 +67,55 @@ class Destinations(Struct, frozen=True, kw_only=True):
     """True if the kernel can tell the frames that a bridge passes on from the packets that this host routes."""
     exits: dict[str, Exits] = {}
     """The exits of the routed networks' exceptions, by prefix. An exception without any holds everywhere."""
+    node: NodeRules | None = None
+    """None if this host is not a Kubernetes node."""
 
-    def table(self, *, at_boot: bool = False) -> nft.Table:
-        """Build the table. `at_boot` also lets connected networks pass, because the host may have moved."""
+    def table(self, *, at_boot: bool = False, with_nodes: bool = False) -> nft.Table:
+        """Build the table. `at_boot` also lets connected networks pass, because the host may have moved.
+
+        `with_nodes` keeps the boot form's rules for other nodes, which have their own table only later.
+        """
         if at_boot:
             return self._boot_table()
-        rules = (*self._unprotected(), *self._bridged(), (nft.jump(CHAIN),), *self._ranges(), *self._routed())
+        to_far = tuple(self.node.to_far()) if self.node and with_nodes else ()
+        rules = (*self._unprotected(), *self._bridged(), (nft.jump(CHAIN),), *to_far, *self._ranges(), *self._routed())
         ranges = _networks(self.ranges)
         bypass = self.bypass.chains(ranges=ranges, local=self._local(), mesh_interfaces=self.mesh_interfaces())
         chains = nft.base_chain(claims.LEAVING, rules), *bypass
-        return nft.Table(claims.GUARD.name, chains, (*hop_sets(), *self.bypass.sets()))
+        return self._table(chains, (*hop_sets(), *self.bypass.sets()), has_node_rules=bool(to_far))
 
     def _boot_table(self) -> nft.Table:
         served = _networks(protected for protected in self.routed if protected.is_local)
+        of_node = tuple(self._node_at_boot(self.node)) if self.node else ()
         rules = (
             *self._unprotected(),
             *self._bridged_at_boot(),
             *self.bypass.at_boot(served=served, known_source=nft.jump(_KNOWN_SOURCE)),
+            *of_node,
             *self._ranges_at_boot(),
             *self._routed(at_boot=True),
         )
         protected = _networks((*self.ranges, *self.routed))
         clients = clients_chain(protected=protected, local=self._local(), mesh_interfaces=self.mesh_interfaces())
         chains = nft.base_chain(claims.LEAVING, rules), nft.Chain(_KNOWN_SOURCE, tuple(self._known_source())), clients
-        return nft.Table(claims.GUARD.name, chains, (*hop_sets(), *self.bypass.sets(), *client_sets()))
+        return self._table(chains, (*hop_sets(), *self.bypass.sets(), *client_sets()), has_node_rules=bool(of_node))
+
+    def _table(self, chains: tuple[nft.Chain, ...], sets: tuple[nft.Map, ...], *, has_node_rules: bool) -> nft.Table:
+        if self.node and has_node_rules:
+            chains += tuple(self.node.chains(is_own=self._is_own()))
+            sets += tuple(self.node.sets())
+        return nft.Table(claims.GUARD.name, chains, sets)
+
+    def _is_own(self) -> nft.Part:
+        """Match the host's own packets. The test for old kernels misses the last ones of a closed socket."""
+        return nft.NOT_FORWARDED if self.spares_bridged else nft.FROM_OWN_SOCKET
+
+    def _node_at_boot(self, node: NodeRules) -> Iterator[nft.Rule]:
+        yield from node.to_far()
+        yield from map(node.to_servers, dict.fromkeys(_networks(self.routed)))
+        # Only a node whose router or resolver was in the range can expect a new resolver there.
+        if self.bypass.exits is not None:
+            yield from (node.to_resolvers(network, is_own=self._is_own()) for network in _networks(self.ranges[:1]))
 
     def mesh_interfaces(self) -> tuple[str, ...]:
         """Return the interfaces behind which mesh addresses are. A trailing `*` is a wildcard."""

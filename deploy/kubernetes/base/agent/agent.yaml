@@ -22,6 +22,8 @@ spec:
       labels:
         app.kubernetes.io/name: weavemesh
         app.kubernetes.io/component: agent
+      annotations:
+        kubectl.kubernetes.io/default-container: agent
     spec:
       serviceAccountName: weavemesh
       # The agent configures tunnels, routes and interfaces in the network of the host.
@@ -38,6 +40,50 @@ spec:
         - operator: Exists
       # The agent stops in less than a second, and the tunnels continue to work.
       terminationGracePeriodSeconds: 10
+      # Boot guard: installs a systemd unit that keeps packets from leaving unencrypted before this pod has started.
+      initContainers:
+        - name: boot-guard
+          image: ghcr.io/weavemesh/weavemesh:0.8.0
+          imagePullPolicy: IfNotPresent
+          # This ignores the exit status, so that no failure keeps the agent from starting. `status` reports it instead.
+          command: [python3, -Sc, "import subprocess, sys; subprocess.call(sys.argv[1:])"]
+          args:
+            - weavemesh
+            - kubernetes
+            - boot-guard
+            # The paths of the volumes cni-bin, cni-conf and state.
+            - --node-bin-dir=/opt/cni/bin
+            - --node-conf-dir=/etc/cni/net.d
+            - --node-state-dir=/var/lib/weavemesh
+          terminationMessagePolicy: FallbackToLogsOnError
+          resources:
+            requests:
+              cpu: 50m
+              memory: 128Mi
+          securityContext:
+            runAsUser: 0
+            privileged: false
+            allowPrivilegeEscalation: false
+            readOnlyRootFilesystem: true
+            capabilities:
+              drop: [ALL]
+              add:
+                # Writes to a CNI directory that belongs to another user.
+                - DAC_OVERRIDE
+            seLinuxOptions:
+              type: spc_t
+            seccompProfile:
+              type: RuntimeDefault
+          volumeMounts:
+            # For /etc/systemd/system. A node may lack that directory, and a mount that fails would stop the pod.
+            - name: etc
+              mountPath: /host/etc
+            # The unit's program goes here.
+            - name: cni-bin
+              mountPath: /opt/cni/bin
+            # The report for the agent.
+            - name: boot-guard
+              mountPath: /run/boot-guard
       containers:
         - name: agent
           image: ghcr.io/weavemesh/weavemesh:0.8.0
@@ -147,6 +193,10 @@ spec:
             # The lock file of iptables-legacy.
             - name: xtables-lock
               mountPath: /run/xtables.lock
+            # Boot guard: the report of the init container.
+            - name: boot-guard
+              mountPath: /run/boot-guard
+              readOnly: true
             # Temporary files.
             - name: tmp
               mountPath: /tmp
@@ -156,6 +206,7 @@ spec:
             # Not optional: the pod waits until the Secret exists, and `kubectl describe` shows this.
             secretName: weavemesh
             defaultMode: 0400
+        # If you change the path of state, cni-bin or cni-conf, also change the arguments of the init container.
         - name: state
           hostPath:
             path: /var/lib/weavemesh
@@ -192,6 +243,14 @@ spec:
           hostPath:
             path: /run/xtables.lock
             type: FileOrCreate
+        # Boot guard: only the init container mounts this.
+        - name: etc
+          hostPath:
+            path: /etc
+            type: Directory
+        # Boot guard: the report of the init container.
+        - name: boot-guard
+          emptyDir: {}
         - name: tmp
           emptyDir:
             medium: Memory

@@ -30,6 +30,10 @@ cni:
   binDir: /opt/cni/bin
   confDir: /etc/cni/net.d
 
+# Whether to install a systemd unit on each node that keeps packets from leaving unencrypted until the agent has started.
+# If this is false, the pods do not mount the node's /etc.
+bootGuard: true
+
 # Address and port of the metrics on each node, or none. options.metrics-addr takes precedence.
 metricsAddr: 0.0.0.0:6782
 # The TCP port at 127.0.0.1 where each agent answers the kubelet's probes.

@@ -45,7 +45,18 @@ def test_an_option_that_a_node_cannot_take_is_refused_with_the_reason(capsys, na
 def test_a_build_between_releases_names_its_own_image(capsys, monkeypatch):
     monkeypatch.setattr("weavemesh.__version__", "7.1.0.dev12+g1a2b3c4")
     images = [line.rpartition("/")[2] for line in printed(capsys).splitlines() if " image: " in line]
-    assert images == ["weavemesh:7.1.0-dev.12.g1a2b3c4"] * 2
+    assert images == ["weavemesh:7.1.0-dev.12.g1a2b3c4"] * 3
+
+
+@pytest.mark.parametrize("words", [(), ("--uninstall",)])
+def test_without_the_boot_guard_no_pod_mounts_etc(capsys, words):
+    assert "path: /etc\n" in printed(capsys, *words)
+    text = printed(capsys, "--no-boot-guard", *words)
+    assert "boot-guard" not in text and "path: /etc\n" not in text
+    for pod in (one["spec"]["template"]["spec"] for one in yaml.safe_load_all(text) if one["kind"] == "DaemonSet"):
+        containers = *pod.get("initContainers", ()), *pod["containers"]
+        mounted = {mount["name"] for container in containers for mount in container["volumeMounts"]}
+        assert mounted == {volume["name"] for volume in pod["volumes"]}
 
 
 def test_only_the_public_admin_key_is_printed(capsys, tmp_path):

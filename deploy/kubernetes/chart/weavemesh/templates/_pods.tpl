@@ -22,6 +22,11 @@ true as a boolean. `name` names the value in an error.
   {{- toYaml $strings -}}
 {{- end -}}
 
+{{- /* Not empty unless bootGuard is switched off. A missing value means the default. */ -}}
+{{- define "weavemesh.hasBootGuard" -}}
+  {{- if or .Values.bootGuard (kindIs "invalid" .Values.bootGuard) }}true{{ end -}}
+{{- end -}}
+
 {{- define "weavemesh.imagePullSecrets" -}}
   {{- $secrets := list -}}
   {{- range .Values.imagePullSecrets -}}

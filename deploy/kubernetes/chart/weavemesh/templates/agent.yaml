@@ -21,10 +21,10 @@ spec:
       labels:
         {{- $own := dict "app.kubernetes.io/name" "weavemesh" "app.kubernetes.io/component" "agent" }}
         {{- include "weavemesh.strings" (dict "name" "podLabels" "given" .Values.podLabels "own" $own) | nindent 8 }}
-      {{- with .Values.podAnnotations }}
       annotations:
-        {{- include "weavemesh.strings" (dict "given" .) | nindent 8 }}
-      {{- end }}
+        {{- $default := dict "kubectl.kubernetes.io/default-container" "agent" }}
+        {{- $annotations := merge (dict) (.Values.podAnnotations | default dict) $default }}
+        {{- include "weavemesh.strings" (dict "given" $annotations) | nindent 8 }}
     spec:
       serviceAccountName: weavemesh
       # The agent configures tunnels, routes and interfaces in the network of the host.
@@ -48,6 +48,50 @@ spec:
       {{- end }}
       # The agent stops in less than a second, and the tunnels continue to work.
       terminationGracePeriodSeconds: 10
+      {{- if include "weavemesh.hasBootGuard" . }}
+      # Boot guard: installs a systemd unit that keeps packets from leaving unencrypted before this pod has started.
+      initContainers:
+        - name: boot-guard
+          image: {{ .Values.image | quote }}
+          imagePullPolicy: IfNotPresent
+          # This ignores the exit status, so that no failure keeps the agent from starting. `status` reports it instead.
+          command: [python3, -Sc, "import subprocess, sys; subprocess.call(sys.argv[1:])"]
+          args:
+            - weavemesh
+            - kubernetes
+            - boot-guard
+            # The paths of the volumes cni-bin, cni-conf and state.
+            - {{ (.Values.cni).binDir | default "/opt/cni/bin" | print "--node-bin-dir=" | quote }}
+            - {{ (.Values.cni).confDir | default "/etc/cni/net.d" | print "--node-conf-dir=" | quote }}
+            - --node-state-dir=/var/lib/weavemesh
+          terminationMessagePolicy: FallbackToLogsOnError
+          resources:
+            {{- toYaml .Values.agent.resources | nindent 12 }}
+          securityContext:
+            runAsUser: 0
+            privileged: false
+            allowPrivilegeEscalation: false
+            readOnlyRootFilesystem: true
+            capabilities:
+              drop: [ALL]
+              add:
+                # Writes to a CNI directory that belongs to another user.
+                - DAC_OVERRIDE
+            seLinuxOptions:
+              type: spc_t
+            seccompProfile:
+              type: RuntimeDefault
+          volumeMounts:
+            # For /etc/systemd/system. A node may lack that directory, and a mount that fails would stop the pod.
+            - name: etc
+              mountPath: /host/etc
+            # The unit's program goes here.
+            - name: cni-bin
+              mountPath: /opt/cni/bin
+            # The report for the agent.
+            - name: boot-guard
+              mountPath: /run/boot-guard
+      {{- end }}
       containers:
         - name: agent
           image: {{ .Values.image | quote }}
@@ -177,6 +221,12 @@ spec:
             # The lock file of iptables-legacy.
             - name: xtables-lock
               mountPath: /run/xtables.lock
+            {{- if include "weavemesh.hasBootGuard" . }}
+            # Boot guard: the report of the init container.
+            - name: boot-guard
+              mountPath: /run/boot-guard
+              readOnly: true
+            {{- end }}
             # Temporary files.
             - name: tmp
               mountPath: /tmp
@@ -186,6 +236,7 @@ spec:
             # Not optional: the pod waits until the Secret exists, and `kubectl describe` shows this.
             secretName: weavemesh
             defaultMode: 0400
+        # If you change the path of state, cni-bin or cni-conf, also change the arguments of the init container.
         - name: state
           hostPath:
             path: /var/lib/weavemesh
@@ -222,6 +273,18 @@ spec:
           hostPath:
             path: /run/xtables.lock
             type: FileOrCreate
+        {{- if include "weavemesh.hasBootGuard" . }}
+        # Boot guard: only the init container mounts this.
+        - name: etc
+          hostPath:
+            path: /etc
+            type: Directory
+        {{- end }}
+        {{- if include "weavemesh.hasBootGuard" . }}
+        # Boot guard: the report of the init container.
+        - name: boot-guard
+          emptyDir: {}
+        {{- end }}
         - name: tmp
           emptyDir:
             medium: Memory

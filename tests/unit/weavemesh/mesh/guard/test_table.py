@@ -12,6 +12,7 @@ from weavemesh.linux.netlink.sockets import raw_messages
 from weavemesh.mesh.guard import boot_file
 from weavemesh.mesh.guard.bypass import Bypass, Server
 from weavemesh.mesh.guard.exits import Exits
+from weavemesh.mesh.guard.node_rules import NodeRules
 from weavemesh.mesh.guard.table import Destinations, Protected
 
 RANGES = Protected("10.32.0.0/24"), Protected("fd57::a20:0/120")
@@ -143,3 +144,26 @@ def test_the_routes_that_stand_in_for_the_table_cover_what_it_protects_but_not_t
     held, shutdown = held_and_shutdown_routes(replace(GUARDED, routed=(office, lan)))
     assert shutdown == set(map(ip_network, ("10.32.0.0/24", "fd57::a20:0/120", "172.20.128.0/17")))
     assert shutdown - held == {ip_network("10.32.0.0/24")}, "nft may need the resolver in this range"
+
+
+NODE = replace(GUARDED, node=NodeRules(port=6783, far=("172.22.0.12",)))
+
+
+@pytest.mark.parametrize("spares_bridged", [False, True], ids=["before Linux 5.5", "since"])
+def test_a_starting_agent_reaches_other_nodes_only_at_the_ports_of_the_mesh_and_of_its_servers(spares_bridged):
+    rows = """
+        accept -    192.168.1.7 > eth0 172.22.0.12 udp/6783
+        accept -    192.168.1.7 > eth0 172.22.0.12 tcp/6443
+        accept -    10.32.0.1   > wm0  172.22.0.12 tcp/80
+        drop   -    192.168.1.7 > eth0 172.22.0.12 tcp/80
+        drop   wmv1 10.32.0.2   > eth0 172.22.0.12 tcp/6443
+    """
+    node = replace(NODE, spares_bridged=spares_bridged)
+    for table in (node.table(at_boot=True), node.table(with_nodes=True)):
+        assert_verdicts(rows, table, addresses={})
+
+
+def test_only_a_node_that_had_a_server_in_the_range_reaches_a_new_resolver_there():
+    query = "- 192.168.1.7 > eth0 10.32.0.54 udp/53 via=192.168.1.1"
+    check(f"accept {query}\ndrop {query} target=10.96.0.10", at_boot=True, destinations=NODE)
+    check(f"drop {query}", at_boot=True, destinations=replace(NODE, bypass=Bypass()))

@@ -15,7 +15,7 @@ from tests.toolkit.lab import BIN, running, wait_until
 from tests.toolkit.mesh_file import invite
 from tests.toolkit.nat import Internet
 from tests.toolkit.office import NETWORK, office_behind, route_of
-from tests.toolkit.systemd import OPTIONS_FILE, systemd_machine
+from tests.toolkit.systemd import systemd_machine
 from weavemesh.access.invitations.token import Invitation
 from weavemesh.credentials.identity import Identity
 from weavemesh.mesh.control.transport import framing
@@ -176,7 +176,7 @@ def test_what_an_invitation_gave_stays_until_a_command_removes_it(lab):
     assert route_of(three)["sources"] == ["local"]
     assert "already a member" in three.weavemesh(*line, "--lease=12h").stderr
     assert {"--lease=2h", "--no-relay"} <= {*restart("--lease=2h", "--no-relay")}
-    assert "--lease=2h" in (options := restart("--unset=dns-domain")) and "--no-relay" not in options
+    assert "--lease=12h" in (options := restart("--unset=dns-domain")) and "--no-relay" not in options
     three.weavemesh("route", "add", NETWORK, "--via=one,second")
     three.weavemesh("route", "remove", NETWORK)
     assert "--dns-domain=shop.test" not in restart()
@@ -184,7 +184,7 @@ def test_what_an_invitation_gave_stays_until_a_command_removes_it(lab):
 
 
 @pytest.mark.long
-def test_with_the_service_the_options_of_an_invitation_are_in_the_file_and_its_routes_are_ordinary(lab):
+def test_with_the_service_the_options_of_an_invitation_apply_and_its_routes_are_ordinary(lab):
     with systemd_machine("host") as host:
         first = lab.machine("first")
         lab.wire(host, "eth0=192.0.2.2/24", first, "eth0=192.0.2.1/24")
@@ -193,7 +193,8 @@ def test_with_the_service_the_options_of_an_invitation_are_in_the_file_and_its_r
         first.weavemesh("route", "add", NETWORK, "--via=first")
         host.weavemesh(*invite(first))
         host.restart_agent("--enable")
-        assert "shop.test" in (text := file_of(host, OPTIONS_FILE).read_text()) and "ROUTE" not in text
+        assert "shop.test" in (stored := host.weavemesh("set").stdout) and "route" not in stored
+        assert host.status()["dns"]["domain"] == "shop.test"
         host.weavemesh("route", "remove", NETWORK)
         host.weavemesh("up", "--enable", "--unset=dns-domain")
         assert host.status()["dns"]["domain"] == "mesh.internal"

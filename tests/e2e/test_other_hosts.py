@@ -64,13 +64,13 @@ def test_the_warnings_of_set_reach_the_operator(machines):
 
 
 @pytest.mark.long
-def test_a_change_of_the_targets_reaches_the_options_file_of_that_host(machines):
+def test_a_change_of_the_targets_is_stored_on_that_host(machines):
     laptop, _, two = machines
     two.weavemesh("set", "--targets=one")
     for command in ("connect", "forget"):
         assert "options-changed" not in str(two.status()["problems"])
         assert "192.0.2.9:6783" in laptop.weavemesh("--on", "two", command, "192.0.2.9").stdout
-        assert ("192.0.2.9" in two.run("cat", "/etc/weavemesh/options").stdout) == (command == "connect")
+        assert ("192.0.2.9" in two.weavemesh("set").stdout) == (command == "connect")
     two.weavemesh("set", "--unset=targets")
     two.weavemesh("stop")
     two.weavemesh("up", "one")

@@ -50,7 +50,7 @@ def test_an_invitation_still_works_after_a_failed_start(lab):
     one.weavemesh("up", "--init")
     line = one.weavemesh("invite").stdout.split()[1:]
     other.ip("link", "add", "wm0", "type", "bridge")
-    assert "line of the invitation" in run_remedy(other, other.weavemesh(*line, check=False), NAME="wm1").stdout
+    assert "from the next `weavemesh up`" in run_remedy(other, other.weavemesh(*line, check=False), NAME="wm1").stdout
     other.weavemesh(*line)
     assert ring(other) == ring(one)
 

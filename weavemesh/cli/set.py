@@ -144,10 +144,7 @@ class _Agent:
         """Say how to start the agent. On a new host that knows no others, a bare `up` would create a mesh."""
         if upcoming.targets or MeshRanges.stored(self._state_dir):
             return "this applies from the next `weavemesh up`"
-        return (
-            "this applies from the first start; to join a mesh, run `weavemesh up HOST` or the line of the invitation, "
-            "even if you have tried that before"
-        )
+        return "this applies from the first start; to join a mesh, run `weavemesh up HOST` or the line of an invitation"
 
     def _check(self, change: OptionChange, *, before: PlannedStart, after: PlannedStart) -> list[str]:
         """Raise UserError if the change would stop the next start, or else return warnings."""

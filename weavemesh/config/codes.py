@@ -6,9 +6,11 @@ from weavemesh.credentials.codes import SECRET_UNUSABLE
 OPTIONS_INVALID = Code(
     name="options-invalid",
     severity="fault",
-    meaning="The options file has a line that has no effect, or the options would stop the agent's next start.",
+    meaning="The options file has a line that has no effect, or the options would stop the agent's next start. "
+    "On Kubernetes, the node's annotation `weavemesh.io/endpoint` has an invalid entry, which all agents ignore.",
     cause="The message names the line, or the option and its source. `weavemesh set` lists all that is wrong.",
-    remedy="Correct it before the agent is restarted or the host reboots.",
+    remedy="Correct it before the agent is restarted or the host reboots. For an annotation, run the command in the "
+    "message.",
 )
 OPTIONS_CHANGED = Code(
     name="options-changed",

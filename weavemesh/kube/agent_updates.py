@@ -105,6 +105,8 @@ class AgentUpdates:
         if (refusal := self._watch.service_ranges_refusal) is not None:
             yield permission_missing("list the Service ranges", refusal)
         yield from self._missing_plugins()
+        if own := (self._applied_nodes or {}).get(self._node):
+            yield from filter(None, [own.endpoint_problem()])
 
     async def _apply(self) -> list[Problem]:
         """Apply all that has changed. Policies that the kernel rejects do not hold up the nodes."""

@@ -10,6 +10,9 @@ import msgspec
 
 from weavemesh.base import state_files
 from weavemesh.base.state_directory import StateDirectory, write_file
+from weavemesh.kube.decisions import TARGETS_MAX
+from weavemesh.kube.endpoints import advertisable, dialable
+from weavemesh.mesh.peers.summary import ENDPOINTS_MAX
 
 
 class ClusterCache(msgspec.Struct, frozen=True, kw_only=True):
@@ -44,4 +47,10 @@ def load_cache(folder: StateDirectory) -> ClusterCache | None:
 
     Raises NewerState if a newer release wrote it.
     """
-    return folder.load(state_files.KUBERNETES, ClusterCache)
+    cache = folder.load(state_files.KUBERNETES, ClusterCache)
+    if cache is None:
+        return None
+    # Releases up to 0.7.0 stored endpoints unchecked. An invalid one would fail each start, and only an agent that has
+    # started replaces the file.
+    targets = dialable(cache.targets, at_most=TARGETS_MAX * ENDPOINTS_MAX).valid
+    return msgspec.structs.replace(cache, targets=targets, advertised=advertisable(cache.advertised).valid)

@@ -7,6 +7,7 @@ and `weavemesh.kube.founder_election` act on its decisions.
 import hashlib
 from collections import Counter
 from collections.abc import Collection, Iterable, Mapping
+from itertools import islice
 from typing import Final
 
 from msgspec import Struct
@@ -64,7 +65,7 @@ def nodes_to_dial(own: str, nodes: Collection[Node], *, founder: str | None) -> 
     """
     others = (node for node in nodes if node.name != own and node.is_linux)
     candidates = sorted(others, key=lambda node: _random_key(own, node.name))
-    public = [node.name for node in candidates if node.advertised()][:PUBLIC_TARGETS_MIN]
+    public = list(islice((node.name for node in candidates if node.advertised()), PUBLIC_TARGETS_MIN))
     chosen = sorted(candidates, key=lambda node: node.name != founder and node.name not in public)[:TARGETS_MAX]
     return sorted(chosen, key=lambda node: node.name)
 

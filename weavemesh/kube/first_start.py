@@ -75,7 +75,7 @@ def joining_obstacle(
     if not own_targets:
         remedy += (
             f"; if {founder} and {node} are in different private networks, tell the agents the public address of one "
-            "of them: `kubectl annotate node NODE weavemesh.io/endpoint=ADDRESS`"
+            "of them: `kubectl annotate node NODE weavemesh.io/endpoint=ADDRESS --overwrite`"
         )
     remedy = next((cause.remedy for cause in failed.values() if cause.code not in NO_ANSWER), "") or remedy
     return replace(problem, sentence=f"this node cannot reach {whom}: {failures}", remedy=remedy)

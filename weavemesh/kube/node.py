@@ -12,8 +12,10 @@ import msgspec
 from msgspec import Struct
 from msgspec.structs import replace
 
-from weavemesh.base.errors import UserError
+from weavemesh.base.problem import Problem
 from weavemesh.config.agent_config import parse_target
+from weavemesh.config.codes import OPTIONS_INVALID
+from weavemesh.kube.endpoints import Checked, advertisable, dialable
 from weavemesh.kube.objects import Meta
 from weavemesh.mesh.directory.model import NodeAddresses
 
@@ -68,29 +70,35 @@ class Node(Struct, frozen=True):
         return (self.metadata.annotations or {}).get(name) or None
 
     def endpoints(self) -> tuple[str, ...]:
-        """Return the endpoints at which other nodes reach this node, as ADDRESS or ADDRESS:PORT.
+        """Return the valid endpoints at which other nodes reach this node, as ADDRESS or ADDRESS:PORT.
 
-        They come from the endpoint annotation if it is set, and otherwise from the node's internal and external
+        They come from the endpoint annotation if it has any, and otherwise from the node's internal and external
         addresses.
         """
-        annotated = self.annotation(ENDPOINT)
-        if annotated is not None:
-            return tuple(annotated.replace(",", " ").split())
-        return (*self._addresses("InternalIP"), *self._addresses("ExternalIP"))
+        return self._annotated().valid or dialable(self._addresses("InternalIP") + self._addresses("ExternalIP")).valid
 
     def targets(self, port: int) -> tuple[str, ...]:
-        """Return the valid endpoints as the agent's status writes them, with `port` unless they have their own."""
-        targets = []
-        for endpoint in self.endpoints():
-            with suppress(UserError):
-                targets.append(parse_target(endpoint, default_port=port))
-        return tuple(targets)
+        """Return the endpoints as the agent's status writes them, with `port` unless they have their own."""
+        return tuple(parse_target(endpoint, default_port=port) for endpoint in self.endpoints())
 
     def advertised(self) -> tuple[str, ...]:
         """Return the endpoints that the agent cannot find on its own interfaces: those in the endpoint annotation if it
-        is set, and otherwise the node's external IPs.
+        has valid ones, and otherwise the node's external IPs.
         """
-        return self.endpoints() if self.annotation(ENDPOINT) else self._addresses("ExternalIP")
+        return self._annotated().valid or advertisable(self._addresses("ExternalIP")).valid
+
+    def endpoint_problem(self) -> Problem | None:
+        """Return a problem if entries of the endpoint annotation are ignored."""
+        annotated = self._annotated()
+        if annotated.cause is None:
+            return None
+        ignored = "partly ignored" if annotated.valid else "ignored"
+        return OPTIONS_INVALID(
+            f"the annotation {ENDPOINT} of the node {self.name} is {ignored}: {annotated.cause}",
+            remedy=f"run `kubectl annotate --overwrite node {self.name} {ENDPOINT}=ADDRESS` with an IP address or "
+            "ADDRESS:PORT, and delete its agent's pod",
+            subject=ENDPOINT,
+        )
 
     def place(self) -> str | None:
         """Return the node's location as "region/zone", or only the zone if its name begins with the region."""
@@ -104,6 +112,9 @@ class Node(Struct, frozen=True):
     def internal_addresses(self) -> tuple[str, ...]:
         """Return the node's InternalIP addresses, in the order in which they are listed."""
         return tuple(valid_addresses(self._addresses("InternalIP")))
+
+    def _annotated(self) -> Checked:
+        return advertisable((self.annotation(ENDPOINT) or "").replace(",", " ").split())
 
     def _addresses(self, kind: str) -> tuple[str, ...]:
         return tuple(entry.address for entry in self.status.addresses or () if entry.type == kind)

@@ -154,6 +154,40 @@ def test_an_agent_that_was_in_the_mesh_starts_without_the_api_server(tmp_path):
     assert config.node == "cluster1/n1"
 
 
+@pytest.mark.parametrize(
+    "typo", ["203.0.113.1111", "http://host", "host:0", "host.example", "127.0.0.1", "[2001:db8::1"]
+)
+def test_an_invalid_endpoint_in_a_node_or_in_the_cache_stops_no_start(tmp_path, typo):
+    host = Host(tmp_path)
+    cluster = FakeCluster(
+        node("n1", "10.0.0.1", external=(typo, "198.51.100.1"), annotations={ENDPOINT: typo}),
+        node("n2", "10.0.0.2", annotations={ENDPOINT: f"{typo},2001:db8::2"}),
+        node("n3", "10.0.0.333", "10.0.0.3"),
+    )
+    config = host.run(cluster)
+    assert config.targets == ("[2001:db8::2]:6783", "10.0.0.3:6783")
+    assert [endpoint.text() for endpoint in config.advertise] == ["198.51.100.1:6783"]
+    targets = ("10.0.0.2", typo, *(f"10.0.0.3:{port}" for port in range(1, 1001)))
+    ClusterCache(cluster="cluster1", founder="n2", targets=targets, advertised=(typo, "198.51.100.9")).save(
+        host.folders.state
+    )
+    cluster.is_down = True
+    config = host.run(cluster)
+    assert config.targets[0] == "10.0.0.2:6783"
+    assert [endpoint.text() for endpoint in config.advertise] == ["198.51.100.9:6783"]
+
+
+def test_a_node_name_may_be_longer_than_a_nickname(tmp_path):
+    host, name = Host(tmp_path), f"{'a' * 60}.example.com"
+    host.environment["WEAVEMESH_NODE_NAME"] = name
+    config = host.run(FakeCluster(node(name, "10.0.0.1")))
+    assert (config.nickname, config.node) == (name[:64], f"cluster1/{name}")
+
+
+def test_a_cluster_ip_with_a_leading_zero_stops_no_start(tmp_path):
+    assert Host(tmp_path).run(cluster_with(services=["10.96.0.010"])).initial_peers == 1
+
+
 def test_only_a_new_node_exits_if_the_cni_executables_cannot_be_installed(tmp_path):
     host, cluster = Host(tmp_path), FakeCluster(*NODES)
     host.install_executables = Mock(side_effect=UserError("/opt/cni/bin is read-only", remedy="mount it writable"))

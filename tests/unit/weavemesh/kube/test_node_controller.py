@@ -27,7 +27,7 @@ from weavemesh.kube.cluster_cache import ClusterCache
 from weavemesh.kube.cluster_watch import ClusterWatch
 from weavemesh.kube.founder_election import FounderWatch
 from weavemesh.kube.founder_record import FounderRecord
-from weavemesh.kube.node import ADDRESS, KERNEL_WIREGUARD, PEER, RING, Node
+from weavemesh.kube.node import ADDRESS, ENDPOINT, KERNEL_WIREGUARD, PEER, RING, Node
 from weavemesh.kube.node_controller import NodeController, OwnNode, Restart
 from weavemesh.kube.state_origin import OriginCheck, StoredState
 from weavemesh.mesh.control.codes import NO_RING
@@ -131,6 +131,33 @@ def test_the_agent_connects_to_the_present_nodes(begin):
     setup.cluster.delete("n2")
     block_until(lambda: setup.agent.targets == ("outside:7000", "10.0.0.3"))
     block_until(lambda: setup.saved_nodes and {one.name for one in setup.saved_nodes[-1]} == {"n1", "n3"})
+
+
+MANY = tuple(f"203.0.113.1:{port}" for port in range(1, 1002))
+
+
+@pytest.mark.parametrize(
+    ("written", "dialled", "cause"),
+    [
+        ("203.0.113.1111", ("10.0.0.2",), "is ignored: the host '203.0.113.1111' is not a valid IP address"),
+        ("http://host", ("10.0.0.2",), "'http://host'"),
+        ("host:0, 2001:db8::2", ("2001:db8::2",), "is partly ignored: the host 'host:0' has the port '0'"),
+        (",".join(MANY), MANY[:32], "1001 entries exceed the limit of 32"),
+    ],
+    ids=["address", "url", "port", "many"],
+)
+def test_invalid_endpoints_are_not_dialled_and_only_their_node_reports_them(begin, written, dialled, cause):
+    setup = begin(node("n1", "10.0.0.1"), node("n2", "10.0.0.2", annotations={ENDPOINT: written}))
+    setup.start()
+    block_until(lambda: setup.cluster.objects["n1"].annotation(PEER) == A and setup.agent.nodes)
+    assert setup.agent.targets == ("outside:7000", *dialled) and not setup.problems()
+    setup.cluster.put(node("n1", "10.0.0.1", annotations={PEER: A, ENDPOINT: written}))
+    block_until(setup.problems)
+    [problem] = asyncio.run(setup.node_controller.problems())
+    assert problem.code == "options-invalid" and ENDPOINT in problem.sentence and cause in problem.sentence
+    assert f"`kubectl annotate --overwrite node n1 {ENDPOINT}=ADDRESS`" in problem.remedy
+    setup.cluster.put(node("n1", "10.0.0.1", annotations={PEER: A, ENDPOINT: "203.0.113.11"}))
+    block_until(lambda: not setup.problems())
 
 
 def test_the_agent_gets_the_names_of_the_peers_on_other_nodes(begin):

@@ -140,6 +140,9 @@ ELSEWHERE: Final[Mapping[str, Mapping[str, Mapping[str, tuple[int, ...]]]]] = {
         "docs/guides/other-hosts.md": {"Use the kubectl plugin": (1,), "Grant access to the plugin": (1,)},
     },
     "tests/kubernetes/test_policy.py": {"docs/guides/network-policy.md": {"Nodes": (1,)}},
+    "tests/kubernetes/test_etcd_lockout.py": {
+        "docs/guides/nodes.md": {"Recover a control plane that waits for the mesh": (1, 2, 3)}
+    },
     "tests/kubernetes/test_reset.py": {"docs/guides/nodes.md": {"Reset a node": (1,)}},
     "tests/kubernetes/test_smoke.py": {"docs/guides/kubernetes-distributions.md": {"k3s": (1,)}},
     "tests/kubernetes/test_cloud_recipe.py": {"docs/guides/kubernetes.md": {"Cloud machines": (1, 2, 3)}},

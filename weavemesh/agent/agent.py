@@ -29,6 +29,7 @@ from weavemesh.agent.lost_files import LostFiles
 from weavemesh.agent.next_start import NextStartCheck
 from weavemesh.agent.node_services import Controller, NodeServices
 from weavemesh.agent.process import AgentProcess
+from weavemesh.agent.rollout_gate import RolloutGate
 from weavemesh.agent.ruleset_check import RulesetCheck
 from weavemesh.agent.start_obstacles import StartObstacles
 from weavemesh.api.agent_process import SOCKET_NAME
@@ -240,6 +241,7 @@ def build_services(
         return *pods.unprotected(), *mesh.tunnels.failures, *supervision.errors.retried()
 
     process = AgentProcess(host, waits_for=lifecycle.waits_for, failures=failures)
+    rollout_gate = RolloutGate(host, paths=mesh.paths, kernel=kernel)
 
     # A new pod gets its interface once its address is on disk and its packet filter and policies are applied
     # (`PodAddresses.ready`). The container runtime may start the pod only after the following steps have completed too.
@@ -296,11 +298,13 @@ def build_services(
         MetricsService(config.metrics_addr, report=status.report),
         lifecycle,
         process,
+        rollout_gate,
         HealthService(
             config.health_addr,
             progress=process.progress,
             has_node_rules=nodes.has_rules,
             can_protect_pods=enforcer.can_protect_pods,
+            is_gate_open=lambda: rollout_gate.is_open,
         ),
     ]
     if controller is not None:
@@ -314,6 +318,8 @@ def build_services(
             ipam=ipam,
             status=status,
             process=process,
+            rollout_gate=rollout_gate,
+            routes=host.peers.routes,
         )
         serve.append(controller(node_services))
     serve.append(ApiServer(config.run_dir / SOCKET_NAME, services))

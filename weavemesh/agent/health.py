@@ -1,7 +1,8 @@
 """Answers the kubelet's HTTP probes: `/livez` while the agent responds, and `/readyz` once it has joined the mesh.
 
 `/readyz` also fails while the node cannot enforce its policies. An upgrade then stops at that node, instead of leaving
-every node unable to start pods.
+every node unable to start pods. It fails while the `RolloutGate` is closed, too, unless the query is `exclude=rollout`.
+The startup probe asks that way, because its failures would end the agent.
 
 The agent's event loop answers them, so a hung agent fails its probes. An exec probe would start Python each time, which
 takes more CPU time than the agent gets on a full node.
@@ -30,10 +31,11 @@ class HealthService(Service):
         progress: Callable[[Poll], Awaitable[Readiness]],
         has_node_rules: Callable[[], bool] = lambda: True,
         can_protect_pods: Callable[[], bool] = lambda: True,
+        is_gate_open: Callable[[], bool] = lambda: True,
     ) -> None:
         """`has_node_rules` says whether the packets for other clouds' nodes are kept in the tunnel yet."""
         self._address, self._progress, self._has_node_rules = address, progress, has_node_rules
-        self._can_protect_pods = can_protect_pods
+        self._can_protect_pods, self._is_gate_open = can_protect_pods, is_gate_open
         self._listener: socket.socket | None = None
 
     async def open(self) -> None:
@@ -61,6 +63,7 @@ class HealthService(Service):
         # This needs a worker thread, so the liveness probe also fails if all of them hang.
         readiness = await self._progress(Poll())
         is_ready = readiness.ready and readiness.refusal is None and self._has_node_rules()
-        if request.path == "/readyz" and not (is_ready and self._can_protect_pods()):
+        is_gated = request.query != "exclude=rollout" and not self._is_gate_open()
+        if request.path == "/readyz" and (is_gated or not (is_ready and self._can_protect_pods())):
             raise Refused(503, "this node is not ready", "run `weavemesh status`")
         return Answer(b"ok\n", content_type="text/plain")

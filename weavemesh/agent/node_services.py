@@ -4,6 +4,7 @@ from collections.abc import Callable
 from typing import NamedTuple
 
 from weavemesh.agent.process import AgentProcess
+from weavemesh.agent.rollout_gate import RolloutGate
 from weavemesh.base.service import Service
 from weavemesh.containers.ipam.service import IpamService
 from weavemesh.mesh.control.membership import Membership
@@ -11,6 +12,7 @@ from weavemesh.mesh.control.mesh_service import MeshService
 from weavemesh.mesh.control.targets import Targets
 from weavemesh.mesh.directory.nodes import NodeTable
 from weavemesh.mesh.directory.service import Directory
+from weavemesh.mesh.peers.routes import RouteTable
 from weavemesh.operations.status.service import StatusService
 from weavemesh.policy.service import PolicyService
 
@@ -27,6 +29,8 @@ class NodeServices(NamedTuple):
     ipam: IpamService
     status: StatusService
     process: AgentProcess
+    rollout_gate: RolloutGate
+    routes: RouteTable
 
 
 Controller = Callable[[NodeServices], Service]

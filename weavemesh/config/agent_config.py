@@ -181,6 +181,8 @@ class AgentConfig(Struct, frozen=True, kw_only=True):
     """Cluster and node of this peer, as formatted by `weavemesh.kube.decisions.node_id`. None outside Kubernetes."""
     health_addr: Endpoint | None = None
     """Address and TCP port for the kubelet's HTTP probes, or None if there are no such probes."""
+    revision: str = ""
+    """A hash of the version and of the options that the DaemonSet gives the agent. Empty outside Kubernetes."""
     cluster_name: str | None = None
     """Name that the operator gave to this node's Kubernetes cluster. It is ignored if `node` is None."""
     place: str | None = None

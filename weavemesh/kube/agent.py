@@ -12,6 +12,7 @@ The order of the steps matters:
    create pods.
 """
 
+import hashlib
 from collections.abc import Awaitable, Callable, Collection, Mapping, MutableMapping
 from functools import cache as memoize
 from functools import partial
@@ -19,9 +20,11 @@ from math import inf
 from pathlib import Path
 from typing import Final
 
+import msgspec
 from msgspec import Struct
 from msgspec.structs import replace
 
+from weavemesh import __version__
 from weavemesh.agent import fresh_start
 from weavemesh.agent.foreground import run_in_foreground
 from weavemesh.base import api_server
@@ -159,9 +162,11 @@ def run_on_node(
         on_ready=installer.configuration if install_error is None else installer.everything,
         save_nodes=save_nodes,
     )
+    revision = hashlib.sha256(msgspec.json.encode((__version__, options, setup.api_server))).hexdigest()
     options = _complete(options, cache, node=node, is_founder=is_founder)
     config = check(options, state_dir=folders.state, run_dir=folders.run, environment=environment)
     config = replace(config, node=node_id(cache.cluster, node), place=cache.place, health_addr=health_addr)
+    config = replace(config, revision=revision)
     try:
         run_in_foreground(config, options, partial(run_agent, controller=controller), environment=environment, say=say)
     except UserError:

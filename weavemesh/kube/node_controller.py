@@ -32,9 +32,11 @@ from weavemesh.kube.agent_updates import AgentUpdates, NodeSetup
 from weavemesh.kube.cluster_api import ClusterError, Forbidden, jittered, permission_missing
 from weavemesh.kube.cluster_watch import ClusterWatch
 from weavemesh.kube.decisions import Member
+from weavemesh.kube.etcd_members import etcd_problem
 from weavemesh.kube.first_start import FirstStart, joining_obstacle
 from weavemesh.kube.founder_election import FounderWatch
 from weavemesh.kube.node import ADDRESS, KERNEL_WIREGUARD, PEER, RING, Node
+from weavemesh.kube.rollout import Rollout
 from weavemesh.kube.state_origin import OriginCheck
 from weavemesh.mesh.control.requests import ConnectRequest
 from weavemesh.operations.status.report import StatusReport
@@ -112,10 +114,11 @@ class NodeController(Service):
         cluster's nodes and the cluster ID, initially and whenever either changes. Both are called in a thread.
         """
         self._agent, self._own, self._watch, self._restart = agent, own, watch, restart
-        self._origin, self._port = origin, setup.port
+        self._origin, self._port, self._node_networks = origin, setup.port, setup.node_networks
         self._founder_watch = founder_watch
         self._on_ready, self._save_nodes = on_ready, save_nodes
         self._updates = AgentUpdates(own.node, setup=setup, watch=watch, agent=agent)
+        self._rollout = Rollout(agent.rollout_gate, watch, node=own.node, namespace=setup.namespace)
         self._reconciler = Reconciler(self._reconcile, resync_s=START_POLL_S)
         watch.nodes_changed.watch(self._reconciler.wake)
         self._first_start = FirstStart()
@@ -143,10 +146,12 @@ class NodeController(Service):
         self._watch.start()
 
     async def run(self) -> None:
-        await supervision.supervise(self._updates.run, self._reconciler.run)
+        await supervision.supervise(self._updates.run, self._rollout.run, self._reconciler.run)
 
     async def problems(self) -> Iterable[Problem]:
-        return (*self._updates.problems(), *filter(None, [self._publishing_refusal]))
+        nodes = self._watch.nodes.objects or ()
+        etcd = etcd_problem(nodes, own=self._own.node, networks=self._node_networks, routes=self._agent.routes)
+        return (*self._updates.problems(), *filter(None, [etcd, self._publishing_refusal]))
 
     async def _reconcile(self) -> None:
         """Run a step. This is called whenever the nodes change, and periodically in between."""

@@ -128,6 +128,27 @@ NODE_WITHOUT_AGENT = Code(
     remedy="Follow the remedy shown there. If the node is gone for good, run `kubectl delete node NAME`.",
     grace_s=90.0,
 )
+ROLLOUT_STOPPED = Code(
+    name="rollout-stopped",
+    severity="fault",
+    meaning="This node's agent has a new version or new options, and lacks tunnels that worked just before. Its pod "
+    "stays unready, so the DaemonSet updates no other node. The node still starts pods.",
+    cause="Often a firewall does not admit a new `--port`. `weavemesh status peers` shows the tunnels, and `kubectl "
+    "rollout history` the change.",
+    remedy="Roll the change back, or fix it. To continue anyway, give the agent's pod the annotation "
+    "`weavemesh.io/continue-rollout=true`.",
+    grace_s=30.0,
+)
+ETCD_NEEDS_MESH = Code(
+    name="etcd-needs-mesh",
+    severity="warning",
+    meaning="Control plane nodes reach each other through the mesh. If a reboot costs etcd its quorum, the kubelet "
+    "cannot start the agent, and the cluster stays down until you start an agent by hand.",
+    cause="Their InternalIPs are in different networks of `--node-network`, or behind a route. The agent goes by the "
+    "nodes' roles, so it also warns if etcd runs on other machines or at other addresses.",
+    remedy="Keep all control plane nodes in one private network, or peer their networks and list one that covers "
+    "them. Save a copy of the cluster secret. The guide docs/guides/nodes.md has the recovery.",
+)
 API_SERVER_UNREACHABLE = Code(
     name="api-server-unreachable",
     severity="fault",

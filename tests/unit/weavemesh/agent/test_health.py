@@ -35,7 +35,9 @@ async def test_an_agent_is_alive_throughout_and_ready_only_in_the_mesh():
     readiness = ReadinessLog()
     node_rules, policies = asyncio.Event(), asyncio.Event()
     policies.set()
-    service = service_at(port, readiness, has_node_rules=node_rules.is_set, can_protect_pods=policies.is_set)
+    gate = asyncio.Event()
+    conditions = {"has_node_rules": node_rules.is_set, "can_protect_pods": policies.is_set}
+    service = service_at(port, readiness, is_gate_open=gate.is_set, **conditions)
 
     async def probes():
         return await status_of(port, "/livez"), await status_of(port, "/readyz")
@@ -46,7 +48,11 @@ async def test_an_agent_is_alive_throughout_and_ready_only_in_the_mesh():
         assert await probes() == (200, 503)
         readiness.finish("ready")
         assert await probes() == (200, 503)
+        assert await status_of(port, "/readyz?exclude=rollout") == 503
         node_rules.set()
+        assert await probes() == (200, 503)
+        assert await status_of(port, "/readyz?exclude=rollout") == 200
+        gate.set()
         assert await probes() == (200, 200)
         policies.clear()
         assert await probes() == (200, 503)

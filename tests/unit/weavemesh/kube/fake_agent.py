@@ -32,6 +32,7 @@ class FakeAgent:
         self.nodes, self.api_servers, self.targets, self.peers = {}, (), (), ()
         self.absent = NodesWithoutAgent()
         self.stopped = asyncio.Event()
+        self.is_open = True
         self.own = summary()
 
     def wait_for_round_with(self, method):

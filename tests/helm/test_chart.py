@@ -133,7 +133,8 @@ def test_a_cluster_cannot_have_two_names():
 def test_the_port_of_the_probes_is_one_value():
     assert variables(healthPort=7000) == {"HEALTH_ADDR": "127.0.0.1:7000"}
     container = agent(rendered(healthPort=7000))
-    assert {container[probe]["httpGet"]["port"] for probe in ("startupProbe", "livenessProbe")} == {7000}
+    probes = ("startupProbe", "readinessProbe", "livenessProbe")
+    assert {container[probe]["httpGet"]["port"] for probe in probes} == {7000}
 
 
 @pytest.mark.parametrize("release", sorted(path.parent.name for path in RELEASED.glob("*/commit")))

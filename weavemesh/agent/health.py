@@ -46,7 +46,7 @@ class HealthService(Service):
         except OSError as error:
             raise UserError(
                 f"the kubelet's probes cannot be answered at {self._address.text()}: {error.strerror or error}",
-                remedy="free that port, or change it in WEAVEMESH_HEALTH_ADDR and both probes (with Helm: healthPort)",
+                remedy="free that port, or change it in WEAVEMESH_HEALTH_ADDR and all probes (with Helm: healthPort)",
             ) from error
 
     async def run(self) -> None:

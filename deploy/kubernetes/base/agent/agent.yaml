@@ -148,14 +148,20 @@ spec:
               type: RuntimeDefault
           # The agent may have to wait for the API server or for other nodes. So it is restarted only after an hour.
           startupProbe:
-            httpGet: {host: 127.0.0.1, port: 6788, path: /readyz}
+            httpGet: {host: 127.0.0.1, port: 6788, path: "/readyz?exclude=rollout"}
             # An earlier probe would always fail.
             initialDelaySeconds: 3
             periodSeconds: 2
             timeoutSeconds: 10
             failureThreshold: 1800
-          # This checks only that the agent answers. A restart would not help if other nodes are down. There is no readiness
-          # probe, because an agent stays ready.
+          # A rollout stops here if the new agent has lost tunnels. Once it is ready, an agent stays so, because a rollout
+          # replaces all unready pods at once.
+          readinessProbe:
+            httpGet: {host: 127.0.0.1, port: 6788, path: /readyz}
+            periodSeconds: 5
+            timeoutSeconds: 10
+            failureThreshold: 100000000
+          # This checks only that the agent answers. A restart would not help if other nodes are down.
           livenessProbe:
             httpGet: {host: 127.0.0.1, port: 6788, path: /livez}
             periodSeconds: 30

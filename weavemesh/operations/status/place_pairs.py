@@ -112,6 +112,8 @@ def place_pairs(
     ordered = sorted(hosts, key=lambda place: (silent[place] == len(hosts[place]), place))
     pairs = []
     for first, second in combinations_with_replacement(ordered, 2):
+        if not is_all and silent[first] == len(hosts[first]):
+            break
         pair = _summed(first, second, _tunnels(hosts[first], hosts[second], answers))
         if is_all:
             pair.unknown = comb(silent[first], 2) if first == second else silent[first] * silent[second]

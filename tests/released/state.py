@@ -77,6 +77,7 @@ status connections
 status multicast
 status targets
 status ipam
+status places
 status pods
 up 192.0.2.2
 connect 192.0.2.2

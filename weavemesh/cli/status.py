@@ -18,8 +18,9 @@ from weavemesh.cli.shared.result import Output, Result
 from weavemesh.containers.multicast import requests as multicast_requests
 from weavemesh.containers.multicast import text as multicast_text
 from weavemesh.operations.remote.codes import NO_ACCESS
-from weavemesh.operations.remote.hosts import Hosts
+from weavemesh.operations.remote.hosts import Hosts, TargetHost
 from weavemesh.operations.status import text
+from weavemesh.operations.status.by_place import MeshPlaces
 from weavemesh.operations.status.mesh_text import HostRow, mesh_status
 from weavemesh.operations.status.peer_view import peer_view
 from weavemesh.operations.status.report import StatusReport
@@ -74,13 +75,20 @@ def status(cli: Invocation, part: str | None, *, details: bool) -> Output:
 def _row_for_each(hosts: Hosts, *, program: str) -> Result:
     not_yet = UserError("no answer has come yet", remedy="wait longer")
     rows = {host: HostRow.without_answer(not_yet, peer=host.peer, has_access=False) for host in hosts}
+    places = MeshPlaces()
+
+    def ask(host: TargetHost) -> HostRow:
+        report = status_with_places(host.agent)
+        places.add(report)
+        return HostRow.of(report)
 
     def result() -> Result:
-        text = mesh_status([(host.name, row) for host, row in rows.items()], program=program, are_nodes=hosts.are_nodes)
+        named = [(host.name, row) for host, row in rows.items()]
+        text = mesh_status(named, program=program, are_nodes=hosts.are_nodes, places=places)
         return Result(text=[text], status=exit_status([row.exit_status for row in rows.values()]))
 
     try:
-        for host, row in answers_of(hosts, lambda host: HostRow.of(settled_status(host.agent, brief=True))):
+        for host, row in answers_of(hosts, ask):
             if isinstance(row, UserError):
                 row = HostRow.without_answer(row, peer=host.peer, has_access=row.problem.code != NO_ACCESS.name)
             rows[host] = row

@@ -1,5 +1,6 @@
 """Renders the status of many hosts for `weavemesh --on all status`: one row per host, followed by all problems."""
 
+from collections import Counter
 from collections.abc import Mapping, Sequence
 from typing import Final, NamedTuple
 
@@ -9,6 +10,7 @@ from weavemesh.base.formatting import abridged, duration, printable
 from weavemesh.base.problem import Problem, by_severity
 from weavemesh.base.table import Cell, Column, Cut, Drop, Table, host_column
 from weavemesh.base.terminal import Styled, wrap
+from weavemesh.operations.status.by_place import MeshPlaces, are_several, with_headings
 from weavemesh.operations.status.codes import PEER_UNREACHABLE
 from weavemesh.operations.status.explain import own_cluster
 from weavemesh.operations.status.report import StatusReport
@@ -44,7 +46,7 @@ class HostRow(NamedTuple):
     Kubernetes node name) to its peer name.
     """
     peer: str | None = None
-    """The peer name of a host that did not answer, if it is known."""
+    """The host's peer name, if it is known."""
     has_access: bool = True
     """False if ssh or kubectl could not reach the host."""
     routes: frozenset[tuple[str, frozenset[str | None]]] = frozenset()
@@ -80,6 +82,7 @@ class HostRow(NamedTuple):
             report.problems,
             int(not report.ok),
             unreachable=unreachable,
+            peer=report.agent.name,
             routes=routes,
             policies=report.policy.fingerprint if report.policy else None,
         )
@@ -94,13 +97,9 @@ _Rows = Sequence[tuple[str, HostRow]]
 """A sequence of table rows, each paired with the name of its host."""
 
 
-def mesh_status(rows: _Rows, *, program: str, are_nodes: bool = False) -> str:
+def mesh_status(rows: _Rows, *, program: str, are_nodes: bool = False, places: MeshPlaces | None = None) -> str:
     """Render the table, the problems and the verdict. `program` is the command name to show in help hints."""
-    table = str(
-        Table(
-            _columns(are_nodes=are_nodes), [(host, *row.cells) for host, row in sorted(rows, key=lambda pair: pair[0])]
-        )
-    )
+    table = _table(rows, places or MeshPlaces(), are_nodes=are_nodes)
     down = _down_hosts(rows)
     groups = _group_problems(rows, down)
     lines = [line for group in groups[:PROBLEMS_MAX] for line in _lines(group, program=program)]
@@ -118,6 +117,15 @@ def mesh_status(rows: _Rows, *, program: str, are_nodes: bool = False) -> str:
             f"{count - healthy} of {count} hosts {'needs' if count - healthy == 1 else 'need'} attention.", "bad"
         )
     return table + "".join(f"{line}\n" for line in (*lines, "", verdict))
+
+
+def _table(rows: _Rows, places: MeshPlaces, *, are_nodes: bool) -> str:
+    placed = [(places.of(host, peer=row.peer), host, row.cells) for host, row in rows]
+    is_grouped = are_several([place for place, _, _ in placed])
+    placed.sort(key=lambda entry: (entry[0] if is_grouped else "", entry[1]))
+    table = Table(_columns(are_nodes=are_nodes), [(host, *cells) for _, host, cells in placed])
+    of_rows = [place for place, _, _ in placed]
+    return with_headings(table, of_rows, hosts=Counter(of_rows), down={}) if is_grouped else str(table)
 
 
 def _differences(subject: str, values: Mapping[str, object], *, command: str) -> list[str]:

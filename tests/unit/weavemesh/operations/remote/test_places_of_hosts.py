@@ -41,3 +41,10 @@ def test_a_host_that_cannot_be_asked_is_named_and_one_that_is_named_twice_counts
 def test_no_answer_at_all_is_an_error(clouds):
     status, output, notes = clouds.run("status places --on off")
     assert status != 0 and not output and len(notes.splitlines()) == 1
+
+
+def test_the_status_of_all_hosts_is_grouped_even_for_those_that_do_not_answer(clouds):
+    clouds.login_script("n3", "exit 255")
+    lines = clouds.run("status --on n1,n2,n3")[1].split("\n\n")[0].splitlines()[1:]
+    firsts = [line if line.endswith(":") else line.split()[0] for line in lines]
+    assert firsts == ["east (1 host):", "n2", "west (2 hosts):", "n1", "n3"]

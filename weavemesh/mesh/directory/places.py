@@ -12,17 +12,17 @@ from typing import Final
 
 from weavemesh.base.types import Endpoint
 from weavemesh.mesh.connectivity.finding.networks import PRIVATE_RANGES, SITE_PREFIX_LENGTHS
+from weavemesh.mesh.directory.place_names import NAT_PREFIX, NETWORK_PREFIX, UNKNOWN
 from weavemesh.mesh.peers.summary import Summary
+
+__all__ = ["LABELS_MAX", "OTHER", "OWN_NAT", "PUBLIC", "UNKNOWN", "Places"]
 
 OWN_NAT: Final = "behind NAT"
 """The place of all hosts that share neither their NAT nor their network. It must read well for one and for many."""
 PUBLIC: Final = "on the internet"
-UNKNOWN: Final = "location unknown"
 OTHER: Final = "other places"
 LABELS_MAX: Final = 16
 """Maximum number of places that are values of a metric's label, besides OTHER."""
-_NAT: Final = "behind the NAT "
-_NETWORK: Final = "private network "
 _CACHED_MAX: Final = 5000
 """Number of endpoints whose network is cached, because each status report needs that of every peer."""
 
@@ -48,7 +48,7 @@ class Places:
         if nat is None:
             return _network(summary.endpoints[0]) if summary.endpoints else None
         if self._hosts_behind[nat] > (name in self._proven):
-            return _NAT + nat
+            return NAT_PREFIX + nat
         return _cloud_network(summary) or OWN_NAT
 
     def label(self, name: str) -> str:
@@ -64,15 +64,6 @@ class Places:
         places = {name: self.of(name, summary) or UNKNOWN for name, summary in self._proven.items()}
         largest = dict(Counter(sorted(places.values())).most_common(LABELS_MAX))
         return {name: place for name, place in places.items() if place in largest}
-
-
-def abbreviated(place: str) -> str:
-    """Shorten a place for a column of a table.
-
-    >>> abbreviated("behind the NAT 203.0.113.9"), abbreviated("private network 10.1.0.0/16"), abbreviated(OWN_NAT)
-    ('NAT 203.0.113.9', '10.1.0.0/16', 'behind NAT')
-    """
-    return place.replace(_NAT, "NAT ").replace(_NETWORK, "")
 
 
 def _nat_address(summary: Summary) -> str | None:
@@ -109,4 +100,4 @@ def _network(endpoint: str) -> str:
     address = Endpoint.parse(endpoint).address
     if not any(address in private for private in PRIVATE_RANGES):
         return PUBLIC
-    return _NETWORK + str(ip_network((address, SITE_PREFIX_LENGTHS[address.version]), strict=False))
+    return NETWORK_PREFIX + str(ip_network((address, SITE_PREFIX_LENGTHS[address.version]), strict=False))

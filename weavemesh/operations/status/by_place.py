@@ -7,7 +7,7 @@ from collections.abc import Mapping, Sequence
 from weavemesh.base.formatting import printable
 from weavemesh.base.table import Table
 from weavemesh.base.terminal import wrap
-from weavemesh.mesh.directory.places import UNKNOWN
+from weavemesh.mesh.directory.place_names import UNKNOWN
 from weavemesh.operations.status.diagnose import departed_peers
 from weavemesh.operations.status.explain import own_cluster
 from weavemesh.operations.status.report import PeerStatus, StatusReport

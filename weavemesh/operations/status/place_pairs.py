@@ -18,7 +18,7 @@ from weavemesh.base.formatting import round_trip, size
 from weavemesh.base.problem import Problem
 from weavemesh.base.table import Cell, Column, Cut, Drop, Table
 from weavemesh.base.terminal import Styled
-from weavemesh.mesh.directory.places import abbreviated
+from weavemesh.mesh.directory.place_names import abbreviated
 from weavemesh.operations.status.report import StatusReport
 
 ROWS_MAX: Final = 21

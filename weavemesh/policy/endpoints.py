@@ -1,7 +1,7 @@
 """Collects what this host knows about the endpoints of connections."""
 
 from collections.abc import Callable
-from ipaddress import IPv4Address, ip_address
+from ipaddress import IPv4Address, ip_address, ip_network
 from typing import Final
 
 from msgspec import Struct
@@ -16,6 +16,7 @@ from weavemesh.mesh.directory.service import Directory, Found
 from weavemesh.mesh.peers.ipv6 import embedded_address
 from weavemesh.mesh.peers.routes import WORKING_ROUTES
 from weavemesh.mesh.peers.table import PeerTable
+from weavemesh.policy.domains.node_dns_cache import cache_addresses
 from weavemesh.policy.domains.service import DomainService
 
 OUTSIDE: Final = ("outside",)
@@ -137,7 +138,7 @@ class Endpoints:
 
     def gateway(self, address: IPAddress) -> str | None:
         """Return the name of the gateway host through which this host currently reaches an external address, if any."""
-        route = self._peers.routes.tunnelled(address)
+        route = None if address in self._peers.routes.nodes else self._peers.routes.tunnelled(address)
         return (self._directory.nickname(route.gateway) or route.gateway) if route and route.gateway else None
 
     def node_route(self, address: IPAddress) -> str | None:
@@ -147,6 +148,22 @@ class Endpoints:
         if (peer := self._peers.routes.nodes[address]) is None:
             return f"no tunnel leads to the node with the address {address}, so packets do not arrive"
         return f"packets to {address} go through the tunnel to {self._directory.display_name(peer)}"
+
+    def has_node_routes(self) -> bool:
+        """Return whether this host reaches any node through a tunnel, so that the cluster uses `--node-network`."""
+        return bool(self._peers.routes.nodes)
+
+    def is_api_server(self, address: IPAddress, port: int | None) -> bool:
+        """Return whether an API server of this node's cluster listens at this address and port."""
+        return str(address) in self._nodes.api_servers and port == self._nodes.api_port
+
+    def is_service(self, address: IPAddress) -> bool:
+        """Return whether only kube-proxy's NAT can deliver this host's packets for an address.
+
+        That holds in the Service ranges, which Kubernetes reports from version 1.33 on.
+        """
+        is_in_range = any(address in ip_network(network) for network in self._nodes.service_ranges)
+        return is_in_range and not self.is_tunnelled(address) and address not in cache_addresses()
 
     def name_asked(self, pod: IPAddress, address: IPAddress) -> str | None:
         """Return the domain name that a local pod recently resolved to `address`, even a name that is in no policy."""

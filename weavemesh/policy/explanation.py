@@ -307,6 +307,8 @@ class Explanation:
         """
         if not client.is_mesh:
             return self._outside_client_notes(client, server)
+        if notes := self._far_node_notes(client, server):
+            return notes
         if server.is_mesh or self._endpoints.is_routed(server.address):
             # Nothing needs to be said about a server in the mesh or in a routed network, because
             # `weavemesh.operations.status.why` explains the path to it.
@@ -315,11 +317,24 @@ class Explanation:
         if (host := self._host_of(client)) != self._own_name:
             no_tunnel = f"this host knows no gateway for packets to {server.address}"
             return [f"{no_tunnel}; they follow the routes of {self._display_name(host) if host else 'their host'}"]
-        if to_node := self._endpoints.node_route(server.address):
-            return [to_node]
         if has_route([str(server.address)]):
             return [f"{no_tunnel}; they follow the routes of this host"]
         return [f"{no_tunnel}, and this host has no route to it, so they do not arrive"]
+
+    def _far_node_notes(self, client: Endpoint, server: Endpoint) -> list[str]:
+        """Return a sentence if `--node-network` may carry the packets, which it does in spite of any route."""
+        if server.is_mesh or (host := self._host_of(client)) is None:
+            return []
+        if host != self._own_name:
+            if not (server.node and self._endpoints.has_node_routes()) or self._directory.clusters.is_foreign(host):
+                return []
+            name = self._display_name(host)
+            return [f"only {name} knows whether it sends these packets through a tunnel; run the same command there"]
+        if (to_node := self._endpoints.node_route(server.address)) is None:
+            return []
+        if client.node and self._endpoints.is_api_server(server.address, self._request.port):
+            to_node += ", unless --api-server is this address or is not set"
+        return [to_node]
 
     def _outside_client_notes(self, client: Endpoint, server: Endpoint) -> list[str]:
         notes = []

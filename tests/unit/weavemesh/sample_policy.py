@@ -29,6 +29,9 @@ class SampleEndpoints(Endpoints):
 
     def gateway(self, address): ...
 
+    def is_service(self, address):
+        return address in ip_network("10.96.0.0/12")
+
     def networks(self):
         return ip_network("10.32.0.0/12"), ip_network("fd32::a20:0/108")
 

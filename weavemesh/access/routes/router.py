@@ -79,7 +79,7 @@ class Router:
         self._reconciler = Reconciler(self._reconcile, interval_s=INTERVAL_S)
         self._host_reader = Reconciler(self._follow_host, interval_s=0.0)
         self._decide()
-        for notifier in (gateways.changed, host.nodes.changed, firewalls.checked):
+        for notifier in (gateways.changed, host.nodes.changed, host.peers.routes.nodes_changed, firewalls.checked):
             notifier.watch(self._reconciler.wake)
         host.peers.watch(self._reconciler.wake)
         host.nodes.changed.watch(self._follow_cluster)
@@ -142,7 +142,7 @@ class Router:
             route.continue_from(before)
         is_new = not route.is_checked
         await self._check({network: route}, ssh_connection=ssh_connection)
-        kept = self._kept(network, route)
+        kept = self._unencrypted(self._kept(network, route))
         routed = self._decision(network, route).routed
         if is_new and kept and routed.role != "gateway" and routed.exceptions and not self._networks.touches(network):
             raise UserError.of(report.refusal(network, kept))
@@ -289,6 +289,11 @@ class Router:
             if address in network and not self._networks.keeps(address, against=network)
         }
 
+    def _unencrypted(self, kept: Mapping[str, str]) -> dict[str, str]:
+        """Return those of the addresses outside a route that `--node-network` does not send into a tunnel either."""
+        nodes = self._host.peers.routes.nodes
+        return {address: role for address, role in kept.items() if ip_address(address) not in nodes}
+
     async def _reconcile(self) -> None:
         self._decide()
 
@@ -322,7 +327,7 @@ class Router:
         self.problems = [*self._shadowed(), *self._skipped_on_node(decisions)]
         for network, route in self.routes.items():
             is_any_up = any(map(self._gateways.is_up, route.gateways.values()))
-            kept = self._kept(network, route) | self._of_cluster(network)
+            kept = self._unencrypted(self._kept(network, route) | self._of_cluster(network))
             is_any_replaced = any(map(self._gateways.is_replaced, route.gateways.values()))
             self.problems += report.problems_of(
                 decisions[network], statuses[network], kept=kept, is_any_up=is_any_up, is_any_replaced=is_any_replaced
@@ -369,7 +374,11 @@ class Router:
             reasons += (f"{name} {fault}" for name, fault in faults.items() if fault)
         elif routed.network in self._firewalls.blocked:
             reasons.append("its firewall drops forwarded packets, so other hosts do not use it")
-        local = report.exceptions_of(routed.exceptions), report.overrides(decision.overridden)
+        nodes = self._host.peers.routes.nodes
+        exceptions = [
+            part for part in routed.exceptions if part.prefix.num_addresses > 1 or part.prefix[0] not in nodes
+        ]
+        local = report.exceptions_of(exceptions), report.overrides(decision.overridden)
         return RouteStatus(
             network=str(routed.network),
             gateways=tuple(gateways),
@@ -379,7 +388,7 @@ class Router:
             reason="; ".join(filter(None, (", ".join(filter(None, reasons)), *local))),
             is_option="option" in sources,
             sources=sources,
-            exceptions=tuple(str(exception.prefix) for exception in routed.exceptions),
+            exceptions=tuple(str(exception.prefix) for exception in exceptions),
         )
 
     def _egress_interfaces(self, network: IPNetwork) -> tuple[str, ...]:

@@ -21,7 +21,7 @@ from weavemesh.operations.status import codes, container_dns
 from weavemesh.operations.status.ephemeral_hosts import advice_on_disconnected
 from weavemesh.operations.status.explain import domain_of, find_peer, own_cluster, peers_called, why
 from weavemesh.operations.status.report import PeerStatus, StatusReport
-from weavemesh.operations.status.requests import OBSTACLES, STATED, TRANSIT, HostQuery, ObstacleQuery
+from weavemesh.operations.status.requests import ALL_FIELDS, BRIEF, OBSTACLES, STATED, TRANSIT, HostQuery, ObstacleQuery
 from weavemesh.operations.status.settled_status import settled_status
 from weavemesh.operations.status.why_device import device_notes, is_device, needs_hairpin
 from weavemesh.operations.status.why_families import compare_obstacles, compare_policies, dual_stack_ends
@@ -83,6 +83,11 @@ def explain(
     return [*on_dns, *filter(None, [resolution.source]), *_explain_replicas(destination, resolution, explained)]
 
 
+def tunnelled_nodes(client: ApiClient) -> set[str]:
+    """Return the addresses of other nodes that `--node-network` sends into a tunnel, whatever a route says."""
+    return {node["address"] for node in client.ask(ALL_FIELDS, BRIEF).get("node_addresses", ())}
+
+
 def _lost_container(client: ApiClient, report: StatusReport, start: str, destination: str | None) -> str | None:
     """Return the end that is the name of a disconnected container of this host, and of nothing else in the mesh."""
     names = {pod.pod for pod in report.pods if pod.is_disconnected}
@@ -114,6 +119,7 @@ def _explain_connection(
     names = ask_names(client, start, destination)
     start, destination = (_peer_or_text(report, names, text) for text in (start, destination))
     route, address = _route_to(report, names, destination), _outside_address(report, names, destination)
+    route = None if route is None or address in tunnelled_nodes(client) else route
     sentences: list[str] = []
     if port is not None:
         protocol, number = port

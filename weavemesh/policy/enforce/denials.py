@@ -21,6 +21,7 @@ from msgspec.structs import replace
 from gossip import FairBucket, FairShare, Lineage
 from weavemesh.base import supervision
 from weavemesh.base.errors import UserError
+from weavemesh.base.formatting import protocol_and_port
 from weavemesh.base.ip_packet import IpPacket
 from weavemesh.base.notifier import Notifier
 from weavemesh.base.problem import Problem
@@ -302,7 +303,12 @@ class Denials:
         changed = "the policies or labels have changed, and would allow it now"
         if server.names:
             changed = "it would be allowed now, after a lookup or a change of the policies"
-        if decision.allowed:
+        if server.entry is None and self._endpoints.is_service(server.address):
+            # Policies see an endpoint's address. This one has remained because kube-proxy had no endpoint to choose.
+            question = f"{client.address} {server.address} {protocol_and_port(denied.protocol, denied.port)}"
+            sentence = "no endpoint of a Service was available"
+            decision = Decision(False, (), sentence, f"see `weavemesh why {question}`")
+        elif decision.allowed:
             decision = Decision(False, (), changed)
         elif decision.awaits_labels:
             subject, peer = (client, server) if denied.direction == "egress" else (server, client)

@@ -71,6 +71,19 @@ def test_a_reply_belongs_to_the_connection_of_its_client():
     run(scenario)
 
 
+def test_no_policy_is_blamed_for_a_service_without_endpoints():
+    async def scenario():
+        sources = SimpleNamespace(policies=Policies((Policy("shop/web", Pods(Selector.parse("app=web")), egress=()),)))
+        seen = Denials(sources, TwoPods(), kernel=FakeKernel(), is_enforced=True, set_noisy=lambda _: None)
+        for server in ("10.96.0.9", "10.32.0.3"):
+            seen.add(packet("10.32.0.2", 40000, server, 80, prefix="out"))
+        to_service, to_pod = (await seen.recent(known=0, wait_s=0)).denials
+        assert (to_service.policies, to_pod.policies) == ((), ("shop/web",))
+        assert "no endpoint" in to_service.reason and "why 10.32.0.2 10.96.0.9 tcp/80" in to_service.remedy
+
+    asyncio.run(scenario())
+
+
 def test_a_change_of_the_policies_is_said():
     async def scenario(seen):
         seen.add(packet("10.32.0.2", 40000, "10.32.0.3", 80))

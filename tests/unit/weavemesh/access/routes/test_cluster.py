@@ -48,6 +48,21 @@ async def test_routes_follow_the_nodes_that_come_and_go(tmp_path):
         assert {problem.subject for problem in problems if problem.code == "route-unsafe"} == {*ROUTES}
 
 
+async def test_a_node_that_its_own_tunnel_reaches_is_not_called_unencrypted(tmp_path):
+    async with running_agent(tmp_path, **NODE) as agent:
+        routes, office = agent.services["RouteService"], {"10.70.0.0/16": {"office": OTHER}}
+        await tell(agent, ["10.70.0.2", "10.70.0.3"], **CLUSTER)
+        await routes.set_signed(office)
+        agent.start(routes._router._reconciler)
+        for tunnelled, left in ((["10.70.0.2"], ("10.70.0.3/32",)), (["10.70.0.2", "10.70.0.3"], ())):
+            agent.host.peers.routes.set_nodes(dict.fromkeys(map(ip_address, tunnelled), LIAR))
+            await routes._router._reconciler.passes.wait_until(
+                lambda left=left: routes.statuses()[0].exceptions == left
+            )
+            unsafe = [problem.sentence for problem in await routes.problems() if problem.code == "route-unsafe"]
+            assert len(unsafe) == len(left) and "10.70.0.2" not in f"{unsafe} {routes.statuses()[0]}"
+
+
 async def test_new_and_stored_routes_spare_the_cluster_after_a_restart_without_the_api_server(tmp_path):
     async with running_agent(tmp_path, **NODE) as agent:
         await tell(agent, NODES, **CLUSTER)

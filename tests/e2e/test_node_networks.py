@@ -18,6 +18,11 @@ from tests.toolkit.node_agent import start_node, stop_node, tell_nodes
 from tests.toolkit.peer_address import seen_source
 from tests.toolkit.pings import every_ping_answered
 from tests.toolkit.told_cluster import SET_CLUSTER_POLICIES, SET_PODS, ClusterPoliciesRequest, PodsRequest
+from tests.unit.weavemesh.kube.fake_cluster import FakeCluster
+from tests.unit.weavemesh.kube.fake_cluster import node as fake_node
+from weavemesh.kube.cluster_api import NODES, SERVICES, Resource, endpoint_slices, pods_on
+from weavemesh.kube.node import ADDRESS, PEER
+from weavemesh.kube.why import explain_on_node
 from weavemesh.mesh.directory.model import PodDetails
 
 pytestmark = pytest.mark.root
@@ -176,6 +181,33 @@ def test_a_node_port_in_another_cloud_leads_on_to_a_third_node(cluster):
         assert seen_source(cluster.near, pod, node_port, 80, listen=("", EXPORTER)) == addresses_of(far)[0]
     finally:
         far.nft("delete table ip wm_kube_proxy")
+
+
+def test_why_follows_a_node_port_in_another_cloud(cluster, monkeypatch):
+    hub, far, server = cluster.hub, cluster.far, cluster.pods[cluster.far]
+    monkeypatch.setattr("weavemesh.linux.firewalls.kube_proxy.mode", lambda: "iptables")
+    api = FakeCluster()
+    for machine, addresses in cluster.addresses.items():
+        annotations = {PEER: machine.status()["agent"]["name"], ADDRESS: ",".join(addresses_of(machine))}
+        api.put(fake_node(machine.name, *addresses, annotations=annotations))
+        api.others[Resource(NODES.path, f"metadata.name={machine.name}")] = api.others[pods_on(machine.name)] = {}
+    spec = {"clusterIP": SERVICE, "ports": [{"port": 80, "nodePort": 30080}], "internalTrafficPolicy": "Local"}
+    api.put_other(SERVICES, metadata={"name": "web", "namespace": "shop"}, spec=spec)
+    api.put_other(
+        endpoint_slices("shop"),
+        metadata={"name": "web", "labels": {"kubernetes.io/service-name": "web"}},
+        addressType="IPv4",
+        ports=[{"port": 8080}],
+        endpoints=[{"addresses": [str(server.ipv4)], "nodeName": far.name}],
+    )
+
+    def why(address, port):
+        return "\n".join(explain_on_node(hub.agent, hub.name, address, ("tcp", port), connect=lambda: api))
+
+    assert "hub has no ready endpoint, so kube-proxy drops" in why(SERVICE, 80)
+    for node, seen in ((far, hub), (cluster.beside, cluster.beside)):
+        assert f"policies see the source {addresses_of(seen)[0]}\n" in why(cluster.addresses[node][0], 30080)
+    assert "go through the tunnel to far" in why(cluster.addresses[far][0], EXPORTER)
 
 
 def test_large_packets_arrive(cluster):

@@ -1,6 +1,6 @@
-"""Looks up the node behind a pod with `hostNetwork` or behind a node's address, for `weavemesh why`.
+"""Looks up what uses a node's own network, for `weavemesh why`: its addresses, `hostNetwork` pods and host ports.
 
-The mesh knows neither of them by that name, so the API server is asked.
+The mesh knows none of them by that name, so the API server is asked.
 """
 
 import re
@@ -13,9 +13,10 @@ import msgspec
 from msgspec import Struct
 
 from weavemesh.base.errors import UserError
-from weavemesh.kube.cluster_api import NODES, Cluster, Resource
+from weavemesh.kube.cluster_api import NODES, Cluster, Resource, pods_on
 from weavemesh.kube.node import PEER, Node
 from weavemesh.kube.pod import STATIC, Pod
+from weavemesh.kube.services import Backend, Port
 from weavemesh.mesh.directory.model import Labels
 
 CONTROL_PLANE: Final = "node-role.kubernetes.io/control-plane"
@@ -62,6 +63,28 @@ def find_node_end(cluster: Cluster, text: str, *, is_control_plane: bool = False
     return NodeEnd(
         node.name, node.annotation(PEER), pod.status.pod_ip, _role(node) if is_static else dict(sorted(required))
     )
+
+
+def node_of(cluster: Cluster, *, peer: str, name: str) -> Node | None:
+    """Return the node on which a peer runs. `name` is its likely name, which spares listing all nodes."""
+    likely = [Resource(NODES.path, f"metadata.name={name}")] if _POD_NAME.fullmatch(name) else []
+    nodes = (node for resource in (*likely, NODES) for node in _nodes(cluster, resource))
+    return next((node for node in nodes if node.annotation(PEER) == peer), None)
+
+
+def find_host_port(cluster: Cluster, node: Node, address: str, port: Port) -> Backend | None:
+    """Return the pod that publishes a port at an address of the node, if any."""
+    is_ipv6 = ":" in address
+    for pod in (msgspec.json.decode(content, type=Pod) for content in cluster.list(pods_on(node.name)).items):
+        own = next((entry.ip for entry in pod.status.pod_ips if (":" in entry.ip) == is_ipv6), None)
+        if own is None or pod.spec.host_network or pod.status.phase in ("Succeeded", "Failed"):
+            continue
+        for published in (published for container in pod.spec.containers for published in container.ports or ()):
+            is_at_address = published.host_ip in ("", "::" if is_ipv6 else "0.0.0.0", address)
+            if is_at_address and (published.protocol.lower(), published.host_port) == port:
+                name = f"{pod.metadata.namespace}/{pod.metadata.name}"
+                return Backend(name, own, (port[0], published.container_port), node=node.name)
+    return None
 
 
 def _find_pod(cluster: Cluster, text: str) -> Pod | None:

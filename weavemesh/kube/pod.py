@@ -21,6 +21,7 @@ class ContainerPort(Struct, frozen=True, rename="camel"):
     name: str = ""
     protocol: str = "TCP"
     host_port: int = 0
+    host_ip: str = field(default="", name="hostIP")
 
 
 class Container(Struct, frozen=True, rename="camel"):
@@ -49,11 +50,18 @@ class PodSpec(Struct, frozen=True, rename="camel"):
     dns_config: DnsConfig = DnsConfig()
 
 
+class PodIP(Struct, frozen=True):
+    """An entry in a Pod's `status.podIPs`."""
+
+    ip: str = ""
+
+
 class PodStatus(Struct, frozen=True):
     """The fields of a Pod's `status` that the mesh needs."""
 
     phase: str = ""
     pod_ip: str = field(default="", name="podIP")
+    pod_ips: tuple[PodIP, ...] = field(default=(), name="podIPs")
 
 
 class Pod(Struct, frozen=True):

@@ -2,7 +2,7 @@
 
 from collections.abc import Callable
 from contextlib import suppress
-from functools import cache
+from functools import cache, cached_property, partial
 from ipaddress import ip_address, ip_network
 from typing import Final
 
@@ -13,15 +13,19 @@ from weavemesh.access.kubelets.requests import ForwardedKubelet
 from weavemesh.api.client import ApiClient
 from weavemesh.base.errors import UserError
 from weavemesh.base.formatting import protocol_and_port
+from weavemesh.containers.ipam.requests import LOOKUP, LookupRequest
+from weavemesh.kube import services
 from weavemesh.kube.cluster_api import Cluster, ClusterError, Forbidden
 from weavemesh.kube.cluster_client import ClusterClient
-from weavemesh.kube.host_network import NodeEnd, find_node_end
-from weavemesh.kube.services import Backend, Port, Service, backends_of, find_service
+from weavemesh.kube.host_network import NodeEnd, find_host_port, find_node_end, node_of
+from weavemesh.kube.node import Node, valid_addresses
+from weavemesh.kube.services import Backend, Frontend, Port, Service
+from weavemesh.kube.why_service import Client, Translated, mesh_addresses
 from weavemesh.mesh.directory.model import Labels
 from weavemesh.mesh.directory.requests import ask_names, names_called
 from weavemesh.operations.status.requests import ALL_FIELDS, BRIEF, STATUS
-from weavemesh.operations.status.why import BACKENDS_MAX, explain
-from weavemesh.operations.status.why_service import is_export, wrong_port
+from weavemesh.operations.status.why import explain
+from weavemesh.operations.status.why_service import is_export
 
 _API_SERVICE: Final = "default/kubernetes"
 
@@ -37,13 +41,14 @@ def explain_on_node(
     """Explain the connection from `client` to `server`, and return the lines to print.
 
     Each can be a pod with `hostNetwork`, and `server` also a Service. Names and addresses of the mesh take precedence.
-    Raises UserError if either end is unknown, or if the Service has no ready backend for the port.
+    Raises UserError if either end is unknown, or if the Service lacks the port.
     """
     try:
         return _Question(agent, client, server, port, cluster=cache(connect)).answer()
     except ClusterError as failure:
         try:
-            return explain(agent, client, server, port)
+            doubt = f"this answer ignores Services and host ports, which cannot be listed: {failure}"
+            return [*explain(agent, client, server, port), doubt]
         except UserError as error:
             remedy = "apply the whole manifest of this release" if isinstance(failure, Forbidden) else error.remedy
             sentence = f"{error.sentence}, and Services and pods cannot be listed: {failure}"
@@ -68,10 +73,11 @@ class _Question:
         self._source = client
         """The client as the agent knows it."""
         self._source_labels: Labels = {}
+        self._client_end: NodeEnd | None = None
 
     def answer(self) -> list[str]:
         """Return the lines to print."""
-        end = None if self._client in self._namespaces else self._node_end(self._client)
+        end = self._client_end = None if self._client in self._namespaces else self._node_end(self._client)
         if end is None:
             return self._to_server()
         if end.peer is None:
@@ -84,39 +90,90 @@ class _Question:
 
     def _to_server(self) -> list[str]:
         server = self._server
-        if server is None or server in self._namespaces or is_export(self._agent, server):
+        if server is None or is_export(self._agent, server):
             return self._explain(server, self._port)
+        if server in self._namespaces:
+            return self._to_host(server) or self._explain(server, self._port)
         namespace = self._namespaces.get(self._client, self._client.rpartition("/")[0])
-        if service := find_service(self._cluster(), server, namespace=namespace):
-            return self._to_service(service)
+        if service := services.find_service(self._services, server, namespace=namespace):
+            return self._to_service(services.own_frontend(service, server, self._port, client=self._client))
+        if frontend := services.external_frontend(self._services, server, self._port):
+            return self._to_service(frontend)
         if (end := self._node_end(server)) is None:
-            return self._explain(server, self._port)
+            return self._to_other(server)
         if end.address == server:
-            return self._to_address(server, self._port, end)
+            node = node_of(self._cluster(), peer=end.peer, name=end.node) if end.peer else None
+            return self._to_port_of(node, server) or self._to_address(server, self._port, end)
         note = f"{server} belongs to the node {end.node}, and has its address {end.address}"
         return [note, *self._to_address(end.address, self._port, end)]
 
-    def _to_service(self, service: Service) -> list[str]:
-        backends, sentences = backends_of(self._cluster(), service, self._port), []
-        for backend in backends[:BACKENDS_MAX]:
-            at = f" at {protocol_and_port(*backend.port)}" if backend.port else ""
-            sentences.append(f"the Service {service.display_name} leads to {backend.display_name}{at}")
-            lines = (*wrong_port(backend.port, backend.target_ports), *self._to_backend(service, backend))
-            sentences += [f"  {line}" for line in lines]
-        if rest := backends[BACKENDS_MAX:]:
-            sentences.append(f"it leads to {len(rest)} more, such as {rest[0].display_name}; ask about them by name")
-        sources = names_called(self._names, self._client, domain=None)
-        if any(source.is_foreign or (source.kind == "container" and not source.namespace) for source in sources):
-            sentences.append(
-                f"but {self._client} reaches the Service's own address only through a gateway, which policies may see "
-                "as the client; export the Service, and use its name in the mesh"
-            )
-        return sentences
+    @cached_property
+    def _services(self) -> list[Service]:
+        return services.list_services(self._cluster())
 
-    def _to_backend(self, service: Service, backend: Backend) -> list[str]:
+    def _to_other(self, server: str) -> list[str]:
+        """Explain the way to a server that kube-proxy leaves alone, although it may belong to a Service."""
+        service = next((service for service in self._services if server in service.outside_names), None)
+        if service is None:
+            return self._explain(server, self._port)
+        if self._port not in service.ports:
+            offered = " and ".join(protocol_and_port(*port) for port in service.ports)
+            note = f"{server} belongs to the Service {service.display_name}, which forwards only {offered}"
+            return [note, *self._explain(server, self._port)] if self._port else [f"{note}; add a port"]
+        note = (
+            f"{server} is a load balancer that proxies for {service.display_name}, so `why` cannot know the endpoint, "
+            "or the source that its policies see; ask about the Service's node port"
+        )
+        try:
+            return [note, *self._explain(server, self._port)]
+        except UserError as error:
+            return [note, error.sentence]
+
+    def _to_host(self, server: str) -> list[str]:
+        """Explain the connection if the server is the mesh name or address of a node that translates the port."""
+        hosts = names_called(self._names, server, domain=None)
+        if self._port is None or len(hosts) != 1 or hosts[0].kind != "host":
+            return []
+        node = node_of(self._cluster(), peer=hosts[0].peer, name=hosts[0].nickname)
+        by_name = hosts[0].addresses[-1 if ":" in self._client else 0]
+        return self._to_port_of(node, server if server in hosts[0].addresses else by_name)
+
+    def _to_port_of(self, node: Node | None, address: str) -> list[str]:
+        """Explain the connection to a node port or a host port. Return no lines for any other port."""
+        if node is None or self._port is None:
+            return []
+        if frontend := services.node_port_frontend(self._services, node, address, self._port):
+            return self._to_service(frontend)
+        if backend := find_host_port(self._cluster(), node, address, self._port):
+            translated = Translated(self._agent, self._find_client(), direct=self._to_backend)
+            return translated.to_host_port(node, address, self._port, backend)
+        return []
+
+    def _to_service(self, frontend: Frontend) -> list[str]:
+        direct = partial(self._to_backend, is_api=frontend.service.display_name == _API_SERVICE)
+        translated = Translated(self._agent, self._find_client(), direct=direct)
+        return translated.to_service(frontend, services.backends_of(self._cluster(), frontend))
+
+    def _find_client(self) -> Client:
+        """Raises UserError if the client is unknown or ambiguous."""
+        if (end := self._client_end) and end.peer and (node := node_of(self._cluster(), peer=end.peer, name=end.node)):
+            return Client(self._client, "node", mesh_addresses(node), node)
+        entries = names_called(self._names, self._client, domain=None)
+        if len(entries) != 1:
+            address = next(valid_addresses([self._client]), None)
+            address = address or self._agent.ask(LOOKUP, LookupRequest(subject=self._client)).address
+            entries = names_called(ask_names(self._agent, address), address, domain=None)
+            if not entries:
+                return Client(self._client, "member" if self._is_in_mesh(address) else "outside", (address,))
+        entry = entries[0]
+        node = None if entry.is_foreign else node_of(self._cluster(), peer=entry.peer, name=entry.nickname)
+        if node is None or (entry.kind == "container" and not entry.namespace):
+            return Client(self._client, "member", entry.addresses)
+        return Client(self._client, "node" if entry.kind == "host" else "pod", entry.addresses, node)
+
+    def _to_backend(self, backend: Backend, *, is_api: bool = False) -> list[str]:
         end = None
         if not self._is_in_mesh(backend.address):
-            is_api = service.display_name == _API_SERVICE
             # An EndpointSlice can still name a pod whose node is gone.
             with suppress(UserError):
                 end = find_node_end(self._cluster(), backend.display_name, is_control_plane=is_api)

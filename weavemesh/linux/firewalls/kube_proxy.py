@@ -1,4 +1,4 @@
-"""Finds the load balancer addresses that kube-proxy makes unreachable for this node's pods. All calls block.
+"""Finds kube-proxy's mode, and the load balancers that it makes unreachable for this node's pods. All calls block.
 
 With `externalTrafficPolicy: Local`, a node without a local endpoint drops packets for the Service's external addresses.
 Packets from pods are exempt, but only if kube-proxy is configured to recognise pods: by `clusterCIDR`, by the node's
@@ -14,7 +14,7 @@ import socket
 from collections.abc import Iterator, Mapping
 from contextlib import suppress
 from ipaddress import ip_address, ip_network
-from typing import Final
+from typing import Final, Literal
 
 from msgspec import Struct
 from pyroute2.netlink import NETLINK_NETFILTER
@@ -22,6 +22,7 @@ from pyroute2.netlink.nfnetlink import nftsocket as nft
 
 from weavemesh.base.errors import UserError
 from weavemesh.base.types import IPAddress
+from weavemesh.linux import ipvs
 from weavemesh.linux.firewalls import iptables
 from weavemesh.linux.firewalls.accept_rules import Table
 from weavemesh.linux.firewalls.needed_packets import Packet
@@ -32,6 +33,7 @@ Pods = Mapping[IPAddress, str]
 
 _FAMILIES: Final[Mapping[iptables.Version, int]] = {4: nft.NFPROTO_IPV4, 6: nft.NFPROTO_IPV6}
 _FILTER_CHAIN: Final = "KUBE-EXTERNAL-SERVICES"
+_NAT_CHAIN: Final = "KUBE-POSTROUTING"
 _DROP_RULE: Final = re.compile(
     r'-d (?P<address>\S+)/\d+ -p (?P<protocol>\w+) .*"(?P<port>\S+) has no local endpoints".* -j DROP'
 )
@@ -48,6 +50,23 @@ class Unreachable(Struct, frozen=True):
     service: str
     """The Service, as `namespace/name`."""
     address: IPAddress
+
+
+def mode() -> Literal["iptables", "nftables", "ipvs"] | None:
+    """Return the mode whose rules this host has, or None if it has no rules of kube-proxy."""
+    if ipvs.carries_services():
+        return "ipvs"
+    for version, family in _FAMILIES.items():
+        with suppress(OSError), NetlinkSocket(NETLINK_NETFILTER) as kernel:
+            if Table(kernel, family, "kube-proxy").rules("services"):
+                return "nftables"
+        with suppress(OSError), NetlinkSocket(NETLINK_NETFILTER) as kernel:
+            if Table(kernel, family, "nat").rules(_NAT_CHAIN):
+                return "iptables"
+        with suppress(OSError, UserError):
+            if version in iptables.legacy_versions("nat") and iptables.list_chain(version, "legacy", "nat", _NAT_CHAIN):
+                return "iptables"
+    return None
 
 
 def unreachable(pods: Pods) -> set[Unreachable]:

@@ -214,6 +214,19 @@ def test_no_remedy_teaches_another_way_to_change_an_option_than_set():
     assert not [f"{path}: {text}" for path, text in all_texts() if other_way.search(text) and "cli" not in path.parts]
 
 
+NEVER_OF_NODES = {
+    *("boot-guard-failed", "domains-bypassed", "egress-bypassed", "expose-failed", "options-changed"),
+    "resolver-outdated",
+}
+
+
+def test_help_in_the_plugin_advises_only_its_commands_or_says_where_others_run():
+    """`weavemesh manifest` installs the cluster, so it runs on the user's machine."""
+    missing = re.compile(rf"`weavemesh (--on \S+ )?({'|'.join(set(HOST_COMMANDS) - {'manifest'})})[ `](?!.*plain host)")
+    remedies = {code.name: on_node(code).remedy.partition("a plain host moves")[0] for code in all_codes()}
+    assert {name for name, remedy in remedies.items() if missing.search(remedy)} <= NEVER_OF_NODES
+
+
 def test_no_help_on_a_node_advises_what_a_note_cannot_repair():
     """Such a problem needs a `node_remedy`."""
     impossible = re.compile(r"`weavemesh reset`(?!.* there)|secret file|secret --write|pip install|/etc/weavemesh")

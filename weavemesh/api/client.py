@@ -21,7 +21,7 @@ from weavemesh.api.http_client import RECEIVE_BYTES, Exchange
 from weavemesh.api.requests import BUILD_HEADER, WORK_HEADER, FailureAnswer
 from weavemesh.base import node_remedies
 from weavemesh.base.errors import UserError, permission_remedy
-from weavemesh.base.own_pod import is_in_pod, with_node_note
+from weavemesh.base.own_pod import is_in_pod, remedy_here
 from weavemesh.base.request import AnswerT, ContentT, Poll, Request
 
 ANSWER_BYTES_MAX = 128 * 1024 * 1024
@@ -79,8 +79,9 @@ class Response(NamedTuple):
 class ApiClient:
     """Sends requests to the local agent. `weavemesh.operations.remote.client` has the equivalent for remote hosts."""
 
-    upgrade_remedy = with_node_note(
-        "restart it with `weavemesh stop` and `weavemesh up`, which keeps the tunnels", node_remedies.RESTART
+    upgrade_remedy = remedy_here(
+        on_a_host="restart it with `weavemesh stop` and `weavemesh up`, which keeps the tunnels",
+        on_a_node=node_remedies.RESTART,
     )
 
     def __init__(

@@ -21,6 +21,11 @@ def with_node_note(remedy: str, note: str) -> str:
     return f"{remedy}; on Kubernetes, {note}" if remedy and note and is_in_pod() else remedy
 
 
+def remedy_here(*, on_a_host: str, on_a_node: str) -> str:
+    """Choose between two remedies. That for a node names only commands that the kubectl plugin has."""
+    return on_a_node if is_in_pod() else on_a_host
+
+
 def other_agent_remedy(*, on_a_host: str) -> str:
     """Return advice on how to resolve a conflict with a second agent on this host.
 

@@ -75,6 +75,8 @@ class Code(Struct, frozen=True, kw_only=True):
     """Replaces the remedy on a Kubernetes node."""
     node_note: str = ""
     """Is appended to the remedy on a node. The remedy stays, because the host to be fixed may be a plain host."""
+    node_help: str = ""
+    """Replaces the remedy on a node, but only in `weavemesh help`, because each detector has a more specific one."""
 
     def __call__(self, sentence: str, *, remedy: str, subject: str = "", peers: Iterable[str] = ()) -> Problem:
         if is_in_pod():

@@ -95,7 +95,7 @@ def _root(context: click.Context) -> click.Group:
 
 def on_node(code: Code) -> Code:
     """Return a copy of `code` whose remedy is adapted to Kubernetes."""
-    if remedy := code.node_remedy:
+    if remedy := code.node_remedy or code.node_help:
         return replace(code, remedy=f"{remedy[0].upper()}{remedy[1:]}.")
     return replace(code, remedy=f"{code.remedy} On Kubernetes, {code.node_note}.") if code.node_note else code
 

@@ -17,7 +17,8 @@ NO_WIREGUARD = Code(
     meaning="The WireGuard implementation that `--datapath` selects is missing, so the agent cannot start.",
     cause="Try `modprobe wireguard` and `which wireguard-go`.",
     remedy="Load the kernel module (Linux 5.6 or later), or install wireguard-go.",
-    node_note=node.option("datapath"),
+    node_remedy="load the kernel's module (`modprobe wireguard`, Linux 5.6 or later), or use wireguard-go; "
+    f"{node.option('datapath')}",
 )
 NO_IPV6 = Code(
     name="no-ipv6",
@@ -32,7 +33,8 @@ INTERFACE_TAKEN = Code(
     meaning="Another interface, or an agent in another network namespace, uses the tunnel device's name.",
     cause="See `ip -d link show wm0`.",
     remedy="Remove that interface, or run `weavemesh set --interface NAME`.",
-    node_note="--interface is WEAVEMESH_INTERFACE in the DaemonSet, and an argument of weavemesh-wireguard",
+    node_remedy="remove that interface, or choose another name; --interface is WEAVEMESH_INTERFACE in the DaemonSet, "
+    "and an argument of weavemesh-wireguard",
 )
 UDP_PORT_TAKEN = Code(
     name="udp-port-taken",
@@ -40,7 +42,8 @@ UDP_PORT_TAKEN = Code(
     meaning="Another process uses a UDP port that the tunnels or their probes need.",
     cause="`ss -ulpn` lists the ports of processes, and `wg show` those of WireGuard devices.",
     remedy="Stop that process, or run `weavemesh set --port PORT`.",
-    node_note=node.option("port"),
+    node_remedy="stop the process that has the port, which `ss -tulnp` shows, or choose another; "
+    f"{node.option('port')}",
 )
 TUNNEL_DEVICE_FAILED = Code(
     name="tunnel-device-failed",

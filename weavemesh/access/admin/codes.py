@@ -57,6 +57,7 @@ ADMIN_KEY_MISSING = Code(
     "Kubernetes node needs the key in its manifest or chart.",
     remedy="Run `weavemesh admin show` on a trusted host, and pass its output to `weavemesh admin trust` on the "
     "affected host. On Kubernetes, set it as the DaemonSet's WEAVEMESH_ADMIN.",
+    node_remedy=f"give that host the admin key; in a cluster, {node.GIVE_ADMIN_KEY}",
 )
 ADMIN_KEY_DIFFERS = Code(
     name="admin-key-differs",
@@ -65,5 +66,5 @@ ADMIN_KEY_DIFFERS = Code(
     cause="A host was restored from an old backup, or missed a key replacement, which the mesh does not propagate. "
     "`weavemesh admin show --on all` lists the keys.",
     remedy="Run `weavemesh admin trust --on all` with the latest key from `weavemesh admin create`.",
-    node_note=node.GIVE_ADMIN_KEY,
+    node_remedy=f"give all hosts the latest admin key; in a cluster, {node.GIVE_ADMIN_KEY}",
 )

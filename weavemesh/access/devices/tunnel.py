@@ -16,9 +16,9 @@ from weavemesh.access.devices.firewall import DeviceFirewall
 from weavemesh.access.devices.interface import DeviceInterface
 from weavemesh.access.devices.requests import MTU, PORT
 from weavemesh.access.devices.saved import Device, Saved
-from weavemesh.base import node_remedies, supervision
+from weavemesh.base import supervision
 from weavemesh.base.errors import UserError
-from weavemesh.base.own_pod import with_node_note
+from weavemesh.base.own_pod import remedy_here
 from weavemesh.base.problem import Problem
 from weavemesh.base.reconciler import Reconciler
 from weavemesh.base.types import DEVICE_IDENT, PublicKey
@@ -140,10 +140,10 @@ class DeviceTunnel:
             with_internet = [device.address for device in self.saved.devices.values() if device.has_internet]
             if with_internet and not self._host.config.masquerade:
                 sentence = "devices with --internet cannot reach it, because this host no longer masquerades"
-                remedy = with_node_note(
-                    "run `weavemesh set --unset no-masquerade`, then `weavemesh stop` and `weavemesh up`; or add them "
-                    "again without --internet",
-                    node_remedies.option("no-masquerade"),
+                remedy = remedy_here(
+                    on_a_host="run `weavemesh set --unset no-masquerade`, then `weavemesh stop` and `weavemesh up`; or "
+                    "add them again without --internet",
+                    on_a_node="remove WEAVEMESH_NO_MASQUERADE from the DaemonSet, or add them again without --internet",
                 )
                 with_internet, self._blocked["--internet"] = [], codes.DEVICE_BLOCKED(sentence, remedy=remedy)
             if problems := await self._firewall.apply(is_enabled=True, with_internet=with_internet):

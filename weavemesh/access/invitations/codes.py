@@ -12,4 +12,6 @@ INVITATION_REFUSED = Code(
     remedy="Run `weavemesh invite` again. If a stranger used the invitation, remove their host with `weavemesh expel "
     "NAME`.",
     node_note=node.INSTEAD["expel"],
+    node_help="run `weavemesh invite` again; if a stranger used the invitation, rotate the secret, as "
+    "docs/guides/secrets.md describes",
 )

@@ -11,7 +11,7 @@ DNS_PORT_TAKEN = Code(
     "listens on all addresses, and the kernel cannot share port 53.",
     cause="See `ss -lnptu sport = :53`.",
     remedy="Bind that process to its own addresses, or run `weavemesh set --no-dns` and restart the agent.",
-    node_note=node.option("no-dns"),
+    node_remedy=f"bind that process to its own addresses, or turn the mesh's DNS server off; {node.option('no-dns')}",
 )
 NO_RESOLVER = Code(
     name="no-resolver",

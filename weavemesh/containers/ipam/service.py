@@ -14,7 +14,7 @@ from weavemesh.base import node_remedies
 from weavemesh.base.autosave import not_stored, warnings
 from weavemesh.base.errors import UserError
 from weavemesh.base.formatting import and_more, display_name, duration, printable
-from weavemesh.base.own_pod import WORKLOAD, with_node_note
+from weavemesh.base.own_pod import WORKLOAD, remedy_here
 from weavemesh.base.request import Changed, Nothing
 from weavemesh.base.service import Answers, Service
 from weavemesh.base.types import DEVICE_IDENT, EXPOSED_IDENT, HOST_IDENT
@@ -76,16 +76,18 @@ class IpamService(Service):
         if owner == self._own_name:
             raise UserError(
                 "a host cannot remove itself",
-                remedy=with_node_note("run `weavemesh down --leave` to leave the mesh", node_remedies.INSTEAD["down"]),
+                remedy=remedy_here(
+                    on_a_host="run `weavemesh down --leave` to leave the mesh", on_a_node=node_remedies.INSTEAD["down"]
+                ),
             )
         view, name = self._mesh.peer(PeerName(owner)), self._display_name(owner)
         if view is not None and view.reachable:
             raise UserError(
                 f"{name} is running, and a running host cannot be removed",
-                remedy=with_node_note(
-                    "run `weavemesh down --leave` there; if you no longer trust that host, run `weavemesh "
-                    f"expel {owner}`",
-                    node_remedies.INSTEAD["expel"],
+                remedy=remedy_here(
+                    on_a_host="run `weavemesh down --leave` there; if you no longer trust that host, run "
+                    f"`weavemesh expel {owner}`",
+                    on_a_node=f"stop it first; if you no longer trust a node, {node_remedies.INSTEAD['expel']}",
                 ),
             )
         unstored = await self._change_despite_full_disk(ipam_crdt.Gone(owner))

@@ -26,7 +26,8 @@ MULTICAST_TOO_LARGE = Code(
     "sockets that bind an address without selecting an interface.",
     remedy="Set IP_MULTICAST_IF in the sender, send smaller datagrams, or run the same `weavemesh set --mtu BYTES` on "
     "all hosts and restart their agents.",
-    node_note=node.option("mtu"),
+    node_remedy="set IP_MULTICAST_IF in the sender, send smaller datagrams, or give all hosts the same MTU; "
+    f"{node.option('mtu')}",
 )
 MULTICAST_TOO_FAST = Code(
     name="multicast-too-fast",

@@ -24,7 +24,7 @@ NO_RING = Code(
     remedy="Start them, wait while the agent retries, or add another with `weavemesh connect HOST`. Do not create a "
     "second mesh: two meshes with containers cannot merge. To create a first mesh on one host, see "
     "docs/concepts/addresses.md.",
-    node_note=node.TARGETS,
+    node_remedy=f"start the other hosts of the mesh, or wait while the agent retries; {node.TARGETS}",
 )
 INITIAL_PEERS_DIFFER = Code(
     name="initial-peers-differ",
@@ -33,7 +33,7 @@ INITIAL_PEERS_DIFFER = Code(
     cause="Compare the `Options` line of `weavemesh status --details` on these hosts.",
     remedy="Give each initial host the addresses of all the others, or run the same `weavemesh set --initial-peers "
     "COUNT` on each and restart its agent. Give later hosts `--observer` instead.",
-    node_note="the agents elect the node that creates the mesh",
+    node_remedy="correct --initial-peers on the plain hosts; in a cluster, the agents elect who creates the mesh",
 )
 NO_FREE_ADDRESS = Code(
     name="no-free-address",
@@ -94,6 +94,7 @@ ADDRESS_RECLAIMED = Code(
     remedy="Restart these containers to give them new addresses. On an ephemeral host, repeat `weavemesh attach` or "
     "`weavemesh expose` if that gave the address.",
     node_note=node.DELETE_POD,
+    node_help=node.DELETE_POD,
 )
 LEASE_EXPIRED = Code(
     name="lease-expired",
@@ -104,6 +105,7 @@ LEASE_EXPIRED = Code(
     remedy="Start a permanent host, or restore the connection to one. This host then rejoins by itself. Only if all "
     "permanent hosts are gone for good, make this one permanent with `weavemesh set --unset ephemeral`, and restart "
     "its agent. Kubernetes nodes are always permanent.",
+    node_help="restore the host's connection to a permanent host; Kubernetes nodes are always permanent",
 )
 BLOCK_DISPUTED = Code(
     name="block-disputed",
@@ -125,7 +127,8 @@ RING_LOST = Code(
     cause="`weavemesh status targets` and `weavemesh status peers` show why no other host answers.",
     remedy="Start another host, or add one with `weavemesh connect HOST`. Only if no host has the ring, remove "
     "`wait-for-ring` from the state directory.",
-    node_note=node.TARGETS,
+    node_remedy="start another host of the mesh; only if no host has the ring, remove /var/lib/weavemesh/wait-for-ring "
+    f"on this node; {node.TARGETS}",
 )
 IPV6_RANGE_LOST = Code(
     name="ipv6-range-lost",
@@ -158,5 +161,6 @@ TCP_PORT_TAKEN = Code(
     meaning="Another process uses the TCP control port, so the agent does not start.",
     cause="`ss -tlnp` shows the process. Weave Net uses the same port.",
     remedy="Stop that process, or run `weavemesh set --port PORT`.",
-    node_note=node.option("port"),
+    node_remedy="stop the process that has the port, which `ss -tulnp` shows, or choose another; "
+    f"{node.option('port')}",
 )

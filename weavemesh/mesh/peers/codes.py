@@ -18,6 +18,7 @@ NO_ROUTE_TO_HOST = Code(
     cause="Check `ip route get ADDRESS`. A powered-off host on the local network also causes this.",
     remedy="Start the other host, or repair the route. If the address is wrong, run `weavemesh forget ADDRESS`.",
     node_note=node.TARGETS,
+    node_help=f"start the other host, or repair the route; {node.TARGETS}",
 )
 UNKNOWN_HOST_NAME = Code(
     name="unknown-host-name",
@@ -25,7 +26,7 @@ UNKNOWN_HOST_NAME = Code(
     meaning="A target's hostname does not exist, or the DNS server does not respond.",
     cause="`getent hosts NAME` performs the same lookup as the agent.",
     remedy="Fix DNS, or run `weavemesh forget NAME` and `weavemesh connect` with the right name.",
-    node_note=node.TARGETS,
+    node_remedy=f"fix DNS, or correct the name; {node.TARGETS}",
 )
 NOT_WEAVEMESH = Code(
     name="not-weavemesh",
@@ -33,7 +34,7 @@ NOT_WEAVEMESH = Code(
     meaning="Something other than weavemesh listens on a target's address and port.",
     cause="`ss -tlnp` on that host shows the process.",
     remedy="Run `weavemesh forget ADDRESS`, and `weavemesh connect` with the right address and port.",
-    node_note=node.TARGETS,
+    node_remedy=f"correct the address or the port; {node.TARGETS}",
 )
 PROXY_FAILED = Code(
     name="proxy-failed",
@@ -42,7 +43,8 @@ PROXY_FAILED = Code(
     cause="Most proxies allow CONNECT only to port 443.",
     remedy="Correct the password or run `weavemesh set --proxy URL`, then restart the agent. If only port 443 is "
     "allowed, run `weavemesh set --port 443` on the other host, and restart its agent.",
-    node_note=node.option("proxy", "port"),
+    node_remedy="check the proxy's URL and password; if it allows only port 443, the other host must use that port; "
+    f"{node.option('proxy', 'port')}",
 )
 PROXY_INTERCEPTS = Code(
     name="proxy-intercepts",
@@ -77,9 +79,9 @@ WRONG_SECRET = Code(
     "Compare `weavemesh secret fingerprint` with a trusted host.",
     remedy="Never copy the secret of a host that may have been excluded: it may have leaked. On the host with the "
     "outdated secret, stop the agent, remove the secret file, and join with a new invitation.",
-    node_remedy="compare `weavemesh secret fingerprint` with a host that you trust, and correct the outdated side: the "
-    "Secret `weavemesh` of a cluster, which reaches its nodes within two minutes, or a plain host with a new "
-    "invitation; never copy the secret of a host that may have been excluded",
+    node_remedy="compare the secret's fingerprint in `weavemesh status --details` with a host that you trust, and "
+    "correct the outdated side: the Secret `weavemesh` of a cluster, which reaches its nodes within two minutes, or a "
+    "plain host with a new invitation; never copy the secret of a host that may have been excluded",
 )
 DUPLICATE_IDENTITY = Code(
     name="duplicate-identity",

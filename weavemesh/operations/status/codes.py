@@ -108,6 +108,9 @@ UDP_BLOCKED = Code(
     "or throttles WireGuard, and allow ten minutes. To accept TCP, run `weavemesh set --expect-tcp` on either host, "
     "and restart its agent.",
     node_note=node.option("expect-tcp"),
+    node_help="open the reported UDP ports; tunnels return to UDP within 30 s. If they were open, remove whatever "
+    "filters or throttles WireGuard, and allow ten minutes. To accept TCP, use --expect-tcp; "
+    f"{node.option('expect-tcp')}",
 )
 TARGET_UNREACHABLE = Code(
     name="target-unreachable",
@@ -118,6 +121,7 @@ TARGET_UNREACHABLE = Code(
     "ADDRESS`.",
     node_note=node.TARGETS,
     grace_s=10.0,
+    node_help=f"start the agent there, or open its TCP port; {node.TARGETS}",
 )
 NODE_WITHOUT_AGENT = Code(
     name="node-without-agent",

@@ -15,7 +15,7 @@ from weavemesh.base.codes import NEXT_START_FAILS
 from weavemesh.base.formatting import display_name, duration
 from weavemesh.base.grace import Finding, lasting, problems_after_grace
 from weavemesh.base.host_port import RELAY_PORTS
-from weavemesh.base.own_pod import WORKLOAD, with_node_note
+from weavemesh.base.own_pod import WORKLOAD, remedy_here
 from weavemesh.base.problem import Problem, without_consequences
 from weavemesh.base.types import HOST_IDENT
 from weavemesh.containers.pods.requests import PodStatus
@@ -334,8 +334,11 @@ def _path_problems(router: RouterStatus, peers: Sequence[PeerStatus]) -> Iterato
             f"{cause} between this host and {join_display_names(group)}, so packets use TCP, which is slower and "
             "stops while either agent restarts",
             # One line restarts the agent, because the operator's session may use a tunnel that the stop pauses.
-            remedy=f"{advice}, or accept TCP on either host with `weavemesh set --expect-tcp`, then "
-            "`weavemesh stop && weavemesh up`",
+            remedy=remedy_here(
+                on_a_host=f"{advice}, or accept TCP on either host with `weavemesh set --expect-tcp`, then "
+                "`weavemesh stop && weavemesh up`",
+                on_a_node=f"{advice}, or accept TCP with --expect-tcp",
+            ),
             subject=ports,
             peers=_names(group),
         )
@@ -428,10 +431,10 @@ def _tunnel_remedy(peer: PeerStatus, *, port: int) -> str:
     if peer.firewall_drop is not None:
         return peer.firewall_drop
     if peer.endpoint is None and peer.last_handshake_s is None:
-        return with_node_note(
-            "there, run `weavemesh set --advertise ADDRESS` with a reachable address, then `weavemesh stop` and "
-            "`weavemesh up`",
-            node.ENDPOINT,
+        return remedy_here(
+            on_a_host="there, run `weavemesh set --advertise ADDRESS` with a reachable address, then "
+            "`weavemesh stop` and `weavemesh up`",
+            on_a_node=f"give that host a reachable address with --advertise; if it is a node, {node.ENDPOINT}",
         )
     if peer.direct_loss == 1:
         return f"UDP port {port} is open, so look for a firewall that drops WireGuard, and run `weavemesh status` there"
@@ -461,7 +464,9 @@ def _unreachable_sentence(peers: Sequence[PeerStatus], by_name: Mapping[str, Pee
         cause = "its agent does not answer, but its tunnel works"
         cause += "; it is ephemeral, and does not renew its lease meanwhile" * peer.is_ephemeral
     elif (
-        peer.tunnel == "silent"
+        # Kubernetes knows better whether a node is down.
+        peer.node is None
+        and peer.tunnel == "silent"
         and peer.dial_problem is not None
         and peer.dial_problem.code in NO_ANSWER
         and any(other.tunnel == "live" for other in by_name.values())
@@ -523,9 +528,9 @@ def _target_problems(state: Snapshot, *, skipped: Collection[str]) -> Iterator[F
             if cause.code in NO_ANSWER and _is_expired(state.agent):
                 continue
             argument = shlex.quote(target.address)
-            remedy = cause.remedy or with_node_note(
-                f"check that weavemesh runs there and the port is open, or run `weavemesh forget {argument}`",
-                codes.TARGET_UNREACHABLE.node_note,
+            remedy = cause.remedy or remedy_here(
+                on_a_host=f"check that weavemesh runs there and the port is open, or run `weavemesh forget {argument}`",
+                on_a_node=f"check that weavemesh runs there and the port is open; {node.TARGETS}",
             )
             sentence = f"no connection to {target.address}: {cause.sentence}"
             problem = replace(cause, subject=target.address, sentence=sentence, remedy=remedy)

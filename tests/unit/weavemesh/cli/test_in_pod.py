@@ -1,13 +1,17 @@
 """In the agent's pod, a command either works or names the alternative, and remedies are adapted to Kubernetes."""
 
 import pytest
+from msgspec.structs import replace
 
 from tests.unit.weavemesh.local_api import while_serving
-from tests.unit.weavemesh.sample import SampleAgent
+from tests.unit.weavemesh.operations.status.reports import report_of
+from tests.unit.weavemesh.sample import SampleAgent, failing_router
+from weavemesh.base import node_remedies
 from weavemesh.base.errors import UserError
 from weavemesh.base.state_directory import StateDirectory
 from weavemesh.cli.main import main
 from weavemesh.mesh.control import codes
+from weavemesh.operations.status.codes import UDP_BLOCKED
 
 
 @pytest.fixture(autouse=True)
@@ -39,9 +43,10 @@ def test_reset_leaves_the_work_to_the_agent(tmp_path, monkeypatch):
 
 
 def test_an_option_is_explained_as_a_variable_once():
-    problem = codes.TCP_PORT_TAKEN("the port is taken", remedy="choose another port with --port")
+    problem = UDP_BLOCKED("UDP is blocked", remedy="use --expect-tcp")
     assert problem.remedy == (
-        "choose another port with --port; on Kubernetes, --port is WEAVEMESH_PORT in the DaemonSet (Helm: options.port)"
+        "use --expect-tcp; on Kubernetes, --expect-tcp is WEAVEMESH_EXPECT_TCP in the DaemonSet "
+        "(Helm: options.expect-tcp)"
     )
     assert UserError("it failed", remedy=problem.remedy).remedy == problem.remedy
 
@@ -59,3 +64,10 @@ def test_an_agent_that_cannot_start_advises_no_command_in_its_pod():
 def test_a_second_agent_is_stopped_on_the_node_itself(tmp_path):
     with StateDirectory.open(tmp_path), pytest.raises(UserError, match="systemctl disable --now weavemesh"):
         StateDirectory.open(tmp_path)
+
+
+def test_a_node_is_not_told_to_forget_a_target():
+    report = report_of(router=failing_router())
+    target = replace(report.router.targets[-1], peer=None, state="retrying", problem=None)
+    (problem,) = report_of(router=replace(report.router, targets=(target,))).problems
+    assert problem.remedy == f"check that weavemesh runs there and the port is open; {node_remedies.TARGETS}"

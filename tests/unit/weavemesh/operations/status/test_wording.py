@@ -60,6 +60,7 @@ NO_ANSWER = TARGET_UNREACHABLE("no answer", remedy="")
             "n3 is down or cut off, last seen 2 min 12 s ago",
             OPEN_TCP,
         ),
+        ([SECOND, replace(LOST, node="c/n3", dial_problem=NO_ANSWER)], f"{LOST_SINCE}: no answer", OPEN_TCP),
         (
             [replace(peer, reachable=False, dial_problem=NO_ANSWER) for peer in (SECOND, THIRD)],
             "n2 and n3 are unreachable: no answer",

@@ -310,9 +310,10 @@ def full_report() -> StatusReport:
         report,
         agent=msgspec.structs.replace(report.agent, conntrack_count=1, conntrack_max=2),
         router=msgspec.structs.replace(report.router, counters={"any": 1}),
-        peers=[msgspec.structs.replace(peer, loss=0.0) for peer in report.peers],
+        peers=[msgspec.structs.replace(peer, loss=0.0, place=peer.nickname) for peer in report.peers],
         routes=[RouteStatus(network="172.20.0.0/24", gateways=(), peers=(), state="serving")],
         dns=DnsStatus(domain="mesh.internal", upstream=(), entries=1, answered=1, dropped=1),
+        unknown_nodes=("n2",),
     )
 
 

@@ -17,3 +17,16 @@ rules:
   - apiGroups: [""]
     resources: [pods/exec]
     verbs: [get, create]
+---
+# Lets the plugin show the conditions of a node that it cannot ask. It works without this:
+#   kubectl create clusterrolebinding weavemesh-plugin --clusterrole weavemesh-plugin --user alice
+apiVersion: rbac.authorization.k8s.io/v1
+kind: ClusterRole
+metadata:
+  name: weavemesh-plugin
+  labels:
+    app.kubernetes.io/name: weavemesh
+rules:
+  - apiGroups: [""]
+    resources: [nodes]
+    verbs: [list]

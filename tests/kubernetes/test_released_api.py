@@ -19,6 +19,7 @@ PATHS = [
     "/api/v1/services",
     "/api/v1/namespaces",
     "/apis/networking.k8s.io/v1/networkpolicies",
+    "/api/v1/namespaces/{namespace}/events",
     "/api/v1/namespaces/{namespace}/configmaps",
     "/api/v1/namespaces/{namespace}/configmaps/{name}",
     # used by the manifests

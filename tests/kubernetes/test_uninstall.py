@@ -106,7 +106,7 @@ def test_the_order_of_the_guide_works_with_a_next_network_in_the_same_range(mesh
     cluster.kubectl(
         "patch", "node/n1", "--subresource=status", "-p", json.dumps({"status": {"conditions": [condition]}})
     )
-    assert "weavemesh is running" in cluster.kubectl("get", "nodes", "-o", "yaml")
+    assert "WeavemeshProblem" in cluster.kubectl("get", "nodes", "-o", "yaml")
     follow_steps(administrator, 3, 4)
     nodes = json.loads(cluster.kubectl("get", "nodes", "-o", "json"))["items"]
     remains = json.dumps([[node["metadata"], node["status"]["conditions"]] for node in nodes])

@@ -6,7 +6,7 @@ its methods need.
 
 import random
 from abc import ABC, abstractmethod
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from typing import Final
 from urllib.parse import quote
 
@@ -17,6 +17,7 @@ from weavemesh.kube.founder_record import FounderRecord
 from weavemesh.kube.node import Node, read_node
 from weavemesh.kube.objects import ObjectList, ObjectReference, WatchEvent
 from weavemesh.operations.status.codes import PERMISSION_MISSING
+from weavemesh.operations.status.node_condition import NodeCondition
 
 ANSWER_TIMEOUT_S: Final = 15.0
 WATCH_S: Final = 120
@@ -200,13 +201,14 @@ class Cluster(ABC):
 
     @abstractmethod
     def publish(
-        self, node: str, annotations: Mapping[str, str], *, labels: Mapping[str, str | None] | None = None
+        self,
+        node: str,
+        annotations: Mapping[str, str],
+        *,
+        labels: Mapping[str, str | None] | None = None,
+        conditions: Sequence[NodeCondition] = (),
     ) -> None:
-        """Set a node's annotations and labels, and mark its network as available. A label that is None is removed.
-
-        Some cloud providers set the NetworkUnavailable condition on new nodes, which keeps pods from being scheduled
-        there.
-        """
+        """Set a node's annotations, labels and conditions, and keep its others. A label that is None is removed."""
 
     @abstractmethod
     def post_event(self, about: ObjectReference, *, reason: str, message: str, is_warning: bool, node: str) -> None:

@@ -9,7 +9,7 @@ import mmap
 import os
 import socket
 import ssl
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from typing import TYPE_CHECKING, Final, TypeVar
 from urllib.parse import urlsplit
@@ -22,7 +22,7 @@ from weavemesh.kube import cluster_api
 from weavemesh.kube.cluster_api import Cluster, ClusterError, Missing, Resource
 from weavemesh.kube.founder_record import NAME, ConfigMap, FounderRecord, config_map
 from weavemesh.kube.objects import ObjectList, ObjectReference, WatchEvent
-from weavemesh.operations.status.node_condition import current_time
+from weavemesh.operations.status.node_condition import NodeCondition, current_time
 
 if TYPE_CHECKING:
     from kubernetes.client import ApiClient
@@ -149,16 +149,15 @@ class ClusterClient(Cluster):
         return self._write("PUT", path, founder=founder, node=node, namespace=namespace, version=before.version)
 
     def publish(
-        self, node: str, annotations: Mapping[str, str], *, labels: Mapping[str, str | None] | None = None
+        self,
+        node: str,
+        annotations: Mapping[str, str],
+        *,
+        labels: Mapping[str, str | None] | None = None,
+        conditions: Sequence[NodeCondition] = (),
     ) -> None:
-        condition = {
-            "type": "NetworkUnavailable",
-            "status": "False",
-            "reason": "WeavemeshIsUp",
-            "message": "weavemesh is running on this node",
-        }
         metadata = {"annotations": dict(annotations), **({"labels": dict(labels)} if labels else {})}
-        change = {"metadata": metadata, "status": {"conditions": [condition]}}
+        change = {"metadata": metadata, "status": {"conditions": msgspec.to_builtins(list(conditions))}}
         self._body(self._request("PATCH", f"{cluster_api.NODES.path}/{node}/status", change))
 
     def post_event(self, about: ObjectReference, *, reason: str, message: str, is_warning: bool, node: str) -> None:

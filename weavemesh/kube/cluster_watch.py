@@ -15,6 +15,8 @@ from contextlib import suppress
 from functools import partial
 from typing import Final, TypeVar
 
+import msgspec
+
 from weavemesh.base import supervision
 from weavemesh.base.doubling_delay import DoublingDelay
 from weavemesh.base.logs import Event, FailureLog
@@ -24,11 +26,12 @@ from weavemesh.kube.api_server_check import ApiServerCheck
 from weavemesh.kube.cluster_api import Cluster, ClusterError, Forbidden, jittered
 from weavemesh.kube.exports import EXPORTED_SLICES, read_export
 from weavemesh.kube.informer import Informer
-from weavemesh.kube.node import read_watched_node
+from weavemesh.kube.node import WatchedNode, read_watched_node
 from weavemesh.kube.pod import read_pod
 from weavemesh.kube.policy import read_cluster_network_policy, read_namespace, read_network_policy
 from weavemesh.kube.policy_versions import PolicyVersions
 from weavemesh.kube.resolvers import Resolvers
+from weavemesh.operations.status.node_condition import Conditions, read_conditions
 
 RETRY_S: Final = 1.0
 RETRY_S_MAX: Final = 30.0
@@ -56,7 +59,9 @@ class ClusterWatch:
             cluster_api.CLUSTER_NETWORK_POLICIES, read_cluster_network_policy, connected, changed
         )
         self.namespaces = Informer(cluster_api.NAMESPACES, read_namespace, connected, changed)
-        self.nodes = Informer(cluster_api.NODES, read_watched_node, connected, self._on_nodes)
+        self.nodes = Informer(cluster_api.NODES, self._read_node, connected, self._on_nodes)
+        self.conditions: dict[str, Conditions] = {}
+        """By node. Heartbeats change them all the time, so they wake nobody. Copy the dict before iterating over it."""
         self.exports = Informer(EXPORTED_SLICES, partial(read_export, node=node), connected, changed)
         self.api_servers = Informer(ranges.API_SERVER_SLICES, ranges.read_api_servers, connected, changed)
         self.policy_versions = PolicyVersions(connected, informer=self.cluster_policies)
@@ -114,7 +119,14 @@ class ClusterWatch:
         with suppress(RuntimeError):
             self._loop.call_soon_threadsafe(notifier.notify)
 
+    def _read_node(self, content: msgspec.Raw) -> WatchedNode:
+        watched = read_watched_node(content)
+        self.conditions[watched.node.name] = read_conditions(content)
+        return watched
+
     def _on_nodes(self) -> None:
+        for deleted in self.conditions.keys() - {watched.node.name for watched in self.nodes.objects or ()}:
+            del self.conditions[deleted]
         self.cluster_policies.node_count = len(self.nodes.objects or ())
         self._has_nodes.set()
         self._notify(self.nodes_changed)

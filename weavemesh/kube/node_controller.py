@@ -1,9 +1,9 @@
 """Connects a node's agent to the cluster: follows its objects, and publishes the agent's state in its Node object.
 
 The controller is one of the agent's services, with two loops. `AgentUpdates` applies what `ClusterWatch` has seen, and
-never waits for the API server. The other loop, in this module, dials and removes nodes, admits pods, and does all the
-writes. Each failure is logged once and retried, and does not stop the agent. The decision logic is in
-`weavemesh.kube.decisions`.
+never waits for the API server. The other loop, in this module, dials and removes nodes, admits pods, and does the
+writes, except those of `ConditionReporter`. Each failure is logged once and retried, and does not stop the agent. The
+decision logic is in `weavemesh.kube.decisions`.
 """
 
 import asyncio
@@ -31,6 +31,7 @@ from weavemesh.kube.absent_nodes import AbsentNodes
 from weavemesh.kube.agent_updates import AgentUpdates, NodeSetup
 from weavemesh.kube.cluster_api import ClusterError, Forbidden, jittered, permission_missing
 from weavemesh.kube.cluster_watch import ClusterWatch
+from weavemesh.kube.condition_reporter import ConditionReporter, stamped, unknown_nodes
 from weavemesh.kube.decisions import Member
 from weavemesh.kube.etcd_members import etcd_problem
 from weavemesh.kube.first_start import FirstStart, joining_obstacle
@@ -39,6 +40,7 @@ from weavemesh.kube.node import ADDRESS, KERNEL_WIREGUARD, PEER, RING, Node
 from weavemesh.kube.rollout import Rollout
 from weavemesh.kube.state_origin import OriginCheck
 from weavemesh.mesh.control.requests import ConnectRequest
+from weavemesh.operations.status.node_condition import NETWORK_IS_SET_UP, Conditions, current_time
 from weavemesh.operations.status.report import StatusReport
 
 START_POLL_S: Final = 0.2
@@ -119,6 +121,7 @@ class NodeController(Service):
         self._on_ready, self._save_nodes = on_ready, save_nodes
         self._updates = AgentUpdates(own.node, setup=setup, watch=watch, agent=agent)
         self._rollout = Rollout(agent.rollout_gate, watch, node=own.node, namespace=setup.namespace)
+        self._reporter = ConditionReporter(own.node, watch=watch, report=agent.status.report)
         self._reconciler = Reconciler(self._reconcile, resync_s=START_POLL_S)
         watch.nodes_changed.watch(self._reconciler.wake)
         self._first_start = FirstStart()
@@ -146,7 +149,15 @@ class NodeController(Service):
         self._watch.start()
 
     async def run(self) -> None:
-        await supervision.supervise(self._updates.run, self._rollout.run, self._reconciler.run)
+        await supervision.supervise(self._updates.run, self._rollout.run, self._reconciler.run, self._reporter.run)
+
+    async def close(self) -> None:
+        await self._reporter.close()
+
+    async def status(self) -> Mapping[str, object]:
+        # Without a watch, all conditions would seem stale.
+        nodes = {} if self._watch.nodes.failure else self._watch.conditions.copy()
+        return {"unknown_nodes": unknown_nodes(nodes, current_time())}
 
     async def problems(self) -> Iterable[Problem]:
         nodes = self._watch.nodes.objects or ()
@@ -323,9 +334,12 @@ class NodeController(Service):
             if node.name == self._own.node
         )
         if annotations != self._published or is_outdated:
+            condition = stamped(NETWORK_IS_SET_UP, node=self._watch.conditions.get(self._own.node, Conditions()))
             try:
                 await self._watch.call(
-                    lambda cluster: cluster.publish(self._own.node, annotations, labels={KERNEL_WIREGUARD: label})
+                    lambda cluster: cluster.publish(
+                        self._own.node, annotations, labels={KERNEL_WIREGUARD: label}, conditions=[condition]
+                    )
                 )
             except Forbidden as error:
                 self._publishing_refusal = permission_missing("update its Node object", error)

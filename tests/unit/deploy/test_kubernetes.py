@@ -75,10 +75,11 @@ def test_the_plugin_finds_the_agents_and_no_other_pods():
     assert selected == [(PLAIN, NAMESPACE, ["agent"]), (TALOS, NAMESPACE, ["agent"])]
 
 
-def test_the_role_of_the_plugin_is_bound_to_nobody_and_has_only_pods():
-    (role,) = objects(KUBERNETES / "plugin-role.yaml")
+def test_the_role_of_the_plugin_is_bound_to_nobody_and_has_only_pods_and_the_list_of_nodes():
+    role, for_nodes = objects(KUBERNETES / "plugin-role.yaml")
     assert (role["kind"], role["metadata"]["namespace"], role["metadata"]["name"]) == ("Role", NAMESPACE, ROLE)
     assert [rule["resources"] for rule in role["rules"]] == [["pods"], ["pods/exec"]]
+    assert for_nodes["rules"] == [{"apiGroups": [""], "resources": ["nodes"], "verbs": ["list"]}]
 
 
 def test_every_file_of_the_base_is_used():

@@ -14,13 +14,17 @@ from weavemesh import __version__
 from weavemesh.api.client import NOT_RUNNING_STATUS, STARTING_S, ApiClient, Response
 from weavemesh.base.errors import UserError
 from weavemesh.operations.remote import codes, messages
+from weavemesh.operations.remote.node_reports import NodeReport
 from weavemesh.operations.remote.session import Session, SessionFailed
 from weavemesh.operations.status.requests import STATUS
 
 START_S: Final = 20.0
 """Timeout for ssh or kubectl to log in and for `weavemesh stdio` to start."""
+CUT_OFF_S: Final = 5.0
+"""The same for a node that is not Ready, or that reports that it is cut off from other hosts."""
 TRANSFER_S: Final = 15.0
 """Time allowed for transferring a request and its response, in addition to the time that the agent may take."""
+_READ_S: Final = 0.2
 _EXIT_STATUSES: Final = range(4)
 _SSH_STATUS: Final = 255
 """Exit status with which ssh reports its own errors, such as a failed login."""
@@ -74,6 +78,8 @@ class Login(NamedTuple):
     """The throttle that the ssh logins to all hosts share. None for other kinds of login."""
     remedy_if_gone: str = ""
     """The remedy to show if kubectl reports that the pod or its node no longer exists."""
+    node_report: Callable[[], NodeReport] | None = None
+    """Asks Kubernetes about the node. It is called only if the login is slow or fails."""
 
 
 class _Agent(msgspec.Struct):
@@ -204,17 +210,30 @@ class RemoteClient(ApiClient):
         self._disconnect()
         with self._spawning:
             if self._closed.is_set():
-                raise SessionFailed("the command has ended")
+                raise _Ended("the command has ended")
             self._session = session = Session(login.command(["stdio"]))
-        session.await_greeting(login.start_s)
+        _await_greeting(session, login)
         if login.peer is not None and _peer(session) != login.peer:
             self._disconnect()
             raise _OtherHost("the login reached a host with a different ID, so the command did not run there")
         return session
 
 
+class _Ended(SessionFailed):
+    """Raised instead of a login after the client has been closed."""
+
+
 class _OtherHost(SessionFailed):
     """Raised when a login succeeds, but the agent there is not the expected peer."""
+
+
+def _await_greeting(session: Session, login: Login) -> None:
+    if login.node_report is None or not session.is_silent_for(CUT_OFF_S):
+        session.await_greeting(login.start_s)
+        return
+    # The greeting may arrive while the report is fetched, and gets a moment to be read.
+    is_cut_off = login.node_report().is_cut_off
+    session.await_greeting(CUT_OFF_S + _READ_S if is_cut_off else login.start_s, waited_s=CUT_OFF_S)
 
 
 def _error(failure: SessionFailed, login: Login, *, has_logged_in: bool) -> UserError:
@@ -227,7 +246,11 @@ def _error(failure: SessionFailed, login: Login, *, has_logged_in: bool) -> User
     remedy = (
         (failure.is_pod_gone and login.remedy_if_gone) or (has_logged_in and login.remedy_after_login) or login.remedy
     )
-    return UserError(str(failure), remedy=remedy, code=codes.NO_ACCESS)
+    if login.node_report is None or failure.is_pod_gone or isinstance(failure, _Ended):
+        return UserError(str(failure), remedy=remedy, code=codes.NO_ACCESS)
+    report = login.node_report()
+    remedy = report.remedy or remedy
+    return UserError(f"{failure}; {report.sentence}", remedy=remedy, code=codes.NO_ACCESS)
 
 
 def _peer(session: Session) -> str | None:

@@ -1,5 +1,6 @@
 """Represents the hosts that a command targets, and queries them concurrently."""
 
+import random
 import threading
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator, Sequence
@@ -174,8 +175,11 @@ class Hosts:
 
         Raises the first UserError if no agent answers.
         """
-        errors = []
-        for host in self:
+        errors, rest = [], self.listed[1:]
+        if self.are_nodes:
+            # Nodes are sorted by name, so all those of a cloud that is cut off may come in a row.
+            random.SystemRandom().shuffle(rest)
+        for host in (*self.listed[:1], *rest):
             try:
                 with naming(host):
                     host.peer = host.agent.ask(STATUS, BRIEF).agent.name

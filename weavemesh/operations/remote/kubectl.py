@@ -3,7 +3,9 @@
 import subprocess
 from collections.abc import Sequence
 from contextlib import suppress
+from datetime import datetime
 from difflib import get_close_matches
+from functools import partial
 from typing import Any, Final
 
 import msgspec
@@ -13,6 +15,7 @@ from weavemesh.base.formatting import printable
 from weavemesh.operations.remote import codes
 from weavemesh.operations.remote.client import Login, RemoteClient
 from weavemesh.operations.remote.hosts import ALL, Hosts, TargetHost
+from weavemesh.operations.remote.node_reports import NodeReports
 
 NAMESPACE: Final = "weavemesh"
 """The default namespace of the agents, as in the manifest."""
@@ -38,8 +41,22 @@ class _Condition(msgspec.Struct):
     status: str
 
 
-class _Status(msgspec.Struct):
+class _Running(msgspec.Struct, frozen=True, rename="camel"):
+    started_at: datetime | None = None
+
+
+class _State(msgspec.Struct, frozen=True):
+    running: _Running = _Running()
+
+
+class _Container(msgspec.Struct):
+    name: str
+    state: _State = _State()
+
+
+class _Status(msgspec.Struct, rename="camel"):
     conditions: tuple[_Condition, ...] = ()
+    container_statuses: tuple[_Container, ...] = ()
 
 
 class _Pod(msgspec.Struct):
@@ -50,6 +67,12 @@ class _Pod(msgspec.Struct):
     @property
     def is_ready(self) -> bool:
         return _Condition("Ready", "True") in self.status.conditions
+
+    @property
+    def running_since(self) -> datetime | None:
+        """When the agent's container started, or None if it does not run."""
+        agents = (container for container in self.status.container_statuses if container.name == "agent")
+        return next((agent.state.running.started_at for agent in agents), None)
 
     @property
     def node(self) -> str:
@@ -84,7 +107,8 @@ def resolve_nodes(names: Sequence[str], *, namespace: str, options: Sequence[str
             remedy=_namespace_remedy(namespace) or "name its namespace with --namespace, or its cluster with --context",
         )
     nodes = pods if ALL in names else dict.fromkeys(_node(name, list(pods)) for name in names)
-    hosts = [TargetHost(node, RemoteClient([_login(kubectl, pods[node], namespace)])) for node in nodes]
+    reports = NodeReports(kubectl)
+    hosts = [TargetHost(node, RemoteClient([_login(kubectl, pods[node], namespace, reports)])) for node in nodes]
     return Hosts(hosts, is_all=ALL in names, are_nodes=True)
 
 
@@ -137,7 +161,7 @@ def _node(name: str, nodes: Sequence[str]) -> str:
     )
 
 
-def _login(kubectl: Sequence[str], pod: _Pod, namespace: str) -> Login:
+def _login(kubectl: Sequence[str], pod: _Pod, namespace: str, reports: NodeReports) -> Login:
     name = pod.metadata.name
     prefix = [*kubectl, "exec", "--stdin", name, "--container=agent", "--", "weavemesh"]
     if pod.is_ready:
@@ -146,4 +170,5 @@ def _login(kubectl: Sequence[str], pod: _Pod, namespace: str) -> Login:
         remedy = f"the agent's pod is not ready; see `kubectl -n {namespace} describe pod {name}`"
     # Kubernetes keeps listing the pod of a deleted node for about a minute.
     deleted = "the node or its agent's pod was just deleted; wait a minute, until Kubernetes no longer lists that pod"
-    return Login(lambda words: [*prefix, *words], remedy, remedy_if_gone=deleted)
+    report = partial(reports.of, pod.node, running_since=pod.running_since)
+    return Login(lambda words: [*prefix, *words], remedy, remedy_if_gone=deleted, node_report=report)

@@ -80,12 +80,21 @@ class Session:
                 self._errors.close()
                 raise SessionFailed(f"{command[0]} cannot be started: {error.strerror}") from error
 
-    def await_greeting(self, timeout_s: float) -> None:
+    def is_silent_for(self, duration_s: float) -> bool:
+        """Wait for the child's first output or its exit, and return True if there is neither."""
+        try:
+            self._stream.settimeout(duration_s)
+            self._stream.recv(1, socket.MSG_PEEK)
+        except OSError as error:
+            return isinstance(error, TimeoutError)
+        return False
+
+    def await_greeting(self, timeout_s: float, *, waited_s: float = 0.0) -> None:
         """Wait for the first message from the remote `weavemesh stdio`, skipping any output of login scripts.
 
-        Raises SessionFailed on a timeout, or if ssh or kubectl exits.
+        `waited_s` of the timeout have already passed. Raises SessionFailed on a timeout, or if ssh or kubectl exits.
         """
-        deadline = time.monotonic() + timeout_s
+        deadline = time.monotonic() + timeout_s - waited_s
         while not self.version:
             line = self._line(deadline, timeout_s, bytes_max=_BEFORE_GREETING_BYTES_MAX)
             with suppress(msgspec.DecodeError, UnicodeDecodeError, RecursionError):

@@ -101,7 +101,8 @@ def mesh_status(rows: _Rows, *, program: str, are_nodes: bool = False, places: M
     """Render the table, the problems and the verdict. `program` is the command name to show in help hints."""
     table = _table(rows, places or MeshPlaces(), are_nodes=are_nodes)
     down = _down_hosts(rows)
-    groups = _group_problems(rows, down)
+    # The error of a node has its conditions, which say whether it is down.
+    groups = _group_problems(rows, {} if are_nodes else down)
     lines = [line for group in groups[:PROBLEMS_MAX] for line in _lines(group, program=program)]
     if len(groups) > PROBLEMS_MAX:
         lines += ["", wrap(f"{len(groups) - PROBLEMS_MAX} more problems are left out; ask one host with --on.")]

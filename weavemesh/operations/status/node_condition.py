@@ -6,11 +6,11 @@
 from datetime import UTC, datetime, timedelta
 from typing import Final
 
+import msgspec
 from msgspec import Struct
+from msgspec.structs import replace
 
 TYPE: Final = "WeavemeshProblem"
-REMEDY: Final = ". Remedy: "
-"""Stands between the sentence and the remedy in the condition's message."""
 HEARTBEAT: Final = timedelta(minutes=10)
 """Longest interval between writes. Each write reaches all agents, so this is twice the interval of a kubelet."""
 STALE: Final = timedelta(minutes=25)
@@ -54,6 +54,26 @@ class Conditions(Struct, frozen=True):
             return None
         oldest = max(now - STALE, (ready and ready.last_transition_time) or NEVER)
         return ours if (ours.last_heartbeat_time or NEVER) >= oldest else None
+
+
+NETWORK_IS_SET_UP: Final = NodeCondition(
+    type="NetworkUnavailable",
+    status="False",
+    reason="WeavemeshIsUp",
+    message=f"weavemesh has set up this node; the condition {TYPE} says whether it works",
+)
+"""Some clouds set this condition on new nodes. Agents never make it true, because Kubernetes would taint the node."""
+
+
+class _Node(Struct):
+    status: Conditions = Conditions()
+
+
+def read_conditions(node: msgspec.Raw) -> Conditions:
+    """Decode those conditions of a Node object that the agents read, without their messages."""
+    used = ("Ready", TYPE, NETWORK_IS_SET_UP.type)
+    conditions = msgspec.json.decode(node, type=_Node).status.conditions
+    return Conditions(tuple(replace(condition, message="") for condition in conditions if condition.type in used))
 
 
 def current_time() -> datetime:

@@ -439,6 +439,8 @@ class StatusReport(msgspec.Struct, frozen=True, kw_only=True):
     """How long some peers have been connecting, or 0 once all are connected."""
     without_mesh_dns: tuple[str, ...] = ()
     """The IDs of this host's Docker containers that are in the mesh, but do not use its DNS server."""
+    unknown_nodes: tuple[str, ...] = ()
+    """Up to 20 Ready Kubernetes nodes whose condition `WeavemeshProblem` is stale or unknown."""
 
     @property
     def workload(self) -> str:

@@ -170,6 +170,7 @@ class StatusService(Service):
             report,
             routes=fields.get("routes", ()),
             invitations=fields.get("invitations", ()),
+            unknown_nodes=fields.get("unknown_nodes", ()),
             connecting_s=self._connecting.duration_s(report, inputs.now),
         )
 

@@ -4,6 +4,7 @@ import json
 import os
 import re
 import shlex
+from datetime import timedelta
 
 import pytest
 
@@ -12,12 +13,16 @@ from tests.unit.weavemesh.program import PROJECT
 from tests.unit.weavemesh.sample import SampleAgent
 from weavemesh.cli import kubectl, main
 from weavemesh.cli.commands import HOST_COMMANDS
+from weavemesh.operations.remote import client
+from weavemesh.operations.status.node_condition import TYPE, current_time
 
 KUBECTL = f"""#!/bin/sh
 folder=$(dirname "$0")
 echo "$*" >>"$folder/calls"
 case "$*" in
 *" get pods "*) exec cat "$folder/pods.json" ;;
+*" get --raw="*) exec cat "$folder/nodes.json" ;;
+*" silent-"*) exec sleep 600 ;;
 *" orphan-of-"*) echo 'Error from server (NotFound): pods "n2" not found' >&2; exit 1 ;;
 *" down-"*) echo 'error: container not found ("agent")' >&2; exit 1 ;;
 esac
@@ -102,6 +107,55 @@ def test_nodes_without_a_running_agent_are_named(cluster, capsys):
     assert "`kubectl -n net describe pod down-b`" in lines["n2"]["error"]["remedy"]
     assert "`kubectl -n net describe pod down-c`" in lines["n3"]["error"]["remedy"]
     assert "weavemesh-plugin" in lines["n4"]["error"]["remedy"]
+    assert "its Node cannot be read" in lines["n4"]["error"]["sentence"]
+    assert sum("get" in call for call in cluster.calls) == 2
+
+
+def ago(minutes):
+    return (current_time() - timedelta(minutes=minutes)).isoformat()
+
+
+def ask_about(cluster, name, *, reason, heartbeat=2, ready=("True", 99), started=60):
+    """Run `status` for n1, which answers, and n2, whose pod has this name. Times are in minutes before now."""
+    state = {"waiting": {}} if started is None else {"running": {"startedAt": ago(started)}}
+    far = pod(name, "n2")
+    far["status"]["containerStatuses"] = [{"name": "agent", "state": state}]
+    cluster.has(pod("a", "n1"), far)
+    status = {"NoProblem": "False", "AgentStopped": "Unknown"}.get(reason, "True")
+    ours = {"type": TYPE, "status": status, "reason": reason, "message": "it fails; fix it"}
+    conditions = [
+        {"type": "Ready", "status": ready[0], "lastTransitionTime": ago(ready[1])},
+        {**ours, "lastHeartbeatTime": ago(heartbeat), "lastTransitionTime": None},
+    ]
+    nodes = [{"metadata": {"name": "n2"}, "status": {"conditions": conditions}}]
+    (cluster.folder / "nodes.json").write_text(json.dumps({"items": nodes}))
+    assert cluster.run("status") == 1
+
+
+def test_a_node_that_is_cut_off_is_shown_by_its_condition_without_a_long_wait(cluster, capsys, monkeypatch):
+    monkeypatch.setattr(client, "CUT_OFF_S", 0.1)
+    ask_about(cluster, "silent-b", reason="peer-unreachable")
+    printed = " ".join(capsys.readouterr().out.split())
+    assert "no answer within 0 s; the node is Ready, and 2 min" in printed
+    assert "ago its agent reported peer-unreachable: it fails; fix it Remedy: solve that" in printed
+
+
+@pytest.mark.parametrize(
+    ("node", "expected"),
+    [
+        ({"reason": "NoProblem"}, "its agent reported no problem"),
+        ({"reason": "disk-full"}, "its agent reported disk-full: it fails; fix it"),
+        ({"reason": "NoProblem", "heartbeat": 30}, "is unknown, because its agent has not updated it"),
+        ({"reason": "NoProblem", "started": None}, "is unknown, because its agent does not run"),
+        ({"reason": "NoProblem", "started": 1}, "is unknown"),
+        ({"reason": "AgentStopped"}, "is unknown"),
+        ({"reason": "NoProblem", "ready": ("Unknown", 1)}, f"is not Ready, and its condition {TYPE} is unknown"),
+    ],
+    ids=["well", "sick", "stale", "rebooted", "downgraded", "stopped", "dead"],
+)
+def test_only_a_current_condition_is_believed(cluster, capsys, node, expected):
+    ask_about(cluster, "down-b", **node)
+    assert expected in " ".join(capsys.readouterr().out.split())
 
 
 NODES = [pod("a", "alpha.eu.example"), pod("b", "beta.eu.example"), pod("c", "beta.us.example"), pod("d", "gamma")]

@@ -2,7 +2,7 @@
 
 import queue
 import threading
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from typing import Any, NamedTuple
 
 import msgspec
@@ -11,6 +11,7 @@ from weavemesh.kube.cluster_api import NODES, Cluster, ClusterError, Conflict, F
 from weavemesh.kube.founder_record import FounderRecord
 from weavemesh.kube.node import Node, NodeAddress, NodeStatus
 from weavemesh.kube.objects import Meta, ObjectList, ObjectReference, WatchEvent
+from weavemesh.operations.status.node_condition import NodeCondition
 
 
 def node(
@@ -47,6 +48,8 @@ class FakeCluster(Cluster):
         """Kinds for which each request times out."""
         self.forbidden: set[str] = set()
         """The names of the writing methods that the agents are not permitted to call."""
+        self.conditions: dict[str, dict[str, NodeCondition]] = {}
+        """The conditions of the nodes, by node and type."""
         self.events: list[PostedEvent] = []
         self.record: FounderRecord | None = None
         self.is_down = False
@@ -125,7 +128,7 @@ class FakeCluster(Cluster):
                 raise ClusterError("504 Too large resource version")
             self._refuse_if_missing(resource)
             objects = self.objects if resource == NODES else self.others[resource]
-            items = tuple(msgspec.Raw(msgspec.json.encode(one)) for one in objects.values())
+            items = tuple(msgspec.Raw(msgspec.json.encode(self._content(one))) for one in objects.values())
             return ObjectList(Meta(resource_version=str(self._version)), items)
 
     def versions(self, group: str) -> tuple[str, ...]:
@@ -169,11 +172,19 @@ class FakeCluster(Cluster):
         return self._swap(before.version, founder, node)
 
     def publish(
-        self, node: str, annotations: Mapping[str, str], *, labels: Mapping[str, str | None] | None = None
+        self,
+        node: str,
+        annotations: Mapping[str, str],
+        *,
+        labels: Mapping[str, str | None] | None = None,
+        conditions: Sequence[NodeCondition] = (),
     ) -> None:
-        self._refuse_if_down()
-        self._change_metadata(node, annotations, labels or {})
-        self.available.add(node)
+        self._refuse_if_forbidden("publish")
+        with self._lock:
+            self.conditions.setdefault(node, {}).update({condition.type: condition for condition in conditions})
+            self._change_metadata(node, annotations, labels or {})
+        if any(condition.type == "NetworkUnavailable" for condition in conditions):
+            self.available.add(node)
 
     def post_event(self, about: ObjectReference, *, reason: str, message: str, is_warning: bool, node: str) -> None:
         assert node in self.objects
@@ -203,9 +214,15 @@ class FakeCluster(Cluster):
             self.record = FounderRecord(founder=founder, node=node, cluster="cluster1", version=str(self._version))
             return self.record
 
+    def _content(self, one: object) -> Any:
+        content = msgspec.to_builtins(one)
+        if isinstance(one, Node):
+            content["status"]["conditions"] = list(self.conditions.get(one.name, {}).values())
+        return content
+
     def _send_event(self, kind: str, resource: Resource, one: object) -> None:
         self._version += 1
-        content = msgspec.to_builtins(one)
+        content = self._content(one)
         content["metadata"] = {**content["metadata"], "resourceVersion": str(self._version)}
         event = msgspec.convert({"type": kind, "object": msgspec.Raw(msgspec.json.encode(content))}, WatchEvent)
         self._history.append((self._version, resource, event))

@@ -18,8 +18,10 @@ from kubernetes.config import incluster_config
 from tests.kubernetes.pki import Authority
 from weavemesh.kube.cluster_api import NODES, ClusterError, Conflict, Forbidden, Gone, jittered, pods_on
 from weavemesh.kube.cluster_client import ClusterClient
+from weavemesh.kube.condition_reporter import stamped
 from weavemesh.kube.node import KERNEL_WIREGUARD, PEER
 from weavemesh.kube.objects import ObjectReference, meta_of
+from weavemesh.operations.status.node_condition import NETWORK_IS_SET_UP, Conditions
 
 RECORD = (
     b'{"metadata": {"name": "weavemesh", "uid": "u1", "resourceVersion": "7"}, "data": {"founder": "p1", "node": "n1"}}'
@@ -145,14 +147,16 @@ def test_a_change_that_an_admission_policy_denies_counts_as_a_missing_permission
 
 
 def test_publishing_changes_only_our_annotations_labels_and_condition():
+    condition = stamped(NETWORK_IS_SET_UP, node=Conditions())
     with cluster_of((200, b"{}")) as (cluster, server):
-        cluster.publish("n1", {PEER: "abc"}, labels={KERNEL_WIREGUARD: None})
+        cluster.publish("n1", {PEER: "abc"}, labels={KERNEL_WIREGUARD: None}, conditions=[condition])
         ((method, path, kind, change),) = server.requests
         # Only a strategic merge patch merges lists by key, which preserves the conditions that other programs set.
         assert (method, path, kind) == ("PATCH", "/api/v1/nodes/n1/status", "application/strategic-merge-patch+json")
         assert change["metadata"] == {"annotations": {PEER: "abc"}, "labels": {KERNEL_WIREGUARD: None}}
         (only,) = change["status"]["conditions"]
         assert (only["type"], only["status"]) == ("NetworkUnavailable", "False")
+        assert only["lastHeartbeatTime"] == only["lastTransitionTime"] == f"{condition.last_heartbeat_time:%FT%TZ}"
 
 
 @pytest.mark.parametrize(("kind", "namespace"), [("Node", ""), ("Pod", "net")])

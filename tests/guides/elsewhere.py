@@ -145,7 +145,9 @@ ELSEWHERE: Final[Mapping[str, Mapping[str, Mapping[str, tuple[int, ...]]]]] = {
     },
     "tests/kubernetes/test_reset.py": {"docs/guides/nodes.md": {"Reset a node": (1,)}},
     "tests/kubernetes/test_smoke.py": {"docs/guides/kubernetes-distributions.md": {"k3s": (1,)}},
-    "tests/kubernetes/test_cloud_recipe.py": {"docs/guides/kubernetes.md": {"Cloud machines": (1, 2, 3)}},
+    "tests/kubernetes/test_cloud_recipe.py": {
+        "docs/guides/kubernetes.md": {"Cloud machines": (1, 2, 3), "Keep traffic in its cloud": (1, 2)}
+    },
     "tests/kubernetes/test_cloud_same_range.py": {
         "docs/guides/kubernetes.md": {"Two clouds with the same private range": (1, 2)}
     },

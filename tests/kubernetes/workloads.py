@@ -5,11 +5,13 @@ import json
 from contextlib import suppress
 from datetime import UTC, datetime
 from functools import partial
+from ipaddress import ip_address
 from itertools import product
 from pathlib import Path
 
 import yaml
 
+from tests.kubernetes.administrator import GUIDE
 from tests.kubernetes.folder import HERE, PROJECT
 from tests.kubernetes.image import name_of, project_image
 from tests.kubernetes.kubeadm_images import libraries_of
@@ -30,6 +32,7 @@ from tests.kubernetes.waiting import wait_until
 from tests.toolkit.containerimage import build_layer, pack
 from tests.toolkit.lab import LabError
 from tests.toolkit.pages import blocks
+from weavemesh.linux.netlink import conntrack
 
 FAR = "n2"
 """The node of Prometheus and of the webhook. The control plane is in the other cloud."""
@@ -38,6 +41,11 @@ SETTLE_S = 420.0
 _PORTS = {"weavemesh": 6782, "node": 9100}
 _NODE_PORT = 30002
 _KUBELET_PORT = 10250
+_TRIES = 24
+"""If kube-proxy chose among both clouds, all these requests would stay local once in 16 million times."""
+_TUPLE_BYTES = 56
+"""The beginning of an IPv4 conntrack entry, which includes the client's port."""
+_LOCAL_DNS, _LOCAL_SERVICE = (block.text for block in blocks(GUIDE, "Keep traffic in its cloud"))
 _PROGRAMS = ("prometheus", "prometheus-node-exporter")
 _ALERTS = PROJECT / "deploy" / "monitoring" / "alerts.yaml"
 
@@ -52,23 +60,21 @@ def monitoring_images(folder):
 
 
 class Workloads:
-    """Installs the workloads. Each `check_` method waits until one of them works, or raises LabError."""
+    """Installs the workloads, and takes the guide's steps that keep traffic local.
+
+    Each `check_` method waits until one of the workloads works, or raises LabError.
+    """
 
     def __init__(self, cluster, administrator, folder):
         self.cluster = cluster
         self._administrator = administrator
+        administrator.run(_LOCAL_DNS, timeout_s=SETTLE_S)
         servers = _on_all_nodes(web("web")), _on_all_nodes(web("host", host_network=True)), service("host")
         local = service("web", node_port=True)
         local["spec"]["externalTrafficPolicy"] = "Local"
         local["spec"]["ports"][0]["nodePort"] = _NODE_PORT
         apply(cluster, *servers, local, *_node_exporter(), *_prometheus(cluster), *_webhook(folder / "pki"))
-        # By default, both pods of CoreDNS start on the first node that is ready.
-        apart = {"labelSelector": {"matchLabels": {"k8s-app": "kube-dns"}}, "topologyKey": "kubernetes.io/hostname"}
-        affinity = {"podAntiAffinity": {"requiredDuringSchedulingIgnoredDuringExecution": [apart]}}
-        strategy = {"type": "Recreate", "rollingUpdate": None}
-        template = {"metadata": {"labels": {"app": "coredns"}}, "spec": {"affinity": affinity}}
-        spec = {"replicas": len(cluster.nodes), "strategy": strategy, "template": template}
-        cluster.kubectl("-n", "kube-system", "patch", "deployment/coredns", "-p", json.dumps({"spec": spec}))
+        administrator.run(_LOCAL_SERVICE)
 
     def pods(self, app, *, count=None):
         """The ready pods; by default, one on each node. After a boot, the API server lists the old ones for a while."""
@@ -87,12 +93,43 @@ class Workloads:
         return [*hosts, *((f"a pod on {pod.node}", pod.network, pod.address) for pod in self.pods("web"))]
 
     def check_coredns(self):
-        """CoreDNS becomes ready only once it has reached the API server."""
-        assert {pod.node for pod in self.pods("coredns")} == set(self.cluster.nodes)
+        """CoreDNS becomes ready only once it has reached the API server. Each query stays in the client's cloud."""
         wanted = {cluster_ip(self.cluster, "host")}
+
+        def stays_local(pod):
+            before = self._queries(pod)
+            responses = [look_up(self.cluster, pod, "host.default.svc.cluster.local") for _ in range(_TRIES)]
+            servers = {server for _, server in self._queries(pod) - before}
+            return responses == [wanted] * _TRIES and servers and servers <= self._dns_servers(near=pod.node)
+
         for pod in self.pods("web"):
-            query = partial(look_up, self.cluster, pod, "host.default.svc.cluster.local")
-            wait_until(lambda query=query: query() == wanted, what=f"a DNS response on {pod.node}")
+            wait_until(partial(stays_local, pod), seconds=SETTLE_S, what=f"local DNS responses on {pod.node}")
+
+    def _queries(self, pod):
+        """The conntrack entries of a pod's queries, each with the server that kube-proxy has chosen."""
+        ends = ip_address(pod.address).packed, ip_address(self.cluster.installer.dns_service_ip).packed
+        listing = partial(conntrack.connections, lambda query: (query.client, query.target) == ends)
+        queries = self.cluster.nodes[pod.node].machine.call(listing)
+        return {(query.message.content[:_TUPLE_BYTES], str(ip_address(query.server))) for query in queries}
+
+    def _dns_servers(self, *, near):
+        listed = self.cluster.kubectl("-n", "kube-system", "get", "pods", "-l", "k8s-app=kube-dns", "-o", "json")
+        pods = (pod for pod in json.loads(listed)["items"] if "podIP" in pod["status"])
+        return {pod["status"]["podIP"] for pod in pods if self._are_in_one_cloud(pod["spec"]["nodeName"], near)}
+
+    def _are_in_one_cloud(self, node, other):
+        return self.cluster.cloud_of(node) is self.cluster.cloud_of(other)
+
+    def check_local_requests(self):
+        """Requests to a Service that prefers close pods reach those in the client's cloud, and no others."""
+        pods, address = self.pods("web"), cluster_ip(self.cluster, "web")
+        for name, place, _ in self.clients():
+            near = {pod.name for pod in pods if self._are_in_one_cloud(pod.node, name.split()[-1])}
+            request = partial(try_get, place, address, "/hostname", port=80)
+            wait_until(
+                lambda request=request, near=near: {request() for _ in range(_TRIES)} == near,
+                what=f"local answers to {name}",
+            )
 
     def check_api_server(self):
         for name, place, _ in self.clients():

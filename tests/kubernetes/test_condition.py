@@ -9,6 +9,7 @@ from functools import partial
 
 import pytest
 
+from tests.kubernetes.administrator import GUIDE
 from tests.kubernetes.clouds import TWO_CLOUDS
 from tests.kubernetes.cluster import NODES, Cluster, cluster_name
 from tests.kubernetes.image import name_of, project_image
@@ -16,6 +17,7 @@ from tests.kubernetes.product import NAMESPACE, Mesh, annotate_endpoints, cloud_
 from tests.kubernetes.release import released_image
 from tests.kubernetes.waiting import wait_until
 from tests.released.record import neighbour
+from tests.toolkit.pages import blocks
 from weavemesh.operations.status.node_condition import TYPE
 
 pytestmark = [pytest.mark.root, pytest.mark.timeout(900)]
@@ -139,3 +141,10 @@ def test_an_agent_needs_no_permission_for_events(mesh):
     wait_for_reason(mesh, "NoProblem", ["n3"])
     wait_until(lambda: "creating an Event" in kubectl("-n", NAMESPACE, "logs", mesh.agent_pod("n3")))
     assert mesh.status("n3")["ok"]
+
+
+def test_the_guide_removes_the_conditions(mesh, administrator):
+    mesh.cluster.kubectl("-n", NAMESPACE, "delete", "daemonset/weavemesh", "--cascade=foreground")
+    (last_step,) = [block.text for block in blocks(GUIDE, "Uninstall") if TYPE in block.text]
+    administrator.run(last_step)
+    assert not any("weavemesh" in json.dumps(node(mesh, name)["status"]["conditions"]).lower() for name in ALL)

@@ -143,6 +143,7 @@ ELSEWHERE: Final[Mapping[str, Mapping[str, Mapping[str, tuple[int, ...]]]]] = {
     "tests/kubernetes/test_etcd_lockout.py": {
         "docs/guides/nodes.md": {"Recover a control plane that waits for the mesh": (1, 2, 3)}
     },
+    "tests/kubernetes/test_rollout_gate.py": {"docs/guides/kubernetes.md": {"If a rollout stops": (1,)}},
     "tests/kubernetes/test_reset.py": {"docs/guides/nodes.md": {"Reset a node": (1,)}},
     "tests/kubernetes/test_smoke.py": {"docs/guides/kubernetes-distributions.md": {"k3s": (1,)}},
     "tests/kubernetes/test_cloud_recipe.py": {

@@ -206,7 +206,8 @@ def _origin_wait_s(saved: ClusterCache | None) -> float | None:
         return inf
     if not saved.cluster_uid:
         return 0
-    return None if saved.ca_digest == ca_digest() else NEW_CA_WAIT_S
+    # A static pod has no CA and no token, so it would wait in vain.
+    return None if ca_digest() in (saved.ca_digest, "") else NEW_CA_WAIT_S
 
 
 def _require_api_server(connect: Callable[[], Cluster]) -> None:

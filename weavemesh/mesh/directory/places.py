@@ -1,6 +1,6 @@
 """Defines a host's place, for `status`, the map and the metrics. This module does no I/O.
 
-A place is what a peer says of itself, so nothing but a display may depend on it. A region or zone has no spaces, and
+A place is what a peer says of itself, so no access may depend on it. A region or zone has no spaces, and
 all other places do, so a peer cannot pass one off as the other.
 """
 

@@ -350,6 +350,12 @@ def test_a_rotated_ca_loses_nothing(member, ca_file, monkeypatch, is_down):
     assert member.run(cluster).node == "cluster1/n1"
 
 
+def test_a_member_without_a_service_account_starts_at_once(member, ca_file, monkeypatch):
+    monkeypatch.setattr(agent.OriginCheck, "ask", lambda *_, **__: pytest.fail("it has waited for the API server"))
+    ca_file.unlink()
+    assert member.run(cluster_of("first")).node == "cluster1/n1"
+
+
 @pytest.mark.usefixtures("impatient")
 def test_a_member_that_waits_for_the_api_server_never_exits(member, ca_file, monkeypatch):
     monkeypatch.setattr(agent, "NEW_CA_WAIT_S", 0.05)

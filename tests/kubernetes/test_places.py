@@ -37,7 +37,7 @@ def mesh(cluster):
     mesh = Mesh(cluster, *cloud_options(cluster))
     mesh.install()
     mesh.wait()
-    mesh.wait_for_peers(2)
+    mesh.wait_for_peers(3)
     return mesh
 
 

@@ -322,6 +322,7 @@ bench: setup
 	@$(BIN)/python -m tests.bench.other_hosts
 	@$(BIN)/python -m tests.bench.map_cost
 	@$(BIN)/python -m tests.bench.flows
+	@$(BIN)/python -m tests.bench.counters
 
 # This needs root, and micromamba for nginx.
 POSTGRES := $(firstword $(wildcard /usr/lib/postgresql/*/bin/postgres) /usr/lib/postgresql/bin/postgres)

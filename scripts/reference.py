@@ -21,6 +21,10 @@ from weavemesh.cli.main import ROOT, WEAVEMESH
 from weavemesh.cli.shared.invocation import Invocation
 from weavemesh.config.options import FLAGS, TYPES, flag_of, variable
 from weavemesh.containers.dns.requests import DnsStatus
+from weavemesh.linux.nftables.counters import COUNTERS_MAX, UNUSED_S, Labels
+from weavemesh.linux.nftables.rules import Count
+from weavemesh.mesh.directory.places import LABELS_MAX
+from weavemesh.operations.metrics.counts import Counts
 from weavemesh.operations.metrics.families import families
 from weavemesh.operations.status.report import StatusReport
 
@@ -130,6 +134,38 @@ Metrics named `weave_…` have the same meaning as in Weave Net.
 | name | type | labels | meaning |
 |---|---|---|---|
 """
+BY_NAMESPACE = f"""
+## Counters by namespace
+
+The kernel keeps `weavemesh_traffic_bytes_total` and `weavemesh_denied_packets_total`, so they count on while the agent
+restarts. They need the module `nft_objref`. A series ends {UNUSED_S / 60:.0f} minutes after its last pod, place or
+policy has left the host. Each metric has at most {COUNTERS_MAX:,} series on a host. Whatever comes later is counted
+with `(other)` in both labels. A flush of nftables loses what was counted since the last scrape.
+
+`pod_namespace` is `(containers)` for containers and devices outside Kubernetes. It is `(host)` for the host itself, its
+pods with `hostNetwork`, and what it forwards for other machines, such as the clients of a node port.
+
+**Traffic** is the size of the IP packets inside the tunnels. `direction` is `sent` or `received`, so both hosts count
+each packet. Behind a Service, `place` is that of the chosen endpoint, and for a routed network that of the gateway.
+The {LABELS_MAX} places with the most hosts have their names, and the rest are `other places`. Traffic within a host or
+outside the tunnels is not counted. Neither is what a host relays, nor the 60 bytes or more that a tunnel adds to each
+packet.
+
+**Denied packets** have the `direction` `ingress` or `egress`. They name the same policies as `flows` and `why`:
+
+| a packet is denied because | `policy` |
+|---|---|
+| a rule of a cluster-wide policy denies it | that policy |
+| policies isolate the pod, and none allows it | all of them, as in `shop/db,shop/default-deny`; a long list is cut |
+| the pod's labels are not known yet | `(labels unknown)` |
+
+Denied multicast packets appear only in `weavemesh_policy_denied_packets_total`.
+"""
+FULL_COUNTS = Counts(
+    own_place="eu-west-1a",
+    traffic=[(Labels(direction, "shop", "eu-west-1a"), Count(1, 100)) for direction in ("sent", "received")],
+    denied=[(Labels(direction, "shop", "shop/db"), Count(1, 100)) for direction in ("ingress", "egress")],
+)
 PROBLEMS = """\
 # Problems
 
@@ -281,11 +317,11 @@ def options_page() -> str:
 def metrics_page() -> str:
     """A table of all metrics."""
     rows = ""
-    for family in families(full_report()):
+    for family in families(full_report(), FULL_COUNTS):
         name = f"{family.name}_total" if family.type == "counter" else family.name
         labels = ", ".join(f"`{label}`" for label in family.samples[0].labels)
         rows += f"| `{name}` | {family.type} | {labels} | {family.documentation} |\n"
-    return METRICS + rows
+    return METRICS + rows + BY_NAMESPACE
 
 
 def problems_page() -> str:

@@ -1,15 +1,19 @@
 """Metrics of real agents over TCP, read by the parser of Prometheus."""
 
+import socket
 import sys
+import time
 
 import pytest
 from prometheus_client.parser import text_string_to_metric_families
 
-from tests.toolkit.agent import wait_until_well
+from tests.toolkit.agent import kill_agent, wait_until_connected, wait_until_well
 from tests.toolkit.lab import wait_until
+from weavemesh.operations.metrics.service import CACHE_TTL_S
 
 pytestmark = [pytest.mark.root, pytest.mark.timeout(600)]
 
+DIRECTIONS = "sent", "received"
 SCRAPE = "import urllib.request, sys; sys.stdout.write(urllib.request.urlopen(sys.argv[1], timeout=10).read().decode())"
 
 
@@ -54,6 +58,70 @@ def test_metrics_agree_with_status(pair):
     other.weavemesh("stop")
     wait_until(lambda: scraped(other, "http://192.0.2.1:6782/metrics")[terminations] == 1, what="the link to end")
     assert one.status()["router"]["terminations"] == 1
+
+
+def send(pod, address, *, count):
+    """Send datagrams whose IP packets have 1,000 bytes."""
+
+    def burst():
+        with socket.socket(socket.AF_INET6 if ":" in address else socket.AF_INET, socket.SOCK_DGRAM) as sender:
+            for _ in range(count):
+                sender.sendto(bytes(952 if ":" in address else 972), (address, 9))
+
+    pod.call(burst)
+
+
+def test_counters_by_namespace_follow_services_and_count_while_no_agent_runs(pair):
+    one, other = pair
+    one.weavemesh("set", "--metrics-addr", "127.0.0.1:6782")
+    one.weavemesh("up")
+    other.weavemesh("up", "192.0.2.1")
+    mine, theirs = one.add_pod("mine"), other.add_pod("theirs")
+    guest, closed = one.add_container("guest")[0], one.add_container("db")[1]
+    one.apply_policy("policies: {nothing: {for: app=db, in: none}, database: {for: app=db, in: [{from: app=web}]}}")
+    wait_until_connected(mine, theirs)
+    # Like kube-proxy with --masquerade-all.
+    one.nft(f"""table inet wm_proxy {{
+        chain services {{ type nat hook prerouting priority -100
+            ip daddr 198.51.100.1 dnat ip to {theirs.ipv4}; ip6 daddr 2001:db8::1 dnat ip6 to {theirs.ipv6}; }}
+        chain hiding {{ type nat hook postrouting priority 100; ct status dnat masquerade; }}
+    }}""")
+    place, namespace = ("place", "on the internet"), ("pod_namespace", "demo")
+    sent, received = (("weavemesh_traffic_bytes_total", (("direction", way), place, namespace)) for way in DIRECTIONS)
+    denied = (
+        "weavemesh_denied_packets_total",
+        (("direction", "ingress"), ("pod_namespace", "(containers)"), ("policy", "database,nothing")),
+    )
+
+    def counts():
+        samples = scraped(one, "http://127.0.0.1:6782/metrics")
+        return [samples.get(key, 0) for key in (sent, received, denied)]
+
+    def traffic():
+        for address in ("198.51.100.1", "2001:db8::1"):
+            send(mine, address, count=5)
+        for address in closed:
+            send(guest, address, count=2)
+
+    def wait_for(rounds):
+        wanted = [before[0] + 10_000 * rounds, 4 * rounds]
+        wait_until(lambda: counts()[::2] == wanted, what=f"the counts {wanted}")
+
+    wait_until(lambda: mine.answers("198.51.100.1") and counts()[0], what="the place of the other host")
+    time.sleep(CACHE_TTL_S)
+    before = counts()
+    traffic()
+    wait_for(1)
+    assert counts()[1] > before[1], "the errors of the closed port"
+    kill_agent(one)
+    traffic()
+    one.weavemesh("up")
+    wait_for(2)
+    traffic()
+    mine.cni("DEL")
+    one.weavemesh("policy", "delete", "nothing", "database")
+    wait_for(3)
+    assert "weavemesh-traffic" not in other.nft("list tables"), "a host without metrics pays nothing"
 
 
 def test_an_unusable_metrics_address_is_an_error(pair):

@@ -40,7 +40,10 @@ def refused_tables(host):
 @pytest.mark.long
 def test_a_kernel_without_all_that_is_optional_has_pods_names_and_policies(pair, tmp_path):
     one, other = pair
-    leave_out(one, tmp_path, "fib", "dup", "fwd", "socket", "log", "limit", "reject", "queue", "vxlan", "ctnetlink")
+    leave_out(
+        one, tmp_path, "fib", "dup", "fwd", "socket", "log", "limit", "reject", "queue", "vxlan", "ctnetlink", "objref"
+    )
+    one.weavemesh("set", "--metrics-addr", "127.0.0.1:6782")
     mine, theirs = bring_up(one, other)
     wait_until_connected(mine, theirs)
     assert mine.answers("192.0.2.2"), "only with masquerading"
@@ -52,7 +55,7 @@ def test_a_kernel_without_all_that_is_optional_has_pods_names_and_policies(pair,
     assert not refused_tables(one)
 
     names = {"nft_fib_inet", "nft_dup_netdev", "nft_fwd_netdev", "nft_socket", "nft_log or nfnetlink_log"}
-    assert missing(one) == {*names, "nft_limit", "nft_reject_inet", "nf_conntrack_netlink"}
+    assert missing(one) == {*names, "nft_limit", "nft_reject_inet", "nf_conntrack_netlink", "nft_objref"}
     shown = " ".join(one.weavemesh("status").stdout.split())
     assert "lacks nft_dup_netdev: no multicast" in shown and "lacks nft_socket: containers resolve no names" in shown
     assert not missing(other)

@@ -123,10 +123,12 @@ async def node():
     A policy lets web connect only to pods and to api.example.com.
     The node far (10.40.0.0/13) has 172.22.0.12, in another --node-network.
     The node edge (10.36.0.0/14) has 192.168.7.13, behind NAT and in none, so only its kubelet is reached.
+    It serves metrics. The other nodes have not said where they are.
     """
     networks = ip_network("172.21.0.0/16"), ip_network("172.22.0.0/16")
     uplink = {"eth0": ("172.21.0.11/16",)}
-    async with sample_host(uplink, routers=["172.21.0.1"], node="cluster/near", node_networks=networks) as host:
+    options = {"node": "cluster/near", "node_networks": networks, "metrics_addr": Endpoint.parse("0.0.0.0:6782")}
+    async with sample_host(uplink, routers=["172.21.0.1"], **options) as host:
         agent = host.agent
         host.add_peer("far", "10.40.0.0/13", web={"app": "web"})
         host.add_peer("edge", "10.36.0.0/14")
@@ -142,6 +144,7 @@ async def node():
         own = {agent.host.peers.own_address: ip_address("172.21.0.11")}
         host.tables.append(kubelets.table(forwarded, own=own, tunnel=host.config.interface))
         host.tables.append(_mirror(host, database, "shop/db to 10.40.0.2"))
+        await (await host.start("TrafficService"))._reconciler.wait_attempted()
         await host.finish()
     return host
 

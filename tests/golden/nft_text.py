@@ -105,6 +105,7 @@ _TYPES = {
     nft.IFNAME: Value("ifname", "name"),
     nft.MARK: Value("mark", "mark"),
     nft.VERDICT: Value("verdict"),
+    nft.COUNTER_NAME: Value("counter"),
 }
 
 
@@ -121,8 +122,12 @@ def rule_text(rule, *, family, interfaces):
 
 def _table(table, interfaces):
     # The epochs decide only how a table is updated.
-    rest = _other_fields(table, "name", "family", "chains", "maps", "sets", "groups", "epoch", "marks_epoch")
+    rest = _other_fields(
+        table, "name", "family", "chains", "maps", "sets", "groups", "epoch", "marks_epoch", "counters"
+    )
     yield f"table {table.family} {table.name} {{{rest}"
+    yield from (f"\tcounter {name} {{ }}" for name in sorted(table.counters))
+    yield from [""] if table.counters else []
     blocks = [
         *(_set(named, table) for named in table.sets),
         *map(_map, table.maps),
@@ -163,12 +168,14 @@ def _split(key, kinds):
 
 
 def _map(named):
-    rest = _other_fields(named, "name", "key", "value", "elements", "has_counters", "timeout_s")
+    rest = _other_fields(named, "name", "key", "value", "elements", "has_counters", "timeout_s", "capacity")
     yield f"{'map' if named.value else 'set'} {named.name}{rest}"
     value_type = f" : {_TYPES[named.value].text}" if named.value else ""
     yield f"type {' . '.join(_TYPES[kind].text for kind in named.key)}{value_type}"
     if named.timeout_s is not None:
         yield from ("flags dynamic,timeout", f"timeout {named.timeout_s}s")
+    if named.capacity:
+        yield f"size {named.capacity}"
     if named.has_counters:
         yield "counter"
     yield from _elements(
@@ -187,6 +194,8 @@ def _key(values, kinds):
 
 
 def _element(value, kind):
+    if isinstance(value, str):
+        return f'"{value}"'
     if isinstance(value, tuple):
         return rule_text([value], family="inet", interfaces={})
     content = value.to_bytes(kind.size, kind.order) if isinstance(value, int) else getattr(value, "packed", value)
@@ -435,6 +444,14 @@ class _Rule:
 
     def _counter(self, _):
         self.words.append("counter")
+
+    def _objref(self, attributes):
+        if "SET_NAME" in attributes:
+            key = self.read_key(attributes.pop("SET_SREG"))
+            self.words.append(f"counter name {key} map @{attributes.pop('SET_NAME')}")
+        else:
+            assert attributes.pop("IMM_TYPE") == 1
+            self.words.append(f'counter name "{attributes.pop("IMM_NAME")}"')
 
     def _notrack(self, _):
         self.words.append("notrack")

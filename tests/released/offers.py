@@ -15,7 +15,7 @@ import msgspec
 import yaml
 
 from scripts.json_reference import OUTPUTS
-from scripts.reference import contexts, full_report, user_docs
+from scripts.reference import FULL_COUNTS, contexts, full_report, user_docs
 from tests.released.decoders import requests
 from tests.released.removed import REMOVED
 from tests.toolkit.lab import PROJECT
@@ -161,7 +161,7 @@ def metrics() -> Table:
     """All metrics, with their labels."""
     return {
         family.name: {"type": family.type} | {f"label {label}": "string" for label in family.samples[0].labels}
-        for family in families(full_report())
+        for family in families(full_report(), FULL_COUNTS)
     }
 
 

@@ -50,6 +50,8 @@ class Packet:
     marks: dict = field(default_factory=lambda: {"meta": bytes(4), "ct": bytes(4)})
     copies: list = field(default_factory=list)
     """The packed interface index and the MAC addresses of each copy that `dup` has made."""
+    counted: list = field(default_factory=list)
+    """The named counters that have counted it."""
 
 
 def position(chain):
@@ -221,6 +223,16 @@ class _Machine:
         return (
             self._load(fields, _padded(value, named.value)) if fields["DREG"] else self.immediate(value[0].attributes)
         )
+
+    def objref(self, fields):
+        name = fields.get("IMM_NAME")
+        if name is None:
+            (named,) = (named for named in self.table.maps if named.name == fields["SET_NAME"])
+            name = named.elements.get((self._read(fields["SET_SREG"], named.key[0].size),))
+            if name is None:
+                return False
+        assert name in self.table.counters
+        return self.packet.counted.append(name)
 
     def limit(self, fields):
         return ("flood" in self.packet.flags) == fields["FLAGS"] and None

@@ -27,6 +27,7 @@ from weavemesh.linux.firewalls.needed_packets import Traffic
 from weavemesh.linux.firewalls.transit_table import Interfaces, Transit
 from weavemesh.linux.netlink import nfqueue
 from weavemesh.linux.nftables import rules as nft
+from weavemesh.linux.nftables.counters import CounterNames
 from weavemesh.mesh.connectivity.relay_server import relay_nftables
 from weavemesh.mesh.connectivity.relay_server.relay import End
 from weavemesh.mesh.directory.model import DockerDetails, Entry, NamedPort
@@ -35,6 +36,7 @@ from weavemesh.mesh.guard.bypass import Bypass, Server
 from weavemesh.mesh.guard.exits import Exits
 from weavemesh.mesh.peers.ipv6 import embedded_address, embedded_network
 from weavemesh.mesh.peers.routes import LocalPrefix, RoutedNetwork
+from weavemesh.operations.metrics import traffic_table
 from weavemesh.operations.mirror import rules as mirror
 from weavemesh.operations.mirror.devices import Exit
 from weavemesh.policy import model
@@ -133,6 +135,7 @@ async def samples():
         _devices(),
         _mirror(),
         _relay(),
+        _traffic(),
         *_kubernetes(),
         *_policies(is_enforced=True),
     ]
@@ -182,6 +185,15 @@ def _relay():
     return relay_nftables._table(directions)
 
 
+def _traffic():
+    blocks = dict(zip(ip_network("10.40.0.0/13").subnets(4), AWKWARD, strict=False))
+    blocks[embedded_network(_PREFIX, ip_network("10.40.0.0/24"))] = "eu/west"
+    outside = dict.fromkeys(map(ip_network, ("0.0.0.0/0", "::/0", "172.20.0.0/16", *_ELSEWHERE)), "eu/west")
+    namespaces = {HOST.ipv4 + number: name for number, name in enumerate(AWKWARD)} | {WEB.ipv6: "shop"}
+    far = traffic_table.FarSide(blocks, outside=outside)
+    return traffic_table.table(far, namespaces, tunnel="wm0", names=CounterNames())
+
+
 def _kubernetes():
     pairs = dict(zip(FAR.all(), _ELSEWHERE, strict=True))
     forwarded = [ForwardedKubelet(node="far", address=str(pairs[mesh]), mesh_address=str(mesh)) for mesh in pairs]
@@ -227,7 +239,7 @@ def _policies(*, is_enforced):
         DB.ipv4: Entry(DB.ipv4, "db", "container", is_described=False),
     }
     far = {FAR.ipv4: Entry(FAR.ipv4, "far", "pod", "tcp", {"app": "tcp"}, named)}
-    rules = PolicyRules(is_enforced=is_enforced)
+    rules = PolicyRules(is_enforced=is_enforced, has_counters=True)
     rules.set_mesh(MESH)
     rules.set_policies(policies)
     groups = tuple(ip_address(text).packed for text in ("239.1.1.1", "ff05::1234"))

@@ -59,6 +59,7 @@ from weavemesh.mesh.directory.name_list import NameList
 from weavemesh.operations.check.service import CheckService
 from weavemesh.operations.flows.service import FlowService
 from weavemesh.operations.metrics.service import MetricsService
+from weavemesh.operations.metrics.traffic import TrafficService
 from weavemesh.operations.mirror.service import MirrorService
 from weavemesh.operations.status.kernel import KernelStatus
 from weavemesh.operations.status.obstacles import ObstacleService
@@ -169,6 +170,7 @@ def build_services(
         peers=host.peers,
         mesh=host.mesh.core,
         is_enforced=config.policy == "enforce",
+        has_metrics=config.metrics_addr is not None,
     )
     lost_files = LostFiles(host, sources=sources)
     pods = PodService(
@@ -211,6 +213,7 @@ def build_services(
     kubelets = KubeletService(host, kernel=kernel, probes=probes, addresses=pods.addresses, refused=nodes.refused)
     routes = RouteService(host, gateways=Gateways(host, probes=probes), tunnels=mesh.tunnels, pods=pods)
     overlap = OverlapService(host)
+    traffic = TrafficService(host, enforcer=enforcer)
     dns = DnsService(host, addresses=pods.addresses, services=service_names)
     dns.responded.watch(domains.note_response)
     admin = AdminService(host, sources=sources, policy=policy, routes=routes, dns=dns)
@@ -245,7 +248,9 @@ def build_services(
 
     # A new pod gets its interface once its address is on disk and its packet filter and policies are applied
     # (`PodAddresses.ready`). The container runtime may start the pod only after the following steps have completed too.
-    pods.wiring.last_steps += [part.finish_pod for part in (pods, overlap, service_nat, multicast, docker.ports)]
+    pods.wiring.last_steps += [
+        part.finish_pod for part in (pods, overlap, service_nat, multicast, docker.ports, traffic)
+    ]
     pods.wiring.last_steps.append(lambda spec, _: policy_gate.add_veth(spec.ident))
 
     # Protect: the kernel gets its filters before any packet of the mesh can arrive or be forwarded.
@@ -295,7 +300,8 @@ def build_services(
         NextStartCheck(host),
         status,
         CheckService(host, perform=cni.perform, report=status.report),
-        MetricsService(config.metrics_addr, report=status.report),
+        traffic,
+        MetricsService(config.metrics_addr, report=status.report, counts=traffic.counts),
         lifecycle,
         process,
         rollout_gate,

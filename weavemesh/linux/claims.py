@@ -144,6 +144,7 @@ RELAY: Final = OwnTable("weavemesh-relay", "Forwards encrypted packets between t
 SERVICES: Final = OwnTable("weavemesh-services", "Chooses the source address of connections through Services.")
 KUBELETS: Final = OwnTable("weavemesh-kubelets", "Carries connections to kubelets through the mesh.")
 NODES: Final = OwnTable("weavemesh-nodes", "Carries connections to other clouds' nodes through the mesh.")
+TRAFFIC: Final = OwnTable("weavemesh-traffic", "Counts the bytes in the tunnels, if the host serves metrics.")
 REPORTS: Final = OwnTable("weavemesh-multicast-reports", "Shows the agent which groups containers join.")
 ADMISSION: Final = OwnTable("weavemesh-multicast-hosts", "Checks the multicast packets of other hosts.")
 COPIES: Final = OwnTable("weavemesh-multicast-copies", "Copies multicast packets to hosts and members.", "netdev")
@@ -207,6 +208,7 @@ MULTICAST_INPUT: Final = Stage("input", -10, ADMISSION, "input", "Checks the sou
 PODS_INPUT: Final = Stage("input", 0, PODS, "input", "Closes port 6783 to the mesh, and the mesh to outsiders.")
 FIREWALLD_INPUT: Final = Stage("input", 20, HOST_PORTS, "input", "Admits the mesh as firewalld's default zone would.")
 BOOT_CLIENTS: Final = Stage("input", 50, GUARD, "clients", "At boot, notes the clients that firewalls have admitted.")
+TRAFFIC_INPUT: Final = Stage("input", 60, TRAFFIC, "to_host", "Counts what the host receives from the tunnel.")
 NODE_TO_HOST: Final = Stage("input", 100, NODES, "to_host", "Gives a far node its own address back.", "nat")
 DNS_QUERIES: Final = Stage("input", 1000, DNS, "questions", "Moves a query from port 53 to the agent's port.")
 FALLBACK_INPUT: Final = Stage("input", 1001, FALLBACK, "input", "Readdresses a query to a resolver on loopback.")
@@ -217,6 +219,7 @@ BRIDGED_FORWARD: Final = Stage("forward", -20, POLICY, "bridged-forward", "Appli
 INGRESS: Final = Stage("forward", -10, POLICY, "ingress", "Applies the server's ingress rules.")
 TO_BRIDGE: Final = Stage("forward", 0, BRIDGE_ADDRESSES, "forward", "Admits only replies and published ports.")
 TRANSIT_FORWARD: Final = Stage("forward", 100, TRANSIT, "forward", "Drops what the host would route for others.")
+TRAFFIC_FORWARD: Final = Stage("forward", 200, TRAFFIC, "arriving", "Counts what containers receive from the tunnel.")
 
 FALLBACK_OUTPUT: Final = Stage("output", -1001, FALLBACK, "output", "Readdresses a response from loopback.", "route")
 DNS_RESPONSES: Final = Stage("output", -1000, DNS, "answers", "Moves the agent's response back to port 53.")
@@ -229,6 +232,7 @@ PODS_OUTPUT: Final = Stage("output", 0, PODS, "output", "Keeps WireGuard's own p
 
 FROM_BRIDGE: Final = Stage("postrouting", -150, PODS, "routed", "Drops forged sources that are routed off a bridge.")
 LEAVING: Final = Stage("postrouting", 0, GUARD, "leaving", "Drops what would leave unencrypted.")
+TRAFFIC_LEAVING: Final = Stage("postrouting", 50, TRAFFIC, "leaving", "Counts what is sent into the tunnel.")
 # No nat chain can have a lower priority.
 INTO_TUNNEL: Final = Stage("postrouting", -199, PODS, "into_tunnel", "Keeps others from the host's address.", "nat")
 FALLBACK_SNAT: Final = Stage("postrouting", 90, FALLBACK, "postrouting", "Masquerades a diverted DNS query.", "nat")

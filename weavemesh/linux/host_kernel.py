@@ -5,7 +5,7 @@ have their own interface, `mesh.tunnel.apply.Kernel`. Methods that are not corou
 """
 
 import socket
-from collections.abc import Callable, Collection, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from contextlib import AbstractContextManager
 
 from weavemesh.linux import host
@@ -17,7 +17,7 @@ from weavemesh.linux.netlink import conntrack, xfrm
 from weavemesh.linux.netlink.nflog import PacketLog
 from weavemesh.linux.netlink.rtnetlink import RouteSocket
 from weavemesh.linux.nftables import ruleset
-from weavemesh.linux.nftables.rules import Table
+from weavemesh.linux.nftables.rules import Count, Table
 from weavemesh.linux.sysctl import Settings
 
 
@@ -57,6 +57,9 @@ class HostKernel(NetworkReader):
 
     async def remove_tables(self, *names: str, family: Family = "inet") -> None:
         await ruleset.remove(*names, family=family)
+
+    def named_counters(self, table: str, family: Family) -> Mapping[str, Count]:
+        return ruleset.named_counters(table, family)
 
     def watch_tables(self, name: str | None, changed: Callable[[], None]) -> AbstractContextManager[None]:
         return ruleset.watch(name, changed)

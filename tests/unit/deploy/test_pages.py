@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 
 from scripts.claims_reference import PACKETS_PAGE, packets_page
-from scripts.reference import FOLDER, MANUAL, manual_page, pages
+from scripts.reference import FOLDER, FULL_COUNTS, MANUAL, manual_page, pages
 from scripts.state_reference import STATE_PAGE, state_page
 from tests.unit.weavemesh.sample import ailing_report
 from weavemesh.access.invitations import token
@@ -91,7 +91,8 @@ def anchors(page):
 @pytest.mark.parametrize("name", GUIDES)
 def test_the_metrics_and_variables_in_guides_exist(name):
     metrics = {
-        f"{family.name}_total" if family.type == "counter" else family.name for family in families(ailing_report())
+        f"{family.name}_total" if family.type == "counter" else family.name
+        for family in families(ailing_report(), FULL_COUNTS)
     }
     named = set(re.findall(r"\bweave(?:mesh)?_[a-z_]*[a-z]\b", PAGES[name].read_text()))
     assert named - metrics <= {"weave_dns_entries", "weave_flows"}  # these exist only in Weave Net

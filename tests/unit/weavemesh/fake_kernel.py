@@ -180,6 +180,10 @@ class FakeKernel:
         for name in names:
             assert self.tables.pop(name).family == family
 
+    def named_counters(self, table, _family):
+        tables = (held for name, held in self.tables.items() if name.startswith(table))
+        return {name: count for held in tables for name, count in held.counters.items()}
+
     def watch_tables(self, _name, _changed):
         return nullcontext()
 

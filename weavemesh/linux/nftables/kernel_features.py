@@ -39,6 +39,8 @@ class Feature(Struct, frozen=True, eq=False):
     probe: nft.Chain | None = None
     """A chain that the kernel accepts only if it has the feature. None for features outside nftables."""
     family: Family = "inet"
+    counters: tuple[str, ...] = ()
+    """The named counters that `probe` uses."""
 
 
 def _probe_chain(*parts: nft.Part) -> nft.Chain:
@@ -71,6 +73,7 @@ FIB: Final = Feature(
 )
 CT_MARK: Final = Feature("CONFIG_NF_CONNTRACK_MARK", _NO_POLICIES, _probe_chain(nft.ct_mark(0, 1)))
 COUNTER: Final = Feature("nft_counter", f"{_NO_POLICIES}; no multicast, and no relaying", _probe_chain(nft.COUNTER))
+OBJREF: Final = Feature("nft_objref", "no metrics by namespace", _probe_chain(nft.count("probe")), counters=("probe",))
 LOG: Final = Feature("nft_log or nfnetlink_log", _NO_LOG, _probe_chain(nft.log(0, "", packet_bytes=1)))
 LIMIT: Final = Feature("nft_limit", f"{_NO_LOG}; {_NO_FALLBACK}; {_NO_SHARING}", _probe_chain(nft.limit(1)))
 SOCKET: Final = Feature("nft_socket", f"{_NO_FALLBACK}, and {_NO_SHARING}", _probe_chain(nft.SOCKET_TRANSPARENT_0))
@@ -85,9 +88,9 @@ XFRM: Final = Feature("xfrm_user", "a flush of nftables suspends policies until 
 
 _NFTABLES_FEATURES: Final = (
     *(NF_TABLES, CT, NAT, MASQUERADE, REJECT, FIB, CT_MARK, COUNTER),
-    *(LOG, LIMIT, SOCKET, CT_ZONES, DUP, FWD),
+    *(OBJREF, LOG, LIMIT, SOCKET, CT_ZONES, DUP, FWD),
 )
-_PARENTS: Final = {CT_MARK: CT, CT_ZONES: CT}
+_PARENTS: Final = {CT_MARK: CT, CT_ZONES: CT, OBJREF: COUNTER}
 
 
 @cache
@@ -113,6 +116,11 @@ def missing() -> tuple[Feature, ...]:
 def has(*features: Feature) -> bool:
     """Return whether the kernel has all of the given features."""
     return not any(feature in missing() for feature in features)
+
+
+def has_named_counters() -> bool:
+    """Return whether rules can use the counters in `Table.counters`."""
+    return has(NF_TABLES, COUNTER, OBJREF)
 
 
 def rejects_before_routing() -> bool:
@@ -159,7 +167,9 @@ def _accepts(features: Collection[Feature]) -> bool:
     try:
         for family in dict.fromkeys(feature.family for feature in features):
             probes = (feature.probe for feature in features if feature.probe and feature.family == family)
-            ruleset.check(*(replace(probe, name=f"probe{n}") for n, probe in enumerate(probes)), family=family)
+            chains = (replace(probe, name=f"probe{n}") for n, probe in enumerate(probes))
+            counters = (name for feature in features if feature.family == family for name in feature.counters)
+            ruleset.check(*chains, family=family, counters=counters)
     except NftablesError as error:
         return not (isinstance(error.__cause__, OSError) and error.__cause__.errno in _UNSUPPORTED)
     return True

@@ -10,7 +10,7 @@ from typing import Any, Final, TypeVar
 
 from msgspec import Struct
 from pyroute2.netlink import NLM_F_APPEND, NLM_F_CREATE, NLM_F_REQUEST, nlmsg_atoms
-from pyroute2.netlink.nfnetlink import NFNL_SUBSYS_NFTABLES
+from pyroute2.netlink.nfnetlink import NFNL_SUBSYS_NFTABLES, nfgen_msg
 from pyroute2.netlink.nfnetlink import nftsocket as nft
 
 from weavemesh.linux.claims import Family
@@ -22,11 +22,25 @@ from weavemesh.linux.nftables.expressions import Expression
 _BATCH: Final = (0x10, 0x11)
 """The message types NFNL_MSG_BATCH_BEGIN and NFNL_MSG_BATCH_END (linux/netfilter/nfnetlink.h)."""
 _COMMENT_BYTES_MAX: Final = 127
-_ELEMENTS_MAX: Final = 500
-"""Maximum number of set elements per message, because a netlink attribute is limited to 64 KiB."""
+_ELEMENTS_MAX: Final = 200
+"""Maximum number of set elements per message. A netlink attribute is limited to 64 KiB, and a name to 256 bytes."""
 _DYNAMIC_ELEMENTS_MAX: Final = 1 << 19
 """Maximum size of a dynamic set, which rules add elements to. Each element uses about 100 bytes of kernel memory."""
+_ELEMENT_DATA, _ELEMENT_OBJECT = 2, 9  # linux/netfilter/nf_tables.h
 _Named = TypeVar("_Named", nft_rules.Chain, nft_rules.Set, nft_rules.Map)
+
+
+class ObjectMessage(nfgen_msg):  # type: ignore[misc]
+    """The attributes of a stateful object such as a counter, for which pyroute2 has no class."""
+
+    prefix = "NFTA_OBJ_"
+    nla_map = (
+        ("NFTA_OBJ_UNSPEC", "none"),
+        ("NFTA_OBJ_TABLE", "asciiz"),
+        ("NFTA_OBJ_NAME", "asciiz"),
+        ("NFTA_OBJ_TYPE", "be32"),
+        ("NFTA_OBJ_DATA", "hex"),
+    )
 
 
 class Message(Struct):
@@ -167,6 +181,10 @@ def additions(before: nft_rules.Table, after: nft_rules.Table) -> Iterator[Messa
     chains = _changed(before.chains, after.chains)
     maps, sets = _changed(before.maps, after.maps), _changed(before.sets, after.sets)
     yield _new_table(name)
+    for counter, count in after.counters.items():
+        if counter not in before.counters:
+            value = pack_attribute(1, count.octets.to_bytes(8)) + pack_attribute(2, count.packets.to_bytes(8))
+            yield _counter_message(nft.NFT_MSG_NEWOBJ, name, counter, DATA=value)
     yield from (_set_message(name, new) for old, new in sets if old is None)
     yield from (_set_message(name, new) for old, new in maps if old is None)
     yield from (_chain_message(name, new) for old, new in chains if old is None)
@@ -183,6 +201,8 @@ def additions(before: nft_rules.Table, after: nft_rules.Table) -> Iterator[Messa
         # Delete obsolete map elements now, rather than in the later transaction that deletes everything else. An
         # obsolete verdict map element would still send packets to old rules, which may jump to chains that have already
         # changed.
+        if old_map is not None and old_map.elements == new_map.elements:
+            continue
         if old_map is not None:
             removed = [key for key, value in old_map.elements.items() if new_map.elements.get(key, ()) != value]
             yield from _map_elements(nft.NFT_MSG_DELSETELEM, name, old_map, removed)
@@ -216,6 +236,13 @@ def removals(before: nft_rules.Table, after: nft_rules.Table) -> Iterator[Messag
     yield from (
         _message(nft.nft_chain_msg, nft.NFT_MSG_DELCHAIN, TABLE=name, NAME=chain_name) for chain_name in obsolete
     )
+    for counter in before.counters.keys() - after.counters.keys():
+        yield _counter_message(nft.NFT_MSG_DELOBJ, name, counter)
+
+
+def _counter_message(kind: int, table: str, name: str, **attributes: bytes) -> Message:
+    """Creating a counter that exists leaves its value as it is."""
+    return _message(ObjectMessage, kind, TABLE=table, NAME=name, TYPE=nft_rules.COUNTER_NAME.number, **attributes)
 
 
 def _changed(before: Sequence[_Named], after: Sequence[_Named]) -> list[tuple[_Named | None, _Named]]:
@@ -277,7 +304,9 @@ def _set_message(table: str, nft_set: nft_rules.Set | nft_rules.Map) -> Message:
     attributes: dict[str, Any] = {}
     userdata = {0: _byte_order(nft_set.key[0])}
     if isinstance(nft_set, nft_rules.Map):
-        if nft_set.value is not None:
+        if nft_set.value is nft_rules.COUNTER_NAME:
+            attributes = {"FLAGS": ["NFT_SET_OBJECT"], "OBJ_TYPE": nft_set.value.number}
+        elif nft_set.value is not None:
             userdata[1] = _byte_order(nft_set.value)
             attributes = {"FLAGS": ["NFT_SET_MAP"], "DATA_TYPE": nft_set.value.number, "DATA_LEN": nft_set.value.size}
         if nft_set.timeout_s is not None:
@@ -286,6 +315,8 @@ def _set_message(table: str, nft_set: nft_rules.Set | nft_rules.Map) -> Message:
                 "TIMEOUT": 1000 * nft_set.timeout_s,
                 "DESC": {"attrs": [("NFTA_SET_DESC_SIZE", _DYNAMIC_ELEMENTS_MAX)]},
             }
+        if nft_set.capacity is not None:
+            attributes["DESC"] = {"attrs": [("NFTA_SET_DESC_SIZE", nft_set.capacity)]}
         if nft_set.has_counters:
             attributes["EXPR"] = nft_rules.COUNTER[0]
     elif nft_set.comment:
@@ -338,8 +369,8 @@ def _elements(kind: int, table: str, name: str, elements: Iterable[bytes]) -> It
         yield _message(nft.nft_set_elem_list_msg, kind, TABLE=table, SET=name, ELEMENTS=batch)
 
 
-def _element(key: bytes, data: bytes = b"") -> bytes:
-    return pack_attribute(1, pack_attribute(1, pack_attribute(1, key)) + (pack_attribute(2, data) if data else b""))
+def _element(key: bytes, attributes: bytes = b"") -> bytes:
+    return pack_attribute(1, pack_attribute(1, pack_attribute(1, key)) + attributes)
 
 
 def _set_elements(kind: int, table: str, nft_set: nft_rules.Set, keys: Iterable[int]) -> Iterator[Message]:
@@ -357,10 +388,12 @@ def _set_elements(kind: int, table: str, nft_set: nft_rules.Set, keys: Iterable[
 def _data(of: nft_rules.Map, value: nft_rules.Value | None) -> bytes:
     if value is None or of.value is None:
         return b""
+    if isinstance(value, str):
+        return pack_attribute(_ELEMENT_OBJECT, value.encode() + b"\0")
     # If the map's value is a tuple, it holds a single expression with a verdict, such as `accept` or `jump`.
     if isinstance(value, tuple):
-        return _attributes(nft.nft_data.nfta_data, value[0].attributes["DATA"]["attrs"])
-    return pack_attribute(1, _packed(value, of.value))
+        return pack_attribute(_ELEMENT_DATA, _attributes(nft.nft_data.nfta_data, value[0].attributes["DATA"]["attrs"]))
+    return pack_attribute(_ELEMENT_DATA, pack_attribute(1, _packed(value, of.value)))
 
 
 def _padded(size: int) -> int:
@@ -368,7 +401,7 @@ def _padded(size: int) -> int:
 
 
 def _packed(value: nft_rules.Value, of: nft_rules.DataType) -> bytes:
-    assert not isinstance(value, tuple), "only values of maps can be verdicts"
+    assert not isinstance(value, tuple | str), "this is no plain value"
     if isinstance(value, int):
         return value.to_bytes(of.size, of.order)
     return value if isinstance(value, bytes) else value.packed

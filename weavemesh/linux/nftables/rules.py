@@ -9,7 +9,7 @@ name may be one of its keywords, and no set may hold interface indexes. This mod
 import sys
 from collections.abc import Iterable, Mapping
 from ipaddress import IPv4Address, IPv4Network, IPv6Address, IPv6Network
-from typing import Any, Final, Literal
+from typing import Any, Final, Literal, NamedTuple
 
 from msgspec import Struct
 from pyroute2.netlink.nfnetlink.nftsocket import NFPROTO_INET, NFPROTO_IPV4, NFPROTO_IPV6, NFPROTO_NETDEV, Meta
@@ -84,10 +84,19 @@ INET_SERVICE: Final = DataType(13, 2)
 IFNAME: Final = DataType(41, 16, sys.byteorder)
 MARK: Final = DataType(19, 4, sys.byteorder)
 VERDICT: Final = DataType(0xFFFFFF00, 16)
+COUNTER_NAME: Final = DataType(1, 0)
+"""The value of a map that selects one of `Table.counters`. Its number is the object type NFT_OBJECT_COUNTER."""
 ADDRESS_TYPES: Final = {4: IPV4_ADDR, 6: IPV6_ADDR}
 
-Value = IPv4Address | IPv6Address | int | bytes | Part
-"""A set key or map value. `bytes` are in network byte order, and a `Part` is a verdict."""
+Value = IPv4Address | IPv6Address | int | bytes | Part | str
+"""A set key or map value. `bytes` are in network byte order, a `Part` is a verdict, and a `str` names a counter."""
+
+
+class Count(NamedTuple):
+    """The value of a counter."""
+
+    packets: int = 0
+    octets: int = 0
 
 
 class Set(Struct, frozen=True):
@@ -123,6 +132,8 @@ class Map(Struct, frozen=True):
     """True if this is a set whose elements are added and removed individually by `LiveSets`, without reapplying the
     table.
     """
+    capacity: int | None = None
+    """Maximum number of elements, which makes lookups faster. It cannot change, so another one needs another name."""
 
 
 def set_of(name: str, key: DataType, values: Iterable[Value], *, has_counters: bool = False) -> Map:
@@ -147,6 +158,8 @@ class Table(Struct, frozen=True):
     """
     marks_epoch: int = 0
     """A version number for connection marks. When it changes, the marks that earlier rules have set are cleared."""
+    counters: Mapping[str, Count] = {}
+    """The named counters. Each has its value only when it is created, and keeps counting through updates."""
 
     def __post_init__(self) -> None:
         assert self.name.startswith(PREFIX), "the names of our tables begin with PREFIX"
@@ -357,6 +370,25 @@ def vmap(field: Field, name: str) -> Part:
     return *_LOCATIONS[field].protocol, _read(field), expr.lookup(name, register=0)
 
 
+def count(name: str) -> Part:
+    """Add the packet to a named counter: `counter name NAME`."""
+    return (Expression("objref", {"IMM_TYPE": COUNTER_NAME.number, "IMM_NAME": name}),)
+
+
+def count_by(field: Field, name: str) -> Part:
+    """Add the packet to a counter from a map: `counter name FIELD map @NAME`. A missing key ends the rule."""
+    return *_LOCATIONS[field].protocol, _read(field), _counter_in(name)
+
+
+def count_by_ct_saddr(direction: Direction, version: int, name: str) -> Part:
+    """Like `count_by`, with the connection's source address: `counter name ct original ip saddr map @NAME`."""
+    return _ct(direction, _CT_SADDR[version]), _counter_in(name)
+
+
+def _counter_in(name: str) -> Expression:
+    return Expression("objref", {"SET_SREG": expr.REGISTER, "SET_NAME": name})
+
+
 def is_in(field: Field, name: str) -> Part:
     """Match packets whose header field is in a set: `ip saddr @NAME`."""
     return *_LOCATIONS[field].protocol, _read(field), expr.lookup(name, is_map=False)
@@ -364,10 +396,18 @@ def is_in(field: Field, name: str) -> Part:
 
 def saddr_prefix_in(version: int, length: int, name: str) -> Part:
     """Match packets whose source address, cut to `length` bits, is in a set: `ip saddr & MASK @NAME`."""
-    field = SADDR[version]
+    return *_prefix(SADDR[version], length), expr.lookup(name, is_map=False)
+
+
+def prefix_vmap(field: Field, length: int, name: str) -> Part:
+    """Look up an address, cut to `length` bits, in a verdict map: `ip saddr & MASK vmap @NAME`."""
+    return *_prefix(field, length), expr.lookup(name, register=0)
+
+
+def _prefix(field: Field, length: int) -> Part:
     size = _LOCATIONS[field].size
     mask = ((1 << length) - 1 << 8 * size - length).to_bytes(size)
-    return *_LOCATIONS[field].protocol, _read(field), expr.masked(mask), expr.lookup(name, is_map=False)
+    return *_LOCATIONS[field].protocol, _read(field), expr.masked(mask)
 
 
 def are_in(fields: Iterable[Field], name: str) -> Part:

@@ -9,7 +9,7 @@ import errno
 import os
 import socket
 import struct
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from typing import Any, Final
 
@@ -26,7 +26,7 @@ from weavemesh.linux.netlink.sockets import NFGENMSG_BYTES
 from weavemesh.linux.nftables import messages as nft_messages
 from weavemesh.linux.nftables import rules as nft_rules
 from weavemesh.linux.nftables.messages import Message, additions, delete_table, flush_table, map_key, removals
-from weavemesh.linux.nftables.rules import Table
+from weavemesh.linux.nftables.rules import Count, Table
 
 _REMEDY: Final = "check that the kernel is Linux 5.3 or newer, with the module nf_tables and the modules nft_*"
 
@@ -37,6 +37,7 @@ _SO_SNDBUFFORCE, _SO_RCVBUFFORCE = 32, 33  # asm-generic/socket.h
 _RECEIVE_BYTES = 1 << 18
 _TABLE_NAME: Final = 1
 """Type of the attribute that holds the table name, which is the same in all nftables messages."""
+_OBJECT_NAME, _OBJECT_TYPE, _OBJECT_DATA, _COUNTER_BYTES, _COUNTER_PACKETS = 2, 3, 4, 1, 2  # nf_tables.h
 _EVENT_BUFFER_BYTES = 1 << 23
 """Receive buffer size for change notifications, enough for another process to replace 100,000 set elements."""
 
@@ -162,12 +163,12 @@ async def remove_all(*, keep: Callable[[Family, str], bool] = lambda _family, _n
     return removed
 
 
-def check(*chains: nft_rules.Chain, family: Family = "inet") -> None:
+def check(*chains: nft_rules.Chain, family: Family = "inet", counters: Iterable[str] = ()) -> None:
     """Test chains in a dry run, like `nft --check`, and raise NftablesError if the kernel would reject them.
 
     This call blocks.
     """
-    table = Table(f"{PREFIX}dry-run", chains, family=family)
+    table = Table(f"{PREFIX}dry-run", chains, family=family, counters=dict.fromkeys(counters, Count()))
     with open_socket() as kernel:
         commit_on(kernel, list(additions(Table(table.name), table)), family, is_dry_run=True)
 
@@ -248,6 +249,23 @@ async def counters(table: Table, name: str) -> dict[tuple[nft_rules.Value, ...],
             if counter is not None:
                 by_key[key] = (counter.get_attr("NFTA_COUNTER_PACKETS"), counter.get_attr("NFTA_COUNTER_BYTES"))
     return {key: by_key.get(map_key(wanted, key), (0, 0)) for key in wanted.elements}
+
+
+def named_counters(table: str, family: Family) -> dict[str, Count]:
+    """Return the counters of the tables whose name begins with `table`. Of two with one name, the greater one counts.
+
+    This call blocks. Raises NftablesError if the dump fails.
+    """
+    counts: dict[str, Count] = {}
+    for message in dump_raw(nft_messages.ObjectMessage, nft.NFT_MSG_GETOBJ, {}, family=family):
+        attributes = dict(netlink.raw_attributes(message))
+        is_counter = int.from_bytes(attributes[_OBJECT_TYPE]) == nft_rules.COUNTER_NAME.number
+        if is_counter and attributes[_TABLE_NAME].startswith(table.encode()):
+            name = attributes[_OBJECT_NAME].rstrip(b"\0").decode(errors="replace")
+            value = dict(netlink.raw_attributes(attributes[_OBJECT_DATA]))
+            count = Count(int.from_bytes(value[_COUNTER_PACKETS]), int.from_bytes(value[_COUNTER_BYTES]))
+            counts[name] = max(count, counts.get(name, count))
+    return counts
 
 
 async def count_elements(table: str, name: str) -> int:

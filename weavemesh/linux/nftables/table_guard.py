@@ -29,8 +29,9 @@ from weavemesh.linux.failures import problem_of
 from weavemesh.linux.host_kernel import HostKernel
 from weavemesh.linux.netlink import conntrack
 from weavemesh.linux.nftables import kernel_features, ruleset
+from weavemesh.linux.nftables.counters import Labels, NamedCounters
 from weavemesh.linux.nftables.live_sets import LiveSets
-from weavemesh.linux.nftables.rules import Table, Value
+from weavemesh.linux.nftables.rules import Count, Table, Value
 from weavemesh.linux.nftables.ruleset import NftablesError
 
 PAUSE_S: Final = 0.1
@@ -41,9 +42,18 @@ class NftTableGuard:
     """Applies one nftables table and repairs it after outside changes. The table remains when the guard stops."""
 
     def __init__(
-        self, claim: OwnTable, *, kernel: HostKernel, live: LiveSets | None = None, fails_closed: bool = False
+        self,
+        claim: OwnTable,
+        *,
+        kernel: HostKernel,
+        live: LiveSets | None = None,
+        counters: NamedCounters | None = None,
+        fails_closed: bool = False,
     ) -> None:
         """`fails_closed` is True if no packet that the table would deny passes while the table is missing."""
+        self._counters = counters
+        self._writing = asyncio.Lock()
+        """Keeps a reader from seeing more in an old table's counters than its successor starts with."""
         self._kernel, self._fails_closed = kernel, fails_closed
         self._name, self._family, self._mark_mask = claim.name, claim.family, claim.mark_mask
         self._takes_over = claim.takes_over
@@ -65,6 +75,8 @@ class NftTableGuard:
         """Set while the kernel has the table that was last passed to `declare`."""
         self._is_damaged = False
         """True if another process has changed the table and it has not been repaired yet."""
+        self._has_foreign_counts = False
+        """True from the beginning of a repair until it has succeeded."""
         self._was_missing = False
         """True if the table's rules were missing for a while, so that new connections may have bypassed them."""
         self._is_stale: Callable[[conntrack.Connection], bool] | None = None
@@ -132,6 +144,22 @@ class NftTableGuard:
                 return {key: packets for (key,), (packets, _) in counters.items()}
         return {}
 
+    async def counted_by_labels(self) -> list[tuple[Labels, Count]]:
+        """Return the named counters, including those of the previous agent's table until it is replaced."""
+        async with self._writing:
+            await self._refresh_counters()
+            return list(self._counters.labelled()) if self._counters else []
+
+    async def _refresh_counters(self) -> None:
+        # Another process may have loaded a saved ruleset, whose counters have any values.
+        if self._counters is not None and not self._is_damaged and not self._has_foreign_counts:
+            await self._counters.refresh()
+
+    async def _with_latest_counts(self, table: Table) -> Table:
+        """Return a table whose counters continue those in the kernel."""
+        await self._refresh_counters()
+        return table if self._counters is None else replace(table, counters=self._counters.values)
+
     async def run(self) -> None:
         """Apply the declared table and keep it intact until cancelled."""
         # The first attempt to apply the table reports why nftables is unusable.
@@ -181,13 +209,12 @@ class NftTableGuard:
 
     async def _apply_declared(self) -> None:
         if is_damaged := self._is_damaged:
-            self._is_damaged, self._applied, self._was_missing = False, None, True
-        declared, before = self._declared, self._applied
-        if self.live is None:
-            self._applied = await self._apply(declared)
-        else:
-            kept = before if before and declared and before.epoch == declared.epoch else None
-            self._applied = await self.live.apply_table(declared, kept, self._apply)
+            self._is_damaged, self._applied = False, None
+            self._was_missing = self._has_foreign_counts = True
+        async with self._writing:
+            declared, before = self._declared, self._applied
+            await self._write(declared)
+            self._has_foreign_counts = False
         if declared is not None:
             level = DEBUG if before is not None and _is_routine(before, declared) else INFO
             log(level, Event.KERNEL_CHANGED, action=f"applying the nftables table {self._name}")
@@ -199,6 +226,17 @@ class NftTableGuard:
             await self.delete_stale()
         if is_damaged:
             await asyncio.sleep(PAUSE_S)
+
+    async def _write(self, table: Table | None) -> None:
+        before = self._applied
+        if self._counters is not None:
+            table = self._counters.complete(table)
+            self._reconciler.resync_s = self._counters.next_expiry_s()
+        if self.live is None:
+            self._applied = await self._apply(table)
+        else:
+            kept = before if before and table and before.epoch == table.epoch else None
+            self._applied = await self.live.apply_table(table, kept, self._apply)
 
     async def delete_stale(self) -> None:
         """Delete the conntrack entries that `is_stale` selects, as is needed when NAT rules cover new addresses."""
@@ -226,6 +264,7 @@ class NftTableGuard:
         present = await self._present()
         if table is None:
             if present:
+                await self._refresh_counters()
                 await self._kernel.remove_tables(*present, family=self._family)
                 log(INFO, Event.KERNEL_CHANGED, action=f"removing the nftables table {self._name}")
                 await self._clear_marks()
@@ -235,7 +274,7 @@ class NftTableGuard:
         if not self._mark_mask:
             takes_over, self._takes_over = self._takes_over, False
             overwrite = self._kernel.take_over_table if takes_over else self._kernel.apply_table
-            await (overwrite if present else self._kernel.create_table)(table)
+            await (overwrite if present else self._kernel.create_table)(await self._with_latest_counts(table))
             return table
         if len(present) >= len(ascii_lowercase):
             # Each failed removal has left a table behind, so a name must be freed.
@@ -246,7 +285,7 @@ class NftTableGuard:
         table = replace(table, name=next(name for name in names if name not in present))
         if present:
             async with self._reusing_marks():
-                await self._kernel.create_table(table)
+                await self._kernel.create_table(await self._with_latest_counts(table))
                 await self._kernel.remove_tables(*present)
         elif self._marks_are_clear:
             await self._kernel.create_table(table)

@@ -19,6 +19,8 @@ Name = Annotated[str, Meta(max_length=NAME_CHARACTERS_MAX, pattern=r"^\S+$")]
 into a message that quotes it.
 """
 Namespace = Annotated[str, Meta(max_length=NAME_CHARACTERS_MAX, pattern=r"^\S*$")]
+NO_NAMESPACE: Final = "(containers)"
+"""Stands in metrics for the namespace of containers and devices, which have none."""
 KEY_CHARACTERS_MAX: Final = 317
 """Maximum length of a label key. In Kubernetes, a key is a DNS name, a slash, and up to 63 more characters."""
 VALUE_CHARACTERS_MAX: Final = 253

@@ -11,6 +11,8 @@ from typing import Final, get_args
 
 from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, Metric
 
+from weavemesh.operations.metrics.counts import Counts
+from weavemesh.operations.metrics.outages import outage_families
 from weavemesh.operations.status.diagnose import departed_peers
 from weavemesh.operations.status.report import ConnectionState, PeerStatus, StatusReport, TunnelState
 from weavemesh.policy.requests import PolicyStatus
@@ -25,7 +27,7 @@ LABEL_CHARACTERS_MAX: Final = 64
 _FamilyType = type[GaugeMetricFamily] | type[CounterMetricFamily]
 
 
-def families(report: StatusReport) -> tuple[Metric, ...]:
+def families(report: StatusReport, counts: Counts | None = None) -> tuple[Metric, ...]:
     """Return all metric families for a status report. A counter's `_total` suffix appears only on its samples."""
     departed = departed_peers(report.peers, report.ipam)
     others = [peer for peer in report.peers if not peer.ourselves and peer.name not in departed]
@@ -35,7 +37,9 @@ def families(report: StatusReport) -> tuple[Metric, ...]:
         *_of_mesh(report, others),
         *_of_ring(report),
         *(() if report.policy is None else _of_policy(report.policy)),
+        *(() if counts is None else _of_counts(counts)),
         *_of_routes(report),
+        *outage_families(report, others),
         *_of_peers(others),
     )
 
@@ -210,6 +214,27 @@ def _of_policy(policy: PolicyStatus) -> Iterator[Metric]:
         (("ingress", policy.denied_ingress), ("egress", policy.denied_egress)),
         kind=CounterMetricFamily,
     )
+
+
+def _of_counts(counts: Counts) -> Iterator[Metric]:
+    # The Prometheus Operator would rename a label `namespace`, because it adds that of the agent's own pod.
+    denied = CounterMetricFamily(
+        "weavemesh_denied_packets",
+        "Packets that network policies deny, by the namespace of this host's pod and the policy.",
+        labels=["pod_namespace", "policy", "direction"],
+    )
+    for labels, count in counts.denied:
+        denied.add_metric([labels.namespace, labels.subject, labels.direction], count.packets)
+    yield denied
+    traffic = CounterMetricFamily(
+        "weavemesh_traffic_bytes",
+        "Bytes through the tunnels, by the namespace of this host's pod and the place of the other side.",
+        labels=["pod_namespace", "place", "direction"],
+    )
+    for labels, count in counts.traffic:
+        traffic.add_metric([labels.namespace, labels.subject, labels.direction], count.octets)
+    yield traffic
+    yield _gauge("weavemesh_place_info", "The place of this host.", 1, place=counts.own_place)
 
 
 def _of_peers(others: Sequence[PeerStatus]) -> Iterator[Metric]:

@@ -6,6 +6,7 @@ The endpoint is unauthenticated. The response is cached for one second, so that 
 import asyncio
 import socket
 import time
+from collections.abc import Awaitable, Callable
 from functools import partial
 from typing import Final
 
@@ -15,6 +16,7 @@ from weavemesh.base.service import Service
 from weavemesh.base.types import Endpoint
 from weavemesh.base.unix_socket import accept_connection
 from weavemesh.operations.metrics import codes
+from weavemesh.operations.metrics.counts import Counts
 from weavemesh.operations.status.service import Reporter
 
 PATH: Final = "/metrics"
@@ -25,8 +27,10 @@ CACHE_TTL_S: Final = 1.0
 class MetricsService(Service):
     """Runs the HTTP server for metrics. It does nothing unless `--metrics-addr` is set."""
 
-    def __init__(self, address: Endpoint | None, *, report: Reporter) -> None:
-        self._address, self._report = address, report
+    def __init__(
+        self, address: Endpoint | None, *, report: Reporter, counts: Callable[[], Awaitable[Counts]] | None = None
+    ) -> None:
+        self._address, self._report, self._counts = address, report, counts
         self._render_lock = asyncio.Lock()
         self._rendered_at, self._text = float("-inf"), b""
         # Only an agent that serves metrics needs the library. It is imported now, as an upgrade may replace its files.
@@ -53,7 +57,8 @@ class MetricsService(Service):
         # Only one request at a time renders the response, and it does so in a thread to avoid blocking the event loop.
         async with self._render_lock:
             if time.monotonic() - self._rendered_at >= CACHE_TTL_S:
-                self._text = await asyncio.to_thread(self._exposition, await self._report(brief=True))
+                counts = await self._counts() if self._counts else None
+                self._text = await asyncio.to_thread(self._exposition, await self._report(brief=True), counts)
                 self._rendered_at = time.monotonic()
         return Answer(self._text, content_type=self._content_type)
 

@@ -31,6 +31,8 @@ from weavemesh.linux import claims, ipvs
 from weavemesh.linux.firewalls.iptables import DNS_SERVER
 from weavemesh.linux.host_kernel import HostKernel
 from weavemesh.linux.nftables import kernel_features as features
+from weavemesh.linux.nftables.counters import Labels, NamedCounters
+from weavemesh.linux.nftables.rules import Count
 from weavemesh.linux.nftables.table_guard import NftTableGuard
 from weavemesh.mesh.directory.model import Entry, UsersChange
 from weavemesh.mesh.directory.service import Directory
@@ -100,14 +102,21 @@ class Enforcer(Service):
         peers: PeerTable,
         mesh: Mesh,
         is_enforced: bool,
+        has_metrics: bool = False,
     ) -> None:
         """Create the enforcer. If `is_enforced` is False, denied packets are counted and logged but not dropped."""
         self._sources, self._endpoints, self._domains = sources, endpoints, domains
         self._directory, self._peers, self._mesh = directory, peers, mesh
         self._kernel, self._gate, self.is_enforced = kernel, gate, is_enforced
         has_fib, self._has_log = features.has(features.FIB), features.has(features.LOG, features.LIMIT)
-        self._rules = PolicyRules(is_enforced=is_enforced, has_fib=has_fib, has_log=self._has_log)
-        self._guard = NftTableGuard(claims.POLICY, kernel=kernel, live=domains.sets.live, fails_closed=gate.is_enabled)
+        self._has_counters = has_metrics and features.has_named_counters()
+        self._counters = NamedCounters(claims.POLICY, kernel=kernel)
+        self._rules = PolicyRules(
+            is_enforced=is_enforced, has_fib=has_fib, has_log=self._has_log, has_counters=self._has_counters
+        )
+        self._guard = NftTableGuard(
+            claims.POLICY, kernel=kernel, live=domains.sets.live, counters=self._counters, fails_closed=gate.is_enabled
+        )
         self.attempted = self._guard.attempted
         self._missing_feature = features.problem_without(
             features.NF_TABLES, features.CT, features.CT_MARK, features.COUNTER, effect=features.CT_MARK.cost
@@ -214,6 +223,8 @@ class Enforcer(Service):
             self._is_active = True
             self._inherited = CompiledPolicies(self._sources.policies, own=self._own_pods())
             self._keeps_earlier_rules = any(peer != self._peers.own_name for peer in self._directory.hosts())
+            if self._has_counters:
+                await self._counters.adopt()
         self._is_active |= await self._gate.is_present()
 
     async def close(self) -> None:
@@ -293,6 +304,10 @@ class Enforcer(Service):
     async def denied(self, direction: Direction) -> int:
         """Return the number of packets denied since the rule set was last replaced in full."""
         return await self._guard.counted("denied-in" if direction == "ingress" else "denied-out")
+
+    async def denied_by_policy(self) -> list[tuple[Labels, Count]]:
+        """Return the denied packets by direction, namespace and policy. They are counted only for metrics."""
+        return await self._guard.counted_by_labels()
 
     async def wait_applied(self) -> None:
         """Wait until the kernel has the current rules. Raises UserError if it rejects them or does not respond."""
@@ -423,7 +438,8 @@ class Enforcer(Service):
             self._rules.set_own(with_lost, lost=with_lost.keys() - own.keys())
             self._rules.set_noisy(self._noisy)
             self._rules.set_resolvers(self._domains.resolvers)
-        table = await asyncio.to_thread(self._rules.table) if is_new else self._rules.table()
+        counters = self._counters.values
+        table = await asyncio.to_thread(self._rules.table, counters) if is_new else self._rules.table(counters)
         restricted = self._rules.gated
         gated = {ident: restricted[pod.address] for ident, pod in by_ident.items() if pod.address in restricted}
         await self._gate.release(gated)

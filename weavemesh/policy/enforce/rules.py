@@ -14,11 +14,13 @@ from msgspec.structs import replace
 from gossip import PeerName
 from weavemesh.base.types import IPAddress, IPNetwork
 from weavemesh.linux import claims
-from weavemesh.linux.nftables.rules import INET_SERVICE, Chain, Map, Set, Table, set_of
+from weavemesh.linux.nftables.counters import CounterNames
+from weavemesh.linux.nftables.rules import INET_SERVICE, Chain, Count, Map, Set, Table, set_of
 from weavemesh.mesh.directory.model import Entry
 from weavemesh.policy.domains.set_names import USED_SETS
 from weavemesh.policy.enforce import gate
 from weavemesh.policy.enforce.compiler import EGRESS, Compiler, Family, HostChains, PodChains
+from weavemesh.policy.enforce.denial_counters import DenialCounters
 from weavemesh.policy.enforce.members import Members, MemberSets, PortMembers, Progress
 from weavemesh.policy.enforce.names import Addresses, address_set, describe
 from weavemesh.policy.model import Nodes, Policies, Resolvers
@@ -38,12 +40,16 @@ A running agent collects and clears this information much sooner, so the timeout
 class PolicyRules:
     """Computes the desired nftables table from the policies and the pods of the mesh."""
 
-    def __init__(self, *, is_enforced: bool, has_fib: bool = True, has_log: bool = True) -> None:
+    def __init__(
+        self, *, is_enforced: bool, has_fib: bool = True, has_log: bool = True, has_counters: bool = False
+    ) -> None:
         """Start without policies. If `is_enforced` is False, denied packets are counted and logged but not dropped.
 
         `has_fib` is True if the kernel supports the nftables `fib` expression, and `has_log` if it supports both `log`
-        and `limit`.
+        and `limit`. With `has_counters`, denied packets are also counted by namespace and policy.
         """
+        self._denial_counters = DenialCounters() if has_counters else None
+        self._counters: Mapping[str, Count] = {}
         self._has_fib, self._has_log = has_fib, has_log
         self.is_enforced = is_enforced
         self._compiler = Compiler(Policies(), (), is_enforced=is_enforced)
@@ -154,13 +160,18 @@ class PolicyRules:
         if blocks != self._noisy:
             self._noisy, self._chains = blocks, ()
 
-    def table(self) -> Table | None:
-        """Return the desired table, or None if no policy applies to a local pod."""
+    def table(self, counters: Collection[str] = ()) -> Table | None:
+        """Return the desired table, or None if no policy applies to a local pod. `counters` are those that exist."""
         if not self._is_compiled:
             self._pods = {address: self._pod(address, entry) for address, entry in self._own.items()}
-            self._host = self._compiler.host(
-                [replace(pod, verdicts={}) if address in self._lost else pod for address, pod in self._pods.items()]
-            )
+            pods = [replace(pod, verdicts={}) if address in self._lost else pod for address, pod in self._pods.items()]
+            self._host = self._compiler.host(pods)
+            if self._denial_counters is not None:
+                names, compiler = CounterNames(counters), self._compiler
+                self._host = self._denial_counters.added_to(
+                    self._host, pods, policies=compiler.policies, families=compiler.families, names=names
+                )
+                self._counters = names.used
             restricted = (address for address, pod in self._pods.items() if pod.chains and self.is_enforced)
             self.gated = {address: self._gated(address) for address in restricted}
             self._is_compiled = True
@@ -183,7 +194,16 @@ class PolicyRules:
             *gate.chains(),
             *self._host.chains,
         )
-        return Table(name, self._chains, self._maps, sets, self._epoch, groups=groups, marks_epoch=marks_epoch)
+        return Table(
+            name,
+            self._chains,
+            self._maps,
+            sets,
+            self._epoch,
+            groups=groups,
+            marks_epoch=marks_epoch,
+            counters=self._counters,
+        )
 
     def _compile(self, policies: Policies, families: tuple[Family, ...]) -> None:
         self._compiler = Compiler(

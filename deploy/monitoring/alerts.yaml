@@ -40,6 +40,29 @@ groups:
             Run `weavemesh status` on one of these hosts; the dashboard lists them. If {{ $labels.nickname }} is gone for good,
             run `weavemesh rmpeer {{ $labels.peer }}`, or delete its Node object on Kubernetes.
 
+      # Prometheus often reaches only the agents on its own side, so one side is enough.
+      - alert: WeavemeshPlaceCutOff
+        expr: sum by (job, own_place, place) (weavemesh_place_live_tunnels) == 0
+        for: 10m
+        labels:
+          severity: critical
+        annotations:
+          summary: No tunnel works between {{ $labels.own_place }} and {{ $labels.place }}. All packets between them are dropped.
+          description: >-
+            Check the firewalls and the network between the two, and that the hosts there run. `weavemesh status places` shows
+            the tunnels. On Kubernetes, `kubectl describe node` shows what each side sees.
+
+      - alert: WeavemeshNodeConditionUnknown
+        expr: max by (job, node) (weavemesh_node_condition_unknown) > 0
+        for: 10m
+        labels:
+          severity: warning
+        annotations:
+          summary: The node {{ $labels.node }} is Ready, but no agent keeps its condition WeavemeshProblem up to date.
+          description: >-
+            Run `kubectl weavemesh status --on {{ $labels.node }}`, and read that agent's log. If the node is no longer to
+            run an agent, remove the condition as in the last step of uninstalling.
+
       - alert: WeavemeshPacketLoss
         expr: >-
           count by (job, peer, nickname) (

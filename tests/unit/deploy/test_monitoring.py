@@ -116,6 +116,8 @@ def series_of(*, up, problems, live, loss, waiting, used):
         f"weavemesh_own_problems{{{host}}}": problems,
         f'weavemesh_peer_info{{{peer},nickname="host2"}}': "1x60",
         f"weavemesh_peer_live{{{peer}}}": live,
+        f'weavemesh_place_live_tunnels{{{host},own_place="east",place="west"}}': live,
+        f'weavemesh_node_condition_unknown{{{host},node="host2"}}': problems,
         f"weavemesh_peer_loss{{{peer}}}": loss,
         f"weave_ipam_pending_allocates{{{host}}}": waiting,
         f"weave_ipam_pending_claims{{{host}}}": "0x60",
@@ -142,8 +144,15 @@ def test_each_lasting_problem_fires_its_alert(tmp_path):
     series = series_of(
         up="1x5 0x54", problems="0 1x59", live="1x60", loss="0 0.5x59", waiting="0 1 0 " * 20, used="250x60"
     )
-    down = {"WeavemeshTunnelDown"}
+    down = {"WeavemeshTunnelDown", "WeavemeshPlaceCutOff"}
     others = {name for name, _, _ in alert_queries()} - down
     firing(tmp_path, series, {5: set(), 30: others})
-    series |= {name: "0x60" for name in series if "peer_live" in name}
+    series |= {name: "0x60" for name in series if "_live" in name}
     firing(tmp_path, series, {30: others - {"WeavemeshPacketLoss"} | down})
+
+
+@pytest.mark.slow
+def test_a_place_is_not_cut_off_while_one_host_reaches_it(tmp_path):
+    name = 'weavemesh_place_live_tunnels{{job="weavemesh",instance="{}",own_place="east",place="west"}}'.format
+    series = {name("host1"): "0x60", name("host2"): "1x20 0x39"}
+    firing(tmp_path, series, {20: set(), 35: {"WeavemeshPlaceCutOff"}})

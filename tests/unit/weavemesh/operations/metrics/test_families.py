@@ -131,3 +131,11 @@ def test_crowd_of_unproven_peers_has_no_series():
     found = named(msgspec.structs.replace(report, peers=(*crowd, *report.peers)))
     assert found["weavemesh_peer_live"] == named(report)["weavemesh_peer_live"]
     assert value(found["weavemesh_peers_untold"]) == PEERS_MAX
+
+
+def test_a_place_without_a_live_tunnel_has_the_value_zero():
+    report = ailing_report()
+    peers = [msgspec.structs.replace(peer, place=f"at-{peer.nickname}") for peer in report.peers]
+    tunnels = named(msgspec.structs.replace(report, peers=peers))["weavemesh_place_live_tunnels"]
+    found = [(sample.labels["own_place"], sample.labels["place"], sample.value) for sample in tunnels.samples]
+    assert found == [("at-n1", "at-n2", 1), ("at-n1", "at-n3", 0)]

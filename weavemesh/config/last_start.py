@@ -7,7 +7,6 @@ be mounted read-only, and the sandboxed agent cannot write it.
 import threading
 from collections.abc import Callable, Collection, Iterable
 from contextlib import suppress
-from functools import partial
 from pathlib import Path
 from typing import Final
 
@@ -16,9 +15,9 @@ from msgspec.structs import replace
 
 from weavemesh.base import state_directory, state_files, user_text
 from weavemesh.base.errors import UserError
+from weavemesh.base.host_port import CONTROL_PORT, join_address, split_address
 from weavemesh.base.private_file import PRIVATE_DIR_MODE, make_directory
 from weavemesh.base.state_directory import SealBroken, SealTooNew
-from weavemesh.config.agent_config import DEFAULT_PORT, parse_target
 from weavemesh.config.options import KEPT, Options, merge
 
 _FORMAT: Final = 1
@@ -62,11 +61,15 @@ class LastStart(msgspec.Struct, frozen=True, kw_only=True):
 
     def with_explicit_ports(self) -> "LastStart":
         """Return a copy whose targets name their port. Without one they mean this host's port, which can change."""
+
+        def explicit(target: str) -> str:
+            host, port = split_address(target)
+            return join_address(host, port or int(self.kept.port or CONTROL_PORT))
+
         try:
-            parse = partial(parse_target, default_port=int(self.kept.port or DEFAULT_PORT))
-            targets = self.kept.targets and tuple(map(parse, self.kept.targets))
-            file_targets = tuple(map(parse, self.file_targets))
-        except (UserError, ValueError):
+            targets = self.kept.targets and tuple(map(explicit, self.kept.targets))
+            file_targets = tuple(map(explicit, self.file_targets))
+        except ValueError:
             # The checks of the start report the wrong value.
             return self
         return replace(self, kept=replace(self.kept, targets=targets), file_targets=file_targets)

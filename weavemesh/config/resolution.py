@@ -7,6 +7,7 @@ describe a start as `Sources`, so they agree on what it will use. `weavemesh.con
 import re
 from collections.abc import Collection, Iterator, Mapping
 from enum import StrEnum
+from functools import partial
 from typing import Final
 
 import msgspec
@@ -173,11 +174,12 @@ def _with_changed_targets(written: Options, last: LastStart) -> tuple[str, ...]:
     if last.kept.targets is None:
         return in_file
     try:
-        port = int(written.port or last.kept.port or DEFAULT_PORT)
-        listed = {parse_target(text, default_port=port): text for text in in_file}
+        parse = partial(parse_target, default_port=int(written.port or last.kept.port or DEFAULT_PORT))
+        listed = {parse(text): text for text in in_file}
+        kept, listed_before = dict.fromkeys(map(parse, last.kept.targets)), set(map(parse, last.file_targets))
     except (UserError, ValueError):
         # The checks report the wrong value.
         return in_file
-    forgotten = set(last.file_targets) - set(last.kept.targets)
-    added = (target for target in last.kept.targets if target not in last.file_targets and target not in listed)
+    forgotten = listed_before - kept.keys()
+    added = (target for target in kept if target not in listed_before and target not in listed)
     return (*(text for target, text in listed.items() if target not in forgotten), *added)

@@ -34,6 +34,7 @@ from weavemesh.mesh.directory.model import DockerDetails, Entry, NamedPort
 from weavemesh.mesh.guard import table as guard
 from weavemesh.mesh.guard.bypass import Bypass, Server
 from weavemesh.mesh.guard.exits import Exits
+from weavemesh.mesh.guard.node_rules import NodeRules
 from weavemesh.mesh.peers.ipv6 import embedded_address, embedded_network
 from weavemesh.mesh.peers.routes import LocalPrefix, RoutedNetwork
 from weavemesh.operations.metrics import traffic_table
@@ -93,6 +94,7 @@ async def samples():
     )
     exceptions = (prefix for routed in protected.routed for prefix, _ in routed.exceptions)
     protected = replace(protected, exits=dict.fromkeys(exceptions, _EXITS))
+    protected = replace(protected, node=NodeRules(port=6783, far=("172.22.0.12", "fd22::12")))
     pods = PodFilter(
         mesh=MESH,
         interface="wm0",
@@ -118,7 +120,7 @@ async def samples():
     transit = Transit(families={4: closed, 6: closed}, bridges=frozenset({"br0"}), delegated=frozenset({"cni0"}))
     names = {"port": 653, "domains": ("weave.local", "corp.example"), "names": ("www.example.com",), "mesh": MESH}
     first = [
-        protected.table(),
+        protected.table(with_nodes=True),
         pods.table(),
         held.table(),
         transit.table(),

@@ -13,7 +13,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 from weavemesh.access.invitations import guest
-from weavemesh.agent import fresh_start, systemd_service
+from weavemesh.agent import fresh_start, rollout_gate, systemd_service
 from weavemesh.agent.cleanup import cleanup_error, pods_left, remove_everything, restore_settings
 from weavemesh.base import state_files
 from weavemesh.base.errors import UserError
@@ -53,6 +53,7 @@ RUN_FILES = (
     state_files.GUARD.name,
     *(boot_record.FILE, *boot_record.LOADER_FILES),
     REJECTION_FILE,
+    rollout_gate.FILE,
     copies.EXPORT_FILE,
     *("agent.sock", "agent.sock.new", "agent.pid", "agent.log", "agent.log.1", "cni.sock", "cni.sock.new"),
     *(*stand_in.FILES, f"{stand_in.SOCKET_FILE}.new"),

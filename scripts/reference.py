@@ -147,9 +147,9 @@ pods with `hostNetwork`, and what it forwards for other machines, such as the cl
 
 **Traffic** is the size of the IP packets inside the tunnels. `direction` is `sent` or `received`, so both hosts count
 each packet. Behind a Service, `place` is that of the chosen endpoint, and for a routed network that of the gateway.
-The {LABELS_MAX} places with the most hosts have their names, and the rest are `other places`. Traffic within a host or
-outside the tunnels is not counted. Neither is what a host relays, nor the 60 bytes or more that a tunnel adds to each
-packet.
+The {LABELS_MAX} places with the most hosts have their names. The rest are `other places`, and so is a new host until
+its tunnel has answered. Traffic within a host or outside the tunnels is not counted. Neither is what a host relays, nor
+the 60 bytes or more that a tunnel adds to each packet.
 
 **Denied packets** have the `direction` `ingress` or `egress`. They name the same policies as `flows` and `why`:
 

@@ -112,14 +112,12 @@ class TrafficService(Service):
     def _places(self) -> tuple[dict[IPNetwork, str], dict[IPNetwork, str]]:
         """Return the place of each peer's blocks, and that of the peer behind each other network in the tunnel."""
         peers, prefix, label = self._host.peers, self._host.pool.ula, self._host.places().label
-        owned = {
-            block: label(peer) for peer, blocks in peers.ranges.items() if peer != peers.own_name for block in blocks
-        }
         blocks: dict[IPNetwork, str] = {}
-        for block, place in owned.items():
-            blocks[block] = place
-            if prefix is not None:
-                blocks[embedded_network(prefix, block)] = place
+        for peer in peers.ranges.keys() - {peers.own_name}:
+            for block in peers.owned(peer):
+                blocks[block] = label(peer)
+                if prefix is not None:
+                    blocks[embedded_network(prefix, block)] = label(peer)
         routed = {route.network: label(route.gateway) for route in peers.routes if route.gateway}
         nodes = {ip_network(address): label(peer) for address, peer in peers.routes.nodes.items() if peer}
         return blocks, routed | nodes

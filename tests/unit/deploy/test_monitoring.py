@@ -10,7 +10,7 @@ import pytest
 import yaml
 from prometheus_client.parser import text_string_to_metric_families
 
-from scripts.reference import full_report
+from scripts.reference import FULL_COUNTS, full_report
 from weavemesh.operations.metrics.exposition import exposition
 
 MONITORING = Path(__file__).resolve().parents[3] / "deploy" / "monitoring"
@@ -24,7 +24,7 @@ VARIABLES = {"$host": ".*", "$__range": "1h", "$__rate_interval": "5m"}
 def samples():
     """The labels of all samples that an agent exports, by metric."""
     found = {"up": [{"job": "weavemesh"}]}
-    for family in text_string_to_metric_families(exposition(full_report()).decode()):
+    for family in text_string_to_metric_families(exposition(full_report(), FULL_COUNTS).decode()):
         for sample in family.samples:
             found.setdefault(sample.name, []).append(sample.labels)
     return found
@@ -87,6 +87,37 @@ def test_prometheus_accepts_all_queries(tmp_path):
         rules.append({"record": f"panel:{len(rules)}", "expr": query})
     (tmp_path / "panels.yaml").write_text(yaml.safe_dump({"groups": [{"name": "panels", "rules": rules}]}))
     promtool("check", "rules", ALERTS, tmp_path / "panels.yaml")
+
+
+@pytest.mark.slow
+def test_the_panels_by_namespace_show_what_leaves_its_place_and_what_is_denied(tmp_path):
+    def traffic(host, place, direction="sent"):
+        labels = f'instance="{host}",pod_namespace="shop",place="{place}",direction="{direction}"'
+        return f"weavemesh_traffic_bytes_total{{{labels}}}"
+
+    denied = 'pod_namespace="shop",policy="shop/db",direction="ingress"'
+    rising = [traffic("a", "east"), traffic("a", "west"), traffic("a", "west", "received"), traffic("b", "behind NAT")]
+    rising += [f'weavemesh_denied_packets_total{{instance="{host}",{denied}}}' for host in "ab"]
+    series = dict.fromkeys(rising, "0+60x10")
+    for host, place in (("a", "east"), ("b", "behind NAT")):
+        series[f'weavemesh_place_info{{instance="{host}",place="{place}"}}'] = "1x10"
+    expected = {
+        "weavemesh_traffic_bytes_total": {
+            f'pod_namespace="shop",place="{place}"': 1 for place in ("west", "behind NAT")
+        },
+        "weavemesh_denied_packets_total": {denied: 2},
+    }
+    checks = []
+    for metric, rates in expected.items():
+        (query,) = (query for _, query, _ in panel_queries() if metric in query)
+        for variable, value in VARIABLES.items():
+            query = query.replace(variable, value)
+        samples = [{"labels": f"{{{labels}}}", "value": rate} for labels, rate in rates.items()]
+        checks.append({"expr": query, "eval_time": "10m", "exp_samples": samples})
+    inputs = [{"series": name, "values": values} for name, values in series.items()]
+    tests = {"interval": "1m", "input_series": inputs, "promql_expr_test": checks}
+    (tmp_path / "test.yaml").write_text(yaml.safe_dump({"tests": [tests]}))
+    promtool("test", "rules", tmp_path / "test.yaml")
 
 
 def firing(folder, series, expected):

@@ -39,7 +39,7 @@ def _usable(backends: Sequence[Backend]) -> Choice:
     if ready := [backend for backend in backends if backend.is_ready]:
         return Choice(ready, [])
     draining = [backend for backend in backends if backend.is_draining]
-    return Choice(draining, ["none is ready, so kube-proxy uses the endpoints that still serve while they terminate"])
+    return Choice(draining, ["no endpoint is ready, so kube-proxy uses those that still serve while they terminate"])
 
 
 def _on_node(backends: Sequence[Backend], node: Node | None, *, policy: str) -> Choice:

@@ -49,6 +49,17 @@ def upgrade(administrator, values):
     administrator.run(f"helm upgrade weavemesh {CHART} --reuse-values --set image={name_of(project_image())},{values}")
 
 
+def change_port(mesh, administrator):
+    """Start the bad rollout. A tunnel takes some seconds to leave the relay that an earlier one has put it on."""
+
+    def are_all_direct():
+        peers = [peer for node in mesh.cluster.nodes for peer in mesh.status(node)["peers"] if not peer["ourselves"]]
+        return {(peer["via"], peer["tunnel"]) for peer in peers} == {("direct", "live")}
+
+    wait_until(are_all_direct, seconds=ROLLOUT_S, interval_s=3, what="direct tunnels")
+    upgrade(administrator, "options.port=7000")
+
+
 def agents(mesh):
     selector = "app.kubernetes.io/component=agent"
     pods = json.loads(mesh.cluster.kubectl("-n", NAMESPACE, "get", "pods", "-l", selector, "-o", "json"))["items"]
@@ -67,6 +78,7 @@ def stopped_pod(mesh):
     events = mesh.cluster.kubectl("-n", NAMESPACE, "describe", "pod", name).partition("Events:")[2]
     print(events, mesh.cluster.kubectl("-n", NAMESPACE, "get", "pods", "-o", "wide"))
     assert "no direct tunnel to n2" in events and "port 7000" in events
+    assert sorted(ports(mesh).values()) == [6783, 7000], "the rollout has passed a node that lost its tunnel"
     pod = agents(mesh)[name]
     (container,) = pod["status"]["containerStatuses"]
     assert (container["started"], container["ready"], container["restartCount"]) == (True, False, 0)
@@ -78,7 +90,7 @@ def ports(mesh):
 
 
 def test_the_first_upgrade_stops_before_the_clouds_are_cut_apart_and_a_fix_rolls_out(mesh, administrator):
-    upgrade(administrator, "options.port=7000")
+    change_port(mesh, administrator)
     name, node = stopped_pod(mesh)
     pods = start_pods(mesh.cluster, web("web"))
     assert node in {pod.node for pod in pods}
@@ -87,7 +99,6 @@ def test_the_first_upgrade_stops_before_the_clouds_are_cut_apart_and_a_fix_rolls
 
     mesh.cluster.kubectl("-n", NAMESPACE, "delete", "pod", name)
     assert stopped_pod(mesh)[1] == node
-    assert sorted(ports(mesh).values()) == [6783, 7000]
 
     upgrade(administrator, "options.port=6783")
     mesh.wait_for_rollout()
@@ -95,7 +106,7 @@ def test_the_first_upgrade_stops_before_the_clouds_are_cut_apart_and_a_fix_rolls
 
 
 def test_the_override_finishes_one_rollout_and_the_broken_mesh_can_be_fixed(mesh, administrator):
-    upgrade(administrator, "options.port=7000")
+    change_port(mesh, administrator)
     stopped_pod(mesh)
     administrator.run(OVERRIDE)
     mesh.wait_for_rollout()
@@ -107,7 +118,7 @@ def test_the_override_finishes_one_rollout_and_the_broken_mesh_can_be_fixed(mesh
 
 
 def test_a_cloud_that_dies_opens_the_gate(mesh, administrator):
-    upgrade(administrator, "options.port=7000")
+    change_port(mesh, administrator)
     name, _ = stopped_pod(mesh)
     mesh.cluster.end_node("n2", keep_disk=True)
     mesh.cluster.kubectl("-n", NAMESPACE, "wait", "--for=condition=Ready", f"pod/{name}", "--timeout=3m", timeout_s=200)

@@ -11,8 +11,9 @@ The record is replaced only after the gate has opened, so a restart or a fix is 
 
 import asyncio
 import time
-from collections.abc import Callable, Collection, Iterable, Iterator
+from collections.abc import Collection, Iterable, Iterator
 from contextlib import suppress
+from ipaddress import ip_network
 from typing import Final
 
 import msgspec
@@ -27,10 +28,12 @@ from weavemesh.base.private_file import read_private, write_private
 from weavemesh.base.problem import Problem
 from weavemesh.base.service import Service
 from weavemesh.base.state_directory import FILE_BYTES_MAX
-from weavemesh.mesh.connectivity.candidate import PathKind
+from weavemesh.base.types import Endpoint
+from weavemesh.mesh.connectivity.candidate import Candidate, PathKind
 from weavemesh.mesh.connectivity.events import ProbeTunnel
+from weavemesh.mesh.connectivity.finding.networks import SITE_PREFIX_LENGTHS
 from weavemesh.mesh.connectivity.service import ConnectivityService
-from weavemesh.mesh.directory.places import UNKNOWN
+from weavemesh.mesh.directory.places import OWN_NAT, PUBLIC, UNKNOWN, Places
 from weavemesh.mesh.host import Host
 from weavemesh.mesh.peers.peer import is_stream_address
 from weavemesh.mesh.peers.summary import Summary, summary_of
@@ -162,9 +165,14 @@ class RolloutGate(Service):
         return {place: tunnels for place, tunnels in places.items() if not any(map(self._works_again, tunnels))}
 
     def _works_again(self, tunnel: Tunnel) -> bool:
-        health, view = self._paths.probes.health(tunnel.peer), self._paths.view(tunnel.peer)
-        is_direct = view is not None and view.path is not None and view.path.kind is PathKind.DIRECT
-        return health is not None and health.is_alive and (is_direct or not tunnel.is_direct)
+        view = self._paths.view(tunnel.peer)
+        is_direct = view is not None and view.is_proven_direct
+        return self._working_path(tunnel.peer) is not None and (is_direct or not tunnel.is_direct)
+
+    def _working_path(self, peer: PeerName) -> Candidate | None:
+        """Return the path to a peer, or None unless both it and the tunnel work."""
+        health = self._paths.probes.health(peer)
+        return self._paths.paths.working(peer) if health is not None and health.is_alive else None
 
     def _may_run(self, peer: PeerName) -> bool:
         """Return False if a peer is known to be down. For the cluster's nodes, only the API server can tell."""
@@ -184,16 +192,20 @@ class RolloutGate(Service):
         view = self._host.mesh.core.peer(peer)
         return None if view is None else summary_of(view)
 
-    def _place_finder(self) -> Callable[[PeerName], str]:
-        places = self._host.places()
-        return lambda peer: ((summary := self._summary(peer)) and places.of(peer, summary)) or UNKNOWN
+    def _tunnel(self, peer: PeerName, places: Places, *, direct: Endpoint | None, relay: PeerName | None) -> Tunnel:
+        summary = self._summary(peer)
+        place = (summary and places.of(peer, summary)) or UNKNOWN
+        if direct is not None and place in (OWN_NAT, PUBLIC, UNKNOWN):
+            # Such a place can span clouds, and a tunnel within one cloud must not stand for those to the others.
+            place += f", {ip_network((direct.address, SITE_PREFIX_LENGTHS[direct.address.version]), strict=False)}"
+        return Tunnel(peer, place, direct is not None, relay)
 
     def _working_tunnels(self) -> Iterator[Tunnel]:
-        place_of = self._place_finder()
+        places = self._host.places()
         for peer in self._host.peers.ranges:
-            health, view = self._paths.probes.health(peer), self._paths.view(peer)
-            if health is not None and health.is_alive and view is not None and view.path is not None:
-                yield Tunnel(peer, place_of(peer), view.path.kind is PathKind.DIRECT, view.path.relay)
+            if path := self._working_path(peer):
+                direct = path.endpoint if path.kind is PathKind.DIRECT else None
+                yield self._tunnel(peer, places, direct=direct, relay=path.relay)
 
     async def _confirmed_tunnels(self) -> list[Tunnel]:
         """Return the working tunnels to the places that answer now.
@@ -230,9 +242,9 @@ class RolloutGate(Service):
             for peer in (device.peers if device else ())
             if time.time() - (peer.last_handshake or 0.0) < SESSION_S
         }
-        place_of = self._place_finder()
+        places = self._host.places()
         return [
-            Tunnel(peer.name, place_of(peer.name), not (is_stream_address(to.address) or to.port in RELAY_PORTS))
+            self._tunnel(peer.name, places, direct=None if _is_indirect(to) else to, relay=None)
             for peer in self._host.peers.known()
             if (to := endpoints.get(peer.public_key))
         ]
@@ -250,3 +262,7 @@ class RolloutGate(Service):
             # An outdated record could stop a sound rollout.
             with suppress(OSError):
                 self._path.unlink()
+
+
+def _is_indirect(endpoint: Endpoint) -> bool:
+    return is_stream_address(endpoint.address) or endpoint.port in RELAY_PORTS

@@ -295,3 +295,5 @@ class PathView(Struct, frozen=True):
     """Explanation of why the path is not direct. Empty for a direct path."""
     direct_loss: float | None = None
     """The `Loss.share` of a direct path that answers checks, as `weavemesh status --json` gives it."""
+    is_proven_direct: bool = False
+    """True if the path is direct, works, and has answered a check. A probe's response may have come through a relay."""

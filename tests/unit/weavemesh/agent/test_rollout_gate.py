@@ -17,6 +17,7 @@ from weavemesh.kube.cluster_api import NODES, ClusterError
 from weavemesh.kube.rollout import OVERRIDE, REVISION, Rollout
 from weavemesh.mesh.connectivity.candidate import Candidate, PathKind
 from weavemesh.mesh.connectivity.probing.tunnel_prober import TunnelHealth
+from weavemesh.mesh.directory.places import OWN_NAT, PUBLIC
 
 pytestmark = pytest.mark.simulated_time
 
@@ -34,6 +35,8 @@ class World:
         self.paths = dict.fromkeys(PLACES, DIRECT)
         self.stale = set()
         """Tunnels that have failed, but have not been probed since."""
+        self.unchecked = set()
+        """Peers whose direct path has answered no check."""
         self.dead, self.crashed, self.sessions = set(), set(), {}
         self.overridden_revision, self.is_api_down = None, False
         self.events, self.lists = [], 0
@@ -56,7 +59,7 @@ class World:
             places=lambda: Fake(of=lambda name, _: PLACES[name]),
         )
         probes = Fake(health=self._health, feed=lambda _: None)
-        paths = Fake(probes=probes, view=lambda peer: Fake(path=self.paths.get(peer)))
+        paths = Fake(probes=probes, view=self._view, paths=Fake(working=lambda peer: self.paths.get(peer)))
         gate = RolloutGate(host, paths=paths, kernel=self)
         rollout = Rollout(gate, Fake(call=self._call, nodes=Fake(objects=())), node="n1", namespace="mesh")
         await gate.open()
@@ -101,6 +104,10 @@ class World:
             raise ClusterError("it is down")
         return requests(self)
 
+    def _view(self, peer):
+        is_direct = peer in self.paths and self.paths[peer].kind is PathKind.DIRECT
+        return Fake(is_proven_direct=is_direct and peer not in self.unchecked)
+
     def _health(self, peer):
         answered_at = asyncio.get_running_loop().time() - (LONG_S if peer in self.stale else 0)
         return TunnelHealth(None, answered_at if peer in self.paths else None, loss=0)
@@ -138,12 +145,31 @@ async def test_a_lost_place_stops_the_rollout_with_one_event_until_a_tunnel_is_b
         assert gate.is_open and not await gate.problems()
 
 
+@pytest.mark.parametrize("place", [OWN_NAT, PUBLIC])
+async def test_a_place_that_can_span_clouds_is_divided_by_the_peers_addresses(world, monkeypatch, place):
+    for peer, address in (("n2", "198.51.100.2"), ("n3", "203.0.113.3"), ("n4", "198.51.7.4")):
+        monkeypatch.setitem(PLACES, peer, place)
+        world.paths[peer] = Candidate(PathKind.DIRECT, Endpoint.parse(f"{address}:6783"))
+    assert await world.passes("old")
+    world.cut("n2")
+    assert await world.passes("new")
+    world.cut("n4")
+    assert not await world.passes("newer")
+
+
 async def test_a_relay_replaces_only_a_tunnel_that_was_relayed(world):
     assert await world.passes("old")
     world.paths |= {"n2": RELAYED, "n4": RELAYED}
     assert not await world.passes("new")
     assert await world.passes("old")
     assert await world.passes("new")
+
+
+async def test_a_direct_path_that_only_seems_to_carry_the_tunnel_does_not_count(world):
+    """A relay can deliver the first response before it has told this host that it forwards."""
+    assert await world.passes("old")
+    world.unchecked = {"n2", "n4"}
+    assert not await world.passes("new")
 
 
 async def test_neither_a_restart_nor_another_bad_revision_opens_the_gate_but_a_fix_does(world):

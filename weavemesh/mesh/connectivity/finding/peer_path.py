@@ -508,7 +508,9 @@ class PeerPath(Struct):
         """Return a snapshot for `weavemesh status`. `own` holds this host's addresses, or is empty if unknown."""
         reason = "" if self.works_directly else self._why_not_direct(own)
         loss = self.tunnel.heavy_loss if self.works_directly else self.history.direct_loss
-        return PathView(self.current, self.since, reason, direct_loss=None if loss is None else loss.share)
+        share = None if loss is None else loss.share
+        is_proven_direct = self.works_directly and self.endpoint in self.checked
+        return PathView(self.current, self.since, reason, direct_loss=share, is_proven_direct=is_proven_direct)
 
     def _why_not_direct(self, own: Collection[IPAddress]) -> str:
         if self.kind is PathKind.DIRECT:

@@ -201,13 +201,18 @@ def test_why_follows_a_node_port_in_another_cloud(cluster, monkeypatch):
         endpoints=[{"addresses": [str(server.ipv4)], "nodeName": far.name}],
     )
 
-    def why(address, port):
-        return "\n".join(explain_on_node(hub.agent, hub.name, address, ("tcp", port), connect=lambda: api))
+    def why(address, port, *, client=hub.name):
+        return "\n".join(explain_on_node(hub.agent, client, address, port and ("tcp", port), connect=lambda: api))
 
     assert "hub has no ready endpoint, so kube-proxy drops" in why(SERVICE, 80)
     for node, seen in ((far, hub), (cluster.beside, cluster.beside)):
         assert f"policies see the source {addresses_of(seen)[0]}\n" in why(cluster.addresses[node][0], 30080)
     assert "go through the tunnel to far" in why(cluster.addresses[far][0], EXPORTER)
+    assert "is a node port of shop/web" in why(far.name, 30080)
+    assert "leads to" in why("web", None, client=cluster.addresses[far][0])
+    assert "run the same command on near" in why(cluster.addresses[far][0], 30080, client=cluster.near.name)
+    assert "only near knows" in why(cluster.addresses[far][0], EXPORTER, client=cluster.near.name)
+    assert "cannot use the Service's cluster IP" in why("web", 80, client="192.0.2.7")
 
 
 def test_large_packets_arrive(cluster):

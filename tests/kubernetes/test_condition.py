@@ -117,12 +117,18 @@ def test_a_rebooted_node_without_its_agent_is_unknown(mesh, administrator):
     wait_until(lambda: condition(mesh, FAR, "Ready")["status"] == "Unknown", seconds=120, what="a dead node")
     assert "the node is not Ready" in shown(administrator, "kubectl weavemesh status")
     cluster.start_node(FAR)
-    wait_until(lambda: f'weavemesh_node_condition_unknown{{node="{FAR}"}} 1.0' in metrics(mesh), seconds=120)
+    wait_until(
+        lambda: f'weavemesh_node_condition_unknown{{node="{FAR}"}} 1.0' in metrics(mesh), seconds=120, what="the metric"
+    )
     assert f"is Ready, and its condition {TYPE} is unknown" in shown(administrator, "kubectl weavemesh status")
     cluster.kubectl("-n", NAMESPACE, "delete", pod)
     mesh.wait()
     wait_for_reason(mesh, "NoProblem")
-    wait_until(lambda: not any(line.startswith("weavemesh_node_condition") for line in metrics(mesh)), seconds=120)
+    wait_until(
+        lambda: not any(line.startswith("weavemesh_node_condition") for line in metrics(mesh)),
+        seconds=120,
+        what="no unknown node",
+    )
 
 
 def test_a_node_that_goes_back_to_the_last_release_is_unknown(mesh, administrator):
@@ -139,7 +145,7 @@ def test_an_agent_needs_no_permission_for_events(mesh):
     kubectl("replace", "-f", "-", stdin=json.dumps(role))
     kubectl("-n", NAMESPACE, "delete", mesh.agent_pod("n3"))
     wait_for_reason(mesh, "NoProblem", ["n3"])
-    wait_until(lambda: "creating an Event" in kubectl("-n", NAMESPACE, "logs", mesh.agent_pod("n3")))
+    wait_until(lambda: "creating an Event" in kubectl("-n", NAMESPACE, "logs", mesh.agent_pod("n3")), what="the log")
     assert mesh.status("n3")["ok"]
 
 

@@ -23,7 +23,7 @@ from weavemesh.kube.cluster_api import ClusterError, jittered
 from weavemesh.kube.cluster_watch import ClusterWatch
 from weavemesh.kube.objects import ObjectReference
 from weavemesh.operations.status.codes import NODE_WITHOUT_AGENT
-from weavemesh.operations.status.diagnose import NAMED_MAX
+from weavemesh.operations.status.diagnose import NAMED_MAX, NO_ANSWER
 from weavemesh.operations.status.node_condition import HEARTBEAT, TYPE, Conditions, NodeCondition, current_time
 from weavemesh.operations.status.report import StatusReport
 from weavemesh.operations.status.service import Reporter
@@ -83,7 +83,8 @@ def worst_problem(report: StatusReport) -> Verdict:
 def _concerns_others(problem: Problem, report: StatusReport) -> bool:
     if problem in report.own_problems or problem.severity in ("open", "fatal") or report.agent.name in problem.peers:
         return False
-    return bool(problem.peers) or problem.code == NODE_WITHOUT_AGENT.name
+    # A dead node also shows as a target that does not answer, or as a node without an agent.
+    return bool(problem.peers) or problem.code in (*NO_ANSWER, NODE_WITHOUT_AGENT.name)
 
 
 def _text(text: str) -> str:

@@ -30,7 +30,9 @@ def mesh_of(nodes, *, lost=0, findings=()):
     """The status of a node that cannot reach `lost` of the others."""
     others = [sample.lost_peer()] * lost + [LIVE] * (nodes - 1 - lost)
     peers = [replace(peer, name=f"{n:016}", nickname=f"node{n}", node=f"c/node{n}") for n, peer in enumerate(others)]
-    return report_of(findings, peers=[OURS, *peers])
+    # A node behind a NAT is also a target that has never answered.
+    target = replace(sample.failing_router().targets[-1], peer=None, state="retrying", problem=None)
+    return report_of(findings, peers=[OURS, *peers], router=replace(sample.router(), targets=(target,) * bool(lost)))
 
 
 def test_the_worst_problem_gives_the_reason_and_the_message():
@@ -45,7 +47,9 @@ def test_the_worst_problem_gives_the_reason_and_the_message():
     [(3, 1, "peer-unreachable"), (21, 1, "peer-unreachable"), (100, 4, "NoProblem"), (100, 5, "peer-unreachable")],
 )
 def test_a_few_dead_nodes_of_many_are_only_mentioned(nodes, lost, reason):
-    verdict = worst_problem(mesh_of(nodes, lost=lost))
+    report = mesh_of(nodes, lost=lost)
+    assert [problem.code for problem in report.problems] == ["peer-unreachable", "target-unreachable"]
+    verdict = worst_problem(report)
     assert verdict.reason == reason and "node0" in verdict.message
     assert worst_problem(mesh_of(nodes, lost=lost, findings=[FULL])).reason == "disk-full"
 

@@ -5,22 +5,11 @@ from dataclasses import replace
 import pytest
 from prometheus_client.parser import text_string_to_metric_families
 
+from tests.kubernetes import pod
 from tests.kubernetes.clouds import TWO_CLOUDS
 from tests.kubernetes.cluster import Cluster, cluster_name
 from tests.kubernetes.image import project_image
 from tests.kubernetes.installer import INSTALLERS
-from tests.kubernetes.pod import (
-    apply,
-    cluster_ip,
-    delete,
-    get_from,
-    network_policy,
-    only_from,
-    service,
-    start_pods,
-    wait_until_service,
-    web,
-)
 from tests.kubernetes.product import Mesh, annotate_endpoints, cloud_options
 from tests.kubernetes.waiting import wait_until
 
@@ -28,7 +17,7 @@ pytestmark = [pytest.mark.root, pytest.mark.timeout(900)]
 
 ZONES = {"n1": "east-1a", "n2": "west-2b"}
 SIZE_BYTES = 20_000_000
-CLIENT = web("client", replicas=1, node="n1") | {"metadata": {"name": "client", "namespace": "shop"}}
+CLIENT = pod.web("client", replicas=1, node="n1") | {"metadata": {"name": "client", "namespace": "shop"}}
 
 
 @pytest.fixture(scope="module")
@@ -51,16 +40,16 @@ def mesh(_can_run):
 
 
 def value(mesh, node, metric, **labels):
-    text = get_from(mesh.cluster.nodes[node].machine, "127.0.0.1", "/metrics", port=6782)
+    text = pod.get_from(mesh.cluster.nodes[node].machine, "127.0.0.1", "/metrics", port=6782)
     samples = (sample for family in text_string_to_metric_families(text) for sample in family.samples)
     return sum(sample.value for sample in samples if sample.name == metric and labels.items() <= sample.labels.items())
 
 
 def test_a_transfer_through_a_service_is_counted_once_across_a_restart_of_the_agents(mesh):
     cluster = mesh.cluster
-    client, server = start_pods(cluster, CLIENT, web("db", replicas=1, node="n2"), service("db"))
-    address = cluster_ip(cluster, "db")
-    wait_until_service(client, address, {server.name})
+    client, server = pod.start_pods(cluster, CLIENT, pod.web("db", replicas=1, node="n2"), pod.service("db"))
+    address = pod.cluster_ip(cluster, "db")
+    pod.wait_until_service(client, address, {server.name})
     write = "exec", server.name, "--", "sh", "-c", f"head -c {SIZE_BYTES} /dev/zero >/www/large && echo written"
     wait_until(lambda: "written" in cluster.kubectl(*write, check=False), what="the file")
 
@@ -86,7 +75,7 @@ def test_a_transfer_through_a_service_is_counted_once_across_a_restart_of_the_ag
         mesh.wait_for_restart(node, pid)
     wait_for(2)
 
-    apply(cluster, only_from("db", "nobody"), network_policy("default-deny", {"podSelector": {}}))
+    pod.apply(cluster, pod.only_from("db", "nobody"), pod.network_policy("default-deny", {"podSelector": {}}))
     policy = "default/db,default/default-deny"
 
     def denied():
@@ -95,7 +84,7 @@ def test_a_transfer_through_a_service_is_counted_once_across_a_restart_of_the_ag
     wait_until(lambda: not client.reaches(address, port=80) and denied(), what="a denial")
     assert f"denied by {policy.replace(',', ', ')}" in mesh.run_on_node("n2", "flows", "--denied").stdout
     before = denied()
-    delete(cluster, CLIENT)
+    pod.delete(cluster, CLIENT)
     cluster.kubectl("-n", "weavemesh", "rollout", "restart", "daemonset/weavemesh")
     mesh.wait_for_rollout()
     wait_for(2)

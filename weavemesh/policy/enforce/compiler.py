@@ -589,7 +589,7 @@ class Compiler:
 
         Any port of such a pod could turn out to have that name. Auxiliary chains are added to `others`.
         """
-        if side is not EGRESS or not rule.named_protocols:
+        if side.direction != "egress" or not rule.named_protocols:
             return
         verdicts: list[_Parts] = []
         for family in self.families:

@@ -22,7 +22,7 @@ from weavemesh.policy.domains.set_names import domain_set
 from weavemesh.policy.endpoints import Endpoint
 from weavemesh.policy.enforce.rules import PolicyRules
 from weavemesh.policy.evaluation import evaluate
-from weavemesh.policy.model import Domains, Network, Pods, Policies, Policy, PortRange, Rule
+from weavemesh.policy.model import Domains, Network, Pods, Policies, Policy, PortName, PortRange, Rule
 from weavemesh.policy.selector import Selector
 
 MESH = ip_network("10.32.0.0/12"), ip_network("fd32::a20:0/108")
@@ -167,3 +167,14 @@ def test_the_rules_also_hold_for_bridges_redirected_queries_and_the_container_it
     """
     table = table_for(Policies((policy("app=db", DNS),)), container)
     assert_verdicts(rows, table, addresses={"new": POD_ADDRESSES[0]})
+
+
+def test_a_denied_port_name_also_closes_the_pods_whose_ports_are_unknown():
+    denial = policy("app=db", Rule("deny", ports=(PortName("http", "tcp"),)), tier="admin")
+    rows = """
+        drop   wmv1 new > wm0  unknown tcp/80
+        accept wmv1 new > wm0  unknown udp/80
+        accept wmv1 new > eth0 192.0.2.7 tcp/80
+    """
+    addresses = {"new": POD_ADDRESSES[0], "unknown": POD_ADDRESSES[1]}
+    assert_verdicts(rows, table_for(Policies((denial,)), NEW), addresses=addresses)

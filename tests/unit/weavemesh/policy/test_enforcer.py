@@ -76,7 +76,7 @@ class Rules(PolicyRules):
 
     def set_resolvers(self, resolvers): ...
 
-    def table(self):
+    def table(self, _counters):
         self.count += 1
         return Table(f"weavemesh-{self.count}", ()) if self.policies.policies else None
 

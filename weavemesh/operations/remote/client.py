@@ -21,7 +21,7 @@ from weavemesh.operations.status.requests import STATUS
 START_S: Final = 20.0
 """Timeout for ssh or kubectl to log in and for `weavemesh stdio` to start."""
 CUT_OFF_S: Final = 5.0
-"""The same for a node that is not Ready, or that reports that it is cut off from other hosts."""
+"""The same for a node that is not Ready, runs no agent, or reports that it is cut off from other hosts."""
 TRANSFER_S: Final = 15.0
 """Time allowed for transferring a request and its response, in addition to the time that the agent may take."""
 _READ_S: Final = 0.2

@@ -75,7 +75,8 @@ def _report(node: Conditions, running_since: datetime | None) -> NodeReport:
     heartbeat = (condition and condition.last_heartbeat_time) or NEVER
     if condition is None or running_since is None or heartbeat < running_since:
         cause = "its agent has not updated it" if running_since else "its agent does not run"
-        return NodeReport(f"{state}, and its condition {TYPE} is unknown, because {cause}", "", not node.is_ready)
+        sentence = f"{state}, and its condition {TYPE} is unknown, because {cause}"
+        return NodeReport(sentence, is_cut_off=not node.is_ready or running_since is None)
     reported = f"{state}, and {duration(max((now - heartbeat).total_seconds(), 0))} ago its agent reported"
     if condition.status != "True":
         return NodeReport(f"{reported} no problem")

@@ -140,6 +140,12 @@ def test_a_node_that_is_cut_off_is_shown_by_its_condition_without_a_long_wait(cl
     assert "ago its agent reported peer-unreachable: it fails; fix it Remedy: solve that" in printed
 
 
+def test_a_node_whose_agent_does_not_run_causes_no_long_wait(cluster, capsys, monkeypatch):
+    monkeypatch.setattr(client, "CUT_OFF_S", 0.1)
+    ask_about(cluster, "silent-b", reason="NoProblem", started=None)
+    assert "no answer within 0 s; the node is Ready" in " ".join(capsys.readouterr().out.split())
+
+
 @pytest.mark.parametrize(
     ("node", "expected"),
     [

@@ -12,12 +12,12 @@ import msgspec
 from msgspec import Struct
 
 from weavemesh.agent.rollout_gate import RolloutGate
+from weavemesh.base.grace import problems_after_grace
 from weavemesh.base.logs import Event, FailureLog
 from weavemesh.kube.absent_nodes import agent_pods
 from weavemesh.kube.cluster_api import NODES, Cluster, ClusterError, Resource
 from weavemesh.kube.cluster_watch import ClusterWatch
 from weavemesh.kube.objects import Meta, ObjectReference
-from weavemesh.operations.status.codes import ROLLOUT_STOPPED
 
 OVERRIDE: Final = "weavemesh.io/continue-rollout"
 """Annotation of an agent's pod that opens the gates of all pods of its revision, so it ends with that rollout."""
@@ -67,7 +67,7 @@ class Rollout:
     def __init__(self, gate: RolloutGate, watch: ClusterWatch, *, node: str, namespace: str) -> None:
         self._gate, self._watch, self._node, self._namespace = gate, watch, node, namespace
         self._failures = FailureLog(Event.CLUSTER_FAILED)
-        self._next_event_s = ROLLOUT_STOPPED.grace_s
+        self._next_event_s = 0.0
 
     async def run(self) -> None:
         """Return when the gate has opened."""
@@ -88,7 +88,8 @@ class Rollout:
             self._gate.override()
             return
         self._gate.set_running_nodes(_running(await self._watch.call(partial(_list, NODES)), pods))
-        if own and self._gate.closed_s >= self._next_event_s and (problem := self._gate.problem()):
+        problem = next(iter(problems_after_grace(await self._gate.problems())), None)
+        if own and problem and self._gate.closed_s >= self._next_event_s:
             about = ObjectReference(kind="Pod", name=own.metadata.name, namespace=self._namespace, uid=own.metadata.uid)
             override = f"kubectl -n {self._namespace} annotate pod {about.name} {OVERRIDE}=true"
             message = f"{problem}; to continue anyway, run `{override}`"

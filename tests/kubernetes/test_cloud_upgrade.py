@@ -7,6 +7,7 @@ from tests.kubernetes.cloud_recipe import INSTALL, NODES, STEP_S, created_by_rec
 from tests.kubernetes.leaks import Wires
 from tests.kubernetes.product import NAMESPACE, Mesh, annotate_endpoints, cloud_options
 from tests.kubernetes.release import released_image, released_manifest
+from tests.kubernetes.waiting import wait_until
 from tests.kubernetes.workloads import CHECKS, Workloads
 from tests.released.record import neighbour
 from tests.toolkit.pings import every_ping_answered
@@ -72,3 +73,13 @@ def test_the_updated_cluster_works(workloads, check):
 def test_nodes_send_nothing_to_the_other_cloud_outside_the_tunnel_during_and_after_the_update(wires):
     during, after = wires.leaks()
     assert not during and not after
+
+
+def test_the_former_manifest_takes_the_cluster_back(mesh, workloads):
+    near, far, *_ = workloads.pods("web")
+    with every_ping_answered(far, near.address):
+        mesh.cluster.apply(released_manifest(RELEASE, "--own-node-policy", *cloud_options(mesh.cluster)))
+        mesh.wait_for_rollout()
+    wait_until(lambda: versions(mesh) == {RELEASE}, what="the former release on all nodes")
+    for check in CHECKS:
+        getattr(workloads, check)()

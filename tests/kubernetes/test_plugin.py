@@ -143,7 +143,7 @@ def others_in_pods(mesh):
 
 
 def test_the_user_has_no_other_right(laptop):
-    for question in ("list pods -n default", "list nodes", "list services -A", f"get secrets -n {NAMESPACE}"):
+    for question in ("list pods -n default", "patch nodes", "list services -A", f"get secrets -n {NAMESPACE}"):
         with Terminal(laptop.machine, f"kubectl auth can-i {question}") as terminal:
             assert (terminal.wait(), terminal.printed.split()[-1]) == (1, "no"), str(terminal)
 

@@ -201,9 +201,14 @@ class RolloutGate(Service):
         return Tunnel(peer, place, direct is not None, relay)
 
     def _working_tunnels(self) -> Iterator[Tunnel]:
-        places = self._host.places()
+        """Yield the tunnels that the next agent could set up again.
+
+        A tunnel to a peer that no control link reaches is left over from a mesh that is broken already. Demanding it
+        would stop the fix.
+        """
+        places, reachable = self._host.places(), set(self._host.mesh.core.reachable())
         for peer in self._host.peers.ranges:
-            if path := self._working_path(peer):
+            if peer in reachable and (path := self._working_path(peer)):
                 direct = path.endpoint if path.kind is PathKind.DIRECT else None
                 yield self._tunnel(peer, places, direct=direct, relay=path.relay)
 

@@ -37,6 +37,8 @@ class World:
         """Tunnels that have failed, but have not been probed since."""
         self.unchecked = set()
         """Peers whose direct path has answered no check."""
+        self.unlinked = set()
+        """Peers that run, but that no control link reaches."""
         self.dead, self.crashed, self.sessions = set(), set(), {}
         self.overridden_revision, self.is_api_down = None, False
         self.events, self.lists = [], 0
@@ -47,13 +49,17 @@ class World:
     @asynccontextmanager
     async def agent(self, revision):
         """Run an agent for a while, and stop it after the block."""
+
+        def reachable():
+            return PLACES.keys() - self.dead - self.unlinked
+
         readiness = ReadinessLog()
         readiness.finish("ready")
         host = Fake(
             config=Fake(run_dir=self.run_dir, revision=revision, node="cluster/n1", port=7000),
             identity=Fake(name=self.name),
             readiness=readiness,
-            mesh=Fake(core=Fake(peer=lambda name: Fake(name=name, reachable=name not in self.dead))),
+            mesh=Fake(core=Fake(peer=lambda name: Fake(name=name, reachable=name in reachable()), reachable=reachable)),
             peers=Fake(ranges=PLACES, known=lambda: [Fake(name=name, public_key=name) for name in PLACES]),
             nodes=Fake(nodes=None),
             places=lambda: Fake(of=lambda name, _: PLACES[name]),
@@ -200,6 +206,13 @@ async def test_only_a_change_is_gated(world, start):
     if start == "reset":
         world.name = "another"
     assert await world.passes("old" if start == "restart" else "new")
+
+
+async def test_a_tunnel_that_has_outlasted_the_control_links_does_not_stop_the_fix(world):
+    world.unlinked = {"n3"}
+    assert await world.passes("broken")
+    world.cut("n3")
+    assert await world.passes("fixed")
 
 
 async def test_peers_that_have_died_since_are_not_awaited(world):

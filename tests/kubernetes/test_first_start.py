@@ -61,7 +61,8 @@ def wait_for_status(mesh, node, *codes, note=""):
             return False
         problems.clear()
         problems.update((problem["code"], problem) for problem in status["problems"])
-        notes = "".join(text for label, text in status["lines"] if label == "Note")
+        # The lab's nodes have no systemd, so they all have a note about the boot guard.
+        notes = "".join(text for label, text in status["lines"] if label == "Note" and "boot guard" not in text)
         return problems.keys() == {*codes} and notes == note
 
     wait_until(matches, seconds=WAIT_S, what=f"the problems {codes} and the note {note!r} on {node}")

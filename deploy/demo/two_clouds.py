@@ -87,7 +87,7 @@ def add_laptop(story: Story, host2: Machine, laptop: Machine) -> None:
 def lose_first_host(story: Story, lab: Lab, host1: Machine, host2: Machine) -> None:
     story.chapter("The first host loses power. There is no server, so the rest goes on.")
     lab.power_off(host1)
-    story.run(host2, "weavemesh status | grep -A3 ^HOST", until="unreachable")
+    story.run(host2, "weavemesh status | grep -A5 ^HOST", until="unreachable")
     story.run(host2, CURL, container="web", until=PAGE)
 
 

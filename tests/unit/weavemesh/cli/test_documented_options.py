@@ -2,8 +2,6 @@
 
 import json
 
-import pytest
-
 from weavemesh.base.errors import UserError
 from weavemesh.config.options import Options
 from weavemesh.credentials.admin_key import AdminKey
@@ -19,15 +17,8 @@ KEPT = Options(
 )
 
 
-@pytest.fixture(params=["by hand", "service"])
-def host(request, plain_host):
-    if request.param == "service":
-        plain_host.install_service()
-    return plain_host
-
-
-def listed(host):
-    return {row["name"]: (row["value"], row["source"]) for row in json.loads(host.run("set", "--json"))}
+def listed(any_host):
+    return {row["name"]: (row["value"], row["source"]) for row in json.loads(any_host.run("set", "--json"))}
 
 
 def test_an_argument_or_a_variable_wins_for_one_start(plain_host):
@@ -44,11 +35,11 @@ def test_up_stores_what_a_host_needs_to_find_its_mesh_and_no_more(plain_host):
     assert not plain_host.file.exists()
 
 
-def test_set_lists_all_that_is_stored(host):
-    host.run("up", "host1", "--port=7000")
-    host.run("set", "--mtu=1300")
-    host.restart()
-    assert listed(host) == {"targets": ("host1", "kept"), "port": ("7000", "kept"), "mtu": ("1300", "options file")}
+def test_set_lists_all_that_is_stored(any_host):
+    any_host.run("up", "host1", "--port=7000")
+    any_host.run("set", "--mtu=1300")
+    any_host.restart()
+    assert listed(any_host) == {"targets": ("host1", "kept"), "port": ("7000", "kept"), "mtu": ("1300", "options file")}
 
 
 def test_overwriting_the_file_loses_nothing_that_up_has_stored(plain_host):
@@ -58,10 +49,10 @@ def test_overwriting_the_file_loses_nothing_that_up_has_stored(plain_host):
     assert plain_host.boot().without(["mtu"]) == KEPT
 
 
-def test_the_file_wins_over_what_up_has_stored(host):
-    host.run("up", "host1", "--interface=wm7")
-    host.run("set", "--targets=host2", "--interface=wm8")
-    assert host.restart() == Options(targets=("host2",), interface="wm8")
+def test_the_file_wins_over_what_up_has_stored(any_host):
+    any_host.run("up", "host1", "--interface=wm7")
+    any_host.run("set", "--targets=host2", "--interface=wm8")
+    assert any_host.restart() == Options(targets=("host2",), interface="wm8")
 
 
 def test_a_start_that_fails_stores_nothing(plain_host):
@@ -74,10 +65,10 @@ def test_a_start_that_fails_stores_nothing(plain_host):
     assert plain_host.boot() == KEPT
 
 
-def test_no_resume_discards_what_up_has_stored_but_not_the_file(host):
-    host.run("set", "--mtu=1300")
-    host.run("up", *KEPT.arguments())
-    assert host.restart("--no-resume") == host.restart() == Options(mtu="1300")
+def test_no_resume_discards_what_up_has_stored_but_not_the_file(any_host):
+    any_host.run("set", "--mtu=1300")
+    any_host.run("up", *KEPT.arguments())
+    assert any_host.restart("--no-resume") == any_host.restart() == Options(mtu="1300")
 
 
 def test_the_service_refuses_an_option_that_the_next_boot_would_lose(plain_host):
@@ -99,10 +90,10 @@ def test_an_agent_without_the_service_takes_no_secret_from_the_file(plain_host):
     assert "WEAVEMESH_SECRET" not in plain_host.agent_environment
 
 
-def test_the_file_applies_without_set_and_whatever_an_earlier_release_has_marked(host):
-    host.file.write_text("WEAVEMESH_MTU=1300\n")
-    host.file.with_suffix(".agent").write_text("/run/elsewhere\n")
-    assert host.restart() == Options(mtu="1300")
+def test_the_file_applies_without_set_and_whatever_an_earlier_release_has_marked(any_host):
+    any_host.file.write_text("WEAVEMESH_MTU=1300\n")
+    any_host.file.with_suffix(".agent").write_text("/run/elsewhere\n")
+    assert any_host.restart() == Options(mtu="1300")
 
 
 def test_set_lists_a_stored_value_that_a_variable_overrides(plain_host):
@@ -123,12 +114,12 @@ def test_a_variable_of_a_container_wins_over_the_file(plain_host):
     assert plain_host.config.options == Options(lease="2h", mtu="1400")
 
 
-def test_overwriting_the_targets_of_the_file_keeps_those_that_up_has_added(host):
-    host.run("up", "host1")
-    host.file.write_text("WEAVEMESH_TARGETS=host2\n")
-    assert host.restart().targets == ("host2", "host1:6783")
-    host.file.write_text("WEAVEMESH_TARGETS=host3\n")
-    assert host.restart().targets == ("host3", "host1:6783")
+def test_overwriting_the_targets_of_the_file_keeps_those_that_up_has_added(any_host):
+    any_host.run("up", "host1")
+    any_host.file.write_text("WEAVEMESH_TARGETS=host2\n")
+    assert any_host.restart().targets == ("host2", "host1:6783")
+    any_host.file.write_text("WEAVEMESH_TARGETS=host3\n")
+    assert any_host.restart().targets == ("host3", "host1:6783")
 
 
 def test_a_trusted_admin_key_need_not_be_given_to_a_running_agent(plain_host):

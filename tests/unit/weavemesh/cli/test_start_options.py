@@ -15,13 +15,6 @@ from weavemesh.credentials.cluster_secret import ClusterSecret
 from weavemesh.mesh.control.requests import CONNECT, ConnectRequest
 
 
-@pytest.fixture(params=["by hand", "service"])
-def any_host(request, plain_host):
-    if request.param == "service":
-        plain_host.install_service()
-    return plain_host
-
-
 def test_stored_options_apply_until_they_are_removed(any_host):
     assert "applies from the first start" in any_host.run("set", "--nickname=boss", "--port=7000")
     assert any_host.restart() == Options(nickname="boss", port="7000")

@@ -48,6 +48,7 @@ from weavemesh.containers.dns.service_names import ServiceNames
 from weavemesh.containers.docker.service import DockerService
 from weavemesh.containers.ipam.service import IpamService
 from weavemesh.containers.multicast.service import MulticastService
+from weavemesh.containers.podman import netavark
 from weavemesh.containers.podman.service import PodmanService
 from weavemesh.containers.pods.load_balancers import LoadBalancerCheck
 from weavemesh.containers.pods.model import GATEWAY_IPV4, host_ifname
@@ -186,7 +187,7 @@ def build_services(
         mtu=host.mesh.own.mtu,
     )
     service_nat = ServiceNat(config, kernel=host.kernel, pool=pool, addresses=pods.addresses)
-    cni = CniService(config, folder=host.folder, pods=pods, directory=directory)
+    cni = CniService(config, folder=host.folder, pods=pods, directory=directory, netavark=netavark)
     service_names = ServiceNames(directory)
     docker = DockerService(
         pods,

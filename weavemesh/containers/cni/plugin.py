@@ -7,8 +7,8 @@ runtime's subsequent DEL, or by the garbage collector. A failed ADD does not rel
 allocated; only a DEL may do that. DEL deletes the veth pair and then releases the address.
 
 In this package, `server` listens on the socket, `request` validates the input, `result` encodes the output, and
-`garbage_collector` cleans up after containers that exited without a DEL. `netavark` translates the calls of Podman 5,
-`portmap` publishes its ports, and `engine_labels` waits for the labels of its containers.
+`garbage_collector` cleans up after containers that exited without a DEL. `portmap` publishes the ports of Podman 5,
+and `engine_labels` waits for the labels of an engine's containers.
 """
 
 import asyncio
@@ -18,13 +18,13 @@ import socket
 from contextlib import suppress
 from ipaddress import ip_interface
 from pathlib import Path
-from typing import assert_never
+from typing import Protocol, assert_never
 
 from weavemesh.base.errors import UserError
 from weavemesh.base.keyed_lock import KeyedLock
 from weavemesh.base.logs import Event, log
 from weavemesh.base.types import IPAddress, IPInterface
-from weavemesh.containers.cni import manual_attachment, netavark, portmap, result
+from weavemesh.containers.cni import manual_attachment, portmap, result
 from weavemesh.containers.cni.deferred_deletes import DeferredDelete, read_deferred_deletes
 from weavemesh.containers.cni.engine_labels import DESCRIBE, EngineLabels
 from weavemesh.containers.cni.frame import Answer, Call
@@ -57,6 +57,14 @@ ANSWER_DEADLINE_OTHERS_S = 25.0
 _UNDO_DEADLINE_S = 15.0
 
 
+class Netavark(Protocol):
+    """Translates the calls of Podman 5, which have the formats of netavark's plugin API."""
+
+    def decode(self, call: Call) -> Request: ...
+    def encode_status(self, attached: result.InterfaceResult) -> bytes: ...
+    def encode_error(self, error: CniError) -> bytes: ...
+
+
 class Plugin:
     """Executes CNI calls.
 
@@ -73,6 +81,7 @@ class Plugin:
         dns: Dns,
         delegated: DelegatedPods,
         labels: EngineLabels,
+        netavark: Netavark,
     ) -> None:
         """`mtu` is the MTU of the tunnel device. `lock` is shared with all other code that creates pod interfaces.
 
@@ -82,6 +91,7 @@ class Plugin:
         self._wiring = wiring
         self._delegated = delegated
         self._labels = labels
+        self._netavark = netavark
         self._mtu = mtu
         self._dns = dns
         self._own_netns = _identity_of("/proc/self/ns/net")
@@ -95,15 +105,28 @@ class Plugin:
             if call.environment.get("CNI_COMMAND") == DESCRIBE:
                 await self._labels.describe(call)
                 return Answer(0, b"")
-            request = _decode(call)
+            request = self._decode(call)
             async with asyncio.timeout(ANSWER_DEADLINES_S.get(request.command, ANSWER_DEADLINE_OTHERS_S)):
                 return await self._perform(request, call)
         except CniError as error:
-            return _error_answer(call, error)
+            return self._error_answer(call, error)
         except TimeoutError:
-            return _error_answer(
+            return self._error_answer(
                 call, CniError(ErrorCode.TRY_AGAIN_LATER, "the weavemesh agent did not finish in time", _SEE_STATUS)
             )
+
+    def refusal(self, call: Call, error: CniError) -> Answer:
+        """Return the response that reports `error`, in the caller's format."""
+        if call.is_netavark:
+            return Answer(1, self._netavark.encode_error(error))
+        return Answer(1, result.encode_error(error, version_of(call)))
+
+    def _error_answer(self, call: Call, error: CniError) -> Answer:
+        _log_failure(call, error)
+        return self.refusal(call, error)
+
+    def _decode(self, call: Call) -> Request:
+        return self._netavark.decode(call) if call.is_netavark else decode(call)
 
     async def undo_add(self, answer: Answer) -> None:
         """Roll back an ADD whose response could not be delivered. Do nothing if `answer` belongs to another command."""
@@ -171,7 +194,8 @@ class Plugin:
         encoded = result.encode_interface_result(attached, request.version)
         if request.ports:
             await self._publish_ports(request, encoded)
-        return Answer(0, netavark.encode_status(attached) if call.is_netavark else encoded, attached=request.ident)
+        stdout = self._netavark.encode_status(attached) if call.is_netavark else encoded
+        return Answer(0, stdout, attached=request.ident)
 
     async def _publish_ports(self, request: Request, encoded_result: bytes) -> None:
         """Publish the ports of a new container. If that fails, disconnect it, because netavark then sends no DEL."""
@@ -354,7 +378,7 @@ class Plugin:
 
     async def _replay(self, deferred_delete: DeferredDelete) -> None:
         try:
-            request = _decode(deferred_delete.call) if deferred_delete.call else None
+            request = self._decode(deferred_delete.call) if deferred_delete.call else None
             if request and request.command is Command.DEL:
                 await self._delete(request)
         except CniError as error:
@@ -395,10 +419,6 @@ _SEE_STATUS = "try again; if it fails again, run `weavemesh status`"
 _ADD_AGAIN = "delete the container and create it again"
 
 
-def _decode(call: Call) -> Request:
-    return netavark.decode(call) if call.is_netavark else decode(call)
-
-
 def _to_cni_error(error: BaseException) -> CniError | None:
     """Convert an expected failure of an ADD into the error for the runtime. Return None for any other exception."""
     match error:
@@ -419,7 +439,7 @@ def _to_cni_error(error: BaseException) -> CniError | None:
             return None
 
 
-def _error_answer(call: Call, error: CniError) -> Answer:
+def _log_failure(call: Call, error: CniError) -> None:
     environment = call.environment
     log(
         logging.WARNING,
@@ -430,7 +450,6 @@ def _error_answer(call: Call, error: CniError) -> Answer:
         code=int(error.code),
         reason=": ".join(filter(None, (error.msg, error.details))),
     )
-    return Answer(1, netavark.encode_error(error) if call.is_netavark else result.encode_error(error, version_of(call)))
 
 
 def _fields(request: Request) -> dict[str, object]:

@@ -13,7 +13,6 @@ from pathlib import Path
 from weavemesh.base import supervision
 from weavemesh.base.logs import Event, log
 from weavemesh.base.unix_socket import LocalSocket
-from weavemesh.containers.cni import netavark
 from weavemesh.containers.cni.frame import (
     DESCRIPTORS_MAX,
     REQUEST_HEADER,
@@ -24,7 +23,7 @@ from weavemesh.containers.cni.frame import (
     request_bytes,
 )
 from weavemesh.containers.cni.plugin import Plugin
-from weavemesh.containers.cni.result import NEWEST_VERSION, CniError, ErrorCode, encode_error
+from weavemesh.containers.cni.result import CniError, ErrorCode
 
 CALLS_MAX = 64
 """Maximum number of concurrent calls. Additional connections wait in the socket's listen backlog."""
@@ -111,7 +110,7 @@ class CniServer:
         except Exception as error:  # noqa: BLE001  # report a bug to the runtime, and keep running
             supervision.errors.add("a CNI call", error)
             bug = CniError(ErrorCode.INTERNAL, "the weavemesh agent has a bug", "report it with the agent's log")
-            return Answer(1, netavark.encode_error(bug) if call.is_netavark else encode_error(bug, NEWEST_VERSION))
+            return self._plugin.refusal(call, bug)
 
     def _has_deferred_deletes(self) -> bool:
         try:

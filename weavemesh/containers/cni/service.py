@@ -7,7 +7,7 @@ from weavemesh.config.agent_config import AgentConfig
 from weavemesh.containers.cni import deferred_deletes
 from weavemesh.containers.cni.engine_labels import EngineLabels
 from weavemesh.containers.cni.frame import Answer, Call
-from weavemesh.containers.cni.plugin import Plugin
+from weavemesh.containers.cni.plugin import Netavark, Plugin
 from weavemesh.containers.cni.result import Dns
 from weavemesh.containers.cni.server import CniServer
 from weavemesh.containers.dns.client_options import NDOTS
@@ -23,7 +23,9 @@ SOCKET_NAME = "cni.sock"
 class CniService(Service):
     """Serves the CNI socket. Connections are queued from `open` onwards, and handled once `run` has started."""
 
-    def __init__(self, config: AgentConfig, *, folder: StateDirectory, pods: PodService, directory: Directory) -> None:
+    def __init__(
+        self, config: AgentConfig, *, folder: StateDirectory, pods: PodService, directory: Directory, netavark: Netavark
+    ) -> None:
         self._path = config.run_dir / SOCKET_NAME
         domain = pods.dns_domain
         self._plugin = Plugin(
@@ -34,6 +36,7 @@ class CniService(Service):
             dns=Dns(nameservers=[str(GATEWAY_IPV4)], search=[domain], options=[NDOTS]) if domain else Dns(),
             delegated=DelegatedPods(pods.addresses, folder),
             labels=EngineLabels(directory),
+            netavark=netavark,
         )
 
     async def open(self) -> None:

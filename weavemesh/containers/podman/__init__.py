@@ -1,1 +1,1 @@
-"""Sets up the network `weavemesh` in Podman 5. The package `cni` connects its containers."""
+"""Is Podman's network plugin: sets up the network, translates netavark's calls, and follows the containers."""

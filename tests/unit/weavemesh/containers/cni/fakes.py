@@ -16,6 +16,7 @@ from weavemesh.base.types import IPAddress, IPNetwork
 from weavemesh.containers.cni.frame import Answer, Call
 from weavemesh.containers.cni.plugin import Plugin
 from weavemesh.containers.cni.result import Dns
+from weavemesh.containers.podman import netavark
 from weavemesh.containers.pods import model
 from weavemesh.containers.pods.addresses import InvalidAddress
 from weavemesh.containers.pods.model import PodAddress, PodLink, WiringFailed, host_ifname
@@ -186,6 +187,7 @@ class FakeHost:
 
     def plugin(self) -> Plugin:
         return Plugin(
+            netavark=netavark,
             addresses=self.addresses,
             wiring=self.wiring,
             mtu=MTU,

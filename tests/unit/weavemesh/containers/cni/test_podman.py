@@ -8,10 +8,11 @@ import pytest
 
 from tests.unit.weavemesh.containers.cni.fakes import FakeHost, body_of, call, netns
 from tests.unit.weavemesh.sample_agent import running_agent
-from weavemesh.containers.cni import netavark, portmap
+from weavemesh.containers.cni import portmap
 from weavemesh.containers.cni.engine_labels import DESCRIBE
 from weavemesh.containers.cni.frame import Call
 from weavemesh.containers.cni.request import ENGINE_VARIABLE, decode
+from weavemesh.containers.podman import netavark
 from weavemesh.policy.formats.read import read
 from weavemesh.policy.model import Policies
 

@@ -22,6 +22,7 @@ from tests.toolkit.lab import CNI_CONFIG, PROJECT, wait_until
 from tests.toolkit.mesh_file import anchor_of, apply
 from tests.toolkit.office import NETWORK, NETWORK6, PRINTER, PRINTER6, office_behind
 from tests.toolkit.pings import Pings, denied
+from tests.toolkit.wireguard_go import enlarge_queues
 from weavemesh.containers.pods.model import CHECK_NETWORK
 
 pytestmark = [pytest.mark.root, pytest.mark.slow, pytest.mark.timeout(1200)]
@@ -49,6 +50,7 @@ def start(machine, source, *arguments):
     machine.weavemesh("up", "--wait=300", *OPTIONS[machine.name], *arguments, timeout_s=330)
     environment = machine.run("cat", f"/proc/{machine.status()['agent']['pid']}/environ").stdout
     assert f"PYTHONPATH={source}" in environment, "the agent has another source"
+    enlarge_queues(machine)
 
 
 def remembered(machine):
@@ -122,7 +124,14 @@ def traffic(lab, *flows):
         for (client, address), ping in pings.items()
         for when, count in ping.losses()
     ]
-    assert not lost, "\n".join(sorted([*lost, *changes_of_paths(lab)]))
+    assert not lost, "\n".join([*sorted([*lost, *changes_of_paths(lab)]), *overflows(lab)])
+
+
+def overflows(lab):
+    """The packets that each host's queues have dropped, which no agent is to blame for."""
+    counters = "nstat -asz UdpRcvbufErrors | tail -n 1; cat /sys/class/net/wm0/statistics/tx_dropped"
+    for machine in lab.machines:
+        yield f"{machine.name}: {machine.run('sh', '-c', counters, check=False).stdout.split()}"
 
 
 def changes_of_paths(lab):

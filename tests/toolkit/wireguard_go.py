@@ -5,19 +5,25 @@
 - `image` is the current one with the fixes of deploy/image/wireguard-go.patch. `make image` builds it.
 """
 
+import ctypes
 import gzip
 import json
 import os
 import re
+import socket
 import tarfile
+from contextlib import suppress
+from pathlib import Path
 
 from tests.toolkit.cache import locked_cache
 from tests.toolkit.debian_packages import unpacked
-from tests.toolkit.lab import PROJECT
+from tests.toolkit.lab import PROJECT, children_of
 
 SUITES = {"old": "bookworm", "current": "trixie"}
 SELECTED = os.environ.get("WM_TEST_WIREGUARD_GO")
 _PROGRAM = "usr/bin/wireguard-go"
+_SO_RCVBUFFORCE = 33
+_SYS_PIDFD_GETFD = 438
 
 
 def environment_for(version):
@@ -36,6 +42,30 @@ def select_for_tests():
     """Make this process and its children use the version that the environment asks for, if it names one."""
     if SELECTED:
         os.environ.update(environment_for(SELECTED))
+
+
+def enlarge_queues(machine):
+    """Make a stall of the machine's wireguard-go delay packets instead of dropping them.
+
+    The default socket buffer of the old version holds about 300 packets, and its TUN device 500. At 1,000 pings a
+    second, they overflow if the process gets no CPU for half a second, which happens on a busy machine.
+    """
+    for pid in children_of(machine.init_pid):
+        with suppress(FileNotFoundError, ProcessLookupError):
+            if Path(f"/proc/{pid}/comm").read_text() == "wireguard-go\n":
+                machine.ip("link", "set", "wm0", "txqueuelen", "30000")
+                _enlarge_socket_buffers(pid)
+
+
+def _enlarge_socket_buffers(pid):
+    with open(os.pidfd_open(pid)) as process:
+        for path in Path(f"/proc/{pid}/fd").iterdir():
+            if not path.is_socket():
+                continue
+            # This fails for a connection to the control socket that has just ended.
+            if (copy := ctypes.CDLL(None).syscall(_SYS_PIDFD_GETFD, process.fileno(), int(path.name), 0)) >= 0:
+                with socket.socket(fileno=copy) as shared:
+                    shared.setsockopt(socket.SOL_SOCKET, _SO_RCVBUFFORCE, 1 << 25)
 
 
 def _root(version):

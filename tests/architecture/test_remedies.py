@@ -57,7 +57,7 @@ def assembled_texts():
 def spelled_out(text):
     """Put a program before the commands that lack one, such as `status peers`, or whose program is computed."""
     text = re.sub(rf"`(?=({'|'.join(COMMAND_NAMES)}) [a-z-]|{COMPUTED} help )({COMPUTED} )?", "`weavemesh ", text)
-    return text.replace(f"`{COMPUTED} -", "`iptables -")
+    return text.replace(f"`{COMPUTED} -", "`iptables -").replace(f"`{COMPUTED} network ", "`docker network ")
 
 
 @pytest.mark.slow

@@ -28,7 +28,7 @@ from weavemesh.linux.firewalls.host_ports import HostPorts
 from weavemesh.linux.firewalls.needed_packets import Traffic
 from weavemesh.mesh.connectivity.relay_server import relay_nftables
 from weavemesh.mesh.connectivity.relay_server.relay import End
-from weavemesh.mesh.directory.model import DockerDetails, NodeAddresses, PodDetails
+from weavemesh.mesh.directory.model import Description, NodeAddresses, PodDetails
 from weavemesh.mesh.directory.nodes import ClusterNodes, NodePeer
 from weavemesh.mesh.peers.ipv6 import embedded_address
 from weavemesh.operations.mirror import rules as mirror
@@ -76,9 +76,11 @@ async def docker_host():
         host.services["PolicySources"].apply([{"policies": {"database": {**_DATABASE, "out": "none"}}}])
         details = {}
         for number, name in enumerate(("web", "db"), start=2):
-            details[name] = DockerDetails(name, bridged=(f"172.18.0.{number}/16",), isolated=(f"172.18.0.{number}/16",))
+            details[name] = Description(
+                name, "docker", bridged=(f"172.18.0.{number}/16",), isolated=(f"172.18.0.{number}/16",)
+            )
             ident = await host.add_container(name, f"10.32.0.{number}", app=name)
-            host.agent.host.directory.set_docker(ident, details[name])
+            host.agent.host.directory.set_description(ident, details[name])
         host.tables.append(bridge_addresses.table(details.values(), bridges=["docker_gwbridge"]))
         host.tables.append(bridge_ports.table({"veth0db": [*map(ip_interface, details["db"].bridged)]}, known=None))
         # Docker has enabled forwarding for IPv4.

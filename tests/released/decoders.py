@@ -119,10 +119,18 @@ def read(name: str, content: bytes) -> Any:
     return plain(DECODERS[kind](content))
 
 
+def _by_engine(description: dict[str, Any] | None) -> dict[str, Any]:
+    """The recordings have a container's description in one of two fields, as in the state file."""
+    if description and description["program"] != "docker":
+        return {"docker": None, "engine": description | {"other_networks": description["unfiltered"]}}
+    return {"docker": description, "engine": None}
+
+
 def plain(value: Any) -> Any:
     """A value with the names of its fields, and bytes as hexadecimal digits."""
     if isinstance(value, msgspec.Struct):
-        return {name: plain(getattr(value, name)) for name in value.__struct_fields__}
+        fields = {name: plain(getattr(value, name)) for name in value.__struct_fields__}
+        return fields | _by_engine(fields["description"]) if {"description", "address"} <= fields.keys() else fields
     if isinstance(value, Mapping):
         return {str(name): plain(below) for name, below in value.items()}
     if isinstance(value, bytes | msgspec.Raw):

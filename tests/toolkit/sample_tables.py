@@ -30,7 +30,7 @@ from weavemesh.linux.nftables import rules as nft
 from weavemesh.linux.nftables.counters import CounterNames
 from weavemesh.mesh.connectivity.relay_server import relay_nftables
 from weavemesh.mesh.connectivity.relay_server.relay import End
-from weavemesh.mesh.directory.model import DockerDetails, Entry, NamedPort
+from weavemesh.mesh.directory.model import Description, Entry, NamedPort
 from weavemesh.mesh.guard import table as guard
 from weavemesh.mesh.guard.bypass import Bypass, Server
 from weavemesh.mesh.guard.exits import Exits
@@ -60,7 +60,7 @@ HOST, WEB, DB, FAR = (
 )
 _OUTSIDE = ip_address("192.0.2.1"), ip_address("2001:db8::1")
 _ELSEWHERE = ip_address("198.51.100.7"), ip_address("2001:db8:1::7")
-_DOCKER = DockerDetails("c0ffee", bridged=("172.18.0.2/16", "fd00:18::2/64"))
+_DOCKER = Description("c0ffee", bridged=("172.18.0.2/16", "fd00:18::2/64"))
 _SUBNETS = "192.0.2.0/24", "192.0.2.128/25", "192.0.2.9/32", "2001:db8::/64", "fe80::/10", "fe80::1/128"
 _EXITS = Exits(interfaces=("eth0", "ppp0"), subnets=_SUBNETS, routers=_SUBNETS)
 _BYPASS = Bypass(
@@ -237,7 +237,7 @@ def _policies(*, is_enforced):
     policies = model.Policies(tuple(_all_policies()), {}, (model.Node("far", {"app": "9"}, ("192.0.2.9",)),))
     named = (NamedPort("http", "UDP", 80),)
     own = {
-        WEB.ipv4: Entry(WEB.ipv4, " ".join(AWKWARD), "container", ports=named, docker=_DOCKER),
+        WEB.ipv4: Entry(WEB.ipv4, " ".join(AWKWARD), "container", ports=named, description=_DOCKER),
         DB.ipv4: Entry(DB.ipv4, "db", "container", is_described=False),
     }
     far = {FAR.ipv4: Entry(FAR.ipv4, "far", "pod", "tcp", {"app": "tcp"}, named)}

@@ -224,5 +224,5 @@ def unprotected(
 
 
 def _names_of(entry: Entry) -> tuple[str, ...]:
-    details = entry.docker or entry.engine
+    details = entry.description
     return entry.name.lower(), *(details.aliases if details else ())

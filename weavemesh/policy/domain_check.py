@@ -77,9 +77,9 @@ class DomainCheck:
             if (problem := bypass(ident, pod)) is None:
                 continue
             selecting = self._sources.policies.selecting(pod)
-            # The agent knows for certain whether a container of Docker or Podman has a route around the mesh. For other
+            # The agent knows for certain whether a container with a description has a route around the mesh. For other
             # containers, report a bypass only if their policies allow domain names.
-            is_certain = pod.docker or pod.engine
+            is_certain = pod.description is not None
             if any(policy.egress is not None if is_certain else policy.domains for policy in selecting):
                 problems.append(problem)
         return problems[:BYPASSES_MAX]
@@ -233,22 +233,14 @@ class DomainCheck:
 
 def bypass(ident: str, pod: Entry) -> Problem | None:
     """Return a problem if the container can bypass its egress rules by sending packets outside the mesh."""
-    if pod.docker and pod.docker.unfiltered:
-        network = pod.docker.unfiltered[0]
+    if (description := pod.description) and description.unfiltered:
+        network = description.unfiltered[0]
         return codes.EGRESS_BYPASSED(
-            f"egress rules do not apply to what {pod.display_name} sends in the Docker network {network}, "
-            "which is not a bridge",
-            remedy=f"run `{shlex.join(['docker', 'network', 'disconnect', network, pod.display_name])}`",
+            f"policies do not apply to {pod.display_name} in its network {network}",
+            remedy=f"run `{shlex.join([description.program, 'network', 'disconnect', network, pod.display_name])}`",
             subject=pod.display_name,
         )
-    if pod.engine and pod.engine.other_networks:
-        network = pod.engine.other_networks[0]
-        return codes.EGRESS_BYPASSED(
-            f"policies do not apply to {pod.display_name} in Podman's network {network}",
-            remedy=f"run `{shlex.join(['podman', 'network', 'disconnect', network, pod.display_name])}`",
-            subject=pod.display_name,
-        )
-    if pod.docker is None and ident.startswith(_WITHOUT_DEFAULT_ROUTE):
+    if pod.description is None and ident.startswith(_WITHOUT_DEFAULT_ROUTE):
         return codes.DOMAINS_BYPASSED(
             f"connections of {pod.display_name} to the outside do not use the mesh, "
             "so no policy restricts or allows them",

@@ -462,7 +462,7 @@ def _in_one_family(client: Endpoint, server: Endpoint) -> tuple[Endpoint, Endpoi
 def _on_shared_bridges(client: Entry | None, server: Entry) -> list[IPAddress]:
     """Return the server's addresses on the Docker bridges over which the client can reach it."""
     subnets = {interface.network for interface in client.bridged} if client else set()
-    isolated = server.docker.isolated if server.docker else ()
+    isolated = server.description.isolated if server.description else ()
     return [
         interface.ip for interface in server.bridged if interface.network in subnets and str(interface) not in isolated
     ]

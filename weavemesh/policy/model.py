@@ -288,9 +288,9 @@ class Policies(Struct, frozen=True, dict=True):
 
     def selects(self, policy: Policy, pod: Entry) -> bool:
         """Return whether a policy selects a pod. It selects a Podman pod if it selects any of the pod's containers."""
-        if pod.engine is None or not pod.engine.label_sets:
+        if pod.description is None or not pod.description.label_sets:
             return policy.subject.matches(pod, self.namespaces)
-        members = (replace(pod, labels=labels) for labels in pod.engine.label_sets)
+        members = (replace(pod, labels=labels) for labels in pod.description.label_sets)
         return any(policy.subject.matches(member, self.namespaces) for member in members)
 
     def undecided(self, pod: Entry) -> list[Policy]:

@@ -23,7 +23,7 @@ from weavemesh.mesh.control.address_pool import NotDurable
 from weavemesh.mesh.directory.model import (
     NAME_CHARACTERS_MAX,
     PROJECT_LABEL,
-    EngineDetails,
+    Description,
     Entry,
     Labels,
     usable_labels,
@@ -73,8 +73,10 @@ class EngineLabels:
         """Mark the labels of a new container as unknown, if its engine has yet to send them."""
         entry = self._directory.own(request.ident)
         if entry is not None and entry.kind == "container" and (engine := request.engine or self._guess(request)):
-            details = EngineDetails(engine)
-            self._directory.put(request.ident, replace(entry, is_described=False, is_recovered=True, engine=details))
+            details = Description(request.container_id, engine)
+            self._directory.put(
+                request.ident, replace(entry, is_described=False, is_recovered=True, description=details)
+            )
 
     def _guess(self, request: Request) -> str:
         """Recognize Podman by its arguments, so that its container is closed even if the executable names no engine.
@@ -100,8 +102,8 @@ class EngineLabels:
         own = {ident: self._directory.own(ident) for ident in self._directory.pods() if f"/{container.id}/" in ident}
         networks = {ident.partition("/")[0].removeprefix(IPAM_PREFIX) for ident in own}
         for ident, entry in own.items():
-            if entry is not None and entry.engine is not None:
-                described = _described(entry, entry.engine, container, members=members, mesh_networks=networks)
+            if entry is not None and entry.description is not None:
+                described = _described(entry, entry.description, container, members=members, mesh_networks=networks)
                 self._directory.put(ident, described)
         # A later write saves the labels. Without them, the container would only be isolated.
         with suppress(NotDurable):
@@ -109,7 +111,7 @@ class EngineLabels:
 
 
 def _described(
-    entry: Entry, earlier: EngineDetails, container: _Container, *, members: Sequence[Labels], mesh_networks: set[str]
+    entry: Entry, earlier: Description, container: _Container, *, members: Sequence[Labels], mesh_networks: set[str]
 ) -> Entry:
     program = earlier.program
     # A pod is described again when its containers change, and must then lose the labels of a removed one.
@@ -125,16 +127,17 @@ def _described(
         if not is_id_of(alias, container.id)
     }
     project = labels.get(PROJECT_LABEL, "").lower()
-    details = EngineDetails(
+    details = Description(
+        container.id,
         program,
         project=project if _is_name(project) else "",
         aliases=tuple(sorted(filter(_is_name, aliases - {entry.name.lower()}))),
-        other_networks=tuple(sorted(endpoints.keys() - mesh_networks)),
+        unfiltered=tuple(sorted(endpoints.keys() - mesh_networks)),
         label_sets=(labels, *(labels | dict(member) for member in members)) if members else (),
     )
     # A key can have only one value for the peers: that of the pod, or else of the container that is listed first.
     merged = dict(ChainMap(labels, *map(dict, members)))
-    return replace(entry, labels=merged, is_described=True, is_recovered=False, engine=details)
+    return replace(entry, labels=merged, is_described=True, is_recovered=False, description=details)
 
 
 def _is_name(text: str) -> bool:

@@ -90,7 +90,9 @@ class ServiceNames:
     def awaits(self, address: IPAddress) -> bool:
         """Return whether `address` belongs to a Docker container whose details dockerd has not reported yet."""
         container = self._containers.get(address)
-        return container is not None and (container.docker is None or container.docker.id not in self._clients)
+        return container is not None and (
+            container.description is None or container.description.id not in self._clients
+        )
 
     async def wait(self, address: IPAddress) -> None:
         """Wait briefly for dockerd to report the Compose project and networks of the container at `address`."""
@@ -106,7 +108,7 @@ class ServiceNames:
     def declared_names(self, address: IPAddress) -> Collection[str]:
         """Return the Compose service names that are listed in the labels of the Docker container at `address`."""
         container = self._containers.get(address)
-        client = self._clients.get(container.docker.id) if container and container.docker else None
+        client = self._clients.get(container.description.id) if container and container.description else None
         return client.declared if client else ()
 
     def searches_past(self, name: str, address: IPAddress, *, domain: str) -> bool:
@@ -115,7 +117,7 @@ class ServiceNames:
         That is a stopped service of its project, or a container that only Docker's DNS server knows.
         """
         container = self._containers.get(address)
-        client = self._clients.get(container.docker.id) if container and container.docker else None
+        client = self._clients.get(container.description.id) if container and container.description else None
         if client is None or domain not in client.search:
             return False
         entries, source, _ = self.resolve(name, address)
@@ -124,7 +126,7 @@ class ServiceNames:
     def resolve(self, name: str, address: IPAddress | None, *, signed: Collection[str] = ()) -> Resolution:
         """Resolve a name as seen by the client at `address`, if any. `signed` has the names of the mesh file."""
         container = self._containers.get(address) if address else None
-        docker = container and container.docker
+        docker = container and container.description
         client = self._clients.get(docker.id) if docker else None
         project = docker.project if docker else self._projects.get(address)
         for source in self._directory.lookup.order(name):
@@ -181,7 +183,11 @@ class ServiceNames:
 
     def _index_containers(self) -> None:
         pods = self._directory.pods().items()
-        self._containers = {pod.address: pod for ident, pod in pods if pod.docker or ident.startswith(DOCKER_IDENT)}
-        self._projects = {pod.address: pod.engine.project for _, pod in pods if pod.engine}
+        self._containers = {
+            pod.address: pod
+            for ident, pod in pods
+            if (pod.description and pod.description.has_resolver) or ident.startswith(DOCKER_IDENT)
+        }
+        self._projects = {pod.address: pod.description.project for _, pod in pods if pod.description}
         self.local = {pod.address for _, pod in pods}
         """The addresses of all containers and pods on this host."""

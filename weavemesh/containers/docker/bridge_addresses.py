@@ -9,10 +9,10 @@ from ipaddress import ip_interface
 from weavemesh.containers.docker.engine_api import GATEWAY_BRIDGE
 from weavemesh.linux import claims
 from weavemesh.linux.nftables import rules as nft
-from weavemesh.mesh.directory.model import DockerDetails
+from weavemesh.mesh.directory.model import Description
 
 
-def table(containers: Iterable[DockerDetails], *, bridges: Iterable[str]) -> nft.Table:
+def table(containers: Iterable[Description], *, bridges: Iterable[str]) -> nft.Table:
     """Build the table. It admits replies, published ports, and the traffic within each of the containers' `bridges`."""
     addresses = [ip_interface(text).ip for docker in containers for text in docker.bridged if text not in docker.routed]
     # The gateway bridge is closed as a whole, because dockerd reveals an address only after the container has started.

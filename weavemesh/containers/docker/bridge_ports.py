@@ -26,7 +26,7 @@ from weavemesh.base.reconciler import Reconciler
 from weavemesh.base.types import IPInterface
 from weavemesh.containers.docker import bridge_addresses, codes, cutoff, cutoff_plan
 from weavemesh.containers.docker.driver import problem_of
-from weavemesh.containers.docker.engine_api import GATEWAY_BRIDGE
+from weavemesh.containers.docker.engine_api import GATEWAY_BRIDGE, PROGRAM
 from weavemesh.containers.pods.model import AttachmentSpec, WiredPod, host_ifname
 from weavemesh.linux import claims
 from weavemesh.linux.host_kernel import HostKernel
@@ -155,7 +155,9 @@ class BridgePorts:
 
     async def _reconcile(self) -> Iterable[Problem]:
         pods = self._directory.pods_and_lost()
-        described = {ident: pod for ident, pod in pods.items() if pod.docker}
+        described = {
+            ident: pod for ident, pod in pods.items() if pod.description and pod.description.program == PROGRAM
+        }
         restricted = {ident: pod for ident, pod in described.items() if self._enforcer.restricts_egress(pod)}
         self._starting = {
             ident: self._starting[ident] for ident in self._starting.keys() & pods.keys() - described.keys()
@@ -172,7 +174,7 @@ class BridgePorts:
             all_ports = {name: port for own in ports.values() for name, port in own.items()}
             indexes = {port.bridge for port in all_ports.values()}
             bridges = {name: index for index, name in socket.if_nameindex() if index in indexes}
-            details = [pod.docker for ident, pod in described.items() if pod.docker and ports[ident]]
+            details = [pod.description for ident, pod in described.items() if pod.description and ports[ident]]
             self._inbound.declare(bridge_addresses.table(details, bridges=bridges))
             # An operator who has created the network with `enable_icc=true` keeps that.
             if is_any_selected and any(docker.isolated for docker in details):

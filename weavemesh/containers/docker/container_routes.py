@@ -39,7 +39,11 @@ class ContainerRoutes:
         networks: set[IPNetwork] = {route.network for route in self._routes if route.network.version == 6}
         before, self._applied = self._applied, {}
         for pod in self._directory.pods().values():
-            container = self._containers.running.get(pod.docker.id) if pod.docker and pod.docker.bridged else None
+            container = (
+                self._containers.running.get(pod.description.id)
+                if pod.description and pod.description.bridged
+                else None
+            )
             address = self._directory.addresses(pod)[-1]
             if container and (netns := container.netns) and isinstance(address, IPv6Address):
                 self._applied[netns, address] = networks

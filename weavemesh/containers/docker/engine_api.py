@@ -24,6 +24,7 @@ T = TypeVar("T")
 
 NETWORK = "weavemesh"
 """The name of the Docker network, and of its network driver and IPAM driver."""
+PROGRAM = "docker"
 GATEWAY_BRIDGE = "docker_gwbridge"
 """Name of Docker's gateway bridge network, which dockerd does not list among a container's networks."""
 ANSWER_S = 60.0

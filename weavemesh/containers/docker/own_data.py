@@ -53,7 +53,7 @@ def _runs_twice(service: str, hosts: Iterable[str], *, remedy: str) -> str:
 
 def notes(running: Iterable[Container], directory: Directory) -> Iterator[str]:
     """Yield a note for each local service with data that runs in the mesh on another host."""
-    in_mesh = {pod.docker.id for pod in directory.pods().values() if pod.docker}
+    in_mesh = {pod.description.id for pod in directory.pods().values() if pod.description}
     services = {
         key: container.id in in_mesh
         for container in running

@@ -19,7 +19,7 @@ _LISTEN = "0A"
 def problems(pods: Iterable[Entry], running: Mapping[str, Container]) -> Iterator[Problem]:
     """Yield a problem for each such TCP port. Reading the containers' sockets blocks."""
     for pod in pods:
-        container = running.get(pod.docker.id) if pod.docker and pod.docker.bridged else None
+        container = running.get(pod.description.id) if pod.description and pod.description.bridged else None
         if container is None or not (published := container.host_config.port_bindings):
             continue
         reached = {address.ip.packed for address in pod.bridged}

@@ -15,12 +15,12 @@ from weavemesh.containers.cni.manual_attachment import docker_attachment
 from weavemesh.containers.dns.service_names import DockerClient, ServiceNames
 from weavemesh.containers.docker import engine_api
 from weavemesh.containers.docker.containers import Containers, outdated
-from weavemesh.containers.docker.engine_api import GATEWAY_BRIDGE, NETWORK, Container, Network
+from weavemesh.containers.docker.engine_api import GATEWAY_BRIDGE, NETWORK, PROGRAM, Container, Network
 from weavemesh.containers.docker.names import aliases_of, declared_names, project_names, project_of
 from weavemesh.containers.pods.model import DOCKER_IDENT, WiringFailed
 from weavemesh.containers.pods.service import PodService
 from weavemesh.mesh.control.address_pool import NotDurable
-from weavemesh.mesh.directory.model import DockerDetails, PublishedPort, usable_labels
+from weavemesh.mesh.directory.model import Description, PublishedPort, usable_labels
 from weavemesh.mesh.directory.service import Directory
 
 _ICC: Final = "com.docker.network.bridge.enable_icc"
@@ -98,13 +98,13 @@ class Publisher:
             if container := members.get(ident):
                 if ident.startswith(DOCKER_IDENT) and self._pods.addresses.address_of(ident) is not None:
                     self._pods.addresses.publish(ident, container.name, usable_labels(container.labels))
-                joined_at = self._joined_at.pop(ident, pod.docker.joined_at if pod.docker else 0.0)
+                joined_at = self._joined_at.pop(ident, pod.description.joined_at if pod.description else 0.0)
                 is_ready = container.is_ready and not self._containers.is_stopping(container)
                 details = replace(describe(container, networks), is_ready=is_ready, joined_at=joined_at)
-                self._directory.set_docker(ident, details)
-            elif pod.docker:
+                self._directory.set_description(ident, details)
+            elif pod.description and pod.description.program == PROGRAM:
                 # The container has exited. Clear its details, because Docker may reuse its bridge addresses.
-                self._directory.set_docker(ident, DockerDetails(pod.docker.id))
+                self._directory.set_description(ident, _bare(pod.description.id))
         self._service_names.set_clients(dns_clients(running, members.values(), networks))
 
     async def _members(self, running: Mapping[str, Container]) -> dict[str, Container]:
@@ -150,7 +150,7 @@ async def _networks(containers: Iterable[Container]) -> dict[str, Network]:
     return networks
 
 
-def describe(container: Container, networks: Mapping[str, Network]) -> DockerDetails:
+def describe(container: Container, networks: Mapping[str, Network]) -> Description:
     """Return the Docker-specific details of a container's directory entry."""
     drivers = {name: networks[name].driver for name in container.endpoints if name in networks}
     bridged = {
@@ -160,8 +160,8 @@ def describe(container: Container, networks: Mapping[str, Network]) -> DockerDet
         for address in filter(None, (member.ipv4, member.ipv6))
     }
     isolated = (address for address, network in bridged.items() if (network.options or {}).get(_ICC) == "false")
-    return DockerDetails(
-        id=container.id,
+    return replace(
+        _bare(container.id),
         project=project_of(container),
         aliases=tuple(sorted(aliases_of(container, _mesh_networks(container, networks)))),
         is_ready=container.is_ready,
@@ -171,6 +171,10 @@ def describe(container: Container, networks: Mapping[str, Network]) -> DockerDet
         unfiltered=tuple(sorted(name for name, driver in drivers.items() if driver not in _FILTERED_DRIVERS)),
         published=_published_ports(container),
     )
+
+
+def _bare(container_id: str) -> Description:
+    return Description(container_id, PROGRAM, engine_forwards_ports=True, has_resolver=True)
 
 
 def _published_ports(container: Container) -> tuple[PublishedPort, ...]:

@@ -112,7 +112,7 @@ class DockerService(Service):
 
     async def status(self) -> Mapping[str, object]:
         running = self._containers.running if self._containers.is_current else {}
-        in_mesh = {pod.docker.id for pod in self._directory.pods().values() if pod.docker}
+        in_mesh = {pod.description.id for pod in self._directory.pods().values() if pod.description}
         members = [container for container in running.values() if container.id in in_mesh]
         lacking = await asyncio.to_thread(resolvers.without_mesh_dns, members) if members else ()
         return {"without_mesh_dns": tuple(lacking)}
@@ -145,8 +145,8 @@ class DockerService(Service):
         denied = [
             container
             for pod in self._directory.pods().values()
-            if pod.docker
-            and (container := running.get(pod.docker.id))
+            if pod.description
+            and (container := running.get(pod.description.id))
             and not container.host_config.dns
             and self._enforcer.denies_mesh_dns(pod)
         ]

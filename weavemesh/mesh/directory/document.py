@@ -45,7 +45,7 @@ ATTACHMENT_BYTES_MAX: Final = 20 * 1024
 STOPPED: Final = "stopped"
 """The `kind` under which a document lists containers that are stopped or whose labels are not known yet."""
 SERVICE_KINDS: Final = ("service", "service-unready")
-"""The `kind` values under which a document lists the service names of healthy and of unhealthy Docker containers.
+"""The `kind` values under which a document lists the service names of healthy and of unhealthy containers.
 
 For these kinds, the `namespace` field holds the Compose project.
 """
@@ -307,17 +307,14 @@ def _stopped_groups(stopped: Sequence[tuple[int, str]]) -> list[Group]:
 def service_groups(entries: Sequence[Entry], cluster: str = "") -> list[Group]:
     """Collect the service names of these pods and containers, in the form in which a document stores them.
 
-    This covers Docker service names and the Kubernetes Services that are exported to the mesh.
+    This covers the aliases of containers and the Kubernetes Services that are exported to the mesh.
     """
     ready, unready = SERVICE_KINDS
     members: dict[tuple[str, str], list[tuple[int, str]]] = {}
     for entry in entries:
-        if (docker := entry.docker) and docker.aliases:
-            key = ready if docker.is_ready else unready, docker.project
-            members.setdefault(key, []).extend((int(entry.address), alias) for alias in docker.aliases)
-        if (engine := entry.engine) and engine.aliases:
-            key = ready, engine.project
-            members.setdefault(key, []).extend((int(entry.address), alias) for alias in engine.aliases)
+        if (description := entry.description) and description.aliases:
+            key = ready if description.is_ready else unready, description.project
+            members.setdefault(key, []).extend((int(entry.address), alias) for alias in description.aliases)
     groups = [Group(kind, project, {}, (), tuple(names)) for (kind, project), names in members.items()]
     return [*groups, *_export_groups(entries, cluster)]
 

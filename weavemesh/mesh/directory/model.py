@@ -109,52 +109,48 @@ class Endpoint(Struct, frozen=True):
 
 
 class PublishedPort(Struct, frozen=True, array_like=True):
-    """A port of the host that Docker forwards to a container."""
+    """A range of consecutive ports of the host that lead to as many consecutive ports of a container."""
 
     protocol: str
     host_address: str
     """The address at which the host listens. 0.0.0.0 and :: stand for all of its addresses in that family."""
     host_port: int
     port: int
+    count: int = 1
 
 
-class DockerDetails(Struct, frozen=True):
-    """The details that dockerd reports for a container on this host."""
+class Description(Struct, frozen=True):
+    """What is known about a container on this host, whichever engine runs it. Its `Entry` has its name and labels."""
 
     id: str
+    program: str = ""
+    """The engine's command, for remedies. Only the adapter that has written the description may compare it."""
     project: str = ""
     """The container's Compose project, or empty if it has none."""
     aliases: tuple[str, ...] = ()
-    """The container's service name, host name and other aliases on the mesh's Docker network, in lower case."""
+    """The container's service name, hostname and other aliases in the mesh, in lower case."""
     is_ready: bool = True
     """False while the container's health check is starting or failing, and while it is paused or stopping."""
-    bridged: tuple[str, ...] = ()
-    """The container's addresses on Docker bridges, with prefix lengths."""
-    isolated: tuple[str, ...] = ()
-    """The container's addresses on Docker bridges that block traffic between containers, such as docker_gwbridge."""
-    unfiltered: tuple[str, ...] = ()
-    """The container's Docker networks whose packets bypass this host's packet filter, such as macvlan networks."""
+    label_sets: tuple[Mapping[str, str], ...] = ()
+    """If several containers share the address: the labels of their pod, and then those of each on top of them."""
     joined_at: float = 0.0
     """Unix time at which the container joined the mesh, or 0 if unknown.
 
-    Older connections from its bridge addresses belong to a previous container.
+    Older connections from its bridge addresses, or to its published ports, belong to a previous container.
     """
-    routed: tuple[str, ...] = ()
-    """The container's addresses on Docker bridges that publish ports without NAT."""
     published: tuple[PublishedPort, ...] = ()
-
-
-class EngineDetails(Struct, frozen=True):
-    """The details that Podman, nerdctl or ctr reports for a container on this host."""
-
-    program: str
-    project: str = ""
-    """The container's Compose project, or empty if it has none."""
-    aliases: tuple[str, ...] = ()
-    other_networks: tuple[str, ...] = ()
-    """The container's networks outside the mesh, to which policies do not apply."""
-    label_sets: tuple[Mapping[str, str], ...] = ()
-    """For a Podman pod: its own labels, and then those of each of its containers on top of them."""
+    engine_forwards_ports: bool = False
+    """True if the engine forwards the `published` ports, to a bridge address. Otherwise the agent forwards them."""
+    has_resolver: bool = False
+    """True if the container's queries pass through a DNS server of its engine, which answers some of them itself."""
+    bridged: tuple[str, ...] = ()
+    """The container's addresses on bridges where policies apply too, with prefix lengths."""
+    isolated: tuple[str, ...] = ()
+    """Those of `bridged` whose bridge blocks traffic between containers."""
+    routed: tuple[str, ...] = ()
+    """Those of `bridged` whose bridge publishes ports without NAT."""
+    unfiltered: tuple[str, ...] = ()
+    """The container's networks in which policies do not apply, such as macvlan networks."""
 
 
 class Entry(Struct, frozen=True):
@@ -183,8 +179,8 @@ class Entry(Struct, frozen=True):
     """False if the host, pod or container lacks the IPv6 address that is derived from `address`."""
     link_index: int = 0
     """Index of the host-side interface of a container that was attached manually on this host, or 0 if unknown."""
-    docker: DockerDetails | None = None
-    """The details from dockerd. None unless the entry is a Docker container on this host."""
+    description: Description | None = None
+    """None unless the entry is a container on this host whose engine is known."""
     exports: Mapping[str, bool] = {}
     """The Kubernetes Services that are exported to the mesh and have this pod as a ready endpoint.
 
@@ -192,13 +188,11 @@ class Entry(Struct, frozen=True):
     """
     endpoints: Mapping[str, Endpoint] = {}
     """More about each of the `exports`. The field is separate, because the format of the state file is fixed."""
-    engine: EngineDetails | None = None
-    """None unless the entry is a container of Podman, nerdctl or ctr on this host."""
 
     @property
     def bridged(self) -> tuple[IPInterface, ...]:
-        """The container's addresses on Docker bridges. Empty unless the entry is a Docker container on this host."""
-        return tuple(map(ip_interface, self.docker.bridged)) if self.docker else ()
+        """The container's addresses on its engine's bridges. Empty unless the entry is a container on this host."""
+        return tuple(map(ip_interface, self.description.bridged)) if self.description else ()
 
     @property
     def display_name(self) -> str:

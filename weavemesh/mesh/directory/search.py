@@ -40,7 +40,9 @@ async def entries_called(directory: Directory, text: str) -> list[Found]:
 
 
 def _docker_containers(directory: Directory, text: str) -> list[Found]:
-    with_id = [entry for entry in directory.pods().values() if entry.docker and is_id_of(text, entry.docker.id)]
+    with_id = [
+        entry for entry in directory.pods().values() if entry.description and is_id_of(text, entry.description.id)
+    ]
     entries = with_id or directory.resolve_service(relative(text, directory.domain))
     return [user for entry in entries if (user := directory.user(entry.address))]
 

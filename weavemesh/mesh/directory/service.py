@@ -39,7 +39,7 @@ from weavemesh.mesh.directory.exports import Exports
 from weavemesh.mesh.directory.host_names import HostNames
 from weavemesh.mesh.directory.index import HostIndex, NameIndex, Owners, export_key, key_of, without_ipv6
 from weavemesh.mesh.directory.lookup import Lookup
-from weavemesh.mesh.directory.model import NAME_CHARACTERS_MAX, DockerDetails, Entry, Name, PodDetails, UsersChange
+from weavemesh.mesh.directory.model import NAME_CHARACTERS_MAX, Description, Entry, Name, PodDetails, UsersChange
 from weavemesh.mesh.directory.names import in_cluster, is_export, relative
 from weavemesh.mesh.directory.presence import Presence
 from weavemesh.mesh.directory.removed_hosts import RemovedHosts
@@ -468,14 +468,14 @@ class Directory(Service):
         if self.is_node and entry.kind == "pod":
             entry = replace(entry, is_described=False)
         if (before := self._own.get(ident)) is not None:
-            entry = replace(entry, has_ipv6=before.has_ipv6, docker=before.docker)
+            entry = replace(entry, has_ipv6=before.has_ipv6, description=entry.description or before.description)
             entry = replace(entry, exports=before.exports, endpoints=before.endpoints)
         self._put(ident, entry)
 
-    def set_docker(self, ident: str, docker: DockerDetails) -> None:
-        """Set the details from dockerd for a container that was previously added with `put`."""
-        if (entry := self._own.get(ident)) is not None and docker != entry.docker:
-            self._own[ident] = replace(entry, docker=docker)
+    def set_description(self, ident: str, description: Description) -> None:
+        """Set the description of a container that was previously added with `put`."""
+        if (entry := self._own.get(ident)) is not None and description != entry.description:
+            self._own[ident] = replace(entry, description=description)
             self._own_changed()
 
     def set_projects(self, projects: Mapping[str, frozenset[str]]) -> None:

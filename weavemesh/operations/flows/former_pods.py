@@ -80,18 +80,18 @@ class FormerPods:
                 self._note_own_change(pod, current, now=now)
         for ident, pod in self._own.items():
             # Only a container from the state directory appears with its time of joining. Its predecessors are unknown.
-            if ident not in before and pod.docker and pod.docker.joined_at:
-                self._add(self._own_name, FormerPod(int(pod.address), None, until=pod.docker.joined_at))
+            if ident not in before and pod.description and pod.description.joined_at:
+                self._add(self._own_name, FormerPod(int(pod.address), None, until=pod.description.joined_at))
 
     def _note_own_change(self, pod: Entry, current: Entry | None, *, now: float) -> None:
         # A Docker container gets its name together with its labels, so that change of name is no departure.
         is_replaced = current is not None and pod.is_described and current.display_name != pod.display_name
         if current is None or current.address != pod.address or is_replaced:
             self._add(self._own_name, FormerPod(int(pod.address), pod.display_name, until=now))
-        if pod.docker and (current is None or current.docker != pod.docker):
+        if pod.description and (current is None or current.description != pod.description):
             # Containers outside the mesh use the same bridges, so the period needs a start.
             for interface in set(pod.bridged).difference(current.bridged if current else ()):
-                former = FormerPod(int(interface.ip), pod.display_name, until=now, since=pod.docker.joined_at)
+                former = FormerPod(int(interface.ip), pod.display_name, until=now, since=pod.description.joined_at)
                 self._add(self._own_name, former)
 
     def note_document(self, peer: PeerName, change: Change) -> None:

@@ -36,7 +36,9 @@ class OwnPods:
         self._published: dict[int, list[tuple[PublishedPort, Entry]]] = {}
         """The published ports and their containers, by the host's port."""
         for pod in pods:
-            for published in pod.docker.published if pod.docker else ():
+            for published in (
+                pod.description.published if pod.description and pod.description.engine_forwards_ports else ()
+            ):
                 self._published.setdefault(published.host_port, []).append((published, pod))
 
     def has(self, connection: Connection) -> bool:
@@ -80,7 +82,9 @@ class OwnPods:
             return False
         _, pod = self._bridged[connection.server]
         port = PROTOCOLS.get(connection.protocol), connection.port
-        is_published = pod.docker and any(port == (other.protocol, other.port) for other in pod.docker.published)
+        is_published = pod.description and any(
+            port == (other.protocol, other.port) for other in pod.description.published
+        )
         return bool(is_published) and connection.client in self._host_addresses
 
     @cached_property
@@ -93,4 +97,4 @@ class OwnPods:
 
 def _began_after_join(connection: Connection, pod: Entry) -> bool:
     """Return False if the connection belongs to an earlier container that had the bridge address or the port."""
-    return pod.docker is not None and (connection.started_at or inf) >= pod.docker.joined_at
+    return pod.description is not None and (connection.started_at or inf) >= pod.description.joined_at

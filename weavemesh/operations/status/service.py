@@ -282,7 +282,7 @@ class StatusService(Service):
         display_names = {ident: entry.display_name for ident in addresses if (entry := directory.own(ident))}
         running, unusable = directory.pods_and_lost(), self._pool.allocator.unusable()
         without_ipv6 = {ident for ident, entry in running.items() if not entry.has_ipv6}
-        ids = {ident: entry.docker.id for ident, entry in running.items() if entry.docker}
+        ids = {ident: entry.description.id for ident, entry in running.items() if entry.description}
         pods = collect.pod_statuses(addresses, links, display_names, ula=self._pool.ula, without_ipv6=without_ipv6)
         return [replace(pod, container_id=ids.get(pod.ident), is_disconnected=pod.ident in unusable) for pod in pods]
 

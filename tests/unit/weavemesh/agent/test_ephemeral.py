@@ -9,7 +9,7 @@ from weavemesh.access.invitations.requests import INVITE
 from weavemesh.access.invitations.token import Grant
 from weavemesh.agent.ephemeral_notes import EphemeralNotes
 from weavemesh.config.options import Options
-from weavemesh.mesh.directory.model import DockerDetails
+from weavemesh.mesh.directory.model import Description
 from weavemesh.policy.requests import APPLY
 
 POD = "net/pod/eth0"
@@ -44,7 +44,7 @@ async def test_the_rules_of_a_container_that_has_lost_its_address_apply_only_on_
         await agent.ask(APPLY, documents=[{"policies": {"closed": {"for": "app=closed", "in": "none", "out": "none"}}}])
         await agent.add_pod(app="closed")
         pool, directory, enforcer = agent.host.pool, agent.host.directory, agent.services["Enforcer"]
-        directory.set_docker(POD, DockerDetails("id", bridged=("192.168.1.7/24",)))
+        directory.set_description(POD, Description("id", "docker", bridged=("192.168.1.7/24",)))
         agent.patch.setattr(agent.services["PodService"].wiring, "disconnect", AsyncMock())
 
         async def addresses_with_rules(unusable):

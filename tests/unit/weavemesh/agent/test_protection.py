@@ -18,7 +18,7 @@ from weavemesh.linux.netlink.veths import Veth
 from weavemesh.linux.nftables import kernel_features
 from weavemesh.mesh.control.address_pool import NotDurable
 from weavemesh.mesh.directory import document
-from weavemesh.mesh.directory.model import DockerDetails, Entry, PodDetails
+from weavemesh.mesh.directory.model import Description, Entry, PodDetails
 from weavemesh.mesh.guard.bypass import Bypass
 from weavemesh.policy.enforce.enforcer import NotEnforced
 from weavemesh.policy.requests import APPLY
@@ -118,7 +118,9 @@ async def test_a_docker_container_is_closed_on_all_networks_until_its_labels_are
             ends[name] = Veth(index=1, peer_index=2, peer_netns=3, bridge=int(name == "veth1"))
         held = agent.tables["bridge-ports"]
         agent.services["PodService"].addresses.publish(ident, "db", {"app": "db"})
-        agent.host.directory.set_docker(ident, DockerDetails("id", bridged=("192.168.1.7/24", "fd01::7/64")))
+        agent.host.directory.set_description(
+            ident, Description("id", "docker", bridged=("192.168.1.7/24", "fd01::7/64"))
+        )
         agent.patch.setattr("weavemesh.policy.enforce.enforcer.APPLY_S", 0)
         agent.kernel.rejected.add("policy")
         assert await docker.ports._reconciler.wait_attempted() and agent.tables["bridge-ports"] == held

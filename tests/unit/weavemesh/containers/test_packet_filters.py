@@ -12,7 +12,7 @@ from weavemesh.access.kubelets.requests import ForwardedKubelet
 from weavemesh.containers.docker import bridge_addresses, bridge_ports
 from weavemesh.containers.pods.model import PodAddress
 from weavemesh.containers.pods.packet_filter import PodFilter, Sources
-from weavemesh.mesh.directory.model import DockerDetails
+from weavemesh.mesh.directory.model import Description
 from weavemesh.mesh.guard import table as guard
 from weavemesh.mesh.peers.routes import LocalPrefix, RoutedNetwork
 
@@ -163,9 +163,9 @@ def test_bridge_addresses_are_closed_except_within_their_bridge():
         accept eth0 internet   > docker0         public-lan
         accept docker0 public-lan > docker0      lan
     """
-    table = bridge_addresses.table([DockerDetails("id", bridged=bridged)], bridges=["docker0"])
+    table = bridge_addresses.table([Description("id", bridged=bridged)], bridges=["docker0"])
     assert_verdicts(rows, table, addresses=ADDRESSES)
-    table = bridge_addresses.table([DockerDetails("id", bridged=bridged, routed=bridged)], bridges=["docker0"])
+    table = bridge_addresses.table([Description("id", bridged=bridged, routed=bridged)], bridges=["docker0"])
     assert_verdicts("accept eth0 internet > docker0 lan", table, addresses=ADDRESSES)
 
 

@@ -13,7 +13,7 @@ from tests.toolkit.policy_product import entries_of, policies_of
 from tests.toolkit.simulator import each_seed
 from weavemesh.linux.nftables import counters
 from weavemesh.linux.nftables.counters import labels_of, name_of
-from weavemesh.mesh.directory.model import DockerDetails, Entry
+from weavemesh.mesh.directory.model import Description, Entry
 from weavemesh.policy.endpoints import Endpoint
 from weavemesh.policy.enforce.rules import PolicyRules
 from weavemesh.policy.evaluation import evaluate
@@ -72,7 +72,7 @@ def test_a_pod_whose_labels_are_unknown_blames_no_policy():
 
 
 def test_a_container_is_counted_at_its_bridge_address_too():
-    container = Entry(DB.address, "db", "container", docker=DockerDetails("id", bridged=("172.18.0.2/16",)))
+    container = Entry(DB.address, "db", "container", description=Description("id", bridged=("172.18.0.2/16",)))
     table = rules_for(Policies((Policy("closed", Pods(namespace=""), egress=()),)), [container]).table()
     assert counted(table, "172.18.0.2", "192.0.2.1", iif="br0") == [("egress", "(containers)", "closed")]
 

@@ -15,7 +15,7 @@ from tests.toolkit.policy_evaluator import Connection, is_allowed_by
 from tests.toolkit.policy_product import entries_of, policies_of
 from tests.toolkit.simulator import each_seed
 from weavemesh.linux.nftables.rules import set_of
-from weavemesh.mesh.directory.model import DockerDetails, Entry
+from weavemesh.mesh.directory.model import Description, Entry
 from weavemesh.policy import unknown_labels
 from weavemesh.policy.domains.patterns import plain_name
 from weavemesh.policy.domains.set_names import domain_set
@@ -157,7 +157,7 @@ def test_policies_beyond_a_limit_isolate_the_container():
 
 
 def test_the_rules_also_hold_for_bridges_redirected_queries_and_the_container_itself():
-    container = replace(NEW, docker=DockerDetails("id", bridged=("172.18.0.2/16",)))
+    container = replace(NEW, description=Description("id", bridged=("172.18.0.2/16",)))
     rows = """
         accept wmv1 new        > -    127.0.0.53 udp/53 target=169.254.1.1
         accept wmv1 new        > wmv1 new

@@ -21,7 +21,7 @@ from weavemesh.containers.pods.model import PodAddress
 from weavemesh.linux.nftables import messages
 from weavemesh.linux.nftables import rules as nft
 from weavemesh.linux.nftables.expressions import number
-from weavemesh.mesh.directory.model import DockerDetails, Entry
+from weavemesh.mesh.directory.model import Description, Entry
 from weavemesh.policy.domains.table import TableSpec
 from weavemesh.policy.enforce.compiled import CompiledPolicies
 from weavemesh.policy.enforce.rules import PolicyRules
@@ -107,8 +107,8 @@ def test_connections_are_marked_as_allowed_by_new_rules_only_when_those_are_comp
 
 
 def test_egress_rules_also_hold_for_bridges_dns_and_neighbour_discovery():
-    docker = DockerDetails("id", bridged=("172.18.0.2/16", "fd18::2/64"))
-    container = Entry(PODS[0].address.ipv4, "db", "container", docker=docker)
+    docker = Description("id", bridged=("172.18.0.2/16", "fd18::2/64"))
+    container = Entry(PODS[0].address.ipv4, "db", "container", description=docker)
     egress = Rule(ports=(PortRange("tcp", 53, 53),)), Rule(peers=())
     policies = Policies((Policy("dns-over-tcp", Pods(namespace=""), ingress=(), egress=egress),))
     addresses = {"db": POD_ADDRESSES[0], "bridged": ("172.18.0.2", "fd18::2"), "out": ("192.0.2.7", "2001:db8::7")}

@@ -101,7 +101,7 @@ async def test_only_a_description_with_labels_opens_the_container(tmp_path):
             await container.cni.perform(call(DESCRIBE, json.dumps(output).encode()))
         entry = container.entry()
     assert entry.is_described and entry.labels == {"app": "web"}
-    assert (entry.engine.aliases, entry.engine.other_networks) == (("www",), ("podman",))
+    assert (entry.description.aliases, entry.description.unfiltered) == (("www",), ("podman",))
 
 
 async def test_the_labels_of_the_containers_pod_count_too(tmp_path):

@@ -15,7 +15,7 @@ from weavemesh.containers.dns.signed import SignedDns
 from weavemesh.containers.dns.zone import Zone
 from weavemesh.mesh.directory import document
 from weavemesh.mesh.directory.clusters import Cluster
-from weavemesh.mesh.directory.model import DockerDetails, Entry
+from weavemesh.mesh.directory.model import Description, Entry
 
 CLIENT, THIRD, OUTSIDE = OWN_BLOCK[9], LIARS_BLOCK[1], UNIVERSE[-1] + 9
 
@@ -28,7 +28,12 @@ class Mesh:
         host.documents.reachable, host.documents.clusters[OTHER] = (OTHER, LIAR), Cluster("id", "west")
         self.call(OTHER, "host2")
         self.call(LIAR, "host3")
-        directory.put("client", Entry(CLIENT, "client", "container", docker=DockerDetails("client", "shop")))
+        directory.put(
+            "client",
+            Entry(
+                CLIENT, "client", "container", description=Description("client", "docker", "shop", has_resolver=True)
+            ),
+        )
         self.on_bridge, services = set(), ServiceNames(directory)
         services.set_clients({"client": DockerClient(private=(self.on_bridge,), projects={})})
         self.zone = Zone(directory, services=services, domain="mesh.internal", mesh=lambda: (UNIVERSE,))
@@ -56,7 +61,13 @@ class Mesh:
     def claim(self, kind, name):
         """Give `name` to something of this kind, and return its addresses."""
         return {
-            "project": lambda: self.publish(LIAR, THIRD, "a", "container", docker=DockerDetails("a", "shop", (name,))),
+            "project": lambda: self.publish(
+                LIAR,
+                THIRD,
+                "a",
+                "container",
+                description=Description("a", "docker", "shop", (name,), has_resolver=True),
+            ),
             "file": lambda: self.sign(name, "192.0.2.1"),
             "host": lambda: self.add_host(name),
             "export": lambda: self.publish(OTHER, FAR + 1, "b", "pod", "shop", exports={"db": False}),
@@ -65,7 +76,13 @@ class Mesh:
             "added": lambda: self.publish(LIAR, THIRD + 2, name, "custom"),
             "outside": lambda: self.publish(LIAR, OUTSIDE, name, "custom"),
             "bridge": lambda: self.on_bridge.add(name) or [],
-            "service": lambda: self.publish(LIAR, THIRD + 3, "c", "container", docker=DockerDetails("c", "x", (name,))),
+            "service": lambda: self.publish(
+                LIAR,
+                THIRD + 3,
+                "c",
+                "container",
+                description=Description("c", "docker", "x", (name,), has_resolver=True),
+            ),
         }[kind]()
 
     def ask(self, name, kind="A", client=CLIENT):
@@ -120,8 +137,8 @@ def test_each_kind_of_name_collides_with_each_other(play, name, kinds, winners):
 
 def test_a_host_does_not_hide_a_dotted_name_that_the_project_has_on_this_host(play):
     def scenario(mesh):
-        docker = DockerDetails("api", "shop", ("api.host2",))
-        mesh.directory.put("api", Entry(CLIENT + 1, "api", "container", docker=docker))
+        docker = Description("api", "docker", "shop", ("api.host2",), has_resolver=True)
+        mesh.directory.put("api", Entry(CLIENT + 1, "api", "container", description=docker))
         assert mesh.find("api.host2") == [str(CLIENT + 1)]
 
     play(scenario)
@@ -191,7 +208,13 @@ def test_only_its_own_project_takes_an_alias_for_a_public_domain(play):
         mesh.claim("service", "example.com")
         assert mesh.find("example.com") == []
         assert mesh.claim("project", "example.com") == mesh.find("example.com")
-        plain = mesh.publish(LIAR, THIRD + 4, "d", "container", docker=DockerDetails("d", "", ("example.org",)))
+        plain = mesh.publish(
+            LIAR,
+            THIRD + 4,
+            "d",
+            "container",
+            description=Description("d", "docker", "", ("example.org",), has_resolver=True),
+        )
         assert mesh.find("example.org") == plain
 
     play(scenario)

@@ -8,14 +8,14 @@ from weavemesh.containers.dns.service_names import DockerClient, ServiceNames
 from weavemesh.containers.dns.signed import SignedDns
 from weavemesh.containers.dns.wire import Question
 from weavemesh.containers.dns.zone import Zone
-from weavemesh.mesh.directory.model import DockerDetails, Entry
+from weavemesh.mesh.directory.model import Description, Entry
 
 SHOP, BLOG, PLAIN, STARTING, SIGNED, OUTSIDER = (UNIVERSE[index] for index in range(10, 16))
 CONTAINERS = {
-    SHOP: ("shop-1", DockerDetails("shop", "shop", ("web", "api", "pay.shop"))),
-    BLOG: ("blog-1", DockerDetails("blog", "blog", ("web", "db", "cache", "feed", "wiki"))),
-    PLAIN: ("queue", DockerDetails("plain")),
-    STARTING: ("new", DockerDetails("new")),
+    SHOP: ("shop-1", Description("shop", "docker", "shop", ("web", "api", "pay.shop"), has_resolver=True)),
+    BLOG: ("blog-1", Description("blog", "docker", "blog", ("web", "db", "cache", "feed", "wiki"), has_resolver=True)),
+    PLAIN: ("queue", Description("plain", "docker", has_resolver=True)),
+    STARTING: ("new", Description("new", "docker", has_resolver=True)),
 }
 STOPPED = "mesh.internal."
 """The alias that keeps a client from asking Docker for the name."""
@@ -49,7 +49,7 @@ async def test_a_name_resolves_only_to_its_owner_even_while_that_is_stopped(tmp_
         await until(lambda: directory.is_host("one"))
         directory.set_projects({"shop": frozenset({"db", "queue", "db.example.com"})})
         for address, (name, docker) in CONTAINERS.items():
-            directory.put(name, Entry(address, name, "container", docker=docker))
+            directory.put(name, Entry(address, name, "container", description=docker))
         services = ServiceNames(directory)
         client = DockerClient(
             private=[{"cache"}], siblings=[()], projects={"web": ["blog"]}, declared={"db.example.com"}

@@ -17,7 +17,7 @@ from weavemesh.containers.docker.engine_api import GATEWAY_BRIDGE, NETWORK
 from weavemesh.containers.docker.publisher import PUBLISHED_PORTS_MAX, describe
 from weavemesh.containers.pods.model import PodLink, host_ifname
 from weavemesh.linux.codes import NFTABLES_FAILED
-from weavemesh.mesh.directory.model import DockerDetails, PublishedPort
+from weavemesh.mesh.directory.model import Description, PublishedPort
 from weavemesh.policy.requests import APPLY
 
 IDENT = "_docker/020000000001/eth"
@@ -33,8 +33,11 @@ async def test_the_details_tell_on_which_networks_a_container_can_bypass_the_mes
     dockerd.add_network("lan", driver="macvlan", members={"db": "192.168.1.7"})
     dockerd.add_container("db", networks={NETWORK: {}, "own": {}, "lan": {}})
     networks = {listed.name: await engine_api.network(listed.id) for listed in await engine_api.networks()}
-    assert describe(await engine_api.inspect(container_id("db")), networks) == DockerDetails(
+    assert describe(await engine_api.inspect(container_id("db")), networks) == Description(
         container_id("db"),
+        program="docker",
+        engine_forwards_ports=True,
+        has_resolver=True,
         bridged=("172.18.0.2/24", "172.19.0.2/24"),
         isolated=("172.18.0.2/24",),
         routed=("172.19.0.2/24",),
@@ -60,7 +63,7 @@ async def test_a_container_gets_only_its_own_labels_and_loses_its_bridge_address
         await docker._containers._inspect_all()
         await docker._publisher._reconcile()
         entry = agent.host.directory.own(IDENT)
-        assert (entry.name, entry.labels, entry.docker.bridged) == ("db", {"app": "db"}, ("172.18.0.2/24",))
+        assert (entry.name, entry.labels, entry.description.bridged) == ("db", {"app": "db"}, ("172.18.0.2/24",))
         # `down` needs the name to reconnect the container.
         pods.wiring.set_label.assert_awaited_once_with(IDENT, "db")
 
@@ -102,7 +105,9 @@ async def test_a_port_that_was_cut_off_opens_only_when_all_its_rules_apply(tmp_p
             agent.kernel.rejected.add("policy")
         await addresses.allocate(IDENT, ADDRESSES["pod"], deadline_s=60)
         addresses.publish(IDENT, "db", {"app": "db"})
-        agent.host.directory.set_docker(IDENT, DockerDetails("id", bridged=("192.168.1.7/24", "fd01::7/64")))
+        agent.host.directory.set_description(
+            IDENT, Description("id", "docker", bridged=("192.168.1.7/24", "fd01::7/64"))
+        )
         agent.start(ports)
         await ports._reconciler.wait_attempted()
         if is_policy_refused:
@@ -157,7 +162,9 @@ async def test_a_port_is_restricted_whatever_comes_last(tmp_path, steps):
         agent.start(ports)
         await addresses.allocate(IDENT, ADDRESSES["pod"], deadline_s=60)
         addresses.publish(IDENT, "db", {"app": "db"})
-        agent.host.directory.set_docker(IDENT, DockerDetails("id", bridged=("192.168.1.7/24", "fd01::7/64")))
+        agent.host.directory.set_description(
+            IDENT, Description("id", "docker", bridged=("192.168.1.7/24", "fd01::7/64"))
+        )
         for step in steps:
             if step == "policy":
                 await agent.ask(APPLY, documents=[{"policies": {"db": {"for": "app=db", "out": "none"}}}])

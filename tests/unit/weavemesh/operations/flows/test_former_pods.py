@@ -7,7 +7,7 @@ import pytest
 
 from tests.unit.weavemesh.sample_directory import HERE, SampleDirectory
 from weavemesh.mesh.directory import document
-from weavemesh.mesh.directory.model import DockerDetails, Entry
+from weavemesh.mesh.directory.model import Description, Entry
 from weavemesh.mesh.directory.versions import Versions
 from weavemesh.operations.flows import former_pods
 from weavemesh.operations.flows.former_pods import FormerPods, holder_at
@@ -109,8 +109,8 @@ def test_the_same_holds_for_a_container_on_another_host(mesh):
 
 
 def test_a_bridge_address_was_a_containers_only_while_it_was_in_the_mesh(mesh, clock):
-    docker = DockerDetails("id", bridged=("172.18.0.2/16",), joined_at=50.0)
-    mesh.put("db", Entry(IPv4Address("10.1.0.2"), "db", "container", docker=docker))
+    docker = Description("id", bridged=("172.18.0.2/16",), joined_at=50.0)
+    mesh.put("db", Entry(IPv4Address("10.1.0.2"), "db", "container", description=docker))
     mesh.former.note_own()
     assert holder(mesh, "10.1.0.2", 40) is None, "an earlier agent knew who had it"
     mesh.withdraw("db")

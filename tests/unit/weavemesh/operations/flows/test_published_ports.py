@@ -8,7 +8,7 @@ import pytest
 from tests.unit.weavemesh.sample_directory import SampleDirectory
 from tests.unit.weavemesh.sample_policy import SampleEndpoints
 from weavemesh.linux.netlink.conntrack import Connection
-from weavemesh.mesh.directory.model import DockerDetails, Entry, PublishedPort
+from weavemesh.mesh.directory.model import Description, Entry, PublishedPort
 from weavemesh.operations.flows.own_pods import OwnPods
 
 PROXY, WEB = "10.32.0.2", "10.32.0.3"
@@ -27,8 +27,8 @@ def pods(monkeypatch):
     monkeypatch.setattr(Connection, "started_at", 20.0)
     directory, bridged = SampleDirectory(), {}
     for address, on_bridge, published in ((PROXY, "172.18.0.2", PUBLISHED), (WEB, "172.18.0.3", ())):
-        docker = DockerDetails(address, joined_at=10.0, published=published)
-        bridged[ip_address(on_bridge)] = entry = Entry(IPv4Address(address), address, "container", docker=docker)
+        docker = Description(address, joined_at=10.0, published=published, engine_forwards_ports=True)
+        bridged[ip_address(on_bridge)] = entry = Entry(IPv4Address(address), address, "container", description=docker)
         directory.put(address, entry)
     directory.bridged = lambda: bridged
     return OwnPods(directory, in_mesh=lambda address: bridged[address].address, mesh=SampleEndpoints().networks())

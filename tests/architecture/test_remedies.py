@@ -151,7 +151,7 @@ NEVER_ON_NODES = re.compile(
     r"weavemesh/(cli/|containers/(docker|compose)/|config/(weavenet|options|folders|codes)|linux/systemd|kube/manifest"
     r"|agent/(boot|guard_units|background|systemd_service|cleanup)|access/invitations/|mesh/guard/"
     r"|agent/next_start|config/(last_start|option_change|resolution)|credentials/admin_key|base/node_remedies"
-    r"|operations/status/container_dns)"
+    r"|operations/status/container_dns|containers/podman/)"
 )
 OPTIONS = "|".join(name.replace("_", "-") for name in FLAGS)
 HOST_ADVICE = re.compile(

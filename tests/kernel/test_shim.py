@@ -261,6 +261,33 @@ def test_netavark_gets_its_network_back_unless_podman_is_rootless(machine):
         assert refused.returncode == 1 and "run podman as root" in json.loads(refused.stdout)["error"]
 
 
+@pytest.mark.long
+@pytest.mark.timeout(600)
+def test_podman_waits_only_once_for_an_agent(machine):
+    """A call that waits for an agent succeeds once that agent runs, so the test need not measure time."""
+    machine.add_netns("pod")
+    given = {"container_id": "ab" * 32, "container_name": "web", "network": {"name": "weavemesh"}}
+    machine.write_file("/run/call", json.dumps(given | {"network_options": {"interface_name": "eth0"}}))
+    setup, teardown = (("sh", "-c", f"{CNI_PLUGIN} {word} /run/netns/pod </run/call") for word in ("setup", "teardown"))
+    marker = file_of(machine, f"{SOCKET}.unanswered")
+    assert "cannot connect" in machine.run(*setup, check=False).stdout and marker.exists()
+    assert "cannot connect" in machine.run("timeout", "15", *setup, check=False).stdout
+
+    machine.weavemesh("up", "--init")
+    kill_agent(machine)
+    machine.run(*teardown)
+    waiting = machine.start(*setup)
+    machine.weavemesh("up")
+    assert waiting.wait(120) == 0
+
+    pid = str(machine.status()["agent"]["pid"])
+    machine.run("kill", "-STOP", pid)
+    machine.run(*teardown)
+    assert "still does not answer" in machine.run(*setup, check=False).stdout
+    machine.run("kill", "-CONT", pid)
+    wait_until(lambda: not machine.run(*setup, check=False).returncode, what="a call that succeeds")
+
+
 def test_the_engine_that_called_is_asked_for_the_labels(machine):
     """A copy of the shell stands for the engine. It runs the files `run` and `container` as its subcommands."""
     machine.weavemesh("up", "--init")

@@ -1,6 +1,6 @@
 """`weavemesh uninstall` stops the agent and undoes its network setup.
 
-It removes the tunnels, the containers' interfaces, the Docker networks and the CNI plugin.
+It removes the tunnels, the containers' interfaces, the engines' networks and the CNI plugin.
 """
 
 import click
@@ -25,7 +25,7 @@ from weavemesh.mesh.guard import boot_check
 @interface_option
 @click.pass_obj
 def uninstall(cli: Invocation, state_dir: str | None, interface: str | None) -> Result:
-    """Like `down`, but also remove container interfaces, the Docker networks and the CNI plugin.
+    """Like `down`, but also remove container interfaces, the engines' networks and the CNI plugin.
 
     Run this command before deleting the program; the Debian package runs it automatically. This host's identity,
     addresses, cluster secret and options are kept.
@@ -39,7 +39,7 @@ def uninstall(cli: Invocation, state_dir: str | None, interface: str | None) -> 
     # Remove the network even if removing the plugin failed, because the package is deleted either way.
     finally:
         installed = removal.Installed(cli, state_dir, interface)
-        done += removal.remove_network(installed, keep_pods=False, all_docker_networks=True)
+        done += removal.remove_network(installed, keep_pods=False, is_uninstalling=True)
     boot_check.stop_unit()
     done += removal.remove_run_files(cli.run_dir) + removal.remove_deferred_deletes()
     return sentences(done, notes=removal.notes())

@@ -56,6 +56,7 @@ RUN_FILES = (
     rollout_gate.FILE,
     copies.EXPORT_FILE,
     *("agent.sock", "agent.sock.new", "agent.pid", "agent.log", "agent.log.1", "cni.sock", "cni.sock.new"),
+    "cni.sock.unanswered",
     *(*stand_in.FILES, f"{stand_in.SOCKET_FILE}.new"),
     *("original-settings", systemd_service.REQUEST_FILE, systemd_service.FAILURE_FILE),
 )
@@ -131,7 +132,7 @@ def reset_node_state(installed: Installed) -> list[str]:
     """
     with StateDirectory.open(installed.state_dir) as folder:
         had_pods = asyncio.run(pods_left()) > 0
-        sentences = remove_network(installed, keep_pods=False, all_docker_networks=False) + remove_deferred_deletes()
+        sentences = remove_network(installed, keep_pods=False, is_uninstalling=False) + remove_deferred_deletes()
         gossip_cache.remove(installed.cli.run_dir)
         sentences.append(f"moved the former state to {fresh_start.set_aside(folder)}")
     if had_pods:
@@ -148,16 +149,16 @@ def down(installed: Installed, *, keep_pods: bool = False) -> list[str]:
     require_root()
     stopped = stop_agent(installed.cli.run_dir)
     namespace_lock.refuse_other_agent()
-    return stopped + remove_network(installed, keep_pods=keep_pods, all_docker_networks=False)
+    return stopped + remove_network(installed, keep_pods=keep_pods, is_uninstalling=False)
 
 
-def remove_network(installed: Installed, *, keep_pods: bool, all_docker_networks: bool) -> list[str]:
+def remove_network(installed: Installed, *, keep_pods: bool, is_uninstalling: bool) -> list[str]:
     try:
         removed = cutoff.cut_off(is_temporary=keep_pods)
     except OSError as error:
         raise cleanup_error("cutting off the Docker containers", error) from error
-    removed += asyncio.run(docker.remove_networks(include_user_networks=all_docker_networks))
-    removed += podman.remove()
+    removed += asyncio.run(docker.remove_networks(include_user_networks=is_uninstalling))
+    removed += podman.remove(disconnects=is_uninstalling)
     standby.remove(installed.cli.run_dir)
     removed += asyncio.run(remove_everything(installed.interface, keep_pods=keep_pods))
     removed += restore_settings(installed.cli.run_dir)

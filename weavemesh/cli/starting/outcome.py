@@ -12,6 +12,7 @@ from weavemesh.base.problem import Problem, by_severity
 from weavemesh.cli.shared.render import print_note
 from weavemesh.cli.shared.result import Result, sentences
 from weavemesh.cli.starting.start import Start
+from weavemesh.containers.podman import installation as podman
 from weavemesh.mesh.control.codes import OTHER_RANGE, RANGE_OVERLAP
 from weavemesh.operations.status.requests import BRIEF, STATUS
 
@@ -24,6 +25,11 @@ POLL_S: Final = 0.2
 def ready(start: Start, done: Sequence[str]) -> Result:
     disk_problem = full_disk(start.state_dir)
     problems = [disk_problem] if disk_problem else []
+    # A prune may have removed the network, and the service's sandbox may keep the agent from restoring it.
+    try:
+        podman.set_up()
+    except UserError as error:
+        problems.append(podman.problem_of(error))
     overlaps: list[str] = []
     with suppress(UserError):
         problems += dict.fromkeys(start.cli.agent(timeout_s=0, notes_version=False).ask(READY).failures)

@@ -49,6 +49,8 @@ from weavemesh.policy.enforce.enforcer import NotEnforced
 
 ALLOCATION_DEADLINE_S = 20.0
 """Timeout for allocating an address. Peers respond in milliseconds, and runtimes wait a minute or two for an ADD."""
+_REPEATED_ALLOCATION_DEADLINE_S = 0.5
+"""Timeout after a refusal, while no address is in sight. Podman and nerdctl lock all networks during a call."""
 ANSWER_DEADLINES_S = {Command.ADD: 50.0, Command.CHECK: 50.0, Command.STATUS: 0.8}
 """Timeout of each CNI command in the agent. The CNI executable waits longer (60 s, or 1 s for STATUS), so that the
 runtime receives the agent's error message.
@@ -97,6 +99,7 @@ class Plugin:
         self._own_netns = _identity_of("/proc/self/ns/net")
         self._lock = lock
         self._replaying = asyncio.Lock()
+        self._has_waited_in_vain = False
         self.garbage_collector = GarbageCollector(addresses, wiring, self._lock, delegated=delegated)
 
     async def perform(self, call: Call) -> Answer:
@@ -208,9 +211,16 @@ class Plugin:
 
     async def _allocate(self, request: Request) -> PodAddress:
         """Allocate and publish an address, and wait until it is on disk and the pod's network policies are enforced."""
-        address = await self._addresses.allocate(
-            request.ident, request.pod_options.addresses, deadline_s=ALLOCATION_DEADLINE_S
-        )
+        is_hopeless = request.engine and self._has_waited_in_vain and self._addresses.unavailable_reason()
+        deadline_s = _REPEATED_ALLOCATION_DEADLINE_S if is_hopeless else ALLOCATION_DEADLINE_S
+        try:
+            address = await self._addresses.allocate(
+                request.ident, request.pod_options.addresses, deadline_s=deadline_s
+            )
+        except AllocationRefused:
+            self._has_waited_in_vain = True
+            raise
+        self._has_waited_in_vain = False
         if request.network != CHECK_NETWORK:
             options = request.pod_options
             self._addresses.publish(request.ident, options.label, options.labels, uid=options.uid)

@@ -8,6 +8,7 @@ import logging
 import os
 import socket
 from collections.abc import Callable, Coroutine
+from contextlib import suppress
 from pathlib import Path
 
 from weavemesh.base import supervision
@@ -44,6 +45,9 @@ class CniServer:
         `deferred_deletes` is the directory in which the executable saves DEL calls.
         """
         self._listener = LocalSocket.open(path)
+        self._marker = Path(f"{path}.unanswered")
+        """While this file exists, the executable does not let Podman wait for the agent (shim.c)."""
+        self._remove_marker()
         self._plugin = plugin
         self._deferred_deletes = deferred_deletes
         self._active_calls = 0
@@ -60,6 +64,7 @@ class CniServer:
         async with asyncio.TaskGroup() as calls:
 
             def on_connection(connection: socket.socket) -> None:
+                self._remove_marker()
                 self._active_calls += 1
                 if self._active_calls == CALLS_MAX:
                     self._listener.stop_accepting()
@@ -76,6 +81,11 @@ class CniServer:
     def close(self) -> None:
         """Stop listening and remove the socket. It is safe to call this more than once."""
         self._listener.close()
+        self._remove_marker()
+
+    def _remove_marker(self) -> None:
+        with suppress(OSError):
+            self._marker.unlink()
 
     async def _handle(self, connection: socket.socket) -> None:
         descriptors: list[int] = []

@@ -23,6 +23,7 @@
 #include <dirent.h>
 #include <errno.h>
 #include <fcntl.h>
+#include <libgen.h>
 #include <limits.h>
 #include <net/if.h>
 #include <poll.h>
@@ -60,6 +61,7 @@ enum {
     STDIN_DEADLINE_S = 10,
     BACKLOG_PAUSE_MS = 10,
     AGENT_START_S = 20, /* At boot, systemd starts Podman's containers and the agent at the same time. */
+    MARKED_WAIT_S = 2,  /* How long an agent has to delete the marker. */
     DESCRIBE_S = 300,   /* The engine may be busy. */
     RETRY_PAUSE_MS = 100,
     ENGINE_WORDS_MAX = 32,
@@ -86,6 +88,11 @@ static long long deadline_ms;
 static int is_ipam;
 /* True if the executable was invoked by netavark. */
 static int is_netavark;
+/* Podman holds one lock for all of its networks during a call, so a wait for the agent delays unrelated containers.
+ * After one wait in vain, this file beside the socket makes netavark's calls fail quickly. The agent deletes it when it
+ * starts, stops or accepts a call.
+ */
+static char marker[PATH_MAX];
 /* The command of the engine that has caused this call, with its global options. It is empty if there is none. */
 static char *engine[ENGINE_WORDS_MAX + SUBCOMMAND_WORDS_MAX + 1];
 
@@ -344,12 +351,36 @@ static long receive_answer(int agent, int *status)
     return (long)(got - ANSWER_HEADER_BYTES);
 }
 
+static int is_marked(void)
+{
+    return is_netavark && !access(marker, F_OK);
+}
+
+/* Like `connect_agent`, but give up soon if the marker exists and no agent deletes it. */
+static int connect_unless_marked(const char *path, int wait_s)
+{
+    if (!is_marked())
+        return connect_agent(path, wait_s);
+    long long whole_deadline_ms = deadline_ms;
+    deadline_ms = now_ms() + MARKED_WAIT_S * 1000;
+    int agent = connect_agent(path, 0);
+    while (agent >= 0 && is_marked()) {
+        if (now_ms() >= deadline_ms) {
+            close(agent);
+            return set_reason("the agent still does not answer", "");
+        }
+        poll(NULL, 0, BACKLOG_PAUSE_MS);
+    }
+    deadline_ms = whole_deadline_ms;
+    return agent;
+}
+
 /* Forward the call to the agent, print its response, and return the exit status.
  * On failure, set `reason` and return -1.
  */
 static int call_agent(const char *path, int netns, int wait_s)
 {
-    int status = 0, agent = connect_agent(path, wait_s);
+    int status = 0, agent = connect_unless_marked(path, wait_s);
     if (agent < 0)
         return -1;
     int own_netns = open("/proc/self/ns/net", O_RDONLY | O_CLOEXEC);
@@ -377,6 +408,13 @@ static void make_folders(const char *path)
         if (snprintf(part, sizeof part, "%.*s", (int)(slash - path), path) < (int)sizeof part)
             mkdir(part, 0755);
     mkdir(path, 0700);
+}
+
+static void create_marker(void)
+{
+    char folder[sizeof marker];
+    make_folders(dirname(strcpy(folder, marker)));
+    close(open(marker, O_WRONLY | O_CREAT | O_NOFOLLOW | O_CLOEXEC, 0600));
 }
 
 /* Extend an FNV-1a hash with `text`, including its terminating zero byte. */
@@ -758,13 +796,17 @@ int main(int count, char **arguments)
     if (count > 0 && ends_with(arguments[0], "loopback"))
         return run_loopback(command, netns);
     int wait_s = is_netavark && is_add ? AGENT_START_S : 0;
-    deadline_ms = now_ms() + (wait_s + command->deadline_s) * 1000;
+    long long began_ms = now_ms();
+    deadline_ms = began_ms + (wait_s + command->deadline_s) * 1000;
     const char *path = variable("WEAVEMESH_CNI_SOCKET", SOCKET_DEFAULT);
+    snprintf(marker, sizeof marker, "%s.unanswered", path);
     int status = call_agent(path, netns, wait_s);
     if (is_add && !status)
         describe_later(path, netns);
     if (status >= 0)
         return status;
+    if (is_netavark && now_ms() - began_ms >= AGENT_START_S * 1000)
+        create_marker();
     if (command->code_if_down)
         fail(command->code_if_down, REMEDY, "no weavemesh agent at %s: %s", path, reason);
     if (is_netavark)

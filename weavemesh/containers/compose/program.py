@@ -2,6 +2,7 @@
 
 import os
 import re
+import shutil
 import subprocess
 from collections.abc import Sequence
 from contextlib import suppress
@@ -13,6 +14,7 @@ import msgspec
 from weavemesh.base.errors import UserError
 from weavemesh.base.formatting import printable
 from weavemesh.containers.compose.project import Project, Service
+from weavemesh.containers.docker import daemon
 
 VERSION_MIN: Final = (2, 24, 4)
 """Minimum version of Compose, which is the first release that supports `!override`."""
@@ -114,6 +116,13 @@ def _reason(stderr: str) -> str:
 
 
 def _program() -> Sequence[str]:
+    # Podman's packages can provide a `docker` command, but only Docker has the daemon.
+    has_docker = daemon.process_id() or shutil.which("dockerd") or shutil.which("dockerd", path="/usr/sbin")
+    if shutil.which("podman") and not has_docker:
+        raise UserError(
+            "this command is for Docker, and this host has only Podman",
+            remedy="put the services into the external network weavemesh: see docs/guides/container-runtimes.md",
+        )
     found = "it is not installed"
     for command in _PROGRAMS:
         if (process := _run([*command, "version", "--short"])).returncode == 0:

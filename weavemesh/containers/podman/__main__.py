@@ -1,4 +1,4 @@
-"""Sets up Podman's network. The systemd service runs this outside the agent's sandbox."""
+"""Sets up Podman's network, wherever Podman keeps it. The systemd service runs this outside the agent's sandbox."""
 
 import sys
 
@@ -9,4 +9,4 @@ if __name__ == "__main__":
     try:
         installation.set_up()
     except UserError as error:
-        sys.exit(f"Podman's containers cannot join the mesh: {error}")
+        sys.exit(str(installation.problem_of(error)))

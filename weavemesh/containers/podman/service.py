@@ -1,36 +1,56 @@
-"""The agent's service that sets up Podman's network at each start."""
+"""The agent's service that keeps Podman's network, although Podman is pruned, or is installed later."""
 
 import asyncio
 import logging
-import os
 from collections.abc import Iterable
+from contextlib import closing, suppress
+from typing import Final
 
 from weavemesh.base.errors import UserError
 from weavemesh.base.logs import Event, log
+from weavemesh.base.problem import Problem
+from weavemesh.base.reconciler import Reconciler
 from weavemesh.base.service import Service
 from weavemesh.containers.podman import installation
+from weavemesh.linux.inotify import FileWatch
+
+CHECK_INTERVAL_S: Final = 2.0
+_STATUS_WAIT_S: Final = 0.5
 
 
 class PodmanService(Service):
-    """A failure is no problem, because the host's Podman may have nothing to do with the mesh."""
-
     def __init__(self) -> None:
-        self._failure: UserError | None = None
-        self._has_tried = asyncio.Event()
+        self._problem: Problem | None = None
+        self._is_plugin_current = False
+        self._reconciler = Reconciler(self._set_up, resync_s=CHECK_INTERVAL_S)
 
     async def run(self) -> None:
+        with closing(FileWatch(self._reconciler.wake)) as self._watch:
+            self._reconciler.wake()
+            await self._reconciler.run()
+
+    async def _set_up(self) -> None:
         try:
-            # In the sandbox of the systemd service, /usr is read-only, and the unit does this instead.
-            if os.access("/usr/local", os.W_OK):
-                await asyncio.to_thread(installation.set_up)
+            network_file = await asyncio.to_thread(installation.set_up, updates_plugin=not self._is_plugin_current)
         except UserError as error:
-            self._failure = error
-            log(logging.WARNING, Event.CONTAINER_FAILED, reason=f"Podman's containers cannot join the mesh: {error}")
-        finally:
-            self._has_tried.set()
+            problem = installation.problem_of(error)
+            if problem != self._problem:
+                log(logging.WARNING, Event.CONTAINER_FAILED, reason=problem, code=problem.code)
+            self._problem = problem
+            return
+        self._problem = None
+        if network_file is not None:
+            self._is_plugin_current = True
+            self._watch.watch(network_file)
 
     async def serving(self) -> None:
-        await self._has_tried.wait()
+        self._reconciler.wake()
+        await self._reconciler.wait_attempted()
 
-    def status_lines(self) -> Iterable[tuple[str, str]]:
-        return [("Podman", f"its containers cannot join the mesh: {self._failure}")] if self._failure else ()
+    async def problems(self) -> Iterable[Problem]:
+        # `weavemesh up` or the service's unit may have just done what the agent cannot.
+        if self._problem:
+            self._reconciler.wake()
+            with suppress(TimeoutError):
+                await asyncio.wait_for(self._reconciler.wait_attempted(), _STATUS_WAIT_S)
+        return filter(None, [self._problem])

@@ -134,7 +134,7 @@ def _of_agent(report: StatusReport) -> Iterator[Metric]:
         "weavemesh_internal_errors", "Unexpected errors that the agent survived.", agent.internal_errors
     )
     yield _gauge("weavemesh_start_time_seconds", "Unix time at which the agent started.", agent.started_at)
-    connected = [pod for pod in report.pods if not pod.is_disconnected]
+    connected = [pod for pod in report.pods_without_devices if not pod.is_disconnected]
     yield _gauge("weavemesh_pods", "Pods of this host that have addresses.", len(connected))
     if agent.mtu is not None:
         yield _gauge("weavemesh_mtu_bytes", "MTU of the tunnel device.", agent.mtu)

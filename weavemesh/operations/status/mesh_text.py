@@ -63,7 +63,7 @@ class HostRow(NamedTuple):
         cells: list[Cell] = [
             Styled("ok", "good") if report.ok else Styled(f"{count} {'problem' if count == 1 else 'problems'}", "bad"),
             Styled(f"{live} of {peers}", None if live == peers else "warning"),
-            len(report.pods),
+            len(report.pods_without_devices),
             report.policy.policies if report.policy else 0,
             next(addresses, "-"),
             duration(report.agent.uptime_s),

@@ -20,6 +20,7 @@ from weavemesh.access.invitations.requests import InvitationStatus
 from weavemesh.access.routes.requests import RouteStatus
 from weavemesh.base.formatting import display_name
 from weavemesh.base.problem import Problem
+from weavemesh.base.types import DEVICE_IDENT
 from weavemesh.containers.dns.requests import DnsStatus
 from weavemesh.containers.pods.requests import PodStatus
 from weavemesh.mesh.directory.names import in_cluster
@@ -441,6 +442,10 @@ class StatusReport(msgspec.Struct, frozen=True, kw_only=True):
     """The IDs of this host's Docker containers that are in the mesh, but do not use its DNS server."""
     unknown_nodes: tuple[str, ...] = ()
     """Up to 20 Ready Kubernetes nodes whose condition `WeavemeshProblem` is stale or unknown."""
+
+    @property
+    def pods_without_devices(self) -> list[PodStatus]:
+        return [pod for pod in self.pods if not pod.ident.startswith(DEVICE_IDENT)]
 
     @property
     def workload(self) -> str:

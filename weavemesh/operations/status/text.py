@@ -80,7 +80,7 @@ def notices(report: StatusReport) -> Iterator[Line]:
     if report.dns is not None:
         yield from _shared_names(report.dns, report.peers)
     if report.policy is not None and report.policy.policies:
-        yield "Policies", _policies(report.policy, workload=report.workload)
+        yield "Policies", _policies(report.policy, report)
     yield from report.lines
 
 
@@ -127,9 +127,9 @@ def _overview(report: StatusReport) -> Iterator[Line]:
         yield "Queries", f"{report.dns.answered} answered{dropped}"
         yield None
     yield "Service", Styled("cni", "strong")
-    yield f"{report.workload.title()}s", str(len(report.pods))
+    yield f"{report.workload.title()}s", str(len(report.pods_without_devices))
     if report.policy is not None:
-        yield "Policies", _policies(report.policy, workload=report.workload)
+        yield "Policies", _policies(report.policy, report)
     yield from report.lines
     yield from _ended_invitations(report)
     yield None
@@ -176,10 +176,12 @@ def _options(agent: model.AgentStatus) -> Iterator[Line]:
         yield "Kept", f"{' '.join(agent.kept_options)} (from earlier starts)"
 
 
-def _policies(policy: PolicyStatus, *, workload: str) -> str:
+def _policies(policy: PolicyStatus, report: StatusReport) -> str:
     if not policy.policies:
         return "none"
-    pods = f"for {policy.pods} {workload}{'' if policy.pods == 1 else 's'} here"
+    has_devices = len(report.pods) > len(report.pods_without_devices)
+    kinds = (report.workload, "device") if has_devices else (report.workload,)
+    pods = f"for {policy.pods} {' or '.join(kind if policy.pods == 1 else f'{kind}s' for kind in kinds)} here"
     return f"{policy.policies}, {pods}{'' if policy.enforced else '; only observed, nothing is dropped'}"
 
 

@@ -85,6 +85,8 @@ class PlainHost:
             "agent.guard_units.install": list,
             "access.overlap.first_start.pick_range": AsyncMock(return_value=None),
             "access.overlap.first_start.check": AsyncMock(),
+            "containers.podman.installation.set_up": lambda: None,
+            "containers.podman.installation.remove": lambda **_: [],
             "linux.systemd.is_running": lambda: self.unit is not None,
             "linux.systemd._systemctl": self._systemctl,
         }

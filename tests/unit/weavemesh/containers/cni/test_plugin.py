@@ -1,14 +1,17 @@
 import asyncio
 import os
 from functools import partial
+from unittest.mock import AsyncMock
 
 import pytest
 
 from tests.unit.weavemesh.containers.cni import fakes
 from tests.unit.weavemesh.containers.cni.fakes import FIRST, FakeHost, body_of, call, config, netns
+from weavemesh.base.codes import REFUSED
 from weavemesh.containers.cni.deferred_deletes import SUFFIX
 from weavemesh.containers.cni.frame import Answer, Call
 from weavemesh.containers.pods.model import WiringFailed
+from weavemesh.mesh.control.address_pool import AllocationRefused
 
 IDENT = "net/c1/eth0"
 
@@ -394,3 +397,11 @@ async def test_failed_deferred_delete_is_tried_again(host, tmp_path):
     host.wiring.failure = None
     await host.plugin().replay_deferred_deletes(tmp_path)
     assert not list(tmp_path.iterdir())
+
+
+@pytest.mark.parametrize(("engine", "long_waits"), [("podman", 1), ("", 3)])
+def test_an_engine_waits_only_once_for_a_host_without_addresses(host, fd, engine, long_waits):
+    allocate = host.addresses.allocate = AsyncMock(side_effect=AllocationRefused(REFUSED("none", remedy="")))
+    host.addresses.unavailable = "no address yet"
+    perform(host, *[call("ADD", netns_fd=fd, CNI_WEAVEMESH_ENGINE=engine)] * 3)
+    assert sum(asked.kwargs["deadline_s"] > 1 for asked in allocate.call_args_list) == long_waits

@@ -234,3 +234,9 @@ def test_table_of_peers_counts_many_blocks():
     report = sound_report()
     first = msgspec.structs.replace(report.peers[0], owned=("10.32.0.0/13", "10.40.0.0/14", "10.44.0.0/15"))
     assert "10.32.0.0/13 and 2 more" in as_text(status_text.peers(msgspec.structs.replace(report, peers=(first,))))
+
+
+def test_a_device_is_not_counted_as_a_container():
+    report = sound_report()
+    phone = msgspec.structs.replace(report.pods[0], ident="_device:phone")
+    assert "Containers: 2" in as_text(status_text.overview(msgspec.structs.replace(report, pods=(*report.pods, phone))))

@@ -11,6 +11,7 @@ from hypothesis import HealthCheck, settings
 
 from tests.toolkit import simloop, wireguard_go
 from tests.toolkit.agent import log_lines, logged_internal_errors, share_secret, start_mesh
+from tests.toolkit.engines import engine  # noqa: F401
 from tests.toolkit.lab import BIN, CNI_PLUGIN, Lab
 from tests.toolkit.preloaded import preloaded_command
 from tests.toolkit.printed_commands import faults_in

@@ -1,20 +1,20 @@
 """Podman 5 from conda-forge on a machine of the lab. Debian 12 has only Podman 4."""
 
-import json
 import shutil
 import subprocess
 from collections.abc import Iterator
 from contextlib import contextmanager
-from dataclasses import dataclass
 from pathlib import Path
 
 from tests.toolkit.agent import file_of
 from tests.toolkit.cache import locked_cache
 from tests.toolkit.containerimage import NAME, build_image
-from tests.toolkit.lab import Machine, Pod
+from tests.toolkit.engine import Engine
+from tests.toolkit.lab import Machine, running, wait_until
 from tests.toolkit.skips import require
 
 IMAGE = NAME
+_PACKAGES = "podman=5", "aardvark-dns"
 _CONFIGURATION = """
 [containers]
 default_ulimits = []
@@ -27,7 +27,7 @@ network_config_dir = "/etc/containers/networks"
 cgroup_manager = "cgroupfs"
 events_logger = "file"
 runtime = "runc"
-helper_binaries_dir = ["{root}/lib/podman", "{root}/libexec/podman"]
+helper_binaries_dir = ["{root}/lib/podman", "{root}/libexec/podman", "{root}/bin"]
 conmon_path = ["{root}/bin/conmon"]
 """
 _STORAGE = '[storage]\ndriver = "vfs"\ngraphroot = "/run/wm-podman/root"\nrunroot = "/run/wm-podman/run"\n'
@@ -42,39 +42,33 @@ PODMAN_IGNORE_CGROUPSV1_WARNING=1 exec {root}/bin/podman "$@"
 def installed() -> Path:
     """Return the root of Podman's files."""
     with locked_cache("podman") as cache:
-        root = cache / "podman"
+        root = cache / "podman-5"
         if not (done := root / "wm-installed").exists():
             require("micromamba")
             shutil.rmtree(root, ignore_errors=True)
-            command = "micromamba", "create", "--yes", "--quiet", "--prefix", root, "-c", "conda-forge", "podman=5"
-            subprocess.run(command, check=True, capture_output=True)
+            subprocess.run(["micromamba", "create", "-qy", "-p", root, "-c", "conda-forge", *_PACKAGES], check=True)
             done.touch()
     return root
 
 
-@dataclass
-class Podman:
-    """Calling it runs `podman`."""
+class Podman(Engine):
+    name = "podman"
+    program = "/usr/local/bin/podman"
+    image = IMAGE
+    command = ("httpd", "-f", "-h", "/www")
+    default_network = "podman"
 
-    machine: Machine
+    def check_health(self, name: str) -> None:
+        """Podman leaves this to a systemd timer, and the machine has no systemd."""
+        self("healthcheck", "run", name, check=False)
 
-    def __call__(self, *words: str, check: bool = True, timeout_s: float = 120) -> subprocess.CompletedProcess[str]:
-        return self.machine.run("/usr/local/bin/podman", *words, check=check, timeout_s=timeout_s)
-
-    def start(self, name: str, *options: str, network: str = "weavemesh") -> None:
-        """Start a container that serves HTTP on port 80."""
-        own = f"--name={name}", f"--network={network}", "--stop-timeout=0", f"--cgroup-parent=/{self.machine.cgroup}"
-        self("run", "--detach", *own, *options, IMAGE, "httpd", "-f", "-h", "/www")
-
-    def inspect(self, name: str):
-        return json.loads(self("container", "inspect", name).stdout)[0]
-
-    def address(self, name: str) -> str:
-        return self.inspect(name)["NetworkSettings"]["Networks"]["weavemesh"]["IPAddress"]
-
-    def namespace(self, name: str) -> Pod:
-        self.machine.ip("netns", "attach", name, str(self.inspect(name)["State"]["Pid"]))
-        return Pod(self.machine, name)
+    @contextmanager
+    def api(self) -> Iterator[str]:
+        """Serve Docker's API, as podman.socket does, and yield the path of the socket."""
+        path = "/run/wm-podman/api.sock"
+        with running(self.machine.start(self.program, "system", "service", "--time=0", f"unix://{path}")):
+            wait_until(lambda: self(f"--url=unix://{path}", "version", check=False).returncode == 0, what="the API")
+            yield path
 
 
 def install(machine: Machine) -> Podman:

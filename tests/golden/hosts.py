@@ -28,7 +28,7 @@ from weavemesh.linux.firewalls.host_ports import HostPorts
 from weavemesh.linux.firewalls.needed_packets import Traffic
 from weavemesh.mesh.connectivity.relay_server import relay_nftables
 from weavemesh.mesh.connectivity.relay_server.relay import End
-from weavemesh.mesh.directory.model import Description, NodeAddresses, PodDetails
+from weavemesh.mesh.directory.model import Description, NodeAddresses, PodDetails, PublishedPort
 from weavemesh.mesh.directory.nodes import ClusterNodes, NodePeer
 from weavemesh.mesh.peers.ipv6 import embedded_address
 from weavemesh.operations.mirror import rules as mirror
@@ -94,7 +94,7 @@ async def gateway_host():
 
     It has the devices laptop (10.32.0.4) and phone (10.32.0.5, with --internet), and relays between its two peers.
     A policy lets only app=web connect to db. Both containers and a peer's web (10.40.0.2) have joined 239.1.1.1.
-    It runs firewalld, whose default zone opens tcp/443.
+    It runs firewalld, whose default zone opens tcp/443. Podman publishes web's port 80 as 8080, and as [::1]:8081.
     """
     async with sample_host(_UPLINK | {"eth1": ("192.168.1.1/24",)}, routers=_ROUTERS) as host:
         agent = host.agent
@@ -103,6 +103,9 @@ async def gateway_host():
         await agent.ask(ADD_ROUTE, network=OFFICE, gateways=(agent.host.identity.name,))
         host.services["PolicySources"].apply([{"policies": {"database": _DATABASE}}])
         idents = [await host.add_container(name, f"10.32.0.{n}", app=name) for n, name in enumerate(("web", "db"), 2)]
+        ports = PublishedPort("tcp", "0.0.0.0", 8080, 80), PublishedPort("tcp", "::1", 8081, 80)
+        host.pods.publish_ports(idents[0], ports, container_id="web")
+        await (await host.start("PublishedPorts")).finish_pod(None, None)
         for name in ("laptop", "phone"):
             key = PublicKey(name.encode().ljust(32)).text()
             await agent.ask(ADD_DEVICE, name=name, public_key=key, has_internet=name == "phone", endpoint="192.0.2.1")

@@ -100,6 +100,8 @@ _VERDICTS = {0: "drop", 1: "accept", -3: "jump", -4: "goto", -5: "return"}
 _TYPES = {
     nft.IPV4_ADDR: Value("ipv4_addr", "address"),
     nft.IPV6_ADDR: Value("ipv6_addr", "address6"),
+    nft.ADDRESS_AND_PORT_TYPES[4]: Value("ipv4_addr . inet_service", "address and port"),
+    nft.ADDRESS_AND_PORT_TYPES[6]: Value("ipv6_addr . inet_service", "address and port"),
     nft.INET_PROTO: Value("inet_proto", "protocol"),
     nft.INET_SERVICE: Value("inet_service", "number"),
     nft.IFNAME: Value("ifname", "name"),
@@ -222,6 +224,8 @@ def _constant(content, kind):
         case "address" | "address6":
             size = 4 if kind == "address" else 16
             return f"{ip_address(content.ljust(size, bytes(1)))}{f'/{8 * len(content)}' * (len(content) < size)}"
+        case "address and port":
+            return f"{ip_address(content[:-4])} . {int.from_bytes(content[-4:-2])}"
         case "ether":
             return content.hex(":")
         case "mark":
@@ -416,7 +420,10 @@ class _Rule:
 
     def _nat(self, attributes):
         family, kind = {2: ("ip", "address"), 10: ("ip6", "address6")}[attributes.pop("FAMILY")]
-        address = self.read(attributes.pop("REG_ADDR_MIN"), kind).text
+        address = self.read(register := attributes.pop("REG_ADDR_MIN"), kind).text
+        # A map's value has the port after the address.
+        if attributes.get("REG_PROTO_MIN") == register + (1 if family == "ip" else 4):
+            del attributes["REG_PROTO_MIN"]
         self.words.append(f"{('snat', 'dnat')[attributes.pop('TYPE')]} {family} to {address}")
 
     def _masq(self, attributes):

@@ -21,6 +21,7 @@ from weavemesh.containers.multicast.own_pods import Pod
 from weavemesh.containers.pods import service_nat
 from weavemesh.containers.pods.model import GATEWAY_IPV4, PodAddress
 from weavemesh.containers.pods.packet_filter import PodFilter, Sources
+from weavemesh.containers.pods.port_table import Ports, Publisher
 from weavemesh.linux import claims
 from weavemesh.linux.firewalls.host_ports import HostPorts
 from weavemesh.linux.firewalls.needed_packets import Traffic
@@ -30,7 +31,7 @@ from weavemesh.linux.nftables import rules as nft
 from weavemesh.linux.nftables.counters import CounterNames
 from weavemesh.mesh.connectivity.relay_server import relay_nftables
 from weavemesh.mesh.connectivity.relay_server.relay import End
-from weavemesh.mesh.directory.model import Description, Entry, NamedPort
+from weavemesh.mesh.directory.model import Description, Entry, NamedPort, PublishedPort
 from weavemesh.mesh.guard import table as guard
 from weavemesh.mesh.guard.bypass import Bypass, Server
 from weavemesh.mesh.guard.exits import Exits
@@ -60,6 +61,7 @@ HOST, WEB, DB, FAR = (
 )
 _OUTSIDE = ip_address("192.0.2.1"), ip_address("2001:db8::1")
 _ELSEWHERE = ip_address("198.51.100.7"), ip_address("2001:db8:1::7")
+_PUBLISHED = PublishedPort("tcp", "0.0.0.0", 8080, 80, 2), PublishedPort("sctp", "2001:db8::1", 8080, 80)
 _DOCKER = Description("c0ffee", bridged=("172.18.0.2/16", "fd00:18::2/64"))
 _SUBNETS = "192.0.2.0/24", "192.0.2.128/25", "192.0.2.9/32", "2001:db8::/64", "fe80::/10", "fe80::1/128"
 _EXITS = Exits(interfaces=("eth0", "ppp0"), subnets=_SUBNETS, routers=_SUBNETS)
@@ -131,6 +133,7 @@ async def samples():
         fallback.table(ip_address("127.0.0.53"), **names),
         redirect.table({GATEWAY_IPV4: 653, HOST.ipv4: 654}, tunnel="wm0"),
         service_nat.table(MESH, WEB.all(), tunnel="wm0"),
+        Ports(HOST, (Publisher("web", WEB, _PUBLISHED),)).table(),
         bridge_addresses.table([_DOCKER], bridges=["br-0123456789ab"]),
         bridge_ports.table({"veth01": list(map(ip_interface, _DOCKER.bridged))}, known=["veth01"]),
         reports.table(),

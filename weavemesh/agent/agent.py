@@ -52,6 +52,7 @@ from weavemesh.containers.podman import netavark
 from weavemesh.containers.podman.service import PodmanService
 from weavemesh.containers.pods.load_balancers import LoadBalancerCheck
 from weavemesh.containers.pods.model import GATEWAY_IPV4, host_ifname
+from weavemesh.containers.pods.published_ports import PublishedPorts
 from weavemesh.containers.pods.service import PodService
 from weavemesh.containers.pods.service_nat import ServiceNat
 from weavemesh.linux import claims
@@ -187,6 +188,7 @@ def build_services(
         mtu=host.mesh.own.mtu,
     )
     service_nat = ServiceNat(config, kernel=host.kernel, pool=pool, addresses=pods.addresses)
+    ports = PublishedPorts(config.run_dir, kernel=host.kernel, pool=pool, addresses=pods.addresses, directory=directory)
     cni = CniService(config, folder=host.folder, pods=pods, directory=directory, netavark=netavark)
     service_names = ServiceNames(directory)
     docker = DockerService(
@@ -250,7 +252,7 @@ def build_services(
     # A new pod gets its interface once its address is on disk and its packet filter and policies are applied
     # (`PodAddresses.ready`). The container runtime may start the pod only after the following steps have completed too.
     pods.wiring.last_steps += [
-        part.finish_pod for part in (pods, overlap, service_nat, multicast, docker.ports, traffic)
+        part.finish_pod for part in (pods, overlap, service_nat, ports, multicast, docker.ports, traffic)
     ]
     pods.wiring.last_steps.append(lambda spec, _: policy_gate.add_veth(spec.ident))
 
@@ -274,6 +276,7 @@ def build_services(
     # Serve: all that needs the mesh. The controller and the API are last, so that they find every service running.
     serve = [
         service_nat,
+        ports,
         LoadBalancerCheck(config, addresses=pods.addresses),
         cni,
         docker,

@@ -17,6 +17,7 @@ from weavemesh.base.errors import UserError, permission_remedy
 from weavemesh.base.host_port import RELAY_PORTS
 from weavemesh.containers.docker import forward_policy
 from weavemesh.containers.multicast import device as multicast_device
+from weavemesh.containers.pods import published_ports
 from weavemesh.containers.pods.model import DOCKER_IDENT, pod_link_of
 from weavemesh.linux import claims, original_settings
 from weavemesh.linux.claims import PREFIX
@@ -24,7 +25,7 @@ from weavemesh.linux.failures import describe_failure
 from weavemesh.linux.firewalls import other_firewalls
 from weavemesh.linux.host import alias_of_device, tunnel_device
 from weavemesh.linux.interface_names import DEVICES_INTERFACE, POD_LINK
-from weavemesh.linux.netlink import rtnetlink, xfrm
+from weavemesh.linux.netlink import conntrack, rtnetlink, xfrm
 from weavemesh.linux.netlink.rtnetlink import Link, RouteSocket
 from weavemesh.linux.nftables import ruleset
 from weavemesh.linux.wireguard.device import DeviceError
@@ -49,6 +50,7 @@ async def remove_everything(interface: str = "wm0", *, keep_pods: bool = False) 
         removed += await rtnetlink.in_thread(leftovers.remove_interfaces)
         removed += await _remove_device(DEVICES_INTERFACE)
         removed += await _remove_device(interface)
+        await rtnetlink.in_thread(_end_published_flows)
         removed += await rtnetlink.in_thread(_remove_routes)
         removed += await other_firewalls.remove(interface)
         if await asyncio.to_thread(xfrm.remove_all):
@@ -89,6 +91,7 @@ def restore_settings(run_dir: Path) -> list[str]:
     Raises UserError if a setting cannot be restored.
     """
     boot_record.turn_off(run_dir)
+    published_ports.remove_files(run_dir)
     try:
         messages = original_settings.restore(run_dir, reserved_ports=RELAY_PORTS)
     except OSError as error:
@@ -169,6 +172,13 @@ async def _remove_device(interface: str) -> list[str]:
     if await userspace.wait_until_gone():
         removed.append(f"removed the control socket of {interface}")
     return removed
+
+
+def _end_published_flows(netlink: RouteSocket) -> None:
+    """Delete the conntrack entries of published ports, which would lead their clients to an address's next user."""
+    if claims.PORTS.name in ruleset.tables() and not conntrack.is_unsupported():
+        ranges = [route.destination for route in netlink.routes() if route.kind == "unreachable"]
+        conntrack.delete(lambda connection: connection.is_diverted and connection.ends_in(ranges)[1])
 
 
 def _remove_routes(netlink: RouteSocket) -> list[str]:

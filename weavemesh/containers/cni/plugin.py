@@ -7,8 +7,8 @@ runtime's subsequent DEL, or by the garbage collector. A failed ADD does not rel
 allocated; only a DEL may do that. DEL deletes the veth pair and then releases the address.
 
 In this package, `server` listens on the socket, `request` validates the input, `result` encodes the output, and
-`garbage_collector` cleans up after containers that exited without a DEL. `portmap` publishes the ports of Podman 5,
-and `engine_labels` waits for the labels of an engine's containers.
+`garbage_collector` cleans up after containers that exited without a DEL. `engine_labels` waits for the labels of an
+engine's containers.
 """
 
 import asyncio
@@ -24,7 +24,7 @@ from weavemesh.base.errors import UserError
 from weavemesh.base.keyed_lock import KeyedLock
 from weavemesh.base.logs import Event, log
 from weavemesh.base.types import IPAddress, IPInterface
-from weavemesh.containers.cni import manual_attachment, portmap, result
+from weavemesh.containers.cni import manual_attachment, result
 from weavemesh.containers.cni.deferred_deletes import DeferredDelete, read_deferred_deletes
 from weavemesh.containers.cni.engine_labels import DESCRIBE, EngineLabels
 from weavemesh.containers.cni.frame import Answer, Call
@@ -166,6 +166,8 @@ class Plugin:
 
     async def _add(self, request: Request, call: Call) -> Answer:
         netns_fd = self._pod_netns(request, call)
+        if call.is_netavark:
+            await self._refuse_second_network(request)
         await self.garbage_collector.free_requested_addresses(request)
         async with self._lock.take(host_ifname(request.ident)):
             held, before = self._addresses.address_of(request.ident), self._addresses.entry_of(request.ident)
@@ -195,19 +197,20 @@ class Plugin:
         dns = request.dns if has_dns else self._dns
         attached = result.InterfaceResult(request.pod_ifname, request.netns, pod, dns, request.chained)
         encoded = result.encode_interface_result(attached, request.version)
-        if request.ports:
-            await self._publish_ports(request, encoded)
         stdout = self._netavark.encode_status(attached) if call.is_netavark else encoded
         return Answer(0, stdout, attached=request.ident)
 
-    async def _publish_ports(self, request: Request, encoded_result: bytes) -> None:
-        """Publish the ports of a new container. If that fails, disconnect it, because netavark then sends no DEL."""
-        try:
-            await portmap.add(request, encoded_result)
-        except BaseException:
-            with suppress(CniError):
-                await self._delete(request)
-            raise
+    async def _refuse_second_network(self, request: Request) -> None:
+        """Raise CniError if the container is in the mesh already. Podman gives all networks the same ports and DNS
+        server, and takes them away when the container leaves one.
+        """
+        others = {ident for ident in self._addresses.idents() if f"/{request.container_id}/" in ident} - {request.ident}
+        for ident in others and others & {link.ident for link in await self._wiring.list_pod_links()}:
+            raise CniError(
+                ErrorCode.INVALID_CONFIG,
+                f"the container is already in the mesh, through the network {ident.partition('/')[0]}",
+                "use only one network with the driver weavemesh, because they all lead to the same mesh",
+            )
 
     async def _allocate(self, request: Request) -> PodAddress:
         """Allocate and publish an address, and wait until it is on disk and the pod's network policies are enforced."""
@@ -225,6 +228,7 @@ class Plugin:
             options = request.pod_options
             self._addresses.publish(request.ident, options.label, options.labels, uid=options.uid)
             self._labels.expect(request)
+            self._addresses.publish_ports(request.ident, request.ports, container_id=request.container_id)
         await self._addresses.ready(request.ident)
         return address
 
@@ -264,8 +268,6 @@ class Plugin:
 
     async def _delete(self, request: Request) -> None:
         async with self._lock.take(host_ifname(request.ident)):
-            if request.ports:
-                await portmap.delete(request)
             had_link = not request.is_ipam and await self._detach(request.ident)
             had_address = self._addresses.address_of(request.ident) is not None
             try:

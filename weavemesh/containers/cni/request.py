@@ -19,6 +19,7 @@ from weavemesh.containers.cni.frame import Call
 from weavemesh.containers.cni.pod_options import PodOptions, decode_ip, decode_pod_options
 from weavemesh.containers.cni.result import NEWEST_VERSION, VERSIONS, CniError, Dns, ErrorCode
 from weavemesh.containers.pods.model import IPAM_PREFIX, Bridge
+from weavemesh.mesh.directory.model import PublishedPort
 
 T = TypeVar("T")
 
@@ -118,8 +119,8 @@ class Request(Struct, frozen=True):
     """For the IPAM plugin: the settings of the calling plugin if it is `bridge`, and otherwise None."""
     engine: str = ""
     """For ADD: the container engine that has the container's labels but does not send them, if there is one."""
-    ports: tuple[Mapping[str, object], ...] = ()
-    """For netavark: the ports to publish, in the form of the capability `portMappings`."""
+    ports: tuple[PublishedPort, ...] = ()
+    """For ADD: the ports that the agent must publish."""
 
     @property
     def ident(self) -> str:

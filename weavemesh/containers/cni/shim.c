@@ -34,6 +34,7 @@
 #include <stdlib.h>
 #include <string.h>
 #include <sys/ioctl.h>
+#include <sys/mman.h>
 #include <sys/socket.h>
 #include <sys/stat.h>
 #include <sys/un.h>
@@ -47,6 +48,7 @@
 #define VERSION_NEWEST "1.1.0"
 #define VERSION_ANSWER "{\"cniVersion\":\"" VERSION_NEWEST "\",\"supportedVersions\":[" VERSIONS "]}\n"
 #define NETAVARK_INFO "{\"version\":\"1\",\"api_version\":\"1.0.0\"}\n"
+#define NETLINK_NETFILTER 12 /* linux/netlink.h */
 #define REMEDY "check that the weavemesh agent runs on this host"
 
 enum { BAD_ENVIRONMENT = 4, IO_FAILURE = 5, DECODING_FAILURE = 6, TRY_AGAIN_LATER = 11, CANNOT_ADD = 50 };
@@ -728,19 +730,21 @@ static void describe_later(const char *path, int netns)
     _exit(0);
 }
 
-/* Remove the published ports of a Podman container while no agent runs. Otherwise they would keep the host's ports, and
- * could later lead to another container. portmap.py has the same directories and name. portmap finds the rules by the
- * container's ID, but does nothing if the configuration has no port.
+/* End a container's published ports while no agent runs, so that another server can have them. Beside its socket, the
+ * agent has left the nftables transaction that does so (published_ports.py). If this fails, the next agent ends them.
  */
-static void remove_published_ports(void)
+static void end_published_ports(const char *socket_path)
 {
-    static const char script[] =
-        "for CNI_PATH in /opt/cni/bin /usr/lib/cni /usr/libexec/cni; do [ -f $CNI_PATH/portmap ] && break; done\n"
-        "export CNI_PATH CNI_IFNAME=eth0 PATH=$PATH:/usr/sbin:/sbin\n"
-        "echo '{\"cniVersion\":\"0.4.0\",\"name\":\"weavemesh\",\"type\":\"portmap\",\"runtimeConfig\":"
-        "{\"portMappings\":[{\"hostPort\":1,\"containerPort\":1,\"protocol\":\"tcp\"}]}}' |"
-        "$CNI_PATH/portmap >&2";
-    if (strstr(frame + HEADER_BYTES + environment_bytes, "\"host_port\"") && system(script))
+    char directory[PATH_MAX], path[PATH_MAX];
+    snprintf(directory, sizeof directory, "%s", socket_path);
+    snprintf(path, sizeof path, "%s/published/%s", dirname(directory), variable("CNI_CONTAINERID", ""));
+    struct stat status;
+    int file = open(path, O_RDONLY | O_CLOEXEC);
+    if (file < 0 || fstat(file, &status))
+        return;
+    int size = status.st_size, kernel = socket(AF_NETLINK, SOCK_RAW | SOCK_CLOEXEC, NETLINK_NETFILTER);
+    setsockopt(kernel, SOL_SOCKET, SO_SNDBUFFORCE, &size, sizeof size);
+    if (send(kernel, mmap(NULL, size, PROT_READ, MAP_PRIVATE, file, 0), size, 0) < 0)
         dprintf(STDERR_FILENO, "weavemesh: the published ports stay until the agent starts\n");
 }
 
@@ -809,8 +813,8 @@ int main(int count, char **arguments)
         create_marker();
     if (command->code_if_down)
         fail(command->code_if_down, REMEDY, "no weavemesh agent at %s: %s", path, reason);
-    if (is_netavark)
-        remove_published_ports();
+    if (!strcmp(name, "DEL"))
+        end_published_ports(path);
     const char *folder = variable("WEAVEMESH_CNI_TOMBSTONES", DEFERRED_DELETES_DEFAULT);
     const char *problem = save_deferred_delete(folder);
     if (problem)

@@ -3,7 +3,8 @@
 The executable has already turned `setup` into ADD and `teardown` into DEL. Both get the same input.
 """
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator
+from ipaddress import ip_address
 from typing import Final
 
 import msgspec
@@ -15,9 +16,12 @@ from weavemesh.containers.cni.frame import Call
 from weavemesh.containers.cni.request import Command, Request
 from weavemesh.containers.cni.result import CniError, ErrorCode, InterfaceResult
 from weavemesh.containers.pods.model import gateway_of
+from weavemesh.containers.pods.port_table import PROTOCOLS
+from weavemesh.mesh.directory.model import PublishedPort
 
 _CNI_VERSION: Final = "0.4.0"
-"""The version of the translated call. Every release of `portmap` supports it."""
+"""The version of the translated call."""
+_PORT_MAX: Final = 65535
 
 
 class _Ports(Struct):
@@ -67,24 +71,36 @@ def decode(call: Call) -> Request:
         "runtimeConfig": {"ips": options.static_ips, "mac": options.static_mac},
     }
     decoded = request.decode(replace(call, environment=environment, stdin=msgspec.json.encode(config)))
-    if decoded.command is Command.ADD and given.network.internal:
+    if decoded.command is not Command.ADD:
+        return decoded
+    if given.network.internal:
         raise CniError(
             ErrorCode.INVALID_CONFIG,
             "Podman's network is internal, but its containers would reach the internet",
             "create it without --internal, and restrict the containers with a network policy",
         )
-    return replace(decoded, ports=tuple(port for ports in given.port_mappings or () for port in _each_port(ports)))
+    return replace(decoded, ports=tuple(port for ports in given.port_mappings or () for port in _published(ports)))
 
 
-def _each_port(ports: _Ports) -> Iterator[Mapping[str, object]]:
+def _published(ports: _Ports) -> Iterator[PublishedPort]:
+    """Without an address, `podman ps` shows 0.0.0.0, so the ports are for IPv4 only."""
+    try:
+        address = ip_address(ports.host_ip or "0.0.0.0")
+    except ValueError as error:
+        raise _unpublishable(f"{ports.host_ip!r} is not an IP address") from error
+    count = max(1, ports.range)
+    if not all(0 < first <= _PORT_MAX + 1 - count for first in (ports.host_port, ports.container_port)):
+        raise _unpublishable(f"ports must be between 1 and {_PORT_MAX}")
     for protocol in ports.protocol.split(","):
-        for offset in range(max(1, ports.range)):
-            yield {
-                "hostIP": ports.host_ip,
-                "hostPort": ports.host_port + offset,
-                "containerPort": ports.container_port + offset,
-                "protocol": protocol,
-            }
+        if protocol not in PROTOCOLS:
+            raise _unpublishable(f"the protocol {protocol!r} is not tcp, udp or sctp")
+        yield PublishedPort(protocol, str(address), ports.host_port, ports.container_port, count)
+
+
+def _unpublishable(reason: str) -> CniError:
+    return CniError(
+        ErrorCode.INVALID_CONFIG, f"the container's ports cannot be published: {reason}", "correct --publish"
+    )
 
 
 def encode_status(attached: InterfaceResult) -> bytes:

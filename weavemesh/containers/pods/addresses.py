@@ -18,7 +18,7 @@ from weavemesh.containers.pods.model import FIXED_IDENT, PodAddress, short_conta
 from weavemesh.containers.pods.requests import RING_SUBJECT
 from weavemesh.mesh.control.address_pool import AddressPool, AllocationRefused
 from weavemesh.mesh.control.codes import LEFT
-from weavemesh.mesh.directory.model import Entry, container_entry
+from weavemesh.mesh.directory.model import Description, Entry, PublishedPort, container_entry
 from weavemesh.mesh.directory.service import Directory
 from weavemesh.mesh.peers.ipv6 import embedded_address, embedded_network
 from weavemesh.policy.enforce.enforcer import Enforcer
@@ -85,6 +85,12 @@ class PodAddresses:
             address, display_name or short_container_id(ident), labels or {}, is_node=self._directory.is_node
         )
         self._directory.put(ident, replace(entry, uid=uid, is_described=labels is not None))
+
+    def publish_ports(self, ident: str, ports: tuple[PublishedPort, ...], *, container_id: str) -> None:
+        """Set the ports that lead to a pod until its address is released. Call this after `publish`."""
+        if (entry := self._directory.own(ident)) is not None and (ports or entry.description):
+            description = entry.description or Description(container_id)
+            self._directory.set_description(ident, replace(description, published=ports))
 
     def expect(self, ident: str, display_name: str, address: IPv4Address) -> None:
         """Add a directory entry for a running pod whose labels are missing from the state directory.

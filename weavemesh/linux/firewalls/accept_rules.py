@@ -21,6 +21,7 @@ from msgspec import Struct
 from pyroute2.netlink.nfnetlink import NFNL_SUBSYS_NFTABLES
 from pyroute2.netlink.nfnetlink import nftsocket as nft
 
+from weavemesh.linux import claims
 from weavemesh.linux.firewalls import rule_comments
 from weavemesh.linux.firewalls.needed_packets import Packet
 from weavemesh.linux.netlink.sockets import (
@@ -31,6 +32,7 @@ from weavemesh.linux.netlink.sockets import (
     raw_attributes,
     request,
 )
+from weavemesh.linux.nftables.expressions import NOT_EQUAL
 
 _DROP, _ACCEPT, _GOTO, _RETURN = 0, 1, -4, -5
 _ESTABLISHED, _NEW = 2, 8
@@ -39,6 +41,7 @@ _XT_CONNTRACK: Final = struct.Struct("=146xHHH")
 """Layout of the end of struct xt_conntrack_mtinfo3: match flags, invert flags and state mask."""
 _XT_MARK: Final = struct.Struct("=II?")
 """Layout of struct xt_mark_mtinfo1: value, mask and whether the match is inverted."""
+_XT_UNPUBLISHED: Final = _XT_MARK.pack(claims.PUBLISHED, claims.RELAYED_MARK.mask, True)
 _XT_CONNMARK: Final = {1: struct.Struct("=4xI4xB"), 2: struct.Struct("=4xI6xB")}
 """Layout of each revision of struct xt_connmark_tginfo: the mask for the conntrack mark, and the mode."""
 _RESTORE, _MARK = 2, 3  # XT_CONNMARK_RESTORE; NFT_CT_MARK and NFT_META_MARK
@@ -356,7 +359,20 @@ def _rule(attributes: Mapping[int, bytes], *, family: int) -> Rule:
     # iptables gives each rule a counter, which the rules in our remedies for `nft` lack.
     is_converted = userdata == rule_comments.USERDATA and "counter" in names and _text(attributes[1]) == "filter"
     is_converted &= family != nft.NFPROTO_INET
-    return Rule(tuple(conditions), verdict, userdata, is_converted or not names.isdisjoint(("match", "target")))
+    is_iptables = is_converted or not names.isdisjoint(("match", "target"))
+    return Rule(_without_published_mark(conditions), verdict, userdata, is_iptables)
+
+
+def _without_published_mark(conditions: list[_Expression]) -> tuple[_Expression, ...]:
+    """Remove a final test that a packet is not for a published port. Every sample passes it, whatever its mark."""
+    match conditions:
+        case [*rest, _Expression("match") as test] if test.attributes.get(3, b"").startswith(_XT_UNPUBLISHED):
+            return tuple(rest)
+        case [*rest, _Expression("meta"), _Expression("bitwise"), _Expression("cmp") as test] if test.number(
+            2
+        ) == NOT_EQUAL and test.data(3) == claims.PUBLISHED.to_bytes(4, sys.byteorder):
+            return tuple(rest)
+    return tuple(conditions)
 
 
 def _expressions(content: bytes) -> Iterator[_Expression]:

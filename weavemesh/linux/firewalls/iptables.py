@@ -99,10 +99,14 @@ def _matches(chain: str, networks: Sequence[IPNetwork]) -> Iterable[str]:
 
 
 def _forwarded(networks: Sequence[IPNetwork]) -> list[str]:
-    """Return the iptables matches for all pod traffic, and for the packets that this host forwards as a relay."""
-    return [f"-{end} {network}" for network in networks for end in "sd"] + [
-        f"-m mark --mark {claims.RELAYED:#x}/{claims.RELAYED_MARK.mask:#x}"
-    ]
+    """Return the iptables matches for pod traffic, and for the packets that this host forwards as a relay.
+
+    A new connection from outside to a port that Podman publishes is left to the firewall's own rules.
+    """
+    mask = f"{claims.RELAYED_MARK.mask:#x}"
+    unpublished = f"-m mark ! --mark {claims.PUBLISHED:#x}/{mask}"
+    of_pods = (match for network in networks for match in (f"-s {network}", f"-d {network} {unpublished}"))
+    return [*of_pods, f"-m mark --mark {claims.RELAYED:#x}/{mask}"]
 
 
 def _local(networks: Sequence[IPNetwork], *, is_input: bool) -> Iterator[str]:

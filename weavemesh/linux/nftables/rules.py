@@ -87,6 +87,10 @@ VERDICT: Final = DataType(0xFFFFFF00, 16)
 COUNTER_NAME: Final = DataType(1, 0)
 """The value of a map that selects one of `Table.counters`. Its number is the object type NFT_OBJECT_COUNTER."""
 ADDRESS_TYPES: Final = {4: IPV4_ADDR, 6: IPV6_ADDR}
+ADDRESS_AND_PORT_TYPES: Final = {
+    version: DataType(kind.number << 6 | INET_SERVICE.number, kind.size + 4) for version, kind in ADDRESS_TYPES.items()
+}
+"""The value `ipv4_addr . inet_service` of a map, by IP version. Its port is padded to four bytes."""
 
 Value = IPv4Address | IPv6Address | int | bytes | Part | str
 """A set key or map value. `bytes` are in network byte order, a `Part` is a verdict, and a `str` names a counter."""
@@ -316,9 +320,14 @@ def ct_saddr(direction: Direction, network: IPv4Network | IPv6Network) -> Part:
     return _loaded_is_in(_ct(direction, _CT_SADDR[network.version]), network)
 
 
+def ct_daddr(direction: Direction, network: IPv4Network | IPv6Network) -> Part:
+    """Match connections whose destination address in the given direction is in `network`."""
+    return _loaded_is_in(_ct(direction, _CT_DADDR if network.version == 4 else _CT_DADDR6), network)
+
+
 def ct_target_in(network: IPv4Network | IPv6Network) -> Part:
     """Match connections whose original destination address, before DNAT, is in `network`."""
-    return _loaded_is_in(_ct("original", _CT_DADDR if network.version == 4 else _CT_DADDR6), network)
+    return ct_daddr("original", network)
 
 
 def _loaded_is_in(load: Expression, network: IPv4Network | IPv6Network) -> Part:
@@ -579,7 +588,12 @@ def set_by_mark(field: Field, name: str) -> Part:
 
 def rewrite(field: Field, old: int, new: int) -> Part:
     """Change a header field to `new` if it equals `old`: `FIELD OLD FIELD set NEW`."""
-    return *match(field, old), expr.constant(new.to_bytes(_LOCATIONS[field].size)), _write(field)
+    return *match(field, old), *set_field(field, new)
+
+
+def set_field(field: Field, value: int) -> Part:
+    """Set a header field: `FIELD set VALUE`. Must follow a match on that header."""
+    return expr.constant(value.to_bytes(_LOCATIONS[field].size)), _write(field)
 
 
 def rewrite_carried(offset: int, old: bytes, new: bytes) -> Part:
@@ -678,9 +692,22 @@ def dnat_by_daddr(version: int, name: str) -> Part:
     return *_concatenated([DADDR[version]]), expr.lookup(name), _nat(version, kind=1)
 
 
-def _nat(version: int, *, kind: int) -> Expression:
+def dnat_by_port(version: int, name: str, *, any_address: bool) -> Part:
+    """Translate address and port: `dnat to ip daddr . meta l4proto . th dport map @NAME`. A missing key ends the rule.
+
+    With `any_address`, the address in the key is zero.
+    """
+    size = ADDRESS_TYPES[version].size
+    second = expr.REGISTER + size // 4
+    address = _prefix(DADDR[version], 0) if any_address else _concatenated([DADDR[version]])
+    protocol = Expression("meta", {"DREG": second, "KEY": Meta.NFT_META_L4PROTO})
+    translation = _nat(version, kind=1, REG_PROTO_MIN=second)
+    return *address, protocol, _read("th dport", second + 1), expr.lookup(name), translation
+
+
+def _nat(version: int, *, kind: int, **more: int) -> Expression:
     family = NFPROTO_IPV4 if version == 4 else NFPROTO_IPV6
-    return Expression("nat", {"TYPE": kind, "FAMILY": family, "REG_ADDR_MIN": expr.REGISTER})
+    return Expression("nat", {"TYPE": kind, "FAMILY": family, "REG_ADDR_MIN": expr.REGISTER, **more})
 
 
 def unsaved(part: Part) -> Part:

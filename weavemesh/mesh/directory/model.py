@@ -117,6 +117,8 @@ class PublishedPort(Struct, frozen=True, array_like=True):
     host_port: int
     port: int
     count: int = 1
+    passes_firewall: bool = False
+    """True if the agent opens the ports in iptables, as Kubernetes expects. Otherwise the host's firewall decides."""
 
 
 class Description(Struct, frozen=True):

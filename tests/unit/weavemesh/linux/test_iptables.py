@@ -9,7 +9,7 @@ from weavemesh.linux.firewalls.iptables import changes
 MESH = (ip_network("10.32.0.0/12"),)
 OURS = [
     "-s 10.32.0.0/12 -m comment --comment weavemesh -j ACCEPT",
-    "-d 10.32.0.0/12 -m comment --comment weavemesh -j ACCEPT",
+    "-d 10.32.0.0/12 -m mark ! --mark 0x68000000/0xff000000 -m comment --comment weavemesh -j ACCEPT",
     "-m mark --mark 0x67000000/0xff000000 -m comment --comment weavemesh -j ACCEPT",
 ]
 DOCKER = """\

@@ -66,6 +66,8 @@ class FakeAddresses:
     def publish(self, ident: str, display_name: str, labels: Mapping[str, str] | None, *, uid: str = "") -> None:  # noqa: ARG002
         self.published[ident] = (display_name, labels or {})
 
+    def publish_ports(self, ident, ports, *, container_id): ...
+
     def set_has_ipv6(self, ident: str, *, has_ipv6: bool) -> None: ...
 
     def entry_of(self, ident: str) -> Entry | None:

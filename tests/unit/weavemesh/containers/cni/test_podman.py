@@ -8,11 +8,11 @@ import pytest
 
 from tests.unit.weavemesh.containers.cni.fakes import FakeHost, body_of, call, netns
 from tests.unit.weavemesh.sample_agent import running_agent
-from weavemesh.containers.cni import portmap
 from weavemesh.containers.cni.engine_labels import DESCRIBE
 from weavemesh.containers.cni.frame import Call
 from weavemesh.containers.cni.request import ENGINE_VARIABLE, decode
 from weavemesh.containers.podman import netavark
+from weavemesh.mesh.directory.model import PublishedPort
 from weavemesh.policy.formats.read import read
 from weavemesh.policy.model import Policies
 
@@ -41,23 +41,33 @@ async def test_setup_and_teardown():
     assert (answer.status, answer.stdout) == (0, b"") and host.is_empty()
 
 
-def test_each_port_of_a_range_is_published():
-    ports = netavark.decode(netavark_call("ADD", port_mappings=PORTS)).ports
-    assert [(port["protocol"], port["hostPort"], port["containerPort"]) for port in ports] == [
-        (protocol, 5353 + offset, 53 + offset) for protocol in ("tcp", "udp") for offset in (0, 1)
-    ]
+@pytest.mark.parametrize(("given", "address"), [("127.0.0.1", "127.0.0.1"), ("", "0.0.0.0"), ("::", "::")])
+def test_a_range_of_ports_has_the_address_that_podman_shows(given, address):
+    ports = netavark.decode(netavark_call("ADD", port_mappings=[PORTS[0] | {"host_ip": given}])).ports
+    assert ports == tuple(PublishedPort(protocol, address, 5353, 53, 2) for protocol in ("tcp", "udp"))
+
+
+async def test_a_second_mesh_network_is_refused_unless_the_first_has_ended():
+    host, second = FakeHost(), {"network": {"name": "second"}}
+    with netns() as descriptor:
+        assert (await host.plugin().perform(netavark_call("ADD", descriptor))).status == 0
+        refusal = await host.plugin().perform(netavark_call("ADD", descriptor, **second))
+        assert "through the network weavemesh" in body_of(refusal)["error"] and len(host.addresses.held) == 1
+        host.wiring.wired.clear()
+        assert (await host.plugin().perform(netavark_call("ADD", descriptor, **second))).status == 0
 
 
 @pytest.mark.parametrize(
     ("changes", "words"),
     [
-        ({"port_mappings": PORTS}, "lacks the CNI plugin portmap"),
+        ({"port_mappings": [PORTS[0] | {"protocol": "dccp"}]}, "is not tcp, udp or sctp"),
+        ({"port_mappings": [PORTS[0] | {"host_ip": "localhost"}]}, "is not an IP address"),
+        ({"port_mappings": [PORTS[0] | {"host_port": 65535}]}, "between 1 and 65535"),
         ({"network": {"name": "inner", "internal": True}}, "without --internal"),
         ({"network": None}, "cannot be decoded"),
     ],
 )
-async def test_a_refusal_has_netavarks_form_and_leaves_nothing(monkeypatch, changes, words):
-    monkeypatch.setattr(portmap, "PROGRAMS", ())
+async def test_a_refusal_has_netavarks_form_and_leaves_nothing(changes, words):
     host = FakeHost()
     with netns() as descriptor:
         answer = await host.plugin().perform(netavark_call("ADD", descriptor, **changes))

@@ -44,7 +44,6 @@ from weavemesh.config.agent_config import AgentConfig
 from weavemesh.containers.cni.service import CniService
 from weavemesh.containers.dns import standby
 from weavemesh.containers.dns.service import DnsService
-from weavemesh.containers.dns.service_names import ServiceNames
 from weavemesh.containers.docker.service import DockerService
 from weavemesh.containers.ipam.service import IpamService
 from weavemesh.containers.multicast.service import MulticastService
@@ -190,14 +189,12 @@ def build_services(
     service_nat = ServiceNat(config, kernel=host.kernel, pool=pool, addresses=pods.addresses)
     ports = PublishedPorts(config.run_dir, kernel=host.kernel, pool=pool, addresses=pods.addresses, directory=directory)
     cni = CniService(config, folder=host.folder, pods=pods, directory=directory, netavark=netavark)
-    service_names = ServiceNames(directory)
     docker = DockerService(
         pods,
         kernel=host.kernel,
         directory=directory,
         enforcer=enforcer,
         routes=host.peers.routes,
-        service_names=service_names,
         perform=cni.perform,
         run_dir=config.run_dir,
     )
@@ -217,7 +214,7 @@ def build_services(
     routes = RouteService(host, gateways=Gateways(host, probes=probes), tunnels=mesh.tunnels, pods=pods)
     overlap = OverlapService(host)
     traffic = TrafficService(host, enforcer=enforcer)
-    dns = DnsService(host, addresses=pods.addresses, services=service_names)
+    dns = DnsService(host, addresses=pods.addresses)
     dns.responded.watch(domains.note_response)
     admin = AdminService(host, sources=sources, policy=policy, routes=routes, dns=dns)
     ipam = IpamService(

@@ -5,7 +5,6 @@ the container gets nothing that a policy could deny, until the executable sends 
 """
 
 import re
-from collections import ChainMap
 from collections.abc import Sequence
 from contextlib import suppress
 from typing import Final
@@ -18,17 +17,16 @@ from weavemesh.containers.cni import manual_attachment
 from weavemesh.containers.cni.frame import Call
 from weavemesh.containers.cni.request import Request
 from weavemesh.containers.cni.result import CniError, ErrorCode
+from weavemesh.containers.description.facts import Facts, Network
+from weavemesh.containers.description.publish import expect, publish
 from weavemesh.containers.pods.model import IPAM_PREFIX
 from weavemesh.mesh.control.address_pool import NotDurable
 from weavemesh.mesh.directory.model import (
-    NAME_CHARACTERS_MAX,
-    PROJECT_LABEL,
     Description,
     Entry,
     Labels,
     usable_labels,
 )
-from weavemesh.mesh.directory.names import is_dns_name, is_id_of
 from weavemesh.mesh.directory.service import Directory
 
 DESCRIBE: Final = "DESCRIBE"
@@ -44,6 +42,8 @@ _LABELS: Final[msgspec.json.Decoder[dict[str, str] | None]] = msgspec.json.Decod
 
 class _Config(Struct, rename="pascal"):
     labels: dict[str, str] | None = None
+    hostname: str = ""
+    domainname: str = ""
 
 
 class _Endpoint(Struct, rename="pascal"):
@@ -73,10 +73,7 @@ class EngineLabels:
         """Mark the labels of a new container as unknown, if its engine has yet to send them."""
         entry = self._directory.own(request.ident)
         if entry is not None and entry.kind == "container" and (engine := request.engine or self._guess(request)):
-            details = Description(request.container_id, engine)
-            self._directory.put(
-                request.ident, replace(entry, is_described=False, is_recovered=True, description=details)
-            )
+            expect(self._directory, request.ident, Description(request.container_id, engine))
 
     def _guess(self, request: Request) -> str:
         """Recognize Podman by its arguments, so that its container is closed even if the executable names no engine.
@@ -103,42 +100,30 @@ class EngineLabels:
         networks = {ident.partition("/")[0].removeprefix(IPAM_PREFIX) for ident in own}
         for ident, entry in own.items():
             if entry is not None and entry.description is not None:
-                described = _described(entry, entry.description, container, members=members, mesh_networks=networks)
-                self._directory.put(ident, described)
+                facts = _facts(entry, entry.description, container, members=members, mesh_networks=networks)
+                publish(
+                    self._directory, entry.description.program, [replace(facts, idents=(ident,))], is_complete=False
+                )
         # A later write saves the labels. Without them, the container would only be isolated.
         with suppress(NotDurable):
             await self._directory.durable()
 
 
-def _described(
+def _facts(
     entry: Entry, earlier: Description, container: _Container, *, members: Sequence[Labels], mesh_networks: set[str]
-) -> Entry:
-    program = earlier.program
-    # A pod is described again when its containers change, and must then lose the labels of a removed one.
-    labels = usable_labels(container.config.labels or {}) | dict(next(iter(earlier.label_sets), entry.labels))
+) -> Facts:
     # nerdctl lists interfaces instead of networks.
-    settings = container.network_settings if program == "podman" else None
-    endpoints = (settings and settings.networks) or {}
-    aliases = {
-        alias.lower()
-        for name, endpoint in endpoints.items()
-        if name in mesh_networks and endpoint
-        for alias in endpoint.aliases or ()
-        if not is_id_of(alias, container.id)
-    }
-    project = labels.get(PROJECT_LABEL, "").lower()
-    details = Description(
-        container.id,
-        program,
-        project=project if _is_name(project) else "",
-        aliases=tuple(sorted(filter(_is_name, aliases - {entry.name.lower()}))),
-        unfiltered=tuple(sorted(endpoints.keys() - mesh_networks)),
-        label_sets=(labels, *(labels | dict(member) for member in members)) if members else (),
+    settings = container.network_settings if earlier.program == "podman" else None
+    return Facts(
+        id=container.id,
+        name=entry.name,
+        # A pod is described again when its containers change, and must then lose the labels of a removed one.
+        labels=(container.config.labels or {}) | dict(next(iter(earlier.label_sets), entry.labels)),
+        member_labels=tuple(members),
+        hostname=container.config.hostname,
+        domainname=container.config.domainname,
+        networks=tuple(
+            Network(name, is_mesh=name in mesh_networks, aliases=tuple((endpoint and endpoint.aliases) or ()))
+            for name, endpoint in ((settings and settings.networks) or {}).items()
+        ),
     )
-    # A key can have only one value for the peers: that of the pod, or else of the container that is listed first.
-    merged = dict(ChainMap(labels, *map(dict, members)))
-    return replace(entry, labels=merged, is_described=True, is_recovered=False, description=details)
-
-
-def _is_name(text: str) -> bool:
-    return is_dns_name(text) and len(text) <= NAME_CHARACTERS_MAX

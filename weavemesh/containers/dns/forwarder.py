@@ -40,7 +40,7 @@ DEADLINE_S: Final = 9.0
 """Timeout for a forwarded query. glibc gives up after two attempts of 5 s each (resolv.conf(5))."""
 TEST_DEADLINE_S: Final = 4.5
 
-PODMAN_SUFFIX: Final = ".dns.podman"
+ENGINE_SUFFIX: Final = ".dns.podman"
 """A container that is also in a network of Podman's asks that network's server if we refuse, but not after NXDOMAIN."""
 _QUERY_FLAGS: Final = dns.flags.RD | dns.flags.AD | dns.flags.CD
 _RESPONSE_FLAGS: Final = dns.flags.TC | dns.flags.AD | dns.flags.CD
@@ -88,7 +88,7 @@ class Forwarder:
         if question.name == self._test_name:
             self._is_loop = True
             return dns.rcode.REFUSED
-        if question.name.endswith(PODMAN_SUFFIX):
+        if question.name.endswith(ENGINE_SUFFIX):
             return dns.rcode.REFUSED
         if self._signed.is_unknown and question.name not in self._signed.spared:
             return dns.rcode.SERVFAIL

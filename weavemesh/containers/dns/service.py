@@ -88,11 +88,11 @@ class _Served(NamedTuple):
 class DnsService(Service):
     """The agent service that runs the DNS server and manages the names that users add."""
 
-    def __init__(self, host: Host, *, addresses: PodAddresses, services: ServiceNames) -> None:
+    def __init__(self, host: Host, *, addresses: PodAddresses) -> None:
         config, directory, peers = host.config, host.directory, host.peers
         self._host, self._signed = host, SignedDns()
         self._directory, self._pods, self._peers = directory, addresses, peers
-        self._services = services
+        self._services = services = ServiceNames(directory)
         self._domain, self._interface = config.dns_domain, config.interface
         self._resolvers = Resolvers(self._addresses)
         self._forwarder = Forwarder(self._resolvers)
@@ -125,7 +125,7 @@ class DnsService(Service):
         self._changed = asyncio.Event()
         self._listened = Notifier[()]("a change of the DNS server's sockets")
         peers.watch(self._on_peers_changed)
-        for notifier in (directory.changed, directory.own_changed, services.changed, host.pool.changed):
+        for notifier in (directory.changed, directory.own_changed, host.pool.changed):
             notifier.watch(self._server.short_path.forget)
             notifier.watch(self._last.changed.set)
         self._forwarder.changed.watch(self._last.changed.set)

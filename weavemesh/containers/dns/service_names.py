@@ -1,56 +1,32 @@
-"""Resolves the service names and aliases of Docker containers. The result depends on which client is asking.
+"""Resolves the service names and aliases of containers. The result depends on which client is asking.
 
 Names in a client's own Compose project never resolve to anything outside the project.
 
-Services of other projects must not shadow the names that Docker's embedded DNS server resolves. Because of its search
-domain, a client queries `db.mesh.internal` before `db`. If Docker knows the name `db`, the agent therefore returns no
-address for `db.mesh.internal`, and the client goes on to ask Docker for `db`.
+Services of other projects must not shadow the names that the DNS server of the client's engine resolves. Because of its
+search domain, a client queries `db.mesh.internal` before `db`. If the engine knows the name `db`, the agent therefore
+returns no address for `db.mesh.internal`, and the client goes on to ask the engine for `db`.
 """
 
 import re
+import time
 from collections.abc import Collection, Mapping
 from typing import Final, NamedTuple
 
-from msgspec import Struct
-
-from weavemesh.base.notifier import Notifier
 from weavemesh.base.types import IPAddress
-from weavemesh.containers.pods.model import DOCKER_IDENT
-from weavemesh.mesh.directory.model import OWN_RESOLVERS_LABEL, Entry
-from weavemesh.mesh.directory.names import Source
+from weavemesh.mesh.directory.model import OWN_RESOLVERS_LABEL, Description, Entry
+from weavemesh.mesh.directory.names import Source, is_export
 from weavemesh.mesh.directory.service import Directory
 
 DESCRIPTION_S: Final = 2.0
-"""Maximum time that a query waits for dockerd to report the details of the client's container. musl retries a query
-after 2.5 s.
-"""
+"""Maximum time that a query waits for the description of its client. musl retries a query after 2.5 s."""
+UNDESCRIBED_S: Final = 15.0
+"""Time after which the queries of a container no longer wait for its labels, which may never arrive."""
+_UNKNOWN: Final = Description("", has_resolver=True)
+"""Stands for a container whose engine has not even been named, and may therefore resolve any name."""
 PUBLIC_DOMAIN: Final = re.compile(
     r"[^.]+\.((?!db|ui)[a-z]{2}|app|biz|cloud|com|dev|edu|gov|info|net|online|org|site|tech|xyz)", re.IGNORECASE
 )
 """Matches a name directly below a country's or a common top-level domain, unlike basket.api or laravel.test."""
-
-
-class DockerClient(Struct, frozen=True, kw_only=True):
-    """The names that Docker's embedded DNS server resolves for a container on this host."""
-
-    private: tuple[Collection[str], ...]
-    """The container names and aliases that this container can resolve outside the mesh. There is one collection for its
-    Docker links, and one for each of its Docker networks.
-    """
-    projects: Mapping[str, Collection[str]]
-    """Maps each container alias in the mesh's Docker networks to the Compose projects on this host that use the alias.
-    An empty project name stands for containers without a project.
-    """
-    siblings: tuple[Collection[str], ...] = ()
-    """For each of the container's Docker networks outside the mesh, the names of the containers there that belong to
-    the same Compose project.
-    """
-    declared: Collection[str] = ()
-    """The service names of the container's Compose project, taken from the container's own labels. They can be trusted,
-    because other hosts cannot influence them.
-    """
-    search: Collection[str] = ()
-    """The search domains that the container was given."""
 
 
 class Resolution(NamedTuple):
@@ -61,63 +37,75 @@ class Resolution(NamedTuple):
     """The kind of name that won, or None if nothing has the name. The caller resolves names of the mesh file."""
     is_down: bool = False
     """True if no container in the client's Compose project currently has the name, either in the mesh or on one of the
-    client's Docker bridges.
+    client's bridges.
     """
 
 
 class ServiceNames:
-    """Resolves the names of Compose services and the aliases of Docker containers for the DNS server.
-
-    The result depends on which container is asking. `weavemesh.containers.docker` supplies the names that each
-    container can see.
-    """
+    """Resolves the names of Compose services and the aliases of containers, from the description of the client."""
 
     def __init__(self, directory: Directory) -> None:
         self._directory = directory
-        self._clients: Mapping[str, DockerClient] = {}
-        self.changed = Notifier[()]("a change of Docker's containers")
-        self._containers: Mapping[IPAddress, Entry] = {}
-        self._projects: Mapping[IPAddress | None, str] = {}
-        """The Compose project of each container of another engine than Docker."""
+        self.local: Mapping[IPAddress, Entry] = {}
+        """All containers and pods on this host."""
+        self._clients: Mapping[IPAddress | None, Description] = {}
+        self._undescribed_since: Mapping[IPAddress, float] = {}
+        self._projects: Mapping[str, Collection[str]] = {}
+        """The projects on this host that use each alias. The empty name stands for containers without a project."""
+        self._dotted: Mapping[str, Collection[str]] = {}
+        """The aliases with a dot that each project uses on this host."""
         self._index_containers()
         directory.own_changed.watch(self._index_containers)
 
-    def set_clients(self, clients: Mapping[str, DockerClient]) -> None:
-        """Replace the table of this host's Docker containers in the mesh. It is keyed by container ID."""
-        self._clients = clients
-        self.changed.notify()
+    def awaits_labels(self, address: IPAddress) -> bool:
+        """Return whether `address` belongs to a container that has just started, and whose labels are not known yet."""
+        since = self._undescribed_since.get(address)
+        return since is not None and time.monotonic() < since + UNDESCRIBED_S
 
     def awaits(self, address: IPAddress) -> bool:
-        """Return whether `address` belongs to a Docker container whose details dockerd has not reported yet."""
-        container = self._containers.get(address)
-        return container is not None and (
-            container.description is None or container.description.id not in self._clients
-        )
+        """Return whether the meaning of mesh names for the client at `address` is not known yet."""
+        if address in self._undescribed_since:
+            return self.awaits_labels(address)
+        client = self._clients.get(address)
+        return client is not None and client.has_resolver and client.neighbors is None
 
     async def wait(self, address: IPAddress) -> None:
-        """Wait briefly for dockerd to report the Compose project and networks of the container at `address`."""
-        await self.changed.wait_until(lambda: not self.awaits(address), timeout_s=DESCRIPTION_S)
+        """Wait briefly for the description of the container at `address`."""
+        await self._directory.own_changed.wait_until(lambda: not self.awaits(address), timeout_s=DESCRIPTION_S)
 
     def has_own_resolvers(self, address: IPAddress) -> bool:
-        """Return whether `address` belongs to a Docker container that uses its own resolvers for names outside the
-        mesh.
-        """
-        container = self._containers.get(address)
-        return container is not None and OWN_RESOLVERS_LABEL in container.labels
+        """Return whether the engine of the container at `address` asks other resolvers for the names that we refuse."""
+        client = self._clients.get(address)
+        return client is not None and client.has_resolver and OWN_RESOLVERS_LABEL in self.local[address].labels
 
-    def declared_names(self, address: IPAddress) -> Collection[str]:
-        """Return the Compose service names that are listed in the labels of the Docker container at `address`."""
-        container = self._containers.get(address)
-        client = self._clients.get(container.description.id) if container and container.description else None
-        return client.declared if client else ()
+    def own_dotted_names(self, address: IPAddress) -> Collection[str]:
+        """Return the names with a dot that belong to the client's project, and on which other hosts have no influence.
+
+        These are the services in its labels, and the aliases on this host, unless its engine resolves those.
+        """
+        if (client := self._clients.get(address)) is None:
+            return ()
+        aliases = () if client.has_resolver else self._dotted.get(client.project, ())
+        return [*aliases, *(name for name in client.declared if "." in name)]
+
+    def skips_search(self, name: str, address: IPAddress) -> bool:
+        """Return whether the container at `address` may mean a mesh name by `name`, without trying the mesh domain.
+
+        Without `ndots:2`, which a network plugin cannot always set, glibc first sends `web.host1` to the internet, and
+        musl tries nothing else. musl does the same to `db.shop.svc` even with that option.
+        """
+        if (client := self._clients.get(address)) is None:
+            return False
+        return is_export(name) or (
+            name.count(".") == 1 and not client.searches_dotted_names and not PUBLIC_DOMAIN.fullmatch(name)
+        )
 
     def searches_past(self, name: str, address: IPAddress, *, domain: str) -> bool:
-        """Return whether the Docker container at `address` tries `name` in `domain`, although it means something else.
+        """Return whether the container at `address` tries `name` in `domain`, although it means something else.
 
-        That is a stopped service of its project, or a container that only Docker's DNS server knows.
+        That is a stopped service of its project, or a container that only its engine's DNS server knows.
         """
-        container = self._containers.get(address)
-        client = self._clients.get(container.description.id) if container and container.description else None
+        client = self._clients.get(address)
         if client is None or domain not in client.search:
             return False
         entries, source, _ = self.resolve(name, address)
@@ -125,23 +113,20 @@ class ServiceNames:
 
     def resolve(self, name: str, address: IPAddress | None, *, signed: Collection[str] = ()) -> Resolution:
         """Resolve a name as seen by the client at `address`, if any. `signed` has the names of the mesh file."""
-        container = self._containers.get(address) if address else None
-        docker = container and container.description
-        client = self._clients.get(docker.id) if docker else None
-        project = docker.project if docker else self._projects.get(address)
+        client = self._clients.get(address)
         for source in self._directory.lookup.order(name):
             match source:
                 case "project":
-                    if project and (own := self.in_project(name, project)) is not None:
-                        is_private = client is None or any(name in names for names in client.siblings)
+                    if client and client.project and (own := self.in_project(name, client.project)) is not None:
+                        is_private = _engine_resolves(name, client, is_sibling=True)
                         # On a bridge that both share, SERVICE.NETWORK means the address on that bridge.
-                        own = [] if client and is_private and f".{project}_" in name else own
+                        own = [] if client.neighbors and is_private and f".{client.project}_" in name else own
                         return Resolution(own, source, is_down=not (own or is_private))
                 case "mesh file" if name in signed:
                     return Resolution([], source)
-                case "bridge" if container and (client is None or any(name in names for names in client.private)):
+                case "bridge" if client and _engine_resolves(name, client):
                     return Resolution([], source)
-                case "service" if entries := self._of_other_projects(name, client, is_query=address is not None):
+                case "service" if entries := self._of_other_projects(name, address):
                     return Resolution(entries, source)
                 case _ if entries := self._directory.lookup.resolve_as(source, name):
                     return Resolution(entries, source)
@@ -161,33 +146,53 @@ class ServiceNames:
             # container named db on host2, but not to another project's service.
             return self._directory.resolve(name)
         if service and host.startswith(f"{project}_"):
-            # The name has Docker's form SERVICE.NETWORK or CONTAINER.NETWORK, with a network of the project.
+            # The name has the engines' form SERVICE.NETWORK or CONTAINER.NETWORK, with a network of the project.
             return self.in_project(service, project) or (
                 self._directory.resolve(service) if service.startswith(f"{project}-") else None
             )
         return None
 
-    def _of_other_projects(self, name: str, client: DockerClient | None, *, is_query: bool) -> list[Entry]:
-        resolve = self._directory.resolve_service
-        # Prefer the Compose projects that have a container with this alias on this host, as Docker's own DNS server
+    def _of_other_projects(self, name: str, address: IPAddress | None) -> list[Entry]:
+        resolve, client = self._directory.resolve_service, self._clients.get(address)
+        # A mail server often has its domain as its hostname. As under plain Compose, only its own project sees that.
+        if address and PUBLIC_DOMAIN.fullmatch(name) and not self._directory.is_host(name.rpartition(".")[2]):
+            return resolve(name, project="")
+        # The client's own project may have a stopped service of this name.
+        if client and client.neighbors is None and (client.project or address in self._undescribed_since):
+            return resolve(name, project="")
+        # Prefer the Compose projects that have a container with this alias on this host, as an engine's own DNS server
         # would. Include their replicas on other hosts.
         local = [
             replica
-            for project in (client.projects.get(name, ()) if client else ())
+            for project in (self._projects.get(name, ()) if client else ())
             for replica in resolve(name, project=project, host=None if project else self._directory.own_name)
         ]
-        # A mail server often has its domain as its hostname. As under plain Compose, only its own project sees that.
-        if is_query and PUBLIC_DOMAIN.fullmatch(name) and not self._directory.is_host(name.rpartition(".")[2]):
-            return resolve(name, project="")
         return local or resolve(name)
 
     def _index_containers(self) -> None:
-        pods = self._directory.pods().items()
-        self._containers = {
-            pod.address: pod
-            for ident, pod in pods
-            if (pod.description and pod.description.has_resolver) or ident.startswith(DOCKER_IDENT)
+        self.local = {pod.address: pod for pod in self._directory.pods().values()}
+        self._undescribed_since = {
+            address: self._undescribed_since.get(address, time.monotonic())
+            for address, pod in self.local.items()
+            if pod.kind == "container" and not pod.is_described
         }
-        self._projects = {pod.address: pod.description.project for _, pod in pods if pod.description}
-        self.local = {pod.address for _, pod in pods}
-        """The addresses of all containers and pods on this host."""
+        self._clients = {
+            address: pod.description or _UNKNOWN
+            for address, pod in self.local.items()
+            if pod.description or address in self._undescribed_since
+        }
+        projects: dict[str, set[str]] = {}
+        dotted: dict[str, set[str]] = {}
+        for client in self._clients.values():
+            for alias in client.aliases:
+                projects.setdefault(alias, set()).add(client.project)
+                if "." in alias:
+                    dotted.setdefault(client.project, set()).add(alias)
+        self._projects, self._dotted = projects, dotted
+
+
+def _engine_resolves(name: str, client: Description, *, is_sibling: bool = False) -> bool:
+    """Return whether the client's engine may resolve a name. With `is_sibling`, only its own project counts."""
+    if client.neighbors is None:
+        return client.has_resolver
+    return any(name in names for names in (client.neighbors.siblings if is_sibling else client.neighbors.names))

@@ -4,7 +4,7 @@ from collections.abc import Iterable, Iterator
 
 from weavemesh.base.host_port import DNS_PORT, split_address
 from weavemesh.base.types import IPNetwork
-from weavemesh.containers.dns.forwarder import PODMAN_SUFFIX
+from weavemesh.containers.dns.forwarder import ENGINE_SUFFIX
 from weavemesh.containers.dns.resolvers import Resolvers
 from weavemesh.containers.dns.service_names import ServiceNames
 from weavemesh.containers.dns.signed import WILDCARD, SignedDns
@@ -20,7 +20,7 @@ def common_routes(
     outside = _servers(sorted(state.servers, key=lambda server: server != state.answering))
     # systemd-resolved would send a name below one of the mesh file's back to the stand-in.
     beyond_stub = outside if (servers := resolvers.behind_stub()) is None else _servers(servers)
-    routes: dict[str, Servers | None] = {".": None if signed.is_unknown else outside, PODMAN_SUFFIX: []}
+    routes: dict[str, Servers | None] = {".": None if signed.is_unknown else outside, ENGINE_SUFFIX: []}
     routes |= {f".{name}": beyond_stub for name in signed.public_domains() if not signed.domain_of(name)}
     routes |= {
         f".{name}": _servers(listed)
@@ -39,7 +39,7 @@ def container_routes(services: ServiceNames) -> dict[str, Routes]:
     """Return the routes of each container on this host, by its address."""
     routes: dict[str, Routes] = {}
     for address in services.local:
-        own: dict[str, Servers | None] = {name: None for name in services.declared_names(address) if "." in name}
+        own: dict[str, Servers | None] = dict.fromkeys(services.own_dotted_names(address))
         if services.has_own_resolvers(address):
             own["."] = []
         routes[str(address)] = own

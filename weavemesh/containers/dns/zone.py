@@ -2,7 +2,7 @@
 
 `NAME.mesh.internal` resolves to everything that has this name, and `NAME.HOST.mesh.internal` only to the entries on one
 host. A bare `NAME` also resolves, for clients that do not try the search domain first. The `service_names` module adds
-Docker's services, and the `signed` module adds the names in the mesh file.
+the services of containers, and the `signed` module adds the names in the mesh file.
 """
 
 import asyncio
@@ -76,7 +76,7 @@ class Records(NamedTuple):
     is_down: bool = False
     has_replicas: bool = False
     is_unclaimed: bool = False
-    """True for a name of one label in the mesh domain that nothing has, not even in the client's Docker networks."""
+    """True for a name of one label in the mesh domain that nothing has, not even in the client's other networks."""
 
 
 class Zone:
@@ -158,7 +158,7 @@ class Zone:
         response.set_rcode(dns.rcode.NOERROR if records.exists else dns.rcode.NXDOMAIN)
         if records.is_down:
             # A CNAME for the mesh domain, which has no address, ends glibc's search. After an empty response, glibc
-            # would retry without the search domain, and Docker might resolve that to another project's container.
+            # would retry without the search domain, and the engine might resolve that to another project's container.
             response.answer.append(dns.rrset.from_text(name, TTL_S, "IN", "CNAME", str(self._domain)))
         if records.values:
             texts = random.sample([*map(str, records.values)], len(records.values))
@@ -182,8 +182,8 @@ class Zone:
         return lookup is not None and lookup.has_replicas
 
     def is_unsure(self, question: Question, client: IPAddress) -> bool:
-        """Return whether dockerd has yet to describe the client's container, or a name may only be unknown so far."""
-        if self._may_be_unknown(question, client):
+        """Return whether the client's container has yet to be described, or a name may only be unknown so far."""
+        if self._may_be_unknown(question, client) or self._services.awaits_labels(client):
             return True
         return self._services.awaits(client) and self._name(question) is not None
 
@@ -224,7 +224,7 @@ class Zone:
 
     def may_forward(self, client: IPAddress) -> bool:
         """Return whether to forward queries for `client`. A container with its own resolvers is refused instead, which
-        makes Docker try the next resolver.
+        makes its engine try the next resolver.
         """
         return not self._services.has_own_resolvers(client)
 
@@ -287,11 +287,11 @@ class Zone:
                 is_spared = question.name in self.signed.spared and client in self.host_addresses
                 is_kept = question.kind == RdataType.CNAME and self._keeps_alias(question.name)
                 return None if is_spared or is_kept else self._of_signed(key)
-            # Also answer for dotted names in the client's Compose project, such as api.example.com, because musl never
-            # appends the search domain to them.
-            declared = self._services.declared_names(client) if question.kind in _VERSIONS else ()
-            if not declared or (name := question.name) not in declared or "." not in name:
+            if question.kind not in _VERSIONS or "." not in question.name:
                 return None
+            # musl never appends the search domain to a name of its Compose project such as api.example.com.
+            if (name := question.name) not in self._services.own_dotted_names(client):
+                return self._find_unsearched(name, client)
             key = None
         elif (key := self.signed.match(name)) in self.signed.public_names:
             # The mesh file defines an external name such as api.example.com, and the client has appended its search
@@ -307,6 +307,19 @@ class Zone:
         if source is None and "." not in name and self.may_forward(client):
             return _Lookup([], has_replicas=False, is_down=False, is_unclaimed=True)
         return self._of_entries(entries, is_down=is_down)
+
+    def _find_unsearched(self, name: str, client: IPAddress) -> _Lookup | None:
+        """Answer for a dotted name as if the client had tried it in the mesh domain, but only with mesh addresses.
+
+        Any host can add a name for an outside address, and must not make that pass for a domain that a policy allows.
+        """
+        if not self._services.skips_search(name, client) or self.signed.domain_of(name):
+            return None
+        if key := self.signed.match(name):
+            return self._of_signed(key)
+        entries, source, is_down = self._services.resolve(name, client)
+        entries = [entry for entry in entries if any(entry.address in network for network in self._mesh())]
+        return self._of_entries(entries, is_down=is_down) if entries or source == "project" else None
 
     def _of_port(self, question: Question) -> Records | None:
         """Return the records of _PORT._PROTOCOL.SERVICE or a parent, or None if no exported Service has that port.

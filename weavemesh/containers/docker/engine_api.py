@@ -67,6 +67,7 @@ class _HostConfig(Struct, rename="pascal"):
     auto_remove: bool = False
     dns: list[str] | None = None
     dns_search: list[str] | None = None
+    dns_options: list[str] | None = None
 
 
 class _Binding(Struct, rename="pascal"):
@@ -144,12 +145,6 @@ class Container(_ContainerBase):
     @property
     def labels(self) -> dict[str, str]:
         return self.config.labels or {}
-
-    @property
-    def is_ready(self) -> bool:
-        """True unless the container is paused, or its health check is still starting or is failing."""
-        is_healthy = self.state.health is None or self.state.health.status not in ("starting", "unhealthy")
-        return is_healthy and not self.state.paused
 
     @property
     def name(self) -> str:

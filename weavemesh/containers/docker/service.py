@@ -12,7 +12,6 @@ from weavemesh.base.problem import Problem
 from weavemesh.base.reconciler import Reconciler
 from weavemesh.base.service import Service
 from weavemesh.containers.cni.frame import Answer, Call
-from weavemesh.containers.dns.service_names import ServiceNames
 from weavemesh.containers.docker import (
     cutoff,
     daemon,
@@ -53,7 +52,6 @@ class DockerService(Service):
         directory: Directory,
         enforcer: Enforcer,
         routes: RouteTable,
-        service_names: ServiceNames,
         perform: Callable[[Call], Awaitable[Answer]],
         run_dir: Path,
     ) -> None:
@@ -61,7 +59,7 @@ class DockerService(Service):
         attach`.
         """
         self._containers, self._directory, self._enforcer = Containers(), directory, enforcer
-        self._publisher = Publisher(self._containers, pods=pods, directory=directory, service_names=service_names)
+        self._publisher = Publisher(self._containers, pods=pods, directory=directory)
         self._routes = ContainerRoutes(self._containers, directory=directory, routes=routes)
         self.ports = BridgePorts(directory, kernel=kernel, enforcer=enforcer, wait_filtered=pods.wait_filtered)
         plugin = Plugin(

@@ -164,6 +164,8 @@ DOCKER_IDENT: Final = "_docker/"
 """Ident prefix for containers in the Docker network `weavemesh`. It cannot clash with a valid CNI network name."""
 FIXED_IDENT: Final = f"{DOCKER_IDENT}ffff"
 """Ident prefix for Docker containers with `--ip`. The others have a MAC address here, which cannot begin with ff."""
+ATTACHED_IDENTS: Final = ("attached/", "attached-default-route/")
+"""Ident prefixes for the containers that `weavemesh attach` has connected."""
 WITHOUT_DEFAULT_ROUTE: Final = (DOCKER_IDENT, "attached/")
 """Ident prefixes of the containers that use the mesh only to reach mesh addresses, and not as their default route."""
 CHECK_NETWORK: Final = "weavemesh-check"

@@ -1,7 +1,7 @@
 """Defines directory entries, each of which describes what uses one address. This module does no I/O."""
 
 import hashlib
-from collections.abc import Iterable, Mapping
+from collections.abc import Collection, Iterable, Mapping
 from ipaddress import IPv4Address, ip_interface
 from typing import Annotated, Final, Literal, Self, get_args
 
@@ -121,6 +121,15 @@ class PublishedPort(Struct, frozen=True, array_like=True):
     """True if the agent opens the ports in iptables, as Kubernetes expects. Otherwise the host's firewall decides."""
 
 
+class Neighbors(Struct, frozen=True):
+    """The names that a container's engine resolves for it, in its networks outside the mesh."""
+
+    names: tuple[Collection[str], ...] = ()
+    """One collection for its links, and one for each network, which the containers of that network share."""
+    siblings: tuple[Collection[str], ...] = ()
+    """For each network, the names that belong to the container's own Compose project, also as NAME.NETWORK."""
+
+
 class Description(Struct, frozen=True):
     """What is known about a container on this host, whichever engine runs it. Its `Entry` has its name and labels."""
 
@@ -131,6 +140,8 @@ class Description(Struct, frozen=True):
     """The container's Compose project, or empty if it has none."""
     aliases: tuple[str, ...] = ()
     """The container's service name, hostname and other aliases in the mesh, in lower case."""
+    declared: tuple[str, ...] = ()
+    """The services of its project that its own labels list, including its own. Other hosts cannot influence them."""
     is_ready: bool = True
     """False while the container's health check is starting or failing, and while it is paused or stopping."""
     label_sets: tuple[Mapping[str, str], ...] = ()
@@ -145,6 +156,12 @@ class Description(Struct, frozen=True):
     """True if the engine forwards the `published` ports, to a bridge address. Otherwise the agent forwards them."""
     has_resolver: bool = False
     """True if the container's queries pass through a DNS server of its engine, which answers some of them itself."""
+    neighbors: Neighbors | None = None
+    """None until the engine has listed its other containers, and so the names of the project. This is not stored."""
+    search: tuple[str, ...] = ()
+    """The search domains that the container was given."""
+    searches_dotted_names: bool = False
+    """True if it was given `ndots:2` or more, so that it tries `web.host1` in its search domains first."""
     bridged: tuple[str, ...] = ()
     """The container's addresses on bridges where policies apply too, with prefix lengths."""
     isolated: tuple[str, ...] = ()

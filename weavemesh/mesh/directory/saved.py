@@ -45,6 +45,7 @@ def _split(entry: Entry) -> object:
         fields |= {"more_labels": more_labels, "more_ports": entry.ports[FIRST_MAX:]}
     # While 0.7.0 is adjacent, a description is stored where that release looks for it. It ignores the new fields.
     if description := fields.pop("description"):
+        description = replace(description, neighbors=None)
         if description.program == "docker":
             fields["docker"] = description
         else:

@@ -118,7 +118,8 @@ class Directory(Service):
         self._pods: Mapping[tuple[str, str], PodDetails] = {}
         """The Kubernetes details of this host's pods, keyed by namespace and name."""
         self._has_pod_list = False
-        self._projects: Mapping[str, frozenset[str]] = {}
+        self._projects: dict[str, Mapping[str, frozenset[str]]] = {}
+        """For each container engine, the service names of its Compose projects."""
         self._policies = b""
         """The network policies that the user has configured on this host, compressed for inclusion in its document."""
         self._attachments: dict[str, bytes] = {}
@@ -478,10 +479,15 @@ class Directory(Service):
             self._own[ident] = replace(entry, description=description)
             self._own_changed()
 
-    def set_projects(self, projects: Mapping[str, frozenset[str]]) -> None:
-        """Set the service names of each Compose project, as learned from the containers on this host."""
-        if projects != self._projects:
-            self._projects = projects
+    def projects(self, program: str) -> Mapping[str, frozenset[str]]:
+        """Return the service names of each Compose project, as `describe` was last given them for this engine."""
+        return self._projects.get(program, {})
+
+    def describe(self, entries: Mapping[str, Entry], *, program: str, projects: Mapping[str, frozenset[str]]) -> None:
+        """Replace the entries of some of an engine's containers, and the names of all its projects, in one change."""
+        if projects != self.projects(program) or any(self._own[ident] != entry for ident, entry in entries.items()):
+            self._own.update(entries)
+            self._projects[program] = projects
             self._own_changed()
 
     def set_has_ipv6(self, ident: str, *, has_ipv6: bool) -> None:
@@ -593,7 +599,11 @@ class Directory(Service):
 
     def _service_groups(self, entries: Sequence[Entry]) -> list[Group]:
         host = self._pool.address_of(HOST_IDENT)
-        projects = [] if host is None else document.project_groups(self._projects, host)
+        names: dict[str, set[str]] = {}
+        for of_engine in self._projects.values():
+            for project, known in of_engine.items():
+                names.setdefault(project, set()).update(known)
+        projects = [] if host is None else document.project_groups(names, host)
         return document.service_groups(entries, self.clusters.own_name or "") + projects
 
     def _stopped(self) -> list[Entry]:

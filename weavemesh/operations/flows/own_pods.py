@@ -1,4 +1,4 @@
-"""Identifies the conntrack entries that belong to this host's pods, including connections over Docker bridges.
+"""Identifies the conntrack entries that belong to this host's pods, including connections over their engine's bridges.
 
 Docker forwards a published port with NAT, or with its userland proxy: for clients on the host or on the container's own
 bridge, and for IPv6 clients of an IPv4 bridge. A proxied connection has two entries. The first names the client but
@@ -36,10 +36,10 @@ class OwnPods:
         self._published: dict[int, list[tuple[PublishedPort, Entry]]] = {}
         """The published ports and their containers, by the host's port."""
         for pod in pods:
-            for published in (
-                pod.description.published if pod.description and pod.description.engine_forwards_ports else ()
-            ):
-                self._published.setdefault(published.host_port, []).append((published, pod))
+            forwarded = pod.description.published if pod.description and pod.description.engine_forwards_ports else ()
+            for published in forwarded:
+                for offset in range(published.count):
+                    self._published.setdefault(published.host_port + offset, []).append((published, pod))
 
     def has(self, connection: Connection) -> bool:
         """Return whether a pod on this host opened or accepted the connection."""
@@ -50,7 +50,7 @@ class OwnPods:
         return is_translated or translated.client in self._addresses or translated.server in self._addresses
 
     def in_mesh(self, connection: Connection) -> Connection:
-        """Return the connection with the mesh addresses of its client and server, if they are Docker containers.
+        """Return the connection with the mesh addresses of its client and server, if they are on a bridge.
 
         They replace a bridge address or a published port. The original destination (`target`) is unchanged.
         """
@@ -59,7 +59,8 @@ class OwnPods:
         client = self._translated(connection.client, connection)
         for published, pod in self._published.get(connection.port, ()):
             if _began_after_join(connection, pod) and self._is_to_proxy(connection, published):
-                return replace(connection, client=client, server=pod.address.packed, port=published.port)
+                port = published.port + connection.port - published.host_port
+                return replace(connection, client=client, server=pod.address.packed, port=port)
         return replace(connection, client=client, server=self._translated(connection.server, connection))
 
     def _translated(self, address: bytes, connection: Connection) -> bytes:
@@ -81,11 +82,11 @@ class OwnPods:
         if connection.server not in self._bridged or connection.is_diverted:
             return False
         _, pod = self._bridged[connection.server]
-        port = PROTOCOLS.get(connection.protocol), connection.port
-        is_published = pod.description and any(
-            port == (other.protocol, other.port) for other in pod.description.published
+        is_published = any(
+            other.protocol == PROTOCOLS.get(connection.protocol) and 0 <= connection.port - other.port < other.count
+            for other in (pod.description.published if pod.description else ())
         )
-        return bool(is_published) and connection.client in self._host_addresses
+        return is_published and connection.client in self._host_addresses
 
     @cached_property
     def _host_addresses(self) -> frozenset[bytes]:

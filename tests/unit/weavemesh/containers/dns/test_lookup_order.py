@@ -6,16 +6,17 @@ from itertools import combinations
 import dns.message
 import dns.rcode
 import pytest
+from msgspec.structs import replace
 
 from tests.unit.weavemesh.directory_host import FAR, LIAR, LIARS_BLOCK, OTHER, OWN_BLOCK, Host
 from tests.unit.weavemesh.sample_pool import UNIVERSE
 from weavemesh.containers.dns import search_walks
-from weavemesh.containers.dns.service_names import DockerClient, ServiceNames
+from weavemesh.containers.dns.service_names import ServiceNames
 from weavemesh.containers.dns.signed import SignedDns
 from weavemesh.containers.dns.zone import Zone
 from weavemesh.mesh.directory import document
 from weavemesh.mesh.directory.clusters import Cluster
-from weavemesh.mesh.directory.model import Description, Entry
+from weavemesh.mesh.directory.model import Description, Entry, Neighbors
 
 CLIENT, THIRD, OUTSIDE = OWN_BLOCK[9], LIARS_BLOCK[1], UNIVERSE[-1] + 9
 
@@ -28,14 +29,11 @@ class Mesh:
         host.documents.reachable, host.documents.clusters[OTHER] = (OTHER, LIAR), Cluster("id", "west")
         self.call(OTHER, "host2")
         self.call(LIAR, "host3")
-        directory.put(
-            "client",
-            Entry(
-                CLIENT, "client", "container", description=Description("client", "docker", "shop", has_resolver=True)
-            ),
-        )
-        self.on_bridge, services = set(), ServiceNames(directory)
-        services.set_clients({"client": DockerClient(private=(self.on_bridge,), projects={})})
+        self.on_bridge = set()
+        client = Description("client", project="shop", has_resolver=True, neighbors=Neighbors((self.on_bridge,)))
+        client = replace(client, searches_dotted_names=True)
+        directory.put("client", Entry(CLIENT, "client", "container", description=client))
+        services = ServiceNames(directory)
         self.zone = Zone(directory, services=services, domain="mesh.internal", mesh=lambda: (UNIVERSE,))
 
     def call(self, peer, nickname):
@@ -62,11 +60,7 @@ class Mesh:
         """Give `name` to something of this kind, and return its addresses."""
         return {
             "project": lambda: self.publish(
-                LIAR,
-                THIRD,
-                "a",
-                "container",
-                description=Description("a", "docker", "shop", (name,), has_resolver=True),
+                LIAR, THIRD, "a", "container", description=Description("a", project="shop", aliases=(name,))
             ),
             "file": lambda: self.sign(name, "192.0.2.1"),
             "host": lambda: self.add_host(name),
@@ -77,11 +71,7 @@ class Mesh:
             "outside": lambda: self.publish(LIAR, OUTSIDE, name, "custom"),
             "bridge": lambda: self.on_bridge.add(name) or [],
             "service": lambda: self.publish(
-                LIAR,
-                THIRD + 3,
-                "c",
-                "container",
-                description=Description("c", "docker", "x", (name,), has_resolver=True),
+                LIAR, THIRD + 3, "c", "container", description=Description("c", project="x", aliases=(name,))
             ),
         }[kind]()
 
@@ -137,8 +127,8 @@ def test_each_kind_of_name_collides_with_each_other(play, name, kinds, winners):
 
 def test_a_host_does_not_hide_a_dotted_name_that_the_project_has_on_this_host(play):
     def scenario(mesh):
-        docker = Description("api", "docker", "shop", ("api.host2",), has_resolver=True)
-        mesh.directory.put("api", Entry(CLIENT + 1, "api", "container", description=docker))
+        api = Description("api", project="shop", aliases=("api.host2",))
+        mesh.directory.put("api", Entry(CLIENT + 1, "api", "container", description=api))
         assert mesh.find("api.host2") == [str(CLIENT + 1)]
 
     play(scenario)
@@ -209,11 +199,7 @@ def test_only_its_own_project_takes_an_alias_for_a_public_domain(play):
         assert mesh.find("example.com") == []
         assert mesh.claim("project", "example.com") == mesh.find("example.com")
         plain = mesh.publish(
-            LIAR,
-            THIRD + 4,
-            "d",
-            "container",
-            description=Description("d", "docker", "", ("example.org",), has_resolver=True),
+            LIAR, THIRD + 4, "d", "container", description=Description("d", project="", aliases=("example.org",))
         )
         assert mesh.find("example.org") == plain
 

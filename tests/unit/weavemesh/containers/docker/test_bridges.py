@@ -12,9 +12,10 @@ from tests.toolkit.nft_evaluator import assert_verdicts
 from tests.unit.weavemesh.containers.docker.fake_dockerd import container_id, container_veths
 from tests.unit.weavemesh.sample_agent import ADDRESSES, running_agent
 from weavemesh.base.errors import UserError
+from weavemesh.containers.description.publish import describe
 from weavemesh.containers.docker import bridge_ports, codes, cutoff, engine_api
 from weavemesh.containers.docker.engine_api import GATEWAY_BRIDGE, NETWORK
-from weavemesh.containers.docker.publisher import PUBLISHED_PORTS_MAX, describe
+from weavemesh.containers.docker.facts import facts_of
 from weavemesh.containers.pods.model import PodLink, host_ifname
 from weavemesh.linux.codes import NFTABLES_FAILED
 from weavemesh.mesh.directory.model import Description, PublishedPort
@@ -33,7 +34,7 @@ async def test_the_details_tell_on_which_networks_a_container_can_bypass_the_mes
     dockerd.add_network("lan", driver="macvlan", members={"db": "192.168.1.7"})
     dockerd.add_container("db", networks={NETWORK: {}, "own": {}, "lan": {}})
     networks = {listed.name: await engine_api.network(listed.id) for listed in await engine_api.networks()}
-    assert describe(await engine_api.inspect(container_id("db")), networks) == Description(
+    assert describe(facts_of(await engine_api.inspect(container_id("db")), networks), "docker") == Description(
         container_id("db"),
         program="docker",
         engine_forwards_ports=True,
@@ -177,13 +178,12 @@ async def test_a_port_is_restricted_whatever_comes_last(tmp_path, steps):
         assert_verdicts("drop veth1 public-lan > - internet", agent.tables["bridge-ports"], addresses=ADDRESSES)
 
 
-async def test_the_details_have_the_lowest_ports_that_the_host_listens_at(dockerd):
+async def test_the_details_have_the_ranges_of_ports_that_the_host_listens_at(dockerd):
     dockerd.add_container("web")
     dockerd.containers[container_id("web")]["NetworkSettings"]["Ports"] = {
         **{f"{port}/udp": [{"HostIp": "::", "HostPort": str(port)}] for port in range(10000, 11000)},
         "80/tcp": [{"HostIp": "0.0.0.0", "HostPort": "8080"}, {"HostIp": "::", "HostPort": ""}],
         "443/tcp": None,
     }
-    published = describe(await engine_api.inspect(container_id("web")), {}).published
-    assert published[:2] == (PublishedPort("tcp", "0.0.0.0", 8080, 80), PublishedPort("udp", "::", 10000, 10000))
-    assert len(published) == PUBLISHED_PORTS_MAX
+    published = facts_of(await engine_api.inspect(container_id("web")), {}).published
+    assert published == (PublishedPort("tcp", "0.0.0.0", 8080, 80), PublishedPort("udp", "::", 10000, 10000, 1000))

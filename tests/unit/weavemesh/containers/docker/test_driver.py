@@ -21,7 +21,6 @@ async def test_the_start_waits_until_dockerd_has_answered_about_the_network(tmp_
         directory=Mock(),
         enforcer=Mock(),
         routes=Mock(),
-        service_names=Mock(),
         run_dir=tmp_path,
         perform=None,
         kernel=FakeKernel(),

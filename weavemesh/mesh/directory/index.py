@@ -14,7 +14,7 @@ from typing import Final, NamedTuple
 
 from gossip import PeerName
 from weavemesh.mesh.directory.document import EXPORT_KINDS, PROJECT_KIND, SERVICE_KINDS, STOPPED, ExportedPod, Group
-from weavemesh.mesh.directory.model import KINDS
+from weavemesh.mesh.directory.model import DEVICE_LABEL, KINDS
 from weavemesh.mesh.directory.names import parents_of
 
 Blocks = tuple[IPv4Network, ...]
@@ -138,7 +138,8 @@ class HostIndex:
     def _tally(self, groups: Sequence[Group], sign: int) -> None:
         for group in groups:
             if group.kind in ("pod", "container"):
-                self.containers += sign * len(group.members)
+                is_device = DEVICE_LABEL in group.labels or DEVICE_LABEL in group.more_labels
+                self.containers += 0 if is_device else sign * len(group.members)
             elif group.kind in _NOTED_KINDS:
                 self._kinds[group.kind] += sign
 

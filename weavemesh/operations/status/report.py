@@ -294,7 +294,7 @@ class PeerStatus(msgspec.Struct, frozen=True, kw_only=True, gc=False):
     most UNPROVEN_FOREMOST_MAX unproven ones.
     """
     containers: int | None = None
-    """The number of the peer's pods, containers and devices. None if it has published no names."""
+    """The number of the peer's pods and containers, without devices. None if it has published no names."""
     dial_problem: Problem | None = None
     """The `dial_failure`, with its code and remedy."""
     config: ConfigSummary | None = None

@@ -13,7 +13,7 @@ from tests.unit.weavemesh.directory_host import OTHER, OTHER_BLOCK, Host
 from weavemesh.mesh.directory import document, versions
 from weavemesh.mesh.directory.document import DocumentInvalid, Group
 from weavemesh.mesh.directory.index import HostIndex, NameIndex
-from weavemesh.mesh.directory.model import Entry
+from weavemesh.mesh.directory.model import DEVICE_LABEL, Entry
 from weavemesh.mesh.directory.versions import Versions
 
 FIRST = int(OTHER_BLOCK[0])
@@ -155,3 +155,8 @@ def test_an_assessed_version_that_gossip_refuses_changes_nothing(monkeypatch):
     for number in range(100):
         held.assess(f"sybil{number}", three)
     assert len(held._assessed) < 20
+
+
+def test_a_device_is_not_counted_as_a_container():
+    groups = [Group("container", "", labels, (), ((FIRST, "a"),)) for labels in ({}, {DEVICE_LABEL: "true"})]
+    assert HostIndex(groups, (), IPv4Network("10.32.0.0/12")).containers == 1

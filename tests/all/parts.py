@@ -115,7 +115,7 @@ PARTS = {
         _PLATFORMS,
         _RELEASES,
         "tests/guides tests/kubernetes docs/start/hosts.md",
-        _guides("automation container-hosts"),
+        _guides("automation container-hosts container-runtimes self-hosting"),
     ),
     "platforms-release": _part("test-platforms ONLY=release", EVERYTHING),
     "kernel-guests": _part("test-guests test-kernel-smoke", _AGENTS, "tests/vm"),

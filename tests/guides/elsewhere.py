@@ -25,7 +25,9 @@ ELSEWHERE: Final[Mapping[str, Mapping[str, Mapping[str, tuple[int, ...]]]]] = {
         },
     },
     "tests/kubernetes/test_places.py": {"docs/guides/monitoring.md": {"Compare clouds and sites": (1,)}},
-    "tests/e2e/test_podman.py": {"docs/guides/container-runtimes.md": {"Podman": (1, 2)}},
+    "tests/platforms/test_reboots.py": {
+        "docs/guides/container-runtimes.md": {"Podman": (1,), "Quadlets": (1, 2, 3, 4)},
+    },
     "tests/platforms/test_first_five_minutes.py": {
         "README.md": {"Hosts with Docker": (1,)},
         "docs/start/hosts.md": {"Install": (1,), "Create the mesh": (1,)},

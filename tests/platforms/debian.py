@@ -72,7 +72,13 @@ cp -a /dev/null /dev/zero /dev/full /dev/random /dev/urandom /dev/tty dev
 mkdir dev/net dev/pts; cp -a /dev/net/tun dev/net
 mount -t devpts -o newinstance,ptmxmode=666 wm dev/pts; ln -s pts/ptmx dev/ptmx
 mount -t tmpfs -o mode=755 wm run
+# Container engines cannot keep their overlays in an overlay.
+for engine in $(cat etc/wm-engines 2>/dev/null); do
+    mkdir -p "$folder/$engine" var/lib/$engine; mount --bind "$folder/$engine" var/lib/$engine
+done
 pivot_root . mnt; umount -l /mnt
+# systemd does this at boot, unless it is in a container.
+if [ -e /etc/wm-engines ]; then mount --make-rshared /; fi
 exec unshare --cgroup setpriv --bounding-set=-sys_time,-sys_module,-sys_rawio,-audit_control,-audit_read sh -ec '
     mount -t cgroup2 wm /sys/fs/cgroup
     mkdir /run/wm-private; : >/run/wm-private/ready
@@ -107,6 +113,10 @@ class Host:
         if done.returncode != status:
             raise LabError(f"{self.machine.name}: {script} → {done.returncode}\n{done.stdout}")
         return done.stdout
+
+    def wait_for(self, text: str, script: str) -> None:
+        """Repeat these commands until they print this text."""
+        wait_until(lambda: text in self(f"{script} || :"), what=f"{text!r} from {script}", seconds=300)
 
     def path(self, path: str) -> Path:
         """Where this process finds a file of the host."""
@@ -168,12 +178,13 @@ def bootstrap(release: int, folder: Path, *, packages: Sequence[str]) -> None:
     subprocess.run(["mmdebstrap", "--quiet", *selection, *options, RELEASES[release], folder], check=True)
 
 
-def make_root(release: int, folder: Path, *, project: Path) -> Path:
-    """Install the smallest Debian that has systemd and sshd. Unlike a real host, it lacks `ip` and `ping`."""
-    packages = ("systemd-sysv", "openssh-server")
+def make_root(release: int, folder: Path, *, project: Path, more: Sequence[str] = ()) -> Path:
+    """Install the smallest Debian that has systemd, sshd and `more`. Unlike a real host, it lacks `ip` and `ping`."""
+    packages = ("systemd-sysv", "openssh-server", *more)
     # The week stands for the versions of Debian's packages.
     inputs = packages, inspect.getsource(bootstrap), _apt_settings(), date.today().strftime("%G-%V")
-    minimal = built_once(f"debian-{release}", partial(bootstrap, release, packages=packages), inputs=inputs)
+    name = f"debian-{release}{'-more' if more else ''}"
+    minimal = built_once(name, partial(bootstrap, release, packages=packages), inputs=inputs)
     subprocess.run(["cp", "-aT", minimal, folder], check=True)
     subprocess.run(["chroot", folder, "sh", "-ec", _PREPARE], check=True)
     names = "".join(f"{address} {name}\n" for name, address in ADDRESSES.items())
@@ -182,6 +193,21 @@ def make_root(release: int, folder: Path, *, project: Path) -> Path:
     shutil.copyfile(authorities, f"{folder}{_AUTHORITIES}")
     shutil.copytree(project, f"{folder}{COPY}")
     return folder
+
+
+def prepare_engines(root: Path) -> None:
+    """Let Docker and Podman run on the hosts of this root, and keep their containers on the hosts' disks."""
+    (root / "etc/wm-engines").write_text("docker containers\n")
+    # The control group of a host may have no controllers.
+    (root / "etc/containers/containers.conf").write_text("[containers]\npids_limit = 0\n")
+    (root / "etc/resolv.conf").write_text("nameserver 198.51.100.1\n")
+
+
+def shut_down(hosts: Hosts) -> None:
+    """Stop all services in their order, as `reboot` does, and wait until systemd has ended."""
+    for host in hosts:
+        host("systemd-run --on-active=1 --timer-property=AccuracySec=1ms systemctl poweroff")
+    wait_until(lambda: not any(host.path("/etc").exists() for host in hosts), what="the shutdown", seconds=600)
 
 
 @contextmanager

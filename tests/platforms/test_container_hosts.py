@@ -8,7 +8,7 @@ from dataclasses import dataclass
 
 import pytest
 
-from tests.platforms.debian import Host, boot, disks, power_on
+from tests.platforms.debian import Host, boot, disks, power_on, prepare_engines, shut_down
 from tests.platforms.early_packets import leaked_at_boot, send_at_boot
 from tests.toolkit.containerimage import build_root
 from tests.toolkit.current_image import current_image
@@ -27,9 +27,6 @@ printf '#!/bin/sh\nexit 101\n' >usr/sbin/policy-rc.d; chmod +x usr/sbin/policy-r
 DEBIAN_FRONTEND=noninteractive chroot . sh -ec \
     'apt-get update -qq; apt-get install -y -qq --no-install-recommends {PACKAGES} >/dev/null'
 rm usr/sbin/policy-rc.d
-# The root of a host is an overlay, and its control group may have no controllers.
-printf 'wm /var/lib/%s tmpfs defaults 0 0\n' docker containers >etc/fstab
-printf '[containers]\npids_limit = 0\n' >etc/containers/containers.conf
 """
 _NEXT_RELEASE = """
 docker create --name next localhost/weavemesh:current
@@ -108,7 +105,7 @@ def root(roots, archive):
     root = roots(13).with_name("containers")
     subprocess.run(["cp", "-a", roots(13), root], check=True)
     subprocess.run(["unshare", "--mount", "sh", "-ec", _INSTALL], cwd=root, check=True)
-    (root / "etc/resolv.conf").write_text("nameserver 198.51.100.1\n")
+    prepare_engines(root)
     shutil.copytree(PROJECT / "deploy/containers", f"{root}{RELEASE}")
     shutil.copy(archive, f"{root}{_ARCHIVE}")
     (root / "srv/box.tar").write_bytes(build_root())
@@ -120,23 +117,45 @@ def root(roots, archive):
 def mesh(root, ways):
     """host1 and host2, which run the agent in the ways of the test's parameter."""
     with boot(root) as hosts:
-        one, other = (ContainerHost(host, way) for host, way in zip(hosts, ways, strict=True))
-        for host in (one, other):
-            # systemd does this at boot, unless it is in a container.
-            host("mount --make-rshared /; ! command -v python3")
-            host(f"{_PUBLISH}; {host.engine} import /srv/box.tar alpine")
-            host.follow("Load the image")
-            host.follow("Install the command")
-        one("docker import -c 'CMD trap exit TERM; httpd -f -h /www & wait' /srv/box.tar nginx")
-        one.follow("The secret and the options", 1)
-        other("mkdir /etc/weavemesh")
-        shutil.copy(one.host.path("/etc/weavemesh/secret"), other.host.path("/etc/weavemesh"))
-        other.follow("The secret and the options", 2)
-        for host in (one, other):
-            host.follow(host.way)
-        wait_until(lambda: "weavemesh" in one("docker network ls"), what="Docker's network")
-        other.agent()
-        yield one, other
+        yield start_mesh(hosts, ways)
+
+
+def start_mesh(hosts, ways):
+    one, other = (ContainerHost(host, way) for host, way in zip(hosts, ways, strict=True))
+    for host in (one, other):
+        host("! command -v python3")
+        host(f"{_PUBLISH}; {host.engine} import /srv/box.tar alpine")
+        host.follow("Load the image")
+        host.follow("Install the command")
+    one("docker import -c 'CMD trap exit TERM; httpd -f -h /www & wait' /srv/box.tar nginx")
+    one.follow("The secret and the options", 1)
+    other("mkdir /etc/weavemesh")
+    shutil.copy(one.host.path("/etc/weavemesh/secret"), other.host.path("/etc/weavemesh"))
+    other.follow("The secret and the options", 2)
+    for host in (one, other):
+        host.follow(host.way)
+    wait_until(lambda: "weavemesh" in one("docker network ls"), what="Docker's network")
+    other.agent()
+    return one, other
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("ways", [("systemd unit", "Quadlet"), ("docker run", "Compose")], ids="-".join)
+def test_the_agent_and_the_containers_return_after_a_boot(root, ways):
+    web, *_ = blocks(PAGE, "Connect containers")[0].commands()
+    with disks(root, count=2) as folders:
+        with power_on(root, folders) as hosts:
+            one, _ = start_mesh(hosts, ways)
+            one(web.line)
+            shut_down(hosts)
+        # The second boot follows a power cut.
+        for _ in range(2):
+            with power_on(root, folders) as hosts:
+                one, other = (ContainerHost(host, way) for host, way in zip(hosts, ways, strict=True))
+                address = "$(weavemesh ps --all | awk '$1 == \"web\" {print $4}')"
+                other.host.wait_for("hello", f"PATH=$PATH:/opt/bin; curl -sm2 {address}")
+                one.agent()
+                other.agent()
 
 
 @pytest.mark.parametrize("ways", [("systemd unit", "Quadlet")], ids=["unit-quadlet"])
@@ -229,7 +248,7 @@ def test_commands_work_as_on_other_hosts(mesh):
 def test_the_service_gets_the_boot_guard(root, archive, way):
     def load_image(host):
         shutil.copy(archive, host.host.path(_ARCHIVE))
-        host(f"mount --make-rshared /; {_PUBLISH}")
+        host(_PUBLISH)
         host.follow("Load the image")
         host.follow("Install the command")
 
@@ -246,10 +265,6 @@ def test_the_service_gets_the_boot_guard(root, archive, way):
         with power_on(root, folders) as hosts:
             host = ContainerHost(hosts.host1, way)
             assert not leaked_at_boot(host.host)
-            # The engines' images are in memory here.
-            load_image(host)
-            if way == "Quadlet":
-                host("weavemesh up")
             host.agent()
             host("ln -sf /dev/null /etc/systemd/system/weavemesh-guard-shutdown.service")
             host.replace_container()

@@ -9,6 +9,7 @@ from tests.toolkit.conda import conda_program
 from tests.toolkit.containerimage import build_layer
 from tests.toolkit.lab import Pod, running
 
+IMPORT_OPTIONS = "-c", "ENV LD_LIBRARY_PATH=/lib64", "-c", 'CMD ["/bin/nginx", "-e", "stderr", "-c", "/nginx.conf"]'
 _FOLDER = "/run/wm-nginx"
 
 
@@ -26,8 +27,8 @@ def nginx(place, server):
     return running(place.start(str(conda_program("nginx")), "-e", "stderr", "-c", f"{_FOLDER}/nginx.conf"))
 
 
-def import_nginx(docker):
-    """Replace the image nginx with one that, like the official one, reads /etc/nginx/conf.d."""
+def nginx_root():
+    """Return the files of an image that, like the official one, reads /etc/nginx/conf.d."""
     program = conda_program("nginx").resolve()
     libraries = re.findall(
         r"(/\S+) \(0x", subprocess.run(["ldd", program], capture_output=True, text=True, check=True).stdout
@@ -38,7 +39,10 @@ def import_nginx(docker):
     }
     files |= {f"lib64/{Path(path).name}": Path(path).read_bytes() for path in libraries}
     files |= {"etc/passwd": b"root:x:0:0::/:/bin/sh\n", "etc/group": b"root:x:0:\n"}
-    layer = build_layer(files, links={}, folders=("bin", "etc", "lib64", "run", _FOLDER[1:]))
-    file_of(docker.machine, "/run/nginx.tar").write_bytes(layer)
-    command = 'CMD ["/bin/nginx", "-e", "stderr", "-c", "/nginx.conf"]'
-    docker("import", "-c", "ENV LD_LIBRARY_PATH=/lib64", "-c", command, "/run/nginx.tar", "nginx")
+    return build_layer(files, links={}, folders=("bin", "etc", "lib64", "run", _FOLDER[1:]))
+
+
+def import_nginx(docker):
+    """Replace the image nginx with the real program."""
+    file_of(docker.machine, "/run/nginx.tar").write_bytes(nginx_root())
+    docker("import", *IMPORT_OPTIONS, "/run/nginx.tar", "nginx")

@@ -1,0 +1,131 @@
+"""The containers of the guides' recipes return after a boot, on Debian 13 with its own Docker and Podman.
+
+test_container_hosts.py reboots the recipes for an agent in a container.
+"""
+
+import shlex
+import subprocess
+from itertools import chain
+
+import pytest
+
+from tests.platforms.debian import ADDRESSES, COPY, disks, make_root, power_on, prepare_engines, shut_down
+from tests.toolkit.containerimage import build_root
+from tests.toolkit.lab import PROJECT
+from tests.toolkit.nginx import IMPORT_OPTIONS, nginx_root
+from tests.toolkit.pages import Clipboard, blocks
+
+pytestmark = [pytest.mark.long, pytest.mark.root, pytest.mark.timeout(1800)]
+
+START, DOCKER = "docs/start/hosts.md", "docs/guides/docker.md"
+PODMAN, SELF_HOSTING = "docs/guides/container-runtimes.md", "docs/guides/self-hosting.md"
+PACKAGES = (
+    *("docker.io", "docker-cli", "docker-compose", "podman", "netavark", "aardvark-dns", "crun", "catatonit", "passt"),
+    *("uidmap", "iptables", "nftables", "dbus", "iproute2", "curl", "make", "python3", "python3-venv", "wireguard-go"),
+    "iputils-ping",
+)
+WEB_SERVER = '-c \'CMD ["sh", "-c", "trap exit TERM; httpd -f -h /www & wait"]\' -c \'ENV PATH=/bin\' /srv/box.tar'
+
+
+@pytest.fixture(scope="module")
+def root(roots):
+    """Debian 13 with both engines, and the package installed."""
+    project = roots(13) / COPY[1:]
+    root = make_root(13, roots(13).with_name("engines"), project=project, more=PACKAGES)
+    prepare_engines(root)
+    subprocess.run(["sh", "deploy/debian/build.sh", root / "srv", *project.glob("dist/*.whl")], cwd=PROJECT, check=True)
+    subprocess.run(["chroot", root, "sh", "-ec", "dpkg -i /srv/*.deb; rm /srv/*.deb"], check=True)
+    (root / "srv/box.tar").write_bytes(build_root())
+    (root / "srv/nginx.tar").write_bytes(nginx_root())
+    return root
+
+
+def follow(hosts, commands, *, edit=str):
+    """Run commands on the hosts of their prompts, which `hosts` maps to hosts."""
+    clipboard = Clipboard()
+    for command in commands:
+        if host := hosts.get(command.host):
+            clipboard.copy(host(edit(clipboard.paste(command.line))))
+
+
+def commands_of(page, *headings):
+    chosen = chain.from_iterable(blocks(page, heading) for heading in headings)
+    return [command for block in chosen if not block.language for command in block.commands()]
+
+
+def reboot(root, *, prepare, check, finish=id):
+    """Check two hosts after `prepare`, after a shutdown, and after a power cut."""
+    with disks(root, count=2) as folders:
+        with power_on(root, folders) as hosts:
+            prepare(*hosts)
+            check(*hosts)
+            shut_down(hosts)
+        with power_on(root, folders) as hosts:
+            check(*hosts)
+        with power_on(root, folders) as hosts:
+            check(*hosts)
+            finish(hosts.host1)
+
+
+def test_docker_compose_podman_and_quadlets(root):
+    def prepare(host1, host2):
+        hosts = {"host1": host1, "host2": host2}
+        for host in hosts.values():
+            host(f"docker import {WEB_SERVER} nginx; docker tag nginx busybox")
+            project = blocks(DOCKER, "Compose")[0].text.replace("    image:", "    restart: always\n    image:")
+            host.path(f"{COPY}/compose.yaml").write_text(project)
+        host1(f"podman import {WEB_SERVER} docker.io/library/nginx")
+        names = "wiki.container", "blog.pod", "blog-web.container"
+        for name, block in zip(names, blocks(PODMAN, "Quadlets"), strict=False):
+            host1.path(f"/etc/containers/systemd/{name}").write_text(block.text)
+        follow(hosts, commands_of(START, "Create the mesh", "Connect containers"))
+        follow(hosts, [*commands_of(DOCKER, "Compose")[:-1], *commands_of(PODMAN, "Podman", "Quadlets")])
+
+    def check(host1, host2):
+        for port in (8000, 8080, 8081, 8082):
+            host2.wait_for("hello", f"curl -sm2 host1:{port}")
+        for name in ("web.host1", "wiki", "blog"):
+            host2.wait_for("hello", f"timeout 10 docker exec web wget -qO- http://{name}")
+        host1.wait_for("hello", "timeout 10 podman exec wiki wget -qO- http://web.host2")
+        for label in ("app=wiki", "app=blog"):
+            host2.wait_for(label, "weavemesh ps --all")
+        for host in (host1, host2):
+            host.wait_for("all is well", "weavemesh status")
+
+    def finish(host):
+        host("systemctl stop wiki blog-pod; podman rm -f web; podman system prune -f")
+        host.wait_for("weavemesh", "podman network ls")
+        host("podman run -d --name last --network weavemesh docker.io/library/nginx")
+        host("docker compose down")
+        host(blocks("docs/guides/install.md", "Uninstall")[0].text)
+        host("podman restart last; podman rm -f last")
+        assert not host("find /etc/containers /usr/local /var/lib/cni -name '*weavemesh*'")
+
+    reboot(root, prepare=prepare, check=check, finish=finish)
+
+
+@pytest.mark.parametrize("engine", ["docker", "podman"])
+def test_self_hosting(root, engine):
+    def prepare(vps1, home):
+        hosts = {"vps1": vps1, "home": home}
+        for name, host in hosts.items():
+            host(f"weavemesh set --nickname {name}")
+        follow({"host1": vps1, "host2": home}, commands_of(START, "Create the mesh"))
+        vps1(f"{engine} import {shlex.join(IMPORT_OPTIONS)} /srv/nginx.tar docker.io/library/nginx")
+        for image in ("nginx", "redis"):
+            home(f"{engine} import {WEB_SERVER} docker.io/library/{image}")
+        for name, heading in (("mesh.yaml", "Write the mesh file"), ("proxy.conf", "Start the proxy")):
+            vps1.path(f"{COPY}/{name}").write_text(blocks(SELF_HOSTING, heading)[0].text)
+        for host in hosts.values() if engine == "podman" else ():
+            host("systemctl enable podman-restart")
+        commands = commands_of(SELF_HOSTING, "Write the mesh file", "Start the services", "Start the proxy")
+        follow(hosts, commands, edit=lambda line: line.replace("docker ", f"{engine} "))
+
+    def check(vps1, home):
+        home.wait_for("hello", f"curl -sm5 -H 'Host: wiki.apps.example.com' {ADDRESSES['host1']}")
+        for host in (vps1, home):
+            host.wait_for("all is well", "weavemesh status")
+        home.wait_for("app=db", "weavemesh ps --all")
+        vps1("address=$(weavemesh ps --all | awk '$1 == \"photos\" {print $4}'); curl -sm2 ${address:?}", status=28)
+
+    reboot(root, prepare=prepare, check=check)

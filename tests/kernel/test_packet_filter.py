@@ -83,6 +83,7 @@ def test_rules_of_a_host(machine):
         }
         chain postrouting {
             type nat hook postrouting priority srcnat + 10;
+            oifname "lo" udp dport 53 accept
             ip saddr 10.32.0.0/12 ip daddr != 10.32.0.0/12 ip daddr != 224.0.0.0/4 oifname != "wm0" \
                 goto outwards
         }
@@ -161,6 +162,7 @@ def test_rules_of_an_exposed_host(machine):
         }
         chain postrouting {
             type nat hook postrouting priority srcnat + 10;
+            oifname "lo" udp dport 53 accept
             ip6 saddr fd57::a20:0/108 ip6 daddr != fd57::a20:0/108 ip6 daddr != ff00::/8 oifname != "wm0" \
                 goto outwards
             ip6 saddr != fd57::a20:0/108 ip6 daddr fd57::a20:0/108 oifname "wm0" snat ip6 to fd57::a20:9

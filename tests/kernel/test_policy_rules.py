@@ -307,9 +307,9 @@ def test_the_rules_read_like_the_policies(machine):
             }
             chain denied-out {
                 counter
-                ct direction reply limit rate 100/second burst 100 packets log prefix "out-reply" group 6783 snaplen 128
+                ct direction reply limit rate 100/second burst 100 packets log prefix "out-reply" group 6783 snaplen 352
                 ct direction reply drop
-                limit rate 100/second burst 100 packets log prefix "out" group 6783 snaplen 128
+                limit rate 100/second burst 100 packets log prefix "out" group 6783 snaplen 352
                 drop
             }
             chain ingress {
@@ -326,9 +326,9 @@ def test_the_rules_read_like_the_policies(machine):
             }
             chain denied-in {
                 counter
-                ct direction reply limit rate 100/second burst 100 packets log prefix "in-reply" group 6783 snaplen 128
+                ct direction reply limit rate 100/second burst 100 packets log prefix "in-reply" group 6783 snaplen 352
                 ct direction reply drop
-                limit rate 100/second burst 100 packets log prefix "in" group 6783 snaplen 128
+                limit rate 100/second burst 100 packets log prefix "in" group 6783 snaplen 352
                 drop
             }
             chain allowed-out {

@@ -7,6 +7,7 @@ have their own interface, `mesh.tunnel.apply.Kernel`. Methods that are not corou
 import socket
 from collections.abc import Callable, Collection, Mapping, Sequence
 from contextlib import AbstractContextManager
+from ipaddress import IPv4Address
 
 from weavemesh.linux import host
 from weavemesh.linux.claims import Family
@@ -66,6 +67,12 @@ class HostKernel(NetworkReader):
 
     def check_firewalls(self, traffic: Traffic) -> checks.Findings:
         return checks.find(traffic)
+
+    def send_to_self(self, packet: bytes, destination: IPv4Address) -> None:
+        """Send a packet that has its IPv4 header through the loopback interface, without blocking. Raises OSError."""
+        with socket.socket(socket.AF_INET, socket.SOCK_RAW | socket.SOCK_NONBLOCK, socket.IPPROTO_RAW) as raw:
+            raw.setsockopt(socket.SOL_SOCKET, socket.SO_BINDTODEVICE, b"lo")
+            raw.sendto(packet, (str(destination), 0))
 
     def open_packet_log(self, group: int) -> PacketLog:
         return PacketLog(group)

@@ -361,6 +361,8 @@ class PodFilter(Struct, frozen=True, kw_only=True):
         tunnel = nft.oifname(self.interface)
         if self.spares_bridged:
             yield nft.BRIDGED, nft.ACCEPT
+        # A query that `policy.enforce.first_queries` repeats must keep the address of its container.
+        yield nft.oifname("lo"), nft.match("udp dport", DNS_PORT), nft.ACCEPT
         for own in self._own_networks():
             yield nft.saddr(own), nft.ACCEPT
         for network in self.mesh:

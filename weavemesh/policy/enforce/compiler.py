@@ -43,8 +43,8 @@ from weavemesh.policy.enforce.names import Addresses, address_set, name_of, uniq
 from weavemesh.policy.evaluation import evaluate
 
 LOGGED_PER_SECOND_MAX: Final = 100
-LOGGED_BYTES: Final = 128
-"""Number of bytes logged per denied packet, which is enough for the addresses and ports."""
+LOGGED_BYTES: Final = 352
+"""Number of bytes logged per denied packet, which is enough for a whole DNS query (`first_queries`)."""
 _EGRESS_ALLOWED, _INGRESS_ALLOWED = claims.EGRESS_MARK.mask, claims.INGRESS_MARK.mask
 """The ingress bit is only ever set together with the egress bit."""
 _MESH_DNS: Final = IPv4Address(DNS_SERVER)

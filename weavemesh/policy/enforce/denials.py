@@ -125,6 +125,8 @@ class Denials:
         self.count = 0
         """Number of denied packets seen so far."""
         self._new_denial = Notifier[()]("a denied packet")
+        self.denied_early = Notifier[LoggedPacket]("a denied packet")
+        """Notifies of each packet of a local pod that may have been denied only because its labels were not known."""
         self.problem: Problem | None = None
         """The reason why denied packets cannot be read from the kernel, or None."""
 
@@ -168,6 +170,8 @@ class Denials:
         client, server, port = (destination, source, source_port) if reply else (source, destination, destination_port)
         if prefix == "out":
             client = self._endpoints.in_mesh(client)
+            if source in self.undescribed or source in self._just_described():
+                self.denied_early.notify(logged)
         direction, group = _DIRECTIONS[prefix], server if server.is_multicast else None
         if group is not None and direction == "ingress" and logged.mark:
             server = self._endpoints.of_version(group.version, IPv4Address(logged.mark))

@@ -30,6 +30,7 @@ from weavemesh.base.types import DEVICE_IDENT, IPAddress
 from weavemesh.linux import claims, ipvs
 from weavemesh.linux.firewalls.iptables import DNS_SERVER
 from weavemesh.linux.host_kernel import HostKernel
+from weavemesh.linux.netlink.nflog import LoggedPacket
 from weavemesh.linux.nftables import kernel_features as features
 from weavemesh.linux.nftables.counters import Labels, NamedCounters
 from weavemesh.linux.nftables.rules import Count
@@ -43,6 +44,7 @@ from weavemesh.policy.endpoints import Endpoint, Endpoints
 from weavemesh.policy.enforce import kernel_table
 from weavemesh.policy.enforce.compiled import CompiledPolicies
 from weavemesh.policy.enforce.denials import Denials
+from weavemesh.policy.enforce.first_queries import FirstQueries
 from weavemesh.policy.enforce.gate import GatedPod, PolicyGate
 from weavemesh.policy.enforce.peer_labels import PeerLabels
 from weavemesh.policy.enforce.rules import PolicyRules
@@ -124,6 +126,8 @@ class Enforcer(Service):
         self._reconciler = Reconciler(self._reconcile, interval_s=INTERVAL_S, pause_s_max=PAUSE_S_MAX)
         self._labels = PeerLabels(directory, peers, self._rules, wake=self._reconciler.wake)
         self.denials = Denials(sources, endpoints, kernel=kernel, is_enforced=is_enforced, set_noisy=self._set_noisy)
+        self._first_queries = FirstQueries(directory, kernel=kernel, is_denied=self.denies_mesh_dns)
+        self.denials.denied_early.watch(self._hold_query)
         self._is_active = bool(sources.policies.policies)
         """True once any network policy has applied on this host, or firewall rules from a previous agent have been
         found.
@@ -208,6 +212,12 @@ class Enforcer(Service):
         client, server = Endpoint(pod.address, pod, True), Endpoint(IPv4Address(DNS_SERVER), is_resolver=True)
         decision = evaluate(self._sources.policies, client, server, "udp", DNS_PORT, "egress")
         return self.is_enforced and not decision.allowed and not decision.awaits_labels
+
+    def _hold_query(self, logged: LoggedPacket) -> None:
+        if self.is_enforced:
+            self._first_queries.hold(logged)
+            # The kernel logs in batches, so the new rules may have been there first.
+            self._first_queries.release(undescribed=self.denials.undescribed)
 
     def may_restrict(self, ident: str) -> bool:
         """Return whether an enforced policy selects a local pod, or might once its labels are known."""
@@ -411,6 +421,7 @@ class Enforcer(Service):
             async with asyncio.timeout(APPLY_S):
                 await self._guard.wait_attempted()
             self.denials.note_applied(undescribed=self._undescribed)
+            self._first_queries.release(undescribed=self._undescribed)
         # If the kernel has refused the table, this closes the pods that have no rules yet.
         await self._gate.hold(gated)
 

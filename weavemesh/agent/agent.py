@@ -48,6 +48,7 @@ from weavemesh.containers.docker.service import DockerService
 from weavemesh.containers.ipam.service import IpamService
 from weavemesh.containers.multicast.service import MulticastService
 from weavemesh.containers.podman import netavark
+from weavemesh.containers.podman.publisher import PodmanPublisher
 from weavemesh.containers.podman.service import PodmanService
 from weavemesh.containers.pods.load_balancers import LoadBalancerCheck
 from weavemesh.containers.pods.model import GATEWAY_IPV4, host_ifname
@@ -188,7 +189,8 @@ def build_services(
     )
     service_nat = ServiceNat(config, kernel=host.kernel, pool=pool, addresses=pods.addresses)
     ports = PublishedPorts(config.run_dir, kernel=host.kernel, pool=pool, addresses=pods.addresses, directory=directory)
-    cni = CniService(config, folder=host.folder, pods=pods, directory=directory, netavark=netavark)
+    podman = PodmanPublisher(directory, wiring=pods.wiring)
+    cni = CniService(config, folder=host.folder, pods=pods, directory=directory, netavark=netavark, podman=podman)
     docker = DockerService(
         pods,
         kernel=host.kernel,
@@ -278,6 +280,7 @@ def build_services(
         cni,
         docker,
         PodmanService(),
+        podman,
         dns,
         NameList(directory, host.peers, signed=dns.signed_names),
         ipam,

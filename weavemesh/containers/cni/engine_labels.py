@@ -1,13 +1,14 @@
 """Keeps the labels of a container of Podman, nerdctl or ctr unknown until its engine has described it.
 
 These engines send no labels with an ADD. Taking that for "no labels" would exempt the container from every policy. So
-the container gets nothing that a policy could deny, until the executable sends the output of `inspect`.
+the container gets nothing that a policy could deny, until the executable sends the output of `inspect`. That describes
+it once, as it has started. The containers of the host's default Podman have a `Follower` instead.
 """
 
 import re
 from collections.abc import Sequence
 from contextlib import suppress
-from typing import Final
+from typing import Final, Protocol
 
 import msgspec
 from msgspec import Struct
@@ -34,6 +35,7 @@ DESCRIBE: Final = "DESCRIBE"
 
 Its stdin has the output of `container inspect`, and then the labels of the container's pod, if it has one. If the pod's
 containers share this one's network, their labels follow, a line for each. Each of the three parts ends in a zero byte.
+With an empty stdin, the executable asks whether the agent inspects the container itself.
 """
 
 _LONG_ID: Final = re.compile(r"[0-9a-f]{64}", re.ASCII)
@@ -63,11 +65,18 @@ class _Container(Struct, rename="pascal"):
     network_settings: _NetworkSettings | None = None
 
 
+class Follower(Protocol):
+    """Describes the containers of an engine that the agent can ask itself, and follows their changes."""
+
+    async def inspect(self, container_id: str) -> bool: ...
+    def follows(self, container_id: str) -> bool: ...
+
+
 class EngineLabels:
     """Publishes the labels and aliases of the containers of Podman, nerdctl and ctr."""
 
-    def __init__(self, directory: Directory) -> None:
-        self._directory = directory
+    def __init__(self, directory: Directory, follower: Follower) -> None:
+        self._directory, self._follower = directory, follower
 
     def expect(self, request: Request) -> None:
         """Mark the labels of a new container as unknown, if its engine has yet to send them."""
@@ -88,6 +97,10 @@ class EngineLabels:
 
     async def describe(self, call: Call) -> None:
         """Publish the description in a DESCRIBE call. Raises CniError if it is invalid."""
+        if not call.stdin:
+            if await self._follower.inspect(call.environment.get("CNI_CONTAINERID", "")):
+                return
+            raise CniError(ErrorCode.TRY_AGAIN_LATER, "the agent cannot inspect the container, so the plugin does")
         of_container, of_pod, of_members, *_ = *call.stdin.split(b"\0"), b"", b""
         try:
             (container,) = msgspec.json.decode(of_container, type=tuple[_Container])
@@ -99,7 +112,7 @@ class EngineLabels:
         own = {ident: self._directory.own(ident) for ident in self._directory.pods() if f"/{container.id}/" in ident}
         networks = {ident.partition("/")[0].removeprefix(IPAM_PREFIX) for ident in own}
         for ident, entry in own.items():
-            if entry is not None and entry.description is not None:
+            if entry and entry.description and not (entry.is_described and self._follower.follows(container.id)):
                 facts = _facts(entry, entry.description, container, members=members, mesh_networks=networks)
                 publish(
                     self._directory, entry.description.program, [replace(facts, idents=(ident,))], is_complete=False

@@ -5,7 +5,7 @@ from weavemesh.base.service import Service
 from weavemesh.base.state_directory import StateDirectory
 from weavemesh.config.agent_config import AgentConfig
 from weavemesh.containers.cni import deferred_deletes
-from weavemesh.containers.cni.engine_labels import EngineLabels
+from weavemesh.containers.cni.engine_labels import EngineLabels, Follower
 from weavemesh.containers.cni.frame import Answer, Call
 from weavemesh.containers.cni.plugin import Netavark, Plugin
 from weavemesh.containers.cni.result import Dns
@@ -24,7 +24,14 @@ class CniService(Service):
     """Serves the CNI socket. Connections are queued from `open` onwards, and handled once `run` has started."""
 
     def __init__(
-        self, config: AgentConfig, *, folder: StateDirectory, pods: PodService, directory: Directory, netavark: Netavark
+        self,
+        config: AgentConfig,
+        *,
+        folder: StateDirectory,
+        pods: PodService,
+        directory: Directory,
+        netavark: Netavark,
+        podman: Follower,
     ) -> None:
         self._path = config.run_dir / SOCKET_NAME
         domain = pods.dns_domain
@@ -35,7 +42,7 @@ class CniService(Service):
             lock=pods.lock,
             dns=Dns(nameservers=[str(GATEWAY_IPV4)], search=[domain], options=[NDOTS]) if domain else Dns(),
             delegated=DelegatedPods(pods.addresses, folder),
-            labels=EngineLabels(directory),
+            labels=EngineLabels(directory, podman),
             netavark=netavark,
         )
 

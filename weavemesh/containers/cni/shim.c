@@ -6,9 +6,10 @@
  * passes "setup" and "teardown" on as ADD and DEL.
  *
  * Podman, nerdctl and ctr send no labels, and the first two cannot be asked while they wait for the plugin. So after
- * their ADD, a child of this process asks the engine, and reports its output in a DESCRIBE call. The agent could not
- * ask: it runs in a sandbox or a container, and does not know the engine's options. For a Podman pod, the child stays
- * until the pod stops, because Podman calls no plugin when another container joins the pod's network.
+ * their ADD, a child of this process makes a DESCRIBE call. The agent follows the host's default Podman itself. It does
+ * not know the options of other engines, or of a Podman with another storage, so the child asks those and reports their
+ * output. For a pod of such a Podman, the child stays until the pod stops, because Podman calls no plugin when another
+ * container joins the pod's network.
  *
  * The interface plugin and the IPAM plugin do not configure the network themselves. They handle only VERSION, unknown
  * commands and invalid variables. The agent receives the CNI_* variables, stdin, and the network namespaces, which are
@@ -720,6 +721,9 @@ static void describe_later(const char *path, int netns)
     setenv("CNI_COMMAND", "DESCRIBE", 1);
     stdin_bytes = 0;
     read_environment();
+    /* A call without a description asks the agent to inspect the container itself. */
+    if (ends_with(engine[0], "/podman") && !call_agent(path, -1, 0))
+        _exit(0);
     char *id = getenv("CNI_CONTAINERID"), pod[ID_BYTES] = "";
     if (!inspect(id, pod))
         _exit(1);

@@ -9,3 +9,13 @@ PODMAN_NETWORK_FAILED = Code(
     cause="The name is taken, or the agent may not write to /etc/containers/networks or /usr/local/libexec/netavark.",
     remedy="Follow the remedy in the message. The agent retries every 2 s.",
 )
+PODMAN_NOT_FOLLOWED = Code(
+    name="podman-not-followed",
+    severity="open",
+    meaning="The agent cannot list Podman's containers. Their names are outdated, and policies do not see the labels "
+    "of a container that joins a running pod.",
+    cause="Try `podman ps --all`. The systemd service asks through `weavemesh-podman.socket`, which it creates at its "
+    "start.",
+    remedy="Repair Podman, or restart the service. The agent retries every 2 s.",
+    grace_s=10.0,
+)

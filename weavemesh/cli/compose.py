@@ -30,9 +30,9 @@ from weavemesh.containers.compose.policies import policies
 from weavemesh.containers.compose.program import Compose
 from weavemesh.containers.compose.project import Project
 from weavemesh.containers.compose.results import ComposeWarning, PreparedProject, ProjectPolicies
+from weavemesh.containers.description.own_data import single_service
 from weavemesh.containers.dns.requests import REPLICAS, ReplicasQuery
 from weavemesh.containers.docker import placeholders
-from weavemesh.containers.docker.own_data import single_service
 from weavemesh.mesh.directory.requests import ask_names
 from weavemesh.operations.status.explain import domain_of
 from weavemesh.operations.status.requests import BRIEF, STATUS

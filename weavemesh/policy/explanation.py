@@ -92,7 +92,7 @@ class Explanation:
         client, server = _in_one_family(client, server)
         neighbour = self._directory.bridged().get(server.address)
         if neighbour and server.address in _on_shared_bridges(client.entry, neighbour):
-            is_open = Decision(True, (), "policies do not apply between the containers of one Docker bridge")
+            is_open = Decision(True, (), "policies do not apply between the containers of one bridge")
             return Evaluation(egress=is_open, ingress=is_open, in_mesh=False, notes=())
         name = None if server.is_mesh else self._endpoints.name_asked(client.address, server.address)
         looked_up = self._request.name and plain_name(self._request.name)
@@ -117,7 +117,7 @@ class Explanation:
         ingress = self._decide(client, server, "ingress") if server.is_mesh else outside
         notes += self._unconfirmed_notes(client, server) if False in (egress.allowed, ingress.allowed) else ()
         notes += self._remote_notes(client, server, egress, ingress)
-        notes += _docker_notes(client, server, egress=egress, ingress=ingress)
+        notes += _detour_notes(client, server, egress=egress, ingress=ingress)
         egress = egress if client.is_mesh else _outside(client.display_name)
         return Evaluation(egress=egress, ingress=ingress, in_mesh=client.is_mesh and server.is_mesh, notes=tuple(notes))
 
@@ -297,7 +297,7 @@ class Explanation:
         host = self._deciding_host(client)
         if host is None or client.is_device or all(decision.allowed is not False for decision in decisions):
             return []
-        ways = f"a shared Docker bridge or another network that takes {client.display_name} around the policies"
+        ways = f"a shared bridge or another network that takes {client.display_name} around the policies"
         is_near = not server.is_mesh or self._deciding_host(server) == host
         return [f"only `why` on {self._display_name(host)} can show {ways}"] if is_near else []
 
@@ -460,7 +460,7 @@ def _in_one_family(client: Endpoint, server: Endpoint) -> tuple[Endpoint, Endpoi
 
 
 def _on_shared_bridges(client: Entry | None, server: Entry) -> list[IPAddress]:
-    """Return the server's addresses on the Docker bridges over which the client can reach it."""
+    """Return the server's addresses on the bridges over which the client can reach it."""
     subnets = {interface.network for interface in client.bridged} if client else set()
     isolated = server.description.isolated if server.description else ()
     return [
@@ -468,21 +468,21 @@ def _on_shared_bridges(client: Entry | None, server: Entry) -> list[IPAddress]:
     ]
 
 
-def _docker_notes(client: Endpoint, server: Endpoint, *, egress: Decision, ingress: Decision) -> list[str]:
-    """Return warnings if policies deny a connection to a local Docker container that can still be reached in another
-    way.
-
-    The other ways are a shared Docker bridge and published ports.
-    """
-    if server.entry is None or not server.entry.bridged or False not in (egress.allowed, ingress.allowed):
+def _detour_notes(client: Endpoint, server: Endpoint, *, egress: Decision, ingress: Decision) -> list[str]:
+    """Return warnings if policies deny a connection to a local container that can still be reached in another way."""
+    if server.entry is None or server.entry.description is None or False not in (egress.allowed, ingress.allowed):
         return []
+    name, description = server.display_name, server.entry.description
     notes = [
-        f"but both are on one Docker bridge, where policies do not apply: {server.display_name} has {address} there"
+        f"but both are on one bridge, where policies do not apply: {name} has {address} there"
         for address in _on_shared_bridges(client.entry, server.entry)[:1]
     ]
     if ingress.allowed is False:
-        notes.append(
-            f"if {server.display_name} has published ports, they stay open: ingress rules do not apply to them"
+        if description.bridged:
+            notes.append(f"if {name} has published ports, they stay open: ingress rules do not apply to them")
+        notes += (
+            f"{name} is also in the network {network}, where ingress rules do not apply"
+            for network in description.unfiltered[:1]
         )
     return notes
 

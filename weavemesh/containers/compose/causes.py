@@ -12,8 +12,8 @@ from weavemesh.base.errors import UserError
 from weavemesh.base.formatting import abridged
 from weavemesh.containers.compose.override import TRAEFIK_LABEL
 from weavemesh.containers.compose.results import ComposeWarning
+from weavemesh.containers.description.own_data import REPLICATED_LABEL
 from weavemesh.containers.docker import internal_networks
-from weavemesh.containers.docker.own_data import REPLICATED_LABEL
 from weavemesh.containers.pods.model import GATEWAY_IPV4
 
 _NAMES_MAX: Final = 3

@@ -11,9 +11,9 @@ from pathlib import Path
 from typing import Final
 
 from weavemesh.containers.compose.project import NETWORK_STORAGE
+from weavemesh.containers.description.own_data import CERTIFICATE_ENDINGS, CONFIGURATION_ENDINGS
 from weavemesh.containers.docker import daemon
 from weavemesh.containers.docker.engine_api import Volume
-from weavemesh.containers.docker.own_data import CERTIFICATE_ENDINGS, CONFIGURATION_ENDINGS
 
 _MOUNTS: Final = Path("/proc/self/mounts")
 _PLACEHOLDERS: Final = (".gitkeep", ".gitignore", ".keep")

@@ -12,8 +12,8 @@ from weavemesh.base.errors import UserError
 from weavemesh.base.types import IPNetwork
 from weavemesh.containers.compose.disk import Content, Disk
 from weavemesh.containers.compose.project import DRIVER, Network, Project, Service, Storage
+from weavemesh.containers.description.own_data import is_shareable
 from weavemesh.containers.docker import engine_api, placeholders
-from weavemesh.containers.docker.own_data import is_shareable
 from weavemesh.linux import resolv_conf
 from weavemesh.mesh.directory.model import PROJECT_LABEL, SERVICE_LABEL
 

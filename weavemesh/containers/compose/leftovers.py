@@ -13,7 +13,7 @@ from weavemesh.containers.compose.disk import Content
 from weavemesh.containers.compose.host import Host
 from weavemesh.containers.compose.placement import Placement
 from weavemesh.containers.compose.project import Project, Service, Storage
-from weavemesh.containers.docker.own_data import holds_data, is_replicated
+from weavemesh.containers.description.own_data import holds_data, is_replicated
 
 _NO_DATA_TARGETS: Final = re.compile(r"/docker-entrypoint-initdb\.d(/.*)?|.*/node_modules|/tmp|(/var)?/run(/.*)?")
 """Matches the paths in a container at which a mount holds nothing that must be kept."""

@@ -16,9 +16,9 @@ from weavemesh.containers.compose.host import Host
 from weavemesh.containers.compose.override import TRAEFIK_LABEL
 from weavemesh.containers.compose.placement import Placement
 from weavemesh.containers.compose.project import Project, Service, Storage
+from weavemesh.containers.description.own_data import is_replicated, is_shareable
 from weavemesh.containers.dns.service_names import PUBLIC_DOMAIN
 from weavemesh.containers.docker.internal_networks import RESOLV_CONF, may_withhold_queries
-from weavemesh.containers.docker.own_data import is_replicated, is_shareable
 
 _DOCKER_POOL: Final = IPv4Network("172.16.0.0/12")
 """The range from which Docker takes its first subnets."""

@@ -77,6 +77,12 @@ def describe(container: Facts, program: str, entry: Entry | None = None) -> Desc
     )
 
 
+def from_labels(entry: Entry) -> Description | None:
+    """Describe a container that no adapter reports, such as one of `attach`, if its labels put it in a project."""
+    container = Facts(id="", name=entry.name, labels=entry.labels)
+    return describe(container, "") if entry.kind == "container" and names.project_of(container) else None
+
+
 def _named(entry: Entry, container: Facts) -> Entry:
     # A key can have only one value for the peers: that of the pod, or else of the container that is listed first.
     labels = usable_labels(ChainMap(*map(dict, (container.labels, *container.member_labels))))

@@ -13,6 +13,7 @@ from collections.abc import Collection, Mapping
 from typing import Final, NamedTuple
 
 from weavemesh.base.types import IPAddress
+from weavemesh.containers.description.publish import from_labels
 from weavemesh.mesh.directory.model import OWN_RESOLVERS_LABEL, Description, Entry
 from weavemesh.mesh.directory.names import Source, is_export
 from weavemesh.mesh.directory.service import Directory
@@ -177,9 +178,9 @@ class ServiceNames:
             if pod.kind == "container" and not pod.is_described
         }
         self._clients = {
-            address: pod.description or _UNKNOWN
+            address: client
             for address, pod in self.local.items()
-            if pod.description or address in self._undescribed_since
+            if (client := pod.description or (_UNKNOWN if address in self._undescribed_since else from_labels(pod)))
         }
         projects: dict[str, set[str]] = {}
         dotted: dict[str, set[str]] = {}

@@ -1,7 +1,7 @@
 """Reports the facts about Docker's containers, from which `containers.description` describes them."""
 
 import time
-from collections.abc import Iterable, Mapping
+from collections.abc import Collection, Iterable, Mapping
 from contextlib import suppress
 
 from msgspec.structs import replace
@@ -9,6 +9,7 @@ from msgspec.structs import replace
 from weavemesh.base.problem import Problem
 from weavemesh.base.reconciler import Reconciler
 from weavemesh.containers.cni.manual_attachment import docker_attachment
+from weavemesh.containers.description.facts import Facts
 from weavemesh.containers.description.publish import publish
 from weavemesh.containers.docker import engine_api
 from weavemesh.containers.docker.containers import Containers, outdated
@@ -33,6 +34,8 @@ class Publisher:
         """Maps each container's ident to the Unix time at which it joined the mesh. An entry is removed once the time
         has been published in the directory.
         """
+        self.facts: Collection[Facts] = ()
+        """What was last reported."""
         self._idents: set[str] = set()
         self._listed: set[str] = set()
         """The idents that have existed throughout the current pass. A restarted container can get the same ident."""
@@ -92,7 +95,8 @@ class Publisher:
             elif pod.description and pod.description.program == PROGRAM:
                 # The container has exited. Clear its description, because Docker may reuse its bridge addresses.
                 self._directory.set_description(ident, Description(pod.description.id, PROGRAM, has_resolver=True))
-        publish(self._directory, PROGRAM, facts.values())
+        self.facts = facts.values()
+        publish(self._directory, PROGRAM, self.facts)
 
     async def _members(self, running: Mapping[str, Container]) -> dict[str, Container]:
         """Return a map from ident to container for the running Docker containers that are in the mesh.

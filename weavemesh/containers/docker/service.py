@@ -12,12 +12,12 @@ from weavemesh.base.problem import Problem
 from weavemesh.base.reconciler import Reconciler
 from weavemesh.base.service import Service
 from weavemesh.containers.cni.frame import Answer, Call
+from weavemesh.containers.description import own_data
 from weavemesh.containers.docker import (
     cutoff,
     daemon,
     engine_api,
     internal_networks,
-    own_data,
     placeholders,
     published_ports,
     resolvers,
@@ -122,7 +122,8 @@ class DockerService(Service):
         )
         stopped = self._containers.stopped.values() if self._containers.is_current else ()
         refused = placeholders.notes(stopped, self._networks)
-        return (("Note", note) for note in (*own_data.notes(running, self._directory), *refused, *on_dns))
+        on_data = own_data.notes(self._publisher.facts if self._containers.is_current else (), self._directory)
+        return (("Note", note) for note in (*on_data, *refused, *on_dns))
 
     async def problems(self) -> Iterable[Problem]:
         parts = self._network, self._containers, self._publisher, self.ports

@@ -41,9 +41,9 @@ SERVICES_LABEL: Final = "weavemesh.io/services"
 that run on other hosts.
 """
 OWN_RESOLVERS_LABEL: Final = "weavemesh.io/own-resolvers"
-"""Label that marks a Docker container that is configured with DNS servers of its own.
+"""Label that marks a container that is configured with DNS servers of its own.
 
-The agent refuses such a container's queries for names outside the mesh, so that Docker asks those servers instead.
+The agent refuses such a container's queries for names outside the mesh, so that its engine asks those servers.
 """
 CLUSTER_LABEL: Final = "weavemesh.io/cluster"
 """Label that holds the name of a pod's cluster. If a cluster has a name, its agents add this label to the pods that

@@ -22,7 +22,7 @@ class AmbiguousName(UserError):
 async def entries_called(directory: Directory, text: str) -> list[Found]:
     """Return the directory entries for the hosts, pods and containers that `text` refers to.
 
-    `text` may be their name, a "namespace/name", a Docker service name, or the ID of a container on this host.
+    `text` may be their name, a "namespace/name", a service name or alias, or the ID of a container on this host.
     """
 
     def names(published: Found) -> Named:
@@ -36,10 +36,10 @@ async def entries_called(directory: Directory, text: str) -> list[Found]:
         entries += called(text, directory.entries(peer), names, domain=directory.domain)
         # Yield to the event loop, because a thousand hosts may publish the name.
         await asyncio.sleep(0)
-    return called(text, entries, names, domain=directory.domain) or _docker_containers(directory, text)
+    return called(text, entries, names, domain=directory.domain) or _by_id_or_alias(directory, text)
 
 
-def _docker_containers(directory: Directory, text: str) -> list[Found]:
+def _by_id_or_alias(directory: Directory, text: str) -> list[Found]:
     with_id = [
         entry for entry in directory.pods().values() if entry.description and is_id_of(text, entry.description.id)
     ]

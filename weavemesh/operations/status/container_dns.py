@@ -5,7 +5,7 @@ from typing import Final
 
 from weavemesh.api.client import ApiClient
 from weavemesh.base.formatting import abridged, printable
-from weavemesh.containers.pods.model import DOCKER_IDENT
+from weavemesh.containers.pods.model import ATTACHED_IDENTS
 from weavemesh.containers.pods.requests import PodStatus
 from weavemesh.mesh.directory.requests import ask_names, names_called
 from weavemesh.operations.status.explain import domain_of
@@ -42,9 +42,9 @@ def warnings(
     if pod is None or destination in servers:
         return []
     servers.update(resolution.replicas if resolution else ())
-    # Docker itself resolves the short names of this host's containers in its network.
-    if pod.ident.startswith(DOCKER_IDENT) and "." not in destination and not (resolution and resolution.source):
-        neighbours = (other for other in report.pods if other.ident.startswith(DOCKER_IDENT))
+    # The engine itself resolves the short names of this host's containers in its network, with which idents begin.
+    if not pod.ident.startswith(ATTACHED_IDENTS) and "." not in destination and not (resolution and resolution.source):
+        neighbours = (other for other in report.pods if other.ident.partition("/")[0] == pod.ident.partition("/")[0])
         if any(servers.intersection(other.addresses) for other in neighbours):
             return []
     sentence = f"{start} does not use the mesh's DNS server, so it may not resolve {destination}"

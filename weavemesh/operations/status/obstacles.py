@@ -125,7 +125,7 @@ class ObstacleService(Service):
         if not bridged or server == GATEWAY_IPV4 or any(server in network for network in self._host.pool.networks()):
             return client, server, []
         notes = [
-            f"{entry.display_name} is on the Docker network {interface.network}, so packets to {server} do not arrive "
+            f"{entry.display_name} is on the bridge network {interface.network}, so packets to {server} do not arrive "
             "through the route"
             for interface in bridged
             if server in interface.network and self._host.peers.routes.tunnelled(server)

@@ -75,7 +75,7 @@ def resolve_destination(agent: ApiClient, name: str, *, client: str | None, doma
     if not answer.addresses:
         raise UserError(
             f"{name} is a service of the project {project}, and none of its containers is running in the mesh",
-            remedy="start it, or its host; if it is only on a Docker bridge, see `weavemesh compose --help`",
+            remedy="start it, or its host; if it is only on a bridge network, see `weavemesh compose --help`",
         )
     users = [user for user in ask_names(agent, *answer.addresses) if user.kind != "custom"]
     display_names = {user.addresses[0]: _display_name(user) for user in users}

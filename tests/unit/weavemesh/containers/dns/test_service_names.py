@@ -138,6 +138,13 @@ async def test_a_project_whose_containers_cannot_be_listed_gets_no_service_of_an
         assert answer(zone, SHOP, "db.mesh.internal") == [STOPPED], "one engine's projects leave those of another"
 
 
+async def test_a_container_without_an_adapter_has_the_project_of_its_labels(tmp_path):
+    async with described(tmp_path) as (directory, zone):
+        directory.put("attached", Entry(OUTSIDER, "shop-4", "container", labels={PROJECT_LABEL: "shop"}))
+        assert answer(zone, OUTSIDER, "web.mesh.internal") == [str(SHOP)]
+        assert answer(zone, OUTSIDER, "db.mesh.internal") == [STOPPED]
+
+
 WITHOUT_NDOTS = [
     (SHOP, "db.one", []),
     (BLOG, "db.one", [BLOG]),

@@ -5,7 +5,7 @@ from collections.abc import Iterable, Iterator, Mapping
 from typing import Final
 
 from weavemesh.base.formatting import abridged
-from weavemesh.containers.docker.engine_api import Container
+from weavemesh.containers.description.facts import Facts
 from weavemesh.mesh.directory.model import PROJECT_LABEL, SERVICE_LABEL
 from weavemesh.mesh.directory.service import Directory
 
@@ -51,13 +51,14 @@ def _runs_twice(service: str, hosts: Iterable[str], *, remedy: str) -> str:
     )
 
 
-def notes(running: Iterable[Container], directory: Directory) -> Iterator[str]:
+def notes(containers: Iterable[Facts], directory: Directory) -> Iterator[str]:
     """Yield a note for each local service with data that runs in the mesh on another host."""
-    in_mesh = {pod.description.id for pod in directory.pods().values() if pod.description}
     services = {
-        key: container.id in in_mesh
-        for container in running
-        if (key := single_service(container.labels)) and any(map(holds_data, container.written))
+        key: bool(container.idents)
+        for container in containers
+        if container.state != "stopped"
+        and (key := single_service(container.labels))
+        and any(map(holds_data, container.written))
     }
     for (project, service), is_in_mesh in sorted(services.items()):
         hosts = [

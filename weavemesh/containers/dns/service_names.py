@@ -22,6 +22,8 @@ DESCRIPTION_S: Final = 2.0
 """Maximum time that a query waits for the description of its client. musl retries a query after 2.5 s."""
 UNDESCRIBED_S: Final = 15.0
 """Time after which the queries of a container no longer wait for its labels, which may never arrive."""
+RESTORED_S: Final = 5.0
+"""How long after the agent's start the queries of a project wait for its names, which not every engine can list."""
 _UNKNOWN: Final = Description("", has_resolver=True)
 """Stands for a container whose engine has not even been named, and may therefore resolve any name."""
 PUBLIC_DOMAIN: Final = re.compile(
@@ -55,6 +57,7 @@ class ServiceNames:
         """The projects on this host that use each alias. The empty name stands for containers without a project."""
         self._dotted: Mapping[str, Collection[str]] = {}
         """The aliases with a dot that each project uses on this host."""
+        self._restored_until = time.monotonic() + RESTORED_S
         self._index_containers()
         directory.own_changed.watch(self._index_containers)
 
@@ -68,7 +71,9 @@ class ServiceNames:
         if address in self._undescribed_since:
             return self.awaits_labels(address)
         client = self._clients.get(address)
-        return client is not None and client.has_resolver and client.neighbors is None
+        if client is None or client.neighbors is not None:
+            return False
+        return client.has_resolver or bool(client.id and client.project and time.monotonic() < self._restored_until)
 
     async def wait(self, address: IPAddress) -> None:
         """Wait briefly for the description of the container at `address`."""
@@ -158,9 +163,10 @@ class ServiceNames:
         # A mail server often has its domain as its hostname. As under plain Compose, only its own project sees that.
         if address and PUBLIC_DOMAIN.fullmatch(name) and not self._directory.is_host(name.rpartition(".")[2]):
             return resolve(name, project="")
-        # The client's own project may have a stopped service of this name.
+        # The client's own project may have a stopped service of this name, so only PROJECT-SERVICE is safe.
         if client and client.neighbors is None and (client.project or address in self._undescribed_since):
-            return resolve(name, project="")
+            in_full = (resolve(name[at + 1 :], project=name[:at]) for at, sign in enumerate(name) if sign == "-")
+            return resolve(name, project="") or next(filter(None, in_full), [])
         # Prefer the Compose projects that have a container with this alias on this host, as an engine's own DNS server
         # would. Include their replicas on other hosts.
         local = [

@@ -128,14 +128,23 @@ async def test_queries_do_not_wait_for_ever_for_labels_that_never_arrive(tmp_pat
         assert answer(zone, STARTING, "web.mesh.internal") == []
 
 
-async def test_a_project_whose_containers_cannot_be_listed_gets_no_service_of_another(tmp_path):
+async def test_a_project_whose_containers_cannot_be_listed_gets_no_service_of_another(tmp_path, monkeypatch):
+    monkeypatch.setattr(service_names, "RESTORED_S", 0)
     async with described(tmp_path) as (directory, zone):
         publish(directory, "other", [container("mail-1", "smtp", address=STARTING, project="mail")], is_complete=False)
         assert not zone.must_wait(question("db"), STARTING)
         assert answer(zone, STARTING, "db.mesh.internal") == []
         assert answer(zone, STARTING, "smtp.mesh.internal") == [str(STARTING)]
         assert answer(zone, STARTING, "blog-1.mesh.internal") == [str(BLOG)]
+        assert answer(zone, STARTING, "blog-db.mesh.internal") == [str(BLOG)]
         assert answer(zone, SHOP, "db.mesh.internal") == [STOPPED], "one engine's projects leave those of another"
+
+
+async def test_after_a_restart_a_project_waits_for_its_names(tmp_path, monkeypatch):
+    monkeypatch.setattr(service_names, "RESTORED_S", 600)
+    async with described(tmp_path) as (directory, zone):
+        directory.set_description(str(SHOP), replace(directory.own(str(SHOP)).description, neighbors=None))
+        assert zone.must_wait(question("feed"), SHOP) and not zone.must_wait(question("example.org"), SHOP)
 
 
 async def test_a_container_without_an_adapter_has_the_project_of_its_labels(tmp_path):

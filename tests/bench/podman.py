@@ -1,8 +1,9 @@
 """Benchmark of Podman 5 in the network `weavemesh`, compared with a bridge network of its own that has aardvark-dns.
 
-Goal: the median `podman start` takes no longer than in the bridge network, with and without a policy and a published
-port. It also times `podman stop`, a container without a network, and how long a policy takes to admit a client to a
-container that has started. All containers take turns, in one run on one machine of the lab.
+Goal: the median `podman start` takes no longer than in the bridge network, with and without a policy, and with no
+published port, one, and a range of 10,000. A start with that range takes at most 2 s. It also times `podman stop`, a
+container without a network, and how long a policy takes to admit a client to a container that has started. All
+containers take turns, in one run on one machine of the lab.
 
 `make bench-podman`, or `python -m tests.bench.podman [ROUNDS]` as root in the project's environment.
 """
@@ -10,8 +11,10 @@ container that has started. All containers take turns, in one run on one machine
 import sys
 import time
 from collections import defaultdict
+from contextlib import contextmanager
 from dataclasses import dataclass
 from statistics import median
+from tempfile import TemporaryDirectory
 
 from tabulate import tabulate
 
@@ -19,11 +22,12 @@ from tests.bench.agent_logs import lab_keeping_logs
 from tests.bench.throughput import ratio
 from tests.toolkit.agent import share_secret, start_mesh
 from tests.toolkit.conda import conda_program
-from tests.toolkit.lab import wait_until
+from tests.toolkit.lab import PROJECT, wait_until
 from tests.toolkit.podman import IMAGE, podman_on
 
 ROUNDS = 21
-MESH, BRIDGE, DUAL_STACK = "weavemesh", "wm-bridge", "wm-dual-stack"
+RANGE_START_MS_MAX = 2000
+MESH, BRIDGE = "weavemesh", "wm-bridge"
 CLOSED_PORT = 81
 POLICY = """
 policies:
@@ -41,32 +45,33 @@ class Subject:
 
     name: str
     network: str
-    port: int | None = None
-    """The port of the host at which it publishes its port 80."""
+    publish: str | None = None
+    """The value of `--publish`."""
     address: str | None = None
     """A fixed address lets the client connect without asking Podman first."""
 
 
+RANGE = "10000-19999:10000-19999/udp"
 PAIRS = (
     (Subject("mesh", MESH, address="10.32.0.77"), Subject("bridge", BRIDGE)),
-    (Subject("mesh-published", MESH, 8001, "10.32.0.78"), Subject("bridge-published", BRIDGE, 8002)),
+    (Subject("mesh-published", MESH, "8001:80", "10.32.0.78"), Subject("bridge-published", BRIDGE, "8002:80")),
+    (Subject("mesh-range", MESH, RANGE, "10.32.0.79"), Subject("bridge-range", BRIDGE, RANGE)),
 )
-REFERENCES = Subject("dual-stack-bridge-published", DUAL_STACK, 8003), Subject("no-network", "none")
-"""These explain the figures, and have no goal. The mesh publishes a port in both address families."""
-SUBJECTS = (*(subject for pair in PAIRS for subject in pair), *REFERENCES)
+NO_NETWORK = Subject("no-network", "none")
+"""It shows Podman's own share of the time, and has no goal."""
+SUBJECTS = (*(subject for pair in PAIRS for subject in pair), NO_NETWORK)
 
 
 def create_containers(podman):
     podman("network", "create", BRIDGE)
-    podman("network", "create", "--ipv6", DUAL_STACK)
     common = "--label=app=web", "--stop-timeout=0", f"--cgroup-parent=/{podman.machine.cgroup}"
     for subject in SUBJECTS:
         options = [f"--name={subject.name}", f"--network={subject.network}"]
-        options += [f"--publish={subject.port}:80"] if subject.port else []
+        options += [f"--publish={subject.publish}"] if subject.publish else []
         options += [f"--ip={subject.address}"] if subject.address else []
         podman("create", *common, *options, IMAGE)
     # A host that is in use has running containers, so no measured start has to create the bridge and its DNS server.
-    for network in (MESH, BRIDGE, DUAL_STACK):
+    for network in (MESH, BRIDGE):
         podman.start(f"steady-{network}", network=network)
     assert podman.machine.processes("aardvark-dns"), "the bridge network has no DNS server"
 
@@ -82,8 +87,12 @@ def wait_until_admitted(friend, address):
 
 
 def wait_until_quiet(machine):
-    """Wait for the plugin's `inspect` and for Podman's cleanup, which would otherwise slow down the next command."""
-    wait_until(lambda: not machine.processes("^[^ ]*/(podman|netavark/weavemesh) "), what="Podman's processes to end")
+    """Wait for the agent's `inspect` and for Podman's cleanup, which would otherwise slow down the next command."""
+
+    def is_quiet():
+        return {*machine.processes("^[^ ]*(podman|netavark/weavemesh) ")} <= {*machine.processes("podman.* events ")}
+
+    wait_until(is_quiet, what="Podman's processes to end")
 
 
 def measure(podman, friend, rounds):
@@ -116,22 +125,34 @@ def print_times(title, times_ms):
         ours, theirs = (times_ms[subject.name, "start"] for subject in pair)
         is_reached = median(mesh / bridge for mesh, bridge in zip(ours, theirs, strict=True)) <= 1
         claims.append((f"{title}, {pair[0].name} starts in {ratio(ours, theirs)} of the bridge's time ≤ 1", is_reached))
+    range_ms = median(times_ms["mesh-range", "start"])
+    claims.append(
+        (f"{title}, mesh-range starts in {range_ms:.0f} ms ≤ {RANGE_START_MS_MAX}", range_ms <= RANGE_START_MS_MAX)
+    )
     return claims
 
 
-def main(rounds):
+@contextmanager
+def podman_in_mesh():
+    """The agent's state is on this machine's disk. The lab's files are in memory, where fsync costs nothing."""
     aardvark = conda_program("aardvark-dns")
-    with lab_keeping_logs() as lab:
+    with TemporaryDirectory(prefix="wm-state-", dir=PROJECT / "build") as state, lab_keeping_logs() as lab:
         host, _ = lab.lan("host", "outside")
         host.environment["CONTAINERS_HELPER_BINARY_DIR"] = str(aardvark.parent)
+        host.run("mount", "--bind", "--mkdir", state, "/var/lib/weavemesh")
         share_secret(host)
         with podman_on(host) as podman:
             start_mesh(host)
-            friend, _ = host.add_container("friend")
             create_containers(podman)
-            claims = print_times("without a policy", measure(podman, friend, rounds))
-            host.apply_policy(POLICY)
-            claims += print_times("with a policy", measure(podman, friend, rounds))
+            yield podman
+
+
+def main(rounds):
+    with podman_in_mesh() as podman:
+        friend, _ = podman.machine.add_container("friend")
+        claims = print_times("without a policy", measure(podman, friend, rounds))
+        podman.machine.apply_policy(POLICY)
+        claims += print_times("with a policy", measure(podman, friend, rounds))
     for sentence, is_reached in claims:
         print(f"{'reached' if is_reached else 'MISSED'}: {sentence}")
     return 0 if all(is_reached for _, is_reached in claims) else 1

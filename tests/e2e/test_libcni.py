@@ -10,6 +10,7 @@ from tests.toolkit.agent import file_of
 from tests.toolkit.containerd import prepare_plugins
 from tests.toolkit.lab import Machine, wait_until
 from tests.toolkit.libcni import BIN_DIR, KNOWN, CniFailed, Libcni
+from tests.toolkit.port_servers import REFUSED, Servers, ask, exchange, socket_in
 from weavemesh.containers.cni import installation
 
 pytestmark = [pytest.mark.root, pytest.mark.timeout(600)]
@@ -142,6 +143,35 @@ def test_chain_with_portmap_and_bandwidth(node):
     Libcni(node.machine, [WEAVEMESH], cache=cni.cache).check("c1")
     cni.delete("c1")
     assert "8088" not in node.machine.run("iptables", "-t", "nat", "-S").stdout
+
+
+def test_host_ports_without_portmap(node, far):
+    """They follow the newest pod that has them, also for a UDP client that keeps sending, and end with it."""
+    cni = Libcni(node.machine, [{"type": "weavemesh", "capabilities": {"portMappings": True}}])
+    ports = [{"hostPort": 8088, "containerPort": 80, "protocol": protocol} for protocol in ("tcp", "udp")]
+    ports.append({"hostPort": 8089, "containerPort": 80, "protocol": "tcp", "hostIP": "127.0.0.1"})
+    host, outsider = "192.0.2.1", "192.0.2.2"
+    with Servers() as servers, socket_in(far.machine, host, "udp") as steady:
+
+        def start(name):
+            servers.listen(pod := node.machine.add_netns(name), 80)
+            cni.add(name, f"/run/netns/{name}", capabilities={"portMappings": ports})
+            wait_until(lambda: exchange(steady, (host, 8088)).server == f"{name}:80", what=f"UDP to reach {name}")
+            return pod
+
+        steady.settimeout(1)
+        exchange(steady, (host, 8088))
+        old = start("old")
+        assert ask(far.machine, host, 8088) == ("old:80", outsider)
+        assert ask(old, host, 8088).server == "old:80"
+        for address, port in ((host, 8088), ("127.0.0.1", 8088), ("::1", 8088), ("127.0.0.1", 8089)):
+            assert ask(node.machine, address, port).server == "old:80"
+        assert ask(far.machine, host, 8089).server == REFUSED
+        start("new")
+        cni.delete("old")
+        assert ask(far.machine, host, 8088).server == "new:80"
+        cni.delete("new")
+        wait_until(lambda: ask(far.machine, host, 8088, seconds=1).server == REFUSED, what="the port to close")
 
 
 def test_a_later_plugin_fails(node):

@@ -31,12 +31,12 @@ def install(*, bin_dir: str, conf_dir: str, force: bool) -> Result:
     """
     # Fail before installing anything if the CNI configuration file that ships with weavemesh is missing.
     installation.check_complete()
-    chain, missing = installation.chained_plugins(Path(bin_dir))
+    chain, notes = installation.chained_plugins(Path(bin_dir))
     done = installation.install_executables(Path(bin_dir))
     done += installation.install_loopback(Path(bin_dir))
     done += installation.install_configuration(Path(conf_dir), force=force, chain=chain)
     installation.record_install_dirs(Path(bin_dir), Path(conf_dir))
-    return sentences(done, notes=list(missing.values()))
+    return sentences(done, notes=notes)
 
 
 @cni.command(example="cni uninstall")

@@ -16,6 +16,7 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from weavemesh.agent.node_services import NodeServices
+from weavemesh.base import supervision
 from weavemesh.base.errors import UserError
 from weavemesh.base.formatting import abridged
 from weavemesh.base.logs import Event, FailureLog
@@ -23,13 +24,13 @@ from weavemesh.base.problem import Problem
 from weavemesh.base.reconciler import Reconciler
 from weavemesh.base.types import IPAddress, IPNetwork
 from weavemesh.config.agent_config import DEFAULT_PORT
-from weavemesh.containers.cni.installation import CHAINED_PLUGINS
 from weavemesh.containers.pods.codes import CNI_PLUGIN_MISSING
 from weavemesh.kube import ranges
 from weavemesh.kube.api_server_check import Facts
 from weavemesh.kube.cluster_api import Forbidden, permission_missing, remedy_for
 from weavemesh.kube.cluster_watch import ClusterWatch
 from weavemesh.kube.exports import with_exports
+from weavemesh.kube.host_ports import RunningHostPorts
 from weavemesh.kube.node import ADDRESS, Node, WatchedNode
 from weavemesh.kube.policy import PolicyTexts, mentioned
 from weavemesh.mesh.directory.model import PodDetails, usable_labels
@@ -59,7 +60,7 @@ class NodeSetup(Struct, frozen=True, kw_only=True):
     api_service: str = ""
     """The address of the Service `kubernetes`, at which pods reach the API server."""
     missing_plugins: Collection[str] = ()
-    """The standard CNI plugins that are not installed on this node."""
+    """The standard CNI plugins that this node's configuration lacks."""
 
     @property
     def api_addresses(self) -> tuple[str, str]:
@@ -91,7 +92,10 @@ class AgentUpdates:
 
     async def run(self) -> None:
         """Apply each change until cancelled. An update that fails is retried."""
-        await self._reconciler.run()
+        loops = [self._reconciler.run]
+        if "portmap" in self._setup.missing_plugins:
+            loops.append(RunningHostPorts(watch=self._watch, directory=self._agent.directory).run)
+        await supervision.supervise(*loops)
 
     def policy_obstacle(self) -> Problem | None:
         """Return why the policies do not arrive, or None if no request has failed repeatedly."""
@@ -104,7 +108,7 @@ class AgentUpdates:
         yield from filter(None, (self._resolvers_unknown(), self._collision, self._watch.api_server_check.problem))
         if (refusal := self._watch.service_ranges_refusal) is not None:
             yield permission_missing("list the Service ranges", refusal)
-        yield from self._missing_plugins()
+        yield from self._bandwidth_unlimited()
         if own := (self._applied_nodes or {}).get(self._node):
             yield from filter(None, [own.endpoint_problem()])
 
@@ -188,16 +192,16 @@ class AgentUpdates:
         used = list(ranges.used_by_nodes(changed, api_addresses=self._setup.api_addresses))
         return ranges.collision_problem(self._setup.ranges, used)
 
-    def _missing_plugins(self) -> Iterator[Problem]:
-        for plugin in self._setup.missing_plugins:
-            pods = [pod.details for pod in self._watch.pods.objects or () if plugin in pod.plugins]
-            if display_names := sorted(f"{pod.namespace}/{pod.name}" for pod in pods if not pod.is_finished):
-                affected = abridged(display_names, at_most=1)
-                yield CNI_PLUGIN_MISSING(
-                    f"this node lacks the CNI plugin {plugin}, so {CHAINED_PLUGINS[plugin][1]}: {affected}",
-                    remedy="install the standard CNI plugins on it, then restart the agent's pod and those pods",
-                    subject=plugin,
-                )
+    def _bandwidth_unlimited(self) -> Iterator[Problem]:
+        pods = self._watch.pods.objects if "bandwidth" in self._setup.missing_plugins else None
+        limited = (pod.details for pod in pods or () if pod.limits_bandwidth and not pod.details.is_finished)
+        if display_names := sorted(f"{pod.namespace}/{pod.name}" for pod in limited):
+            yield CNI_PLUGIN_MISSING(
+                "this node lacks the CNI plugin bandwidth, so bandwidth annotations of pods have no effect: "
+                f"{abridged(display_names, at_most=1)}",
+                remedy="install the standard CNI plugins on it, then restart the agent's pod and those pods",
+                subject="bandwidth",
+            )
 
     def _policy_source(self, policies: PolicyTexts) -> Source | None:
         """Return the policies and the objects to which they refer.

@@ -1,12 +1,14 @@
 """Decodes the fields of Pod objects that the mesh needs. This module does no I/O."""
 
+from contextlib import suppress
 from typing import Final
 
 import msgspec
 from msgspec import Struct, field
 
+from weavemesh.containers.cni.port_mappings import host_port
 from weavemesh.kube.objects import Meta
-from weavemesh.mesh.directory.model import NamedPort, PodDetails, usable_labels
+from weavemesh.mesh.directory.model import NamedPort, PodDetails, PublishedPort, usable_labels
 
 STATIC: Final = "kubernetes.io/config.mirror"
 """Annotation on the mirror pod of a static pod. Its value is the UID that the kubelet assigned to the static pod."""
@@ -78,8 +80,10 @@ class WatchedPod(Struct, frozen=True):
     details: PodDetails
     uid: str
     """The UID of the API object, which EndpointSlices refer to. For a static pod, it differs from `details.uid`."""
-    plugins: frozenset[str]
-    """The standard CNI plugins that the pod's spec relies on, such as `portmap` for host ports."""
+    limits_bandwidth: bool
+    host_ports: tuple[PublishedPort, ...]
+    host_port_targets: tuple[str, ...]
+    """The pod's addresses if it has host ports. Other pods have none here, so that their start changes nothing."""
 
 
 def read_pod(content: msgspec.Raw) -> WatchedPod | None:
@@ -100,5 +104,10 @@ def read_pod(content: msgspec.Raw) -> WatchedPod | None:
         dns_policy=pod.spec.dns_policy,
         nameservers=pod.spec.dns_config.nameservers,
     )
-    needs = {"portmap": any(port.host_port for port in ports), "bandwidth": not BANDWIDTH.isdisjoint(annotations)}
-    return WatchedPod(details, pod.metadata.uid, frozenset(plugin for plugin, is_needed in needs.items() if is_needed))
+    host_ports: list[PublishedPort] = []
+    for port in (port for port in ports if port.host_port):
+        # The API server does not check `hostIP`.
+        with suppress(ValueError):
+            host_ports += host_port(port.protocol, address=port.host_ip, number=port.host_port, to=port.container_port)
+    targets = tuple(address.ip for address in pod.status.pod_ips) if host_ports else ()
+    return WatchedPod(details, pod.metadata.uid, not BANDWIDTH.isdisjoint(annotations), tuple(host_ports), targets)

@@ -46,15 +46,13 @@ def agent(cli: Invocation, *, state_dir: str | None, bin_dir: str, conf_dir: str
     # An earlier pod may have installed the unit. This one lacks the mount to remove it.
     if node_check.read_report() is None:
         print_steps(boot_unit.remove_loader(executables))
-    chain, missing = installation.chained_plugins(executables, in_container=True)
+    chain, lacking = installation.chained_plugins(executables, in_container=True)
     installer = Installer(
         executables=lambda: print_steps(
             installation.install_executables(executables) + installation.install_loopback(executables)
         ),
-        configuration=lambda: print_steps(
-            [*missing.values(), *installation.update_configuration(configurations, chain=chain)]
-        ),
-        missing_plugins=tuple(missing),
+        configuration=lambda: print_steps([*lacking, *installation.update_configuration(configurations, chain=chain)]),
+        missing_plugins=installation.missing_plugins(configurations, chain=chain),
     )
     restart = run_on_node(
         environment_options(os.environ),

@@ -51,13 +51,8 @@ this plugin.
 """
 MAGIC = b"WMC1"
 """Protocol magic that every release of the CNI executable contains. It identifies our executables on disk."""
-CHAINED_PLUGINS = {
-    "portmap": ("portMappings", "published ports (hostPort, -p) have no effect"),
-    "bandwidth": ("bandwidth", "bandwidth annotations of pods have no effect"),
-}
-"""Standard plugins to chain after weavemesh. Each name maps to the plugin's CNI capability and to a description of what
-does not work if the plugin is missing.
-"""
+CHAINED_PLUGINS = {"portmap": "portMappings", "bandwidth": "bandwidth"}
+"""The standard plugins that are chained after weavemesh if the host has them, each with its CNI capability."""
 RESULTS = Path("/var/lib/cni/results")
 """Default directory in which libcni caches results. A runtime may configure a different directory."""
 FOLDERS_FILE = Path("/var/lib/cni/weavemesh-folders")
@@ -175,7 +170,7 @@ def install_configuration(conf_dir: Path, *, force: bool, chain: Sequence[Mappin
         if config.exists() and not force and not _is_unmodified(config):
             sentences = [f"kept {config}, which was changed (--force replaces it)", *_version_advice(config)]
         else:
-            sentences = [install_file(config, _content(chain), mode=0o644)]
+            sentences = [install_file(config, _encode(_with_ports(_configuration(chain))), mode=0o644)]
         (conf_dir / RETIRED).unlink(missing_ok=True)
         return sentences + _precedence_warning(config)
     except OSError as error:
@@ -189,18 +184,20 @@ def update_configuration(conf_dir: Path, *, chain: Sequence[Mapping[str, object]
     Return messages that say what was done. Raises UserError if `conf_dir` cannot be written.
     """
     config, retired = conf_dir / _first_existing(CONFIGURATIONS).name, conf_dir / RETIRED
-    content, mode, sentences = _content(chain), 0o644, []
+    own = _configuration(chain)
+    content, mode, sentences = _encode(_with_ports(own)), 0o644, []
     try:
         conf_dir.mkdir(parents=True, exist_ok=True)
         _remove_stale_temp_files(conf_dir)
         # After an abandoned uninstall, the other plugins are in the retired file.
         if (source := config if config.exists() else retired).exists():
-            existing, own = _read_object(source) or {}, json.loads(content)
+            existing = _read_object(source) or {}
             if (merged := _merge(existing, own)) is None:
                 sentences.append(f"{source} is damaged; restart the installers of any plugins that were chained in it")
             elif merged != own:
                 # Other entries may hold credentials, so the mode stays. So does the text if nothing has changed,
                 # because other installers watch the file.
+                merged = _with_ports(merged)
                 content = source.read_bytes() if merged == existing else _encode(merged)
                 mode = stat.S_IMODE(source.stat().st_mode)
         sentences.append(install_file(config, content, mode=mode))
@@ -244,9 +241,8 @@ def _precedence_warning(config: Path) -> list[str]:
     return [f"{config.parent} also contains {', '.join(others)}, which runtimes use instead"] if others else []
 
 
-def chained_plugins(bin_dir: Path, *, in_container: bool = False) -> tuple[list[Mapping[str, object]], dict[str, str]]:
-    """Return the configurations of the standard plugins that exist in `bin_dir`, and warnings about the missing
-    plugins, keyed by plugin name.
+def chained_plugins(bin_dir: Path, *, in_container: bool = False) -> tuple[list[Mapping[str, object]], list[str]]:
+    """Return the configurations of the standard plugins that exist in `bin_dir`, and notes on what the host then lacks.
 
     With `in_container`, any symbolic link is accepted as a plugin, because a container cannot follow links to other
     directories of its host.
@@ -256,29 +252,53 @@ def chained_plugins(bin_dir: Path, *, in_container: bool = False) -> tuple[list[
         for kind in CHAINED_PLUGINS
         if (bin_dir / kind).is_file() or (in_container and (bin_dir / kind).is_symlink())
     ]
-    missing = {
-        kind: f"{bin_dir} has no {kind}, so {effect}; copy it there from the package containernetworking-plugins or "
-        "kubernetes-cni, then run `weavemesh cni install` (in Kubernetes: restart the agent's pod)"
-        for kind, (_, effect) in CHAINED_PLUGINS.items()
-        if kind not in present
-    }
-    return _chain(present), missing
+    note = (
+        f"{bin_dir} has no bandwidth, so bandwidth annotations of pods have no effect; copy it there from the package "
+        "containernetworking-plugins or kubernetes-cni, then run `weavemesh cni install` (in Kubernetes: restart the "
+        "agent's pod)"
+    )
+    return _chain(present), [] if "bandwidth" in present else [note]
+
+
+def missing_plugins(conf_dir: Path, *, chain: Sequence[Mapping[str, object]]) -> list[str]:
+    """Return the standard plugins whose job nothing in a node's configuration does after `update_configuration`."""
+    config, own = conf_dir / _first_existing(CONFIGURATIONS).name, _configuration(chain)
+    existing = None
+    # `update_configuration` reports a directory that cannot be read.
+    with suppress(OSError):
+        existing = _read_object(config if config.exists() else conf_dir / RETIRED)
+    plugins = (_merge(existing or {}, own) or own)["plugins"]
+    return [kind for kind in CHAINED_PLUGINS if not _has(kind, plugins)]
+
+
+def _has(kind: str, plugins: Iterable[Mapping[str, Any]]) -> bool:
+    """Return whether `plugins` has this standard plugin, or another program's plugin with its capability."""
+    return any(
+        plugin["type"] == kind
+        or (isinstance(wanted := plugin.get("capabilities"), dict) and CHAINED_PLUGINS[kind] in wanted)
+        for plugin in plugins
+        if plugin["type"] != NAME
+    )
 
 
 def _chain(kinds: Iterable[str]) -> list[Mapping[str, object]]:
-    return [{"type": kind, "capabilities": {CHAINED_PLUGINS[kind][0]: True}} for kind in kinds]
+    return [{"type": kind, "capabilities": {CHAINED_PLUGINS[kind]: True}} for kind in kinds]
 
 
-def _content(chain: Sequence[Mapping[str, object]]) -> bytes:
-    """Return the content of the configuration file, with the plugins in `chain` after weavemesh."""
-    plain = _first_existing(CONFIGURATIONS).read_bytes()
-    if not chain:
-        return plain
-    parsed = json.loads(plain)
+def _configuration(chain: Sequence[Mapping[str, object]]) -> dict[str, Any]:
+    """Return the configuration with the plugins in `chain` after weavemesh, which publishes no ports in it."""
+    plain: dict[str, Any] = json.loads(_first_existing(CONFIGURATIONS).read_bytes())
     # Disable CHECK, because CRI-O starts a pod only if CHECK succeeds, and the chained plugins have bugs: bandwidth 1.3
     # crashes when it checks a pod without limits, and portmap 1.1 fails when it checks a pod with IPv6.
-    parsed |= {"disableCheck": True, "plugins": [*parsed.get("plugins", ()), *chain]}
-    return _encode(parsed)
+    return plain | {"disableCheck": True, "plugins": [*plain["plugins"], *chain]} if chain else plain
+
+
+def _with_ports(config: dict[str, Any]) -> dict[str, Any]:
+    """Make runtimes send a container's ports to weavemesh, unless another plugin in `config` publishes them."""
+    if _has("portmap", config["plugins"]):
+        return config
+    ports = {"capabilities": {CHAINED_PLUGINS["portmap"]: True}}
+    return config | {"plugins": [plugin | ports if plugin["type"] == NAME else plugin for plugin in config["plugins"]]}
 
 
 def _encode(config: Mapping[str, object]) -> bytes:
@@ -287,7 +307,9 @@ def _encode(config: Mapping[str, object]) -> bytes:
 
 def _is_unmodified(config: Path) -> bool:
     """Return whether the configuration is exactly what `cni install` writes, with any of the standard plugins."""
-    return _read_object(config) in [json.loads(_content(chain)) for chain in _subsets(_chain(CHAINED_PLUGINS))]
+    # Releases before 0.8.0 wrote these as they are.
+    without_ports = [_configuration(chain) for chain in _subsets(_chain(CHAINED_PLUGINS))]
+    return _read_object(config) in [*without_ports, *map(_with_ports, without_ports)]
 
 
 def _subsets(chain: Sequence[Mapping[str, object]]) -> list[Sequence[Mapping[str, object]]]:

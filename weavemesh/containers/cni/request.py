@@ -17,6 +17,7 @@ from weavemesh.base.errors import UserError
 from weavemesh.base.types import IPAddress
 from weavemesh.containers.cni.frame import Call
 from weavemesh.containers.cni.pod_options import PodOptions, decode_ip, decode_pod_options
+from weavemesh.containers.cni.port_mappings import decode_port_mappings
 from weavemesh.containers.cni.result import NEWEST_VERSION, VERSIONS, CniError, Dns, ErrorCode
 from weavemesh.containers.pods.model import IPAM_PREFIX, Bridge
 from weavemesh.mesh.directory.model import PublishedPort
@@ -253,6 +254,7 @@ def _decode_add(request: Request, config: _Config, call: Call) -> Request:
         plugin=(config.type or "") if request.is_ipam else "",
         bridge=_decode_bridge(call.stdin) if config.type == "bridge" else None,
         engine=call.environment.get(ENGINE_VARIABLE, ""),
+        ports=() if request.is_ipam else decode_port_mappings(config.runtimeconfig),
     )
 
 

@@ -20,8 +20,7 @@ EXPOSE_FAILED = Code(
 CNI_PLUGIN_MISSING = Code(
     name="cni-plugin-missing",
     severity="fault",
-    meaning="A pod's `hostPort` or bandwidth annotation has no effect, because its node lacks the standard CNI plugin "
-    "`portmap` or `bandwidth`.",
+    meaning="A pod's bandwidth annotation has no effect, because its node lacks the standard CNI plugin `bandwidth`.",
     cause="The agent searches the CNI binary directory at startup.",
     remedy="Install the plugin there, for example from the containernetworking-plugins or kubernetes-cni package. "
     "Restart the agent's pod, then the affected pods.",

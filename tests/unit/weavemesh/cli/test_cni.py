@@ -23,7 +23,7 @@ def _no_files_of_this_machine(tmp_path, monkeypatch):
 @pytest.fixture
 def package(tmp_path, monkeypatch):
     (tmp_path / "plugin").write_bytes(FIRST)
-    (tmp_path / "10-weavemesh.conflist").write_text("{}")
+    (tmp_path / "10-weavemesh.conflist").write_text('{"plugins": []}')
     monkeypatch.setattr(installation, "EXECUTABLES", (tmp_path / "nowhere", tmp_path / "plugin"))
     monkeypatch.setattr(installation, "CONFIGURATIONS", (tmp_path / "10-weavemesh.conflist",))
     return tmp_path
@@ -48,7 +48,7 @@ def test_install_writes_executables_and_configuration(package, capsys):
     for name in listing(binaries):
         assert (binaries / name).read_bytes() == FIRST and not (binaries / name).is_symlink()
         assert (binaries / name).stat().st_mode & 0o777 == 0o755
-    assert (config.read_text(), config.stat().st_mode & 0o777) == ("{}", 0o644)
+    assert (json.loads(config.read_text()), config.stat().st_mode & 0o777) == ({"plugins": []}, 0o644)
     assert capsys.readouterr().out.splitlines() == [
         f"installed {binaries / 'weavemesh'}",
         f"installed {binaries / 'weavemesh-ipam'}",
@@ -79,7 +79,7 @@ def test_install_replaces_a_running_executable_and_keeps_a_changed_configuration
     assert (package / "bin" / "weavemesh").read_bytes() == SECOND
     assert (package / "conf" / "10-weavemesh.conflist").read_text() == "mine"
     assert run("install", package, "--force") == 0
-    assert (package / "conf" / "10-weavemesh.conflist").read_text() == "{}"
+    assert json.loads((package / "conf" / "10-weavemesh.conflist").read_text()) == {"plugins": []}
 
 
 def test_install_names_configurations_that_runtimes_prefer(package, capsys):
@@ -183,8 +183,9 @@ def test_only_cached_results_of_our_network_are_removed(tmp_path):
 
 OURS = {"type": "weavemesh"}
 PORTMAP = {"type": "portmap", "capabilities": {"portMappings": True}}
+PUBLISHING = {**PORTMAP, **OURS}
 BANDWIDTH = {"type": "bandwidth", "capabilities": {"bandwidth": True}}
-PLAIN = {"cniVersion": "0.4.0", "name": "weavemesh", "plugins": [OURS]}
+PLAIN = {"cniVersion": "0.4.0", "name": "weavemesh", "plugins": [PUBLISHING]}
 NEWER = {**PLAIN, "cniVersion": "1.0.0", "cniVersions": ["0.3.1", "0.4.0", "1.0.0", "1.1.0"]}
 
 
@@ -206,9 +207,15 @@ def test_the_list_has_one_old_version_and_follows_the_plugins_of_the_host(instal
     (tmp_path / "bin" / "portmap").unlink()
     capsys.readouterr()
     run("install", tmp_path)
-    assert json.loads(installed.read_text())["plugins"] == [OURS, BANDWIDTH]
-    assert "has no portmap" in capsys.readouterr().err
+    assert json.loads(installed.read_text())["plugins"] == [PUBLISHING, BANDWIDTH]
+    assert not capsys.readouterr().err
     assert run("uninstall", tmp_path) == 0
+
+
+def test_a_list_of_an_earlier_release_without_portmap_gets_ports(installed, tmp_path):
+    installed.write_text(json.dumps({**PLAIN, "plugins": [OURS]}))
+    run("install", tmp_path)
+    assert json.loads(installed.read_text()) == PLAIN
 
 
 def test_a_list_with_a_newer_version_is_kept_with_advice_until_it_is_forced(installed, tmp_path, capsys):
@@ -248,5 +255,5 @@ def test_only_our_own_loopback_is_removed_with_the_last_network(package, remove)
 
 def test_in_a_container_a_link_to_a_standard_plugin_counts(package):
     (package / "portmap").symlink_to("/only/on/the/host")
-    assert list(installation.chained_plugins(package)[1]) == ["portmap", "bandwidth"]
-    assert list(installation.chained_plugins(package, in_container=True)[1]) == ["bandwidth"]
+    assert installation.chained_plugins(package)[0] == []
+    assert installation.chained_plugins(package, in_container=True)[0] == [PORTMAP]

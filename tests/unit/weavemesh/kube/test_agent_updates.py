@@ -433,15 +433,11 @@ def test_a_change_of_one_node_searches_no_policy_and_checks_only_that_node(clust
     assert [str(used.network) for used in checked.call_args.args[1]] == ["10.40.0.7/32"]
 
 
-@pytest.mark.parametrize(
-    ("plugin", "annotations", "port"),
-    [("portmap", {}, {"hostPort": 80}), ("bandwidth", {"kubernetes.io/egress-bandwidth": "1M"}, {})],
-)
-def test_a_missing_standard_plugin_is_a_problem_while_a_pod_needs_it(cluster, plugin, annotations, port):
-    agent = begin(cluster, NodeSetup(missing_plugins=("portmap", "bandwidth")))
-    metadata = {"name": "web-1", "namespace": "shop", "uid": "u1", "annotations": annotations}
-    cluster.put_other(PODS, metadata=metadata, spec={"containers": [{"ports": [{"containerPort": 80, **port}]}]})
-    block_until(lambda: [(one.code, one.subject) for one in agent.problems] == [("cni-plugin-missing", plugin)])
+def test_a_missing_bandwidth_plugin_is_a_problem_while_a_pod_needs_it(cluster):
+    agent = begin(cluster, NodeSetup(missing_plugins=("bandwidth",)))
+    annotations = {"kubernetes.io/egress-bandwidth": "1M"}
+    cluster.put_other(PODS, metadata={"name": "web-1", "namespace": "shop", "uid": "u1", "annotations": annotations})
+    block_until(lambda: [(one.code, one.subject) for one in agent.problems] == [("cni-plugin-missing", "bandwidth")])
     put_pod(cluster, labels={})
     block_until(lambda: not agent.problems)
 

@@ -11,6 +11,8 @@ from weavemesh.containers.cni import installation
 
 OURS = {"type": "weavemesh"}
 PORTMAP = {"type": "portmap", "capabilities": {"portMappings": True}}
+PUBLISHING = {**PORTMAP, **OURS}
+OTHER_PUBLISHER = {**PORTMAP, "type": "hostports"}
 BANDWIDTH = {"type": "bandwidth", "capabilities": {"bandwidth": True}}
 ISTIO = {"name": "istio-cni", "type": "istio-cni", "exclude_namespaces": ["kube-system"]}
 TUNING = {"type": "tuning", "sysctl": {"net.core.somaxconn": "500"}}
@@ -32,19 +34,24 @@ def start(config, *chain):
 @pytest.mark.parametrize(
     ("before", "chain", "after"),
     [
-        ([OURS, ISTIO], [], [OURS, ISTIO]),
+        ([OURS, ISTIO], [], [PUBLISHING, ISTIO]),
+        ([PUBLISHING], [PORTMAP], [OURS, PORTMAP]),
+        ([PUBLISHING, OTHER_PUBLISHER], [], [OURS, OTHER_PUBLISHER]),
+        ([OURS, {"type": "portmap"}], [], [OURS, {"type": "portmap"}]),
+        ([OURS, PORTMAP | {"snat": False}], [], [OURS, PORTMAP | {"snat": False}]),
         ([OURS, ISTIO], [PORTMAP, BANDWIDTH], [OURS, PORTMAP, BANDWIDTH, ISTIO]),
         ([OURS, BANDWIDTH, ISTIO], [PORTMAP, BANDWIDTH], [OURS, PORTMAP, BANDWIDTH, ISTIO]),
-        ([OURS, PORTMAP, BANDWIDTH, ISTIO], [BANDWIDTH], [OURS, BANDWIDTH, ISTIO]),
+        ([OURS, PORTMAP, BANDWIDTH, ISTIO], [BANDWIDTH], [PUBLISHING, BANDWIDTH, ISTIO]),
         ([OURS, TUNING, PORTMAP, ISTIO], [PORTMAP, BANDWIDTH], [OURS, TUNING, PORTMAP, BANDWIDTH, ISTIO]),
         ([TUNING, OURS], [PORTMAP], [TUNING, OURS, PORTMAP]),
         ([OURS, PORTMAP | {"snat": False}], [PORTMAP], [OURS, PORTMAP | {"snat": False}]),
-        ([OURS | {"defaultRoute": False}, ISTIO], [], [OURS, ISTIO]),
-        ([OURS, None, {}, ISTIO], [], [OURS, ISTIO]),
+        ([OURS | {"defaultRoute": False}, ISTIO], [], [PUBLISHING, ISTIO]),
+        ([OURS, None, {}, ISTIO], [], [PUBLISHING, ISTIO]),
     ],
 )
 def test_other_plugins_keep_their_settings_and_their_order(config, before, chain, after):
     config.write_text(json.dumps({**HEAD, "plugins": before}))
+    assert ("portmap" in installation.missing_plugins(config.parent, chain=chain)) == (PUBLISHING in after)
     assert start(config, *chain)["plugins"] == after
     assert start(config, *chain)["plugins"] == after
 
@@ -69,11 +76,11 @@ def test_the_command_of_the_daemonset_keeps_other_plugins(config, tmp_path, monk
     monkeypatch.setattr(agent, "run_on_node", lambda *_, installer, **__: installer.configuration())
     directories = [f"--{name}-dir={tmp_path / name}" for name in ("run", "state", "bin")]
     assert main(["kubernetes", "agent", f"--conf-dir={config.parent}", *directories]) == 0
-    assert json.loads(config.read_text()) == {**HEAD, "plugins": [OURS, ISTIO]}
+    assert json.loads(config.read_text()) == {**HEAD, "plugins": [PUBLISHING, ISTIO]}
 
 
 def test_a_file_that_needs_no_change_is_not_written(config):
-    config.write_text(json.dumps({"plugins": [OURS, ISTIO], **HEAD}))
+    config.write_text(json.dumps({"plugins": [PUBLISHING, ISTIO], **HEAD}))
     config.chmod(0o600)
     before = config.stat()
     start(config)
@@ -93,7 +100,7 @@ def test_other_plugins_and_the_mode_outlast_an_abandoned_uninstall(config):
 def test_a_damaged_file_is_replaced_and_named(config, content):
     config.write_bytes(content)
     assert f"{config} is damaged" in installation.update_configuration(config.parent, chain=[])[0]
-    assert json.loads(config.read_text()) == {**HEAD, "plugins": [OURS]}
+    assert json.loads(config.read_text()) == {**HEAD, "plugins": [PUBLISHING]}
 
 
 def test_a_new_node_gets_a_file_that_uninstall_recognizes(config):

@@ -152,8 +152,8 @@ def test_keys_match_in_any_case_and_unknown_keys_are_ignored():
     body = {
         "CNIVersion": "0.4.0",
         "NAME": "net",
-        "runtimeConfig": {"portMappings": [{"HostPort": 80}], "io.kubernetes.cri.pod-annotations": {"A": "b"}},
-        "capabilities": {"portMappings": True},
+        "runtimeConfig": {"Unheard": [{"Of": 80}], "io.kubernetes.cri.pod-annotations": {"A": "b"}},
+        "capabilities": {"Unheard": True},
         "ipam": {},
         "Dns": {"NameServers": ["10.0.0.10"], "Search": None},
         "cni.dev/attachments": [],

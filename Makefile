@@ -123,10 +123,10 @@ test-fleet: setup
 	@$(BIN)/pytest -q tests/e2e/test_ephemeral_fleet.py
 
 # The other targets use the host's Docker and Compose 2. This one uses Debian sid's Docker and Compose 5.
-DOCKER := $(wildcard $(foreach name,docker compose traefik,$(SYSTEM:%=%/test_$(name)*.py))) tests/guides/test_containers.py
+DOCKER := $(wildcard $(foreach name,docker compose traefik container_ mixed_engines,$(SYSTEM:%=%/test_$(name)*.py))) tests/guides/test_containers.py
 test-docker: setup-system
 	@sh scripts/packages.sh mmdebstrap:mmdebstrap go:golang-go
-	@WM_TEST_DOCKER=current WM_TEST_COMPOSE=5 WEAVEMESH_STRICT_SKIPS=1 $(BY_FILE) $(call shard,$(DOCKER))
+	@WM_TEST_DOCKER=current WM_TEST_COMPOSE=5 WEAVEMESH_STRICT_SKIPS=1 $(BY_FILE) -k 'not podman' $(call shard,$(DOCKER))
 
 # The other targets use the host's wireguard-go. This one uses Debian 12's (old), Debian 13's (current) and the image's.
 WIREGUARD_GO := old current image

@@ -18,6 +18,12 @@ if [ "${1:-}" = long ]; then
         charon-systemd:charon-systemd swanctl:strongswan-swanctl"
 fi
 
+if ! command -v micromamba >/dev/null; then
+    echo "set-up: the tests get Podman 5 and Compose with micromamba; install it: https://mamba.readthedocs.io" >&2
+    # Without it, these tests are skipped, which CI does not accept.
+    [ -z "${WEAVEMESH_STRICT_SKIPS:-}" ] || exit 1
+fi
+
 # The tests start these services in namespaces. One that is installed only for them must not start on this machine.
 for pair in $services; do
     if [ -d /run/systemd/system ] && ! command -v "${pair%:*}" >/dev/null; then systemctl mask "${pair#*:}"; fi

@@ -35,8 +35,8 @@ SAME_ON_KERNEL = {
     # These test the cooperation with other programs, or more cases for rules that other files load.
     **_whole_files(
         "e2e",
-        """compose_files dns_problems docker_addresses docker_compose docker_defaults docker_hosts docker_names
-        docker_removal docker_services firewalld_zones libcni ordinary_hosts pods_and_containers policy_hosts runtime
+        """compose_files container_names container_services dns_problems docker_addresses docker_compose docker_defaults
+        docker_hosts docker_removal firewalld_zones libcni ordinary_hosts pods_and_containers policy_hosts runtime
         traefik""",
     ),
     # This one selects its own versions of wireguard-go.
@@ -44,13 +44,13 @@ SAME_ON_KERNEL = {
     "e2e/attacks_on_limits": ("probes_", "connection_tracking", "replayed_allocation"),
     "e2e/captures": ("is_captured", "mirrored_request", "never_copied_again", "mirror_survives"),
     "e2e/check": ("where_packets_stop", "conflicting_routes"),
+    "e2e/container_lifecycle": ("through_all_restarts",),
     "e2e/containers": ("each_interface",),
     "e2e/damaged_state": ("each_damage",),
     "e2e/dns": ("other_hosts", "drops_what_it_gets", "another_name_server", "has_the_port", "tunnel_device"),
     "e2e/dns_bursts": ("lookups_of_a_device", "domain_policy"),
     "e2e/dns_outages": ("cookie",),
     "e2e/dns_stand_in": ("survive_restarts", "opens_or_leaks"),
-    "e2e/docker": ("reach_each_other",),
     "e2e/docker_neighbours": ("forward_policy", "bridge_that_docker", "from_its_sandbox"),
     "e2e/ephemeral": ("cut_off",),
     "e2e/guard_at_boot": ("agent_fails", "without_python", "refuses_our_tables"),
@@ -59,8 +59,9 @@ SAME_ON_KERNEL = {
     "e2e/ipam_plugin": ("several_networks", "without_fib"),
     "e2e/member_starts": ("without_its_guard", "proc_sys", "unrelated_changes", "route_fails"),
     "e2e/metrics": ("agree_with_status",),
+    "e2e/mixed_engines": ("reach_each_other",),
     "e2e/options": ("option_that_is_removed", "can_be_changed"),
-    "e2e/podman": ("through_all_restarts", "published_ports"),
+    "e2e/podman": ("published_ports",),
     "e2e/proxy": ("joins_through",),
     "e2e/refusals": ("taken_port", "not_root"),
     "e2e/ring": ("reclaimed_after_its_lease", "gives_away"),

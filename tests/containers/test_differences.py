@@ -12,7 +12,7 @@ def cases():
     for row in ROWS:
         for network, server in row.settings():
             name = f"{row.name}-{network}{'-across-hosts' * (server == 'far')}"
-            # CI lacks micromamba, which installs Podman.
+            # In CI, tests/e2e/test_mixed_engines.py runs Podman.
             is_long = row.is_long or network == PODMAN
             yield pytest.param(row, network, server, id=name, marks=[pytest.mark.long] * is_long)
 

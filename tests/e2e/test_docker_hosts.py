@@ -1,4 +1,4 @@
-"""Docker as hosts have it: pruned by scripts, started before the agent, and with other settings."""
+"""Docker as hosts have it: started before the agent, or with other settings."""
 
 from contextlib import ExitStack
 
@@ -13,20 +13,12 @@ from tests.toolkit.remedies import follow_remedy
 pytestmark = [pytest.mark.long, pytest.mark.root, pytest.mark.timeout(900)]
 
 
-def test_the_network_comes_back_with_its_stopped_containers(pair):
+def test_a_dockerd_with_another_pid_file_gets_its_network_and_plugin(pair):
     """This dockerd comes after the agent, and has its pid file elsewhere, as that of the snap."""
     host, _ = pair
     host.weavemesh("up")
     with dockerd(host, "--pidfile=/run/elsewhere.pid") as docker:
         docker.wait_for_network()
-        assert "weavemesh" in docker("system", "prune", "-f").stdout
-        docker.wait_for_network()
-        docker.start("db", "--ip=10.32.1.7", "--network-alias=store")
-        docker("stop", "db")
-        assert "weavemesh" in docker("network", "prune", "-f").stdout
-        wait_until(lambda: docker("start", "db", check=False).returncode == 0, what="the stopped container")
-        assert host.answers("10.32.1.7")
-        assert "store" in docker.endpoint("db")["Aliases"]
         host.run("rm", "-r", "/run/docker/plugins")
         docker.start("web")
         wait_until_well(host)
@@ -41,6 +33,10 @@ def test_containers_start_after_docker_has_stopped_waiting_for_the_agent(pair):
         docker.start("sidecar", "--restart=always", network="container:web")
         docker.start("stopped", "--restart=unless-stopped")
         docker("stop", "stopped")
+        docker.stop_daemon()
+    with dockerd(host) as docker:
+        wait_until(lambda: host.answers("10.32.1.7", seconds=1), what="the container that dockerd starts again")
+        assert docker.networks().count("weavemesh") == 1
         docker.stop_daemon()
     host.weavemesh("stop")
     with dockerd(host) as docker:

@@ -207,6 +207,7 @@ def test_containers_are_cut_off_until_their_rules_are_back(machines, command, is
             assert "cut off" in wait_for_code(host, "container-cut-off")["sentence"]
 
 
+@pytest.mark.long
 def test_containers_that_outlive_dockerd_are_cut_off(machines):
     host, _ = machines
     with dockerd(host, "--live-restore") as docker:

@@ -1,4 +1,4 @@
-"""Podman 5 with the netavark plugin, and with `attach`."""
+"""What only Podman has: the netavark plugin, pods and quadlets. test_container_*.py run with both engines."""
 
 import json
 
@@ -6,16 +6,14 @@ import pytest
 
 from tests.toolkit import agent
 from tests.toolkit.agent import file_of, pod_leftovers, resolve, share_secret, start_mesh, wait_for_code
-from tests.toolkit.changing_dns import set_resolvers
 from tests.toolkit.lab import wait_until
-from tests.toolkit.name_server import dnsmasq
 from tests.toolkit.podman import IMAGE, installed, podman_on
 from tests.toolkit.skips import require
 from tests.toolkit.systemd import systemd_machine
 
 pytestmark = [pytest.mark.root, pytest.mark.long, pytest.mark.timeout(600)]
 
-OUTSIDE, PLUGIN = "192.0.2.3", "/usr/local/libexec/netavark/weavemesh"
+PLUGIN = "/usr/local/libexec/netavark/weavemesh"
 POLICY = "policies: {web: {for: app=web, in: [{from: app=friend, ports: tcp/81}, {from: any, ports: tcp/80}]}}"
 CLOSED = 81
 QUADLET = f"""
@@ -38,8 +36,7 @@ def site(lab):
     """Podman's host with a policy, a friend and a stranger on another host, and a machine outside."""
     host, other, outside = lab.lan("host", "other", "outside")
     share_secret(host, other)
-    set_resolvers(host, OUTSIDE)
-    with podman_on(host) as podman, dnsmasq(outside, OUTSIDE, f"--host-record=example.com,{OUTSIDE}"):
+    with podman_on(host) as podman:
         start_mesh(host, other)
         host.apply_policy(POLICY)
         (friend, _), (stranger, _) = map(other.add_container, ("friend", "stranger"))
@@ -52,39 +49,7 @@ def assert_protected(address, friend, stranger):
     assert not stranger.reaches(address, CLOSED, seconds=0.3)
 
 
-def pods(host):
-    return json.loads(host.weavemesh("ps", "--json").stdout)
-
-
-def test_a_container_has_names_the_internet_and_its_policy_through_all_restarts(site):
-    podman, friend, stranger, _ = site
-    host = podman.machine
-    podman.start("web", "--label=app=web", "--network-alias=www")
-    for disturb in (lambda: None, lambda: podman("restart", "web"), host.restart_agent):
-        disturb()
-        address = podman.address("web")
-        assert_protected(address, friend, stranger)
-        endpoint = podman.inspect("web")["NetworkSettings"]["Networks"]["weavemesh"]
-        assert_protected(endpoint["GlobalIPv6Address"], friend, stranger)
-        wait_until(lambda: resolve(friend, "web") == resolve(friend, "www") == [address], what="its names")  # noqa: B023
-        assert "10." in podman("exec", "web", "busybox", "nslookup", "-type=a", "friend.mesh.internal").stdout
-        assert "search mesh.internal" in podman("exec", "web", "busybox", "cat", "/etc/resolv.conf").stdout
-        assert (
-            podman("exec", "web", "busybox", "nc", "-w5", "example.com", "53", "-e", "busybox", "true").returncode == 0
-        )
-    agent.wait_until_well(host)
-
-    host.weavemesh("stop")
-    podman("stop", "web")
-    assert "kept Podman's network weavemesh, which has containers: web" in host.weavemesh("down").stdout
-    host.weavemesh("up")
-    wait_until(lambda: not pod_leftovers(host), what="the deferred teardown")
-    podman("rm", "web")
-    assert "removed Podman's network weavemesh" in host.weavemesh("down").stdout
-    assert not file_of(host, PLUGIN).exists() and "weavemesh" not in podman("network", "ls").stdout
-
-
-def test_a_container_waits_for_an_agent_that_is_starting(site):
+def test_a_start_waits_for_the_agent_and_a_stop_does_not(site):
     podman, friend, stranger, _ = site
     host = podman.machine
     podman.start("web", "--label=app=web", "--ip=10.32.0.77")
@@ -95,6 +60,10 @@ def test_a_container_waits_for_an_agent_that_is_starting(site):
     host.weavemesh("up")
     assert starting.wait(120) == 0
     assert_protected("10.32.0.77", friend, stranger)
+    host.weavemesh("stop")
+    podman("stop", "web")
+    host.weavemesh("up")
+    wait_until(lambda: not pod_leftovers(host), what="the deferred teardown")
 
 
 def test_a_pod_has_the_pods_name_and_labels(site):
@@ -183,13 +152,11 @@ def test_published_ports_work_or_are_refused(site):
     assert not pod_leftovers(host)
 
 
-def test_what_cannot_work_is_refused(site):
+def test_an_address_outside_the_range_is_refused(site):
     podman = site[0]
-    podman("network", "create", "--driver=weavemesh", "--internal", "inner")
-    assert "without --internal" in podman("run", "--rm", "--network=inner", IMAGE, "ip", "link", check=False).stderr
     outside_range = podman("run", "--rm", "--network=weavemesh", "--ip=10.1.1.1", IMAGE, "ip", "link", check=False)
     assert "is not in 10.32.0.0/12" in outside_range.stderr
-    assert pods(podman.machine) == []
+    assert not pod_leftovers(podman.machine)
 
 
 @pytest.mark.parametrize("is_named", [True, False])
@@ -205,15 +172,6 @@ def test_a_second_network_is_reported_beside_egress_rules(site):
     podman.machine.apply_policy("policies: {web: {for: app=web, out: none}}")
     podman.start("web", "--label=app=web", "--network=podman")
     assert "podman network disconnect podman web" in wait_for_code(podman.machine, "egress-bypassed")["remedy"]
-
-
-def test_each_compose_project_finds_its_own_service(site):
-    podman = site[0]
-    for project in ("blog", "shop"):
-        podman.start(f"{project}_db_1", f"--label=com.docker.compose.project={project}", "--network-alias=db")
-    blog = podman.namespace("blog_db_1")
-    wait_until(lambda: len(resolve(podman.machine, "db")) == 2, what="both aliases")
-    assert resolve(blog, "db") == [podman.address("blog_db_1")]
 
 
 def test_a_quadlet_starts_together_with_the_sandboxed_agent(lab):

@@ -75,8 +75,8 @@ LABELS_UNKNOWN = Code(
     meaning="A network policy could select local containers whose labels are unknown. Until the labels arrive, "
     "their connections are denied, except those that any labels would allow.",
     cause="Labels come from the Kubernetes API server, or from the runtime when it attaches a container. For "
-    "Podman, nerdctl and ctr, the plugin of this release asks the engine just after the start. Options such as "
-    "`--root` must precede the engine's subcommand.",
+    "Podman, nerdctl and ctr, the agent or the plugin of this release asks the engine just after the start. "
+    "Options such as `--root` must precede the engine's subcommand.",
     remedy="In Kubernetes, check that this node reaches the API server. Elsewhere, restart these containers.",
     # Labels usually arrive within a second.
     grace_s=10.0,

@@ -122,12 +122,19 @@ class Containers:
         found = await queries.ask(list[Container], "inspect", *changed) if changed else []
         if {row.pod for row in listed} - {"", *self.pod_labels}:
             self.pod_labels = {pod.id: pod.labels or {} for pod in await queries.ask(list[Pod], "pods")}
+        running = {row.id for row in listed if row.pid}
         for container in found:
             self._store(container.id, container, read_at=began)
+            # A pod that has started since the list was made may have more containers than it shows.
+            if container.is_infra and container.state.pid and container.id not in running:
+                self.incomplete.add(container.id)
+                completed.discard(container.id)
+                self._reconciler.wake()
         for container_id in self.by_id.keys() - {row.id for row in listed}:
             self._store(container_id, None, read_at=began)
         self._read_at = {key: read_at for key, read_at in self._read_at.items() if read_at >= began}
-        self.incomplete -= completed
+        # A client may look up a service that has just started, as soon as the client itself is described.
+        self.incomplete -= completed | {row.id for row in listed if row.pid and not row.pod}
 
     def _relevant(self, listed: list[ListedContainer]) -> list[ListedContainer]:
         in_mesh = self._in_mesh()

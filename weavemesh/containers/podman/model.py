@@ -20,7 +20,6 @@ class _State(Struct, rename="pascal"):
 class Config(Struct, rename="pascal"):
     labels: dict[str, str] | None = None
     hostname: str = ""
-    domainname: str = ""
 
 
 class _HostConfig(Struct, rename="pascal"):
@@ -37,6 +36,14 @@ class _NetworkSettings(Struct, rename="pascal"):
     networks: dict[str, _Endpoint | None] | None = None
 
 
+class _Mount(Struct, rename="pascal"):
+    type: str = ""
+    name: str = ""
+    source: str = ""
+    driver: str = ""
+    is_writable: bool = field(default=False, name="RW")
+
+
 class Container(Struct, rename="pascal"):
     """A container as `podman inspect` describes it. `config` is required, because it has the labels."""
 
@@ -47,12 +54,19 @@ class Container(Struct, rename="pascal"):
     pod: str = ""
     is_infra: bool = False
     """True for the container that has the network of a whole pod."""
+    mounts: list[_Mount] | None = None
     host_config: _HostConfig = field(default_factory=_HostConfig)
     network_settings: _NetworkSettings = field(default_factory=_NetworkSettings)
 
     @property
     def labels(self) -> dict[str, str]:
         return self.config.labels or {}
+
+    @property
+    def written(self) -> tuple[str, ...]:
+        """The host's paths and the names of the local volumes that the container can write to."""
+        local = (mount for mount in self.mounts or () if mount.type == "bind" or mount.driver == "local")
+        return tuple(mount.name or mount.source for mount in local if mount.is_writable)
 
     @property
     def health(self) -> str:

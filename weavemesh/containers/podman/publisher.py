@@ -14,6 +14,7 @@ from weavemesh.base.reconciler import Reconciler
 from weavemesh.base.service import Service
 from weavemesh.containers.cni import manual_attachment
 from weavemesh.containers.cni.installation import NAME
+from weavemesh.containers.description import own_data
 from weavemesh.containers.description.facts import Facts, Network, State
 from weavemesh.containers.description.publish import publish
 from weavemesh.containers.podman import codes, installation, queries
@@ -133,7 +134,6 @@ class PodmanPublisher(Service):
             labels={**pod_labels, **container.labels, **earlier},
             member_labels=tuple(member.labels for member in members),
             hostname=container.config.hostname,
-            domainname=container.config.domainname,
             state=_STATES.get(container.state.status, "stopped"),
             health=next((health for health in ("unhealthy", "starting") if health in healths), container.health),
             networks=tuple(
@@ -145,6 +145,7 @@ class PodmanPublisher(Service):
                 )
                 for name, aliases in container.aliases.items()
             ),
+            written=container.written,
             search=tuple(container.host_config.dns_search or ()),
             dns_options=tuple(container.host_config.dns_options or ()),
         )
@@ -156,7 +157,9 @@ class PodmanPublisher(Service):
         return {description.id: pod.name for description, pod in described if description.program == PROGRAM}
 
     def status_lines(self) -> Iterable[tuple[str, str]]:
-        if not self._containers.is_current and shutil.which(PROGRAM):
+        if self._containers.is_current:
+            yield from (("Note", note) for note in own_data.notes(self._all_facts(), self._directory))
+        elif shutil.which(PROGRAM):
             return
         if names := sorted(name for key, name in self._described().items() if not self.follows(key)):
             effect = "so their names do not follow renames, pauses and health checks"

@@ -94,10 +94,7 @@ def test_a_pod_has_the_labels_of_its_containers(site, is_running):
     podman("rm", "--force", "web")
     wait_until(is_open, what="the end of the container's label")
     podman("pod", "stop", "--time=0", "shop")
-    wait_until(
-        lambda: not podman.machine.processes(PLUGIN) and not podman.machine.processes("podman events"),
-        what="the plugin's end",
-    )
+    wait_until(lambda: not podman.machine.processes(PLUGIN), what="the plugin's end")
 
 
 @pytest.mark.parametrize("network", ["weavemesh", "none"])
@@ -121,14 +118,17 @@ def test_a_container_stays_closed_if_its_labels_never_arrive(site):
     # The plugin's `inspect` fails until the agent's next start has restored the plugin.
     host.run("cp", PLUGIN, PLUGIN + "-real")
     host.write_file(PLUGIN, f'#!/bin/sh\nCONTAINERS_STORAGE_CONF=/none exec {PLUGIN}-real "$@"\n', mode=0o755)
+    # The agent's own queries fail, too.
+    fails = 'case "$*" in "ps --all"* | "container inspect "????????????*) exit 125 ;; esac'
+    host.run("sed", "--in-place=.real", f"1a {fails}", podman.program)
     podman.start("web", "--label=app=web")
     assert "labels of web" in wait_for_code(host, "labels-unknown")["sentence"]
     assert not stranger.reaches(podman.address("web"), CLOSED, seconds=0.3)
     host.restart_agent()
     assert not stranger.reaches(podman.address("web"), CLOSED, seconds=0.3)
-    podman("restart", "web")
+    host.run("mv", f"{podman.program}.real", podman.program)
     assert_protected(podman.address("web"), friend, stranger)
-    assert "labels-unknown" not in agent.codes_of(host)
+    agent.wait_until_well(host)
 
 
 def test_published_ports_work_or_are_refused(site):

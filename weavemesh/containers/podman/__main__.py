@@ -1,4 +1,7 @@
-"""Sets up Podman's network, wherever Podman keeps it. The systemd service runs this outside the agent's sandbox."""
+"""Sets up Podman's network once, outside the agent's sandbox.
+
+While 0.7.0 is adjacent, the systemd unit runs this module, because pip keeps the unit in an upgrade and in a downgrade.
+"""
 
 import sys
 

@@ -1,7 +1,7 @@
 """Installs and removes the netavark plugin and Podman's network. All functions block.
 
-A network of Podman's is a JSON file, which this module writes. `podman network create` cannot run in the agent's
-sandbox, and would be too late for a script that starts a container right after `podman system prune`.
+A network of Podman's is a JSON file, which this module writes. `podman network create` would be too late for a script
+that starts a container right after `podman system prune`.
 """
 
 import functools
@@ -32,7 +32,7 @@ _VENDOR_SETTINGS: Final = Path("/usr/share/containers")
 _MAJOR_VERSION_MIN: Final = 5
 _NAMED_MAX: Final = 5
 _UNWRITABLE_REMEDY: Final = "if root can write there, run `weavemesh up`"
-"""The command runs outside the service's sandbox."""
+"""The command helps if the service's unit lacks the socket of `query_server`."""
 
 
 def set_up(*, updates_plugin: bool = True) -> Path | None:
@@ -40,7 +40,7 @@ def set_up(*, updates_plugin: bool = True) -> Path | None:
 
     Without `updates_plugin`, only a missing plugin is installed. Raises UserError on failure.
     """
-    if not _is_supported():
+    if not is_supported():
         return None
     if updates_plugin or not (PLUGINS / NAME).exists():
         _make_public(PLUGINS)
@@ -58,7 +58,8 @@ def problem_of(error: UserError) -> Problem:
     return PODMAN_NETWORK_FAILED(f"Podman's containers cannot join the mesh: {error.sentence}", remedy=error.remedy)
 
 
-def _is_supported() -> bool:
+def is_supported() -> bool:
+    """Return whether this host has Podman 5 or newer. Raises UserError if Podman fails."""
     try:
         installed_at_ns = os.stat(shutil.which("podman") or "").st_ctime_ns
     except OSError:
@@ -142,10 +143,8 @@ def remove(*, disconnects: bool) -> list[str]:
     with suppress(OSError):
         if _driver_of(path := _network_file()) == NAME:
             path.unlink()
-    # The systemd service creates these directories on each host.
-    for directory in (PLUGINS, *(() if shutil.which("podman") else (SETTINGS / "networks", SETTINGS))):
-        with suppress(OSError):
-            directory.rmdir()
+    with suppress(OSError):
+        PLUGINS.rmdir()
     return done
 
 

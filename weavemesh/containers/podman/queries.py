@@ -84,7 +84,11 @@ async def ask(kind: type[T], query: str, *ids: str) -> T:
 
 def lines(query: str, *ids: str) -> AsyncGenerator[bytes, None]:
     """Yield the lines of a query's output. Raises QueryFailed. Closing the generator ends the command."""
-    return run(query, *ids) if os.access("/var/lib", os.W_OK) else _from_server(query, *ids)
+    return _from_server(query, *ids) if is_sandboxed() else run(query, *ids)
+
+
+def is_sandboxed() -> bool:
+    return not os.access("/var/lib", os.W_OK)
 
 
 async def run(query: str, *ids: str) -> AsyncGenerator[bytes, None]:

@@ -1,4 +1,4 @@
-"""Runs `queries` for an agent in a sandbox. The agent chooses only a query and its containers, never an option.
+"""Runs `queries` and `network_keeper` for a sandboxed agent, which chooses only a query and its containers.
 
 weavemesh.service has systemd listen on the socket, and start this program outside the sandbox when the agent connects.
 """
@@ -9,7 +9,7 @@ from contextlib import aclosing, closing, suppress
 from typing import Final
 
 from weavemesh.base.unix_socket import accept_connection
-from weavemesh.containers.podman import queries
+from weavemesh.containers.podman import network_keeper, queries
 
 IDLE_S: Final = 30.0
 """How long the program stays without a query."""
@@ -47,8 +47,9 @@ async def _handle(connection: socket.socket) -> None:
 
 async def _answer(query: str, ids: list[str], *, writer: asyncio.StreamWriter) -> None:
     with closing(writer), suppress(OSError):
+        lines = network_keeper.keep() if query == network_keeper.QUERY else queries.run(query, *ids)
         try:
-            async with aclosing(queries.run(query, *ids)) as lines:
+            async with aclosing(lines):
                 async for line in lines:
                     writer.write(line if line.endswith(b"\n") else line + b"\n")
                     await writer.drain()

@@ -2,55 +2,56 @@
 
 import asyncio
 import logging
-from collections.abc import Iterable
-from contextlib import closing, suppress
-from typing import Final
+from collections.abc import AsyncGenerator, Iterable
+from contextlib import aclosing, suppress
+
+import msgspec
 
 from weavemesh.base.errors import UserError
 from weavemesh.base.logs import Event, log
 from weavemesh.base.problem import Problem
-from weavemesh.base.reconciler import Reconciler
 from weavemesh.base.service import Service
-from weavemesh.containers.podman import installation
-from weavemesh.linux.inotify import FileWatch
-
-CHECK_INTERVAL_S: Final = 2.0
-_STATUS_WAIT_S: Final = 0.5
+from weavemesh.containers.podman import installation, network_keeper, queries
 
 
 class PodmanService(Service):
     def __init__(self) -> None:
         self._problem: Problem | None = None
-        self._is_plugin_current = False
-        self._reconciler = Reconciler(self._set_up, resync_s=CHECK_INTERVAL_S)
+        self._has_tried = asyncio.Event()
 
     async def run(self) -> None:
-        with closing(FileWatch(self._reconciler.wake)) as self._watch:
-            self._reconciler.wake()
-            await self._reconciler.run()
+        while True:
+            try:
+                if await asyncio.to_thread(installation.is_supported):
+                    await self._keep_network()
+                else:
+                    self._report(None)
+            except UserError as error:
+                self._report(installation.problem_of(error))
+            await asyncio.sleep(network_keeper.CHECK_INTERVAL_S)
 
-    async def _set_up(self) -> None:
-        try:
-            network_file = await asyncio.to_thread(installation.set_up, updates_plugin=not self._is_plugin_current)
-        except UserError as error:
-            problem = installation.problem_of(error)
-            if problem != self._problem:
-                log(logging.WARNING, Event.CONTAINER_FAILED, reason=problem, code=problem.code)
-            self._problem = problem
-            return
-        self._problem = None
-        if network_file is not None:
-            self._is_plugin_current = True
-            self._watch.watch(network_file)
+    async def _keep_network(self) -> None:
+        if queries.is_sandboxed():
+            with suppress(queries.QueryFailed):
+                await self._follow(queries.lines(network_keeper.QUERY))
+        # Without the server, a sandboxed agent can still report what is missing. It then tries the server again.
+        await self._follow(network_keeper.keep(), is_once=queries.is_sandboxed())
+
+    async def _follow(self, outcomes: AsyncGenerator[bytes, None], *, is_once: bool = False) -> None:
+        async with aclosing(outcomes):
+            async for outcome in outcomes:
+                self._report(msgspec.json.decode(outcome, type=Problem | None))
+                if is_once:
+                    return
+
+    def _report(self, problem: Problem | None) -> None:
+        if problem and problem != self._problem:
+            log(logging.WARNING, Event.CONTAINER_FAILED, reason=problem, code=problem.code)
+        self._problem = problem
+        self._has_tried.set()
 
     async def serving(self) -> None:
-        self._reconciler.wake()
-        await self._reconciler.wait_attempted()
+        await self._has_tried.wait()
 
     async def problems(self) -> Iterable[Problem]:
-        # `weavemesh up` or the service's unit may have just done what the agent cannot.
-        if self._problem:
-            self._reconciler.wake()
-            with suppress(TimeoutError):
-                await asyncio.wait_for(self._reconciler.wait_attempted(), _STATUS_WAIT_S)
         return filter(None, [self._problem])

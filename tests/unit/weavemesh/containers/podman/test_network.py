@@ -2,6 +2,7 @@
 
 import asyncio
 import json
+import socket
 from contextlib import asynccontextmanager
 
 import pytest
@@ -9,12 +10,13 @@ import pytest
 from tests.toolkit.waiting import until
 from weavemesh.base.errors import UserError
 from weavemesh.containers.compose.program import Compose
-from weavemesh.containers.podman import installation, service
+from weavemesh.containers.podman import installation, network_keeper, queries, query_server, service
 
 
 @pytest.fixture(autouse=True)
 def root(tmp_path, monkeypatch):
     monkeypatch.setenv("PATH", str(tmp_path))
+    monkeypatch.setattr(queries, "is_sandboxed", lambda: False)
     monkeypatch.setattr(installation, "SETTINGS", tmp_path / "containers")
     monkeypatch.setattr(installation, "_VENDOR_SETTINGS", tmp_path / "share")
     monkeypatch.setattr(installation, "PLUGINS", tmp_path / "netavark")
@@ -43,28 +45,41 @@ async def running():
         task.cancel()
 
 
-async def test_a_pruned_network_returns_without_polling(root, network, monkeypatch):
-    monkeypatch.setattr(service, "CHECK_INTERVAL_S", 3600)
+@pytest.fixture(params=[False, True], ids=["by hand", "sandboxed"])
+def server(request, root, monkeypatch):
+    """The socket on which systemd listens for `query_server`."""
+    monkeypatch.setattr(queries, "is_sandboxed", lambda: request.param)
+    monkeypatch.setattr(queries, "SOCKET", str(root / "s"))
+    with socket.socket(socket.AF_UNIX) as listener:
+        listener.bind(queries.SOCKET)
+        listener.listen()
+        yield listener
+
+
+async def test_a_pruned_network_returns_without_polling(root, network, server, monkeypatch):
+    monkeypatch.setattr(network_keeper, "CHECK_INTERVAL_S", 3600)
     install_podman(root)
+    serving = asyncio.create_task(query_server.serve(server))
     async with running():
         for _ in range(2):
             network.unlink()
             await until(network.exists)
+    serving.cancel()
     assert json.loads(network.read_text())["driver"] == "weavemesh"
 
 
 async def test_podman_gets_the_network_once_it_is_new_enough(root, network, monkeypatch):
-    monkeypatch.setattr(service, "CHECK_INTERVAL_S", 0.01)
-    async with running() as podman:
-        install_podman(root, "4.9.3")
-        await podman.serving()
+    monkeypatch.setattr(network_keeper, "CHECK_INTERVAL_S", 0.01)
+    install_podman(root, "4.9.3")
+    async with running():
         assert [path.name for path in root.iterdir()] == ["podman"]
         install_podman(root)
         await until(network.exists)
     assert (root / "netavark/weavemesh").exists()
 
 
-async def test_another_network_of_that_name_is_kept_and_reported(root, network):
+async def test_another_network_of_that_name_is_kept_and_reported(root, network, monkeypatch):
+    monkeypatch.setattr(network_keeper, "CHECK_INTERVAL_S", 0.01)
     install_podman(root)
     network.parent.mkdir(parents=True)
     network.write_text('{"driver": "bridge"}')
@@ -73,8 +88,8 @@ async def test_another_network_of_that_name_is_kept_and_reported(root, network):
         assert problem.code == "podman-network-failed" and "`podman network rm weavemesh`" in problem.remedy
         assert "bridge" in network.read_text()
         network.unlink()
-        await podman.serving()
-        assert not list(await podman.problems())
+        await until(lambda: podman._problem is None)
+    assert json.loads(network.read_text())["driver"] == "weavemesh"
 
 
 def test_the_network_is_where_the_last_of_podmans_settings_says(root):
@@ -90,7 +105,7 @@ def test_nothing_stays_if_podman_was_uninstalled_first(root):
     installation.set_up()
     (root / "podman").unlink()
     installation.remove(disconnects=True)
-    assert not list(root.iterdir())
+    assert not list(root.rglob("*weavemesh*"))
 
 
 def test_compose_does_not_advise_dockers_plugin(monkeypatch):

@@ -24,17 +24,20 @@ PACKAGES = (
     *("uidmap", "iptables", "nftables", "dbus", "iproute2", "curl", "make", "python3", "python3-venv", "wireguard-go"),
     "iputils-ping",
 )
+ENABLE = {"docker": "systemctl enable --now docker", "podman": "systemctl enable podman-restart"}
 WEB_SERVER = '-c \'CMD ["sh", "-c", "trap exit TERM; httpd -f -h /www & wait"]\' -c \'ENV PATH=/bin\' /srv/box.tar'
 
 
 @pytest.fixture(scope="module")
 def root(roots):
-    """Debian 13 with both engines, and the package installed."""
+    """Debian 13 with both engines and the package installed, and Docker disabled."""
     project = roots(13) / COPY[1:]
     root = make_root(13, roots(13).with_name("engines"), project=project, more=PACKAGES)
     prepare_engines(root)
     subprocess.run(["sh", "deploy/debian/build.sh", root / "srv", *project.glob("dist/*.whl")], cwd=PROJECT, check=True)
     subprocess.run(["chroot", root, "sh", "-ec", "dpkg -i /srv/*.deb; rm /srv/*.deb"], check=True)
+    # Docker's FORWARD policy would close Podman's published ports, as it does in Podman's own network.
+    subprocess.run(["chroot", root, "systemctl", "disable", "docker.service", "docker.socket"], check=True)
     (root / "srv/box.tar").write_bytes(build_root())
     (root / "srv/nginx.tar").write_bytes(nginx_root())
     return root
@@ -53,9 +56,9 @@ def commands_of(page, *headings):
     return [command for block in chosen if not block.language for command in block.commands()]
 
 
-def reboot(root, *, prepare, check, finish=id):
-    """Check two hosts after `prepare`, after a shutdown, and after a power cut."""
-    with disks(root, count=2) as folders:
+def reboot(root, *, count, prepare, check, finish=id):
+    """Check the hosts after `prepare`, after a shutdown, and after a power cut."""
+    with disks(root, count=count) as folders:
         with power_on(root, folders) as hosts:
             prepare(*hosts)
             check(*hosts)
@@ -64,44 +67,45 @@ def reboot(root, *, prepare, check, finish=id):
             check(*hosts)
         with power_on(root, folders) as hosts:
             check(*hosts)
-            finish(hosts.host1)
+            finish(hosts.host3)
 
 
 def test_docker_compose_podman_and_quadlets(root):
-    def prepare(host1, host2):
+    def prepare(host1, host2, host3):
         hosts = {"host1": host1, "host2": host2}
         for host in hosts.values():
+            host(ENABLE["docker"])
             host(f"docker import {WEB_SERVER} nginx; docker tag nginx busybox")
             project = blocks(DOCKER, "Compose")[0].text.replace("    image:", "    restart: always\n    image:")
             host.path(f"{COPY}/compose.yaml").write_text(project)
-        host1(f"podman import {WEB_SERVER} docker.io/library/nginx")
+        host3(f"podman import {WEB_SERVER} docker.io/library/nginx")
         names = "wiki.container", "blog.pod", "blog-web.container"
         for name, block in zip(names, blocks(PODMAN, "Quadlets"), strict=False):
-            host1.path(f"/etc/containers/systemd/{name}").write_text(block.text)
-        follow(hosts, commands_of(START, "Create the mesh", "Connect containers"))
-        follow(hosts, [*commands_of(DOCKER, "Compose")[:-1], *commands_of(PODMAN, "Podman", "Quadlets")])
+            host3.path(f"/etc/containers/systemd/{name}").write_text(block.text)
+        follow(hosts | {"host3": host3}, commands_of(START, "Create the mesh"))
+        follow(hosts, [*commands_of(START, "Connect containers"), *commands_of(DOCKER, "Compose")[:-1]])
+        follow({"host1": host3}, commands_of(PODMAN, "Podman", "Quadlets"))
 
-    def check(host1, host2):
-        for port in (8000, 8080, 8081, 8082):
-            host2.wait_for("hello", f"curl -sm2 host1:{port}")
-        for name in ("web.host1", "wiki", "blog"):
+    def check(host1, host2, host3):
+        for port in ("host1:8000", "host3:8080", "host3:8081", "host3:8082"):
+            host2.wait_for("hello", f"curl -sm2 {port}")
+        for name in ("web.host3", "wiki", "blog"):
             host2.wait_for("hello", f"timeout 10 docker exec web wget -qO- http://{name}")
-        host1.wait_for("hello", "timeout 10 podman exec wiki wget -qO- http://web.host2")
+        host3.wait_for("hello", "timeout 10 podman exec wiki wget -qO- http://web.host2")
         for label in ("app=wiki", "app=blog"):
             host2.wait_for(label, "weavemesh ps --all")
-        for host in (host1, host2):
+        for host in (host1, host2, host3):
             host.wait_for("all is well", "weavemesh status")
 
     def finish(host):
         host("systemctl stop wiki blog-pod; podman rm -f web; podman system prune -f")
         host.wait_for("weavemesh", "podman network ls")
         host("podman run -d --name last --network weavemesh docker.io/library/nginx")
-        host("docker compose down")
         host(blocks("docs/guides/install.md", "Uninstall")[0].text)
         host("podman restart last; podman rm -f last")
         assert not host("find /etc/containers /usr/local /var/lib/cni -name '*weavemesh*'")
 
-    reboot(root, prepare=prepare, check=check, finish=finish)
+    reboot(root, count=3, prepare=prepare, check=check, finish=finish)
 
 
 @pytest.mark.parametrize("engine", ["docker", "podman"])
@@ -109,15 +113,13 @@ def test_self_hosting(root, engine):
     def prepare(vps1, home):
         hosts = {"vps1": vps1, "home": home}
         for name, host in hosts.items():
-            host(f"weavemesh set --nickname {name}")
+            host(f"{ENABLE[engine]}; weavemesh set --nickname {name}")
         follow({"host1": vps1, "host2": home}, commands_of(START, "Create the mesh"))
         vps1(f"{engine} import {shlex.join(IMPORT_OPTIONS)} /srv/nginx.tar docker.io/library/nginx")
         for image in ("nginx", "redis"):
             home(f"{engine} import {WEB_SERVER} docker.io/library/{image}")
         for name, heading in (("mesh.yaml", "Write the mesh file"), ("proxy.conf", "Start the proxy")):
             vps1.path(f"{COPY}/{name}").write_text(blocks(SELF_HOSTING, heading)[0].text)
-        for host in hosts.values() if engine == "podman" else ():
-            host("systemctl enable podman-restart")
         commands = commands_of(SELF_HOSTING, "Write the mesh file", "Start the services", "Start the proxy")
         follow(hosts, commands, edit=lambda line: line.replace("docker ", f"{engine} "))
 
@@ -128,4 +130,4 @@ def test_self_hosting(root, engine):
         home.wait_for("app=db", "weavemesh ps --all")
         vps1("address=$(weavemesh ps --all | awk '$1 == \"photos\" {print $4}'); curl -sm2 ${address:?}", status=28)
 
-    reboot(root, prepare=prepare, check=check)
+    reboot(root, count=2, prepare=prepare, check=check)

@@ -20,7 +20,7 @@ from weavemesh.containers.description.publish import publish
 from weavemesh.containers.podman import codes, installation, queries
 from weavemesh.containers.podman.containers import Containers
 from weavemesh.containers.podman.model import Container
-from weavemesh.containers.podman.service import CHECK_INTERVAL_S
+from weavemesh.containers.podman.network_keeper import CHECK_INTERVAL_S
 from weavemesh.containers.pods.model import IPAM_PREFIX, WiringFailed
 from weavemesh.containers.pods.wiring import PodWiring
 from weavemesh.mesh.control.address_pool import NotDurable

@@ -59,12 +59,13 @@ def server(request, root, monkeypatch):
 async def test_a_pruned_network_returns_without_polling(root, network, server, monkeypatch):
     monkeypatch.setattr(network_keeper, "CHECK_INTERVAL_S", 3600)
     install_podman(root)
-    serving = asyncio.create_task(query_server.serve(server))
-    async with running():
-        for _ in range(2):
-            network.unlink()
-            await until(network.exists)
-    serving.cancel()
+    async with asyncio.TaskGroup() as group:
+        serving = group.create_task(query_server.serve(server))
+        async with running():
+            for _ in range(2):
+                network.unlink()
+                await until(network.exists)
+        serving.cancel()
     assert json.loads(network.read_text())["driver"] == "weavemesh"
 
 

@@ -131,27 +131,6 @@ def test_a_container_stays_closed_if_its_labels_never_arrive(site):
     agent.wait_until_well(host)
 
 
-def test_published_ports_work_or_are_refused(site):
-    podman, _, _, outside = site
-    host = podman.machine
-    podman.start("proxy", "--publish=8080-8081:80-81")
-    for place in (outside, host):
-        wait_until(lambda: "hello" in place.run("curl", "-sm2", "192.0.2.1:8080", check=False).stdout, what="the port")  # noqa: B023
-    podman("rm", "--force", "proxy")
-    assert "8080" not in host.run("iptables-save").stdout
-
-    podman.start("proxy", "--publish=8080:80")
-    host.weavemesh("stop")
-    podman("rm", "--force", "proxy")
-    assert "8080" not in host.run("iptables-save").stdout + host.run("ip6tables-save").stdout
-    host.weavemesh("up")
-
-    host.run("mount", "-t", "tmpfs", "wm", "/usr/lib/cni")
-    refused = podman("run", "--rm", "--network=weavemesh", "--publish=8080:80", IMAGE, "ip", "link", check=False)
-    assert "install containernetworking-plugins" in refused.stderr
-    assert not pod_leftovers(host)
-
-
 def test_an_address_outside_the_range_is_refused(site):
     podman = site[0]
     outside_range = podman("run", "--rm", "--network=weavemesh", "--ip=10.1.1.1", IMAGE, "ip", "link", check=False)

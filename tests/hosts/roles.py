@@ -8,14 +8,11 @@ import msgspec
 from tests.hosts.model import HOST, Box, Flow, Multicast, Relayed
 from tests.toolkit.agent import SECRET_FILE, file_of
 from tests.toolkit.device import bring_up_device
-from tests.toolkit.lab import CNI_CONFIG
 from tests.toolkit.node_agent import tell_nodes
-from tests.toolkit.skips import require
 from tests.toolkit.told_cluster import SET_CLUSTER_POLICIES, SET_PODS, ClusterPoliciesRequest, PodsRequest
 from weavemesh.mesh.directory.model import PodDetails
 
 _OFFICE = "172.21.0.0/24"
-_PORTMAP = "/usr/lib/cni/portmap"
 _PUBLISHED_PORT, _ALLOWED_PORT, _KUBELET_PORT = 8080, 5432, 10250
 _SERVICE = "10.96.0.9"
 _SEPARATE_MEMBERS = """
@@ -80,12 +77,10 @@ def join_multicast_groups(visit):
 
 
 def publish_port(visit):
-    """Publish a container's port with the standard CNI plugin, as Podman and Kubernetes do."""
-    require(_PORTMAP)
-    pod = _attach(visit, "published")
+    """Have the agent publish a container's port, as for a host port of Kubernetes."""
+    pod = visit.site.machines["published"] = visit.site.host.add_netns("published")
     mapping = {"hostPort": _PUBLISHED_PORT, "containerPort": _PUBLISHED_PORT, "protocol": "tcp"}
-    config = {**CNI_CONFIG, "type": "portmap", "prevResult": pod.result, "runtimeConfig": {"portMappings": [mapping]}}
-    visit.site.host.run(_PORTMAP, stdin=json.dumps(config), env=pod.cni_variables("ADD"))
+    pod.result = json.loads(pod.cni("ADD", config={"runtimeConfig": {"portMappings": [mapping]}}).stdout)
     visit.expect(*to_published_port(visit, ("operator", *visit.row.visitors)))
 
 

@@ -1,12 +1,13 @@
 """The table of published ports leads each client to the right container, and no container to the host's loopback."""
 
 import socket
+import struct
 from ipaddress import ip_address
 from types import SimpleNamespace
 
 import pytest
 
-from tests.toolkit.port_servers import REFUSED, SILENT, Servers, ask, exchange, has_sctp, socket_in
+from tests.toolkit.port_servers import REFUSED, SILENT, Servers, ask, exchange, socket_in
 from weavemesh.containers.pods import wiring
 from weavemesh.containers.pods.model import AttachmentSpec, PodAddress
 from weavemesh.containers.pods.port_table import Ports, Publisher
@@ -17,7 +18,6 @@ from weavemesh.mesh.directory.model import PublishedPort
 pytestmark = pytest.mark.root
 
 HOST, WEB, NEAR = (PodAddress(ip_address(f"10.32.0.{n}"), ip_address(f"fd57::a20:{n}")) for n in (1, 2, 3))
-PROTOCOLS = ["tcp", "udp", *["sctp"] * has_sctp()]
 FAMILIES = {
     4: SimpleNamespace(any="0.0.0.0", localhost="127.0.0.1", host="192.0.2.1", outside="192.0.2.2", index=0),
     6: SimpleNamespace(any="::", localhost="::1", host="2001:db8::1", outside="2001:db8::2", index=1),
@@ -37,7 +37,7 @@ def site(module_lab):
     with Servers() as servers:
         web, near = attach(host, "web", WEB), attach(host, "near", NEAR)
         for pod in (web, near):
-            servers.listen(pod, 80, 81, protocols=PROTOCOLS)
+            servers.listen(pod, 80, 81)
         servers.listen(host, 5432, address="127.0.0.1")
         yield SimpleNamespace(host=host, outside=outside, web=web, near=near)
 
@@ -56,7 +56,7 @@ def publish(site, *ports, more=()):
 
 
 @each_family
-@pytest.mark.parametrize("protocol", PROTOCOLS)
+@pytest.mark.parametrize("protocol", ["tcp", "udp"])
 def test_only_localhost_and_the_container_itself_lose_their_address(site, family, protocol):
     publish(site, PublishedPort(protocol, family.any, 8080, 80, 2))
     host, near = (str(address.all()[family.index]) for address in (HOST, NEAR))
@@ -68,6 +68,27 @@ def test_only_localhost_and_the_container_itself_lose_their_address(site, family
         (site.host, host, host),
     ):
         assert ask(client, address, 8081, protocol) == ("web:81", seen_as), (client.name, address)
+
+
+def sctp_init(port):
+    """Return the first packet of an association (RFC 9260), because few kernels have sockets for SCTP."""
+    packet = struct.pack("!HHIIBBHIIHHI", 40000, port, 0, 0, 1, 0, 20, 7, 1500, 1, 1, 1)
+    crc = 0xFFFFFFFF
+    for byte in packet:
+        crc ^= byte
+        for _ in range(8):
+            crc = crc >> 1 ^ 0x82F63B78 * (crc & 1)
+    return packet[:8] + (crc ^ 0xFFFFFFFF).to_bytes(4, "little") + packet[12:]
+
+
+@each_family
+def test_sctp_is_translated(site, family):
+    publish(site, PublishedPort("sctp", family.any, 8080, 80, 2))
+    for place, address in ((site.outside, family.host), (site.host, family.localhost)):
+        with socket_in(site.web, address, "sctp") as server, socket_in(place, address, "sctp") as client:
+            server.settimeout(20)
+            client.sendto(sctp_init(8081), (address, 0))
+            assert server.recv(100).endswith(sctp_init(81))
 
 
 @each_family

@@ -10,7 +10,7 @@ REFUSED, SILENT = "refused", "silent"
 _KINDS = {
     "tcp": (socket.SOCK_STREAM, socket.IPPROTO_TCP),
     "udp": (socket.SOCK_DGRAM, socket.IPPROTO_UDP),
-    "sctp": (socket.SOCK_STREAM, socket.IPPROTO_SCTP),
+    "sctp": (socket.SOCK_RAW, socket.IPPROTO_SCTP),
 }
 
 
@@ -18,12 +18,6 @@ class Answer(NamedTuple):
     server: str
     """The server's name and port, as in `web:80`, or else REFUSED or SILENT."""
     client: str = ""
-
-
-def has_sctp():
-    with suppress(OSError), socket.socket(socket.AF_INET, *_KINDS["sctp"]):
-        return True
-    return False
 
 
 def socket_in(place, address, protocol):

@@ -70,6 +70,10 @@ class PublishedPorts(Service):
         if not await self._table.wait_attempted() and spec.ident in dict(self._publishers()):
             raise WiringFailed(f"its ports cannot be published: {self._table.problems[0]}")
 
+    async def wait_attempted(self) -> None:
+        """Wait until the kernel has accepted or refused the present ports."""
+        await self._table.wait_attempted()
+
     def _publishers(self) -> Iterator[tuple[str, Publisher]]:
         for ident, entry in self._directory.pods().items():
             description = entry.description

@@ -166,8 +166,14 @@ def update(version: Version, variant: Variant, networks: Sequence[IPNetwork], *,
         listing = "\n".join(line for line in table if line.startswith((f"-P {chain} ", f"-A {chain} ")))
         lines += changes(listing, networks, table=table)
     if lines:
-        _call(f"{program}-restore", *_WAIT, "--noflush", stdin="\n".join(("*filter", *lines, "COMMIT", "")))
+        restore(version, variant, "filter", lines)
     return bool(lines)
+
+
+def restore(version: Version, variant: Variant, table: str, lines: Iterable[str]) -> None:
+    """Change a table in one transaction. Raises UserError if the command fails."""
+    script = "\n".join((f"*{table}", *lines, "COMMIT", ""))
+    _call(f"{find_program(version, variant)}-restore", *_WAIT, "--noflush", stdin=script)
 
 
 def list_chain(version: Version, variant: Variant, table: str, *chain: str) -> list[str]:

@@ -63,21 +63,11 @@ def test_the_recipe_works(cluster, administrator, heading):
 
 
 @pytest.mark.parametrize("cluster", ["k0s"], indirect=True)
-def test_without_standard_plugins_a_host_port_is_a_problem_until_portmap_is_there(cluster, administrator):
+def test_without_standard_plugins_a_host_port_works(cluster, administrator):
     administrator.follow_recipe("k0s")
     assert_network_works(cluster)
-    published, node = web("published", replicas=1, node="n1", host_port=HOST_PORT), cluster.nodes["n1"]
-    start_pods(cluster, published)
-    wait_until(lambda: problem_codes(cluster, "n1") == ["cni-plugin-missing"], what="the problem")
-    assert "portmap" in Mesh(cluster).run("n1", "status", check=False)
-    assert problem_codes(cluster, "n2") == []
-    # The remedy.
-    node.machine.run("cp", "/usr/lib/cni/portmap", cluster.installer.cni_bin_dir)
-    delete(cluster, published)
-    cluster.kubectl("-n", NAMESPACE, "rollout", "restart", "daemonset/weavemesh")
-    Mesh(cluster).wait_for_rollout()
-    (pod,) = start_pods(cluster, published)
-    assert get_from(cluster.control.machine, node.address, "/hostname", port=HOST_PORT) == pod.name
+    (pod,) = start_pods(cluster, web("published", replicas=1, node="n1", host_port=HOST_PORT))
+    assert get_from(cluster.control.machine, cluster.nodes["n1"].address, "/hostname", port=HOST_PORT) == pod.name
     assert problem_codes(cluster, "n1") == []
 
 

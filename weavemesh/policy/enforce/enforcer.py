@@ -303,7 +303,7 @@ class Enforcer(Service):
             if self._sources.is_node
             else "restart these containers, or attach them again with their labels"
         )
-        if any(self._directory.pods()[ident].description for ident in idents):
+        if not self._sources.is_node and any(self._directory.pods()[ident].description for ident in idents):
             remedy = "restart these containers; if their engine uses CNI, first run `weavemesh cni install` again"
         return codes.LABELS_UNKNOWN(
             f"the labels of {pods} are unknown, so network policies deny their connections, except those that any "

@@ -5,8 +5,8 @@ import struct
 import sys
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from functools import cache, lru_cache
-from itertools import islice
-from typing import Any, Final, TypeVar
+from itertools import islice, repeat
+from typing import Any, Final, TypeVar, cast
 
 from msgspec import Struct
 from pyroute2.netlink import NLM_F_APPEND, NLM_F_CREATE, NLM_F_REQUEST, nlmsg_atoms
@@ -353,14 +353,32 @@ def _byte_order(of: nft_rules.DataType) -> bytes:
 
 
 def _map_elements(
-    kind: int, table: str, nft_map: nft_rules.Map, keys: Iterable[tuple[nft_rules.Value, ...]]
+    kind: int, table: str, nft_map: nft_rules.Map, keys: Sequence[tuple[nft_rules.Value, ...]]
 ) -> Iterator[Message]:
+    if keys and len(nft_map.key) > 1 and nft_map.value in nft_rules.ADDRESS_AND_PORT_TYPES.values():
+        return _elements(kind, table, nft_map.name, _port_elements(nft_map, keys))
     return _elements(
         kind,
         table,
         nft_map.name,
         (_element(map_key(nft_map, key), _data(nft_map, nft_map.elements[key])) for key in keys),
     )
+
+
+def _port_elements(nft_map: nft_rules.Map, keys: Sequence[tuple[nft_rules.Value, ...]]) -> Iterator[bytes]:
+    """Encode the elements of a map of ports field by field, with the headers of the first one, which all share.
+
+    For a range of 10,000 ports this takes 10 ms, compared to 80 ms with `_element`.
+    """
+    assert nft_map.value is not None
+    key, data = map_key(nft_map, keys[0]), _data(nft_map, nft_map.elements[keys[0]])
+    columns: list[Iterable[bytes]] = [repeat(_element(key, data)[: -len(key + data)])]
+    for column, part in zip(zip(*keys, strict=True), nft_map.key, strict=True):
+        size = _padded(part.size)
+        packed = {value: _packed(value, part).ljust(size, b"\0") for value in set(column)}
+        columns.append(map(packed.__getitem__, column))
+    values = cast("Iterable[bytes]", map(nft_map.elements.__getitem__, keys))
+    return map(b"".join, zip(*columns, repeat(data[: -nft_map.value.size]), values, strict=False))
 
 
 def _elements(kind: int, table: str, name: str, elements: Iterable[bytes]) -> Iterator[Message]:

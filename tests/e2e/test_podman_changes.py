@@ -100,7 +100,7 @@ def test_a_sandboxed_agent_follows_changes_and_reports_when_it_cannot():
         assert file_of(host, "/run/weavemesh/podman.sock").stat().st_mode & 0o777 == 0o600
         podman("run", "--detach", "--name=one", "--network=weavemesh", "--stop-timeout=0", IMAGE, "sleep", "999")
         disturbances = {
-            "two": lambda: None,
+            "two": lambda: host.run("systemctl", "daemon-reload"),
             "three": lambda: host.run("systemctl", "restart", "weavemesh"),
             "four": lambda: host.run("systemctl", "kill", "--signal=KILL", "weavemesh-podman.service"),
             "five": lambda: host.run("systemctl", "kill", "--signal=KILL", "weavemesh.service"),

@@ -40,7 +40,8 @@ echo 0 >"$cgroup/cgroup.procs"
 exec unshare --cgroup sh -ec '
     mount -t tmpfs wm /sys/fs/cgroup; mount -t cgroup2 wm /sys/fs/cgroup; mount --make-rshared /
     : >/run/wm-private/ready
-    exec env -i container=wm SYSTEMD_UNIT_PATH=$1 SYSTEMD_GENERATOR_PATH=/run/wm-private/generators \
+    exec env -i container=wm SYSTEMD_UNIT_PATH=/run/systemd/transient:$1 \
+        SYSTEMD_GENERATOR_PATH=/run/wm-private/generators \
         $0 --unit=multi-user.target --log-target=null --show-status=no' $systemd $units
 """
 

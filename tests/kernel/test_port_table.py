@@ -160,3 +160,12 @@ def test_a_removal_spares_a_port_that_another_container_has_taken(site):
     with site.host.call(ruleset.open_socket) as kernel:
         kernel.send(ports.removal(ports.publishers[0]))
     assert [ask(site.outside, "192.0.2.1", port).server for port in (8080, 8081)] == [REFUSED, "near:80"]
+
+
+@each_family
+def test_the_address_of_a_service_on_the_host_keeps_its_port(site, family):
+    web = Publisher("web", WEB, (PublishedPort("tcp", family.any, 8080, 80),))
+    wanted = Ports(HOST, (web,), spared=frozenset([ip_address(family.host)]))
+    site.host.call_async(lambda: ruleset.apply(wanted.table()))
+    assert ask(site.outside, family.host, 8080).server == REFUSED
+    assert ask(site.host, family.localhost, 8080).server == "web:80"

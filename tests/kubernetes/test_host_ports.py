@@ -18,6 +18,7 @@ from tests.kubernetes.waiting import wait_until
 from tests.released.record import neighbour
 from tests.toolkit.agent import file_of
 from tests.toolkit.lab import BIN
+from tests.toolkit.port_servers import REFUSED, ask
 
 pytestmark = [pytest.mark.root, pytest.mark.timeout(1800)]
 
@@ -109,6 +110,15 @@ def test_a_service_at_the_nodes_address_wins_as_with_portmap(mesh):
     wait_for_port(mesh, LATE, "early")
     workloads.delete(mesh.cluster, service)
     wait_for_port(mesh, LATE, "late")
+
+
+def test_the_addresses_of_services_in_ipvs_mode_are_left_alone(mesh):
+    node, service = mesh.cluster.nodes["n1"].machine, "198.51.100.7"
+    node.ip("link", "add", "kube-ipvs0", "type", "bridge")
+    node.ip("address", "add", service, "dev", "kube-ipvs0")
+    wait_until(lambda: ask(node, service, LATE, seconds=1).server == REFUSED, what="the Service's address to be spared")
+    assert answer(mesh, LATE)
+    node.ip("link", "delete", "kube-ipvs0")
 
 
 def test_host_ports_pass_ufw_and_outlast_a_flush_and_a_restart(mesh):

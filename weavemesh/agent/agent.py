@@ -189,7 +189,9 @@ def build_services(
         mtu=host.mesh.own.mtu,
     )
     service_nat = ServiceNat(config, kernel=host.kernel, pool=pool, addresses=pods.addresses)
-    ports = PublishedPorts(config.run_dir, kernel=host.kernel, pool=pool, addresses=pods.addresses, directory=directory)
+    ports = PublishedPorts(
+        config.run_dir, kernel=host.kernel, viewer=host.viewer, pool=pool, addresses=pods.addresses, directory=directory
+    )
     podman = PodmanPublisher(directory, wiring=pods.wiring)
     cni = CniService(config, folder=host.folder, pods=pods, directory=directory, netavark=netavark, podman=podman)
     docker = DockerService(
@@ -332,6 +334,7 @@ def build_services(
             process=process,
             rollout_gate=rollout_gate,
             routes=host.peers.routes,
+            kernel=host.kernel,
         )
         serve.append(controller(node_services))
     serve.append(ApiServer(config.run_dir / SOCKET_NAME, services))

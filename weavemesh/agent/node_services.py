@@ -7,6 +7,7 @@ from weavemesh.agent.process import AgentProcess
 from weavemesh.agent.rollout_gate import RolloutGate
 from weavemesh.base.service import Service
 from weavemesh.containers.ipam.service import IpamService
+from weavemesh.linux.host_kernel import HostKernel
 from weavemesh.mesh.control.membership import Membership
 from weavemesh.mesh.control.mesh_service import MeshService
 from weavemesh.mesh.control.targets import Targets
@@ -31,6 +32,7 @@ class NodeServices(NamedTuple):
     process: AgentProcess
     rollout_gate: RolloutGate
     routes: RouteTable
+    kernel: HostKernel
 
 
 Controller = Callable[[NodeServices], Service]

@@ -74,6 +74,9 @@ class AgentUpdates:
         self._node, self._setup, self._watch, self._agent = node, setup, watch, agent
         self._reconciler = Reconciler(self._apply, delay=partial(asyncio.sleep, DEBOUNCE_S))
         watch.changed.watch(self._reconciler.wake)
+        self._host_ports: RunningHostPorts | None = None
+        if "portmap" in setup.missing_plugins:
+            self._host_ports = RunningHostPorts(watch=watch, directory=agent.directory, kernel=agent.kernel)
         self._failures = FailureLog(Event.CLUSTER_FAILED)
         self._texts: PolicyTexts | None = None
         self._collision: Problem | None = None
@@ -93,8 +96,8 @@ class AgentUpdates:
     async def run(self) -> None:
         """Apply each change until cancelled. An update that fails is retried."""
         loops = [self._reconciler.run]
-        if "portmap" in self._setup.missing_plugins:
-            loops.append(RunningHostPorts(watch=self._watch, directory=self._agent.directory).run)
+        if self._host_ports is not None:
+            loops.append(self._host_ports.run)
         await supervision.supervise(*loops)
 
     def policy_obstacle(self) -> Problem | None:
@@ -109,6 +112,7 @@ class AgentUpdates:
         if (refusal := self._watch.service_ranges_refusal) is not None:
             yield permission_missing("list the Service ranges", refusal)
         yield from self._bandwidth_unlimited()
+        yield from self._host_ports.problems if self._host_ports else ()
         if own := (self._applied_nodes or {}).get(self._node):
             yield from filter(None, [own.endpoint_problem()])
 

@@ -8,6 +8,7 @@ import msgspec
 from msgspec import Meta, Struct
 
 from weavemesh.containers.cni.result import CniError, ErrorCode
+from weavemesh.containers.description.facts import port_ranges
 from weavemesh.containers.pods.port_table import PROTOCOLS
 from weavemesh.mesh.directory.model import PublishedPort
 
@@ -25,7 +26,7 @@ def decode_port_mappings(runtime_config: object) -> tuple[PublishedPort, ...]:
     """Decode the ports in `runtimeConfig`, whose keys are in lower case. Raises CniError if one is invalid."""
     listed = runtime_config.get("portmappings") if isinstance(runtime_config, dict) else None
     try:
-        return tuple(
+        return port_ranges(
             published
             for mapping in msgspec.convert(listed or [], list[_Mapping])
             for published in host_port(

@@ -144,6 +144,11 @@ class PortmapRules(Service):
             self._addresses.publish_ports(ident, ports, container_id=container_id)
 
 
+def remove_all(kernel: HostKernel) -> None:
+    """Remove the rules of all containers. This outlasts 0.7.0: it is for a node from which `portmap` was removed."""
+    _remove(_read(kernel), with_connections=False)
+
+
 def _read(kernel: HostKernel) -> list[Rules]:
     versions: tuple[Version, ...] = 4, 6
     variants: tuple[Variant, ...] = "nft", "legacy"

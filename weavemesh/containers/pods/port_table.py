@@ -64,6 +64,8 @@ class Ports(Struct, frozen=True, dict=True):
     """This host's addresses in the mesh."""
     publishers: tuple[Publisher, ...] = ()
     """The containers, oldest first. If two have the same port, the older one has usually ended, so the newer wins."""
+    spared: frozenset[IPAddress] = frozenset()
+    """The host's addresses that 0.0.0.0 and :: leave out: those of Services, if kube-proxy runs in IPVS mode."""
 
     @cached_property
     def forwardings(self) -> Mapping[Key, bytes]:
@@ -96,6 +98,7 @@ class Ports(Struct, frozen=True, dict=True):
         # nftables cannot compare two fields of a packet, so a set lists each container as both source and destination.
         pairs = ((address, address) for address in _addresses(self.publishers, version))
         yield Map(f"hairpin{version}", (kind, kind), None, dict.fromkeys(pairs))
+        yield nft.set_of(f"spared{version}", kind, (address for address in self.spared if address.version == version))
         filtered = (each for each in self.publishers if not all(ports.passes_firewall for ports in each.ports))
         yield nft.set_of(f"filtered{version}", kind, _addresses(filtered, version))
 
@@ -139,8 +142,9 @@ def _addresses(publishers: Iterable[Publisher], version: int) -> list[IPAddress]
 
 
 def _translations(version: int) -> Iterator[Rule]:
-    for any_address in (False, True):
-        yield (nft.dnat_by_port(version, f"ports{version}", any_address=any_address),)
+    yield (nft.dnat_by_port(version, f"ports{version}", any_address=False),)
+    is_not_spared = nft.no(nft.is_in(nft.DADDR[version], f"spared{version}"))
+    yield is_not_spared, nft.dnat_by_port(version, f"ports{version}", any_address=True)
 
 
 def _from_host(hosts: Iterable[IPAddress]) -> Iterator[Rule]:

@@ -8,6 +8,7 @@ import shutil
 import socket
 from collections.abc import Iterable, Iterator, Set
 from functools import partial
+from ipaddress import ip_address
 from logging import WARNING
 from pathlib import Path
 from typing import Final
@@ -21,12 +22,15 @@ from weavemesh.base.private_file import write_private
 from weavemesh.base.problem import Problem
 from weavemesh.base.reconciler import Reconciler
 from weavemesh.base.service import Service
+from weavemesh.base.supervision import Loop
+from weavemesh.base.types import IPAddress
 from weavemesh.containers.pods.addresses import PodAddresses
 from weavemesh.containers.pods.model import AttachmentSpec, PodAddress, WiredPod, WiringFailed
 from weavemesh.containers.pods.port_table import Forwarding, Ports, Publisher
-from weavemesh.linux import claims
+from weavemesh.linux import claims, ipvs
 from weavemesh.linux.failures import describe_failure
 from weavemesh.linux.host_kernel import HostKernel
+from weavemesh.linux.host_view import HostViewer
 from weavemesh.linux.nftables import kernel_features
 from weavemesh.linux.nftables.table_guard import NftTableGuard
 from weavemesh.mesh.control.address_pool import AddressPool
@@ -40,11 +44,20 @@ class PublishedPorts(Service):
     """Forwards the published ports that no engine forwards. They keep working when the service stops."""
 
     def __init__(
-        self, run_dir: Path, *, kernel: HostKernel, pool: AddressPool, addresses: PodAddresses, directory: Directory
+        self,
+        run_dir: Path,
+        *,
+        kernel: HostKernel,
+        viewer: HostViewer,
+        pool: AddressPool,
+        addresses: PodAddresses,
+        directory: Directory,
     ) -> None:
         self._removals = run_dir / _REMOVALS
         self._kernel, self._addresses, self._directory = kernel, addresses, directory
         self._table = NftTableGuard(claims.PORTS, kernel=kernel)
+        self._viewer, self._services = viewer, Reconciler(self._read_services, interval_s=1.0)
+        self._spared: frozenset[IPAddress] = frozenset()
         self._ports = Ports()
         self._ended: set[Forwarding] = set()
         """The elements that have left the maps, but may still have conntrack entries."""
@@ -59,7 +72,19 @@ class PublishedPorts(Service):
         self._table.replaced.watch(lambda: self._note_added(self._ports.forwardings.items()))
 
     async def run(self) -> None:
-        await supervision.supervise(self._table.run, self._follow_up.run)
+        loops: list[Loop] = [self._table.run, self._follow_up.run]
+        if self._directory.is_node:
+            await self._read_services()
+            loops += self._services.run, partial(self._viewer.follow_addresses, self._services.wake)
+        await supervision.supervise(*loops)
+
+    async def _read_services(self) -> None:
+        """Keep a host port from taking the same port of each Service whose address kube-proxy has given to the node."""
+        index = self._kernel.index_of(ipvs.INTERFACE)
+        entries = await asyncio.to_thread(self._kernel.addresses) if index > 0 else ()
+        elsewhere = {entry.packed for entry in entries if entry.index != index}
+        self._spared = frozenset(ip_address(entry.packed) for entry in entries if entry.packed not in elsewhere)
+        self._declare()
 
     async def problems(self) -> Iterable[Problem]:
         effect = "published ports do not work"
@@ -85,7 +110,7 @@ class PublishedPorts(Service):
 
     def _declare(self) -> None:
         publishers = tuple(publisher for _, publisher in self._publishers())
-        ports = Ports(self._addresses.host(), publishers) if publishers else Ports()
+        ports = Ports(self._addresses.host(), publishers, self._spared) if publishers else Ports()
         if ports != self._ports:
             before, self._ports = self._ports.forwardings.items(), ports
             self._table.declare(ports.table())
@@ -111,7 +136,7 @@ class PublishedPorts(Service):
 
     def _delete_stale(self, ports: Ports, ended: Set[Forwarding]) -> None:
         """Delete the conntrack entries that would keep a client from a port's new container, or at its old one."""
-        own = {entry.packed for entry in self._kernel.addresses()}
+        own = {entry.packed for entry in self._kernel.addresses()} - {address.packed for address in ports.spared}
         self._kernel.delete_connections(partial(ports.is_stale, ended=ended, own=own))
 
     def _save_removals(self, ports: Ports) -> None:

@@ -9,6 +9,7 @@ import pytest
 from msgspec.structs import replace
 
 from weavemesh.base.notifier import Notifier
+from weavemesh.containers.podman import portmap_rules
 from weavemesh.kube.host_ports import RunningHostPorts
 from weavemesh.kube.pod import read_pod
 from weavemesh.mesh.directory.model import Description, Entry, PublishedPort
@@ -43,11 +44,14 @@ IDENT = "weavemesh/c1/eth0"
         ("blue/c1/eth0", {}, False),
     ],
 )
-async def test_only_the_pods_own_address_gets_its_ports(ident, changes, is_published):
+async def test_only_the_pods_own_address_gets_its_ports(ident, changes, is_published, monkeypatch):
+    monkeypatch.setattr(portmap_rules, "remove_all", (removals := []).append)
     entries, written = {}, {}
     directory = SimpleNamespace(own_changed=Notifier("own"), pods=lambda: entries, set_description=written.__setitem__)
     pods = SimpleNamespace(objects=[read_pod(msgspec.json.encode(POD))])
-    host_ports = RunningHostPorts(watch=SimpleNamespace(changed=Notifier("pods"), pods=pods), directory=directory)
+    host_ports = RunningHostPorts(
+        watch=SimpleNamespace(changed=Notifier("pods"), pods=pods), directory=directory, kernel=None
+    )
     async with asyncio.TaskGroup() as group:
         task = group.create_task(host_ports.run())
         await asyncio.sleep(1)
@@ -55,4 +59,5 @@ async def test_only_the_pods_own_address_gets_its_ports(ident, changes, is_publi
         directory.own_changed.notify()
         await asyncio.sleep(1)
         task.cancel()
+    assert len(removals) == 1
     assert written == ({ident: PUBLISHED} if is_published else {})

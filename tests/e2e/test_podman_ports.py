@@ -1,12 +1,14 @@
 """Podman's published ports behave in the mesh as they do in Podman's own network, and end with their container."""
 
 import json
+import re
 from types import SimpleNamespace
 
 import pytest
 
 from tests.toolkit.agent import addresses_of, kill_agent, share_secret, start_mesh, wait_until_well
 from tests.toolkit.current_firewalld import start_firewalld
+from tests.toolkit.docker import dockerd
 from tests.toolkit.lab import wait_until
 from tests.toolkit.podman import IMAGE, podman_on
 from tests.toolkit.port_servers import REFUSED, SILENT, Servers, ask, exchange, socket_in
@@ -132,12 +134,15 @@ def test_firewalld_leaves_them_open(site):
 
 
 def test_dockers_forward_policy_closes_them_until_a_rule_accepts_them(site):
-    site.host.run("sh", "-ec", "iptables -N DOCKER-USER; iptables -A FORWARD -j DOCKER-USER; iptables -P FORWARD DROP")
-    wait_until(lambda: "weavemesh" in site.host.run("iptables", "-S", "FORWARD").stdout, what="our rules")
-    both = start_both(site)
-    assert same_in_both(site, both, closed="outsider")["outsider"] == SILENT
-    site.host.run("sh", "-c", "iptables -I DOCKER-USER -p tcp --dport 90 -m conntrack --ctstate DNAT -j ACCEPT")
-    assert ask(site.outside, HOST, MESH).server == "web-weavemesh:90"
+    host = site.host
+    host.weavemesh("down")
+    with dockerd(host):
+        host.weavemesh("up")
+        assert "-P FORWARD DROP" in host.run("iptables", "-S", "FORWARD").stdout
+        wait_until(lambda: "weavemesh" in host.run("iptables", "-S", "FORWARD").stdout, what="our rules")
+        assert same_in_both(site, start_both(site), closed="outsider")["outsider"] == SILENT
+        host.run("sh", "-c", "iptables -I DOCKER-USER -p tcp --dport 90 -m conntrack --ctstate DNAT -j ACCEPT")
+        assert ask(site.outside, HOST, MESH).server == "web-weavemesh:90"
 
 
 def test_ingress_rules_see_the_real_client(site):
@@ -154,6 +159,11 @@ def test_ingress_rules_see_the_real_client(site):
     flows = host.weavemesh("flows").stdout
     assert OUTSIDE in flows and "127.0.0.1" in flows
     assert "ingress is denied" in host.weavemesh("why", OUTSIDE, "web", "tcp/90", check=False).stdout
+
+    # Without the policies' table, the gate closes the container, although its ports are still translated.
+    host.weavemesh("stop")
+    host.nft("delete table inet", *re.findall(r"weavemesh-policy-\w", host.nft("list tables")))
+    assert ask(site.outside, HOST, 8000, seconds=0.5).server in (SILENT, REFUSED)
 
 
 def test_they_hold_through_a_restart_and_return_after_a_flush(site):

@@ -136,6 +136,18 @@ def test_nobody_else_reaches_the_loopback_even_without_the_table(site, name, rou
         site.host.nft("flush ruleset")
 
 
+@pytest.mark.parametrize(
+    ("passes_firewall", "hook", "is_marked"),
+    [(False, "forward", True), (True, "forward", False), (False, "postrouting", False)],
+)
+def test_only_a_firewall_sees_the_mark(site, passes_firewall, hook, is_marked):
+    publish(site, PublishedPort("udp", "0.0.0.0", 8080, 80, passes_firewall=passes_firewall))
+    site.host.nft(f"table ip wm {{ chain a {{ type filter hook {hook} priority 0; meta mark != 0 counter; }}; }}")
+    assert ask(site.outside, "192.0.2.1", 8080, "udp").server == "web:80"
+    assert f"packets {int(is_marked)} " in site.host.nft("list table ip wm")
+    site.host.nft("delete table ip wm")
+
+
 def test_a_udp_flow_follows_its_port(site):
     port = PublishedPort("udp", "0.0.0.0", 5353, 80)
     before = publish(site, PublishedPort("tcp", "0.0.0.0", 8080, 80))

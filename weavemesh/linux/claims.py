@@ -226,6 +226,7 @@ BRIDGED_FORWARD: Final = Stage("forward", -20, POLICY, "bridged-forward", "Appli
 INGRESS: Final = Stage("forward", -10, POLICY, "ingress", "Applies the server's ingress rules.")
 PORTS_FORWARD: Final = Stage("forward", -5, PORTS, "forward", "Marks a client of Podman's ports for your firewall.")
 TO_BRIDGE: Final = Stage("forward", 0, BRIDGE_ADDRESSES, "forward", "Admits only replies and published ports.")
+PORTS_FILTERED: Final = Stage("forward", 50, PORTS, "filtered", "Removes the mark of a client of Podman's ports.")
 TRANSIT_FORWARD: Final = Stage("forward", 100, TRANSIT, "forward", "Drops what the host would route for others.")
 TRAFFIC_FORWARD: Final = Stage("forward", 200, TRAFFIC, "arriving", "Counts what containers receive from the tunnel.")
 

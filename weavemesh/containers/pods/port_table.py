@@ -37,6 +37,8 @@ Forwarding = tuple[Key, bytes]
 _LOCALHOST: Final[Mapping[int, IPAddress]] = {4: ip_address("127.0.0.1"), 6: ip_address("::1")}
 _LOOPBACK: Final = ip_network("127.0.0.0/8")
 _TRANSLATE: Final = "translate"
+_UNMARK: Final = nft.meta_mark(claims.PUBLISHED, claims.RELAYED_MARK.mask), nft.set_mark(0, claims.RELAYED_MARK.mask)
+"""Keeps the mark from a later rule that saves the whole mark for routing the replies."""
 
 
 class Publisher(Struct, frozen=True):
@@ -89,6 +91,7 @@ class Ports(Struct, frozen=True, dict=True):
             nft.base_chain(claims.LOCALHOST_REPLIES, (_hide_localhost(host, nft.DADDR) for host in hosts)),
             nft.base_chain(claims.LOCALHOST_INPUT, map(_restore_localhost, hosts)),
             nft.base_chain(claims.PORTS_FORWARD, (_mark_for_firewall(host.version) for host in hosts)),
+            nft.base_chain(claims.PORTS_FILTERED, [_UNMARK]),
         )
         return Table(claims.PORTS.name, chains, tuple(part for host in hosts for part in self._maps(host.version)))
 

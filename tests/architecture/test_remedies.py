@@ -217,6 +217,7 @@ def test_no_remedy_teaches_another_way_to_change_an_option_than_set():
 NEVER_OF_NODES = {
     *("boot-guard-failed", "domains-bypassed", "egress-bypassed", "expose-failed", "options-changed"),
     "resolver-outdated",
+    "podman-not-followed",
 }
 
 

@@ -16,6 +16,7 @@ PODMAN_NOT_FOLLOWED = Code(
     "of a container that joins a running pod.",
     cause="Try `podman ps --all`. The systemd service asks through `weavemesh-podman.socket`, which it creates at its "
     "start.",
-    remedy="Repair Podman, or restart the service. The agent retries every 2 s.",
+    remedy="Repair Podman, or restart the service. Only the Debian package updates the unit, so after another upgrade, "
+    "delete /etc/systemd/system/weavemesh.service, and run `systemctl daemon-reload` and `weavemesh up --enable`.",
     grace_s=10.0,
 )

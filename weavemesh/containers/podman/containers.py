@@ -210,7 +210,8 @@ def _has_project(labels: Mapping[str, str]) -> bool:
 
 def _not_followed(error: queries.QueryFailed) -> Problem:
     is_podmans_fault = not isinstance(error, queries.NotServed)
+    restart = "run `systemctl restart weavemesh`; if that does not help, replace the outdated unit as the help says"
     return codes.PODMAN_NOT_FOLLOWED(
         f"Podman cannot be asked, so the names and labels of its containers and pods may be outdated: {error}",
-        remedy="check `podman ps --all`" if is_podmans_fault else "run `systemctl restart weavemesh`",
+        remedy="check `podman ps --all`" if is_podmans_fault else restart,
     )

@@ -26,7 +26,7 @@ def test_a_container_has_its_names_and_its_policy_through_all_restarts(pair, eng
     with mesh_with(engine, *pair) as (here, there):
         host = here.machine
         host.apply_policy("policies: {db: {for: app=db, in: [{from: app=web}], out: none}}")
-        here.start("db", "--label=app=db", "--network-alias=sql")
+        here.start("db", "--label=app=db", "--network-alias=sql", *here.dns)
         there.start("web", "--label=app=web")
         there.start("guest")
         web, guest = there.namespace("web"), there.namespace("guest")

@@ -333,7 +333,7 @@ bench-apps: setup
 # This needs root, and micromamba for Podman 5 and its DNS server.
 .PHONY: bench-podman
 bench-podman: setup
-	@sh scripts/packages.sh /usr/lib/cni/portmap:containernetworking-plugins iptables:iptables busybox:busybox-static
+	@sh scripts/packages.sh iptables:iptables busybox:busybox-static
 	@$(BIN)/python -m tests.bench.podman
 
 .PHONY: bench-busy-host

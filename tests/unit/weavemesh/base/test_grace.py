@@ -35,6 +35,7 @@ def test_declared_grace_periods():
         "node-address-refused": 30,
         "node-without-agent": 90,
         "owner-unreachable": 10,
+        "podman-not-followed": 10,
         "rollout-stopped": 30,
         "target-unreachable": 10,
     }

@@ -7,6 +7,7 @@ resolver.
 
 import asyncio
 import os
+import socket
 import time
 from collections.abc import Callable, Collection
 from ipaddress import IPv4Address, ip_address
@@ -113,6 +114,11 @@ class Resolvers:
             self._state = State(file, tuple(str(server) for server in file.servers or (DEFAULT,) if server not in own))
             self.changed.set()
         return self._state
+
+    def search_domains(self) -> set[str]:
+        """Return the domains that the host's programs append. Without any, glibc uses that of the host's name."""
+        domains = self.current().file.search or (socket.gethostname().partition(".")[2],)
+        return {domain.lower().rstrip(".") for domain in domains}
 
     def note_answer(self, server: str | None) -> None:
         """Record that the resolver `server` has answered, so that it is preferred for queries while no agent is

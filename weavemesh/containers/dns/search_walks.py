@@ -19,7 +19,7 @@ NAMES_MAX: Final = 512
 
 
 class SearchWalks:
-    """The names that each client has recently tried in the mesh's domain, which is first in its search list."""
+    """The names that each client has recently tried as they are, or in the mesh's domain."""
 
     def __init__(self) -> None:
         self._tried: dict[IPAddress, dict[str, float]] = {}

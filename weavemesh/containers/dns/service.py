@@ -98,6 +98,7 @@ class DnsService(Service):
         self._forwarder = Forwarder(self._resolvers)
         # If no mesh domain is configured, the server opens no sockets, so the placeholder domain is never used.
         self._zone = zone = Zone(directory, services=services, domain=self._domain or "invalid", mesh=addresses.mesh)
+        zone.host_search = self._resolvers.search_domains
         self._last = LastResponses(zone, config.run_dir / stand_in.RESPONSES_FILE, plan=self._stand_in_plan)
         others = OtherHosts(self._lineage, peers.excess)
         self._server = Server(zone, self._forwarder, others, last=self._last, serves=self._serves)

@@ -93,6 +93,8 @@ class Zone:
         self.catching_up: asyncio.Future[None] | None = None
         """Set while the names of other hosts may be out of date after a restart."""
         self.host_addresses: Container[IPAddress] = ()
+        self.host_search: Callable[[], Container[str]] = tuple
+        """Returns the search domains of this host's own programs."""
         self._domain = dns.name.from_text(domain)
         self._domain_text = text_of(self._domain)
         # Without an SOA record, some resolvers cache negative responses for minutes (RFC 2308 §5).
@@ -112,9 +114,9 @@ class Zone:
         return records and self.balanced(question, client, records)
 
     def note_query(self, question: Question, client: IPAddress) -> None:
-        """Remember what a client of this host tries in the mesh domain, as long as there are wildcards."""
-        if self.signed.wildcard_names and client in self._services.local and self._is_in_domain(question.name):
-            self._walks.note(client, self._name(question) or "", time.monotonic())
+        """Remember what a client of this host tries, in the mesh domain or as it is, while there are wildcards."""
+        if self.signed.wildcard_names and client in self._services.local:
+            self._walks.note(client, self._name(question) or question.name, time.monotonic())
 
     def balanced(self, question: Question, client: IPAddress, records: Records) -> Records:
         """Choose among the replicas for one query."""
@@ -245,16 +247,20 @@ class Zone:
     def _is_search_step(self, question: Question, client: IPAddress, has_tried: Callable[[str], bool] | None) -> bool:
         """Return whether a wildcard matches a query only because the client has appended a search domain.
 
-        A name without a dot that nothing else has is meant for the wildcard.
+        A name without a dot that nothing else has is meant for the wildcard. The host sends its earlier attempts to
+        other resolvers, so there every name with a dot before a search domain counts.
         """
         key = self.signed.public_match(question.name) if question.kind in _VERSIONS else None
         if key is None or not key.startswith(WILDCARD):
             return False
-        now = time.monotonic()
+        readings, now = splits(question.name, domain=key.removeprefix(WILDCARD)), time.monotonic()
+        if client in self.host_addresses:
+            is_spared = question.name in self.signed.spared
+            return not is_spared and any("." in name and domain in self.host_search() for name, domain in readings)
         return any(
             (has_tried(name) if has_tried else self._walks.has_tried(client, name, now))
             and ("." in name or self._services.searches_past(name, client, domain=domain))
-            for name, domain in splits(question.name, domain=key.removeprefix(WILDCARD))
+            for name, domain in readings
         )
 
     def _keeps_alias(self, name: str) -> bool:

@@ -223,3 +223,22 @@ def test_a_wildcard_does_not_answer_for_a_name_with_the_search_domain_appended(p
         assert exists("example.org.home.example.com")
 
     play(scenario)
+
+
+def test_a_wildcard_for_the_hosts_search_domain_gives_its_programs_only_names_of_one_label(play):
+    def scenario(mesh):
+        def exists(name, client=OWN_BLOCK[1]):
+            response = mesh.ask(f"{name}.home.example.com", client=client)
+            return response and response.rcode() == dns.rcode.NOERROR
+
+        wildcards = dict.fromkeys(("*.home.example.com", "*.lab.home.example.com"), ("192.0.2.1",))
+        signed = SignedDns(wildcard_names=wildcards).within("mesh.internal")
+        mesh.zone.signed, mesh.zone.host_addresses = signed.sparing(["vpn.eu.home.example.com"]), {OWN_BLOCK[1]}
+        assert exists("example.org")
+        mesh.zone.host_search = lambda: {"home.example.com"}
+        assert exists("example.org") is False
+        assert exists("wiki") and exists("api.lab") and exists("api.test", client=CLIENT)
+        # The host's target is forwarded.
+        assert exists("vpn.eu") is None
+
+    play(scenario)

@@ -3,6 +3,7 @@
 import json
 import signal
 import subprocess
+from contextlib import contextmanager
 
 import pytest
 
@@ -110,6 +111,69 @@ def test_a_capture_ends_on_its_host_with_the_client(machines, web_and_db, end):
             capture.stdout.close()
         wait_until_nothing_is_left(machines)
     capture.stdout.close()
+
+
+@contextmanager
+def frozen_ssh_server(machine):
+    """The kernel still accepts connections and acknowledges data, but nothing answers."""
+    servers = [str(pid) for pid in machine.processes("^dropbear")]
+    machine.run("kill", "-STOP", *servers)
+    try:
+        yield
+    finally:
+        machine.run("kill", "-CONT", *servers, check=False)
+
+
+@contextmanager
+def hanging_login_script(machine):
+    machine.write_file(f"{HOME}/.bashrc", "exec cat >/dev/null\n")
+    try:
+        yield
+    finally:
+        machine.write_file(f"{HOME}/.bashrc", "echo Welcome\n")
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("hang", [frozen_ssh_server, hanging_login_script])
+def test_a_login_that_hangs_costs_only_the_answer_of_its_host(machines, hang):
+    laptop, _, two = machines
+    with hang(two):
+        result = laptop.weavemesh("--on", "one,all", "status", "--json", check=False, timeout_s=200)
+    lines = {line["host"]: line for line in map(json.loads, result.stdout.splitlines())}
+    assert (result.returncode, lines["one"]["answer"]["ok"], lines["two"]["error"]["code"]) == (1, True, "no-access")
+    assert "no answer within" in lines["two"]["error"]["sentence"]
+    wait_until_nothing_is_left(machines)
+
+
+@pytest.mark.long
+@pytest.mark.usefixtures("web_and_db")
+def test_why_waits_for_a_hanging_host_only_once(machines):
+    laptop, _, two = machines
+    counting = 'WEAVEMESH_SSH=sh -c \'echo "$@" >>/run/logins; exec ssh -oConnectTimeout=60 "$@"\' ssh'
+    with frozen_ssh_server(two):
+        result = laptop.run("env", counting, WEAVEMESH, "--on", "one,all", "why", "web", "db", "tcp/80", timeout_s=300)
+    assert "ingress is allowed" in result.stdout
+    assert laptop.run("cat", "/run/logins").stdout.count(" -- two ") == 1
+    wait_until_nothing_is_left(machines)
+
+
+@pytest.mark.long
+def test_a_session_that_hangs_is_reported_while_the_others_go_on(machines, web_and_db):
+    (laptop, _, two), (web, db) = machines, web_and_db
+
+    def shows(port, host):
+        assert web.reaches(db, port)
+        rows = laptop.run("cat", "/run/hanging", check=False).stdout.splitlines()
+        return any(row.startswith(host) and f"tcp/{port}" in row for row in rows)
+
+    follow = laptop.start("sh", "-c", f"exec {WEAVEMESH} --on one,all flows --follow >/run/hanging 2>/run/notes")
+    with running(follow, stop=signal.SIGINT):
+        wait_until(lambda: shows(81, "two"), what="a row of the second host")
+        with frozen_ssh_server(two):
+            wait_until(lambda: "two: no answer" in laptop.run("cat", "/run/notes").stdout, what="the timeout")
+            wait_until(lambda: shows(82, "one"), what="a later row of the first host")
+            assert len(laptop.processes("^ssh ")) == 1
+    wait_until_nothing_is_left(machines)
 
 
 @pytest.mark.long

@@ -22,7 +22,9 @@ def _over_ssh(cli: Invocation) -> Hosts:
     if is_in_pod() and shutil.which("ssh") is None:
         raise UserError("--on needs ssh, which the agent's pod lacks", remedy="use `kubectl weavemesh` on your machine")
     options = ["--run-dir", cli.given_run_dir] if cli.given_run_dir else []
-    ends_tunnels = click.get_current_context().info_name in _ENDING_TUNNELS
+    # `ui` lists the hosts again in a thread, which has no context.
+    context = click.get_current_context(silent=True)
+    ends_tunnels = context is not None and context.info_name in _ENDING_TUNNELS
     return ssh.resolve_hosts(cli.on, local=cli.agent(notes_version=False), options=options, ends_tunnels=ends_tunnels)
 
 

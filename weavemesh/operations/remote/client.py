@@ -24,6 +24,8 @@ CUT_OFF_S: Final = 5.0
 """The same for a node that is not Ready, runs no agent, or reports that it is cut off from other hosts."""
 TRANSFER_S: Final = 15.0
 """Time allowed for transferring a request and its response, in addition to the time that the agent may take."""
+SILENT_S: Final = 5.0
+"""After a timeout, requests fail at once for this long. Otherwise `why` would wait again for each of its questions."""
 _READ_S: Final = 0.2
 _EXIT_STATUSES: Final = range(4)
 _SSH_STATUS: Final = 255
@@ -80,6 +82,10 @@ class Login(NamedTuple):
     """The remedy to show if kubectl reports that the pod or its node no longer exists."""
     node_report: Callable[[], NodeReport] | None = None
     """Asks Kubernetes about the node. It is called only if the login is slow or fails."""
+    remedy_after_timeout: str = ""
+    """The remedy to show if the host does not answer at all."""
+    is_in_mesh: bool = False
+    """Whether the login goes to the host's mesh address, so that all such logins time out if one does."""
 
 
 class _Agent(msgspec.Struct):
@@ -111,6 +117,8 @@ class RemoteClient(ApiClient):
         self._closed = threading.Event()
         self._spawning = threading.RLock()
         """Held while a session's process is started, so that `close` cannot miss it and leave it behind."""
+        self._timeout: tuple[float, UserError] | None = None
+        """When the host last failed to answer in time, and the error that said so."""
 
     def exchange(self, method: str, target: str, body: bytes, timeout_s: float) -> Response:
         question = messages.Question(method=method, target=target, body=body.decode(), timeout_s=timeout_s)
@@ -162,13 +170,17 @@ class RemoteClient(ApiClient):
     def _locked_session(self) -> Iterator[Session]:
         """Lock and yield a connected session. Raises UserError if the login or the session fails."""
         with self._lock:
+            if self._timeout is not None and time.monotonic() < self._timeout[0] + SILENT_S:
+                raise UserError.of(self._timeout[1].problem, exit_status=self._timeout[1].exit_status)
             session = self._connected()
             try:
                 yield session
             except SessionFailed as failure:
                 self._session = None
                 remedy = "try again, or run the command on the host itself"
-                raise UserError(str(failure), remedy=remedy, code=codes.NO_ACCESS) from failure
+                error = UserError(str(failure), remedy=remedy, code=codes.NO_ACCESS)
+                self._timeout = (time.monotonic(), error) if failure.is_timeout else None
+                raise error from failure
 
     def _connected(self) -> Session:
         """Return the current session, or log in if there is none or it has been idle.
@@ -179,13 +191,17 @@ class RemoteClient(ApiClient):
             return self._session
         unreached: list[UserError] = []
         reached: list[UserError] = []
+        silent: list[Login] = []
         for login in self._logins:
+            if login.is_in_mesh and any(other.is_in_mesh for other in silent):
+                continue
             log_in = partial(self._log_in, login)
             try:
                 session = login.throttle.run(log_in, self._closed) if login.throttle else log_in()
             except SessionFailed as failure:
                 has_logged_in = failure.status not in (None, _SSH_STATUS)
                 (reached if has_logged_in else unreached).append(_error(failure, login, has_logged_in=has_logged_in))
+                silent += [login] * failure.is_timeout
                 if login.peer is None and failure.status != _SSH_STATUS:
                     # The host that the user named was reached, so other addresses would not help.
                     break
@@ -196,10 +212,9 @@ class RemoteClient(ApiClient):
                 return session
         # Drop any leftover session, so that the next request cannot skip the check of the peer's identity.
         self._disconnect()
-        if reached:
-            raise reached[-1]
-        reasons = "; ".join(dict.fromkeys(error.sentence for error in unreached))
-        raise UserError(reasons, remedy=unreached[0].remedy, code=codes.NO_ACCESS)
+        reported = reached[-1] if reached else _joined(unreached, silent)
+        self._timeout = (time.monotonic(), reported) if silent else None
+        raise reported
 
     def _log_in(self, login: Login) -> Session:
         """Start a session and, if `login.peer` is set, verify that this peer answers.
@@ -234,6 +249,13 @@ def _await_greeting(session: Session, login: Login) -> None:
     # The greeting may arrive while the report is fetched, and gets a moment to be read.
     is_cut_off = login.node_report().is_cut_off
     session.await_greeting(CUT_OFF_S + _READ_S if is_cut_off else login.start_s, waited_s=CUT_OFF_S)
+
+
+def _joined(errors: Sequence[UserError], silent: Sequence[Login]) -> UserError:
+    """Return one error for all logins to a host. `silent` are those that have timed out."""
+    reasons = "; ".join(dict.fromkeys(error.sentence for error in errors))
+    remedies = [login.remedy_after_timeout for login in silent if login.is_in_mesh or len(errors) == 1]
+    return UserError(reasons, remedy=next(filter(None, remedies), errors[0].remedy), code=codes.NO_ACCESS)
 
 
 def _error(failure: SessionFailed, login: Login, *, has_logged_in: bool) -> UserError:

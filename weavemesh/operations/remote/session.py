@@ -35,6 +35,8 @@ _DROPPED: Final = re.compile(r"Connection (closed|reset) by |Broken pipe")
 """Matches ssh's messages for a dropped connection. The text is needed because ssh uses one exit status for all
 failures, and a login with a rejected key must not be retried.
 """
+_TIMED_OUT: Final = re.compile(r"timed out|Timeout, server")
+"""Matches ssh's messages for a host that does not answer."""
 _NOT_FOUND: Final = re.compile(r'(pods|nodes) "[^"]+" not found')
 """Matches kubectl's message for a missing pod or node. The text is needed because kubectl uses one exit status for all
 failures.
@@ -50,6 +52,8 @@ class SessionFailed(Exception):
         """The exit status of ssh or kubectl, or None if the process did not exit on its own."""
         self.is_dropped = is_dropped
         """True if ssh or kubectl reported that the remote end closed the connection."""
+        self.is_timeout = False
+        """True if the host has not answered in time."""
         self.is_pod_gone = False
         """True if kubectl reported that the pod or its node does not exist."""
 
@@ -151,7 +155,9 @@ class Session:
                 self._stream.settimeout(max(deadline - time.monotonic(), 0.001))
                 content = self._stream.recv(_RECEIVE_BYTES)
             except TimeoutError:
-                raise self._failure(f"no answer within {timeout_s:.0f} s") from None
+                failure = self._failure(f"no answer within {timeout_s:.0f} s")
+                failure.is_timeout = True
+                raise failure from None
             except OSError:
                 content = b""
             if not content:
@@ -172,6 +178,7 @@ class Session:
         last = lines[-1] if lines else f"{self._program} has ended without an answer"
         failure = self._failure(last, status=status, is_dropped=bool(_DROPPED.search(last)))
         failure.is_pod_gone = bool(_NOT_FOUND.search(last))
+        failure.is_timeout = bool(_TIMED_OUT.search(last))
         return failure
 
     def _failure(self, reason: str, *, status: int | None = None, is_dropped: bool = False) -> SessionFailed:

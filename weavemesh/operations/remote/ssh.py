@@ -9,14 +9,16 @@ import sys
 from collections.abc import Sequence
 from contextlib import suppress
 from ipaddress import ip_address
-from typing import Final
+from typing import Final, NamedTuple
 
 from weavemesh.api.client import ApiClient
 from weavemesh.base.errors import UserError
+from weavemesh.base.host_port import DEFAULT_DNS_DOMAIN
+from weavemesh.operations.remote import device
 from weavemesh.operations.remote.client import START_S, Login, LoginThrottle, RemoteClient
 from weavemesh.operations.remote.hosts import ALL, Hosts, TargetHost, naming
 from weavemesh.operations.status.diagnose import departed_peers
-from weavemesh.operations.status.explain import distinct_names, peers_called
+from weavemesh.operations.status.explain import distinct_names, domain_of, peers_called
 from weavemesh.operations.status.report import PeerStatus, StatusReport
 from weavemesh.operations.status.requests import BRIEF, STATUS
 
@@ -36,6 +38,11 @@ other ssh sessions could share it. Those sessions would get no forwarding, and w
 The log level ensures that the last line that ssh prints is the error message.
 """
 _REMEDY: Final = "`ssh HOST` must log in without a prompt; set its user, key and address in ~/.ssh/config"
+_REMEDY_OUTSIDE: Final = f"{_REMEDY}; on a device, turn its tunnel on, and try the name HOST.{DEFAULT_DNS_DOMAIN}"
+_REMEDY_SILENT: Final = (
+    "check that the host is up and that its login does not hang; a device also needs its tunnel on, and a rule that "
+    "admits it, which `weavemesh why DEVICE HOST tcp/22` prints on the device's host"
+)
 _REMEDY_DOWN: Final = "the mesh cannot reach it either, so check first that the host is up"
 _REMEDY_AFTER_LOGIN: Final = (
     "weavemesh must be installed there, and the user must be root or may run `sudo -n weavemesh`"
@@ -61,22 +68,22 @@ def resolve_hosts(
 ) -> Hosts:
     """Return the hosts with the given names, as known to ssh or to the mesh.
 
-    ALL stands for the peers of the local agent or, without a local agent, of the first named host that answers.
-    `options` are passed to `weavemesh stdio`. `ends_tunnels` says that the command would cut off a login through the
-    mesh. Raises UserError if ALL is given and no agent can list the peers.
+    ALL stands for the peers of the local agent or, without a local agent, of the first named host that answers, or of
+    this device's host. `options` are passed to `weavemesh stdio`. `ends_tunnels` says that the command would cut off a
+    login through the mesh. Raises UserError if ALL is given and no agent can list the peers.
     """
     typed = [name for name in dict.fromkeys(names) if name != ALL]
     ssh = _Ssh(options, may_prompt=len(names) == 1 and bool(typed) and sys.stdin is not None and sys.stdin.isatty())
+    own_host = None
     try:
         report = local.ask(STATUS, BRIEF)
+        ssh.in_mesh = _InMesh(report.agent.name, "weavemesh", may_prefer=not ends_tunnels)
     except UserError as error:
-        if not typed:
+        report, own_host = None, None if typed else device.own_host()
+        if not typed and not (own_host and is_host_name(own_host)):
             error.extend_remedy(", or let another host list the mesh: `--on HOST,all`")
             raise
-        report = None
-    # Only a member has tunnels of its own.
-    ssh.may_prefer_mesh = report is not None and not ends_tunnels
-    hosts = [ssh.typed(name, report, local) for name in typed]
+    hosts = [ssh.found(own_host)] if own_host else [ssh.typed(name, report, local) for name in typed]
     if ALL not in names:
         return Hosts(hosts)
     if report is None:
@@ -86,6 +93,14 @@ def resolve_hosts(
         except UserError:
             Hosts(hosts).close()
             raise
+        if address := device.own_address(report):
+            ssh.in_mesh = _InMesh(
+                address,
+                shlex.join(["weavemesh", "--on", first.name]),
+                may_prefer=not ends_tunnels,
+                domain=domain_of(report) or DEFAULT_DNS_DOMAIN,
+                is_preferred=not typed or _is_mesh_name(report, first.name.rpartition("@")[2]),
+            )
     elif not any(host.agent is local for host in hosts):
         hosts.append(TargetHost(distinct_names(report)[report.agent.name], local, report.agent.name))
     return Hosts([*hosts, *ssh.others(report, hosts)], is_all=True)
@@ -121,13 +136,35 @@ def servers_of(name: str) -> set[tuple[str, str]]:
     return {(address, settings["port"]) for address in addresses}
 
 
+def _is_mesh_name(report: StatusReport, name: str) -> bool:
+    return name.removesuffix(".").endswith(f".{domain_of(report)}") or bool(_peers_at(report, name))
+
+
+def _peers_at(report: StatusReport, address: str) -> list[PeerStatus]:
+    return [peer for peer in report.peers if address in peer.addresses]
+
+
+class _InMesh(NamedTuple):
+    """Describes this machine, if it has a tunnel into the mesh: as a host, or as a device."""
+
+    name: str
+    """What `why` calls it."""
+    program: str
+    """The command with which it asks an agent."""
+    may_prefer: bool
+    """Whether a peer may be tried at its mesh address before its endpoint."""
+    domain: str | None = None
+    """For a device, the mesh's domain. Its ssh may know a host's key only under the full name."""
+    is_preferred: bool = False
+    """Whether the first host was named in the mesh, so that the others are probably reached there too."""
+
+
 class _Ssh:
     def __init__(self, options: Sequence[str], *, may_prompt: bool) -> None:
         """If `may_prompt` is true, ssh may prompt for a password. Otherwise, it fails instead of prompting."""
         self._options, self._may_prompt = options, may_prompt
         self._throttle = LoginThrottle()
-        self.may_prefer_mesh = False
-        """Whether a peer behind a NAT is tried at its mesh address before the address of that NAT."""
+        self.in_mesh: _InMesh | None = None
         try:
             self.program = shlex.split(os.environ.get(VARIABLE, "")) or ["ssh"]
         except ValueError as error:
@@ -147,9 +184,26 @@ class _Ssh:
         if any(peer.ourselves for peer in peers):
             return TargetHost(name, local, next(peer.name for peer in peers if peer.ourselves))
         logins = [self.login(name, is_down=len(peers) == 1 and not peers[0].reachable)]
+        if report is None:
+            logins = [logins[0]._replace(remedy=_REMEDY_OUTSIDE, remedy_after_timeout=_REMEDY_SILENT)]
         if len(peers) == 1:
-            logins += [self.login(at, peers[0].name) for at in self._destinations(peers[0], user) if at != name]
+            logins += [self._login_to(peers[0], at) for at in self._destinations(peers[0], user) if at != name]
         return TargetHost(name, RemoteClient(logins))
+
+    def found(self, full_name: str) -> TargetHost:
+        """Return a `TargetHost` for the host of this device.
+
+        Any network's resolver can claim to be that host, so ssh must already know its key.
+        """
+        name = full_name.removesuffix(f".{DEFAULT_DNS_DOMAIN}")
+        remedy = f"`ssh {name}` must log in without a prompt; or name the user and the host: `--on USER@HOST,all`"
+        logins = (
+            self.login(at, options=["-oStrictHostKeyChecking=yes"])._replace(
+                remedy=remedy, remedy_after_timeout=_REMEDY_SILENT, is_in_mesh=True
+            )
+            for at in (name, full_name)
+        )
+        return TargetHost(name, RemoteClient([*logins]))
 
     def others(self, report: StatusReport, named: Sequence[TargetHost]) -> list[TargetHost]:
         """Return a `TargetHost` for each peer in `report`, except this host and those that the user has already
@@ -160,7 +214,8 @@ class _Ssh:
         """
         user = named[0].name.rpartition("@")[0] if named else ""
         excluded = departed_peers(report.peers, report.ipam) | {report.agent.name}
-        called = (peers_called(report, host.name.rpartition("@")[2]) for host in named)
+        texts = (host.name.rpartition("@")[2] for host in named)
+        called = (peers_called(report, text) or _peers_at(report, text) for text in texts)
         excluded |= {peers[0].name for peers in called if len(peers) == 1}
         names = distinct_names(report)
         peers = [peer for peer in report.peers if peer.foremost and peer.name not in excluded]
@@ -169,15 +224,25 @@ class _Ssh:
             # If the peer has no usable nickname or address, try its peer name, which the user's ssh configuration may
             # define.
             destinations = self._destinations(peer, user) or [re.sub(r"\W", "", peer.name)]
-            logins = [self.login(at, peer.name, is_down=not peer.reachable) for at in destinations]
+            logins = [self._login_to(peer, at) for at in destinations]
             hosts.append(TargetHost(names[peer.name], RemoteClient(logins), peer.name))
         return hosts
 
-    def login(self, destination: str, peer: str | None = None, *, is_down: bool = False) -> Login:
+    def _login_to(self, peer: PeerStatus, destination: str) -> Login:
+        login = self.login(destination, peer.name, is_down=not peer.reachable)
+        if self.in_mesh is None or not peer.reachable or destination.rpartition("@")[2] not in self._in_mesh(peer):
+            return login
+        why = f"{self.in_mesh.program} why {self.in_mesh.name} {self._in_mesh(peer)[-1]} tcp/22"
+        remedy = f"check that its login does not hang, and see whether a policy closes ssh: `{why}`"
+        return login._replace(remedy_after_timeout=remedy, is_in_mesh=True)
+
+    def login(
+        self, destination: str, peer: str | None = None, *, is_down: bool = False, options: Sequence[str] = ()
+    ) -> Login:
         def command(words: Sequence[str]) -> list[str]:
             remote_command = shlex.join(["sh", "-c", _AS_ROOT, "weavemesh", *words, *self._options])
             batch = () if self._may_prompt else ("-oBatchMode=yes",)
-            return [*self.program, *_OPTIONS, *_OVERRIDES, *batch, "--", destination, remote_command]
+            return [*self.program, *_OPTIONS, *_OVERRIDES, *options, *batch, "--", destination, remote_command]
 
         remedy = _REMEDY_DOWN if is_down else _REMEDY
         return Login(
@@ -192,26 +257,33 @@ class _Ssh:
     def _destinations(self, peer: PeerStatus, user: str) -> list[str]:
         """Return the ssh destinations for a peer, in the order in which they are tried."""
         names = [peer.nickname] if _HOST_NAME.fullmatch(peer.nickname) else []
-        addresses = _addresses(peer)
+        outside, inside = _endpoint(peer), self._in_mesh(peer)
         # A router usually drops the login, which costs the whole timeout. Its address is still tried last, because the
         # NAT of a cloud passes all ports on.
-        if self.may_prefer_mesh and peer.endpoint_is_nat:
-            addresses.reverse()
-        return [f"{user}@{name}" if user else name for name in (*names, *addresses)]
+        mesh = self.in_mesh
+        prefers_mesh = mesh is not None and mesh.may_prefer and (peer.endpoint_is_nat or mesh.is_preferred)
+        others = (*inside, *outside) if prefers_mesh else (*outside, *inside)
+        return [f"{user}@{name}" if user else name for name in (*names, *others)]
+
+    def _in_mesh(self, peer: PeerStatus) -> list[str]:
+        """Return the destinations that lead to a peer's mesh address, which is reachable even behind NAT."""
+        addresses = _plain(peer.addresses[:1]) if peer.tunnel == "live" else []
+        domain = self.in_mesh and self.in_mesh.domain
+        full_name = f"{peer.nickname.lower().partition('.')[0]}.{domain}"
+        return [full_name, *addresses] if addresses and domain and is_host_name(full_name) else addresses
 
 
-def _addresses(peer: PeerStatus) -> list[str]:
-    """Return the underlay and mesh addresses of a peer, or an empty list unless its tunnel is live.
-
-    The mesh address is included because it is reachable even if the peer is behind NAT.
-    """
-    if peer.tunnel != "live":
-        return []
+def _endpoint(peer: PeerStatus) -> list[str]:
+    """Return the underlay address of a peer, or an empty list unless its tunnel is live and direct."""
     # The endpoint of a stream may be a proxy rather than the peer.
-    is_direct = peer.via == "direct" and peer.transport != "tcp"
-    outside = [peer.endpoint.rpartition(":")[0].strip("[]")] if peer.endpoint and is_direct else []
+    is_direct = peer.tunnel == "live" and peer.via == "direct" and peer.transport != "tcp"
+    return _plain([peer.endpoint.rpartition(":")[0].strip("[]")]) if peer.endpoint and is_direct else []
+
+
+def _plain(texts: Sequence[str]) -> list[str]:
+    """Return those of the texts that are addresses, without their zones."""
     addresses = []
-    for text in (*outside, *peer.addresses[:1]):
+    for text in texts:
         with suppress(ValueError):
             addresses.append(str(ip_address(text.partition("%")[0])))
     return addresses

@@ -1,11 +1,15 @@
 """Tests for how `--on` finds hosts, and what it reports if a host is unreachable."""
 
 import json
+import threading
 
 import pytest
 from msgspec.structs import replace
 
 from tests.unit.weavemesh.sample import B, C
+from weavemesh.cli.main import WEAVEMESH
+from weavemesh.cli.shared.invocation import Invocation
+from weavemesh.operations.remote import device
 from weavemesh.operations.status.codes import PEER_UNREACHABLE, TUNNEL_DEVICE_DOWN
 from weavemesh.operations.status.connecting import TUNNEL_S
 
@@ -135,6 +139,49 @@ def test_other_commands_do_not_blame_ssh_for_a_dead_host(mesh, hosts):
     lose(mesh, "n1", B)
     status, _, notes = mesh.run(f"--on {hosts} ps", on="n1")
     assert (status, "timed out" in notes, "~/.ssh/config" in notes) == (1, True, False)
+
+
+@pytest.fixture
+def laptop_is_device(monkeypatch):
+    monkeypatch.setattr(device, "own_host", lambda: "n1.mesh.internal")
+    monkeypatch.setattr(device, "own_address", lambda _: "10.32.0.7")
+
+
+@pytest.mark.usefixtures("laptop_is_device")
+def test_a_device_lets_its_own_host_list_the_mesh_if_ssh_knows_its_key(mesh):
+    assert mesh.run("--on all status")[1].endswith("All is well on 3 hosts.\n")
+    assert mesh.destinations() == ["n1", "n2", "n3"]
+    assert "-oStrictHostKeyChecking=yes" in mesh.logins()[0]
+
+
+@pytest.mark.usefixtures("laptop_is_device")
+def test_a_device_waits_once_at_a_mesh_address_and_is_sent_to_why(mesh):
+    address = mesh.agents["n1"].state.peers[1].addresses[0]
+    rename(mesh, n2="home")
+    for destination in ("home.mesh.internal", address):
+        mesh.login_script(destination, TIMED_OUT)
+    status, _, notes = mesh.run("--on root@n1,all ps")
+    assert (status, f"`weavemesh --on root@n1 why 10.32.0.7 {address} tcp/22`" in notes) == (1, True)
+    assert {"root@home.mesh.internal", f"root@{address}"} & {*mesh.destinations()} == {"root@home.mesh.internal"}
+
+
+def test_a_laptop_that_gets_no_answer_hears_of_the_rule_for_devices(mesh):
+    mesh.login_script("n2", TIMED_OUT)
+    assert "`weavemesh why DEVICE HOST tcp/22`" in mesh.run("--on n2 status")[2]
+
+
+def test_hosts_that_are_named_by_their_mesh_addresses_are_asked_once(mesh):
+    address = mesh.agents["n1"].state.peers[1].addresses[0]
+    (mesh.folder / address).symlink_to("n2")
+    assert mesh.run(f"--on n1,{address},all status")[1].endswith("All is well on 3 hosts.\n")
+
+
+def test_the_map_can_list_the_hosts_again_in_its_own_thread(mesh):
+    listed, cli = [], Invocation(WEAVEMESH, on=["all"], given_run_dir=str(mesh.folder / "n1"))
+    thread = threading.Thread(target=lambda: listed.extend(host.name for host in WEAVEMESH.find_hosts(cli)))
+    thread.start()
+    thread.join()
+    assert listed == ["n1", "n2", "n3"]
 
 
 def test_a_host_that_another_one_reaches_is_not_dead(mesh):

@@ -15,6 +15,8 @@ DEVICES_PORT: Final = 6787
 RELAY_PORTS: Final = range(26783, 26911)
 """UDP ports for relayed packets. They are below Linux's ephemeral port range."""
 
+MIRROR_PORT: Final = 4789
+"""UDP port of VXLAN, on which a collector receives the packets of a mirror."""
 DNS_PORT: Final = 53
 DNS_OVER_TLS_PORT: Final = 853
 API_SERVER_PORT: Final = 6443

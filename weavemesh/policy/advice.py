@@ -60,6 +60,15 @@ def rule_to_add(
     return advice
 
 
+def host_policy_to_add(device: Endpoint, *, host: Endpoint, port: tuple[str, int | None]) -> str:
+    """Return the advice on how a device can reach a host that no policy selects yet."""
+    assert device.entry is not None
+    first, labels = _labels(device.entry, valid=_SELECTABLE_LABEL)
+    ports = "" if port[1] is None else f", ports: {port[0]}/{port[1]}"
+    policy = f'{{for: "{_host(host)}", in: [{{from: "{labels}"{ports}}}]}}'
+    return f"{first}add the policy `{policy}` to the mesh file, which also closes the host's other ports to the mesh"
+
+
 def _host(end: Endpoint) -> model.Hosts | None:
     """Return how the mesh file can name the endpoint, or None if it is not a host."""
     if end.entry is None or end.entry.kind != "host" or end.owner is None:

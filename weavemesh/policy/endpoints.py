@@ -45,6 +45,12 @@ class Endpoint(Struct, frozen=True):
     """The host that has published the directory entry."""
     has_unique_name: bool = False
     """True if the endpoint is a host, and no other host has its name."""
+    is_node: bool = False
+    """True if `owner` is a Kubernetes node, of any cluster."""
+
+    @property
+    def is_host(self) -> bool:
+        return self.entry is not None and self.entry.kind == "host"
 
     @property
     def is_unknown(self) -> bool:
@@ -105,6 +111,7 @@ class Endpoints:
             mesh_addresses=both,
             owner=owner,
             has_unique_name=has_unique_name,
+            is_node=owner is not None and clusters.of(owner) is not None,
         )
 
     def _lost_container(self, address: IPAddress) -> Found | None:

@@ -13,8 +13,8 @@ from msgspec.structs import replace
 from weavemesh.base.host_port import DNS_PORT
 from weavemesh.base.own_pod import WORKLOAD
 from weavemesh.linux.firewalls.iptables import DNS_SERVER
-from weavemesh.policy import model, unknown_labels
-from weavemesh.policy.advice import for_namesake, rule_to_add
+from weavemesh.policy import agent_traffic, model, unknown_labels
+from weavemesh.policy.advice import for_namesake, host_policy_to_add, rule_to_add
 from weavemesh.policy.endpoints import Endpoint
 from weavemesh.policy.requests import Decision
 
@@ -36,15 +36,26 @@ def evaluate(
 
     A host can always connect to its own pods, but this function does not check for that case, so the caller must. A
     pod's connection to its own address is subject to policies only if the connection goes through a Service.
+
+    The policies for hosts apply if the server has a host's entry, whichever of that host's addresses it has. The caller
+    must rule out what they never govern: clients outside the mesh, and published ports.
     """
     subject, peer = (server, client) if direction == "ingress" else (client, server)
-    selecting = [] if subject.entry is None else policies.selecting(subject.entry)
-    connection = _Connection(policies, selecting, direction, subject, peer, server, protocol, port)
+    connection = _Connection(policies, selecting(policies, subject), direction, subject, peer, server, protocol, port)
+    if direction == "ingress" and server.is_host:
+        return _evaluate_host(connection)
     if direction == "egress" and client.is_device and (str(server.address), port) == (DNS_SERVER, DNS_PORT):
         # A laptop or phone in the mesh sends all its DNS queries to the mesh's DNS server. Denying those queries would
         # cut it off from the internet.
         return Decision(True, (), "a device can always query the DNS server of its host")
     return _evaluate_unknown(connection) or _evaluate_tiers(connection)
+
+
+def selecting(policies: model.Policies, end: Endpoint) -> Sequence[model.Policy]:
+    """Return the policies that select a pod, a container, a device or a host."""
+    if end.is_host:
+        return () if end.is_node or end.owner is None else policies.protecting(end.owner)
+    return () if end.entry is None else policies.selecting(end.entry)
 
 
 def is_peer(peer: model.Peer, end: Endpoint, policies: model.Policies) -> bool:
@@ -138,12 +149,37 @@ def _evaluate_tiers(connection: _Connection) -> Decision:
     )
 
 
+def _evaluate_host(connection: _Connection) -> Decision:
+    """Decide a connection to a host. Without a policy, a host is open to the mesh, but closed to devices."""
+    client, host = connection.peer, connection.subject
+    if not connection.selecting and not client.is_device:
+        return _evaluate_tiers(connection)
+    if client.is_host and client.owner == host.owner:
+        return Decision(True, (), "a host can always connect to itself")
+    if _is_agent_traffic(connection):
+        return Decision(True, (), "no policy restricts the mesh's own traffic, such as DNS and probes")
+    if decision := _evaluate_isolation(connection):
+        return decision
+    sentence = f"{host.display_name} is a host, and a device reaches a host only through a policy for that host"
+    port = connection.protocol, connection.port
+    return Decision(False, (), sentence, "" if host.is_node else host_policy_to_add(client, host=host, port=port))
+
+
+def _is_agent_traffic(connection: _Connection) -> bool:
+    client, host = connection.peer, connection.subject
+    is_dns = connection.port == DNS_PORT and connection.protocol != "sctp" and (host.is_mesh or host.is_resolver)
+    if client.is_device:
+        return is_dns and client.owner == host.owner and host.is_mesh and host.address.version == 4
+    is_ping = connection.protocol in ("icmp", "icmpv6") and client.is_host
+    return is_dns or is_ping or any(map(connection.matches, agent_traffic.RULES))
+
+
 def _evaluate_unknown(connection: _Connection) -> Decision | None:
     """Decide for a subject whose labels are not known yet. Return None if they are known, or cannot matter."""
     entry, policies = connection.subject.entry, connection.policies
     if entry is None and not connection.subject.is_unknown:
         return None
-    undecided = policies.policies if entry is None else policies.undecided(entry)
+    undecided = policies.for_pods if entry is None else policies.undecided(entry)
     names = tuple(policy.name for policy in undecided if policy.rules(connection.direction) is not None)
     if not names:
         return None

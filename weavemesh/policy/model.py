@@ -9,11 +9,11 @@ direction is decided by the first tier that reaches a verdict:
    The order does not matter.
 3. `baseline`: evaluated like `admin`.
 
-If no tier decides, the connection is allowed.
+If no tier decides, the connection is allowed. A host has only ingress rules, which are all in the `namespace` tier.
 """
 
 import hashlib
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from functools import cached_property
 from ipaddress import ip_network
 from typing import Final, Literal, assert_never
@@ -142,7 +142,11 @@ class Hosts(Struct, frozen=True):
 
     def matches(self, entry: Entry, *, owner: str | None) -> bool:
         """Return whether the directory entry is selected. `owner` is the ID of the host that owns its address."""
-        return entry.kind == "host" and owner is not None and (self.name == ALL_HOSTS or self.peer == owner)
+        return entry.kind == "host" and owner is not None and self.includes(owner)
+
+    def includes(self, host: str) -> bool:
+        """Return whether the host with this ID is selected."""
+        return self.name == ALL_HOSTS or self.peer == host
 
 
 Peer = Pods | Hosts | Network | Domains | Nodes | Resolvers
@@ -237,6 +241,16 @@ class Policy(Struct, frozen=True):
         rules = (*(self.ingress or ()), *(self.egress or ()))
         return tuple(dict.fromkeys(peer for rule in rules for peer in rule.peers or () if isinstance(peer, Hosts)))
 
+    @property
+    def named_hosts(self) -> tuple[Hosts, ...]:
+        """The hosts that the policy names anywhere."""
+        return self.host_peers
+
+    @property
+    def written_subject(self) -> str:
+        """What the policy selects, for messages."""
+        return str(self.subject)
+
     def rules(self, direction: Direction) -> tuple[Rule, ...] | None:
         """Return the rules for a direction, or None if the policy does not apply to that direction."""
         return self.ingress if direction == "ingress" else self.egress
@@ -244,6 +258,29 @@ class Policy(Struct, frozen=True):
 
 class ShortFormPolicy(Policy, frozen=True):
     """A policy that was written in the short form, so its networks have twins, and advice must use that syntax."""
+
+
+class HostPolicy(ShortFormPolicy, frozen=True, kw_only=True):
+    """A policy with ingress rules for the ports of plain hosts. Its `subject` is NO_PODS. Only the mesh file has it."""
+
+    hosts: Hosts
+
+    @property
+    def named_hosts(self) -> tuple[Hosts, ...]:
+        return tuple(dict.fromkeys((self.hosts, *self.host_peers)))
+
+    @property
+    def written_subject(self) -> str:
+        return str(self.hosts)
+
+
+NO_PODS: Final = Pods(namespace="no pods")
+"""Matches nothing, because no namespace has a space in its name."""
+
+
+def _fingerprint(policies: Iterable[Policy]) -> str:
+    encoded = {json.encode(policy, order="deterministic") for policy in policies}
+    return hashlib.sha256(b"".join(sorted(encoded))).hexdigest()[:12]
 
 
 class Policies(Struct, frozen=True, dict=True):
@@ -258,9 +295,26 @@ class Policies(Struct, frozen=True, dict=True):
 
     @cached_property
     def fingerprint(self) -> str:
-        """A hash of the parsed policies, so it also differs if two releases read one file differently."""
-        encoded = {json.encode(policy, order="deterministic") for policy in self.policies}
-        return hashlib.sha256(b"".join(sorted(encoded))).hexdigest()[:12]
+        """A hash of the parsed `for_pods`, so it also differs if two releases read one file differently."""
+        return _fingerprint(self.for_pods)
+
+    @cached_property
+    def hosts_fingerprint(self) -> str:
+        """The same hash for `for_hosts`, or "" if there are none."""
+        return _fingerprint(self.for_hosts) if self.for_hosts else ""
+
+    @cached_property
+    def for_pods(self) -> tuple[Policy, ...]:
+        """The policies that select pods, containers and devices."""
+        return tuple(policy for policy in self.policies if not isinstance(policy, HostPolicy))
+
+    @cached_property
+    def for_hosts(self) -> tuple[HostPolicy, ...]:
+        return tuple(policy for policy in self.policies if isinstance(policy, HostPolicy))
+
+    def protecting(self, host: str) -> list[HostPolicy]:
+        """Return the policies that select the plain host with this ID. The caller must rule out Kubernetes nodes."""
+        return [policy for policy in self.for_hosts if policy.hosts.includes(host)]
 
     def has_rules_of(self, other: "Policies") -> bool:
         """Return whether `other` compiles to the same firewall rules as these policies.
@@ -319,6 +373,6 @@ class Policies(Struct, frozen=True, dict=True):
     def _by_namespace(self) -> dict[str | None, list[Policy]]:
         """The policies, indexed by the namespace that they select. The key None holds the cluster-wide policies."""
         by_namespace: dict[str | None, list[Policy]] = {}
-        for policy in self.policies:
+        for policy in self.for_pods:
             by_namespace.setdefault(policy.subject.namespace, []).append(policy)
         return by_namespace

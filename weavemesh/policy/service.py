@@ -183,7 +183,7 @@ class PolicyService(Service):
             requests.PolicySummary(
                 name=policy.name,
                 source=source if source in OWN_SOURCES else LOCAL,
-                selects=str(policy.subject),
+                selects=policy.written_subject,
                 pods=sum(self._sources.policies.selects(policy, pod) for pod in pods),
                 unsupported=policy.unsupported,
             )

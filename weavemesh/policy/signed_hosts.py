@@ -25,9 +25,9 @@ class SignedHosts:
     def __init__(self, policies: Iterable[Policy], *, directory: Directory, peers: PeerTable, mesh: Mesh) -> None:
         self._names, self._gone = directory.host_names, directory.gone
         self._peers, self._mesh = peers, mesh
-        hosts = [host for policy in policies for host in policy.host_peers]
+        hosts = [host for policy in policies for host in policy.named_hosts]
         self.has_any = bool(hosts)
-        """True if any rule names a host, or all hosts."""
+        """True if any policy names a host, or all hosts."""
         self._ids = {host.name: PeerName(host.peer) for host in hosts if host.peer}
 
     def problems(self) -> Iterator[Problem]:

@@ -29,7 +29,7 @@ from weavemesh.containers.dns.signed import WILDCARD, SignedDns
 from weavemesh.mesh.directory.names import relative
 from weavemesh.policy.formats.file_syntax import Table
 from weavemesh.policy.formats.files import PolicyFiles, as_number
-from weavemesh.policy.formats.read import named_hosts, read, split
+from weavemesh.policy.formats.read import named_hosts, read, selects_hosts, split
 from weavemesh.policy.model import ALL_HOSTS
 
 _SECTIONS: Final = ("policies", "routes", "resolvers", "names")
@@ -107,9 +107,13 @@ class MeshFiles(PolicyFiles):
                     remedy="use a name or an ID from `weavemesh status peers`",
                 )
         documents = (_with_host_ids(single, known) for combined in self.documents for single in split(combined))
+        if any(selects_hosts(single) for combined in self.documents for single in split(combined)):
+            raise UserError("this build does not enforce policies for hosts", remedy="remove them")
+        by_name = {read(document, is_mesh_file=True)[0].name: document for document in documents}
         dns = self._signed_dns()
         return Content(
-            policies={read(document, is_mesh_file=True)[0].name: document for document in documents},
+            policies={name: document for name, document in by_name.items() if not selects_hosts(document)},
+            host_policies={name: document for name, document in by_name.items() if selects_hosts(document)},
             routes={
                 str(network): tuple(Gateway(name, known[name]) for name in route.values)
                 for network, route in self._routes.items()
@@ -232,7 +236,7 @@ def _with_host_ids(document: Mapping[str, Any], known: Mapping[str, PeerName]) -
 
 def host_ids(content: Content) -> dict[str, PeerName]:
     """Return the ID that was signed with each name that the policies have after `host:`."""
-    hosts = (host for document in content.policies.values() for host in named_hosts(document))
+    hosts = (host for document in content.all_policies.values() for host in named_hosts(document))
     return {host.name: PeerName(host.peer) for host in hosts if host.peer}
 
 
@@ -242,7 +246,8 @@ def as_text(content: Content) -> str:
     Policies come first, so that the other sections are easy to remove.
     """
     objects = [document for document in content.policies.values() if "kind" in document]
-    short = {name: document["policies"][name] for name, document in content.policies.items() if "kind" not in document}
+    documents = content.all_policies.items()
+    short = {name: document["policies"][name] for name, document in documents if "kind" not in document}
     text = "---\n".join(map(_yaml, (*objects, {"policies": short})))
     text += "".join(f"# host:{name} is {peer}\n" for name, peer in host_ids(content).items() if name != peer)
     text += "routes:\n" if content.routes else ""
@@ -267,7 +272,7 @@ def changes(before: Content, after: Content) -> dict[str, str]:
 
 def _entries(content: Content) -> dict[str, object]:
     sections: dict[str, Mapping[str, object]] = {
-        "policy": content.policies,
+        "policy": content.all_policies,
         "route": content.routes,
         "resolver": content.resolvers,
         "name": content.all_names,

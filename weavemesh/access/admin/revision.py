@@ -44,6 +44,13 @@ class Content(Struct, frozen=True, kw_only=True):
     """Static DNS entries. Each maps a name to its IP addresses, or to a single name in the mesh."""
     wildcard_names: Mapping[str, Annotated[tuple[str, ...], Meta(min_length=1)]] = {}
     """The entries of the file's `names` that begin with `*.`. Stored revisions have them in a section of their own."""
+    host_policies: Mapping[str, dict[str, Any]] = {}
+    """The file's policies for hosts. 0.7.0 would close all its containers if it found one of them in `policies`."""
+
+    @property
+    def all_policies(self) -> dict[str, dict[str, Any]]:
+        """The section `policies` as the operator wrote it, with the policies for hosts."""
+        return {**self.policies, **self.host_policies}
 
     @property
     def all_names(self) -> dict[str, tuple[str, ...]]:

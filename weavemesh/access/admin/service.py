@@ -205,6 +205,7 @@ class AdminService(Service):
             only_observes=self._host.config.policy == "observe",
             has_local_policies=any(policies for name, policies in self._sources.by_source.items() if name != MESH_FILE),
             fingerprint=None if self._host.config.node else self._policy.fingerprint(),
+            hosts_fingerprint=self._sources.without_twins.hosts_fingerprint,
             has_routes=bool(self._routes.statuses()),
             routes=networks_digest(status.network for status in self._routes.statuses()),
             file_routes=networks_digest(content.routes),

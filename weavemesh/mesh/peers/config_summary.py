@@ -30,6 +30,8 @@ class ConfigSummary(Struct, frozen=True, kw_only=True):
     """Whether the host has network policies of its own, such as those of `policy apply`."""
     fingerprint: Token | None = None
     """A hash of the host's network policies, or empty while its kernel rejects them. None on Kubernetes nodes."""
+    hosts_fingerprint: Token | None = None
+    """The same hash for the policies for hosts, or empty if it has none. None if its release does not know them."""
     has_routes: bool = False
     """Whether the host has any route to a network outside the mesh."""
     routes: Token | None = None

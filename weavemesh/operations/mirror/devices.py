@@ -18,11 +18,12 @@ from typing import Final
 
 from msgspec import Struct
 
+from weavemesh.base.host_port import MIRROR_PORT
 from weavemesh.linux.netlink import rtnetlink
 from weavemesh.linux.netlink.rtnetlink import RouteSocket, VethPeer
 from weavemesh.linux.sysctl import PROC_SYS
 
-VXLAN_PORT: Final = 4789
+VXLAN_PORT: Final = MIRROR_PORT
 """The standard VXLAN port (RFC 7348), which AWS Traffic Mirroring also uses."""
 
 _PREFIX: Final = "wmm"

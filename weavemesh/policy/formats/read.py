@@ -18,7 +18,7 @@ from weavemesh.policy.formats.kubernetes import (
     read_cluster_network_policy,
     read_network_policy,
 )
-from weavemesh.policy.formats.short_form import read_short_form
+from weavemesh.policy.formats.short_form import HOST, read_short_form
 from weavemesh.policy.model import DIRECTIONS, Domains, Hosts, Network, Nodes, Peer, Pods, Policy, Resolvers, Rule
 from weavemesh.policy.selector import EVERYTHING
 from weavemesh.policy.stable_labels import CONTROLLER_LABELS
@@ -86,12 +86,19 @@ def selects_pods(document: Mapping[str, Any]) -> bool:
 
 
 def named_hosts(document: Mapping[str, Any]) -> tuple[Hosts, ...]:
-    """Return the hosts in the rules of a valid document of the mesh file."""
+    """Return the hosts that a valid document of the mesh file names, in `for` or in a rule."""
     try:
         policies = _read(document, is_strict=True, is_mesh_file=True)
     except PolicyInvalid:
         return ()
-    return tuple(host for policy in policies for host in policy.host_peers)
+    return tuple(host for policy in policies for host in policy.named_hosts)
+
+
+def selects_hosts(document: Mapping[str, Any]) -> bool:
+    """Return whether a document has a short-form policy for hosts, even one that this release cannot read."""
+    policies = document.get("policies")
+    written = policies.values() if isinstance(policies, dict) else ()
+    return any(isinstance(policy, dict) and str(policy.get("for")).startswith(HOST) for policy in written)
 
 
 def _read(document: Mapping[str, Any], *, is_strict: bool, is_mesh_file: bool) -> tuple[Policy, ...]:
@@ -137,7 +144,7 @@ def _local_policy(policy: Policy) -> Policy:
 
     return replace(
         policy,
-        subject=_containers(policy.subject),
+        subject=policy.subject if isinstance(policy, model.HostPolicy) else _containers(policy.subject),
         ingress=None if policy.ingress is None else tuple(map(rule, policy.ingress)),
         egress=None if policy.egress is None else tuple(map(rule, policy.egress)),
         unsupported=tuple(

@@ -16,8 +16,11 @@ policies:
     out:                        # a domain rule also allows queries to the mesh's DNS and the host's resolvers
       - to: [domain:api.example.com, "domain:*.example.org"]
         ports: tcp/443
+  servers:
+    for: "host:*"               # the ports of all plain hosts, or of one; only in the mesh file, and without `out`
+    in: [{from: role=admin, ports: tcp/22}]
 
-`weavemesh apply` adds the key `hosts` beside `policies`, with the ID of each host that the rules name.
+`weavemesh apply` adds the key `hosts` beside `policies`, with the ID of each host that the policy names.
 """
 
 import re
@@ -129,7 +132,11 @@ class _Policy(_Fields, frozen=True, kw_only=True):
     egress: Literal["any", "none"] | tuple[_EgressRule, ...] | UnsetType = field(default=UNSET, name="out")
 
     def __post_init__(self) -> None:
-        _pods(self.subject)
+        if isinstance(_selector(self.subject), Hosts) and self.egress is not UNSET:
+            raise InvalidValue(
+                "a policy for hosts cannot have `out`, because it never restricts their own connections",
+                remedy="remove `out`; to keep a host from another one, leave it out of that one's `in`",
+            )
         if self.ingress is UNSET and self.egress is UNSET:
             raise InvalidValue("it has no rules", remedy="add `in` or `out`")
 
@@ -140,7 +147,7 @@ class _Document(_Fields, frozen=True):
 
 class _SignedDocument(_Document, frozen=True):
     hosts: dict[str, str] = {}
-    """Maps the name of each host in the rules to its ID."""
+    """Maps the name of each host in the policies to its ID."""
 
 
 def read_short_form(document: Mapping[str, Any], *, is_mesh_file: bool = False) -> tuple[Policy, ...]:
@@ -152,10 +159,15 @@ def read_short_form(document: Mapping[str, Any], *, is_mesh_file: bool = False) 
         at = f"policies.{name}"
         written = convert(given, _Policy, at=at)
         ingress, egress = _rules(written.ingress, ids), _rules(written.egress, ids)
-        policy = model.ShortFormPolicy(name, _pods(written.subject), ingress, egress)
-        if policy.host_peers and not is_mesh_file:
+        subject = _selector(written.subject)
+        policy = (
+            model.HostPolicy(name, model.NO_PODS, ingress, hosts=Hosts(subject.name, ids.get(subject.name)))
+            if isinstance(subject, Hosts)
+            else model.ShortFormPolicy(name, subject, ingress, egress)
+        )
+        if policy.named_hosts and not is_mesh_file:
             raise PolicyInvalid(
-                f"`{at}` has {policy.host_peers[0]}, but only the mesh file can name hosts",
+                f"`{at}` has {policy.named_hosts[0]}, but only the mesh file can name hosts",
                 remedy="put the policy into the mesh file, and run `weavemesh apply FILE`",
                 at=at,
             )
@@ -243,7 +255,7 @@ def _pods(text: str) -> Pods:
             if "," not in text:
                 remedy += f' alone, or "app=web,{corrected}" as one item for an exception to another selector'
         elif HOST in text:
-            remedy = f"{HOST}NAME is an item of its own in `from` or `to`; `for` selects only containers"
+            remedy = f"{HOST}NAME stands alone in `for`, and is an item of its own in `from` or `to`"
         elif re.search("(namespace|cluster):", text):
             remedy = "in a rule, select pods like {namespace: shop, labels: app=web}, without quotes"
         raise InvalidValue(str(error), remedy=remedy) from error

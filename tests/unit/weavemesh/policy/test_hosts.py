@@ -188,7 +188,10 @@ def test_only_the_mesh_file_can_name_hosts(run):
         ('{for: any, in: [{from: "host:a,host:b"}]}', "in brackets"),
         ('{for: any, in: [{from: "app=web,host:a"}]}', "an item of its own"),
         ("{for: any, in: [{from: [host: vps1]}]}", "without a space"),
-        ("{for: host:vps1, in: none}", "`for` selects only containers"),
+        ("{for: host:vps1, out: none}", "a policy for hosts cannot have `out`"),
+        ("{for: 'app=web,host:vps1', in: none}", "stands alone in `for`"),
+        ("{for: 'host:', in: none}", "does not name a host"),
+        ("{for: '!host:vps1', in: none}", "a host cannot be excluded"),
     ],
 )
 def test_mistakes_are_refused(policy, error):

@@ -125,7 +125,7 @@ class HostError(Struct):
 
 _CHANGING = (
     "admin forget", "admin trust",
-    "cni install", "cni uninstall", "connect", "detach", "device remove", "dns add", "dns remove", "down",
+    "cni install", "cni uninstall", "connect", "detach", "device remove", "device set", "dns add", "dns remove", "down",
     "expel", "forget", "hide", "invite --revoke",
     "ipam release", "ipam yield", "mirror POD", "policy delete", "reset", "rmpeer", "rotate-key", "secret --write",
     "route add", "route remove", "secret rotate", "set --mtu N", "stop", "uninstall", "up",

@@ -67,7 +67,7 @@ def test_it_reaches_containers_and_routes_and_is_shown_as_a_device(shared):
     assert shared.laptop.reaches(shared.far[0], 9, protocol="udp")
     for words in (("flows",), ("ps",), ("ps", "--all"), ("why", "laptop", "web")):
         assert re.search(r"laptop.*[ (]device\b", shared.one.weavemesh(*words).stdout), words
-    (listed,) = devices(shared.one)
+    listed = devices(shared.one)[0]
     assert listed["endpoint"].startswith("192.0.2.3:") and listed["last_seen_s"] is not None
     wait_until_well(shared.one, shared.two)
 
@@ -79,7 +79,7 @@ def said(host, *words):
 
 def test_commands_say_where_it_is_and_what_keeps_its_packets_from_arriving(shared):
     one, two = shared.one, shared.two
-    assert "other hosts with devices: one" in said(two, "device", "list")
+    assert f"laptop {shared.addresses[0]} one role=admin never" in said(two, "device", "list")
     assert "last handshake" in (answer := said(one, "why", "laptop", "web")) and "do not arrive" not in answer
     added = said(two, "device", "add", "phone", "--internet", "--no-ipv6", "--no-dns")
     try:
@@ -175,13 +175,13 @@ def test_the_host_has_no_private_key_and_refuses_bad_requests(shared):
     ):
         refused = shared.one.weavemesh("device", "add", *words, check=False)
         assert refused.returncode and not refused.stdout, words
-    assert len(devices(shared.one)) == 1
+    assert sum(device["is_local"] for device in devices(shared.one)) == 1
 
 
 def test_its_file_can_leave_out_ipv6_and_networks_and_always_leaves_out_its_endpoint(shared):
     def allowed(*options):
         added = shared.two.weavemesh("device", "add", "tablet", "--no-dns", *options)
-        (listed,) = devices(shared.two)
+        (listed,) = (device for device in devices(shared.two) if device["is_local"])
         shared.two.weavemesh("device", "remove", "tablet")
         assert not listed["missing_networks"]
         return added, [ip_network(text) for text in re.search(r"AllowedIPs = (.*)", added.stdout)[1].split(", ")]

@@ -11,6 +11,7 @@ from tests.golden.ip_text import route_lines, rule_lines
 from tests.golden.nft_text import ruleset_text
 from tests.golden.sample_host import MTU, OWN_BLOCK, sample_host
 from tests.unit.weavemesh.sample_agent import ULA
+from weavemesh.access.devices.expiry import Expiry
 from weavemesh.access.devices.requests import ADD_DEVICE
 from weavemesh.access.kubelets import table as kubelets
 from weavemesh.access.kubelets.requests import ForwardedKubelet
@@ -112,7 +113,10 @@ async def gateway_host():
         devices = host.services["DeviceService"]._tunnel
         host.add_tunnel_routes(devices._plan())
         # The table's sets follow the directory with a delay.
-        await devices._firewall.apply(is_enabled=True, with_internet=devices._firewall._with_internet)
+        expiries = {devices.saved.devices["phone"].address: Expiry(not_before=1_700_000_000, at=4_000_000_000)}
+        await devices._firewall.apply(
+            is_enabled=True, with_internet=devices._firewall._with_internet, expiries=expiries
+        )
         host.add_transit(4, 6)
         traffic = Traffic(interface="wm0", mesh=agent.host.pool.networks(), has_dns=True, host_ports=(22,))
         host.tables.append(HostPorts(traffic, {(version, "tcp"): (range(443, 444),) for version in (4, 6)}).table())

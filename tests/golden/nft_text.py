@@ -43,6 +43,7 @@ _META = {
     19: Value("meta pkttype", "pkttype", 1),
     26: Value("meta iifkind", "name", 16),
     27: Value("meta oifkind", "name", 16),
+    30: Value("meta time", "host", 8),
 }
 _CT = {
     0: Value("state", "state"),

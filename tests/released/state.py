@@ -100,6 +100,7 @@ set
 route remove 203.0.113.0/24
 device add phone
 device list
+device set phone --label role=guest
 device remove phone
 policy apply /etc/policies.yaml
 policy list
@@ -341,7 +342,8 @@ def routes_and_devices(machine: Machine) -> dict[str, Any]:
     """The routes and the devices of a host, without the fields that change while a device is connected."""
     routes, devices = (json.loads(machine.weavemesh(noun, "list", "--json").stdout) for noun in ("route", "device"))
     stable = ("name", "addresses", "labels", "public_key", "missing_networks")
-    return {"routes": routes, "devices": [{key: device[key] for key in stable} for device in devices]}
+    local = (device for device in devices if device.get("is_local", True))
+    return {"routes": routes, "devices": [{key: device[key] for key in stable} for device in local]}
 
 
 def outputs(machine: Machine, *, lines: Iterable[str] | None = None) -> dict[str, dict[str, str]]:

@@ -6,6 +6,7 @@ linux/netfilter/nf_tables.h.
 """
 
 import operator
+import time
 from dataclasses import dataclass, field
 from ipaddress import ip_address
 
@@ -120,6 +121,8 @@ class _Machine:
         meta |= {key: name.encode().ljust(16, b"\0") for key, name in ((6, packet.iif), (7, packet.oif))}
         meta |= {16: bytes([_PROTOCOLS[packet.protocol]]), 19: bytes([2 * ip_address(destination).is_multicast])}
         meta |= {key: _kind(name) for key, name in ((26, packet.iif), (27, packet.oif))}
+        # In network byte order, because `byteorder` does nothing here.
+        meta[30] = int(time.time() * 10**9).to_bytes(8)
         meta[4] = number(0 if packet.iif == "-" else 1)
         meta[9] = number(_NO_LINK_LAYER if "point-to-point" in packet.flags else _ETHERNET)[:2]
         meta |= {10: bytes(4)} if packet.iif == "-" else {}

@@ -7,6 +7,8 @@ from ipaddress import IPv4Address, ip_address, ip_interface, ip_network
 from msgspec.structs import replace
 
 from gossip import PeerName
+from weavemesh.access.devices.expiry import Expiry
+from weavemesh.access.devices.expiry_rules import with_expiries
 from weavemesh.access.devices.rules import DeviceFilter
 from weavemesh.access.kubelets import table as kubelets
 from weavemesh.access.kubelets.requests import ForwardedKubelet
@@ -169,7 +171,8 @@ def _devices():
         for name in ("containers", "hosts")
         for version, kind in nft.ADDRESS_TYPES.items()
     )
-    return nft.Table(claims.DEVICES.name, chains, sets=sets)
+    expiries = {DB.ipv4: Expiry(not_before=1_700_000_000, at=4_000_000_000)}
+    return with_expiries(nft.Table(claims.DEVICES.name, chains, sets=sets), expiries, mesh=MESH)
 
 
 def _mirror():

@@ -3,6 +3,7 @@
 `--json` output uses plain numbers instead.
 """
 
+import re
 from collections.abc import Sequence
 
 _UNITS = (("d", 86400), ("h", 3600), ("min", 60), ("s", 1))
@@ -27,6 +28,16 @@ def duration(seconds: float) -> str:
         small = rest % size // small_size
         return f"{text} {small} {small_unit}" if small else text
     return "0 s"
+
+
+def parse_duration(text: str) -> int:
+    """Return the seconds of a duration as options take it, or 0 if it is malformed.
+
+    >>> parse_duration("90m"), parse_duration("30d"), parse_duration("30")
+    (5400, 2592000, 0)
+    """
+    match = re.fullmatch(r"([0-9]{1,9})([smhd])", text)
+    return int(match[1]) * {unit[0]: size for unit, size in _UNITS}[match[2]] if match else 0
 
 
 def size(byte_count: int) -> str:

@@ -11,12 +11,16 @@ from weavemesh.base.table import Column, Cut, Table, host_column
 from weavemesh.base.terminal import Styled
 from weavemesh.cli.shared.command import Group
 from weavemesh.cli.shared.invocation import Invocation
+from weavemesh.cli.shared.other_hosts import change_here
 from weavemesh.cli.shared.parameters import (
     address,
 )
 from weavemesh.cli.shared.result import Output, Result, sentences
 from weavemesh.containers.dns.requests import ADD_NAME, REMOVE_NAME, NameRequest, check_destination
+from weavemesh.mesh.directory.names import relative
 from weavemesh.mesh.directory.requests import ask_names
+from weavemesh.operations.status.explain import domain_of
+from weavemesh.operations.status.requests import BRIEF, STATUS
 
 _COLUMNS = (
     Column("NAME", Cut(9, to=24, tail=5)),
@@ -62,7 +66,16 @@ def add(cli: Invocation, name: str, addresses: Sequence[str]) -> Output:
 def remove(cli: Invocation, name: str, address: str | None) -> Output:
     """Remove a DNS name that was added on this host."""
     request = NameRequest(name=name, address=address)
-    return cli.ask(lambda agent: sentences(agent.ask(REMOVE_NAME, request).sentences))
+
+    def holders(agent: ApiClient) -> set[str]:
+        wanted = relative(name, domain_of(agent.ask(STATUS, BRIEF)))
+        added = (entry for entry in ask_names(agent, added=True) if entry.kind == "custom")
+        return {entry.peer for entry in added if entry.name.lower() == wanted and address in (None, *entry.addresses)}
+
+    command = ("dns", "remove", name, *filter(None, [address]))
+    return change_here(
+        cli, lambda agent: agent.ask(REMOVE_NAME, request), what=f"the name {name}", holders=holders, command=command
+    )
 
 
 @dns.command("list", example="dns list", on="all")

@@ -1,7 +1,6 @@
 """`weavemesh invite` prints a command that lets a new host join the mesh."""
 
 import os
-import re
 import shlex
 from http.client import HTTPException
 from urllib.request import urlopen
@@ -11,13 +10,12 @@ from msgspec.structs import replace
 
 from weavemesh.access.invitations import requests
 from weavemesh.base.errors import UserError
-from weavemesh.base.formatting import duration, printable
+from weavemesh.base.formatting import duration, parse_duration, printable
 from weavemesh.cli.shared.command import Command
 from weavemesh.cli.shared.invocation import Invocation
 from weavemesh.cli.shared.render import print_note
 from weavemesh.cli.shared.result import Output, plain, sentences
 
-_SECONDS = {"s": 1, "m": 60, "h": 3600, "d": 86400}
 _RELEASE_KEY = "/etc/weavemesh/release-key"
 """File in which `install.sh` records the key that signed the installed release."""
 _PROBE_TIMEOUT_S = 3.0
@@ -25,9 +23,8 @@ _PROBE_BYTES_MAX = 4096
 
 
 def _duration_s(text: str) -> int:
-    match = re.fullmatch(r"([0-9]{1,7})([smhd])", text)
-    seconds = int(match[1]) * _SECONDS[match[2]] if match else 0
-    if not 0 < seconds <= requests.DAYS_MAX * _SECONDS["d"]:
+    seconds = parse_duration(text)
+    if not 0 < seconds <= requests.DAYS_MAX * 86400:
         raise click.BadParameter(f"write a time of up to {requests.DAYS_MAX}d, like 90s, 10m, 12h or 7d")
     return seconds
 
@@ -41,7 +38,9 @@ def _duration_s(text: str) -> int:
 @click.option(
     "--unsigned", is_flag=True, help="with --install: the release has no signature (default: look at the URL)"
 )
-@click.option("--revoke", is_flag=False, flag_value="", metavar="[ID]", help="revoke one invitation, or all")
+@click.option(
+    "--revoke", is_flag=False, flag_value="", metavar="[ID]", help="revoke one invitation of this host, or all"
+)
 @click.pass_obj
 def invite(
     cli: Invocation,
@@ -64,8 +63,10 @@ def invite(
     if revoke is not None:
         if uses or expires or endpoint or ephemeral or install:
             raise UserError("--revoke takes no other options", remedy="leave them out", exit_status=2)
-        return cli.ask(lambda agent: sentences(agent.ask(requests.REVOKE, requests.RevokeRequest(id=revoke)).sentences))
-    request = requests.InviteRequest(uses=uses or 1, expires_s=expires or _SECONDS["h"], endpoint=endpoint)
+        notes = [] if revoke else ["invitations of other hosts stay open; run `weavemesh --on HOST invite --revoke`"]
+        revocation = requests.RevokeRequest(id=revoke)
+        return cli.ask(lambda agent: sentences(agent.ask(requests.REVOKE, revocation).sentences, notes=notes))
+    request = requests.InviteRequest(uses=uses or 1, expires_s=expires or 3600, endpoint=endpoint)
     invited = cli.single_agent().ask(requests.INVITE, request)
     if ephemeral:
         # The option is only in the printed line, so that the new host's operator sees it, and decides.

@@ -1,4 +1,6 @@
-"""`weavemesh mirror` copies the packets of a local pod or container to a collector, or lists all mirrors."""
+"""`weavemesh mirror` copies the packets of a local pod or container to a collector, or lists this host's mirrors."""
+
+from functools import partial
 
 import click
 
@@ -9,7 +11,7 @@ from weavemesh.base.table import Column, Cut, Drop, Table, host_column
 from weavemesh.base.terminal import Styled
 from weavemesh.cli.shared import completion
 from weavemesh.cli.shared.command import Command
-from weavemesh.cli.shared.find_pod import pod_of_this_host
+from weavemesh.cli.shared.find_pod import not_local_error, pod_of_this_host
 from weavemesh.cli.shared.invocation import Invocation
 from weavemesh.cli.shared.parameters import (
     Port,
@@ -51,7 +53,7 @@ _COLUMNS = (
 )
 @click.pass_obj
 def mirror(cli: Invocation, *, name: str | None, to: str | None, stop: bool, port: Port | None) -> Output:
-    """Mirror the traffic of a pod or container on this host to a collector, or list all mirrors.
+    """Mirror the traffic of a pod or container on this host to a collector, or list its mirrors.
 
     Copies travel through the mesh in VXLAN, to the collector's UDP port 4789. A mirror survives restarts, and ends with
     --stop or when either end has been gone for 10 minutes.
@@ -59,7 +61,7 @@ def mirror(cli: Invocation, *, name: str | None, to: str | None, stop: bool, por
     if name is None:
         if to or stop or port:
             raise UserError("no container or pod was given", remedy="write its name after `mirror`", exit_status=2)
-        return cli.ask(_list)
+        return cli.ask(partial(_list, has_many_hosts=cli.has_many_hosts))
     if stop and (port or to is not None):
         raise UserError("--stop always stops the whole mirror", remedy="leave out --port and --to", exit_status=2)
     if not stop and to is None:
@@ -79,15 +81,18 @@ def _start(agent: ApiClient, name: str, *, collector: str, port: Port | None) ->
 def _stop(agent: ApiClient, name: str) -> Result:
     report = agent.ask(STATUS)
     mirrored = [mirror.pod for mirror in agent.ask(LIST).mirrors]
-    addresses = {entry.addresses[0] for entry in names_called(ask_names(agent, name), name, domain=domain_of(report))}
+    named = names_called(ask_names(agent, name), name, domain=domain_of(report))
+    addresses = {entry.addresses[0] for entry in named}
     pods = [pod for pod in mirrored if name in (pod, pod.rpartition("/")[2])] or [
         pod.pod for pod in report.pods if pod.pod and pod.addresses[0] in addresses
     ]
+    if named and not pods and all(entry.peer != report.agent.name for entry in named):
+        raise not_local_error(report, named, name, ("mirror", name, "--stop"))
     changed = agent.ask(STOP, UnmirrorRequest(pod=pods[0] if len(pods) == 1 else name))
     return sentences(map(printable, changed.sentences))
 
 
-def _list(agent: ApiClient) -> Result:
+def _list(agent: ApiClient, *, has_many_hosts: bool) -> Result:
     mirrors = agent.ask(LIST).mirrors
     names = {peer.name: peer.nickname or peer.name for peer in agent.ask(STATUS, BRIEF).peers} if mirrors else {}
     rows = [
@@ -101,4 +106,5 @@ def _list(agent: ApiClient) -> Result:
         )
         for mirror in mirrors
     ]
-    return Result(mirrors, [Table(_COLUMNS, rows, host_header="FROM")], if_empty="nothing is being mirrored")
+    empty_note = "nothing is being mirrored" + ("" if has_many_hosts else " on this host; `--on all` asks the others")
+    return Result(mirrors, [Table(_COLUMNS, rows, host_header="FROM")], if_empty=empty_note)

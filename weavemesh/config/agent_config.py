@@ -19,6 +19,7 @@ from ipam_crdt.block import Block
 from ipam_crdt.ring import smallest_length
 from weavemesh.base import node_remedies
 from weavemesh.base.errors import UserError
+from weavemesh.base.formatting import parse_duration
 from weavemesh.base.host_port import CONTROL_PORT, DEFAULT_DNS_DOMAIN, PROBE_PORT, split_address
 from weavemesh.base.own_pod import with_node_note
 from weavemesh.base.pasted_secrets import SECRET_PATTERN, redacted
@@ -592,15 +593,10 @@ def _number(name: str, text: str, smallest: int, largest: int) -> int:
     return int(text)
 
 
-_DURATION = re.compile(r"([0-9]{1,9})(s|m|h|d)")
-_SECONDS = {"s": 1, "m": 60, "h": 3600, "d": 86400}
-
-
 def _duration_s(name: str, text: str, *, days_max: int) -> int:
     """Parse a duration such as "90m" into seconds. Raises UserError unless it is from 1 minute to `days_max` days."""
-    match = _DURATION.fullmatch(text)
-    seconds = int(match[1]) * _SECONDS[match[2]] if match else 0
-    if not _SECONDS["m"] <= seconds <= days_max * _SECONDS["d"]:
+    seconds = parse_duration(text)
+    if not 60 <= seconds <= days_max * 86400:
         raise _option_error(name, f"{text!r} is not a time from 1m to {days_max}d", "write it like 90m, 12h or 7d")
     return seconds
 

@@ -186,6 +186,7 @@ MULTICAST_LAST: Final = Stage("ingress", 10, COPIES, "last", "Drops the original
 PORT_SOURCES: Final = Stage("prerouting", -300, BRIDGE_PORTS, "prerouting", "Drops forged sources on a bridge port.")
 NEW_PORTS: Final = Stage("input", -300, BRIDGE_PORTS, "input", "Holds back a new container until it has its rules.")
 
+EXPIRED_FROM: Final = Stage("prerouting", -1010, DEVICES, "from-expired", "Drops what an expired device sends.")
 DEVICE_QUERIES: Final = Stage("prerouting", -1000, DEVICES, "queries", "Readdresses a device's DNS query.")
 RELAY_ARRIVING: Final = Stage("prerouting", -310, RELAY, "prerouting", "Readdresses a packet for a relay port.")
 GROUP_REPORTS: Final = Stage("prerouting", -310, REPORTS, "prerouting", "Logs IGMP and MLD reports.")
@@ -256,6 +257,7 @@ RELAY_LEAVING: Final = Stage("postrouting", 110, RELAY, "postrouting", "Makes th
 NODE_LEAVING: Final = Stage("postrouting", 130, NODES, "leaving", "Drops what would reach a far node unencrypted.")
 TRANSIT_LEAVING: Final = Stage("postrouting", 140, TRANSIT, "leaving", "Drops a VPN's packets unless they got NAT.")
 DOMAIN_RESPONSES: Final = Stage("postrouting", 200, DOMAINS, "answers", "Logs or holds a DNS response.")
+EXPIRED_TO: Final = Stage("postrouting", 990, DEVICES, "to-expired", "Drops what is sent to an expired device.")
 DEVICE_RESPONSES: Final = Stage("postrouting", 1000, DEVICES, "responses", "Readdresses a DNS response to a device.")
 
 MIRROR_TO: Final = Stage("egress", 0, MIRROR, "to", "Copies what a container receives.", device=_VETH)

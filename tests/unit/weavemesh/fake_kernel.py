@@ -164,7 +164,8 @@ class FakeKernel:
         return True
 
     def table_names(self, family="inet"):
-        return [name for name, table in self.tables.items() if table.family == family]
+        # This runs in a thread, while the event loop may add a table.
+        return [name for name, table in self.tables.copy().items() if table.family == family]
 
     async def apply_table(self, table, _before=None):
         # The delay exposes callers that do not wait for the kernel.

@@ -1,11 +1,13 @@
 """Keeps the nftables table that confines devices up to date. `weavemesh.access.devices.rules` builds its chains."""
 
 import asyncio
-from collections.abc import Collection
+from collections.abc import Collection, Mapping
 from ipaddress import IPv4Address
 from typing import Final
 
 from gossip import PeerName
+from weavemesh.access.devices.expiry import Expiry
+from weavemesh.access.devices.expiry_rules import with_expiries
 from weavemesh.access.devices.rules import DeviceFilter
 from weavemesh.base import supervision
 from weavemesh.base.notifier import Notifier
@@ -16,6 +18,7 @@ from weavemesh.linux import claims
 from weavemesh.linux.codes import TUNNEL_DEVICE_FAILED
 from weavemesh.linux.failures import problem_of
 from weavemesh.linux.internet import non_public_networks
+from weavemesh.linux.nftables import kernel_features
 from weavemesh.linux.nftables import rules as nft
 from weavemesh.linux.nftables.elements import Group, address_of, element, group_of
 from weavemesh.linux.nftables.table_guard import NftTableGuard
@@ -40,6 +43,7 @@ class DeviceFirewall:
         the directory.
         """
         self._with_internet: Collection[IPv4Address] = ()
+        self._expiries: Mapping[IPv4Address, Expiry] = {}
         self._internet_changed = Notifier[()]("a change of the devices")
         self._guard = NftTableGuard(claims.DEVICES, kernel=host.kernel)
         self._reconciler = Reconciler(self._reconcile, interval_s=INTERVAL_S)
@@ -69,9 +73,12 @@ class DeviceFirewall:
         if self._with_internet:
             self._wake()
 
-    async def apply(self, *, is_enabled: bool, with_internet: Collection[IPv4Address] = ()) -> tuple[Problem, ...]:
+    async def apply(
+        self, *, is_enabled: bool, with_internet: Collection[IPv4Address] = (), expiries: Mapping[IPv4Address, Expiry]
+    ) -> tuple[Problem, ...]:
         """Install or remove the nftables table. Return the problems if that fails."""
         self._is_enabled, self._with_internet = is_enabled, with_internet
+        self._expiries = expiries if kernel_features.tells_time() else {}
         self._internet_changed.notify()
         self._reconciler.wake()
         is_applied = not await self._reconciler.wait_attempted() and await self._guard.wait_attempted()
@@ -119,7 +126,8 @@ class DeviceFirewall:
             with_internet=self._with_internet,
             non_public=non_public,
         ).chains()
-        self._guard.declare(nft.Table(claims.DEVICES.name, chains, sets=sets, groups=groups))
+        table = nft.Table(claims.DEVICES.name, chains, sets=sets, groups=groups)
+        self._guard.declare(with_expiries(table, self._expiries, mesh=self._host.pool.networks()))
         return problems
 
 

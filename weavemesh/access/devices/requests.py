@@ -1,16 +1,21 @@
 """API requests for devices. No request or response contains a device's private key."""
 
 from collections.abc import Mapping
-from typing import Final
+from typing import Annotated, Final, Literal
 
-from msgspec import Struct
+from msgspec import Meta, Struct
 
 from weavemesh.base.host_port import DEVICES_PORT
-from weavemesh.base.request import Changed, Nothing, Request
+from weavemesh.base.request import Changed, Request
 
 PORT: Final = DEVICES_PORT
 MTU: Final = 1280
 """MTU of device tunnels. It is the IPv6 minimum, which fits mobile networks and every path in the mesh."""
+DEVICES_MAX: Final = 500
+"""Maximum number of devices per host. This is half the number of names that a host can publish."""
+DAYS_MAX: Final = 3650
+"""Maximum time until a device expires."""
+_Seconds = Annotated[int, Meta(gt=0, le=DAYS_MAX * 86400)]
 
 
 class AddDeviceRequest(Struct, frozen=True, kw_only=True):
@@ -27,6 +32,7 @@ class AddDeviceRequest(Struct, frozen=True, kw_only=True):
     has_ipv6: bool = True
     has_internet: bool = False
     """If true, the device sends all its traffic through this host and may reach public addresses."""
+    expires_s: _Seconds | Literal["never"] = "never"
 
 
 class DeviceSettings(Struct, frozen=True, kw_only=True):
@@ -61,8 +67,27 @@ class RemoveDeviceRequest(Struct, frozen=True, kw_only=True):
     name: str
 
 
+class SetDeviceRequest(Struct, frozen=True, kw_only=True):
+    """Change a device's labels or expiry."""
+
+    name: str
+    labels: Mapping[str, str | None] = {}
+    """The labels to add or change. None removes a label."""
+    expires_s: _Seconds | Literal["never"] | None = None
+    """The time from now until the device expires. None keeps the expiry."""
+
+
+class DevicesQuery(Struct, frozen=True, kw_only=True):
+    """Selects devices. By default, all those of the asked host are listed."""
+
+    all_hosts: bool = False
+    only_expired: bool = False
+
+
 class DeviceStatus(Struct, frozen=True, kw_only=True):
-    """A device that connects through this host."""
+    """A laptop or phone. Only its own host knows its key, its handshakes and its file, so other hosts leave the fields
+    about those empty or null.
+    """
 
     name: str
     """The device's name. On Kubernetes, it has the form "namespace/name"."""
@@ -81,8 +106,23 @@ class DeviceStatus(Struct, frozen=True, kw_only=True):
     """The networks that the device's file omits on purpose: those of `--exclude` and, if necessary, its endpoint."""
     has_internet: bool = False
     """True if the device was added with `--internet`."""
+    expires_at: int | None = None
+    """The Unix time at which the device's access ends. None if it never does."""
+    is_expired: bool = False
+    """True if the device's access has ended."""
+    peer: str = ""
+    """The ID of the host through which the device connects."""
+    nickname: str = ""
+    """The name of that host."""
+    is_local: bool = True
+    """True if that is the host that was asked."""
+    is_host_up: bool = True
+    """False if that host is down, so that this is what it last published."""
 
 
-LIST_DEVICES = Request("GET", "/v1/devices", Nothing, tuple[DeviceStatus, ...])
+LIST_DEVICES = Request("GET", "/v1/devices", DevicesQuery, tuple[DeviceStatus, ...])
 ADD_DEVICE = Request("POST", "/v1/devices/add", AddDeviceRequest, DeviceSettings, timeout_s=90.0)
+ADD_EXPIRING_DEVICE = Request("POST", "/v1/devices/add-expiring", AddDeviceRequest, DeviceSettings, timeout_s=90.0)
+"""While 0.7.0 is adjacent, an expiry needs a path of its own, because that agent would ignore the field."""
+SET_DEVICE = Request("POST", "/v1/devices/set", SetDeviceRequest, Changed, timeout_s=60.0)
 REMOVE_DEVICE = Request("POST", "/v1/devices/remove", RemoveDeviceRequest, Changed, timeout_s=60.0)

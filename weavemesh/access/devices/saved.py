@@ -3,13 +3,18 @@
 import secrets
 from collections.abc import Mapping
 from ipaddress import IPv4Address
-from typing import Any
+from typing import Any, Final
 
 from msgspec import Struct, field
+from msgspec.structs import replace
 
+from weavemesh.access.devices.expiry import Expiry
 from weavemesh.base import state_files
 from weavemesh.base.state_directory import StateDirectory
 from weavemesh.base.types import KEY_BYTES, PresharedKey, PrivateKey, PublicKey
+from weavemesh.mesh.directory.model import DEVICE_LABEL, INTERNET_LABEL
+
+AUTOMATIC_LABELS: Final = (DEVICE_LABEL, INTERNET_LABEL)
 
 
 class Device(Struct, frozen=True, kw_only=True):
@@ -31,6 +36,15 @@ class Device(Struct, frozen=True, kw_only=True):
     """The DNS domain that was offered to the device. None if there was none, or it was not recorded."""
     dns_server: IPv4Address | None = None
     """This host's mesh address when the device was added, which its file names as DNS server. None if not recorded."""
+    expiry: Expiry | None = None
+
+    def is_expired(self, now: float) -> bool:
+        return self.expiry is not None and self.expiry.denies(now)
+
+    def published_labels(self, *, has_internet: bool) -> dict[str, str]:
+        """Return the labels by which policies select the device."""
+        labels = {key: value for key, value in self.labels.items() if key != INTERNET_LABEL}
+        return labels | dict.fromkeys([DEVICE_LABEL, *[INTERNET_LABEL] * has_internet], "true")
 
 
 class Saved(Struct, frozen=True, kw_only=True):
@@ -43,6 +57,10 @@ class Saved(Struct, frozen=True, kw_only=True):
     host_key: PrivateKey = field(default_factory=lambda: PrivateKey(secrets.token_bytes(KEY_BYTES)))
     devices: Mapping[str, Device] = {}
     """The devices, keyed by name, or by "namespace/name" on Kubernetes."""
+    expiring: Mapping[str, Device] = {}
+    """Used only in the file, where it holds the devices with an expiry. Release 0.7.0 ignores this field, so after a
+    downgrade these devices are disconnected instead of permanent.
+    """
 
 
 def read(folder: StateDirectory) -> Saved:
@@ -50,12 +68,15 @@ def read(folder: StateDirectory) -> Saved:
     if not (content := folder.read(state_files.DEVICES)):
         return Saved()
     with state_files.DEVICES.refusing_newer_format(folder.path):
-        return state_files.DEVICES.decode(content, Saved, dec_hook=lambda kind, raw: kind(raw))
+        stored = state_files.DEVICES.decode(content, Saved, dec_hook=lambda kind, raw: kind(raw))
+    return Saved(host_key=stored.host_key, devices={**stored.devices, **stored.expiring})
 
 
 def encode(saved: Saved) -> bytes:
     """Serialize the devices for the state file."""
-    return state_files.DEVICES.encode(saved, enc_hook=_raw)
+    permanent = {name: device for name, device in saved.devices.items() if device.expiry is None}
+    expiring = {name: device for name, device in saved.devices.items() if device.expiry is not None}
+    return state_files.DEVICES.encode(replace(saved, devices=permanent, expiring=expiring), enc_hook=_raw)
 
 
 def _raw(value: Any) -> bytes:

@@ -1,10 +1,12 @@
 """Maintains the WireGuard interface through which laptops and phones (devices) connect to this host.
 
 The interface exists, and its port is open, only while the host has devices. A device is added as a WireGuard peer only
-after its address, name and firewall rules are in place. Removal happens in the reverse order.
+after its address, name and firewall rules are in place. Removal happens in the reverse order. An expired device
+keeps only its address.
 """
 
 import asyncio
+import time
 from collections.abc import Iterable, Mapping
 from contextlib import suppress
 from ipaddress import ip_network
@@ -30,7 +32,7 @@ from weavemesh.linux.host_kernel import HostKernel
 from weavemesh.linux.interface_names import DEVICES_INTERFACE
 from weavemesh.linux.wireguard.device import ObservedPeer
 from weavemesh.mesh.control.address_pool import AllocationRefused, NotDurable
-from weavemesh.mesh.directory.model import DEVICE_LABEL, INTERNET_LABEL, Entry
+from weavemesh.mesh.directory.model import Entry
 from weavemesh.mesh.host import Host
 from weavemesh.mesh.tunnel.state import DesiredState, Route, WireGuardPeer
 from weavemesh.policy.enforce.enforcer import Enforcer
@@ -57,6 +59,10 @@ class DeviceTunnel:
         self._own_address = host.peers.own_address
         self._reconciler = Reconciler(self._reconcile)
         self._reconciler.wake()
+        # After a crash, the directory's file can have labels that were since taken away.
+        for full_name, device in saved.devices.items():
+            if (entry := host.directory.own(DEVICE_IDENT + full_name)) and entry.address == device.address:
+                self._publish(full_name, device)
         host.peers.watch(self._on_peers_changed)
         enforcer.failure_changed.watch(self._reconciler.wake)
 
@@ -89,6 +95,10 @@ class DeviceTunnel:
         """Close the netlink sockets."""
         await self._interface.close()
 
+    def wake(self) -> None:
+        """Begin to configure the kernel for the devices that may connect now."""
+        self._reconciler.wake()
+
     async def apply(self, full_name: str = "") -> None:
         """Wait until the kernel is configured for the current list of laptops and phones.
 
@@ -120,23 +130,32 @@ class DeviceTunnel:
         await self._interface.follow(self._reconciler.wake)
 
     async def _reconcile(self) -> Iterable[Problem]:
-        devices = self.saved.devices
+        devices, now = self.saved.devices, time.time()
+        expired = {full_name for full_name, device in devices.items() if device.is_expired(now)}
         self._reconciler.resync_s = RESYNC_S if devices else None
         self._pods.other_filters.declare_devices(PORT if devices else None)
         self._admitted = {
             full_name: device
             for full_name, device in self._admitted.items()
             if devices.get(full_name) is device and not self._has_lost_address(device)
-            if DEVICE_IDENT + full_name not in self._enforcer.unprotected
+            if full_name not in expired and DEVICE_IDENT + full_name not in self._enforcer.unprotected
         }
         self._blocked = {}
         await asyncio.gather(
-            *(self._admit(full_name, devices[full_name]) for full_name in devices.keys() - self._admitted)
+            *(self._admit(full_name, devices[full_name]) for full_name in devices.keys() - self._admitted - expired),
+            *(self._keep_address(full_name, devices[full_name]) for full_name in expired),
         )
+        problems = await self._configure(devices)
+        # Policies select a device by its entry, so the entry must outlast the WireGuard peer.
+        for full_name in expired:
+            self._host.directory.withdraw(DEVICE_IDENT + full_name)
+        return problems
+
+    async def _configure(self, devices: Mapping[str, Device]) -> Iterable[Problem]:
         try:
             if not devices:
                 await self._interface.remove()
-                return await self._firewall.apply(is_enabled=False)
+                return await self._firewall.apply(is_enabled=False, expiries={})
             with_internet = [device.address for device in self.saved.devices.values() if device.has_internet]
             if with_internet and not self._host.config.masquerade:
                 sentence = "devices with --internet cannot reach it, because this host no longer masquerades"
@@ -146,7 +165,12 @@ class DeviceTunnel:
                     on_a_node="remove WEAVEMESH_NO_MASQUERADE from the DaemonSet, or add them again without --internet",
                 )
                 with_internet, self._blocked["--internet"] = [], codes.DEVICE_BLOCKED(sentence, remedy=remedy)
-            if problems := await self._firewall.apply(is_enabled=True, with_internet=with_internet):
+            expiries = {
+                device.address: device.expiry
+                for full_name, device in devices.items()
+                if device.expiry and self._host.pool.address_of(DEVICE_IDENT + full_name) == device.address
+            }
+            if problems := await self._firewall.apply(is_enabled=True, with_internet=with_internet, expiries=expiries):
                 await self._interface.remove()
                 return problems
             await self._pods.update_filter()
@@ -154,19 +178,32 @@ class DeviceTunnel:
         except FAILURES as error:
             return (problem_of(TUNNEL_DEVICE_FAILED, f"configuring {DEVICES_INTERFACE}", error),)
 
-    async def _admit(self, full_name: str, device: Device) -> None:
+    async def _claim(self, full_name: str, device: Device) -> None:
+        ident = DEVICE_IDENT + full_name
+        if self._has_lost_address(device):
+            self._addresses.forget(ident)
+        if self._host.pool.address_of(ident) != device.address:
+            await self._addresses.allocate(ident, (device.address,), deadline_s=CLAIM_TIMEOUT_S)
+
+    async def _keep_address(self, full_name: str, device: Device) -> None:
+        if self._has_lost_address(device):
+            self._addresses.forget(DEVICE_IDENT + full_name)
+            return
+        # A failure matters only when the device is renewed, and is reported then.
+        with suppress(AllocationRefused, UserError):
+            await self._claim(full_name, device)
+
+    def _publish(self, full_name: str, device: Device) -> None:
         ident, (namespace, _, name) = DEVICE_IDENT + full_name, full_name.rpartition("/")
+        labels = device.published_labels(has_internet=device.has_internet and self._host.config.masquerade)
+        self._host.directory.put(ident, Entry(device.address, name, "container", namespace, labels))
+        self._host.directory.set_has_ipv6(ident, has_ipv6=device.has_ipv6)
+
+    async def _admit(self, full_name: str, device: Device) -> None:
         try:
-            if self._has_lost_address(device):
-                self._addresses.forget(ident)
-            if self._host.pool.address_of(ident) != device.address:
-                await self._addresses.allocate(ident, (device.address,), deadline_s=CLAIM_TIMEOUT_S)
-            labels = {key: value for key, value in device.labels.items() if key != INTERNET_LABEL}
-            has_internet = device.has_internet and self._host.config.masquerade
-            labels |= dict.fromkeys([DEVICE_LABEL, *[INTERNET_LABEL] * has_internet], "true")
-            self._host.directory.put(ident, Entry(device.address, name, "container", namespace, labels))
-            self._host.directory.set_has_ipv6(ident, has_ipv6=device.has_ipv6)
-            await self._enforcer.wait_for_pod(ident)
+            await self._claim(full_name, device)
+            self._publish(full_name, device)
+            await self._enforcer.wait_for_pod(DEVICE_IDENT + full_name)
         except (AllocationRefused, UserError) as error:
             sentence = f"the device {full_name} cannot connect: {error.problem.sentence}"
             again = f"remove it with `weavemesh device remove {full_name}`, add it again, and give it the new file"

@@ -248,7 +248,8 @@ class InvitationService(Service):
     async def _revoke(self, request: requests.RevokeRequest) -> Changed:
         async with self._changing:
             if request.id and request.id not in self._records:
-                raise UserError("this host has no such invitation", remedy="`weavemesh status` lists the open ones")
+                remedy = "revoke it on the host that issued it; `weavemesh status` lists a host's open invitations"
+                raise UserError("this host has no such invitation", remedy=remedy)
             revoked = {
                 name: replace(record, is_revoked=True)
                 for name, record in self._records.items()
@@ -258,7 +259,7 @@ class InvitationService(Service):
             self._is_revocation = True
             self._file.changed()
             await self._file.save_now()
-        done = [f"the invitation {name} is revoked" for name in revoked] or ["none was open"]
+        done = [f"the invitation {name} is revoked" for name in revoked] or ["none was open on this host"]
         return Changed(sentences=(*done, *warnings(await self.problems())))
 
     async def _store(self, records: dict[str, Record]) -> None:

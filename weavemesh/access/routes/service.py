@@ -158,7 +158,7 @@ class RouteService(Service):
                 )
             await self._router.remove(network)
             await self._wait_applied()
-        sentence = f"the route to {network} is removed"
+        sentence = f"this host's route to {network} is removed"
         if network in self._router.signed:
             sentence = f"this host's own route to {network} is removed; the mesh file still has one"
         return Changed(sentences=(sentence, *warnings(self._router.unstored())))

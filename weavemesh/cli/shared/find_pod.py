@@ -1,14 +1,12 @@
 """Resolves a name, address or ID from the command line to a pod or container on this host."""
 
-import os
-import shlex
 from typing import Final
 
 from weavemesh.api.client import ApiClient
 from weavemesh.base.errors import UserError
 from weavemesh.base.formatting import printable
-from weavemesh.base.own_pod import is_in_pod
 from weavemesh.base.types import DEVICE_IDENT
+from weavemesh.cli.shared.other_hosts import how_to_run
 from weavemesh.containers.pods.model import short_container_id
 from weavemesh.containers.pods.requests import PodStatus
 from weavemesh.linux.interface_names import DEVICES_INTERFACE
@@ -39,7 +37,7 @@ def pod_of_this_host(client: ApiClient, text: str, command: tuple[str, ...]) -> 
         both = " and ".join(pod.addresses[0] for pod in pods)
         raise UserError(f"{both} are both called {text!r}", remedy="use the address")
     if not pods:
-        raise _not_local_error(report, named, text, command)
+        raise not_local_error(report, named, text, command)
     if pods[0].ident.startswith(DEVICE_IDENT):
         capture = f"tcpdump -i {DEVICES_INTERFACE} host {pods[0].addresses[0]}"
         raise UserError(f"{text!r} is a device, and has no interface of its own", remedy=f"run `{capture}` on its host")
@@ -56,7 +54,8 @@ def _names(pod: PodStatus) -> tuple[str, ...]:
     return tuple(filter(None, names))
 
 
-def _not_local_error(report: StatusReport, named: list[NameStatus], text: str, command: tuple[str, ...]) -> UserError:
+def not_local_error(report: StatusReport, named: list[NameStatus], text: str, command: tuple[str, ...]) -> UserError:
+    """Return the error for a `text` that names nothing on this host. `named` has its entries in the mesh."""
     pods = [name for name in named if name.kind in ("pod", "container")]
     if not pods:
         reason = "is not a pod or container" if named else "is unknown in the mesh"
@@ -67,25 +66,7 @@ def _not_local_error(report: StatusReport, named: list[NameStatus], text: str, c
             for name in pods[:PODS_MAX]
         )
         return UserError(f"{len(pods)} {pods[0].kind}s are called {text!r}: {locations}", remedy="use the address")
-    remote_peer = next((peer for peer in report.peers if peer.name == pods[0].peer), None)
-    host = printable(pods[0].nickname or pods[0].peer)
-    command_line = shlex.join(("weavemesh", *command))
-    if remote_peer is None or remote_peer.node is None:
-        on_host = shlex.join(("weavemesh", "--on", host, *command))
-        return UserError(f"{text!r} runs on {host}", remedy=f"run this there, or over ssh: `{on_host}`")
-    remedy = f"run `kubectl {command_line}`"
-    if pods[0].is_foreign:
-        return UserError(
-            f"{text!r} runs on {printable(remote_peer.host)}", remedy=f"{remedy} with that cluster's context"
-        )
-    if is_in_pod():
-        remedy += f"; without that plugin, run this: {_on_node(remote_peer.node.rpartition('/')[2], command_line)}"
-    return UserError(f"{text!r} runs on {host}", remedy=remedy)
-
-
-def _on_node(node: str, command: str) -> str:
-    """Return a kubectl command line that runs `command` in the agent's pod on the given node."""
-    namespace = shlex.quote(os.environ.get("WEAVEMESH_POD_NAMESPACE", "weavemesh"))
-    chosen = f"-l app.kubernetes.io/component=agent --field-selector spec.nodeName={shlex.quote(printable(node))}"
-    pod = f"$(kubectl get pod -n {namespace} {chosen} -o name)"
-    return f"kubectl exec -i -n {namespace} {pod} -c agent -- {command}"
+    peer = next((peer for peer in report.peers if peer.name == pods[0].peer), None)
+    if peer is None:
+        return UserError(f"{text!r} runs on {printable(pods[0].nickname or pods[0].peer)}", remedy="run this there")
+    return UserError(f"{text!r} runs on {printable(peer.host)}", remedy=how_to_run(report, peer, command))

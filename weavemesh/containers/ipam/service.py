@@ -206,7 +206,7 @@ class IpamService(Service):
         address = self._pool.address_of(request.ident)
         self._directory.withdraw(request.ident)
         unstored = await self._change_despite_full_disk(ipam_crdt.Release(request.ident))
-        sentence = f"{request.ident} has no address" if address is None else f"{address} is free again"
+        sentence = f"{request.ident} has no address on this host" if address is None else f"{address} is free again"
         return Changed(sentences=(sentence, *unstored))
 
     async def yield_range(self, request: requests.YieldRequest) -> Changed:

@@ -136,6 +136,11 @@ def tells_bridged_from_routed() -> bool:
     return has(FIB) and _version() >= (5, 5)
 
 
+def tells_time() -> bool:
+    """Return whether `nft.time_at_least` works."""
+    return _version() >= (5, 4)
+
+
 @cache
 def accepts_missing_devices() -> bool:
     """Return whether a `netdev` chain can be created before its interface, as a saved ruleset needs. Blocks once."""

@@ -521,6 +521,13 @@ def oifname_in(name: str) -> Part:
     return expr.load("meta", Meta.NFT_META_OIFNAME), expr.lookup(name, is_map=False)
 
 
+def time_at_least(unix_time: int) -> Part:
+    """Match from this time of the wall clock on: `meta time >= TIME`. Needs `kernel_features.tells_time`."""
+    to_network = {"SREG": expr.REGISTER, "DREG": expr.REGISTER, "OP": 1, "LEN": 8, "SIZE": 8}
+    compared = expr.compare((unix_time * 10**9).to_bytes(8), expr.AT_LEAST)
+    return expr.load("meta", Meta.NFT_META_TIME_NS), Expression("byteorder", to_network), compared
+
+
 def nfproto(version: int) -> Part:
     """Match the packets of one IP version: `meta nfproto ipv4`."""
     return _IPV4 if version == 4 else _IPV6

@@ -90,7 +90,7 @@ class HostIndex:
     def __init__(self, groups: Sequence[Group], blocks: Blocks, universe: IPv4Network) -> None:
         self.containers = 0
         self._kinds = Counter[str]()
-        """Number of groups of each kind in `_NOTED_KINDS`."""
+        """Number of groups of each kind in `_NOTED_KINDS`, and with the label of devices."""
         self._tally(groups, 1)
         self._ipv4_only = array("I", sorted(_ipv4_only(groups)))
         """The addresses that a group lists as having no IPv6 address, once for each such group."""
@@ -99,6 +99,10 @@ class HostIndex:
     @property
     def has_custom(self) -> bool:
         return self._kinds["custom"] > 0
+
+    @property
+    def has_devices(self) -> bool:
+        return self._kinds[DEVICE_LABEL] > 0
 
     @property
     def has_exports(self) -> bool:
@@ -140,6 +144,8 @@ class HostIndex:
             if group.kind in ("pod", "container"):
                 is_device = DEVICE_LABEL in group.labels or DEVICE_LABEL in group.more_labels
                 self.containers += 0 if is_device else sign * len(group.members)
+                if is_device:
+                    self._kinds[DEVICE_LABEL] += sign
             elif group.kind in _NOTED_KINDS:
                 self._kinds[group.kind] += sign
 

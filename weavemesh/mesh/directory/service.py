@@ -39,7 +39,15 @@ from weavemesh.mesh.directory.exports import Exports
 from weavemesh.mesh.directory.host_names import HostNames
 from weavemesh.mesh.directory.index import HostIndex, NameIndex, Owners, export_key, key_of, without_ipv6
 from weavemesh.mesh.directory.lookup import Lookup
-from weavemesh.mesh.directory.model import NAME_CHARACTERS_MAX, Description, Entry, Name, PodDetails, UsersChange
+from weavemesh.mesh.directory.model import (
+    DEVICE_LABEL,
+    NAME_CHARACTERS_MAX,
+    Description,
+    Entry,
+    Name,
+    PodDetails,
+    UsersChange,
+)
 from weavemesh.mesh.directory.names import in_cluster, is_export, relative
 from weavemesh.mesh.directory.presence import Presence
 from weavemesh.mesh.directory.removed_hosts import RemovedHosts
@@ -184,8 +192,20 @@ class Directory(Service):
     def published(self, peer: PeerName) -> Iterator[Entry]:
         """Yield a host's directory entries, even user-added names that do not resolve due to a name conflict."""
         index = self.lookup.host(peer)
-        if index is None or not self._presence.is_up(peer):
-            return
+        if index is not None and self.is_up(peer):
+            yield from self._entries_in(peer, index)
+
+    def devices(self, peer: PeerName) -> list[Entry]:
+        """Return the laptops and phones that a host has last published, even if it is down."""
+        index = self.lookup.host(peer)
+        entries = self._entries_in(peer, index) if index is not None and index.has_devices else ()
+        return [entry for entry in entries if entry.kind == "container" and DEVICE_LABEL in entry.labels]
+
+    def is_up(self, peer: PeerName) -> bool:
+        """Return whether the tunnel to a host answers, so that its names resolve."""
+        return self._presence.is_up(peer)
+
+    def _entries_in(self, peer: PeerName, index: HostIndex) -> Iterator[Entry]:
         groups = self._groups(peer)
         lacking = without_ipv6(groups)
         for entry in (entry for group in groups for entry in group.entries()):

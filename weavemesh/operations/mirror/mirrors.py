@@ -141,7 +141,10 @@ class Mirrors:
         """
         async with self._changing:
             if pod not in self._mirrors:
-                raise UserError(f"{pod!r} is not being mirrored", remedy="`weavemesh mirror` lists all mirrors")
+                raise UserError(
+                    f"{pod!r} is not being mirrored on this host",
+                    remedy="`weavemesh --on all mirror` lists all mirrors",
+                )
             self._set(pod, None)
         await asyncio.gather(self._file.save_now(), self._reconcile_now())
         return self._unstored()

@@ -86,7 +86,7 @@ def lines(expelled: PeerStatus, staying: Mapping[str, str], reports: Sequence[St
     settled = {*staying, expelled.name, *removed_peers(peers, reports[0].ipam)}
     left_out = [peer for peer in peers if peer.name not in settled]
     yield f"these hosts stay, and get a new secret: {', '.join(sorted(staying.values()))}"
-    yield f"this host is expelled: {name_of(expelled)}"
+    yield f"the host to expel is {name_of(expelled)}"
     if left_out:
         yield f"these lose the mesh too, until you invite them again: {', '.join(map(name_of, left_out))}"
         yield "they keep the old secret, and so stay connected to the expelled host"

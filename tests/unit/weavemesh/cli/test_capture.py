@@ -20,7 +20,7 @@ class Client(DirectClient):
 
     def status(self, _):
         report = sound_report()
-        other = replace(THERE, node=self._node)
+        other = replace(THERE, nickname="host2", node=self._node)
         return replace(report, peers=tuple(other if one.name == other.name else one for one in report.peers))
 
     def names(self, *_):
@@ -54,7 +54,7 @@ def test_the_error_says_where_else_a_pod_runs_and_how_to_run_the_command_there(m
     for text in ("db", "shop/db", "10.40.0.9"):
         on_host2 = again.format(text).replace("weavemesh", "weavemesh --on host2")
         assert remedy(Client(), text) == f"{text!r} runs on host2; run this there, or over ssh: `{on_host2}`"
-    assert remedy(Client(node="uid/n 2"), "db").endswith(f"run `kubectl {again.format('db')}`")
+    assert remedy(Client(node="uid/n 2"), "db").endswith("run `kubectl weavemesh --on 'n 2' capture db tcp 'port 80'`")
     monkeypatch.setenv("WEAVEMESH_NODE_NAME", "n1")
     line = remedy(Client(node="uid/n 2"), "db")
     assert "kubectl exec -i -n weavemesh $(kubectl get pod -n weavemesh " in line

@@ -34,7 +34,7 @@ def answer(plain_host, capsys):
         ("up --no-dns false host1", "--no-dns takes no value"),
         ("set --no-dns=false", "--no-dns takes no value"),
         ("stop web", "`weavemesh stop` takes only options"),
-        ("device", "add, list or remove"),
+        ("device", "add, list, remove or set"),
         ("route add 172.20.0.0/24", "--via is missing"),
         ("set --mtu", "--mtu needs a value"),
         ("up --speed 3", "`weavemesh up` has no option --speed"),

@@ -359,7 +359,7 @@ def test_the_plan_names_all_that_is_lost():
     reports = [report("a", peers, routes=(route,)), report("b", [peer("b")])]
     assert list(expulsion_plan.lines(peer("d"), {a: "a", b: "root@b"}, reports)) == [
         "these hosts stay, and get a new secret: a, root@b",
-        f"this host is expelled: {expulsion_plan.name_of(peer('d'))}",
+        f"the host to expel is {expulsion_plan.name_of(peer('d'))}",
         f"these lose the mesh too, until you invite them again: {expulsion_plan.name_of(peer('c'))}",
         "they keep the old secret, and so stay connected to the expelled host",
         "the path between a and b loses its relay",

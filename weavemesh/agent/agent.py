@@ -48,7 +48,7 @@ from weavemesh.containers.docker.service import DockerService
 from weavemesh.containers.ipam.service import IpamService
 from weavemesh.containers.multicast.service import MulticastService
 from weavemesh.containers.podman import netavark
-from weavemesh.containers.podman.portmap_rules import PortmapRules
+from weavemesh.containers.podman.port_takeover import PortTakeover
 from weavemesh.containers.podman.publisher import PodmanPublisher
 from weavemesh.containers.podman.service import PodmanService
 from weavemesh.containers.pods.load_balancers import LoadBalancerCheck
@@ -283,7 +283,7 @@ def build_services(
         cni,
         docker,
         PodmanService(),
-        PortmapRules(kernel=host.kernel, addresses=pods.addresses, ports=ports, is_node=config.node is not None),
+        PortTakeover(kernel=host.kernel, addresses=pods.addresses, ports=ports, is_node=config.node is not None),
         podman,
         dns,
         NameList(directory, host.peers, signed=dns.signed_names),

@@ -11,7 +11,7 @@ from collections.abc import Iterable
 from weavemesh.base.problem import Problem
 from weavemesh.base.reconciler import Reconciler
 from weavemesh.containers.cni.installation import NAME
-from weavemesh.containers.podman import portmap_rules
+from weavemesh.containers.pods import portmap_rules
 from weavemesh.kube.cluster_watch import ClusterWatch
 from weavemesh.kube.pod import WatchedPod
 from weavemesh.linux import codes

@@ -5,7 +5,8 @@ from math import inf
 
 from tests.toolkit.waiting import until
 from tests.unit.weavemesh.sample_agent import running_agent
-from weavemesh.containers.podman import portmap_rules
+from weavemesh.containers.podman import port_takeover
+from weavemesh.containers.pods import portmap_rules
 from weavemesh.linux import claims
 from weavemesh.mesh.directory.model import Description, PublishedPort
 
@@ -49,5 +50,6 @@ def test_only_the_mesh_networks_rules_of_portmap_are_read():
 
     assert rules(4, "weavemesh-2", ID, "CNI-DN-1", "10.32.0.2") == []
     found = rules(4, "weavemesh", ID, "CNI-DN-1", "10.32.0.2") + rules(6, "weavemesh", ID, "CNI-DN-1", "[fd57::a20:2]")
-    assert portmap_rules.published(found) == (PublishedPort("tcp", "0.0.0.0", 8080, 80, 2),)
-    assert portmap_rules.published(found[1:]) == (PublishedPort("tcp", "::", 8080, 80, 2),)
+    # While 0.7.0 is adjacent, the ports are taken over too.
+    assert port_takeover.published(found) == (PublishedPort("tcp", "0.0.0.0", 8080, 80, 2),)
+    assert port_takeover.published(found[1:]) == (PublishedPort("tcp", "::", 8080, 80, 2),)

@@ -9,7 +9,7 @@ import pytest
 from msgspec.structs import replace
 
 from weavemesh.base.notifier import Notifier
-from weavemesh.containers.podman import portmap_rules
+from weavemesh.containers.pods import portmap_rules
 from weavemesh.kube.host_ports import RunningHostPorts
 from weavemesh.kube.pod import read_pod
 from weavemesh.mesh.directory.model import Description, Entry, PublishedPort

@@ -7,13 +7,13 @@ relays the statement.
 
 from ipaddress import IPv4Address
 
-from ipam_crdt.block import Block
+from ipam_crdt.block import ADDRESS_BITS, Block
 from ipam_crdt.donor_selection import ANSWER_S, DonorSelection
 from ipam_crdt.events import Output, Send
 from ipam_crdt.pending_requests import PendingRequests
 from ipam_crdt.postponed import Postponed
 from ipam_crdt.reason import Kind, Reason
-from ipam_crdt.ring import Ring
+from ipam_crdt.ring import Ring, smallest_length
 from ipam_crdt.state import AllocatorState
 from ipam_crdt.types import Owner
 from ipam_crdt.wire import Deny, DenyReason, Request, encode_message
@@ -96,8 +96,11 @@ class SpaceRequests:
             if self._donors.accept_response(denial.number):
                 self._donors.note_denial(source, now)
         elif denial.reason is DenyReason.TAKEN and ring.universe.holds(address) and ring.owner_at(address) == source:
-            sentence = f"{IPv4Address(address)} is in use at {self._state.title(source)}"
-            reason = Reason(Kind.IMPOSSIBLE, sentence, "claim another address or release it there", (source,))
+            # Only whole blocks change their owner, so the address itself may be free.
+            block = Block(address, ADDRESS_BITS).widened(smallest_length(ring.universe))
+            sentence = f"{IPv4Address(address)} belongs to {block}, which is in use at {self._state.title(source)}"
+            remedy = f"choose an address from a /{block.length} that no other host uses"
+            reason = Reason(Kind.IMPOSSIBLE, sentence, remedy, (source,))
             self._outputs += self._pending.refuse_claims(address, reason)
 
     def _send(self, destination: Owner, message: Request | Deny) -> None:

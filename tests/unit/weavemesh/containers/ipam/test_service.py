@@ -235,7 +235,7 @@ async def test_invalid_requests_and_addresses_in_use_are_refused():
         held = await one.handlers.allocate(AllocateRequest(ident="printer"))
         one.attached["printer"] = "printer"
         taken = await refused(two.handlers.claim(requests.ClaimRequest(ident="thief", address=held.address)))
-        assert "is in use at h1" in taken.sentence
+        assert "is in use at h1" in taken.sentence and f"{held.address} belongs to 10.32.0." in taken.sentence
         outside = await refused(two.handlers.claim(requests.ClaimRequest(ident="far", address="192.0.2.1")))
         assert "192.0.2.1" in outside.sentence and "10.32.0.0/24" in outside.sentence
         assert (await refused(two.handlers.claim(requests.ClaimRequest(ident="x", address="ten")))).exit_status == 2

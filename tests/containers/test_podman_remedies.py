@@ -7,7 +7,7 @@ from tests.containers.programs import IMAGE
 
 pytestmark = [pytest.mark.long, pytest.mark.root, pytest.mark.timeout(900)]
 
-ONE_ADDRESS = "--ip 10.32.0.77 --hostname db --add-host db:10.32.0.77"
+ONE_ADDRESS = "--ip 10.32.1.7 --hostname db --add-host db:10.32.1.7"
 
 
 def test_a_container_with_its_address_under_its_hostname_prints_only_that_address(site):
@@ -15,4 +15,4 @@ def test_a_container_with_its_address_under_its_hostname_prints_only_that_addres
     podman = site.scene(PODMAN, "near").client.engine
     volumes = (f"--volume={volume}" for volume in site.programs.volumes())
     options = "--network=weavemesh", f"--cgroup-parent=/{podman.machine.cgroup}", *ONE_ADDRESS.split(), *volumes
-    assert podman("run", "--rm", *options, IMAGE, "hostname", "-i").stdout == "10.32.0.77\n"
+    assert podman("run", "--rm", *options, IMAGE, "hostname", "-i").stdout == "10.32.1.7\n"

@@ -2,10 +2,11 @@
 
 import pytest
 
-from tests.toolkit.agent import file_of, kill_agent, pod_leftovers, resolve, wait_until_well
+from tests.toolkit.agent import file_of, kill_agent, pod_leftovers, resolve, wait_for_code, wait_until_well
 from tests.toolkit.engines import mesh_with
 from tests.toolkit.lab import wait_until
 from tests.toolkit.printed_commands import commands_in
+from tests.toolkit.remedies import follow_remedy
 from tests.toolkit.small_kernel import leave_out
 
 pytestmark = [pytest.mark.root, pytest.mark.long, pytest.mark.timeout(900)]
@@ -106,3 +107,37 @@ def test_containers_work_on_a_kernel_without_fib(pair, engine, tmp_path):
         here.start("web")
         pod = one.add_pod("pod")
         assert here.answers("web", str(pod.ipv4)) and here.answers("web", str(pod.ipv6))
+
+
+def test_a_policy_selects_a_container_by_the_labels_of_its_sidecar(here):
+    host = here.machine
+    host.apply_policy("policies: {secret: {for: role=secret, in: none}}")
+    here.start("base")
+    guest, addresses = host.add_pod("guest"), here.addresses("base")
+
+    def is_open(expected):
+        return all(guest.reaches(address, CLOSED, seconds=1) == expected for address in addresses)
+
+    wait_until(lambda: is_open(True), what="the container")
+    sidecar = "--detach", "--name=side", "--label=role=secret", "--stop-timeout=0", here.image, "sleep", "999"
+    here.run(*sidecar, network="container:base")
+    wait_until(lambda: is_open(False), what="the sidecar's policy")
+    host.restart_agent()
+    assert is_open(False)
+    here("rm", "--force", "side")
+    wait_until(lambda: is_open(True), what="the end of the sidecar's policy")
+
+
+def test_a_running_container_that_has_lost_its_interface_is_reported(here):
+    host = here.machine
+    here.start("web")
+    if here.name == "podman":
+        host.weavemesh("stop")
+        assert here("network", "reload", "web", check=False).returncode != 0
+        host.weavemesh("up")
+    else:
+        here.namespace("web").run("ip", "link", "delete", "eth0")
+    follow_remedy(host, wait_for_code(host, "container-cut-off"))
+    wait_until(lambda: resolve(host, "web") == [here.address("web")], what="its name")
+    assert host.answers(here.address("web"))
+    wait_until_well(host)

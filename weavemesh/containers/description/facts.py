@@ -43,6 +43,8 @@ class Facts(Struct, frozen=True, kw_only=True):
     labels: Mapping[str, str] = {}
     member_labels: tuple[Mapping[str, str], ...] = ()
     """For a pod, the labels of each container that shares its address."""
+    network_of: str = ""
+    """For a sidecar outside a pod, the ID or the name of the container whose network it uses."""
     hostname: str = ""
     domainname: str = ""
     state: State = "running"

@@ -10,6 +10,7 @@ from msgspec.structs import replace
 
 from weavemesh.containers.description import names
 from weavemesh.containers.description.facts import Facts
+from weavemesh.containers.description.sidecars import with_sidecars
 from weavemesh.containers.pods.model import ATTACHED_IDENTS
 from weavemesh.mesh.directory.model import Description, Entry, container_entry, usable_labels
 from weavemesh.mesh.directory.service import Directory
@@ -32,7 +33,7 @@ def publish(directory: Directory, program: str, containers: Collection[Facts], *
     """
     neighbors = names.neighbors(containers) if is_complete else {}
     entries = {}
-    for container in containers:
+    for container in with_sidecars(containers):
         for ident in container.idents:
             if (entry := directory.own(ident)) is None or entry.kind != "container":
                 continue

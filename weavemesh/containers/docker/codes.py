@@ -19,13 +19,6 @@ DOCKER_PLUGIN_FAILED = Code(
     cause="Only one agent per host can own /run/docker/plugins/weavemesh.sock.",
     remedy="Follow the remedy in the message. The agent retries every 2 s.",
 )
-CONTAINER_CUT_OFF = Code(
-    name="container-cut-off",
-    severity="fault",
-    meaning="`down` or `reset` has cut a container off from Docker's bridges, and it has not rejoined the mesh.",
-    cause="The agent logs any dockerd error. `ip link` shows the alias `cut off by weavemesh`.",
-    remedy="Restart the container.",
-)
 BRIDGE_UNGUARDED = Code(
     name="bridge-unguarded",
     severity="open",

@@ -10,7 +10,7 @@ from weavemesh.base.notifier import Notifier
 from weavemesh.base.problem import Problem
 from weavemesh.containers.docker import codes, engine_api
 from weavemesh.containers.docker.driver import problem_of
-from weavemesh.containers.docker.engine_api import Container, EngineError
+from weavemesh.containers.docker.engine_api import Container, EngineError, ListedContainer
 from weavemesh.mesh.directory.model import PROJECT_LABEL
 
 RETRY_S: Final = 0.5
@@ -25,7 +25,7 @@ class Containers:
         self.running: dict[str, Container] = {}
         """The running containers, by ID."""
         self.stopped: dict[str, Container] = {}
-        """The stopped containers that belong to a Compose project or have a fixed address, by ID."""
+        """The stopped containers that belong to a Compose project, have a fixed address or are sidecars, by ID."""
         self._signals: dict[str, set[str]] = {}
         """The numbers of the signals that dockerd has sent to each running container, by ID."""
         self.is_current = False
@@ -72,7 +72,7 @@ class Containers:
         self.running, self.stopped, self._signals = {}, {}, {}
         for listed in await engine_api.containers(with_stopped=True):
             is_stopped = listed.state in ("created", "exited", "dead")
-            if not is_stopped or PROJECT_LABEL in (listed.labels or {}) or listed.fixed_addresses:
+            if not is_stopped or _matters_when_stopped(listed):
                 await self._inspect(listed.id)
         self.is_current, self.problems = True, ()
         self.changed.notify()
@@ -82,9 +82,13 @@ class Containers:
             container = await engine_api.inspect(container_id)
             self.running.pop(container_id, None)
             self.stopped.pop(container_id, None)
-            if container and (container.state.pid or PROJECT_LABEL in container.labels or container.fixed_addresses):
+            if container and (container.state.pid or _matters_when_stopped(container)):
                 (self.running if container.state.pid else self.stopped)[container_id] = container
         self.changed.notify()
+
+
+def _matters_when_stopped(container: Container | ListedContainer) -> bool:
+    return bool(PROJECT_LABEL in (container.labels or {}) or container.fixed_addresses or container.network_of)
 
 
 def outdated(error: Exception) -> Problem:

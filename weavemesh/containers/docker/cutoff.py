@@ -9,7 +9,7 @@ from collections.abc import Iterable, Iterator
 
 from weavemesh.base.problem import Problem
 from weavemesh.containers.docker import cutoff_plan
-from weavemesh.containers.docker.codes import CONTAINER_CUT_OFF
+from weavemesh.containers.pods.codes import CONTAINER_CUT_OFF
 from weavemesh.linux.netlink.veths import Veth, set_state, veths
 
 

@@ -111,6 +111,12 @@ class _ContainerBase(Struct, rename="pascal", kw_only=True):
         return {name: endpoint or {} for name, endpoint in (networks or {}).items()}
 
     @property
+    def network_of(self) -> str:
+        """The ID or the name of the container whose network this one uses, if any."""
+        mode, _, other = self.host_config.network.partition(":")
+        return other if mode == "container" else ""
+
+    @property
     def fixed_addresses(self) -> set[str]:
         """The addresses that were chosen with `--ip`, in any network."""
         return {(end.get("IPAMConfig") or {}).get("IPv4Address") or "" for end in self.endpoints.values()} - {""}
@@ -154,7 +160,7 @@ class Container(_ContainerBase):
     @property
     def netns(self) -> Path | None:
         """The path of the container's network namespace, or None if it is stopped or shares another container's."""
-        if not self.state.pid or self.host_config.network.startswith("container:"):
+        if not self.state.pid or self.network_of:
             return None
         return Path(f"/proc/{self.state.pid}/ns/net")
 

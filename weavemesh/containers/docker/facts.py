@@ -26,6 +26,7 @@ def facts_of(container: Container, networks: Mapping[str, Network]) -> Facts:
         id=container.id,
         name=container.name,
         labels=container.labels,
+        network_of=container.network_of,
         hostname=container.config.hostname,
         domainname=container.config.domainname,
         state="stopped" if not state.pid else "paused" if state.paused else "running",

@@ -9,9 +9,10 @@ from msgspec.structs import replace
 from weavemesh.base.problem import Problem
 from weavemesh.base.reconciler import Reconciler
 from weavemesh.containers.cni.manual_attachment import docker_attachment
+from weavemesh.containers.description.disconnected import Disconnected
 from weavemesh.containers.description.facts import Facts
 from weavemesh.containers.description.publish import publish
-from weavemesh.containers.docker import engine_api
+from weavemesh.containers.docker import codes, engine_api
 from weavemesh.containers.docker.containers import Containers, outdated
 from weavemesh.containers.docker.engine_api import GATEWAY_BRIDGE, NETWORK, PROGRAM, Container, Network
 from weavemesh.containers.docker.facts import facts_of
@@ -36,6 +37,9 @@ class Publisher:
         """
         self.facts: Collection[Facts] = ()
         """What was last reported."""
+        self.disconnected = Disconnected(
+            lambda names: f"run `docker restart {names}`", follows=[codes.DOCKER_PLUGIN_FAILED]
+        )
         self._idents: set[str] = set()
         self._listed: set[str] = set()
         """The idents that have existed throughout the current pass. A restarted container can get the same ident."""
@@ -61,7 +65,7 @@ class Publisher:
         self._listed &= self._idents
         for ident in before - self._idents:
             self._joined_at.pop(ident, None)
-        if self._idents - before:
+        if self._idents != before:
             self._reconciler.wake()
 
     async def _reconcile(self) -> Iterable[Problem]:
@@ -77,7 +81,7 @@ class Publisher:
         self._listed = set(self._directory.pods_and_lost())
         members = await self._members(running)
         containers = [*self._containers.stopped.values(), *running.values()]
-        is_needed = members or any(PROJECT_LABEL in container.labels for container in containers)
+        is_needed = members or any(PROJECT_LABEL in each.labels or NETWORK in each.endpoints for each in containers)
         networks = await _networks(members.values()) if is_needed else {}
         facts = {container.id: facts_of(container, networks) for container in containers}
         for ident, pod in self._directory.pods_and_lost().items():
@@ -97,6 +101,7 @@ class Publisher:
                 self._directory.set_description(ident, Description(pod.description.id, PROGRAM, has_resolver=True))
         self.facts = facts.values()
         publish(self._directory, PROGRAM, self.facts)
+        self.disconnected.update(self.facts)
 
     async def _members(self, running: Mapping[str, Container]) -> dict[str, Container]:
         """Return a map from ident to container for the running Docker containers that are in the mesh.

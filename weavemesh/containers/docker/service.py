@@ -6,7 +6,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
-from weavemesh.base import supervision
+from weavemesh.base import grace, supervision
 from weavemesh.base.errors import UserError
 from weavemesh.base.problem import Problem
 from weavemesh.base.reconciler import Reconciler
@@ -14,6 +14,7 @@ from weavemesh.base.service import Service
 from weavemesh.containers.cni.frame import Answer, Call
 from weavemesh.containers.description import own_data
 from weavemesh.containers.docker import (
+    closed_ports,
     cutoff,
     daemon,
     engine_api,
@@ -74,6 +75,8 @@ class DockerService(Service):
         self._placeholders = Reconciler(self._move_placeholders, interval_s=_PLACEHOLDERS_INTERVAL_S)
         self._containers.changed.watch(self._placeholders.wake)
         self._has_docker = False
+        self._on_closed_ports: list[str] = []
+        """The notes as of the last call of `problems`, which may block."""
 
     async def run(self) -> None:
         while daemon.process_id() is None:  # noqa: ASYNC110
@@ -123,19 +126,22 @@ class DockerService(Service):
         stopped = self._containers.stopped.values() if self._containers.is_current else ()
         refused = placeholders.notes(stopped, self._networks)
         on_data = own_data.notes(self._publisher.facts if self._containers.is_current else (), self._directory)
-        return (("Note", note) for note in (*on_data, *refused, *on_dns))
+        return (("Note", note) for note in (*on_data, *refused, *on_dns, *self._on_closed_ports))
 
-    async def problems(self) -> Iterable[Problem]:
+    async def problems(self) -> Iterable[grace.Finding]:
         parts = self._network, self._containers, self._publisher, self.ports
-        problems = [problem for part in parts for problem in part.problems]
+        problems: list[grace.Finding] = [problem for part in parts for problem in part.problems]
+        problems += self._publisher.disconnected.conditions() if self._containers.is_current else []
         problems += await self._gateway_bridge.problems() if self._has_docker else ()
         problems += await self._dns_bypasses()
         # `OtherFilters` reports rules that cannot be read.
         with suppress(UserError, OSError):
             if self._has_docker:
-                ports = published_ports.problems(list(self._directory.pods().values()), dict(self._containers.running))
+                pods = list(self._directory.pods().values())
+                ports = published_ports.problems(pods, dict(self._containers.running))
                 problems += await asyncio.to_thread(list, ports)
                 problems += await asyncio.to_thread(lambda: [*cutoff.problems(), *bridges.blocked()])
+                self._on_closed_ports = await asyncio.to_thread(closed_ports.notes, pods)
         return problems
 
     async def _dns_bypasses(self) -> list[Problem]:

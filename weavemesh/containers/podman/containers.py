@@ -50,6 +50,8 @@ class Containers:
         self.incomplete: set[str] = set()
         """The IDs of the containers that have just started, and whose project or pod has not been listed since."""
         self.is_current = False
+        self.listed_at = 0.0
+        """The Unix time at which the last successful listing began."""
         self.failed_at: float | None = None
         """When the queries began to fail, in monotonic time."""
         self.changed = Notifier[()]("a change of Podman's containers")
@@ -99,7 +101,7 @@ class Containers:
                 self.by_id[container_id] = container
 
     async def _reconcile(self) -> Iterable[Problem]:
-        began = time.monotonic()
+        began, listed_at = time.monotonic(), time.time()
         self._is_due, self._written = False, self._database_times()
         try:
             await self._sync()
@@ -108,7 +110,7 @@ class Containers:
             # A broken Podman that has nothing to do with the mesh is not asked again.
             return (_not_followed(error),) if self._is_used() else ()
         else:
-            self.is_current, self.failed_at = True, None
+            self.is_current, self.failed_at, self.listed_at = True, None, listed_at
             return ()
         finally:
             self._synced_at = time.monotonic()
@@ -142,7 +144,7 @@ class Containers:
         return [
             row
             for row in listed
-            if row.id in in_mesh or row.pod or _has_project(row.labels or {}) or networks & {*(row.networks or ())}
+            if row.id in in_mesh or row.pod or _has_project(row.labels or {}) or _may_be_beside(row, networks)
         ]
 
     async def _poll(self) -> None:
@@ -197,11 +199,19 @@ class Containers:
             self.changed.notify()
         if event.status == "health_status" and (known is None or known.health == event.health_status):
             return
-        if known is None or event.status in ("create", "start", "died", "remove"):
+        if event.status == "start" and event.labels and known is None and event.id not in self._in_mesh():
+            # This may be a sidecar, for which Podman calls no plugin.
+            self._reconciler.wake()
+        elif known is None or event.status in ("create", "start", "died", "remove"):
             # The plugin reports starts and stops itself, and a query would only compete with them.
             self._is_due = True
         else:
             self._reconciler.wake()
+
+
+def _may_be_beside(row: ListedContainer, networks: set[str]) -> bool:
+    """`podman ps` lists no network for a sidecar, and does not say whose it uses. Only its labels matter."""
+    return not networks.isdisjoint(row.networks) if row.networks else bool(row.labels)
 
 
 def _has_project(labels: Mapping[str, str]) -> bool:

@@ -75,9 +75,15 @@ class Container(Struct, rename="pascal"):
         return health if health in _HEALTH_STATES else ""
 
     @property
+    def network_of(self) -> str:
+        """The ID of the container whose network this one uses, if any."""
+        mode, _, other = self.host_config.network_mode.partition(":")
+        return other if mode == "container" else ""
+
+    @property
     def aliases(self) -> dict[str, list[str]]:
         """The container's aliases in each of its networks. It has no networks if it shares another container's."""
-        networks = None if self.host_config.network_mode.startswith("container:") else self.network_settings.networks
+        networks = None if self.network_of else self.network_settings.networks
         return {name: (endpoint and endpoint.aliases) or [] for name, endpoint in (networks or {}).items()}
 
 

@@ -6,6 +6,7 @@ import time
 from collections import defaultdict
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
+from math import inf
 from typing import Final
 
 from weavemesh.base import grace, supervision
@@ -15,6 +16,7 @@ from weavemesh.base.service import Service
 from weavemesh.containers.cni import manual_attachment
 from weavemesh.containers.cni.installation import NAME
 from weavemesh.containers.description import own_data
+from weavemesh.containers.description.disconnected import Disconnected
 from weavemesh.containers.description.facts import Facts, Network, State
 from weavemesh.containers.description.publish import publish
 from weavemesh.containers.podman import codes, installation, queries
@@ -24,6 +26,7 @@ from weavemesh.containers.podman.network_keeper import CHECK_INTERVAL_S
 from weavemesh.containers.pods.model import IPAM_PREFIX, WiringFailed
 from weavemesh.containers.pods.wiring import PodWiring
 from weavemesh.mesh.control.address_pool import NotDurable
+from weavemesh.mesh.directory.model import Description
 from weavemesh.mesh.directory.service import Directory
 
 PROGRAM: Final = "podman"
@@ -40,6 +43,9 @@ class PodmanPublisher(Service):
     def __init__(self, directory: Directory, *, wiring: PodWiring) -> None:
         self._directory, self._wiring = directory, wiring
         self._containers = Containers(self._idents)
+        self._disconnected = Disconnected(
+            lambda names: f"run `podman network reload {names}`", follows=[codes.PODMAN_NETWORK_FAILED]
+        )
         self._reconciler = Reconciler(self._reconcile)
         self._containers.changed.watch(self._reconciler.wake)
 
@@ -82,9 +88,13 @@ class PodmanPublisher(Service):
 
     async def _reconcile(self) -> None:
         if not self._containers.is_current:
+            self._disconnected.update(())
             return
-        before = dict(self._directory.pods_and_lost())
-        publish(self._directory, PROGRAM, list(self._all_facts()), is_complete=True)
+        before, containers = dict(self._directory.pods_and_lost()), list(self._all_facts())
+        publish(self._directory, PROGRAM, containers, is_complete=True)
+        # The facts leave out an ident that cannot be described yet.
+        connected = {ident.partition("/")[2].partition("/")[0] for ident in before}
+        self._disconnected.update(container for container in containers if container.id not in connected)
         for ident, pod in list(self._directory.pods_and_lost().items()):
             if ident in before and pod.name != before[ident].name:
                 # This fails if the container has just exited.
@@ -133,6 +143,7 @@ class PodmanPublisher(Service):
             idents=tuple(idents),
             labels={**pod_labels, **container.labels, **earlier},
             member_labels=tuple(member.labels for member in members),
+            network_of="" if self._is_infra(container.network_of) else container.network_of,
             hostname=container.config.hostname,
             state=_STATES.get(container.state.status, "stopped"),
             health=next((health for health in ("unhealthy", "starting") if health in healths), container.health),
@@ -150,24 +161,30 @@ class PodmanPublisher(Service):
             dns_options=tuple(container.host_config.dns_options or ()),
         )
 
-    def _described(self) -> dict[str, str]:
-        """Return the names of the containers that are known to be Podman's, by ID."""
+    def _is_infra(self, container_id: str) -> bool:
+        return container_id in self._containers.by_id and self._containers.by_id[container_id].is_infra
+
+    def _described(self) -> dict[str, Description]:
+        """Return the descriptions of the containers that are known to be Podman's, by name."""
         pods = self._directory.pods().values()
         described = ((pod.description, pod) for pod in pods if pod.description and pod.is_described)
-        return {description.id: pod.name for description, pod in described if description.program == PROGRAM}
+        return {pod.name: description for description, pod in described if description.program == PROGRAM}
 
     def status_lines(self) -> Iterable[tuple[str, str]]:
         if self._containers.is_current:
             yield from (("Note", note) for note in own_data.notes(self._all_facts(), self._directory))
         elif shutil.which(PROGRAM):
             return
-        if names := sorted(name for key, name in self._described().items() if not self.follows(key)):
-            effect = "so their names do not follow renames, pauses and health checks"
+        # The plugin describes a new container itself if Podman is slow, and the list may be older than that.
+        listed_at = self._containers.listed_at or inf
+        older = ((name, each.id) for name, each in self._described().items() if each.joined_at < listed_at)
+        if names := sorted(name for name, key in older if not self.follows(key)):
+            effect = f"so {'its' if len(names) == 1 else 'their'} names do not follow renames, pauses and health checks"
             yield "Note", f"the agent's `podman ps` does not list {abridged(names, at_most=3)}, {effect}"
 
     async def problems(self) -> Iterable[grace.Finding]:
         if self._containers.failed_at is None or not self._described() or not shutil.which(PROGRAM):
-            return ()
+            return self._disconnected.conditions()
         duration_s = time.monotonic() - self._containers.failed_at
         return [
             grace.lasting(problem, code=codes.PODMAN_NOT_FOLLOWED, duration_s=duration_s)

@@ -1,6 +1,7 @@
 """Problem codes for this host's pods, and for the extra mesh address that `weavemesh expose` gives the host."""
 
 from weavemesh.base.problem import Code
+from weavemesh.mesh.control.codes import ADDRESS_RECLAIMED, LEASE_EXPIRED
 
 POD_ADDRESS_LOST = Code(
     name="pod-address-lost",
@@ -9,6 +10,16 @@ POD_ADDRESS_LOST = Code(
     cause="Usually this host lost its state directory. `weavemesh status ipam` shows the owners.",
     remedy="Recreate the container. If the owner is this host's former identity, `weavemesh rmpeer ID` frees the "
     "address.",
+)
+CONTAINER_CUT_OFF = Code(
+    name="container-cut-off",
+    severity="fault",
+    meaning="A running container has lost its interface in the mesh, or its connection to Docker's bridges.",
+    cause="Usually it has not rejoined after `down` or `reset`, or `podman network reload` ran without an agent.",
+    remedy="Restart the container. With Podman, `podman network reload NAME` is enough.",
+    follows=(ADDRESS_RECLAIMED, LEASE_EXPIRED),
+    # The agent can take 10 s to learn that a container of Podman has stopped.
+    grace_s=15.0,
 )
 EXPOSE_FAILED = Code(
     name="expose-failed",

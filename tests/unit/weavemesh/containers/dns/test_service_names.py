@@ -182,3 +182,13 @@ async def test_a_client_without_ndots_gets_dotted_mesh_names_and_still_the_publi
 async def test_a_client_with_ndots_means_the_public_name_when_it_omits_the_domain(tmp_path):
     async with described(tmp_path, dns_options=("ndots:2",)) as (_, zone):
         assert answer(zone, SHOP, "feed.blog") is None
+
+
+async def test_an_unhealthy_container_leaves_an_alias_without_a_project_too(tmp_path):
+    async with described(tmp_path) as (directory, zone):
+        for health, expected in (("healthy", [BLOG]), ("unhealthy", [BLOG, PLAIN])):
+            one = container("one-1", "pool", address=BLOG, health=health)
+            two = container("two-1", "pool", address=PLAIN, health="unhealthy")
+            publish(directory, "engine", [CONTAINERS[SHOP], one, two])
+            for client in (SHOP, OUTSIDER):
+                assert sorted(answer(zone, client, "pool.mesh.internal")) == [*map(str, expected)]

@@ -154,3 +154,47 @@ async def test_a_failing_podman_is_reported_and_changes_nothing(tmp_path, podman
         podman.failure = None
         await until(lambda: publisher.follows(WEB))
         assert not await publisher.problems()
+
+
+async def test_a_sidecars_labels_count_until_it_is_removed(tmp_path, podman):
+    podman.put(labels={"app": "web"})
+    async with started(tmp_path) as agent:
+        await until(lambda: agent.entry().is_described)
+        sharing = {"HostConfig": {"NetworkMode": f"container:{WEB}"}, "NetworkSettings": {"Networks": {}}}
+        podman.put(OTHER, name="side", labels={"role": "secret"}, **sharing)
+        podman.announce("start", OTHER, Attributes={"role": "secret"})
+        await until(lambda: agent.entry().labels == {"app": "web", "role": "secret"})
+        del podman.containers[OTHER]
+        podman.announce("remove", OTHER)
+        await until(lambda: agent.entry().labels == {"app": "web"})
+
+
+async def test_only_a_running_container_without_an_interface_is_reported(tmp_path, podman):
+    podman.put()
+    podman.put(OTHER, name="lost")
+    podman.put(POD, name="ended", status="exited")
+    async with started(tmp_path) as agent:
+        publisher = agent.services["PodmanPublisher"]
+        await until(publisher._disconnected.conditions)
+        (condition,) = await publisher.problems()
+        assert condition.describe([*condition.durations_s]).remedy == "run `podman network reload lost`"
+
+
+async def test_a_container_is_not_missed_in_a_list_that_is_older_than_itself(tmp_path, podman):
+    async with started(tmp_path) as agent:
+        publisher = agent.services["PodmanPublisher"]
+        await until(lambda: publisher._containers.is_current)
+        podman.may_list.clear()
+        variables = {"CNI_CONTAINERID": OTHER, "CNI_ARGS": "K8S_POD_NAME=new"}
+        await agent.services["CniService"]._plugin._allocate(decode(call("ADD", **variables)))
+        inspected = json.dumps([{"Id": OTHER, "Config": {}}]).encode()
+        await agent.services["CniService"].perform(call(DESCRIBE, inspected, **variables))
+        assert not [*publisher.status_lines()]
+        podman.may_list.set()
+
+        def notes_after_listing():
+            publisher._containers.refresh()
+            return [note for _, note in publisher.status_lines()]
+
+        await until(notes_after_listing)
+        assert "does not list new, so its names" in notes_after_listing()[0]

@@ -6,7 +6,7 @@ import select
 import socket
 import sys
 import time
-from contextlib import ExitStack
+from contextlib import ExitStack, contextmanager, suppress
 from functools import partial
 from ipaddress import ip_address, ip_network
 from types import SimpleNamespace
@@ -208,16 +208,91 @@ def test_it_reaches_the_published_ports_of_its_gateway(site):
     assert site.laptop.reaches("172.21.0.1", 8080) and not site.laptop.reaches("192.0.2.4", 81, seconds=0.5)
 
 
-def test_policies_select_it_in_both_directions(site):
+@contextmanager
+def open_flows(site, port):
+    """Open a UDP flow from the laptop to `web` in each family. Yield a function that returns which directions pass."""
+
+    def passing(seconds):
+        for client, server, source in flows:
+            with suppress(OSError):
+                client.send(b"up")
+            server.sendto(b"down", source)
+        passed, deadline = [], time.monotonic() + seconds
+        waiting = [end for *ends, _ in flows for end in ends]
+        while waiting and (ready := select.select(waiting, [], [], max(0, deadline - time.monotonic()))[0]):
+            for end in ready:
+                waiting.remove(end)
+                with suppress(OSError):
+                    passed.append(end.recv(100))
+        return sorted(passed)
+
+    with ExitStack() as sockets:
+        flows = []
+        for address in site.far:
+            new = partial(socket.socket, socket.AF_INET6 if ":" in address else socket.AF_INET, socket.SOCK_DGRAM)
+            client, server = (sockets.enter_context(place.call(new)) for place in (site.laptop, site.web))
+            server.settimeout(30)
+            server.bind((address, port))
+            client.connect((address, port))
+            client.send(b"first")
+            flows.append((client, server, server.recvfrom(100)[1]))
+        assert passing(30) == [b"down", b"down", b"up", b"up"]
+        yield passing
+
+
+def test_it_expires_without_its_agent_and_is_renewed_with_the_same_file(shared):
+    one, two = shared.one, shared.two
+    try:
+        with open_flows(shared, 7001) as passing:
+            one.weavemesh("device", "set", "laptop", "--expires=3s")
+            ends_at = time.time() + 4
+            with paused(agent_pid(one)):
+                wait_until(lambda: time.time() > ends_at, what="the expiry")
+                assert passing(0.5) == []
+        wait_until(lambda: not resolve(two, "laptop"), what="the end of its name")
+        assert not one.run("wg", "show", "wmdevices", "peers").stdout.strip()
+        assert f"laptop {shared.addresses[0]} one role=admin expired" in said(two, "device", "list")
+        refused = two.weavemesh("device", "set", "laptop", "--expires=30d", check=False)
+        assert "`weavemesh --on one device set laptop --expires 30d`" in " ".join(refused.stderr.split())
+    finally:
+        one.weavemesh("device", "set", "laptop", "--expires=never")
+        # A client repeats its handshake only after 15 s of silence.
+        shared.laptop.run("wg-quick", "down", FILE)
+        bring_up_device(shared.laptop, shared.config)
+    for address in shared.far:
+        wait_for_answer(shared.laptop, address)
+
+
+def test_removing_a_name_says_which_other_host_has_it(shared):
+    one, two = shared.one, shared.two
+    two.weavemesh("device", "add", "laptop")
+    assert "one also has a device laptop" in (answer := said(two, "device", "remove", "laptop"))
+    assert "`weavemesh --on one device remove laptop`" in answer
+    one.weavemesh("dns", "add", "printer", PRINTER)
+    wait_until(lambda: resolve(two, "printer"), what="the name")
+    for words in (("device", "remove", "laptop"), ("dns", "remove", "printer")):
+        refused = two.weavemesh(*words, check=False)
+        assert refused.returncode == 1 and f"`weavemesh --on one {' '.join(words)}`" in " ".join(refused.stderr.split())
+    one.weavemesh("dns", "remove", "printer")
+    assert "--on two mirror web --stop" in " ".join(
+        one.weavemesh("mirror", "web", "--stop", check=False).stderr.split()
+    )
+
+
+def test_policies_select_it_in_both_directions_by_its_present_labels(site):
     policies = {
-        site.two: "{for: app=web, in: [{from: role=admin, ports: [tcp/80, tcp/81]}]}",
-        site.one: "{for: role=admin, in: none, out: [{to: app=web, ports: [tcp/80, tcp/82]}]}",
+        site.two: "{for: app=web, in: [{from: role=admin, ports: [tcp/80, tcp/81, udp/80]}]}",
+        site.one: "{for: role=admin, in: none, out: [{to: app=web, ports: [tcp/80, tcp/82, udp/80]}]}",
     }
     for host, policy in policies.items():
         host.apply_policy(f"policies: {{test: {policy}}}")
     assert site.laptop.reaches(site.far[0], 80)
     assert not any(site.laptop.reaches(site.far[0], port, seconds=0.5) for port in (81, 82))
     assert not site.web.reaches(site.addresses[0], 80, seconds=0.5)
+    with open_flows(site, 80) as passing:
+        site.one.weavemesh("device", "set", "laptop", "--label=role-")
+        wait_until(lambda: b"up" not in passing(0.5), what="the end of the flows that the label allowed")
+    assert not site.laptop.reaches(site.far[0], 80, seconds=0.5)
 
 
 @pytest.mark.long

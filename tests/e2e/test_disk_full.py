@@ -111,6 +111,8 @@ def test_access_is_taken_away_at_once_and_for_good(lab):
     assert not resolve(web, "printer")
     assert_stored(one, "forget 192.0.2.9")
     assert_stored(one, "route remove 192.0.2.2")
+    assert_stored(one, "device set phone --label role=guest --expires 1h")
+    assert_refused(one, "device", "set", "phone", "--expires", "never")
     assert_stored(one, "device remove phone")
     assert "wmdevices" not in one.ip("link") and not one.status()["routes"]
     assert_stored(one, "detach web")

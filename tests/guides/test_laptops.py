@@ -13,7 +13,13 @@ from tests.toolkit.skips import require
 pytestmark = [pytest.mark.root, pytest.mark.timeout(600)]
 
 
-@follows("docs/guides/devices.md", "Add a device", "Restrict a device", "List and remove")
+@follows(
+    "docs/guides/devices.md",
+    "Add a device",
+    "Restrict a device",
+    "Change a device, or let it expire",
+    "List and remove",
+)
 def test_devices(guide, mesh, hosts, tmp_path):
     require("resolvconf", "zbarimg")
     (host1, host2), laptop, phone = mesh, hosts["laptop"], hosts["host3"]

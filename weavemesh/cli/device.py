@@ -215,7 +215,7 @@ def list_devices(cli: Invocation) -> Output:
             hints.append("add the networks that a file lacks to its AllowedIPs")
         if not all(status.is_local for status in devices) and not cli.as_json:
             hints.append("`--on all` also shows when and where the devices of other hosts were last seen")
-        empty_note = f"there are no devices; add one with `{cli.program.name} device add`"
+        empty_note = f"no devices were found; add one with `{cli.program.name} device add`"
         return Result(devices, [Table([_COLUMNS[index] for index in shown], rows)], hints=hints, if_empty=empty_note)
 
     return cli.ask(ask)

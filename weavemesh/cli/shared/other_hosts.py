@@ -43,7 +43,7 @@ def change_here(
             if not cli.has_many_hosts and (peers := holders(agent)):
                 report = agent.ask(STATUS, BRIEF)
                 if also or report.agent.name not in peers:
-                    return _advice(report, peers, f"{'also ' * also}has {what}", command)
+                    return _advice(report, peers, f"also has {what}" if also else "has one", command)
         return []
 
     def ask(agent: ApiClient) -> Result:

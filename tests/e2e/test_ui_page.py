@@ -2,6 +2,8 @@
 
 import random
 import re
+import threading
+import time
 from contextlib import contextmanager
 from itertools import combinations
 
@@ -13,12 +15,14 @@ from tests.toolkit.browser import browser, require_chromium
 from tests.toolkit.lab import wait_until
 from tests.toolkit.made_up_mesh import MadeUpAgent, MadeUpMesh, served, shop
 from weavemesh.access.routes.requests import RouteStatus
+from weavemesh.base.errors import UserError
 from weavemesh.mesh.directory.model import DEVICE_LABEL
 from weavemesh.operations.ui import watch
+from weavemesh.operations.ui.server import MapServer
 
 pytestmark = pytest.mark.timeout(600)
 
-TAB, ENTER, ESCAPE, LEFT, RIGHT, DOWN = "\ue004", "\ue007", "\ue00c", "\ue012", "\ue014", "\ue015"
+TAB, ENTER, ESCAPE, LEFT, UP, RIGHT, DOWN = "\ue004", "\ue007", "\ue00c", "\ue012", "\ue013", "\ue014", "\ue015"
 MARKUP, ALEPH, BETH = "<img src=x onerror=y>", "אלף", "בית"
 RECTANGLES = """return [...document.querySelectorAll(arguments[0])].map((element) => {
     const { left, top, right, bottom } = element.getBoundingClientRect();
@@ -37,6 +41,7 @@ def page():
 def long_wait_for_the_first_answer(monkeypatch):
     """Up to 300 agents share the process of the test."""
     monkeypatch.setattr(watch, "FIRST_S", 300.0)
+    monkeypatch.setattr(watch, "LATE_S", 300.0)
 
 
 @contextmanager
@@ -47,7 +52,10 @@ def showing(page, hosts, *, width=1400, height=900):
             # The second time, the picture does not depend on which hosts have answered first.
             for _ in range(2):
                 page.open(address)
-                wait_until(lambda: "sking" not in page.text("#state"), what="the answers of all hosts")
+                wait_until(
+                    lambda: not re.search("sking|Out of date|No data", page.text("#state")),
+                    what="the answers of all hosts",
+                )
             yield
             assert page.errors() == []
         finally:
@@ -266,7 +274,7 @@ def test_names_stay_text_and_in_their_order(page):
     mesh.deny(client, server, 80, MARKUP)
     mesh.connect(other, mesh.add_pod("shop/a\u202eb", 0), 80)
     with showing(page, mesh.hosts()):
-        assert set(page.texts(".box strong")) == {ALEPH, BETH, MARKUP, r"a\u202eb"}
+        assert {text[:8] for text in page.texts(".box strong")} == {ALEPH, BETH, MARKUP[:8], r"a\u202eb"}
         assert MARKUP in page.text("#panel .card")
         assert page.script("return document.images.length") == 1
         first, second = page.script(RECTANGLES, "#panel .card strong bdi")
@@ -289,6 +297,220 @@ def test_the_page_says_when_it_is_out_of_date(page):
     wait_until(lambda: "has ended" in page.text("#state"), what="the warning")
     page.open("about:blank")
     page.errors()  # its failed requests
+
+
+def is_shown_as_stale(page):
+    """Whether everything is dimmed, the warning is in view, and nothing claims that all is well."""
+    opacities = page.script(
+        "return ['talk', 'where', 'panel'].map((id) => Number(getComputedStyle(document.getElementById(id)).opacity))"
+    )
+    is_in_view = page.script(RECTANGLES, "#state")[0][1] >= 0
+    text = page.text("body")
+    return max(opacities) < 0.5 and is_in_view and "Out of date" in text and "All is well" not in text
+
+
+def well_mesh():
+    mesh = MadeUpMesh(3)
+    mesh.connect(mesh.add_pod("web", 0), mesh.add_pod("db", 1), 5432)
+    mesh.connect(mesh.add_pod("mail", 2), "198.51.100.7", 25)
+    return mesh
+
+
+@contextmanager
+def hanging_requests(monkeypatch):
+    """The server accepts requests and never responds, as `ssh -L` does when its link is cut."""
+    released = threading.Event()
+
+    def hang(*_):
+        released.wait()
+        raise UserError("the link was cut", remedy="")
+
+    with monkeypatch.context() as patch:
+        patch.setattr(MapServer, "_ask", hang)
+        try:
+            yield patch.undo
+        finally:
+            released.set()
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("width", [1000, 1400])
+def test_a_request_that_hangs_makes_the_page_stale_until_the_next_one_succeeds(page, monkeypatch, width):
+    with showing(page, well_mesh().hosts(), width=width, height=600):
+        assert "All is well" in page.text("#panel")
+        page.script("scrollTo(0, 10000)")
+        with hanging_requests(monkeypatch) as stop_hanging:
+            wait_until(lambda: is_shown_as_stale(page), what="the warning", seconds=60)
+            stop_hanging()
+            wait_until(lambda: "All is well" in page.text("#state"), what="a new request")
+        assert all("409" in error for error in page.errors())
+
+
+def test_the_page_is_stale_after_its_laptop_has_slept(page):
+    with showing(page, well_mesh().hosts(), width=390):
+        # Within one script, no response can arrive, and no timer can run.
+        dimmed_text = page.script("""const now = Date.now;
+            Date.now = () => now() + 3600_000;
+            document.dispatchEvent(new Event("resume"));
+            return getComputedStyle(document.getElementById("talk")).opacity < 0.5 && document.body.innerText""")
+        assert dimmed_text and "Out of date" in dimmed_text and "All is well" not in dimmed_text
+        wait_until(lambda: "All is well" in page.text("#state"), what="the next response")
+
+
+@pytest.mark.long
+def test_a_tab_that_returns_from_the_background_is_stale_until_the_agents_have_answered(page, monkeypatch):
+    monkeypatch.setattr(watch, "LATE_S", 3.0)
+    mesh = well_mesh()
+    with showing(page, mesh.hosts()):
+        page.script("document.onvisibilitychange = () => (window.shown = document.getElementById('state').innerText)")
+        with page.in_background():
+            time.sleep(15)
+            mesh.hung = {0, 1, 2}
+        assert "Out of date" in page.script("return shown")
+        time.sleep(3)
+        assert is_shown_as_stale(page)
+        mesh.hung = set()
+        wait_until(lambda: "All is well" in page.text("#state"), what="the new answers")
+
+
+@pytest.mark.long
+def test_the_connections_of_a_host_that_hangs_are_not_shown(page, monkeypatch):
+    monkeypatch.setattr(watch, "LATE_S", 3.0)
+    mesh = well_mesh()
+    with showing(page, mesh.hosts()):
+        mesh.hung = {2}
+        wait_until(lambda: page.text(".host[title^=node3] small") == "being asked", what="the host", seconds=60)
+        assert "tcp/25" not in page.text("body") and "All is well" not in page.text("body")
+        mesh.hung = set()
+        wait_until(lambda: "tcp/25" in page.text("#graph"), what="its connection")
+
+
+def test_an_open_panel_explains_the_current_denial_by_the_current_policy(page, monkeypatch):
+    mesh, judge = shop(), MadeUpAgent.policies_judge
+    mesh.deny(mesh.pods[-1], mesh.pods[5], None, "shop/removed", ago_s=300)
+    mesh.flows[mesh.peers[3].name][-1] = replace(mesh.flows[mesh.peers[3].name][-1], protocol="icmp")
+
+    def busy(*_):
+        raise UserError("this host is busy", remedy="wait")
+
+    monkeypatch.setattr(MadeUpAgent, "policies_judge", busy)
+    with showing(page, mesh.hosts()):
+        assert page.texts(".label.denied") == ["✕ tcp/5432 denied by policy shop/database"]
+        page.click(".label.denied")
+        wait_until(lambda: "is busy" in page.text(".sentences"), what="the error")
+        monkeypatch.setattr(MadeUpAgent, "policies_judge", judge)
+        wait_until(lambda: "tcp/5432 to shop/database" in page.text(".sentences"), what="the remedy", seconds=60)
+        mesh.policy = {**mesh.policy, "metadata": {"name": "strict", "namespace": "shop"}}
+        wait_until(lambda: "tcp/5432 to shop/strict" in page.text(".sentences"), what="the new policy", seconds=60)
+        assert all("409" in error for error in page.errors())
+
+
+def test_a_host_that_failed_before_the_map_started_has_its_containers_counted(page):
+    mesh = well_mesh()
+    mesh.peers[2], mesh.silent, mesh.unlisted = replace(mesh.peers[2], containers=1), {2}, {2}
+    with showing(page, mesh.hosts(0)):
+        assert "1 unreachable container" in page.text(".counts")
+        assert page.text(".host[title^=node3] .apps") == "1 unreachable container"
+        page.click(".host[title^=node3]")
+        wait_until(lambda: "node3, with 1 unreachable container" in page.text(".empty"), what="what it last reported")
+
+
+@pytest.mark.long
+def test_a_selection_does_not_pass_to_the_next_owner_of_its_address(page):
+    mesh = shop()
+    with showing(page, mesh.hosts()):
+        go(page, ".box[title=database]", ["database"])
+        go(page, ".box[title=database-0]", ["database", "database-0"])
+        mesh.pods[5] = replace(mesh.pods[5], name="wiki-0", labels={})
+        wait_until(lambda: "no longer in the mesh" in page.text("#panel"), what="the note")
+        assert page.texts("#path a") == ["Whole mesh"]
+        page.click(".label.denied")
+        wait_until(lambda: "now belongs to wiki-0" in page.text(".sentences"), what="no explanation of the new owner")
+
+
+@pytest.mark.long
+def test_a_denial_between_two_hosts_is_a_line_of_its_own(page):
+    mesh = shop()
+    first, second, *_ = mesh.answers().mesh.names
+    mesh.deny(first, second, 22, "servers")
+    with showing(page, mesh.hosts()):
+        assert {"node1", "node2"} <= set(page.texts(".box strong"))
+        page.click(".label.denied[title^='node1 to node2']")
+        wait_until(lambda: "node2" in page.text(".sentences"), what="the explanation")
+        go(page, ".box[title=node2]", ["node2"])
+
+
+def search(page, text):
+    page.script("const it = document.getElementById('search'); it.focus(); it.select()")
+    page.press(text)
+
+
+def test_enter_opens_the_exact_match_with_its_labels(page):
+    mesh = shop()
+    mesh.add_pod("shop/redis-exporter", 0, {"app": "redis-exporter"})
+    redis = mesh.add_pod("redis", 1, {"app": "store", "role": "admin", "note": MARKUP})
+    mesh.pods[-1] = replace(redis, kind="container", addresses=(*redis.addresses, "fd00::a20:104"))
+    mesh.aliases["kv"] = redis.addresses
+    with showing(page, mesh.hosts()):
+        for text in ("redis", "kv"):
+            search(page, text + ENTER)
+            wait_until(lambda: page.text(".top h2") == "redis", what=f"the match for {text}", seconds=60)
+            go(page, "#path a", [])
+        search(page, MARKUP)
+        page.click("#panel .row")
+        wait_until(lambda: f"note={MARKUP}" in page.text("#panel"), what="the labels")
+        assert "fd00::a20:104" in page.text(".top") and page.script("return document.images.length") == 1
+
+
+@pytest.mark.parametrize("width", [1400, pytest.param(1000, marks=pytest.mark.long)])
+def test_the_arrow_keys_reach_every_result_and_namesakes_have_their_namespaces(page, width):
+    mesh = MadeUpMesh(2)
+    for number in range(10):
+        mesh.add_pod(f"team{number}/database-0", 1)
+    with showing(page, mesh.hosts(), width=width):
+        search(page, "datab")
+        wait_until(lambda: len(page.texts("#panel .row")) == 16, what="the results")
+        page.press(18 * DOWN + ENTER + DOWN)
+        assert page.text(":focus").split() == ["database-0", "team9", "on", "node2"]
+        page.press(19 * UP)
+        assert page.script("return document.activeElement.id") == "search"
+        search(page, "team7/database-0" + ENTER)
+        wait_until(lambda: page.text(".top p").startswith("team7 · "), what="the pod of this namespace")
+
+
+LONG = "www-" + "w" * 49 + "-number-"
+CLIPPED = """return [...document.querySelectorAll("body *")].filter((it) =>
+    it.scrollWidth > it.clientWidth + 1 && getComputedStyle(it).overflowX !== "visible" && !it.matches(".head strong")
+).map((it) => it.innerText)"""
+
+
+def long_names():
+    mesh = MadeUpMesh(2)
+    mesh.peers[1] = replace(mesh.peers[1], nickname=f"{LONG}h1", place=f"{LONG}p1")
+    client, server, other = (mesh.add_pod(f"{LONG}ns/{LONG}{end}", 1, {}) for end in ("a1", "b2", "c3"))
+    mesh.deny(client, server, 5432, f"{LONG}ns/{LONG}p9")
+    mesh.connect(other, server, 5432)
+    mesh.add_pod(f"{LONG}d4", 0, {})
+    return mesh
+
+
+@pytest.mark.parametrize("width", [390, pytest.param(1000, marks=pytest.mark.long)])
+def test_long_names_keep_their_ends_and_the_width_of_the_page(page, width):
+    def assert_fits():
+        assert page.script("return document.documentElement.scrollWidth") <= width
+        assert page.script(CLIPPED) == []
+
+    with showing(page, long_names().hosts(), width=width):
+        assert_fits()
+        assert page.text(".label.denied").endswith("p9")
+        assert {"a1", "b2"} <= {text[-2:] for text in page.texts(".box strong")}
+        for selector in (".host[title^=www]", ".box[title$=b2]", ".box[title$=b2]", ".label.denied"):
+            before = page.text("#panel")
+            page.click(selector)
+            wait_until(lambda before=before: page.text("#panel") != before, what=selector)
+            assert_fits()
+        search(page, "www")
+        assert_fits()
 
 
 def assert_apart(rectangles):

@@ -74,6 +74,17 @@ class Browser:
         for command, values in (("setDeviceMetricsOverride", size), ("setEmulatedMedia", colours)):
             self._ask("POST", "goog/cdp/execute", {"cmd": f"Emulation.{command}", "params": values})
 
+    @contextmanager
+    def in_background(self) -> Iterator[None]:
+        """Show another tab, so that the page is hidden."""
+        own = self._ask("GET", "window")
+        self._ask("POST", "window", {"handle": self._ask("POST", "window/new", {"type": "tab"})["handle"]})
+        try:
+            yield
+        finally:
+            self._ask("DELETE", "window")
+            self._ask("POST", "window", {"handle": own})
+
     def screenshot(self, path: Path) -> None:
         """Write the visible part of the page as PNG."""
         path.write_bytes(b64decode(self._ask("GET", "screenshot")))

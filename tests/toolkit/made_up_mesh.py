@@ -15,9 +15,11 @@ from tests.unit.weavemesh import sample
 from tests.unit.weavemesh.local_api import DirectClient
 from tests.unit.weavemesh.sample_flow_api import FLOW
 from weavemesh.base.errors import UserError
+from weavemesh.containers.dns.requests import DnsStatus, Replicas
 from weavemesh.containers.ipam.requests import Holder
 from weavemesh.mesh.directory.model import Entry
-from weavemesh.mesh.directory.requests import NameStatus
+from weavemesh.mesh.directory.names import relative
+from weavemesh.mesh.directory.requests import NameStatus, names_called
 from weavemesh.operations.flows.requests import Flow, Flows
 from weavemesh.operations.remote import codes
 from weavemesh.operations.remote.hosts import Hosts, TargetHost
@@ -32,6 +34,7 @@ from weavemesh.policy.formats.read import read
 from weavemesh.policy.model import DIRECTIONS, Policies
 from weavemesh.policy.requests import Evaluation
 
+DOMAIN = "mesh.internal"
 PLACES = ("eu-west-1a", "eu-west-1b", "us-east-1a", "office")
 POLICY = {
     "kind": "NetworkPolicy",
@@ -56,6 +59,13 @@ class MadeUpMesh:
         self.flows: dict[str, list[Flow]] = defaultdict(list)
         """By peer."""
         self.silent: set[int] = set()
+        self.hung: set[int] = set()
+        """The hosts whose agents respond only once they are removed from here."""
+        self.unlisted: set[int] = set()
+        """The hosts whose names the agents omit, as they do for unreachable hosts."""
+        self.policy = POLICY
+        self.aliases: dict[str, tuple[str, ...]] = {}
+        self.signed_names: dict[str, tuple[str, ...]] = {}
         self.relayed: list[tuple[int, int]] = []
         """Pairs of hosts for which the first host is the relay."""
         self.requests = 0
@@ -113,6 +123,8 @@ class MadeUpAgent(DirectClient):
 
     def ask(self, request, content=None):
         self._mesh.requests += 1
+        while self._number in self._mesh.hung:
+            time.sleep(0.05)
         if self._number in self._mesh.silent:
             raise UserError.of(_TIMED_OUT)
         return super().ask(request, content)
@@ -138,7 +150,7 @@ class MadeUpAgent(DirectClient):
             ipam=replace(sample.ipam(), entries=()),
             pods=(),
         )
-        return diagnose(state)
+        return replace(diagnose(state), dns=DnsStatus(domain=DOMAIN, upstream=(), entries=0, answered=0, dropped=0))
 
     def tunnels_watch(self, _): ...
 
@@ -157,15 +169,29 @@ class MadeUpAgent(DirectClient):
     def overlap(self, _):
         return []
 
-    def names(self, _):
+    def names(self, query):
         hosts = (_name(peer, peer.nickname, peer.addresses[0], kind="host") for peer in self._mesh.peers)
-        return (*hosts, *self._mesh.pods)
+        unlisted = {self._mesh.peers[number].name for number in self._mesh.unlisted}
+        names = tuple(name for name in (*hosts, *self._mesh.pods) if name.peer not in unlisted)
+        if query and query.called:
+            return [name for text in query.called for name in names_called(names, text, domain=DOMAIN)]
+        return names
+
+    def names_aliases(self, query):
+        return {name: self._mesh.aliases.get(name, ()) for name in query.names}
+
+    def names_replicas(self, query):
+        return Replicas(addresses=self._mesh.signed_names.get(relative(query.name, DOMAIN)))
 
     def flows(self, _):
         passed_s, flows = time.time() - self._mesh.created_at, self._mesh.flows[self._peer.name]
         return Flows(flows=tuple(flow if flow.state else replace(flow, at=flow.at + passed_s) for flow in flows))
 
     def ring_lookup(self, request):
+        try:
+            IPv4Address(request.subject)
+        except ValueError:
+            raise UserError("nothing in the mesh has this name", remedy="see `weavemesh ps --all`") from None
         pod = self._pod(request.subject)
         display_name = pod and _display_name(pod)
         return Holder(
@@ -181,7 +207,8 @@ class MadeUpAgent(DirectClient):
     def policies_judge(self, request):
         ends = [self._end(address) for address in (request.client, request.server)]
         egress, ingress = (
-            evaluate(Policies(read(POLICY)), *ends, request.protocol, request.port, side) for side in DIRECTIONS
+            evaluate(Policies(read(self._mesh.policy)), *ends, request.protocol, request.port, side)
+            for side in DIRECTIONS
         )
         return Evaluation(egress=egress, ingress=ingress, in_mesh=all(end.entry for end in ends))
 

@@ -15,8 +15,7 @@ from weavemesh.cli.shared.invocation import Invocation
 from weavemesh.cli.shared.result import Output, Result
 from weavemesh.containers.pods.model import short_container_id
 from weavemesh.containers.pods.requests import PodStatus
-from weavemesh.mesh.directory.model import DEVICE_LABEL
-from weavemesh.mesh.directory.names import in_cluster, is_id_of
+from weavemesh.mesh.directory.names import is_id_of
 from weavemesh.mesh.directory.requests import NameStatus, ask_names, names_called
 from weavemesh.operations.status.explain import domain_of
 from weavemesh.operations.status.requests import BRIEF, STATUS
@@ -95,8 +94,7 @@ def _all_row(name: NameStatus) -> tuple[Cell, ...]:
     labels = ("," if width() is None else ", ").join(f"{key}={value}" for key, value in shown.items())
     if more := len(name.labels) - len(shown):
         labels = f"{labels} (+{more})".lstrip()
-    kind = "device" if DEVICE_LABEL in name.labels else name.kind
-    return _display_name(name), kind, _host(name), *(*name.addresses, "")[:2], labels
+    return *name.cells(), *(*name.addresses, "")[:2], labels
 
 
 def _shown_labels(name: NameStatus) -> Mapping[str, str]:
@@ -109,17 +107,8 @@ def _shown_labels(name: NameStatus) -> Mapping[str, str]:
     return {**selector_labels, **name.labels} if is_short or width() is None else selector_labels
 
 
-def _host(name: NameStatus) -> str:
-    return in_cluster(name.nickname, name.cluster) or name.peer
-
-
-def _display_name(name: NameStatus) -> str:
-    return f"{name.namespace}/{name.name}" if name.namespace else name.name
-
-
 def _has_any(name: NameStatus, words: Sequence[str]) -> bool:
-    labels = ",".join(f"{key}={value}" for key, value in name.labels.items())
-    text = " ".join((_display_name(name), name.kind, _host(name), *name.addresses[:2], labels))
+    text = name.searched_text()
     return any(word in text for word in words)
 
 

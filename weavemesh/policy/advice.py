@@ -57,6 +57,9 @@ def rule_to_add(
         return f"if a {WORKLOAD} has the address {peer.address}, wait until its labels are known; otherwise {advice}"
     if peer.entry is not None and peer.entry.kind == "host":
         return f"{advice}; it covers only {peer.display_name}, and only while that host keeps this address"
+    if peer.entry is None and direction == "ingress" and port[1] is not None:
+        anybody = "`from: any`" if isinstance(policy, model.ShortFormPolicy) else "a rule without `from`"
+        return f"{advice}; to admit all visitors of a published port, use {anybody} instead"
     return advice
 
 

@@ -7,8 +7,8 @@ from msgspec import Struct
 
 from weavemesh.api.client import ApiClient
 from weavemesh.base.request import Request
-from weavemesh.mesh.directory.model import NamedPort
-from weavemesh.mesh.directory.names import Named, called, export_name
+from weavemesh.mesh.directory.model import DEVICE_LABEL, NamedPort
+from weavemesh.mesh.directory.names import Named, called, export_name, in_cluster
 
 
 class NameStatus(Struct, frozen=True, kw_only=True):
@@ -49,6 +49,17 @@ class NameStatus(Struct, frozen=True, kw_only=True):
         """Return the fields that are needed to decide whether a name typed by a user refers to this directory entry."""
         cluster = self.cluster or self.cluster_name
         return Named(self.name, self.namespace, self.kind, self.peer, self.nickname, cluster, self.is_foreign)
+
+    def cells(self) -> tuple[str, str, str]:
+        """Return the name, kind and host, as `ps --all` shows them."""
+        name = f"{self.namespace}/{self.name}" if self.namespace else self.name
+        kind = "device" if DEVICE_LABEL in self.labels else self.kind
+        return name, kind, in_cluster(self.nickname, self.cluster) or self.peer
+
+    def searched_text(self) -> str:
+        """Return the text in which `ps --all` and the live map look for a word."""
+        labels = ",".join(f"{key}={value}" for key, value in self.labels.items())
+        return " ".join((*self.cells(), self.kind, *self.addresses[:2], labels))
 
 
 class NamesQuery(Struct, frozen=True, kw_only=True):

@@ -1,5 +1,6 @@
 """Defines the data that `weavemesh ui` keeps from the responses of the agents that it polls."""
 
+from collections.abc import Mapping
 from typing import Final
 
 from msgspec import Struct
@@ -18,7 +19,7 @@ HOST_ROUTES_MAX: Final = 2 * ROUTES_MAX
 
 
 class HostAnswer(Struct, frozen=True, kw_only=True):
-    """A host's report about itself. If both `flows` and `error` are None, the host has not responded yet."""
+    """A host's report about itself. If both `flows` and `error` are None, there is no recent response."""
 
     name: str = ""
     """The name by which `weavemesh ui` refers to the host, such as its ssh destination or Kubernetes node name."""
@@ -32,6 +33,8 @@ class HostAnswer(Struct, frozen=True, kw_only=True):
     is_cut_off: bool = False
     """True if the host that sent this report gets no response from most of its peers."""
     routes: tuple[RouteStatus, ...] = ()
+    container_ids: Mapping[str, str] = {}
+    """Maps the ID of each container to its IPv4 address. Only its own host knows a container's ID."""
     flows: Flows | None = None
     error: Problem | None = None
     exit_status: int = 1
@@ -55,6 +58,11 @@ class HostAnswer(Struct, frozen=True, kw_only=True):
             silent=silent,
             is_cut_off=2 * len(silent) > len(others),
             routes=report.routes[:HOST_ROUTES_MAX],
+            container_ids={
+                pod.container_id: pod.addresses[0]
+                for pod in report.pods
+                if pod.container_id and pod.addresses and not pod.is_disconnected
+            },
             flows=flows,
         )
 
@@ -71,6 +79,8 @@ class MeshAnswer(Struct, frozen=True):
 
     report: StatusReport
     names: tuple[NameStatus, ...]
+    remembered: frozenset[str] = frozenset()
+    """The peers whose entries in `names` are from an earlier response."""
 
     def with_pods_of_unreachable(self, before: "MeshAnswer | None") -> "MeshAnswer":
         """Return a copy of this response, completed with the pods from the earlier response `before` for each host that
@@ -80,8 +90,10 @@ class MeshAnswer(Struct, frozen=True):
         """
         missing = {peer.name for peer in self.report.peers} - {name.peer for name in self.names}
         missing -= departed_peers(self.report.peers, self.report.ipam)
-        kept = (name for name in (before.names if before else ()) if name.peer in missing)
-        return replace(self, names=(*kept, *self.names))
+        taken = {name.addresses[0] for name in self.names if name.kind != "custom"}
+        earlier = before.names if before else ()
+        kept = [name for name in earlier if name.peer in missing and name.addresses[0] not in taken]
+        return replace(self, names=(*kept, *self.names), remembered=frozenset(name.peer for name in kept))
 
 
 class Answers(Struct, frozen=True):
@@ -93,3 +105,5 @@ class Answers(Struct, frozen=True):
     """True if `weavemesh ui` polls only one host, and therefore shows the mesh as that host sees it."""
     are_nodes: bool = False
     """True if the hosts are Kubernetes nodes that are contacted through kubectl."""
+    age_s: float = 0.0
+    """The age of the oldest of these responses."""

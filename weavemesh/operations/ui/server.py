@@ -16,14 +16,16 @@ from urllib.parse import parse_qsl
 
 import msgspec
 
+from weavemesh.api.client import ApiClient
 from weavemesh.api.http_server import Answer, HttpRequest, HttpServer, Refused
 from weavemesh.base.errors import UserError
 from weavemesh.base.formatting import printable
 from weavemesh.base.unix_socket import accept_connection
-from weavemesh.operations.status.explain import netcheck
+from weavemesh.operations.status.explain import distinct_names, netcheck
 from weavemesh.operations.status.requests import STATUS
 from weavemesh.operations.status.why import explain
-from weavemesh.operations.ui.view import view
+from weavemesh.operations.ui.search import search
+from weavemesh.operations.ui.view import said_by, view
 from weavemesh.operations.ui.watch import Watcher
 
 PORT: Final = 6786
@@ -91,9 +93,13 @@ class MapServer:
         if path == "view":
             return view(self._watcher.look())
         if path == "why":
-            return [printable(sentence) for sentence in self._why(query)]
+            return self._why(query)
         if path == "host":
-            return [printable(sentence) for sentence in self._host(query.get("id", ""))]
+            return self._host(query.get("id", ""))
+        if path == "pod":
+            return self._pod(query.get("address", ""), query.get("name", ""))
+        if path == "search":
+            return search(self._watcher.answers(), self._watcher.lead(), query.get("text", ""))
         raise Refused(404, f"there is no {path} here", "open the main page")
 
     def _why(self, query: Mapping[str, str]) -> list[str]:
@@ -107,7 +113,8 @@ class MapServer:
         protocol, _, number = query.get("port", "").partition("/")
         port = int(number) if number.isascii() and number.isdigit() and len(number) <= 5 else None
         asked = client or server or self._watcher.lead()
-        return explain(asked, ends[0], ends[1] or None, (protocol, port) if protocol else None, other=server)
+        sentences = explain(asked, ends[0], ends[1] or None, (protocol, port) if protocol else None, other=server)
+        return self._said_by(asked, sentences)
 
     def _host(self, peer: str) -> list[str]:
         """Return the sentences that `weavemesh ui` shows about a peer's connectivity.
@@ -115,8 +122,24 @@ class MapServer:
         If the peer's agent can be queried, they are the output of `weavemesh netcheck` there. Otherwise, they explain
         the path between the peer and another host.
         """
-        agent = self._watcher.agent_of(peer)
-        return explain(self._watcher.lead(), peer) if agent is None else netcheck(agent.ask(STATUS))
+        if agent := self._watcher.agent_of(peer):
+            return self._said_by(agent, netcheck(agent.ask(STATUS)))
+        lead = self._watcher.lead()
+        return self._said_by(lead, explain(lead, peer))
+
+    def _said_by(self, agent: ApiClient, sentences: list[str]) -> list[str]:
+        names = distinct_names(self._watcher.answers().mesh.report)
+        host = names.get(self._watcher.peer_of(agent) or "", "this host")
+        return [said_by(host, sentence) for sentence in sentences]
+
+    def _pod(self, address: str, name: str) -> dict[str, list[str]]:
+        """Return a pod's addresses and labels. They would multiply the size of the view, so it lacks them."""
+        names = self._watcher.answers().mesh.names
+        pods = [pod for pod in names if pod.addresses[0] == address and printable(pod.name) == name][:1]
+        return {
+            "addresses": [printable(address) for pod in pods for address in pod.addresses],
+            "labels": [printable(f"{key}={value}") for pod in pods for key, value in pod.labels.items()],
+        }
 
 
 def _listen(port: int) -> socket.socket:

@@ -4,8 +4,10 @@ Hosts and containers choose their own names. All such text is passed through `pr
 characters cannot reorder the surrounding text.
 """
 
+import re
 from collections import Counter
 from collections.abc import Iterator, Mapping, Sequence
+from functools import partial
 from typing import Final, Literal
 
 from msgspec import Struct
@@ -23,12 +25,13 @@ from weavemesh.operations.ui.routes import Route, joined_routes
 PROBLEMS_MAX: Final = 20
 """Maximum number of problems to show per host."""
 NOTES_MAX: Final = 5
+_THIS_HOST: Final = re.compile(r"\b[Tt]his host\b")
 
 State = Literal["well", "ailing", "silent", "connecting", "waiting", "no access"]
 """The state that `weavemesh ui` shows for a host.
 
 "silent" means that the host does not answer the probes of most other hosts. "waiting" means that its agent is being
-polled but has not responded yet.
+polled but has not responded recently.
 """
 
 
@@ -49,6 +52,10 @@ class Host(Struct, frozen=True, kw_only=True):
     """
     is_asked: bool
     """True if the host has been polled successfully, so that its connections are known."""
+    is_remembered: bool
+    """True if the host's pods are those of an earlier poll, because the agents no longer list them."""
+    unlisted: int
+    """The number of pods that the host last reported, if their names are unknown. Otherwise 0."""
 
 
 class Indirect(Struct, frozen=True, array_like=True):
@@ -93,6 +100,8 @@ class View(Struct, frozen=True, kw_only=True):
     """The number of connections that `weavemesh ui` does not show because there are too many."""
     notes: Sequence[str]
     """Notes on which connection data is unavailable, and how to enable it."""
+    age_s: int
+    """The age of the oldest data. Agents that take long to respond are polled rarely."""
 
 
 def view(answers: Answers) -> View:
@@ -107,6 +116,7 @@ def view(answers: Answers) -> View:
     silent = _silent(asked)
     problems = _problems(asked, display_names, silent)
     ailing = {peer for problem in problems for peer in problem.about}
+    listed = {name.peer for name in answers.mesh.names}
     hosts = [
         Host(
             id=peer.name,
@@ -117,11 +127,13 @@ def view(answers: Answers) -> View:
             version=printable(peer.version or ""),
             rtt_ms=peer.rtt_ms if answers.is_one and peer.tunnel == "live" else None,
             is_asked=peer.name in asked and asked[peer.name].flows is not None,
+            is_remembered=peer.name in answers.mesh.remembered,
+            unlisted=0 if peer.name in listed else peer.containers or 0,
         )
         for peer in peers
     ]
     connections = Connections(answers.mesh, asked.values(), display_names)
-    notes = dict.fromkeys(note for host in asked.values() if host.flows for note in host.flows.notes)
+    notes = {note: peer for peer, host in asked.items() if host.flows for note in host.flows.notes}
     return View(
         seen_from=report.agent.name if answers.is_one else None,
         is_kubernetes=answers.are_nodes or any(peer.node for peer in peers if peer.ourselves),
@@ -133,8 +145,14 @@ def view(answers: Answers) -> View:
         ends=connections.ends,
         connections=connections.all(),
         left_out=connections.left_out,
-        notes=[printable(note) for note in notes][:NOTES_MAX],
+        notes=[said_by(display_names.get(peer, peer), note) for note, peer in notes.items()][:NOTES_MAX],
+        age_s=int(answers.age_s),
     )
+
+
+def said_by(host: str, text: str) -> str:
+    """Return an agent's text for the page, with its host's name for "this host", which means nothing in a browser."""
+    return printable(_THIS_HOST.sub(lambda _: host, text))
 
 
 def _by_peer(hosts: Sequence[HostAnswer], peers: Sequence[PeerStatus]) -> dict[str, HostAnswer]:
@@ -178,10 +196,13 @@ def _problems(asked: Mapping[str, HostAnswer], display_names: Mapping[str, str],
     for peer, problem in _reported(asked, silent):
         about = [peer] if peer in silent or not problem.peers else list(problem.peers)
         key = (problem.code, *about) if problem.peers else problem
-        texts = {field: printable(getattr(problem, field)) for field in ("code", "sentence", "remedy")}
+        name = display_names.get(peer) or printable(asked[peer].name)
+        # A failure to poll a host is not that host's own report.
+        shown = printable if problem is asked[peer].error else partial(said_by, name)
+        texts = {field: shown(getattr(problem, field)) for field in ("code", "sentence", "remedy")}
         joined = merged.setdefault(key, MeshProblem(**texts, about=[], seen_by=[]))
         joined.about += [peer for peer in about if peer not in joined.about]
-        if (name := display_names.get(peer) or printable(asked[peer].name)) not in joined.seen_by:
+        if name not in joined.seen_by:
             joined.seen_by.append(name)
     silent_first = sorted(merged.values(), key=lambda problem: silent.isdisjoint(problem.about))
     return list(by_severity(silent_first))

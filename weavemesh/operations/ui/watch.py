@@ -2,13 +2,16 @@
 
 Each host reports its own connections and problems. One host, the lead, also reports the hosts and pods of the whole
 mesh.
+
+Every response expires soon after the next one is due, and an expired one is never handed out. So it does not matter why
+polling has stopped: a hung agent or session, a hidden page, or a suspended laptop.
 """
 
 import threading
 import time
 from collections.abc import Callable
 from contextlib import suppress
-from typing import Final, TypeVar
+from typing import Final, NamedTuple, TypeVar
 
 from weavemesh.api.client import ApiClient
 from weavemesh.base.errors import UserError
@@ -46,7 +49,29 @@ HOST_LIST_INTERVAL_S: Final = 30.0
 to poll again.
 """
 FIRST_S: Final = 25.0
-"""Maximum time that a page request waits for the first response from an agent."""
+"""Maximum time that a page request waits for an agent, if there is no recent list of hosts and pods."""
+LATE_S: Final = 10.0
+"""How long a response is still shown after the next poll was due."""
+LOGIN_S: Final = 60.0
+"""How much longer an error is shown, because the next attempt to log in may take that long to fail."""
+
+
+class _Lifetime(NamedTuple):
+    """How long a response counts as recent. It uses the wall clock, because the monotonic one stops during suspend."""
+
+    since: float
+    duration_s: float
+
+    @property
+    def age_s(self) -> float:
+        return abs(time.time() - self.since)
+
+    @property
+    def is_over(self) -> bool:
+        return self.age_s >= self.duration_s
+
+
+_EXPIRED: Final = _Lifetime(0.0, 0.0)
 
 
 class Watcher:
@@ -63,8 +88,13 @@ class Watcher:
         self._is_closed = False
         self._poll_slots = threading.Semaphore(CONCURRENCY_MAX)
         self._hosts: dict[TargetHost, HostAnswer] = {}
+        self._lifetimes: dict[TargetHost, _Lifetime] = {}
         self._lead: TargetHost | None = None
         self._mesh: MeshAnswer | None = None
+        self._mesh_interval = _EXPIRED
+        """Ends when the lead is to be asked for `_mesh` again."""
+        self._mesh_lifetime = _EXPIRED
+        """Renewed by each round of the lead that either refreshes `_mesh` or need not do so yet."""
         with self._changed:
             for host in hosts:
                 self._add(host)
@@ -85,23 +115,33 @@ class Watcher:
     def answers(self) -> Answers:
         """Return the latest data from the polled agents. Raises UserError if no agent responds.
 
-        Unlike `look`, this does not count as a browser request, so it does not keep the polling active.
+        A host whose response has expired is listed like one that has yet to respond. Unlike `look`, this does not count
+        as a browser request, so it does not keep the polling active.
         """
         with self._changed:
-            self._changed.wait_for(lambda: self._mesh or self._failure(), FIRST_S)
+            self._changed.wait_for(lambda: not self._mesh_lifetime.is_over or self._failure(), FIRST_S)
             if failure := self._failure():
                 raise failure
-            if self._mesh is None:
+            if self._mesh is None or self._mesh_lifetime.is_over:
                 raise UserError(
-                    "no host has answered yet", remedy="wait, or try `weavemesh status` with the same hosts"
+                    "no host has answered yet" if self._mesh is None else "no host answers any more",
+                    remedy="wait, or try `weavemesh status` with the same hosts",
                 )
-            return Answers(self._mesh, tuple(self._hosts.values()), is_one=self._is_one, are_nodes=self._are_nodes)
+            hosts = {host: self._recent(host) for host in self._hosts}
+            ages_s = [self._lifetimes[host].age_s for host, answer in hosts.items() if answer.flows is not None]
+            age_s = max([self._mesh_interval.age_s, *ages_s])
+            return Answers(self._mesh, (*hosts.values(),), is_one=self._is_one, are_nodes=self._are_nodes, age_s=age_s)
 
     def agent_of(self, peer: str | None) -> ApiClient | None:
-        """Return the API client for a peer, or None if the peer is not polled or its last poll failed."""
+        """Return the API client for a peer, or None if the peer is not polled or its last poll failed or is overdue."""
         with self._changed:
-            working = (host for host, answer in self._hosts.items() if answer.error is None)
+            working = (host for host in self._hosts if self._recent(host).flows is not None)
             return next((host.agent for host in working if peer and self._hosts[host].peer == peer), None)
+
+    def peer_of(self, agent: ApiClient) -> str | None:
+        """Return the peer to which an API client belongs, or None if that is unknown."""
+        with self._changed:
+            return next((answer.peer for host, answer in self._hosts.items() if host.agent is agent), None)
 
     def lead(self) -> ApiClient:
         """Return the API client of the agent that is queried for mesh-wide information."""
@@ -115,6 +155,11 @@ class Watcher:
             self._changed.notify_all()
         hosts.close()
 
+    def _recent(self, host: TargetHost) -> HostAnswer:
+        """Return the host's last response, or an empty one if that has expired."""
+        answer = self._hosts[host]
+        return HostAnswer(name=answer.name, peer=answer.peer) if self._lifetimes[host].is_over else answer
+
     def _failure(self) -> UserError | None:
         """Return the first host's error if the last poll of every host has failed, otherwise None."""
         host, first = next(iter(self._hosts.items()))
@@ -125,6 +170,7 @@ class Watcher:
 
     def _add(self, host: TargetHost) -> None:
         self._hosts[host] = HostAnswer(name=host.name, peer=host.peer)
+        self._lifetimes[host] = _EXPIRED
         threading.Thread(target=self._poll_host, args=(host,), name="host", daemon=True).start()
 
     def _pause(self, seconds: float) -> bool:
@@ -135,7 +181,7 @@ class Watcher:
             return not self._is_closed
 
     def _poll_host(self, host: TargetHost) -> None:
-        mesh_at, is_first = 0.0, True
+        is_first = True
         while host in self._hosts:
             try:
                 with self._poll_slots:
@@ -144,22 +190,31 @@ class Watcher:
                 # quickly.
                 if is_first:
                     pause_s, is_first = PAUSE_S_MIN, False
-                if self._store(host, answer) or (self._lead is host and time.monotonic() >= mesh_at):
-                    mesh, mesh_pause_s = _ask_with_interval(host.agent, _ask_mesh)
-                    mesh_at = time.monotonic() + MESH_PAUSE_FACTOR * mesh_pause_s
-                    with self._changed:
-                        self._mesh = mesh.with_pods_of_unreachable(self._mesh)
-                        self._changed.notify_all()
+                is_new_lead = self._store(host, answer, pause_s)
                 if self._lead is host:
+                    self._poll_mesh(host, pause_s, is_new=is_new_lead)
                     host.agent.ask(WATCH_TUNNELS, WatchRequest(sparing=True))
             except Exception as exception:  # noqa: BLE001  # One failing host must not break the whole map.
                 error, pause_s = as_user_error(exception), PAUSE_S_MIN if self._is_one else RETRY_S
-                self._store(host, HostAnswer(error=error.problem, exit_status=error.exit_status))
+                self._store(host, HostAnswer(error=error.problem, exit_status=error.exit_status), pause_s + LOGIN_S)
             if not self._pause(pause_s):
                 return
 
-    def _store(self, host: TargetHost, answer: HostAnswer) -> bool:
-        """Store the result of polling a host.
+    def _poll_mesh(self, lead: TargetHost, pause_s: float, *, is_new: bool) -> None:
+        """Refresh the list of all hosts and pods if that is due. The lead's next round follows after `pause_s`."""
+        polled = _ask_with_interval(lead.agent, _ask_mesh) if is_new or self._mesh_interval.is_over else None
+        with self._changed:
+            if self._lead is not lead:
+                return
+            if polled is not None:
+                mesh, mesh_pause_s = polled
+                self._mesh = mesh.with_pods_of_unreachable(self._mesh)
+                self._mesh_interval = _Lifetime(time.time(), MESH_PAUSE_FACTOR * mesh_pause_s)
+            self._mesh_lifetime = _Lifetime(time.time(), pause_s + LATE_S)
+            self._changed.notify_all()
+
+    def _store(self, host: TargetHost, answer: HostAnswer, pause_s: float) -> bool:
+        """Store the result of polling a host, whose next result is due after `pause_s`.
 
         Return True if the host has just been chosen as the one to ask for the list of all hosts and pods.
         """
@@ -167,12 +222,13 @@ class Watcher:
             if host not in self._hosts:
                 return False
             self._hosts[host] = answer.of(host.name, self._hosts[host].peer)
+            self._lifetimes[host] = _Lifetime(time.time(), pause_s + LATE_S)
             self._changed.notify_all()
             if answer.error is not None:
                 self._lead = None if self._lead is host else self._lead
                 return False
-            lead = self._hosts.get(self._lead) if self._lead else None
-            if lead is None or (lead.is_cut_off and not answer.is_cut_off):
+            lead = self._recent(self._lead) if self._lead and self._lead in self._hosts else None
+            if lead is None or lead.flows is None or (lead.is_cut_off and not answer.is_cut_off):
                 self._lead = host
                 return True
             return False
@@ -196,11 +252,12 @@ class Watcher:
             names = {host.name for host in listed}
             kept = {host.name for host, answer in self._hosts.items() if answer.error is None} & names
             unused = [host for host in self._hosts if host.name not in kept]
-            before = {host.name: self._hosts.pop(host) for host in unused}
+            before = {host.name: (self._hosts.pop(host), self._lifetimes.pop(host)) for host in unused}
             for host in listed:
                 if host.name not in kept:
                     self._add(host)
-                    self._hosts[host] = before.get(host.name, self._hosts[host])
+                    if host.name in before:
+                        self._hosts[host], self._lifetimes[host] = before[host.name]
         Hosts([*unused, *(host for host in listed if host.name in kept)]).close()
 
 

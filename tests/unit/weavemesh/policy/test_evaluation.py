@@ -4,6 +4,7 @@ from ipaddress import IPv4Address, ip_address
 
 import pytest
 import yaml
+from msgspec.structs import replace
 
 from weavemesh.mesh.directory.model import Entry, NamedPort
 from weavemesh.policy.endpoints import Endpoint
@@ -81,6 +82,16 @@ def test_what_would_allow_a_connection_is_said():
         "shop/deny-all restricts connections from shop/web, and no rule allows it",
         "add an egress rule for the network 198.51.100.7/32, without ports, to shop/deny-all",
     )
+
+
+def test_the_advice_for_a_visitor_from_outside_also_covers_the_next_one():
+    assert verdict(DENY_ALL, client=OUTSIDE).remedy == (
+        "add an ingress rule for the network 198.51.100.7/32 and tcp/5432 to shop/deny-all; "
+        "to admit all visitors of a published port, use a rule without `from` instead"
+    )
+    container = replace(DB, entry=replace(DB.entry, kind="container", namespace=""))
+    denied = verdict("policies: {closed: {for: any, in: none}}", client=OUTSIDE, server=container)
+    assert denied.remedy.endswith("use `from: any` instead")
 
 
 def test_a_named_port_is_that_of_the_server():

@@ -4,7 +4,9 @@ import { h, name } from "./dom.js";
 import { layers, place } from "./layout.js";
 import { isDenied, isPast, routeState } from "./mesh.js";
 import { pictureOf } from "./picture.js";
-import { ago, count, firstNames, hostName, order, POD_KINDS, podCounts, shortened, sizeOf, some, traffic } from "./words.js";
+import {
+  ago, count, firstNames, hostName, order, POD_KINDS, podCounts, shortened, sizeOf, some, traffic,
+} from "./words.js";
 
 // Size limits for the graph, tried in order until it fits. `ranks` is the maximum number of layers of boxes.
 const LIMITS = [
@@ -15,6 +17,8 @@ const LIMITS = [
   { boxes: 8, ranks: 4 },
   { boxes: 6, ranks: 3 },
 ];
+// Further limits for a graph that would otherwise be cut off at the side, as on a phone.
+const NARROW_LIMITS = [{ boxes: 5 }, { boxes: 4 }, { boxes: 3 }, { boxes: 2 }];
 // A graph with at most this many lines draws and labels all of them.
 const FEW_LINES = 12;
 // Minimum area per label, in square pixels. With less space, only denied and unanswered lines are labelled.
@@ -31,6 +35,7 @@ const IDLE_MAX = 24;
 const BOX_HEIGHT = 62;
 const LINE_HEIGHT = 16;
 const INNER_HEIGHT = 23;
+const [BOX_WIDTH_MAX, LABEL_WIDTH_MAX] = [240, 190];
 
 const pen = new OffscreenCanvas(1, 1).getContext("2d");
 
@@ -39,7 +44,14 @@ function widthOf(text, font) {
   return Math.ceil(pen.measureText(text).width);
 }
 
-// Caches the previous layout for each entry of LIMITS.
+// Shorten a name until it fits the width. The browser would otherwise cut off its end, where similar names differ.
+function fitted(text, font, width) {
+  let letters = Math.min([...text].length, 40);
+  while (letters > 4 && widthOf(shortened(text, letters), font) > width) letters--;
+  return shortened(text, letters);
+}
+
+// Caches the previous layout for each set of limits.
 const earlier = new Map();
 
 // Choose the boxes and lines that fit the limits, and lay them out in the available space.
@@ -80,6 +92,8 @@ export function graphOf(scope, room, pointed) {
     arrangement = arranged(scope, room, limits);
     if (arrangement.placed?.fits !== false) break;
   }
+  const isTooWide = ({ placed }) => placed && Math.floor(placed.width * placed.scale) > room.width;
+  for (const limits of NARROW_LIMITS) if (isTooWide(arrangement)) arrangement = arranged(scope, room, limits);
   const { picture, between, isDense, boxes, placed } = arrangement;
   const { groups, links, others } = picture;
   if (!placed) return { links, graph: withoutLinks(scope, others), below: legend(scope) };
@@ -183,20 +197,29 @@ export function detailOf(scope, group) {
 
 export const dotted = (parts) => parts.map((part, at) => [at > 0 && " · ", name(part)]);
 
+const boxTitle = (group) => fitted(group.name, "600 15px", BOX_WIDTH_MAX - 50);
+
+// Return the parts of a box's second line. Only the first can be a long name.
+function boxDetail(scope, group) {
+  const [first = "", ...rest] = detailOf(scope, group);
+  const width = BOX_WIDTH_MAX - 32 - widthOf(["", ...rest].join(" · "), "12px");
+  return [fitted(first, "12px", Math.max(width, 60)), ...rest];
+}
+
 function boxSize(scope, group, inner) {
   const widths = [
-    widthOf(shortened(group.name), "600 15px") + 18,
-    widthOf(detailOf(scope, group).join(" · "), "12px"),
+    widthOf(boxTitle(group), "600 15px") + 18,
+    widthOf(boxDetail(scope, group).join(" · "), "12px"),
     ...inner.filter(({ state }) => state !== "allowed").map((link) => widthOf(innerText(link), "12px") + 6),
   ];
-  const width = Math.min(Math.max(Math.ceil((Math.max(...widths) + 30) / 12) * 12, inner.length ? 156 : 132), 240);
-  return { width, height: BOX_HEIGHT + inner.length * INNER_HEIGHT };
+  const width = Math.max(Math.ceil((Math.max(...widths) + 30) / 12) * 12, inner.length ? 156 : 132);
+  return { width: Math.min(width, BOX_WIDTH_MAX), height: BOX_HEIGHT + inner.length * INNER_HEIGHT };
 }
 
 function box(scope, group, links) {
   const isInside = group.ends.some((end) => scope.has(end));
   const isRoute = group.kind === "route";
-  const isSilent = !isRoute && group.ends.every((end) => end.host?.state === "silent");
+  const isSilent = !isRoute && group.ends.every((end) => end.host?.isLost);
   const isDown = isSilent || (isRoute && routeState(group, scope.hosts()).isBroken);
   const isOnlyDenied =
     links.every(({ from, to, state }) => to !== group && (from !== group || isDenied(state))) &&
@@ -210,8 +233,8 @@ function box(scope, group, links) {
   return h(
     "a.box",
     { key: group.key, href: scope.toGroup(group), class: classes, "data-group": group.key, title: group.name },
-    h("strong", null, h("i.dot"), name(shortened(group.name))),
-    h("small", null, isSilent ? "its host is silent" : dotted(detailOf(scope, group))),
+    h("strong", null, h("i.dot"), name(boxTitle(group))),
+    h("small", null, isSilent ? "its host is silent" : dotted(boxDetail(scope, group))),
   );
 }
 
@@ -250,10 +273,11 @@ function labelLines(link, isTemplate = false) {
   if (link.state === "unanswered") return [portsOf(link), "no answer"];
   if (isDenied(link.state)) {
     const by = link.policies.length > 1 ? ` and ${link.policies.length - 1} more` : "";
+    const policy = fitted(link.policies[0] ?? "", "600 12px", LABEL_WIDTH_MAX - 18 - widthOf(by, "600 12px"));
     return [
       isPast(link) ? `${portsOf(link)} · ${ago(isTemplate ? 3600 : link.ago)}` : `✕ ${portsOf(link)}`,
       `${link.state} by policy`,
-      isTemplate ? link.policies[0] + by : [name(link.policies[0]), by],
+      isTemplate ? policy + by : [name(policy), by],
     ];
   }
   if (link.ports.length === 1) return [link.ports[0].port, amount(link)];
@@ -265,7 +289,7 @@ function labelSize(link, isDense) {
   if (isDense && link.state === "allowed") return { width: 0, height: 0 };
   const lines = labelLines(link, true);
   return {
-    width: Math.min(Math.max(...lines.map((text) => widthOf(text, "600 12px"))) + 18, 190),
+    width: Math.min(Math.max(...lines.map((text) => widthOf(text, "600 12px"))) + 18, LABEL_WIDTH_MAX),
     height: lines.length * LINE_HEIGHT + 8,
   };
 }
@@ -324,6 +348,17 @@ function withoutLinks(scope, others) {
   const { mesh } = scope;
   const groups = scope.group?.kind === "route" ? [scope.group] : others;
   const step = (text, command) => [h("p", null, text), h("pre", null, command)];
+  const unknown = scope.hosts().filter((host) => host.unlisted > 0 || (host.isLost && !host.pods.length));
+  if (!groups.length && unknown.length > 0 && !scope.group) {
+    const [reported] = podCounts([], unknown);
+    const hosts = some(unknown, 3, (host) => name(host.name));
+    return h(
+      "div.empty",
+      null,
+      h("h3", null, "What runs here is unknown"),
+      h("p", null, "No answer from ", hosts, reported && `, with ${reported}`, "."),
+    );
+  }
   if (scope.hosts().every((host) => !host.is_asked) && !mesh.seen_from)
     return h(
       "div.empty",

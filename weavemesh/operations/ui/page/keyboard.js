@@ -14,6 +14,14 @@ export function setTabStops() {
   }
 }
 
+// Move the focus to the previous or next of `items`, however they are laid out in sections and columns.
+export function moveInList(event, items) {
+  const step = DIRECTIONS[event.key]?.[1];
+  if (!step || event.altKey || event.metaKey) return;
+  items[items.indexOf(event.target) + step]?.focus();
+  event.preventDefault();
+}
+
 // Move the focus to the nearest link in the direction of the pressed arrow key.
 export function moveFocus(event) {
   const [direction, area] = [DIRECTIONS[event.key], event.target.closest(".arrows")];

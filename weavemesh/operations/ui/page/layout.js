@@ -100,7 +100,9 @@ export function place(graph, room) {
     const least = positions(graph.layers, along, across, { along: 26, across: 16 });
     return { along, across, least, scale: Math.min(room[along] / least.along, room[across] / least.across) };
   });
-  const chosen = right.scale >= 1 || right.scale * 1.1 >= down.scale ? right : down;
+  // If neither direction fits, prefer scrolling down to scrolling sideways.
+  const isUpright = Math.max(right.scale, down.scale) < SCALE_MIN && down.least.across < right.least.along;
+  const chosen = !isUpright && (right.scale >= 1 || right.scale * 1.1 >= down.scale) ? right : down;
   const { along, across, least } = chosen;
   // Use only half of the spare space to enlarge the boxes, and the rest to widen the gaps between them.
   const scale = clamp(Math.min(chosen.scale, Math.sqrt(chosen.scale)), SCALE_MIN, SCALE_MAX);

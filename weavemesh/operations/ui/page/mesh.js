@@ -25,7 +25,14 @@ function paint(groups) {
 }
 
 export function meshOf(view) {
-  const hosts = view.hosts.map((host) => ({ ...host, pods: [], paths: [], routes: [] }));
+  const hosts = view.hosts.map((host) => ({
+    ...host,
+    isLost: host.state === "silent" || host.is_remembered,
+    noun: view.is_kubernetes ? "pod" : "container",
+    pods: [],
+    paths: [],
+    routes: [],
+  }));
   for (const [first, second, relay] of view.indirect) {
     hosts[first].paths.push({ to: hosts[second], relay });
     hosts[second].paths.push({ to: hosts[first], relay });
@@ -45,6 +52,10 @@ export function meshOf(view) {
     ends[client].isClient = true;
     return { client: ends[client], server: ends[server], port, state, count, rate, policies, ago };
   });
+  // Hosts usually share one box, in which a line between two of them, or a denial by one of them, would be lost.
+  for (const { client, server, state } of connections)
+    if (server.kind === "host" && (isDenied(state) || ["host", "device"].includes(client.kind)))
+      for (const { kind, host } of [client, server]) if (kind === "host" && host) host.hasOwnBox = true;
   const routes = view.routes.map((route) => routeOf(route, hostById)).sort((one, other) => order(one.name, other.name));
   for (const route of routes) for (const { host } of route.gateways) host?.routes.push(route);
   const groups = new Map(routes.map((route) => [route.key, route]));
@@ -57,6 +68,8 @@ export function meshOf(view) {
     }
     if (POD_KINDS.includes(end.kind)) end.host.pods.push(end);
   }
+  // The listed pods come first, and take precedence over former users of their addresses.
+  const endByAddress = new Map(ends.toReversed().map((end) => [end.address, end]));
   for (const kinds of [["application", "device"], ["namespace"]]) {
     const coloured = [...groups.values()]
       .filter((group) => kinds.includes(group.kind))
@@ -72,7 +85,7 @@ export function meshOf(view) {
   const pods = ends.filter((end) => POD_KINDS.includes(end.kind));
   for (const pod of pods) pod.groups.pod.colour = pod.groups.app.colour;
   hosts.sort((one, other) => order(one.place, other.place) || order(one.name, other.name));
-  return { ...view, hosts, hostById, pods, routes, connections, groups };
+  return { ...view, hosts, hostById, endByAddress, pods, routes, connections, groups };
 }
 
 function routeOf({ network, gateways, uses }, hostById) {
@@ -112,7 +125,8 @@ function groupsOf({ kind, address, name, namespace, application, host, route, is
   }
   if (kind === "pod" || kind === "container") {
     return {
-      pod: { key: address, kind, name, namespace },
+      // The address alone would make an old URL show its next owner.
+      pod: { key: `${namespace}/${name} at ${address}`, kind, name, namespace },
       app: { key: `${namespace}/${application}`, kind: "application", name: application, namespace },
       namespace: { key: `${namespace}/`, kind: "namespace", name: namespace || "containers" },
     };
@@ -124,13 +138,14 @@ function groupsOf({ kind, address, name, namespace, application, host, route, is
       ? { key: `host ${host.id}`, kind, name: host.name }
       : { key: `${address} ${name}${role}${route && ` in ${route}`}`, kind, name };
   if (route) return { pod, app: { key: `route ${route}` }, namespace: { key: `route ${route}` } };
-  // These keys cannot collide with others: pod keys contain no space, and application keys always contain a slash.
+  // These keys cannot collide with those of pods and applications, which always contain a slash.
   const others = (title, what) => ({ key: title, kind: "others", name: title, what, level: "app" });
   const all =
     {
       host: others("hosts", "of the mesh"),
       unknown: others("unknown", "gone, or very new"),
     }[kind] ?? (isClient ? others("clients", "outside the mesh") : others("outside", "servers by address"));
+  if (kind === "host" && host?.hasOwnBox) return { pod: { ...pod, level: "app" }, app: pod, namespace: pod };
   const domain = { key: `domain ${name}`, kind: "others", name, what: "outside the mesh" };
   return { pod, app: kind === "domain" ? domain : all, namespace: all };
 }
@@ -167,11 +182,13 @@ export function linksOf(connections, groupOf) {
   const keyOf = ({ client, server, state }) => `${groupOf(client).key}\n${groupOf(server).key}\n${state}`;
   const links = [...Map.groupBy(connections, keyOf)].map(([key, all]) => {
     const [{ client, server, state }] = all;
-    const ports = [...Map.groupBy(all, (connection) => connection.port)].map(([port, some]) => ({
+    // A red line names only the ports and policies of its current denials.
+    const shown = all.every(isPast) ? all : all.filter((connection) => !isPast(connection));
+    const ports = [...Map.groupBy(shown, (connection) => connection.port)].map(([port, some]) => ({
       port,
       ...sum(some),
     }));
-    const policies = [...new Set(all.flatMap((connection) => connection.policies))].sort(order);
+    const policies = [...new Set(shown.flatMap((connection) => connection.policies))].sort(order);
     ports.sort((one, other) => order(one.port, other.port));
     return { key, from: groupOf(client), to: groupOf(server), state, ports, policies, connections: all, ...sum(all) };
   });

@@ -11,7 +11,10 @@ import { ago, capitalised, count, order, POD_KINDS, podCounts, roundTrip, some, 
 const CARDS_MAX = 5;
 // Maximum number of rows in a list until the user expands it.
 const ROWS_MAX = 8;
-const ALL_ROWS_MAX = 500;
+// Maximum number of rows that expanding a list adds.
+const MORE_ROWS_MAX = 500;
+// Denials that are this many seconds apart or less count as equally recent, so that the panel does not alternate.
+const SIMULTANEOUS_S = 15;
 
 // The title and style for each state of a connection that fails or would be denied.
 export const FAILURES = {
@@ -22,24 +25,36 @@ export const FAILURES = {
   "would be denied earlier": { title: "Would have been denied", tone: "past" },
 };
 
-// The titles of the lists that the user has expanded.
-export const opened = new Set();
+// Maps the title of each list that the user has expanded to its number of rows.
+export const opened = new Map();
 
-// Return the request path for the explanation of the selected connection or host, or null if there is none.
+// Return the request path for the details of the selected connection, host or pod, or null if there are none.
 export function questionOf(scope) {
-  const connection = chosen(scope);
-  if (!connection)
-    return scope.level === "host"
-      ? `host?${new URLSearchParams({ id: scope.host.id, state: scope.host.state })}`
-      : null;
-  const { client, server, port, state } = connection;
-  // The state is part of the path, so that the explanation is fetched again when the state changes.
-  return `why?${new URLSearchParams({ one: client.address, other: server.address, port: port.replace("protocol ", ""), state })}`;
+  const [connection, { level, host, group }] = [chosen(scope), scope];
+  // States and policies are part of a path, so that a change discards the old explanation at once.
+  if (connection) {
+    const { client, server, port, state, policies } = connection;
+    if (formerOwner(scope, connection)) return null;
+    const ends = { one: client.address, other: server.address };
+    return `why?${new URLSearchParams({ ...ends, port: port.replace("protocol ", ""), state, policies })}`;
+  }
+  if (level === "host") return `host?${new URLSearchParams({ id: host.id, state: host.state })}`;
+  if (!POD_KINDS.includes(group?.kind)) return null;
+  return `pod?${new URLSearchParams({ address: group.ends[0].address, name: group.name })}`;
 }
 
+// Return the end of a connection whose address now belongs to another pod, which `why` would explain instead.
+const formerOwner = ({ mesh }, { client, server }) =>
+  [client, server].find((end) => end.kind === "unknown" && mesh.endByAddress.get(end.address).host);
+
+// Return the connection to explain. Unless the URL names one, it is the line's latest, preferably with a port.
 function chosen(scope) {
-  const first = () => scope.selected.toSorted((one, other) => order(keyOf(one), keyOf(other)))[0];
-  return scope.selected.find((connection) => keyOf(connection) === scope.values.connection) ?? first();
+  const age = ({ ago }) => Math.floor(ago / SIMULTANEOUS_S);
+  const lacksPort = ({ port }) => !port.includes("/");
+  const byInterest = (one, other) =>
+    age(one) - age(other) || lacksPort(one) - lacksPort(other) || order(keyOf(one), keyOf(other));
+  const named = scope.selected.find((connection) => keyOf(connection) === scope.values.connection);
+  return named ?? scope.selected.toSorted(byInterest)[0];
 }
 
 // Return the problems of the hosts in the scope, and the failing links between applications.
@@ -53,9 +68,9 @@ export function troubleOf(scope) {
   };
 }
 
-// Return the panel's content. `sentences` is the server's explanation for the scope, or null while it is loading.
-export function panelOf(scope, links, sentences) {
-  if (scope.selected.length) return explanation(scope, sentences);
+// Return the panel's content. `reply` is the server's reply to `questionOf(scope)`, or null while it is loading.
+export function panelOf(scope, links, reply) {
+  if (scope.selected.length) return explanation(scope, reply);
   const { mesh, host, level } = scope;
   const trouble = troubleOf(scope);
   const cards = [
@@ -79,18 +94,18 @@ export function panelOf(scope, links, sentences) {
     mesh.left_out > 0 &&
     `${count(mesh.left_out, "quiet connection is", "quiet connections are")} left out, because there are too many.`;
   return [
-    scope.isGone && h("p.note", { key: "gone" }, "What you have selected is no longer in the mesh."),
-    level && heading(scope),
+    goneNote(scope),
+    level && heading(scope, reply?.answer?.addresses),
     isWell &&
       h(
-        "div.card.good",
+        "div.card.good.live",
         { key: "well" },
         h("strong", null, "All is well"),
         h(
           "p",
           null,
           mesh.seen_from
-            ? "This host sees no problem, and denies nothing."
+            ? [name(mesh.hostById.get(mesh.seen_from).name), " sees no problem, and denies nothing."]
             : mesh.hosts.every((other) => other.is_asked)
               ? "No host has a problem, and nothing is denied."
               : "The hosts that are asked see no problem, and deny nothing.",
@@ -99,6 +114,7 @@ export function panelOf(scope, links, sentences) {
     cards,
     scope.group?.kind === "route" ? routeDetails(scope) : !scope.group && routeList(scope),
     scope.group?.kind === "device" && tunnelList(scope),
+    list("Labels", reply?.answer?.labels ?? [], (label) => h("div.row", { key: label }, h("code", null, name(label)))),
     list(
       "Connections",
       links.filter(({ state }) => state === "allowed"),
@@ -111,11 +127,14 @@ export function panelOf(scope, links, sentences) {
     ),
     level === "host" && [
       list("Tunnels without a direct UDP path", host.paths, (path) => pathRow(scope, path)),
-      told(scope, "How it is reached", sentences),
+      told(scope, "How it is reached", reply),
     ],
     [left, ...mesh.notes].filter(Boolean).map((note) => h("p.note", { key: note }, sentence(note))),
   ];
 }
+
+const goneNote = (scope) =>
+  scope.isGone && h("p.note", { key: "gone" }, "What you have selected is no longer in the mesh.");
 
 // Return a title and the groups at the next level of detail below the scope.
 function partsOf(scope) {
@@ -130,14 +149,14 @@ function partsOf(scope) {
     : [appsTitle(apps), apps];
 }
 
-const namespacesTitle = (mesh) => (mesh.pods.some(({ kind }) => kind === "pod") ? "Namespaces" : "Projects");
+export const namespacesTitle = (mesh) => (mesh.pods.some(({ kind }) => kind === "pod") ? "Namespaces" : "Projects");
 
 function appsTitle(apps) {
   const devices = apps.filter(({ kind }) => kind === "device").length;
   return devices === 0 ? "Applications" : devices < apps.length ? "Applications and devices" : "Devices";
 }
 
-function heading(scope) {
+function heading(scope, addresses) {
   const { host, group, level } = scope;
   const top = (kind, title, ...facts) =>
     h(
@@ -147,7 +166,7 @@ function heading(scope) {
       h("h2", { class: [group?.colour] }, group?.colour && h("i.dot"), name(title)),
       h("p", null, ...facts),
     );
-  const pods = podCounts(scope.pods);
+  const pods = podCounts(scope.pods, scope.hosts());
   if (level === "place")
     return top("Place", scope.levels.place, dotted([count(scope.hosts().length, "host"), ...pods]));
   if (level === "host")
@@ -171,9 +190,10 @@ function heading(scope) {
     return top(
       capitalised(group.kind),
       group.name,
-      dotted([end.namespace, end.address].filter(Boolean)),
+      dotted([end.namespace, ...(addresses?.length ? addresses : [end.address])].filter(Boolean)),
       " · on ",
       h("a", { href: scope.toHost(end.host) }, name(end.host.name)),
+      end.host.isLost && ", which does not answer",
     );
   const hosts = scope.pods.length ? [`on ${count(new Set(scope.pods.map((pod) => pod.host)).size, "host")}`] : [];
   const namespace = end.kind === "pod" ? "Namespace" : end.kind === "container" && end.namespace ? "Project" : "Group";
@@ -184,10 +204,11 @@ function heading(scope) {
   );
 }
 
-function list(title, items, row, most = ROWS_MAX) {
+export function list(title, items, row, most = ROWS_MAX) {
   if (!items.length) return null;
-  const shown = items.slice(0, opened.has(title) ? ALL_ROWS_MAX : most);
-  const more = opened.has(title) ? "Show fewer" : `Show ${Math.min(items.length, ALL_ROWS_MAX) - most} more`;
+  const shown = items.slice(0, opened.get(title) ?? most);
+  const added = Math.min(items.length - shown.length, MORE_ROWS_MAX);
+  const [more, rows] = added ? [`Show ${added} more`, shown.length + added] : ["Show fewer", most];
   return h(
     "section",
     { key: title },
@@ -196,7 +217,7 @@ function list(title, items, row, most = ROWS_MAX) {
       "div.rows.arrows",
       null,
       shown.map(row),
-      items.length > most && h("button.more", { key: "more", "data-list": title }, more),
+      items.length > most && h("button.more", { key: "more", "data-list": title, "data-rows": rows }, more),
     ),
   );
 }
@@ -221,7 +242,8 @@ function problemCard(scope, { code, sentence: text, remedy, about, seen_by }) {
         "small",
         null,
         h("code", null, `weavemesh help ${code}`),
-        seen_by.length > 1 && ` · seen by ${seen_by.length} hosts`,
+        " · seen by ",
+        some(seen_by, 1, name),
       ),
   );
 }
@@ -239,7 +261,7 @@ function linkCard(scope, link) {
   );
 }
 
-const row = (attributes, main, second, side) =>
+export const row = (attributes, main, second, side) =>
   h(
     "a.row",
     attributes,
@@ -253,11 +275,11 @@ function linkRow(scope, link) {
   return row({ key: link.key, href: scope.toLink(link) }, main, portsOf(link), traffic(link));
 }
 
-const groupRow = (scope, group) =>
+export const groupRow = (scope, group, namespace) =>
   row(
     { key: group.key, href: scope.toGroup(group), class: [group.colour], "data-group": group.key },
     [group.colour && h("i.dot"), name(group.title ?? group.name)],
-    null,
+    namespace && name(namespace),
     dotted(detailOf(scope, group)),
   );
 
@@ -330,7 +352,8 @@ function routeDetails(scope) {
 const withoutIds = (mesh, text) =>
   text.replace(/ \((\w{16})\)/g, (whole, id) => (mesh.hostById.get(id)?.name.includes(id) === false ? "" : whole));
 
-function told(scope, title, sentences) {
+function told(scope, title, reply) {
+  const sentences = reply && (reply.answer ?? [reply.error]);
   const items = sentences?.map((text) => h("li", null, sentence(withoutIds(scope.mesh, text))));
   return h(
     "section",
@@ -340,8 +363,11 @@ function told(scope, title, sentences) {
   );
 }
 
-function explanation(scope, sentences) {
+function explanation(scope, reply) {
   const connection = chosen(scope);
+  const gone = formerOwner(scope, connection);
+  const owner = gone && scope.mesh.endByAddress.get(gone.address);
+  const why = gone ? { answer: [`${gone.address} now belongs to ${owner.name}, not to ${gone.name}`] } : reply;
   const { client, server, port, state } = connection;
   const end = (one) => h("a", { href: scope.toGroup(one.groups.pod) }, name(one.name));
   const stateText = (one) =>
@@ -357,6 +383,7 @@ function explanation(scope, sentences) {
   };
   return [
     h("a.close", { key: "close", href: scope.up(), "aria-label": "Close", title: "Close (Escape)" }, "×"),
+    goneNote(scope),
     h(
       "div.top",
       { key: "top" },
@@ -376,36 +403,7 @@ function explanation(scope, sentences) {
             : dotted([...new Set([traffic(connection), `${connection.count} open`])]),
         ),
     ),
-    told(scope, "Why", sentences),
+    told(scope, "Why", why),
     scope.selected.length > 1 && list("All of this line", scope.selected.toSorted(byUrgency), connectionRow),
   ];
-}
-
-// Return the search results: all hosts and groups whose name or address contains the text.
-export function resultsOf(scope, text) {
-  const matches = (...names) => names.some((other) => other.toLowerCase().includes(text.toLowerCase()));
-  const addressesOf = (group) => (group.kind === "device" ? group.ends.map((end) => end.address) : []);
-  const groups = [...scope.mesh.groups.values()]
-    .filter((group) => matches(group.name, group.key, ...addressesOf(group)))
-    .sort((one, other) => order(one.name, other.name));
-  const hosts = scope.mesh.hosts.filter((host) => matches(host.name, host.address, host.id));
-  const of = (title, ...kinds) =>
-    list(
-      title,
-      groups.filter(({ kind }) => kinds.includes(kind)),
-      (group) => groupRow(scope, group),
-    );
-  const lists = [
-    list("Hosts", hosts, (host) =>
-      row({ key: host.id, href: scope.toHost(host) }, name(host.name), null, name(host.place)),
-    ),
-    of(namespacesTitle(scope.mesh), "namespace"),
-    of("Applications", "application"),
-    of("Pods", "pod"),
-    of("Containers", "container"),
-    of("Devices", "device"),
-    of("Routes", "route"),
-    of("Others", "others", "outside", "unknown", "domain"),
-  ];
-  return lists.some(Boolean) ? lists : h("p.note", null, "Nothing has this name or address.");
 }

@@ -5,6 +5,8 @@ import { order } from "./words.js";
 
 // Maximum number of an application's pods to draw separately. A larger application is drawn as a single box.
 const PODS_MAX = 5;
+// With room for fewer boxes than this, some are left out, because coarser groups would leave no way to a single pod.
+const GROUPING_BOXES_MIN = 6;
 const LINKS_PER_BOX = 1.7;
 // Maximum number of denied or unanswered links to draw.
 const TROUBLED_MAX = 8;
@@ -54,7 +56,7 @@ function choicesOf(scope) {
 // the graph unless others are much busier.
 export function pictureOf(scope, drawn, boxesMax) {
   const choices = choicesOf(scope);
-  const choice = choices.find(({ boxes }) => boxes <= boxesMax) ?? choices.at(-1);
+  const choice = choices.find(({ boxes }) => boxes <= Math.max(boxesMax, GROUPING_BOXES_MIN)) ?? choices.at(-1);
   choice.links ??= linksOf(scope.connections, choice.groupOf);
   const { groupOf, links } = choice;
   const peak = (link) => Math.max((link.rate ?? 0) + link.count, drawn.get(link.key) ?? 0);

@@ -74,7 +74,7 @@ function tile(scope, host, classes) {
   const paths = [relayed > 0 && `${relayed} relayed`, overTcp > 0 && `${overTcp} over TCP`];
   const state = STATES[host.state] || [own, ...paths].filter(Boolean).join(" · ");
   const role = host.routes.length > 0 && "gateway";
-  const text = [host.name, ...podCounts(host.pods), role, state].filter(Boolean).join(", ");
+  const text = [host.name, ...podCounts(host.pods, [host]), role, state].filter(Boolean).join(", ");
   const attributes = {
     key: host.id,
     href: scope.toHost(host),
@@ -105,7 +105,7 @@ function tile(scope, host, classes) {
       pods.length > 1 && ` ×${pods.length}`,
     ),
   );
-  const none = scope.mesh.is_kubernetes ? "no pods" : "no containers";
+  const none = podCounts([], [host])[0] ?? (host.isLost ? `no known ${host.noun}s` : `no ${host.noun}s`);
   const more = apps.length > fitting.length ? `and ${apps.length - fitting.length} more` : apps.length === 0 && none;
   const networks = firstNames(host.routes.map((route) => route.name));
   return h(

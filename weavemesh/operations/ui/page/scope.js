@@ -38,6 +38,7 @@ export class Scope {
     const same = between.filter(({ state }) => state === values.state);
     this.selected = same.length ? same : between;
     this.isGone ||= "from" in values && !between.length;
+    this.isGone ||= "connection" in values && !between.some((connection) => keyOf(connection) === values.connection);
   }
 
   has(end, levels = this.levels) {
@@ -113,4 +114,5 @@ export class Scope {
   }
 }
 
-export const keyOf = ({ client, server, port }) => `${client.address} ${server.address} ${port}`;
+export const keyOf = ({ client, server, port }) =>
+  [client.name, client.address, server.name, server.address, port].join(" ");

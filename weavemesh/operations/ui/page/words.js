@@ -13,12 +13,14 @@ export const POD_KINDS = ["pod", "container", "device"];
 // Count the pods. A device that was added on several hosts is counted once.
 export const sizeOf = (pods) => new Set(pods.map((pod) => pod.groups.pod)).size;
 
-// Return a count, such as "3 pods", for each kind that occurs. Pods on unreachable hosts are counted separately.
-export function podCounts(pods) {
+// Return a count, such as "3 pods", for each kind that occurs. Pods on unreachable hosts are counted separately,
+// including those that `hosts` have last reported without their names being known.
+export function podCounts(pods, hosts = []) {
   return POD_KINDS.flatMap((kind) => {
     const all = pods.filter((pod) => pod.kind === kind);
-    const running = sizeOf(all.filter((pod) => pod.host.state !== "silent"));
-    const lost = sizeOf(all) - running;
+    const running = sizeOf(all.filter((pod) => !pod.host.isLost));
+    const unlisted = hosts.reduce((sum, host) => sum + (host.noun === kind ? host.unlisted : 0), 0);
+    const lost = sizeOf(all) - running + unlisted;
     if (lost === 0) return running ? count(running, kind) : [];
     if (running === 0) return count(lost, `unreachable ${kind}`);
     return `${count(running, kind)}, ${lost.toLocaleString("en")} unreachable`;
@@ -57,7 +59,9 @@ export function hostName(host, lettersMax = 17) {
 }
 
 // Shorten a long name by eliding its middle, because similar names usually differ at the end.
-export function shortened(text) {
+export function shortened(text, lettersMax = 22) {
   const letters = [...text];
-  return letters.length > 22 ? `${letters.slice(0, 13).join("")}…${letters.slice(-8).join("")}` : text;
+  if (letters.length <= lettersMax) return text;
+  const end = Math.floor(lettersMax / 2);
+  return `${letters.slice(0, lettersMax - end - 1).join("")}…${letters.slice(-end).join("")}`;
 }

@@ -91,6 +91,14 @@ def test_hosts_that_cannot_be_asked_or_have_yet_to_answer_are_named():
     assert [(problem.seen_by, problem.remedy) for problem in page.problems] == [(["node2"], "add your key")]
 
 
+def test_the_page_names_the_host_that_an_agent_calls_this_host():
+    answers = MadeUpMesh(2).answers()
+    problem = replace(sample.STARVED, sentence="this host's disk is full", remedy="free some space on this host")
+    ailing = replace(answers.hosts[1], problems=(problem,))
+    (shown,) = view(replace(answers, hosts=(answers.hosts[0], ailing))).problems
+    assert (shown.sentence, shown.remedy) == ("node2's disk is full", "free some space on node2")
+
+
 def test_a_problem_of_a_host_itself_marks_this_host():
     answers = MadeUpMesh(2).answers()
     ailing = replace(answers.hosts[1], problems=(sample.STARVED,))

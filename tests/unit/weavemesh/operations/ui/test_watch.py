@@ -2,7 +2,7 @@
 
 import threading
 import time
-from contextlib import closing
+from contextlib import closing, suppress
 from types import SimpleNamespace
 
 import pytest
@@ -17,7 +17,8 @@ from weavemesh.operations.ui.watch import Watcher
 @pytest.fixture(autouse=True)
 def clock(monkeypatch):
     """Replace the watcher's clock with a frozen one that records each sleep and returns almost immediately."""
-    clock = SimpleNamespace(now=1000.0, pauses=[], monotonic=lambda: clock.now)
+    clock = SimpleNamespace(now=1000.0, pauses=[], monotonic=lambda: clock.now, suspended_s=0.0)
+    clock.time = lambda: clock.now + clock.suspended_s
     clock.sleep = lambda seconds: (clock.pauses.append(seconds), time.sleep(0))
     monkeypatch.setattr(watch, "time", clock)
     return clock
@@ -71,6 +72,44 @@ def test_another_host_tells_of_the_mesh_if_the_first_one_fails():
         assert watcher.agent_of(lead) is None
         mesh.silent = set()
         wait_until(lambda: len(answering(watcher)) == 3, what="the first one again")
+
+
+def test_a_host_that_hangs_loses_its_old_answer_and_the_lead(clock):
+    mesh = MadeUpMesh(3)
+    with closing(Watcher(mesh.hosts())) as watcher:
+        wait_until(lambda: len(answering(watcher)) == 3, what="all hosts")
+        lead = watcher.look().mesh.report.agent
+        mesh.hung = {[peer.name for peer in mesh.peers].index(lead.name)}
+
+        def is_dropped():
+            clock.now += watch.PAUSE_S_MIN + watch.LATE_S
+            return watcher.look().mesh.report.agent != lead and lead.nickname not in answering(watcher)
+
+        wait_until(is_dropped, what="another lead")
+        assert watcher.agent_of(lead.name) is None
+        mesh.hung = set()
+        wait_until(lambda: len(answering(watcher)) == 3, what="the first one again")
+
+
+@pytest.mark.parametrize("passing", ["now", "suspended_s"])
+def test_the_first_look_after_a_pause_never_gets_the_old_mesh(clock, monkeypatch, passing):
+    mesh = MadeUpMesh(1)
+    with closing(Watcher(mesh.hosts())) as watcher:
+        watcher.answers()
+        pod = mesh.add_pod("web", 0)
+        setattr(clock, passing, getattr(clock, passing) + 600)
+        assert pod in watcher.look().mesh.names
+        mesh.hung = {0}
+        monkeypatch.setattr(watch, "FIRST_S", 0.0)
+
+        def fails():
+            setattr(clock, passing, getattr(clock, passing) + 600)
+            with suppress(UserError):
+                return not watcher.look()
+            return True
+
+        wait_until(fails, what="the error")
+        mesh.hung = set()
 
 
 def test_if_no_host_answers_the_error_of_the_first_one_is_told():

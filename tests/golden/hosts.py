@@ -41,6 +41,7 @@ OFFICE = "192.168.1.0/24"
 _UPLINK = {"eth0": ("192.0.2.1/24", "2001:db8::1/64")}
 _ROUTERS = "192.0.2.254", "2001:db8::fe"
 _DATABASE = {"for": "app=db", "in": [{"from": "app=web", "ports": "tcp/5432"}]}
+_SERVERS = {"for": "host:*", "in": [{"from": "weavemesh.io/device", "ports": "tcp/22"}]}
 _PROVIDERS = {
     "apiVersion": "policy.networking.k8s.io/v1alpha2",
     "kind": "ClusterNetworkPolicy",
@@ -95,6 +96,7 @@ async def gateway_host():
 
     It has the devices laptop (10.32.0.4) and phone (10.32.0.5, with --internet), and relays between its two peers.
     A policy lets only app=web connect to db. Both containers and a peer's web (10.40.0.2) have joined 239.1.1.1.
+    Another policy closes the host itself, except for ssh from devices.
     It runs firewalld, whose default zone opens tcp/443. Podman publishes web's port 80 as 8080, and as [::1]:8081.
     """
     async with sample_host(_UPLINK | {"eth1": ("192.168.1.1/24",)}, routers=_ROUTERS) as host:
@@ -103,6 +105,7 @@ async def gateway_host():
         host.add_peer("right", "10.36.0.0/14")
         await agent.ask(ADD_ROUTE, network=OFFICE, gateways=(agent.host.identity.name,))
         host.services["PolicySources"].apply([{"policies": {"database": _DATABASE}}])
+        host.services["PolicySources"].set_signed([{"policies": {"servers": _SERVERS}}])
         idents = [await host.add_container(name, f"10.32.0.{n}", app=name) for n, name in enumerate(("web", "db"), 2)]
         ports = PublishedPort("tcp", "0.0.0.0", 8080, 80), PublishedPort("tcp", "::1", 8081, 80)
         host.pods.publish_ports(idents[0], ports, container_id="web")

@@ -46,6 +46,7 @@ from weavemesh.operations.mirror.devices import Exit
 from weavemesh.policy import model
 from weavemesh.policy.domains import table as domains
 from weavemesh.policy.enforce.compiled import CompiledPolicies
+from weavemesh.policy.enforce.own_host import OwnHost
 from weavemesh.policy.enforce.rules import PolicyRules
 from weavemesh.policy.selector import Requirement, Selector
 
@@ -236,6 +237,7 @@ def _all_policies():
         yield model.Policy(f"{tier}-{action}", model.Pods(namespace=""), rules, egress, tier)
     for name in AWKWARD:
         yield model.Policy(name, model.Pods(namespace=""), (model.Rule(ports=ports[:1]),))
+    yield model.HostPolicy("servers", model.NO_PODS, (model.Rule(ports=ports[:1]),), hosts=model.Hosts())
 
 
 def _policies(*, is_enforced):
@@ -258,6 +260,7 @@ def _policies(*, is_enforced):
         members = tuple(Member(address, slot, groups) for slot, address in enumerate(entries))
         hosts[name] = HostMembers(name, block[1], (block,), members, 1400, entries)
     rules.set_own(own)
+    rules.set_own_host(OwnHost(id="host", tunnel="wm0", addresses=(HOST.ipv4,), proxied=frozenset(_PUBLISHED)))
     rules.set_resolvers(frozenset(_ELSEWHERE))
     rules.set_noisy((ip_network("10.40.0.0/24"),))
     table = rules.table()

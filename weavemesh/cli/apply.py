@@ -21,6 +21,7 @@ from weavemesh.cli.shared import completion
 from weavemesh.cli.shared.admin import REVISION_CAP, applied_revision, ask_state, clock_ms, key_option, key_path
 from weavemesh.cli.shared.command import Command
 from weavemesh.cli.shared.confirmation import confirm
+from weavemesh.cli.shared.host_policies import refuse_unenforced
 from weavemesh.cli.shared.invocation import Invocation
 from weavemesh.cli.shared.policy_files import nothing_found, read_into
 from weavemesh.cli.shared.policy_review import review
@@ -116,6 +117,7 @@ def apply(
     after = written.content(peers=_resolved(before, state=state, report=report), before=before, mesh=mesh)
     written.check_dns(domain=domain_of(report), hosts=[address for peer in report.peers for address in peer.addresses])
     after.pack()
+    refuse_unenforced(before, after, report=report)
     doubts = review(written, agent, report=report, signed_names=after.names, signed_before=before.policies)
     changes = mesh_file.changes(before, after)
     lines = [*_change_lines(changes, after)]

@@ -100,7 +100,7 @@ DOMAINS_LOG: Final = Number("NFLOG group", 6785, "Reports DNS lookups, for polic
 AGENT_LOCK: Final = Number("NFLOG group", 6786, "Logs nothing. Whoever binds it keeps an agent from starting.")
 DOMAINS_QUEUE: Final = Number("NFQUEUE queue", 6783, "Holds a DNS response until its addresses are allowed.")
 GATE_PRIORITY: Final = Number(
-    "xfrm policy priority", 6783, "Identifies the gate, which blocks the unmarked packets of selected containers."
+    "xfrm policy priority", 6783, "Identifies the gate, which blocks the unmarked packets that policies govern."
 )
 LOCALHOST_TABLE: Final = Number("routing table", 87, "Makes `localhost` IPv4 first.", is_in_containers=True)
 LOCALHOST_RULES: Final = Number("rule priority", 0, "Put table 87 before `local`.", count=2, is_in_containers=True)
@@ -211,6 +211,7 @@ GATE: Final = Stage("prerouting", 2000, POLICY, "gate", "Marks the packets of se
 FROM_MESH: Final = Stage("input", -150, GUARD, "from_mesh", "Tags a connection whose replies belong in the mesh.")
 DEVICE_INPUT: Final = Stage("input", -20, DEVICES, "input", "Keeps devices from this host's ports.")
 BRIDGED_INPUT: Final = Stage("input", -20, POLICY, "bridged-input", "Applies egress rules on Docker's bridges.")
+TO_HOST: Final = Stage("input", -15, POLICY, "to-host", "Applies the policies for this host.")
 MULTICAST_INPUT: Final = Stage("input", -10, ADMISSION, "input", "Checks the source and rate of multicast.")
 PODS_INPUT: Final = Stage("input", 0, PODS, "input", "Closes port 6783 to the mesh, and the mesh to outsiders.")
 FIREWALLD_INPUT: Final = Stage("input", 20, HOST_PORTS, "input", "Admits the mesh as firewalld's default zone would.")
@@ -240,6 +241,7 @@ PORTS_OUTPUT: Final = Stage("output", -95, PORTS, "output", "Translates a publis
 KUBELET_FROM_HOST: Final = Stage("output", -90, KUBELETS, "from_host", "Leads to a kubelet's mesh address.", "nat")
 NODE_FROM_HOST: Final = Stage("output", -80, NODES, "from_host", "Marks the host's packet for a far node.", "route")
 STEERING: Final = Stage("output", -75, GUARD, "steering", "Marks what must not bypass the tunnel.", "route")
+HOST_REPLIES: Final = Stage("output", -15, POLICY, "host-replies", "Ends a denied connection to this host.")
 PODS_OUTPUT: Final = Stage("output", 0, PODS, "output", "Keeps WireGuard's own packets out of the tunnel.")
 
 FROM_BRIDGE: Final = Stage("postrouting", -150, PODS, "routed", "Drops forged sources that are routed off a bridge.")

@@ -4,7 +4,7 @@ The kernel enforces the same policies through the table of `enforce.rules`. This
 the policies behind a denied packet, and decides which members of a multicast group a pod may send to.
 """
 
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from typing import Final, assert_never
 
 from msgspec import Struct
@@ -20,6 +20,7 @@ from weavemesh.policy.requests import Decision
 
 _NAMES_MAX: Final = 3
 """Maximum number of policies to name when explaining why a connection is denied."""
+_NO_CLUSTER: Final = model.Policies()
 
 
 def evaluate(
@@ -56,6 +57,16 @@ def selecting(policies: model.Policies, end: Endpoint) -> Sequence[model.Policy]
     if end.is_host:
         return () if end.is_node or end.owner is None else policies.protecting(end.owner)
     return () if end.entry is None else policies.selecting(end.entry)
+
+
+def rules_for(client: Endpoint, policies: Iterable[model.HostPolicy]) -> tuple[model.Rule, ...]:
+    """Return the rules that admit this client, without their peers, so that only the ports remain to be compared."""
+    rules = (rule for policy in policies for rule in policy.ingress or ())
+    return tuple(
+        model.Rule(ports=rule.ports)
+        for rule in rules
+        if rule.peers is None or any(is_peer(peer, client, _NO_CLUSTER) for peer in rule.peers)
+    )
 
 
 def is_peer(peer: model.Peer, end: Endpoint, policies: model.Policies) -> bool:
@@ -167,9 +178,10 @@ def _evaluate_host(connection: _Connection) -> Decision:
 
 def _is_agent_traffic(connection: _Connection) -> bool:
     client, host = connection.peer, connection.subject
-    is_dns = connection.port == DNS_PORT and connection.protocol != "sctp" and (host.is_mesh or host.is_resolver)
+    has_own_address = host.entry is not None and host.address == host.entry.address
+    is_dns = connection.port == DNS_PORT and connection.protocol != "sctp" and (has_own_address or host.is_resolver)
     if client.is_device:
-        return is_dns and client.owner == host.owner and host.is_mesh and host.address.version == 4
+        return is_dns and has_own_address and client.owner == host.owner
     is_ping = connection.protocol in ("icmp", "icmpv6") and client.is_host
     return is_dns or is_ping or any(map(connection.matches, agent_traffic.RULES))
 

@@ -9,6 +9,7 @@ import asyncio
 from collections.abc import Iterable, Iterator, Mapping, Sequence, Set
 from contextlib import suppress
 from functools import lru_cache, partial
+from ipaddress import IPv4Address
 from logging import WARNING
 from typing import Any, Final, Literal, Self
 
@@ -26,6 +27,7 @@ from weavemesh.base.own_pod import with_node_note
 from weavemesh.base.problem import Problem
 from weavemesh.base.service import Service
 from weavemesh.base.state_directory import StateDirectory
+from weavemesh.base.types import EXPOSED_IDENT, HOST_IDENT
 from weavemesh.config.agent_config import AgentConfig
 from weavemesh.mesh.control.address_pool import AddressPool
 from weavemesh.mesh.directory import document
@@ -194,6 +196,7 @@ class PolicySources(Service):
         self._directory, self._mesh, self._peers = directory, mesh, peers
         self._nodes, self._pool = nodes, pool
         self._mesh_networks = pool.networks()
+        self.tunnel, self.addresses_changed = config.interface, pool.changed
         self._policy_from = config.policy_from
         self._export_path = config.run_dir / copies.EXPORT_FILE
         self._export_problem: Problem | None = None
@@ -256,6 +259,10 @@ class PolicySources(Service):
         """The addresses of the Kubernetes cluster's DNS servers. Empty unless a policy names domains."""
         return self._cluster.resolvers
 
+    def own_addresses(self) -> tuple[IPv4Address, ...]:
+        """Return this host's mesh address, and then its exposed address, as far as it has them."""
+        return tuple(filter(None, map(self._pool.address_of, (HOST_IDENT, EXPOSED_IDENT))))
+
     @property
     def _cluster(self) -> Source:
         return self._sources.get(KUBERNETES, Source())
@@ -280,7 +287,8 @@ class PolicySources(Service):
         local = await asyncio.to_thread(_readable, self._directory.policies(peer))
         config = None if self._directory.clusters.of(peer) else self.config_of(peer)
         signed = self.by_source.get(MESH_FILE, ()) if config and config.revision else ()
-        return self._as_enforced(Policies((*local.policies, *signed)))
+        is_current = config is not None and config.hosts_fingerprint == self.without_twins.hosts_fingerprint
+        return self._as_enforced(Policies((*local.policies, *(signed if is_current else Policies(signed).for_pods))))
 
     def _as_enforced(self, policies: Policies) -> Policies:
         return with_twins(replace(policies, signed=self.policies.signed), self._mesh_networks)
@@ -299,9 +307,11 @@ class PolicySources(Service):
             return "gets its policies from its Kubernetes cluster"
         if config is None or config.fingerprint is None:
             return "has not stated its policies"
-        for policies in (Policies(), Policies(self.by_source.get(MESH_FILE, ())), self.without_twins):
-            if policies.fingerprint == config.fingerprint:
-                return self._as_enforced(policies)
+        for_hosts = self.without_twins.for_hosts if config.hosts_fingerprint else ()
+        if config.hosts_fingerprint in (None, "", self.without_twins.hosts_fingerprint):
+            for policies in (Policies(), Policies(self.by_source.get(MESH_FILE, ())), self.without_twins):
+                if policies.fingerprint == config.fingerprint:
+                    return self._as_enforced(Policies((*policies.for_pods, *for_hosts)))
         if not config.fingerprint:
             return "cannot apply its policies"
         if self.is_node:

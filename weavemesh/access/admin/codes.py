@@ -43,10 +43,18 @@ REVISION_OVERRIDDEN = Code(
 REVISION_UNSUPPORTED = Code(
     name="revision-unsupported",
     severity="fault",
-    meaning="The mesh file has parts that need a newer release. If they are policies, a plain host denies all "
-    "connections that no other policy allows.",
+    meaning="The mesh file has parts that need a newer release. If they are policies for containers, a plain host "
+    "denies all connections that no other policy allows. If they are policies for hosts, its own ports stay open.",
     cause="`weavemesh status peers` shows each host's version.",
     remedy="Upgrade weavemesh on this host, or apply a file without that part.",
+)
+HOST_UNPROTECTED = Code(
+    name="host-unprotected",
+    severity="open",
+    meaning="A policy for hosts selects a host whose release ignores it, so that host's ports are open to the mesh. "
+    "Devices still reach it only as the policy allows.",
+    cause="It runs 0.7.0, and joined or was downgraded after the policy was applied.",
+    remedy="Upgrade weavemesh on that host.",
 )
 ADMIN_KEY_MISSING = Code(
     name="admin-key-missing",

@@ -6,10 +6,14 @@ from typing import Any, Final, NamedTuple
 from weavemesh.access.admin.replica import Replica
 from weavemesh.access.admin.revision import Content
 from weavemesh.base.errors import UserError
+from weavemesh.policy.formats.read import read
 from weavemesh.policy.sources import CLOSING_RULES
 
 DENY_ALL: Final = {"policies": {"mesh-file-unavailable": CLOSING_RULES}}
-"""A deny-all policy that is enforced in place of policies that this host has lost or cannot parse."""
+"""A deny-all policy that is enforced in place of policies that this host has lost or cannot parse.
+
+It selects no host, because closing the host's own ports could shut out the operator who has to repair it.
+"""
 
 
 class Decision(NamedTuple):
@@ -34,6 +38,13 @@ def decide(replica: Replica, *, protected_by: str) -> Decision:
         return Decision(Content(), [])
     try:
         content = revision.content()
-        return Decision(content, [*content.policies.values()], revision.unknown_sections())
+        unknown = revision.unknown_sections()
     except UserError as error:
         return Decision(None, [DENY_ALL], [error.sentence])
+    try:
+        for document in content.host_policies.values():
+            read(document, is_mesh_file=True)
+    except UserError as error:
+        # The others alone would close the ports that this one opens.
+        return Decision(content, [*content.policies.values()], [*unknown, f"the policies for hosts ({error.sentence})"])
+    return Decision(content, [*content.all_policies.values()], unknown)

@@ -107,8 +107,6 @@ class MeshFiles(PolicyFiles):
                     remedy="use a name or an ID from `weavemesh status peers`",
                 )
         documents = (_with_host_ids(single, known) for combined in self.documents for single in split(combined))
-        if any(selects_hosts(single) for combined in self.documents for single in split(combined)):
-            raise UserError("this build does not enforce policies for hosts", remedy="remove them")
         by_name = {read(document, is_mesh_file=True)[0].name: document for document in documents}
         dns = self._signed_dns()
         return Content(

@@ -19,6 +19,7 @@ from weavemesh.access.routes.service import RouteService
 from weavemesh.base import supervision
 from weavemesh.base.autosave import not_stored, warnings
 from weavemesh.base.errors import UserError
+from weavemesh.base.formatting import abridged
 from weavemesh.base.logs import Event, log
 from weavemesh.base.node_remedies import GIVE_ADMIN_KEY
 from weavemesh.base.problem import Problem
@@ -37,6 +38,8 @@ from weavemesh.policy.sources import MESH_FILE, PolicySources
 
 LAG_CHECK_INTERVAL_S: Final = 2.0
 """Interval between checks for hosts that have not received the current revision through gossip."""
+NAMED_MAX: Final = 3
+"""Maximum number of hosts to name in a problem."""
 
 
 class AdminService(Service):
@@ -123,7 +126,30 @@ class AdminService(Service):
             yield "Note", "--admin or WEAVEMESH_ADMIN has no effect, because `weavemesh admin` has retired its key"
 
     async def problems(self) -> Iterable[Problem]:
-        return filter(None, (self._missing_revision_problem(), self._unsupported, *self._reconciler.problems))
+        own = self._missing_revision_problem(), self._unsupported, *self._reconciler.problems
+        return filter(None, (*own, self._unprotected_hosts_problem()))
+
+    def _unprotected_hosts_problem(self) -> Problem | None:
+        """Return a problem if a policy selects hosts that run a release without policies for hosts.
+
+        While 0.7.0 is adjacent, a host that ignores these policies can join. Then delete this method and its code.
+        """
+        policies, directory = self._sources.policies, self._host.directory
+        owners = self._host.peers.ranges.keys() - directory.gone if policies.for_hosts else ()
+        hosts = [
+            peer
+            for peer in sorted(owners)
+            if (config := self._sources.config_of(peer)) and config.hosts_fingerprint is None
+            if policies.protecting(peer) and directory.clusters.of(peer) is None
+        ]
+        if not hosts:
+            return None
+        names = abridged([*map(directory.display_name, hosts)], at_most=NAMED_MAX)
+        return codes.HOST_UNPROTECTED(
+            f"the ports of {names} are open to the mesh, because the release there ignores policies for hosts",
+            remedy="upgrade weavemesh there",
+            peers=hosts[:NAMED_MAX],
+        )
 
     def _ring_id(self) -> str | None:
         ring_id = self._host.pool.allocator.ring_id
@@ -201,7 +227,7 @@ class AdminService(Service):
             tag=applied.tag if applied else "",
             is_empty=not (revision and revision.body),
             has_conflict=self._has_conflict,
-            has_policies=bool(self._sources.policies.policies),
+            has_policies=bool(self._sources.policies.for_pods),
             only_observes=self._host.config.policy == "observe",
             has_local_policies=any(policies for name, policies in self._sources.by_source.items() if name != MESH_FILE),
             fingerprint=None if self._host.config.node else self._policy.fingerprint(),
@@ -210,7 +236,7 @@ class AdminService(Service):
             routes=networks_digest(status.network for status in self._routes.statuses()),
             file_routes=networks_digest(content.routes),
             file_has_dns=bool(content.all_names or content.resolvers),
-            file_has_policies=bool(content.policies),
+            file_has_policies=bool(content.all_policies),
         )
 
     def _on_local_change(self) -> None:

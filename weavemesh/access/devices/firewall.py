@@ -9,6 +9,7 @@ from gossip import PeerName
 from weavemesh.access.devices.expiry import Expiry
 from weavemesh.access.devices.expiry_rules import with_expiries
 from weavemesh.access.devices.rules import DeviceFilter
+from weavemesh.access.devices.to_hosts import ToHosts
 from weavemesh.base import supervision
 from weavemesh.base.notifier import Notifier
 from weavemesh.base.problem import Problem
@@ -24,6 +25,8 @@ from weavemesh.linux.nftables.elements import Group, address_of, element, group_
 from weavemesh.linux.nftables.table_guard import NftTableGuard
 from weavemesh.mesh.directory.model import Entry, UsersChange
 from weavemesh.mesh.host import Host
+from weavemesh.policy.enforce.compiler import Family
+from weavemesh.policy.enforce.enforcer import Enforcer
 
 INTERVAL_S: Final = 0.05
 _CONTAINERS, _HOSTS = 0, 1
@@ -36,8 +39,9 @@ class DeviceFirewall:
     The rules follow the containers of all hosts, and exist only while this host has devices.
     """
 
-    def __init__(self, host: Host) -> None:
+    def __init__(self, host: Host, *, enforcer: Enforcer) -> None:
         self._host, self._is_enabled = host, False
+        self._enforcer, self._to_hosts = enforcer, ToHosts(host.directory)
         self._addresses: dict[PeerName, Group] = {}
         """Maps each peer to the addresses of its containers and the addresses of the host itself. This is a cache of
         the directory.
@@ -49,6 +53,8 @@ class DeviceFirewall:
         self._reconciler = Reconciler(self._reconcile, interval_s=INTERVAL_S)
         host.directory.users_changed.watch(self._on_users_changed)
         host.peers.routes.changed.watch(self._wake)
+        host.directory.clusters.changed.watch(lambda _: self._wake())
+        enforcer.policies_changed.watch(self._wake)
 
     @property
     def problems(self) -> tuple[Problem, ...]:
@@ -117,6 +123,8 @@ class DeviceFirewall:
             non_public = await self._host.viewer.ask(non_public_networks, routes=()) if self._with_internet else None
         except OSError as error:
             non_public, problems = None, (problem_of(TUNNEL_DEVICE_FAILED, "listing this host's networks", error),)
+        families = tuple(map(Family, self._host.pool.networks()))
+        to_hosts, protected = self._to_hosts.build(self._enforcer.policies, families)
         chains = DeviceFilter(
             mesh=self._host.pool.networks(),
             tunnel=self._host.config.interface,
@@ -125,8 +133,9 @@ class DeviceFirewall:
             routes=tuple(self._host.peers.routes),
             with_internet=self._with_internet,
             non_public=non_public,
+            to_hosts=to_hosts if to_hosts.rules else None,
         ).chains()
-        table = nft.Table(claims.DEVICES.name, chains, sets=sets, groups=groups)
+        table = nft.Table(claims.DEVICES.name, chains, protected, sets=sets, groups=groups)
         self._guard.declare(with_expiries(table, self._expiries, mesh=self._host.pool.networks()))
         return problems
 

@@ -1,9 +1,9 @@
 """Builds the nftables chains that confine devices, regardless of their own configuration. This module does no I/O.
 
 A device may reach containers, routed networks, Kubernetes Services and this host's DNS server, subject to network
-policies. It cannot reach hosts, except at their addresses in a routed network, and it can never reach this host's local
-networks that are not routed. With `--internet`, it may also reach public addresses that are not on the host's own
-links.
+policies. It reaches a host only through a policy for that host, or at an address in a routed network. It can never
+reach this host's local networks that are not routed. With `--internet`, it may also reach public addresses that are not
+on the host's own links.
 
 Phones may not route the link-local DNS address that pods use, so devices query the host's mesh address instead. The
 `queries` chain translates the mesh address to the link-local address before any other chain runs, and the `responses`
@@ -41,12 +41,14 @@ class DeviceFilter(Struct, frozen=True, kw_only=True):
     with_internet: Collection[IPv4Address]
     non_public: Collection[IPNetwork] | None
     """The networks that internet access excludes. If None, they are unknown, and no device reaches the internet."""
+    to_hosts: nft.Chain | None = None
+    """The chain that accepts what the policies for hosts allow. None if they allow nothing."""
 
     def chains(self) -> tuple[nft.Chain, ...]:
         """Build the chains. Their table needs the address sets `containers4`, `containers6`, `hosts4` and `hosts6`."""
         internet = () if self.non_public is None else self._internet(self.non_public)
         translation = _dns_translation(self.address) if self.address else ()
-        return (*self._filter(has_internet=bool(internet)), *internet, *translation)
+        return (*self._filter(has_internet=bool(internet)), *internet, *translation, *filter(None, [self.to_hosts]))
 
     def _filter(self, *, has_internet: bool) -> Iterator[nft.Chain]:
         anywhere: list[nft.Rule] = [(nft.CT_DIRECTION_REPLY,)]
@@ -63,7 +65,9 @@ class DeviceFilter(Struct, frozen=True, kw_only=True):
             forwarded.append((nft.is_in(nft.DADDR[mesh.version], f"containers{mesh.version}"),))
         for stage, matches in ((claims.DEVICE_INPUT, anywhere), (claims.DEVICE_FORWARD, forwarded + anywhere)):
             routed = (rule for route in self.routes for rule in _routed(route, hook=stage.hook, tunnel=self.tunnel))
-            rules = ((nft.no(_FROM_DEVICE), nft.ACCEPT), *((*match, nft.ACCEPT) for match in matches), *routed)
+            to_hosts = [(nft.jump(self.to_hosts.name),)] if self.to_hosts else []
+            accepting = ((*match, nft.ACCEPT) for match in matches)
+            rules = ((nft.no(_FROM_DEVICE), nft.ACCEPT), *accepting, *to_hosts, *routed)
             last = nft.goto("not-in-mesh") if has_internet and stage.hook == "forward" else nft.DROP
             yield nft.base_chain(stage, (*rules, (last,)))
 

@@ -52,7 +52,7 @@ class DeviceTunnel:
     ) -> None:
         self._host, self._pods, self._addresses, self._enforcer = host, pods, pods.addresses, enforcer
         self.saved = saved
-        self._firewall = DeviceFirewall(host)
+        self._firewall = DeviceFirewall(host, enforcer=enforcer)
         self._interface = interface
         self._admitted: dict[str, Device] = {}
         self._blocked: dict[str, Problem] = {}

@@ -1,6 +1,7 @@
 """Prevents containers from evading their egress rules on Docker's bridges, where traffic is matched by source address.
 
-The nftables table exists only while there are egress rules. It has two chains:
+The nftables table exists only while there are egress rules, or while a policy protects the host, whose rules
+restrict each container in the same way. It has two chains:
 
 - `sources`: the bridge ports of a container with egress rules accept only that container's own source addresses.
 - `input`: new bridge ports cannot reach the host or anything beyond it, from dockerd's Join call until the container's

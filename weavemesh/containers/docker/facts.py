@@ -32,7 +32,7 @@ def facts_of(container: Container, networks: Mapping[str, Network]) -> Facts:
         state="stopped" if not state.pid else "paused" if state.paused else "running",
         health=state.health.status if state.health else "",
         networks=tuple(_network(container, name, networks.get(name)) for name in sorted({*endpoints, *unlisted})),
-        published=port_ranges(_published_ports(container))[:PUBLISHED_RANGES_MAX],
+        published=published_ranges(container),
         engine_forwards_ports=True,
         has_resolver=True,
         links=tuple(link.rpartition(":")[2] for link in links),
@@ -65,6 +65,10 @@ def _network(container: Container, name: str, network: Network | None) -> facts.
 def _is_routed(address: str, network: Network) -> bool:
     option = f"com.docker.network.bridge.gateway_mode_ipv{6 if ':' in address else 4}"
     return (network.options or {}).get(option) == "routed"
+
+
+def published_ranges(container: Container) -> tuple[PublishedPort, ...]:
+    return port_ranges(_published_ports(container))[:PUBLISHED_RANGES_MAX]
 
 
 def _published_ports(container: Container) -> Iterator[PublishedPort]:

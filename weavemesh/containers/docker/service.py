@@ -27,6 +27,7 @@ from weavemesh.containers.docker.bridge_ports import BridgePorts
 from weavemesh.containers.docker.container_routes import ContainerRoutes
 from weavemesh.containers.docker.containers import Containers
 from weavemesh.containers.docker.driver import DockerNetwork
+from weavemesh.containers.docker.facts import published_ranges
 from weavemesh.containers.docker.gateway_bridge import GatewayBridge
 from weavemesh.containers.docker.plugin import Plugin
 from weavemesh.containers.docker.publisher import Publisher
@@ -74,6 +75,8 @@ class DockerService(Service):
         """Docker's networks by name, as of the last change of a container."""
         self._placeholders = Reconciler(self._move_placeholders, interval_s=_PLACEHOLDERS_INTERVAL_S)
         self._containers.changed.watch(self._placeholders.wake)
+        self._containers.changed.watch(self._keep_ports_open)
+        enforcer.policies_changed.watch(self._keep_ports_open)
         self._has_docker = False
         self._on_closed_ports: list[str] = []
         """The notes as of the last call of `problems`, which may block."""
@@ -92,6 +95,11 @@ class DockerService(Service):
             self.ports.run,
             self._placeholders.run,
         )
+
+    def _keep_ports_open(self) -> None:
+        if self._enforcer.protects_host and self._containers.is_current:
+            running = self._containers.running.values()
+            self._enforcer.set_proxied(port for container in running for port in published_ranges(container))
 
     async def _move_placeholders(self) -> None:
         containers = self._containers

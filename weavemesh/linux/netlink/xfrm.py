@@ -10,7 +10,7 @@ import struct
 from collections.abc import Collection
 from typing import Final, NamedTuple
 
-from weavemesh.base.types import IPAddress
+from weavemesh.base.types import IPAddress, IPNetwork
 from weavemesh.linux import claims
 from weavemesh.linux.netlink.sockets import NetlinkSocket, Request, pack_attribute
 
@@ -21,8 +21,8 @@ INPUT: Final = 0
 FORWARD: Final = 2
 _BLOCK: Final = 1
 _XFRMA_MARK: Final = 21
-_SELECTOR: Final = struct.Struct("=16s16s8xHBB4xi4x")
-"""struct xfrm_selector: destination, source, family, both prefix lengths, and the index of the output interface."""
+_SELECTOR: Final = struct.Struct("=16s16s8xHBBB3xi4x")
+"""struct xfrm_selector: destination, source, family, both prefix lengths, protocol, and output interface."""
 _POLICY: Final = struct.Struct("=56s32s64xI4xBB6x")
 """struct xfrm_userpolicy_info: selector, limits of bytes and packets, priority, direction and action."""
 _POLICY_ID: Final = struct.Struct("=56s4xB3x")
@@ -40,16 +40,24 @@ class Block(NamedTuple):
 
 
 def from_address(address: IPAddress, *, direction: int) -> Block:
-    selector = _SELECTOR.pack(b"", address.packed, _FAMILIES[address.version], 0, address.max_prefixlen, 0)
+    selector = _SELECTOR.pack(b"", address.packed, _FAMILIES[address.version], 0, address.max_prefixlen, 0, 0)
     return Block(selector, direction)
 
 
 def to_address(address: IPAddress) -> Block:
-    return Block(_SELECTOR.pack(address.packed, b"", _FAMILIES[address.version], address.max_prefixlen, 0, 0), FORWARD)
+    selector = _SELECTOR.pack(address.packed, b"", _FAMILIES[address.version], address.max_prefixlen, 0, 0, 0)
+    return Block(selector, FORWARD)
+
+
+def to_host(source: IPNetwork, destination: IPNetwork | None, *, protocol: int) -> Block:
+    """Return an entry for packets to this host. A `destination` of None stands for all of its addresses."""
+    target, length = (b"", 0) if destination is None else (destination.network_address.packed, destination.prefixlen)
+    family, client = _FAMILIES[source.version], source.network_address.packed
+    return Block(_SELECTOR.pack(target, client, family, length, source.prefixlen, protocol, 0), INPUT)
 
 
 def to_interface(index: int, *, version: int) -> Block:
-    return Block(_SELECTOR.pack(b"", b"", _FAMILIES[version], 0, 0, index), FORWARD)
+    return Block(_SELECTOR.pack(b"", b"", _FAMILIES[version], 0, 0, 0, index), FORWARD)
 
 
 def is_unsupported() -> bool:

@@ -15,6 +15,7 @@
 - A Docker container's bridge addresses also lead to its chain `from/ADDRESS`. The `bridged-…` chains apply it to
   traffic that reaches the host or leaves the bridge. `containers.docker.bridge_ports` prevents spoofing of these
   addresses.
+- `own_host` leads the connections to the host itself to the same chains of policies.
 
 `weavemesh.policy.evaluation` makes the same decisions in Python in order to explain them.
 """
@@ -233,6 +234,7 @@ class Compiler:
         self._names = unique_names({policy: policy.name for policy in policies.policies})
         self._chains: dict[str, PolicyChain] = {}
         """Cache of compiled policy chains, by chain name."""
+        self._unnamed: dict[tuple[model.Rule, ...], SharedChain] = {}
         self._cases: dict[tuple[model.Direction, unknown_labels.Case], SharedChain] = {}
         self._dns_rules: dict[tuple[bool, tuple[PolicyChain, ...] | None], list[nft.Rule]] = {}
 
@@ -244,9 +246,8 @@ class Compiler:
         rate limit.
         """
         allowed_out = _allowed_out(number)
-        allowed_in = nft.ct_mark(_EGRESS_ALLOWED | _INGRESS_ALLOWED | number, claims.POLICY_MASK)
         elsewhere = [(nft.no(nft.saddr(family.network)), nft.no(nft.daddr(family.network))) for family in self.families]
-        for side, allowed in ((EGRESS, allowed_out), (INGRESS, allowed_in)):
+        for side, allowed in ((EGRESS, allowed_out), (INGRESS, allowed_in(number))):
             pods = [(family.version, f"{side.pods}-pods{family.suffix}") for family in self.families]
             rules = (
                 (allowed, nft.ACCEPT),
@@ -369,12 +370,12 @@ class Compiler:
         """
         name = f"{side.pods}/{address}"
         if entry is None:
-            is_any = any(policy.rules(side.direction) is not None for policy in self.policies.policies)
+            is_any = any(policy.rules(side.direction) is not None for policy in self.policies.for_pods)
             return [Chain(name, ((side.deny,),))] if is_any else []
         if any(policy.rules(side.direction) is not None for policy in self.policies.undecided(entry)):
             return self._undecided_chains(side, name, entry, policies)
         selecting = [
-            self._chain(policy, side)
+            self.policy_chain(policy, side)
             for policy in self.policies.selecting(entry)
             if policy.rules(side.direction) is not None
         ]
@@ -460,7 +461,21 @@ class Compiler:
             ]
         return self._dns_rules[key]
 
-    def _chain(self, policy: model.Policy, side: Side) -> PolicyChain:
+    def accepting(self, rules: tuple[model.Rule, ...]) -> SharedChain:
+        """Return a chain for ingress rules that belong to no policy. Their peers must be among `members`."""
+        if rules not in self._unnamed:
+            policy = model.Policy(hashed("host-rules", rules), model.NO_PODS, rules)
+            others: dict[str, Chain] = {}
+            chain = Chain(policy.name, tuple(self._rules(policy, INGRESS, policy.name, others)))
+            self._unnamed[rules] = SharedChain(chain, tuple(others.values()), *self._sets_of([policy], INGRESS))
+        return self._unnamed[rules]
+
+    def peer_in(self, members: Members, side: Side, family: Family) -> nft.Part:
+        """Match connections whose remote endpoint is in one of `members`."""
+        return side.peer_in(family.version, self._sets[members] + family.suffix)
+
+    def policy_chain(self, policy: model.Policy, side: Side) -> PolicyChain:
+        """Return the chain with a policy's rules for one direction."""
         name = f"{self._names[policy]}/{side.word}"
         if name not in self._chains:
             others: dict[str, Chain] = {}
@@ -550,7 +565,7 @@ class Compiler:
                 yield network.version, (side.peer_is(network),)
             case model.Pods() | model.Hosts():
                 for family in self.families:
-                    yield family.version, (side.peer_in(family.version, self._sets[peer] + family.suffix),)
+                    yield family.version, (self.peer_in(peer, side, family),)
             case model.Domains() | model.Nodes() | model.Resolvers():
                 for addresses, family in product(_addresses_of(peer), self.families):
                     yield family.version, (side.peer_in(family.version, address_set(addresses, family.version)),)
@@ -562,9 +577,7 @@ class Compiler:
             yield None, ()
         for port in rule.ports or ():
             if isinstance(port, model.PortRange):
-                is_all = (port.first, port.last) == (0, 65535)
-                number = () if is_all else (side.port_is(range(port.first, port.last + 1)),)
-                yield None, (nft.l4proto(port.protocol), *number)
+                yield None, port_match(port, side)
             else:
                 for ports in _named_ports(port):
                     for family in self.families:
@@ -601,6 +614,17 @@ class Compiler:
         yield from self._matching(possible, side, verdicts, name, others)
 
 
+def port_match(ports: model.PortRange, side: Side) -> tuple[nft.Part, ...]:
+    """Match connections to a range of the server's ports."""
+    is_all = (ports.first, ports.last) == (0, 65535)
+    return nft.l4proto(ports.protocol), *(() if is_all else (side.port_is(range(ports.first, ports.last + 1)),))
+
+
+def allowed_in(number: int) -> nft.Part:
+    """Match the connections that this version of the rules has allowed in both directions."""
+    return nft.ct_mark(_EGRESS_ALLOWED | _INGRESS_ALLOWED | number, claims.POLICY_MASK)
+
+
 def _for_itself(case: unknown_labels.Case) -> unknown_labels.Case:
     """Return the policies that decide a pod's connection to itself, which the `namespace` tier always allows."""
     is_isolated = any(policy.tier == "namespace" for policy in case)
@@ -624,6 +648,9 @@ def _members_of(policy: model.Policy, *directions: model.Direction) -> Iterator[
 
     Only the rules for the given directions are considered; the default is both ingress and egress.
     """
+    if isinstance(policy, model.HostPolicy):
+        # The agents' own traffic comes from there.
+        yield model.Hosts()
     for direction in directions or model.DIRECTIONS:
         for rule in policy.rules(direction) or ():
             yield from (peer for peer in rule.peers or () if isinstance(peer, model.Pods | model.Hosts))

@@ -9,7 +9,7 @@ disconnected if the kernel refuses a change of its policies.
 
 import asyncio
 import time
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterable, Iterator
 from contextlib import suppress
 from ipaddress import IPv4Address, IPv4Network, collapse_addresses
 from typing import Final
@@ -26,7 +26,7 @@ from weavemesh.base.notifier import Notifier
 from weavemesh.base.problem import Problem
 from weavemesh.base.reconciler import Reconciler
 from weavemesh.base.service import Service
-from weavemesh.base.types import DEVICE_IDENT, IPAddress
+from weavemesh.base.types import DEVICE_IDENT, HOST_IDENT, IPAddress
 from weavemesh.linux import claims, ipvs
 from weavemesh.linux.firewalls.iptables import DNS_SERVER
 from weavemesh.linux.host_kernel import HostKernel
@@ -35,7 +35,7 @@ from weavemesh.linux.nftables import kernel_features as features
 from weavemesh.linux.nftables.counters import Labels, NamedCounters
 from weavemesh.linux.nftables.rules import Count
 from weavemesh.linux.nftables.table_guard import NftTableGuard
-from weavemesh.mesh.directory.model import Entry, UsersChange
+from weavemesh.mesh.directory.model import Entry, PublishedPort, UsersChange
 from weavemesh.mesh.directory.service import Directory
 from weavemesh.mesh.peers.table import PeerTable
 from weavemesh.policy import codes
@@ -45,7 +45,8 @@ from weavemesh.policy.enforce import kernel_table
 from weavemesh.policy.enforce.compiled import CompiledPolicies
 from weavemesh.policy.enforce.denials import Denials
 from weavemesh.policy.enforce.first_queries import FirstQueries
-from weavemesh.policy.enforce.gate import GatedPod, PolicyGate
+from weavemesh.policy.enforce.gate import Gated, GatedHost, GatedPod, PolicyGate
+from weavemesh.policy.enforce.own_host import OwnHost
 from weavemesh.policy.enforce.peer_labels import PeerLabels
 from weavemesh.policy.enforce.rules import PolicyRules
 from weavemesh.policy.evaluation import evaluate
@@ -152,6 +153,8 @@ class Enforcer(Service):
 
         The search is skipped while they stay the same.
         """
+        self._proxied: frozenset[PublishedPort] = frozenset()
+        self._own_host: OwnHost | None = None
         self._noisy: tuple[IPv4Network, ...] = ()
         self._undescribed: set[IPv4Address] = set()
         """The local pods whose labels the latest table lacks."""
@@ -163,6 +166,8 @@ class Enforcer(Service):
         directory.users_changed.watch(self._on_users_changed)
         sources.changed.watch(self._on_policies_changed)
         domains.resolvers_changed.watch(self._reconciler.wake)
+        peers.routes.changed.watch(self._follow_own_host)
+        sources.addresses_changed.watch(self._follow_own_host)
         self._guard.attempted.watch(self._on_attempt)
         self._reconciler.passes.watch(self._on_attempt)
 
@@ -175,6 +180,38 @@ class Enforcer(Service):
         if self._is_active:
             return self._compiled
         return None if self._awaits_cluster() else _NO_POLICIES
+
+    @property
+    def policies(self) -> Policies:
+        """The current policies, which the kernel may not have yet."""
+        return self._sources.policies
+
+    @property
+    def protects_host(self) -> bool:
+        """Whether a policy selects this host itself."""
+        return bool(self._sources.policies.protecting(self._peers.own_name))
+
+    def set_proxied(self, ports: Iterable[PublishedPort]) -> None:
+        """Set the ports that an engine publishes itself, also for containers outside the mesh. They stay open."""
+        self._proxied = frozenset(ports)
+        self._follow_own_host()
+
+    def _describe_host(self) -> OwnHost | None:
+        if not self.protects_host:
+            return None
+        # The descriptions are stored, so the ports of the mesh's containers are known before their engine responds.
+        described = (pod.description for pod in self._directory.pods().values() if pod.description)
+        return OwnHost(
+            id=self._peers.own_name,
+            tunnel=self._sources.tunnel,
+            addresses=self._sources.own_addresses(),
+            routed=tuple(route.network for route in self._peers.routes if route.role in ("gateway", "inside")),
+            proxied=self._proxied.union(*(pod.published for pod in described if pod.engine_forwards_ports)),
+        )
+
+    def _follow_own_host(self) -> None:
+        if self._describe_host() != self._own_host:
+            self._reconciler.wake()
 
     @property
     def is_failing(self) -> bool:
@@ -202,10 +239,13 @@ class Enforcer(Service):
         )
 
     def restricts_egress(self, pod: Entry) -> bool:
-        """Return whether egress rules are enforced for a local pod, or might be once its labels are known."""
+        """Return whether rules restrict where a local pod connects, or might once its labels are known.
+
+        These are its egress rules, and the rules that protect its host.
+        """
         policies = self._sources.policies
         candidates = (*policies.selecting(pod), *policies.undecided(pod))
-        return self.is_enforced and any(policy.egress is not None for policy in candidates)
+        return self.is_enforced and (self.protects_host or any(policy.egress is not None for policy in candidates))
 
     def denies_mesh_dns(self, pod: Entry) -> bool:
         """Return whether the egress rules of a local pod keep it from querying the mesh's DNS server."""
@@ -425,10 +465,10 @@ class Enforcer(Service):
         # If the kernel has refused the table, this closes the pods that have no rules yet.
         await self._gate.hold(gated)
 
-    async def _compile(self) -> Mapping[str, GatedPod]:
+    async def _compile(self) -> Gated:
         """Compile the current policies and pods into an nftables table, and schedule it to be applied to the kernel.
 
-        Return the pods that it restricts, by ident.
+        Return what it restricts.
         """
         policies = self._sources.policies
         is_new = self._compiled is None or policies is not self._compiled.policies
@@ -449,10 +489,16 @@ class Enforcer(Service):
             self._rules.set_own(with_lost, lost=with_lost.keys() - own.keys())
             self._rules.set_noisy(self._noisy)
             self._rules.set_resolvers(self._domains.resolvers)
+        self._own_host = self._describe_host() if policies.for_hosts else None
+        self._rules.set_own_host(self._own_host)
         counters = self._counters.values
         table = await asyncio.to_thread(self._rules.table, counters) if is_new else self._rules.table(counters)
         restricted = self._rules.gated
-        gated = {ident: restricted[pod.address] for ident, pod in by_ident.items() if pod.address in restricted}
+        gated: dict[str, GatedPod | GatedHost] = {
+            ident: restricted[pod.address] for ident, pod in by_ident.items() if pod.address in restricted
+        }
+        if self._rules.gated_host is not None:
+            gated[HOST_IDENT] = self._rules.gated_host
         await self._gate.release(gated)
         self._guard.declare(table)
         groups = table.groups if table else {}

@@ -1,4 +1,4 @@
-"""Closes the pods that policies select whenever the kernel lacks their rules, as after `nft flush ruleset`.
+"""Closes the pods and the host that policies select whenever the kernel lacks their rules, as after a flush.
 
 No nftables table survives a flush, and a repair comes too late, or never while the agent is stopped. So the gate is in
 the kernel's IPsec database, which no firewall touches. Its entries block the unmarked packets of each selected pod, and
@@ -6,6 +6,7 @@ only the policies' table marks them. See docs/internals/decisions/0042-a-gate-ou
 """
 
 import asyncio
+import socket
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import suppress
 from typing import Final
@@ -15,7 +16,7 @@ from msgspec import Struct
 import weavemesh
 from weavemesh.base.problem import Problem
 from weavemesh.base.reconciler import Reconciler
-from weavemesh.base.types import IPAddress
+from weavemesh.base.types import IPAddress, IPNetwork
 from weavemesh.base.version import release_of
 from weavemesh.linux import claims
 from weavemesh.linux.failures import problem_of
@@ -29,6 +30,8 @@ RESYNC_S: Final = 30.0
 _FIRST_RELEASE: Final = (0, 8, 0)
 _MAPS: Final = {4: "gated", 6: "gated-6"}
 _OPENING: Final = "through-gate"
+LET_THROUGH: Final = nft.jump(_OPENING)
+_WITH_PORTS: Final = (socket.IPPROTO_TCP, socket.IPPROTO_UDP, socket.IPPROTO_SCTP)
 
 
 class GatedPod(Struct, frozen=True, kw_only=True):
@@ -39,6 +42,20 @@ class GatedPod(Struct, frozen=True, kw_only=True):
     bridged: tuple[IPAddress, ...]
     """Its addresses on Docker's bridges."""
     has_egress_rules: bool
+
+
+class GatedHost(Struct, frozen=True):
+    """This host, if a policy selects it. Its entries spare ICMP, so that neighbor discovery and probes keep working."""
+
+    pairs: frozenset[tuple[IPNetwork, IPNetwork | None]]
+    """The sources and destinations of the packets to block. None stands for all addresses of the host."""
+
+    def blocks(self) -> Iterator[xfrm.Block]:
+        return (xfrm.to_host(*pair, protocol=protocol) for pair in self.pairs for protocol in _WITH_PORTS)
+
+
+Gated = Mapping[str, GatedPod | GatedHost]
+"""What the gate closes, by ident."""
 
 
 def chains() -> Iterator[nft.Chain]:
@@ -88,7 +105,7 @@ class PolicyGate:
         """`veth_of` names the host interface for an ident. A gate that is not enabled only removes entries."""
         self._kernel, self._veth_of = kernel, veth_of
         self.is_enabled = is_enabled and not kernel.lacks_xfrm()
-        self._pods: Mapping[str, GatedPod] | None = None
+        self._pods: Gated | None = None
         """The pods whose entries may stay. None until the first call, while those of an earlier agent stay."""
         self._may_add = False
         self._reconciler = Reconciler(self._reconcile)
@@ -106,14 +123,14 @@ class PolicyGate:
     async def run(self) -> None:
         await self._reconciler.run()
 
-    async def release(self, pods: Mapping[str, GatedPod]) -> None:
+    async def release(self, pods: Gated) -> None:
         """Remove the entries that these pods do not need."""
         pods = pods if self.is_enabled else {}
         if self._pods is None or not self._pods.items() <= pods.items():
             self._pods, self._may_add = pods, False
             await self._update()
 
-    async def hold(self, pods: Mapping[str, GatedPod]) -> None:
+    async def hold(self, pods: Gated) -> None:
         """Give these pods their entries."""
         if self.is_enabled and (pods != self._pods or not self._may_add):
             self._pods, self._may_add = pods, True
@@ -142,14 +159,17 @@ class PolicyGate:
             return (problem_of(codes.POLICY_GATE_FAILED, "updating the gate of network policies", error),)
         return ()
 
-    def _apply(self, pods: Mapping[str, GatedPod], *, may_add: bool) -> None:
+    def _apply(self, pods: Gated, *, may_add: bool) -> None:
         # Do not wait for `close`, which a crash would skip.
         if _is_downgraded():
             pods = {}
         indexes = {name: index for index, name in self._kernel.interface_names()} if pods else {}
         wanted = set[xfrm.Block]()
         for ident, pod in pods.items():
-            wanted.update(blocks(pod, veth_index=indexes.get(self._veth_of(ident))))
+            if isinstance(pod, GatedHost):
+                wanted.update(pod.blocks())
+            else:
+                wanted.update(blocks(pod, veth_index=indexes.get(self._veth_of(ident))))
         present = self._kernel.xfrm_blocks()
         self._kernel.change_xfrm_blocks(add=wanted - present if may_add else (), remove=present - wanted)
 

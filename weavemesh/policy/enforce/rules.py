@@ -18,7 +18,7 @@ from weavemesh.linux.nftables.counters import CounterNames
 from weavemesh.linux.nftables.rules import INET_SERVICE, Chain, Count, Map, Set, Table, set_of
 from weavemesh.mesh.directory.model import Entry
 from weavemesh.policy.domains.set_names import USED_SETS
-from weavemesh.policy.enforce import gate
+from weavemesh.policy.enforce import gate, own_host
 from weavemesh.policy.enforce.compiler import EGRESS, Compiler, Family, HostChains, PodChains
 from weavemesh.policy.enforce.denial_counters import DenialCounters
 from weavemesh.policy.enforce.members import Members, MemberSets, PortMembers, Progress
@@ -59,6 +59,10 @@ class PolicyRules:
         self._host = HostChains()
         self.gated: Mapping[IPv4Address, gate.GatedPod] = {}
         """The local pods that the latest table restricts, and whose packets it marks for the gate."""
+        self._own_host: own_host.OwnHost | None = None
+        self._protects_host = False
+        self.gated_host: gate.GatedHost | None = None
+        """What the gate must block for the host itself, if the latest table restricts it."""
         self._is_compiled = True
         """True if the compiled nftables chains are up to date with the local pods and the policies."""
         self._members = MemberSets()
@@ -150,6 +154,11 @@ class PolicyRules:
             self._own, self._lost = dict(own), lost
             self._is_compiled = False
 
+    def set_own_host(self, host: own_host.OwnHost | None) -> None:
+        """Describe this host, so that the policies for hosts can apply. None if they cannot, as on a node."""
+        if host != self._own_host:
+            self._own_host, self._is_compiled = host, False
+
     def set_resolvers(self, resolvers: frozenset[IPAddress]) -> None:
         """Set the addresses that a `model.Resolvers` peer matches."""
         if resolvers != self._resolvers:
@@ -161,11 +170,11 @@ class PolicyRules:
             self._noisy, self._chains = blocks, ()
 
     def table(self, counters: Collection[str] = ()) -> Table | None:
-        """Return the desired table, or None if no policy applies to a local pod. `counters` are those that exist."""
+        """Return the desired table, or None if no policy applies on this host. `counters` are those that exist."""
         if not self._is_compiled:
             self._pods = {address: self._pod(address, entry) for address, entry in self._own.items()}
             pods = [replace(pod, verdicts={}) if address in self._lost else pod for address, pod in self._pods.items()]
-            self._host = self._compiler.host(pods)
+            self._host = self._with_own_host(pods)
             if self._denial_counters is not None:
                 names, compiler = CounterNames(counters), self._compiler
                 self._host = self._denial_counters.added_to(
@@ -191,6 +200,7 @@ class PolicyRules:
         self._chains = self._chains or (
             *self._compiler.common(mark, self._noisy),
             *self._compiler.bridged(mark, self._host.bridges),
+            *(own_host.stages(self._compiler, self._own_host, mark) if self._own_host and self._protects_host else ()),
             *gate.chains(),
             *self._host.chains,
         )
@@ -204,6 +214,19 @@ class PolicyRules:
             marks_epoch=marks_epoch,
             counters=self._counters,
         )
+
+    def _with_own_host(self, pods: Sequence[PodChains]) -> HostChains:
+        """Merge the pods' chains with those that protect the host itself."""
+        host, entries = self._own_host, [entry for entry in self._own.values() if entry]
+        compiled = own_host.compile_host(self._compiler, host, entries) if host and self._compiler.families else None
+        self._protects_host, self.gated_host = compiled is not None, None
+        if host is None or compiled is None:
+            return self._compiler.host(pods)
+        if self.is_enforced:
+            self.gated_host = own_host.gated(self._compiler, host, entries)
+        chains, maps = compiled
+        merged = self._compiler.host([*pods, chains])
+        return replace(merged, maps=(*merged.maps, *maps))
 
     def _compile(self, policies: Policies, families: tuple[Family, ...]) -> None:
         self._compiler = Compiler(

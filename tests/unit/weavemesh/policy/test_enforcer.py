@@ -45,6 +45,7 @@ class Rules(PolicyRules):
         self.pods = {}
         self.own = {}
         self.gated = {}
+        self.gated_host = None
         self.count = 0
 
     @property
@@ -71,6 +72,8 @@ class Rules(PolicyRules):
 
     def set_own(self, own, **_):
         self.own = own
+
+    def set_own_host(self, host): ...
 
     def set_noisy(self, blocks): ...
 

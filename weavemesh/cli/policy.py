@@ -166,7 +166,8 @@ def _read(names: Sequence[str], *, is_recursive: bool) -> PolicyFiles:
 
 def row(summary: requests.PolicySummary) -> tuple[Cell, ...]:
     """Return the table cells for a policy."""
-    return summary.name, summary.pods, _SOURCES.get(summary.source, summary.source), summary.selects
+    selected = "this host" if summary.selects_host else summary.pods
+    return summary.name, selected, _SOURCES.get(summary.source, summary.source), summary.selects
 
 
 def denial_line(denial: requests.Denial) -> str:

@@ -1,8 +1,10 @@
 """`weavemesh why` explains the path between two hosts or pods, and whether network policies allow a connection."""
 
 import os
+import re
 from collections.abc import Sequence
 from functools import partial
+from typing import Final
 
 import click
 import msgspec
@@ -10,18 +12,18 @@ import msgspec
 from weavemesh.api.client import ApiClient
 from weavemesh.base.own_pod import is_in_pod
 from weavemesh.base.terminal import paragraphs
-from weavemesh.cli.shared import completion
+from weavemesh.cli.shared import completion, parameters
 from weavemesh.cli.shared.command import Command
 from weavemesh.cli.shared.invocation import Invocation
-from weavemesh.cli.shared.parameters import (
-    Port,
-    port,
-)
+from weavemesh.cli.shared.parameters import Port
 from weavemesh.cli.shared.remote_program import command_words, output_of
 from weavemesh.cli.shared.result import HostResults, Output, Result
 from weavemesh.containers.multicast import text as multicast
 from weavemesh.operations.remote.hosts import TargetHost
 from weavemesh.operations.status.why import explain
+
+_WITH_PORT: Final = re.compile(r"(?:([^:]+)|\[(.+)\]):([0-9]+)")
+"""Matches `office:22` and `[fd00::1]:22`."""
 
 
 @click.command(cls=Command, example="why shop/web shop/db tcp/5432", on="all")
@@ -39,13 +41,16 @@ from weavemesh.operations.status.why import explain
 @click.argument(
     "port",
     required=False,
-    type=port,
+    type=parameters.port,
     metavar="[PROTOCOL/PORT]",
-    help="also say which network policies allow or deny connections from A to this port of B",
+    help="also say which network policies allow or deny connections from A to this port of B; "
+    "B:22 is short for B tcp/22",
 )
 @click.pass_obj
 def why(cli: Invocation, source: str, destination: str | None, port: Port | None) -> Output:
     """Explain the path between two hosts or pods, and whether network policies allow a connection."""
+    if port is None and (both := _WITH_PORT.fullmatch(destination or "")):
+        destination, port = both[1] or both[2], parameters.port(both[3])
 
     def agent_of(name: str) -> ApiClient | None:
         return cli.hosts.running(name).agent if cli.hosts is not None and len(cli.hosts) > 1 else None

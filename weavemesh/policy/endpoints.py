@@ -5,9 +5,10 @@ from ipaddress import IPv4Address, ip_address, ip_network
 from typing import Final
 
 from msgspec import Struct
+from msgspec.structs import replace
 
 from gossip import Lineage, PeerName
-from weavemesh.base.types import IPAddress, IPNetwork
+from weavemesh.base.types import EXPOSED_IDENT, HOST_IDENT, IPAddress, IPNetwork
 from weavemesh.mesh.control.address_pool import AddressPool
 from weavemesh.mesh.directory.index import Owners
 from weavemesh.mesh.directory.model import DEVICE_LABEL, Entry, Labels
@@ -114,6 +115,16 @@ class Endpoints:
             is_node=owner is not None and clusters.of(owner) is not None,
         )
 
+    def own_host_at(self, address: IPAddress) -> Endpoint:
+        """Return this host as the endpoint at any of its addresses, such as those on its LAN and on its bridges."""
+        own = self.at(self._pool.address_of(HOST_IDENT) or IPv4Address(0))
+        return replace(self.at(address), entry=own.entry, owner=own.owner, has_unique_name=own.has_unique_name)
+
+    def exposed_address(self, version: int) -> IPAddress | None:
+        """Return the address that `weavemesh expose` has added on this host, if any."""
+        address = self._pool.address_of(EXPOSED_IDENT)
+        return address and self.of_version(version, address)
+
     def _lost_container(self, address: IPAddress) -> Found | None:
         """Return the container at this Docker bridge address, if it has lost the mesh address that `in_mesh` needs."""
         running = self._directory.pods_and_lost()
@@ -145,8 +156,17 @@ class Endpoints:
 
     def gateway(self, address: IPAddress) -> str | None:
         """Return the name of the gateway host through which this host currently reaches an external address, if any."""
+        peer = self.gateway_peer(address)
+        return peer and (self._directory.nickname(peer) or peer)
+
+    def gateway_peer(self, address: IPAddress) -> PeerName | None:
+        """Like `gateway`, but return the host's ID."""
         route = None if address in self._peers.routes.nodes else self._peers.routes.tunnelled(address)
-        return (self._directory.nickname(route.gateway) or route.gateway) if route and route.gateway else None
+        return route.gateway if route else None
+
+    def is_gateway_for(self, address: IPAddress) -> bool:
+        """Return whether other hosts may tunnel their packets for an external address to this host."""
+        return any(route.role == "gateway" and address in route.network for route in self._peers.routes)
 
     def node_route(self, address: IPAddress) -> str | None:
         """Return a sentence about this host's packets to a node in another cloud, or None for any other address."""

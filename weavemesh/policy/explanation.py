@@ -33,6 +33,7 @@ from weavemesh.policy.domains.service import DomainService
 from weavemesh.policy.endpoints import Endpoint, Endpoints
 from weavemesh.policy.enforce.enforcer import Enforcer
 from weavemesh.policy.evaluation import evaluate
+from weavemesh.policy.host_access import HostAccess
 from weavemesh.policy.model import Direction, Domains, Policies
 from weavemesh.policy.requests import ConnectionRequest, Decision, Evaluation
 from weavemesh.policy.sources import PolicySources
@@ -67,6 +68,13 @@ class Explanation:
         self._own_name, self._directory, self._pool = own_name, directory, pool
         self._sources, self._policies, self._endpoints = sources, sources.policies, endpoints
         self._domains, self._domain_check = domains, domain_check
+        self._hosts = HostAccess(
+            (request.protocol, request.port),
+            directory=directory,
+            sources=sources,
+            endpoints=endpoints,
+            enforcer=enforcer,
+        )
         self._closed: tuple[IPNetwork, ...] | None = None
         """The non-public networks, which a laptop or phone cannot reach even if it was added to the mesh with
         `--internet`.
@@ -111,10 +119,15 @@ class Explanation:
         if egress.allowed is False and not server.is_mesh and self._names_domain(client):
             notes += await self._resolver_notes(client)
         notes += self._bypass_notes(client, server, egress)
-        if not (may_be_service or (client.is_device and (self._closed is None or not egress.allowed))):
+        at_host = await self._hosts.ingress(client, server)
+        is_own_address = at_host is not None and at_host.allowed is not None and not server.is_mesh
+        if not (
+            may_be_service or is_own_address or (client.is_device and (self._closed is None or not egress.allowed))
+        ):
             notes += self._outside_notes(client, server)
         outside = _OF_NODE if server.node else _outside(server.display_name)
-        ingress = self._decide(client, server, "ingress") if server.is_mesh else outside
+        ingress = at_host or (self._decide(client, server, "ingress") if server.is_mesh else outside)
+        notes += self._hosts.notes(client, server, ingress)
         notes += self._unconfirmed_notes(client, server) if False in (egress.allowed, ingress.allowed) else ()
         notes += self._remote_notes(client, server, egress, ingress)
         notes += _detour_notes(client, server, egress=egress, ingress=ingress)
@@ -202,9 +215,6 @@ class Explanation:
         """Say why a device cannot reach this server."""
         device = client.display_name
         to_container = "point the site's name to its container under `names` in the mesh file"
-        if server.entry is not None:
-            sentence = f"{server.display_name} is a host, and a device cannot connect to a host or its published ports"
-            return Decision(False, (), sentence, f"connect to the container itself, or {to_container}")
         if server.is_mesh:
             return Decision(
                 False, (), f"{device} is a device, and no known {WORKLOAD} has the address {server.address}"
@@ -228,7 +238,7 @@ class Explanation:
             is_routed = self._endpoints.is_routed(server.address)
             return self._endpoints.leads_to_network(server.address) if is_routed else is_public
         is_dns = is_local and server.is_resolver and self._request.port == DNS_PORT
-        return is_dns or (server.entry is not None and server.entry.kind != "host")
+        return is_dns or server.entry is not None
 
     def _is_host_of(self, host: Endpoint, pod: Endpoint) -> bool:
         if host.entry is None or pod.entry is None:
@@ -406,7 +416,9 @@ class Explanation:
             notes.append(f"packets to {server.address} go through the gateway {gateway}")
         elif addresses and is_own and not has_route([str(address) for address in addresses]):
             notes.append(f"this host has no route to {name}, so packets do not arrive")
-        ingress = self._decide(client, server, "ingress") if server.is_mesh else _outside(name)
+        ingress = await self._hosts.ingress(client, server) or (
+            self._decide(client, server, "ingress") if server.is_mesh else _outside(name)
+        )
         address = str(server.address) if addresses else None
         egress = egress if client.is_mesh else _outside(client.display_name)
         return Evaluation(egress=egress, ingress=ingress, in_mesh=False, notes=tuple(notes), address=address)

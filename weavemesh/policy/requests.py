@@ -131,6 +131,8 @@ class PolicySummary(Struct, frozen=True, kw_only=True):
     """Number of selected pods or containers on this host."""
     unsupported: tuple[str, ...] = ()
     """The effect of each field or rule that this release cannot enforce."""
+    selects_host: bool = False
+    """Whether the policy protects this host itself."""
 
 
 class ConnectionRequest(Struct, frozen=True, kw_only=True, omit_defaults=True):
@@ -174,7 +176,7 @@ class PolicyStatus(Struct, frozen=True, kw_only=True):
     enforced: bool
     """False if denied packets are only logged."""
     denied_ingress: int = 0
-    """Number of denied packets to pods on this host. Resets to 0 when the whole rule set is replaced."""
+    """Number of denied packets to this host and its pods. Resets to 0 when the whole rule set is replaced."""
     denied_egress: int = 0
     """Like `denied_ingress`, for packets from these pods."""
     hosts: Mapping[str, str] = {}
@@ -184,7 +186,9 @@ class PolicyStatus(Struct, frozen=True, kw_only=True):
     mesh_file_selects_pods: bool = False
     """Whether a rule of the mesh file names a Kubernetes namespace or cluster."""
     mesh_file_names_hosts: bool = False
-    """Whether a rule of the mesh file has `host:`."""
+    """Whether the mesh file has `host:`."""
+    protected_by: tuple[str, ...] = ()
+    """The policies that protect this host itself."""
 
 
 POLICIES = Request("GET", "/v1/policies", Nothing, tuple[PolicySummary, ...])

@@ -182,6 +182,7 @@ def _policies(policy: PolicyStatus, report: StatusReport) -> str:
     has_devices = len(report.pods) > len(report.pods_without_devices)
     kinds = (report.workload, "device") if has_devices else (report.workload,)
     pods = f"for {policy.pods} {' or '.join(kind if policy.pods == 1 else f'{kind}s' for kind in kinds)} here"
+    pods += " and for this host" if policy.protected_by else ""
     return f"{policy.policies}, {pods}{'' if policy.enforced else '; only observed, nothing is dropped'}"
 
 

@@ -23,7 +23,7 @@ from weavemesh.operations.status.explain import domain_of, find_peer, own_cluste
 from weavemesh.operations.status.report import PeerStatus, StatusReport
 from weavemesh.operations.status.requests import ALL_FIELDS, BRIEF, OBSTACLES, STATED, TRANSIT, HostQuery, ObstacleQuery
 from weavemesh.operations.status.settled_status import settled_status
-from weavemesh.operations.status.why_device import device_notes, is_device, needs_hairpin
+from weavemesh.operations.status.why_device import device_notes, expired_ends, is_device, needs_hairpin
 from weavemesh.operations.status.why_families import compare_obstacles, compare_policies, dual_stack_ends
 from weavemesh.operations.status.why_service import Resolution, resolve_destination, wrong_port
 from weavemesh.policy.requests import EVALUATE, ConnectionRequest, Evaluation
@@ -54,6 +54,8 @@ def explain(
     report = settled_status(client)
     if destination and (transit := _transit(client, start, destination)):
         return transit
+    if expired := expired_ends(client, report, start, destination):
+        return expired
     if (lost := _lost_container(client, report, start, destination)) is not None:
         return [
             printable(f"{lost} is disconnected, so packets in the mesh do not arrive: {advice_on_disconnected(report)}")
@@ -131,13 +133,17 @@ def _explain_connection(
             name=name,
             node_labels=node_labels,
         )
-        evaluation, differences = _evaluate_families(client, query, other=other, family=family)
+        # Only the gateway that the packets pass can tell whether its own address is closed to them.
+        gateways = (peer.nickname or peer.name for peer in report.peers if route and peer.name == route.peer)
+        deciding = next(map(agent_of, gateways), None) if route else other
+        evaluation, differences = _evaluate_families(client, query, other=deciding, family=family)
         lines = evaluation.egress.line("egress"), evaluation.ingress.line("ingress"), *differences, *evaluation.notes
         sentences += map(printable, lines)
         if not evaluation.in_mesh and route is None:
             server = address or evaluation.address
             if server and evaluation.egress.allowed:
                 sentences = needs_hairpin(client, report, start, ip_address(server)) + sentences
+            sentences += _uplink_notes(report, server) if evaluation.ingress.allowed is None else ()
             return [*sentences, *_obstacles(client, report, start, address, port)]
     elif address and route is None and not _is_in_mesh(report, address) and is_device(client, start):
         raise UserError(
@@ -179,6 +185,15 @@ def _explain_connection(
     if family is None and (both := dual_stack_ends(client, *(_address(report, end) for end in ends))):
         obstacles = compare_obstacles(obstacles, _obstacles(client, report, ends[0], both[6][1], port, other=other))
     return [*sentences, *obstacles]
+
+
+def _uplink_notes(report: StatusReport, address: str | None) -> list[str]:
+    """Return a sentence if policies name hosts, and the address is the endpoint of another host."""
+    if address is None or report.policy is None or not report.policy.mesh_file_names_hosts:
+        return []
+    direct = (peer for peer in report.peers if peer.via == "direct" and peer.endpoint)
+    hosts = [peer.host for peer in direct if str(peer.endpoint).rpartition(":")[0].strip("[]") == address]
+    return [printable(f"{address} leads to the uplink of {host}, where no policy applies") for host in hosts[:1]]
 
 
 def _typed_family(start: str, destination: str | None) -> int | None:
@@ -390,8 +405,8 @@ def _end_warning(client: ApiClient, report: StatusReport, end: str, *, is_ipv6: 
         if is_ipv6 and not has_ipv6:
             return f"{users[0].name} is a device without IPv6, so packets do not arrive"
         return (
-            f"{users[0].name} is a device that connects through {peer.host}, and cannot connect to hosts; packets "
-            "arrive only while it is connected"
+            f"{users[0].name} is a device that connects through {peer.host}, and reaches a host only as far as a "
+            "policy for that host allows; packets arrive only while it is connected"
             + ("" if peer.ourselves else ", which `weavemesh device list` shows there")
         )
     if users:

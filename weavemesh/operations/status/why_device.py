@@ -4,11 +4,14 @@ from contextlib import suppress
 from ipaddress import ip_network
 from typing import Final
 
-from weavemesh.access.devices.requests import LIST_DEVICES, PORT, DeviceStatus
+from weavemesh.access.devices.requests import LIST_DEVICES, PORT, DevicesQuery, DeviceStatus
 from weavemesh.api.client import ApiClient
 from weavemesh.base.errors import UserError
 from weavemesh.base.formatting import duration, printable
 from weavemesh.base.types import Endpoint, IPAddress
+from weavemesh.mesh.directory.names import relative
+from weavemesh.mesh.directory.requests import ask_names, names_called
+from weavemesh.operations.status.explain import domain_of
 from weavemesh.operations.status.report import StatusReport
 
 SESSION_S: Final = 180
@@ -43,6 +46,29 @@ def needs_hairpin(agent: ApiClient, report: StatusReport, client: str, server: I
             )
             return [printable(warning)]
     return []
+
+
+def expired_ends(agent: ApiClient, report: StatusReport, *ends: str | None) -> list[str]:
+    """Return a sentence for each end that is an expired device of any host, and names nothing else in the mesh."""
+    sentences: list[str] = []
+    domain = domain_of(report)
+    devices = agent.ask(LIST_DEVICES, DevicesQuery(all_hosts=True, only_expired=True))
+    for end in filter(None, ends):
+        meant = [device for device in devices if device.is_expired and _is_called(device, relative(end, domain))]
+        # A host whose agent is stopped still has the entries of its expired devices.
+        named = names_called(ask_names(agent, end), end, domain=domain) if meant else ()
+        if {name.addresses[0] for name in named} <= {device.addresses[0] for device in meant}:
+            sentences += (
+                f"the device {device.name} has expired, so its packets are dropped; to renew it, run "
+                f"`weavemesh device set {device.name} --expires 30d` on {device.nickname or device.peer}"
+                for device in meant
+            )
+    return [*map(printable, sentences)]
+
+
+def _is_called(device: DeviceStatus, text: str) -> bool:
+    namespace, _, name = device.name.rpartition("/")
+    return text in (device.name, name, f"{name}.{namespace or device.nickname.lower()}", *device.addresses)
 
 
 def is_device(agent: ApiClient, text: str) -> bool:

@@ -84,6 +84,8 @@ class Connections:
         """Maps each mesh address to the index of its endpoint in `ends`."""
         self._display_names: dict[str, str] = {}
         """Maps each pod address to the pod's display name."""
+        self._host_indexes: dict[tuple[str | None, str | None], int] = {}
+        """Maps the ID and the name of each host to the index of its endpoint."""
         self._unlisted_indexes: dict[object, int] = {}
         self._range: IPv4Network | None = None
         self._ipv6_range: IPv6Network | None = None
@@ -110,7 +112,9 @@ class Connections:
             if name.kind == "custom" or not quota.get(name.peer):
                 continue
             quota[name.peer] -= 1
-            if name.kind != "host":
+            if name.kind == "host":
+                self._host_indexes[name.peer, name.name] = len(self.ends)
+            else:
                 self._display_names |= dict.fromkeys(name.addresses, f"{name.namespace}/{name.name}".removeprefix("/"))
             self._indexes |= dict.fromkeys(name.addresses, len(self.ends))
             self.ends.append(_named_end(name))
@@ -163,6 +167,9 @@ class Connections:
         is_other_pod = name != self._display_names.get(address, name)
         if address in self._indexes and not is_other_pod:
             return self._indexes[address]
+        if (host.peer, name) in self._host_indexes and self._mesh_address(address) is None:
+            # A protected host gives its name to all of its addresses.
+            return self._host_indexes[host.peer, name]
         end = self._unlisted_end(host, printable(address), name, domain=domain, route=route)
         key = end, end.kind == "outside" and is_client
         if key not in self._unlisted_indexes:

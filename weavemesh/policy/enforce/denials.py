@@ -168,10 +168,9 @@ class Denials:
         source, destination = ip_address(packet.source), ip_address(packet.destination)
         source_port, destination_port = packet.ports
         client, server, port = (destination, source, source_port) if reply else (source, destination, destination_port)
-        if prefix == "out":
-            client = self._endpoints.in_mesh(client)
-            if source in self.undescribed or source in self._just_described():
-                self.denied_early.notify(logged)
+        client = self._endpoints.in_mesh(client)
+        if prefix == "out" and (source in self.undescribed or source in self._just_described()):
+            self.denied_early.notify(logged)
         direction, group = _DIRECTIONS[prefix], server if server.is_multicast else None
         if group is not None and direction == "ingress" and logged.mark:
             server = self._endpoints.of_version(group.version, IPv4Address(logged.mark))
@@ -299,6 +298,8 @@ class Denials:
         """Explain a denial by evaluating the current policies."""
         ends = denied.client, denied.server
         client, server = (end if isinstance(end, Endpoint) else self._endpoints.at(end) for end in ends)
+        if denied.direction == "ingress" and denied.group is None and self._is_own_host(server):
+            server = self._endpoints.own_host_at(server.address)
         decision = evaluate(self._sources.policies, client, server, denied.protocol, denied.port, denied.direction)
         domain = self._endpoints.name_asked(client.address, server.address)
         if denied.direction == "egress" and denied.group is None:
@@ -333,6 +334,12 @@ class Denials:
             domain=domain,
             labels_unknown=decision.awaits_labels,
         )
+
+    def _is_own_host(self, server: Endpoint) -> bool:
+        """Ingress rules guard only pods at their mesh addresses, and this host at all of its addresses."""
+        if server.entry is not None:
+            return False
+        return not server.is_mesh or server.address == self._endpoints.exposed_address(server.address.version)
 
     def _without_labels(self, decision: Decision, *, subject: Endpoint, peer: Endpoint) -> Decision:
         """Reword a decision that lacked labels. It names policies only if they select the subject and still deny it."""

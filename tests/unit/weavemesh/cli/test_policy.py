@@ -134,6 +134,13 @@ def test_why_explains_policies_and_then_the_path(tmp_path, capsys):
     ]
 
 
+@pytest.mark.parametrize(("typed", "server"), [("n2:22", "10.40.0.1"), ("[fd32::a28:1]:22", "fd32::a28:1")])
+def test_why_takes_a_tcp_port_behind_a_colon(tmp_path, typed, server):
+    agent = SampleAgent()
+    run(tmp_path, agent, "why", "n1", typed)
+    assert agent.policy_api.asked[0] == ConnectionRequest(client="10.32.0.1", server=server, protocol="tcp", port=22)
+
+
 def test_why_explains_no_path_to_the_outside(tmp_path, capsys):
     assert run(tmp_path, SampleAgent(), "why", "n1", "198.51.100.7", "icmp") == 0
     assert len(capsys.readouterr().out.splitlines()) == 2

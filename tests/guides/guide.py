@@ -2,7 +2,7 @@
 
 import re
 import time
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 
 import pytest
@@ -29,6 +29,8 @@ class Guide:
         self._clipboard = Clipboard()
         self.others: list[Machine | Pod] = []
         """What has a prompt, but is no machine of the lab."""
+        self.edit: Callable[[str], str] = str
+        """Changes each command line, for a variant that the page describes in words."""
         self._commands = [command for block in blocks if not block.language for command in block.commands()]
         self._files = [block.text for block in blocks if block.language]
 
@@ -87,7 +89,7 @@ class Guide:
 
     def _start(self, command: Command) -> Terminal:
         hosts = {host.name: host for host in (*self._lab.machines, *self.others)}
-        return Terminal(hosts[command.host or self._host], self._clipboard.paste(command.line))
+        return Terminal(hosts[command.host or self._host], self.edit(self._clipboard.paste(command.line)))
 
     def _run(self, command: Command, status: int, varying: Sequence[str]) -> str:
         with self._start(command) as terminal:

@@ -10,9 +10,9 @@ from itertools import chain
 import pytest
 
 from tests.platforms.debian import ADDRESSES, COPY, disks, make_root, power_on, prepare_engines, shut_down
+from tests.toolkit.caddy import IMPORT_OPTIONS, caddy_root
 from tests.toolkit.containerimage import build_root
 from tests.toolkit.lab import PROJECT
-from tests.toolkit.nginx import IMPORT_OPTIONS, nginx_root
 from tests.toolkit.pages import Clipboard, blocks
 
 pytestmark = [pytest.mark.long, pytest.mark.root, pytest.mark.timeout(1800)]
@@ -39,7 +39,7 @@ def root(roots):
     # Docker's FORWARD policy would close Podman's published ports, as it does in Podman's own network.
     subprocess.run(["chroot", root, "systemctl", "disable", "docker.service", "docker.socket"], check=True)
     (root / "srv/box.tar").write_bytes(build_root())
-    (root / "srv/nginx.tar").write_bytes(nginx_root())
+    (root / "srv/caddy.tar").write_bytes(caddy_root())
     return root
 
 
@@ -115,19 +115,32 @@ def test_self_hosting(root, engine):
         for name, host in hosts.items():
             host(f"{ENABLE[engine]}; weavemesh set --nickname {name}")
         follow({"host1": vps1, "host2": home}, commands_of(START, "Create the mesh"))
-        vps1(f"{engine} import {shlex.join(IMPORT_OPTIONS)} /srv/nginx.tar docker.io/library/nginx")
         for image in ("nginx", "redis"):
             home(f"{engine} import {WEB_SERVER} docker.io/library/{image}")
-        for name, heading in (("mesh.yaml", "Write the mesh file"), ("proxy.conf", "Start the proxy")):
-            vps1.path(f"{COPY}/{name}").write_text(blocks(SELF_HOSTING, heading)[0].text)
-        commands = commands_of(SELF_HOSTING, "Write the mesh file", "Start the services", "Start the proxy")
+        vps1.path(f"{COPY}/mesh.yaml").write_text(blocks(SELF_HOSTING, "Write the mesh file")[0].text)
+        for host, block in zip(hosts.values(), blocks(SELF_HOSTING, "Start the proxies"), strict=False):
+            host(f"{engine} import {shlex.join(IMPORT_OPTIONS)} /srv/caddy.tar docker.io/library/caddy")
+            host.path(f"{COPY}/Caddyfile").write_text(block.text)
+        commands = commands_of(SELF_HOSTING, "Write the mesh file", "Start the services", "Start the proxies")
         follow(hosts, commands, edit=lambda line: line.replace("docker ", f"{engine} "))
+        for host in hosts.values():
+            host.wait_for("BEGIN", f"{engine} exec proxy cat /data/caddy/pki/authorities/local/root.crt | tee root.crt")
+        roots = "".join(host.path(f"{COPY}/root.crt").read_text() for host in hosts.values())
+        home.path(f"{COPY}/roots.pem").write_text(roots)
+        home(f"{engine} run -d --name family --label role=family --restart always --network weavemesh nginx")
+
+    def address(name):
+        return f'$(weavemesh ps --all | awk \'$1 == "{name}" && $3 == "home" {{print $4}}\')'
 
     def check(vps1, home):
-        home.wait_for("hello", f"curl -sm5 -H 'Host: wiki.apps.example.com' {ADDRESSES['host1']}")
+        curl = "curl -sm5 --cacert roots.pem --connect-to"
+        home.wait_for("hello", f"{curl} ::{ADDRESSES['host1']}: https://wiki.apps.example.com")
+        family = f"nsenter --net --target $({engine} inspect -f '{{{{.State.Pid}}}}' family)"
+        home.wait_for("hello", f"{family} {curl} ::{address('proxy')}: https://photos.apps.example.com")
         for host in (vps1, home):
             host.wait_for("all is well", "weavemesh status")
         home.wait_for("app=db", "weavemesh ps --all")
-        vps1("address=$(weavemesh ps --all | awk '$1 == \"photos\" {print $4}'); curl -sm2 ${address:?}", status=28)
+        for name in ("photos", "proxy", "home"):
+            vps1(f"address={address(name)}; curl -sm2 ${{address:?}}", status=28)
 
     reboot(root, count=2, prepare=prepare, check=check)

@@ -252,6 +252,8 @@ def test_it_expires_without_its_agent_and_is_renewed_with_the_same_file(shared):
         wait_until(lambda: not resolve(two, "laptop"), what="the end of its name")
         assert not one.run("wg", "show", "wmdevices", "peers").stdout.strip()
         assert f"laptop {shared.addresses[0]} one role=admin expired" in said(two, "device", "list")
+        for host, ends in ((one, ("laptop", "web")), (two, ("web", shared.addresses[1], "tcp/80"))):
+            assert said(host, "why", *ends).startswith("the device laptop has expired")
         refused = two.weavemesh("device", "set", "laptop", "--expires=30d", check=False)
         assert "`weavemesh --on one device set laptop --expires 30d`" in " ".join(refused.stderr.split())
     finally:
@@ -268,12 +270,14 @@ def test_removing_a_name_says_which_other_host_has_it(shared):
     two.weavemesh("device", "add", "laptop")
     assert "one also has a device laptop" in (answer := said(two, "device", "remove", "laptop"))
     assert "`weavemesh --on one device remove laptop`" in answer
+    one.apply_policy("policies: {unused: {for: app=none, in: none}}")
     one.weavemesh("dns", "add", "printer", PRINTER)
     wait_until(lambda: resolve(two, "printer"), what="the name")
-    for words in (("device", "remove", "laptop"), ("dns", "remove", "printer")):
+    for words in (("device", "remove", "laptop"), ("dns", "remove", "printer"), ("policy", "delete", "unused")):
         refused = two.weavemesh(*words, check=False)
         assert refused.returncode == 1 and f"`weavemesh --on one {' '.join(words)}`" in " ".join(refused.stderr.split())
-    one.weavemesh("dns", "remove", "printer")
+    for words in (("dns", "remove", "printer"), ("policy", "delete", "unused")):
+        assert not one.weavemesh(*words).stderr
     assert "--on two mirror web --stop" in " ".join(
         one.weavemesh("mirror", "web", "--stop", check=False).stderr.split()
     )

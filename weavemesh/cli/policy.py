@@ -15,10 +15,11 @@ from weavemesh.base.terminal import paragraphs
 from weavemesh.cli.shared import completion
 from weavemesh.cli.shared.command import Group
 from weavemesh.cli.shared.invocation import Invocation
+from weavemesh.cli.shared.other_hosts import change_here
 from weavemesh.cli.shared.policy_files import nothing_found, read_into
 from weavemesh.cli.shared.policy_review import review
 from weavemesh.cli.shared.polling import endpoint, updates
-from weavemesh.cli.shared.result import Output, Result, plain, sentences
+from weavemesh.cli.shared.result import Output, Result, plain
 from weavemesh.operations.status.requests import BRIEF, STATUS
 from weavemesh.policy import requests
 from weavemesh.policy.formats.files import PolicyFiles
@@ -107,7 +108,14 @@ def apply(cli: Invocation, *, files: Sequence[str], recursive: bool, filename: S
 @click.pass_obj
 def delete(cli: Invocation, names: tuple[str, ...]) -> Output:
     """Delete network policies that were applied on this host."""
-    return cli.ask(lambda agent: sentences(agent.ask(requests.DELETE, requests.DeleteRequest(names=names)).sentences))
+    request = requests.DeleteRequest(names=names)
+    return change_here(
+        cli,
+        lambda agent: agent.ask(requests.DELETE, request),
+        what=f"a policy {' or '.join(names)}",
+        holders=lambda agent: agent.ask(requests.HOLDERS, request),
+        command=("policy", "delete", *names),
+    )
 
 
 @policy.command("list", example="policy list", on="all")

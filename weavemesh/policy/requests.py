@@ -194,5 +194,7 @@ class PolicyStatus(Struct, frozen=True, kw_only=True):
 POLICIES = Request("GET", "/v1/policies", Nothing, tuple[PolicySummary, ...])
 APPLY = Request("POST", "/v1/policies/apply", ApplyRequest, Applied)
 DELETE = Request("POST", "/v1/policies/delete", DeleteRequest, Changed)
+HOLDERS = Request("POST", "/v1/policies/holders", DeleteRequest, tuple[str, ...])
+"""Requests the peers on which `policy apply` has applied a policy with one of the names."""
 EVALUATE = Request("POST", "/v1/policies/judge", ConnectionRequest, Evaluation)
 DENIALS = Request("GET", "/v1/policies/denials", Poll, RecentDenials)

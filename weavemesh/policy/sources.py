@@ -25,7 +25,7 @@ from weavemesh.base.logs import Event, log
 from weavemesh.base.notifier import Notifier
 from weavemesh.base.own_pod import with_node_note
 from weavemesh.base.problem import Problem
-from weavemesh.base.service import Service
+from weavemesh.base.service import Answers, Service
 from weavemesh.base.state_directory import StateDirectory
 from weavemesh.base.types import EXPOSED_IDENT, HOST_IDENT
 from weavemesh.config.agent_config import AgentConfig
@@ -37,7 +37,7 @@ from weavemesh.mesh.directory.service import Directory
 from weavemesh.mesh.peers.config_summary import ConfigSummary
 from weavemesh.mesh.peers.summary import summary_of
 from weavemesh.mesh.peers.table import PeerTable
-from weavemesh.policy import codes, copies
+from weavemesh.policy import codes, copies, requests
 from weavemesh.policy.cluster_scope import scoped
 from weavemesh.policy.formats.read import closed, read, selects_pods, split
 from weavemesh.policy.model import Node, Policies, Policy
@@ -278,6 +278,19 @@ class PolicySources(Service):
 
     def _unstored(self) -> tuple[Problem, ...]:
         return self._file.unstored("the network policies")
+
+    def answers(self) -> Answers:
+        return {requests.HOLDERS: self._holders}
+
+    async def _holders(self, request: requests.DeleteRequest) -> list[str]:
+        holders: list[str] = []
+        for peer in self._directory.hosts():
+            content = self._directory.policies(peer) or b""
+            # The search for the text saves parsing the policies of most hosts.
+            if any(name.encode() in content for name in request.names):
+                policies = (await asyncio.to_thread(_readable, content)).policies
+                holders += [peer] if any(policy.name in request.names for policy in policies) else []
+        return holders
 
     async def published(self, peer: PeerName) -> Policies:
         """Return the policies that another host has published.

@@ -81,7 +81,7 @@ def flows(cli: Invocation, *, follow: bool, pod: str | None, to: str | None, dro
     and when the kernel forgets it: for TCP, two minutes after it closes.
 
     A connection that another host denies is unanswered here. Outside servers have the DNS name that the client looked
-    up.
+    up. If a policy protects this host, the mesh's connections to the host itself are listed too.
     """
     wanted = _Filter(pod, to, dropped)
     return cli.follow(partial(_events, cli, wanted)) if follow else cli.ask(partial(_current, cli, wanted))

@@ -25,7 +25,7 @@ from weavemesh.policy.enforce.enforcer import Enforcer
 from weavemesh.policy.explanation import Explanation
 from weavemesh.policy.ineffective import ineffective_rules
 from weavemesh.policy.model import Direction
-from weavemesh.policy.sources import LOCAL, OWN_SOURCES, PolicySources, Source
+from weavemesh.policy.sources import LOCAL, MESH_FILE, OWN_SOURCES, PolicySources, Source
 
 
 class GroupRules(Protocol):
@@ -70,6 +70,10 @@ class PolicyService(Service):
         """Return the hash of this host's policies, or an empty string while the kernel rejects them."""
         return "" if self._enforcer.is_failing else self._sources.without_twins.fingerprint
 
+    def protecting(self) -> list[str]:
+        """Return the names of the policies that select this host itself."""
+        return sorted(policy.name for policy in self._sources.policies.protecting(self._own_name))
+
     def _has_domains(self) -> bool:
         return any(policy.domains for policy in self._sources.policies.policies)
 
@@ -100,6 +104,7 @@ class PolicyService(Service):
             fingerprint=self._sources.without_twins.fingerprint,
             mesh_file_selects_pods=self._sources.mesh_file_selects_pods,
             mesh_file_names_hosts=self._sources.signed_hosts().has_any,
+            protected_by=tuple(self.protecting()),
         )
         return {"policy": status}
 
@@ -178,7 +183,7 @@ class PolicyService(Service):
 
     async def policies(self, _: Nothing) -> tuple[requests.PolicySummary, ...]:
         """Return a summary of each policy that applies on this host."""
-        pods = self._directory.pods().values()
+        pods, protecting = self._directory.pods().values(), set(self.protecting())
         return tuple(
             requests.PolicySummary(
                 name=policy.name,
@@ -186,6 +191,7 @@ class PolicyService(Service):
                 selects=policy.written_subject,
                 pods=sum(self._sources.policies.selects(policy, pod) for pod in pods),
                 unsupported=policy.unsupported,
+                selects_host=source == MESH_FILE and policy.name in protecting,
             )
             for source, policies in sorted(self._sources.by_source.items())
             for policy in policies

@@ -62,6 +62,9 @@ class SamplePolicies(PolicyService):
     def __init__(self) -> None:
         self.endpoints = SampleEndpoints()
 
+    def protecting(self):
+        return []
+
     async def denials(self, poll):
         return RecentDenials(denials=(), known=poll.known)
 

@@ -50,6 +50,7 @@ class DeviceFirewall:
         self._expiries: Mapping[IPv4Address, Expiry] = {}
         self._internet_changed = Notifier[()]("a change of the devices")
         self._guard = NftTableGuard(claims.DEVICES, kernel=host.kernel)
+        enforcer.other_tables.append(self._guard)
         self._reconciler = Reconciler(self._reconcile, interval_s=INTERVAL_S)
         host.directory.users_changed.watch(self._on_users_changed)
         host.peers.routes.changed.watch(self._wake)
@@ -134,6 +135,7 @@ class DeviceFirewall:
             with_internet=self._with_internet,
             non_public=non_public,
             to_hosts=to_hosts if to_hosts.rules else None,
+            logs_denials=self._enforcer.has_log and bool(self._enforcer.policies.for_hosts),
         ).chains()
         table = nft.Table(claims.DEVICES.name, chains, protected, sets=sets, groups=groups)
         self._guard.declare(with_expiries(table, self._expiries, mesh=self._host.pool.networks()))

@@ -24,6 +24,7 @@ from weavemesh.linux import claims
 from weavemesh.linux.interface_names import DEVICES_INTERFACE
 from weavemesh.linux.nftables import rules as nft
 from weavemesh.mesh.peers.routes import RoutedNetwork
+from weavemesh.policy.enforce.compiler import DENIED_IN, INGRESS, log_denial
 
 _FROM_DEVICE: Final = nft.iifname(DEVICES_INTERFACE)
 _DNS_PROTOCOLS: Final = (nft.l4proto("udp"), nft.l4proto("tcp"))
@@ -43,12 +44,16 @@ class DeviceFilter(Struct, frozen=True, kw_only=True):
     """The networks that internet access excludes. If None, they are unknown, and no device reaches the internet."""
     to_hosts: nft.Chain | None = None
     """The chain that accepts what the policies for hosts allow. None if they allow nothing."""
+    logs_denials: bool = False
+    """Whether to count and log the packets for hosts that are dropped, as the policies' own table does."""
 
     def chains(self) -> tuple[nft.Chain, ...]:
         """Build the chains. Their table needs the address sets `containers4`, `containers6`, `hosts4` and `hosts6`."""
         internet = () if self.non_public is None else self._internet(self.non_public)
         translation = _dns_translation(self.address) if self.address else ()
-        return (*self._filter(has_internet=bool(internet)), *internet, *translation, *filter(None, [self.to_hosts]))
+        denied = nft.Chain(DENIED_IN, ((nft.COUNTER,), log_denial(INGRESS.word), (nft.DROP,)))
+        for_hosts = filter(None, (self.to_hosts, denied if self.logs_denials else None))
+        return (*self._filter(has_internet=bool(internet)), *internet, *translation, *for_hosts)
 
     def _filter(self, *, has_internet: bool) -> Iterator[nft.Chain]:
         anywhere: list[nft.Rule] = [(nft.CT_DIRECTION_REPLY,)]
@@ -67,9 +72,13 @@ class DeviceFilter(Struct, frozen=True, kw_only=True):
             routed = (rule for route in self.routes for rule in _routed(route, hook=stage.hook, tunnel=self.tunnel))
             to_hosts = [(nft.jump(self.to_hosts.name),)] if self.to_hosts else []
             accepting = ((*match, nft.ACCEPT) for match in matches)
-            rules = ((nft.no(_FROM_DEVICE), nft.ACCEPT), *accepting, *to_hosts, *routed)
+            rules = ((nft.no(_FROM_DEVICE), nft.ACCEPT), *accepting, *to_hosts, *self._logging(), *routed)
             last = nft.goto("not-in-mesh") if has_internet and stage.hook == "forward" else nft.DROP
             yield nft.base_chain(stage, (*rules, (last,)))
+
+    def _logging(self) -> Iterator[nft.Rule]:
+        for mesh in self.mesh if self.logs_denials else ():
+            yield nft.is_in(nft.DADDR[mesh.version], f"hosts{mesh.version}"), INGRESS.deny
 
     def _internet(self, closed: Iterable[IPNetwork]) -> tuple[nft.Chain, ...]:
         routed = (route.network for route in self.routes)

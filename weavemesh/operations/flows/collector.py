@@ -32,6 +32,7 @@ from weavemesh.operations.flows.own_pods import OwnPods
 from weavemesh.operations.flows.rates import History
 from weavemesh.operations.flows.requests import Flow, Flows, State
 from weavemesh.operations.flows.selection import Selection, ranks_within
+from weavemesh.policy.endpoints import Endpoints
 from weavemesh.policy.requests import Denial
 from weavemesh.policy.service import PolicyService
 
@@ -77,16 +78,19 @@ class _Names(dict[bytes, tuple[IPAddress, str | None]]):
     demand.
     """
 
-    def __init__(self, directory: Directory) -> None:
+    def __init__(self, directory: Directory, pods: OwnPods, endpoints: Endpoints) -> None:
         super().__init__()
-        self._directory = directory
+        self._directory, self._pods, self._endpoints = directory, pods, endpoints
         self._devices: set[IPAddress] = set()
 
     def __missing__(self, packed: bytes) -> tuple[IPAddress, str | None]:
         address = IPv4Address(packed) if len(packed) == 4 else IPv6Address(packed)
         user = self._directory.user(address)
-        self[packed] = end = address, None if user is None else user[1].display_name
-        if user is not None and DEVICE_LABEL in user[1].labels:
+        entry = user[1] if user else None
+        if entry is None and self._pods.is_protected_host(packed):
+            entry = self._endpoints.own_host_at(address).entry
+        self[packed] = end = address, None if entry is None else entry.display_name
+        if entry is not None and DEVICE_LABEL in entry.labels:
             self._devices.add(address)
         return end
 
@@ -133,11 +137,12 @@ class Collector:
 
         Raises UserError if the conntrack table cannot be read.
         """
+        pods, endpoints = self._pods(), self._policy.endpoints
         try:
-            totals = await self._totals()
+            totals = await self._totals(pods)
         except OSError as error:
             raise _unusable(error) from error
-        names, now, endpoints = _Names(self._directory), time.time(), self._policy.endpoints
+        names, now = _Names(self._directory, pods, endpoints), time.time()
         denials = (await self._policy.denials(Poll())).denials
         denied = {_key(flow): flow for flow in map(self._former_ends().renamed, map(_denied_flow, denials))}
 
@@ -208,13 +213,13 @@ class Collector:
             # Skip a sequence number, so that a client that returns later learns that it has missed events.
             self._count += 1
 
-    async def _totals(self) -> list["_Total"]:
+    async def _totals(self, pods: OwnPods) -> list["_Total"]:
         """Dump and aggregate the conntrack table in a worker thread. Raises OSError if the dump fails."""
         async with self._listing:
             if self._history_expiry is not None:
                 self._history_expiry.cancel()
             try:
-                return await asyncio.to_thread(_totals, self._pods(), self._history, self._former_ends())
+                return await asyncio.to_thread(_totals, pods, self._history, self._former_ends())
             finally:
                 self._history_expiry = asyncio.get_running_loop().call_later(REMEMBERED_S, self._history.clear)
 
@@ -235,7 +240,8 @@ class Collector:
         The kernel drops events that overflow its buffer.
         """
         cpu_deadline = time.thread_time() + BUDGET_S
-        pods, names, now = self._pods(), _Names(self._directory), time.time()
+        pods, now = self._pods(), time.time()
+        names = _Names(self._directory, pods, self._policy.endpoints)
         former_ends = self._former_ends()
         while time.thread_time() < cpu_deadline and (event := events.receive()):
             if pods.has(event):
@@ -279,7 +285,8 @@ class Collector:
         return _FormerEnds(self._departures(), self._policy.endpoints.networks())
 
     def _pods(self) -> OwnPods:
-        return OwnPods(self._directory, in_mesh=self._policy.endpoints.in_mesh, mesh=self._policy.endpoints.networks())
+        endpoints, is_protected = self._policy.endpoints, bool(self._policy.protecting())
+        return OwnPods(self._directory, in_mesh=endpoints.in_mesh, mesh=endpoints.networks(), is_protected=is_protected)
 
 
 class _Total(Struct):

@@ -1,5 +1,7 @@
 """Identifies the conntrack entries that belong to this host's pods, including connections over their engine's bridges.
 
+If policies protect the host itself, the connections that they govern count too.
+
 Docker forwards a published port with NAT, or with its userland proxy: for clients on the host or on the container's own
 bridge, and for IPv6 clients of an IPv4 bridge. A proxied connection has two entries. The first names the client but
 ends at the host, and the second names the container but begins at the host. So the first is made to look like NAT, and
@@ -10,6 +12,7 @@ from collections.abc import Callable, Sequence
 from functools import cached_property
 from ipaddress import ip_address
 from math import inf
+from typing import Final
 
 from msgspec.structs import replace
 
@@ -21,16 +24,31 @@ from weavemesh.linux.netlink.conntrack import Connection
 from weavemesh.linux.netlink.rtnetlink import RouteSocket
 from weavemesh.mesh.directory.model import Entry, PublishedPort
 from weavemesh.mesh.directory.service import Directory
+from weavemesh.policy import agent_traffic
+from weavemesh.policy.model import PortRange
+
+_AGENT_PORTS: Final = frozenset(
+    (ports.protocol, port)
+    for rule in agent_traffic.RULES
+    for ports in rule.ports or ()
+    if isinstance(ports, PortRange)
+    for port in range(ports.first, ports.last + 1)
+)
 
 
 class OwnPods:
     """A snapshot of the addresses and published ports of this host's pods, which any thread may read."""
 
     def __init__(
-        self, directory: Directory, *, in_mesh: Callable[[IPAddress], IPAddress], mesh: Sequence[IPNetwork]
+        self,
+        directory: Directory,
+        *,
+        in_mesh: Callable[[IPAddress], IPAddress],
+        mesh: Sequence[IPNetwork],
+        is_protected: bool = False,
     ) -> None:
         pods = directory.pods().values()
-        self._mesh = mesh
+        self._mesh, self._is_protected = mesh, is_protected
         self._addresses = frozenset(address.packed for pod in pods for address in directory.addresses(pod))
         self._bridged = {address.packed: (in_mesh(address).packed, pod) for address, pod in directory.bridged().items()}
         self._published: dict[int, list[tuple[PublishedPort, Entry]]] = {}
@@ -47,7 +65,19 @@ class OwnPods:
             return False
         translated = self.in_mesh(connection)
         is_translated = translated.server != connection.server
-        return is_translated or translated.client in self._addresses or translated.server in self._addresses
+        is_of_pod = is_translated or translated.client in self._addresses or translated.server in self._addresses
+        return is_of_pod or self._is_to_protected_host(connection)
+
+    def is_protected_host(self, address: bytes) -> bool:
+        """Return whether policies protect this host, and it has this address."""
+        return self._is_protected and address in self._host_addresses
+
+    def _is_to_protected_host(self, connection: Connection) -> bool:
+        if not self.is_protected_host(connection.server) or connection.client in self._host_addresses:
+            return False
+        client = ip_address(connection.client)
+        is_of_agent = (PROTOCOLS.get(connection.protocol), connection.port) in _AGENT_PORTS
+        return not is_of_agent and any(client in network for network in self._mesh)
 
     def in_mesh(self, connection: Connection) -> Connection:
         """Return the connection with the mesh addresses of its client and server, if they are on a bridge.

@@ -18,9 +18,8 @@ from weavemesh.linux.nftables import rules as nft
 from weavemesh.linux.nftables.counters import CounterNames, Labels, name_of
 from weavemesh.linux.nftables.rules import Chain, Map, Rule, Table, Value
 from weavemesh.mesh.directory.places import OTHER
+from weavemesh.policy.enforce.denial_counters import HOST
 
-HOST: Final = "(host)"
-"""Stands for the namespace of what the host itself sends and receives, or forwards for other machines."""
 _CAPACITY_MIN: Final = 256
 
 _Key = tuple[Value, ...]

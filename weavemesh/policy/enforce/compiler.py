@@ -57,6 +57,7 @@ _UNROUTED: Final = {
     6: (ip_network("ff00::/8"), ip_network("fe80::/10")),
 }
 _KNOWN: Final = Known()
+DENIED_IN: Final = "denied-in"
 _ALLOWED_DOMAIN: Final = "allowed-domain"
 
 
@@ -264,10 +265,7 @@ class Compiler:
             untracked = neighbors, *((nft.vmap(side.address[version], name),) for version, name in pods)
             yield Chain(f"untracked-{side.word}", untracked)
             # The log prefix is "in" or "out", plus "-reply" for packets to the client.
-            log, reply_log = (
-                (nft.limit(LOGGED_PER_SECOND_MAX), nft.log(claims.DENIALS_LOG.value, prefix, packet_bytes=LOGGED_BYTES))
-                for prefix in (side.word, f"{side.word}-reply")
-            )
+            log, reply_log = map(log_denial, (side.word, f"{side.word}-reply"))
             last = nft.DROP if self._is_enforced else side.allow
             logging = (
                 ((nft.CT_DIRECTION_REPLY, *reply_log), (nft.CT_DIRECTION_REPLY, last), log) if self._has_log else ()
@@ -618,6 +616,11 @@ def port_match(ports: model.PortRange, side: Side) -> tuple[nft.Part, ...]:
     """Match connections to a range of the server's ports."""
     is_all = (ports.first, ports.last) == (0, 65535)
     return nft.l4proto(ports.protocol), *(() if is_all else (side.port_is(range(ports.first, ports.last + 1)),))
+
+
+def log_denial(prefix: str) -> nft.Rule:
+    """Pass a sample of the packets to `weavemesh.policy.enforce.denials`."""
+    return nft.limit(LOGGED_PER_SECOND_MAX), nft.log(claims.DENIALS_LOG.value, prefix, packet_bytes=LOGGED_BYTES)
 
 
 def allowed_in(number: int) -> nft.Part:

@@ -27,10 +27,13 @@ from weavemesh.policy.enforce.compiler import (
     SharedChain,
     Side,
 )
-from weavemesh.policy.model import Policies
+from weavemesh.policy.model import HostPolicy, Policies
 
 LABELS_UNKNOWN: Final = "(labels unknown)"
 """Stands for the policy while it is not known which policies select a pod."""
+HOST: Final = "(host)"
+"""Stands for the namespace of what the host itself sends and receives, or forwards for other machines."""
+_HOST_COUNTING: Final = "to/host/denied"
 _SIDES: Final = INGRESS, EGRESS
 _Elements = dict[tuple[nft.Value, ...], nft.Value]
 
@@ -50,14 +53,18 @@ class DenialCounters:
         policies: Policies,
         families: Sequence[Family],
         names: CounterNames,
+        own: PodChains | None = None,
     ) -> HostChains:
-        """Return `host` with counting chains. `pods` are those from which it was merged."""
+        """Return `host` with counting chains. It was merged from `pods`, and from the host's `own` chains."""
         if not host.chains:
             return host
         ordered = {shared for pod in pods for shared in pod.policies if _denies_by_rule(shared)}
         counting = {chain.name: _counting(shared) for shared in ordered for chain in (shared.chain, *shared.others)}
+        counting |= {chain.name: _HOST_COUNTING for chain in (own.chains if own else ())}
         self._rewritten = {chain.name: self._rewrite(chain, counting.get(chain.name)) for chain in host.chains}
         chains, maps = [chain for _, chain in self._rewritten.values()], list(host.maps)
+        if own is not None:
+            chains.append(_counting_for_host(own, names))
         for side in _SIDES:
             elements: dict[str, _Elements] = defaultdict(dict)
             for pod in pods:
@@ -66,8 +73,8 @@ class DenialCounters:
                     counter = names.of(side.direction, namespace=namespace, subject=policy)
                     for family, address in _addresses(pod, side, families):
                         elements[chain_name + family.suffix][address,] = counter
-            own = (shared for shared in ordered if _is_of(shared, side))
-            for name in (_isolated(side), *sorted(map(_counting, own))):
+            of_side = (shared for shared in ordered if _is_of(shared, side))
+            for name in (_isolated(side), *sorted(map(_counting, of_side))):
                 chains.append(Chain(name, tuple(_counting_rules(name, side, families))))
                 for family in families:
                     map_name = name + family.suffix
@@ -83,6 +90,13 @@ class DenialCounters:
             for rule in chain.rules
         )
         return chain, replace(chain, rules=rules)
+
+
+def _counting_for_host(own: PodChains, names: CounterNames) -> Chain:
+    policies = (shared.policy for shared in own.policies if isinstance(shared, PolicyChain))
+    protecting = sorted(policy.name for policy in policies if isinstance(policy, HostPolicy))
+    counter = names.of(INGRESS.direction, namespace=HOST, subject=",".join(protecting))
+    return Chain(_HOST_COUNTING, ((nft.count(counter), INGRESS.deny),))
 
 
 def _denies_by_rule(shared: SharedChain) -> bool:

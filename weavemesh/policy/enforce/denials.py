@@ -329,11 +329,15 @@ class Denials:
             policies=decision.policies,
             reason=decision.sentence,
             remedy=decision.remedy,
-            dropped=self._is_enforced,
+            dropped=self._is_enforced or self._is_confined(client, server, denied.direction),
             group=None if denied.group is None else str(denied.group),
             domain=domain,
             labels_unknown=decision.awaits_labels,
         )
+
+    def _is_confined(self, client: Endpoint, server: Endpoint, direction: Direction) -> bool:
+        """A device's own host keeps it from the hosts' mesh addresses even with `--policy observe`."""
+        return direction == "ingress" and client.is_device and server.is_host and server.is_mesh
 
     def _is_own_host(self, server: Endpoint) -> bool:
         """Ingress rules guard only pods at their mesh addresses, and this host at all of its addresses."""

@@ -43,6 +43,7 @@ from weavemesh.policy.domains.service import DomainService
 from weavemesh.policy.endpoints import Endpoint, Endpoints
 from weavemesh.policy.enforce import kernel_table
 from weavemesh.policy.enforce.compiled import CompiledPolicies
+from weavemesh.policy.enforce.compiler import DENIED_IN
 from weavemesh.policy.enforce.denials import Denials
 from weavemesh.policy.enforce.first_queries import FirstQueries
 from weavemesh.policy.enforce.gate import Gated, GatedHost, GatedPod, PolicyGate
@@ -111,11 +112,11 @@ class Enforcer(Service):
         self._sources, self._endpoints, self._domains = sources, endpoints, domains
         self._directory, self._peers, self._mesh = directory, peers, mesh
         self._kernel, self._gate, self.is_enforced = kernel, gate, is_enforced
-        has_fib, self._has_log = features.has(features.FIB), features.has(features.LOG, features.LIMIT)
+        has_fib, self.has_log = features.has(features.FIB), features.has(features.LOG, features.LIMIT)
         self._has_counters = has_metrics and features.has_named_counters()
         self._counters = NamedCounters(claims.POLICY, kernel=kernel)
         self._rules = PolicyRules(
-            is_enforced=is_enforced, has_fib=has_fib, has_log=self._has_log, has_counters=self._has_counters
+            is_enforced=is_enforced, has_fib=has_fib, has_log=self.has_log, has_counters=self._has_counters
         )
         self._guard = NftTableGuard(
             claims.POLICY, kernel=kernel, live=domains.sets.live, counters=self._counters, fails_closed=gate.is_enabled
@@ -155,6 +156,8 @@ class Enforcer(Service):
         """
         self._proxied: frozenset[PublishedPort] = frozenset()
         self._own_host: OwnHost | None = None
+        self.other_tables: list[NftTableGuard] = []
+        """The other tables that enforce policies, and count what they deny in a chain DENIED_IN."""
         self._noisy: tuple[IPv4Network, ...] = ()
         self._undescribed: set[IPv4Address] = set()
         """The local pods whose labels the latest table lacks."""
@@ -314,7 +317,7 @@ class Enforcer(Service):
             yield self._isolated_pods()
         if not self._sources.policies.policies:
             return
-        if self.denials.problem and self._has_log:
+        if self.denials.problem and self.has_log:
             yield self.denials.problem
         if bypass := self._bypass():
             yield bypass
@@ -353,7 +356,9 @@ class Enforcer(Service):
 
     async def denied(self, direction: Direction) -> int:
         """Return the number of packets denied since the rule set was last replaced in full."""
-        return await self._guard.counted("denied-in" if direction == "ingress" else "denied-out")
+        if direction == "egress":
+            return await self._guard.counted("denied-out")
+        return sum([await guard.counted(DENIED_IN) for guard in (self._guard, *self.other_tables)])
 
     async def denied_by_policy(self) -> list[tuple[Labels, Count]]:
         """Return the denied packets by direction, namespace and policy. They are counted only for metrics."""

@@ -60,7 +60,8 @@ class PolicyRules:
         self.gated: Mapping[IPv4Address, gate.GatedPod] = {}
         """The local pods that the latest table restricts, and whose packets it marks for the gate."""
         self._own_host: own_host.OwnHost | None = None
-        self._protects_host = False
+        self._host_chains: PodChains | None = None
+        """The chains that protect the host itself, if a policy selects it."""
         self.gated_host: gate.GatedHost | None = None
         """What the gate must block for the host itself, if the latest table restricts it."""
         self._is_compiled = True
@@ -178,7 +179,12 @@ class PolicyRules:
             if self._denial_counters is not None:
                 names, compiler = CounterNames(counters), self._compiler
                 self._host = self._denial_counters.added_to(
-                    self._host, pods, policies=compiler.policies, families=compiler.families, names=names
+                    self._host,
+                    pods,
+                    policies=compiler.policies,
+                    families=compiler.families,
+                    names=names,
+                    own=self._host_chains,
                 )
                 self._counters = names.used
             restricted = (address for address, pod in self._pods.items() if pod.chains and self.is_enforced)
@@ -200,7 +206,7 @@ class PolicyRules:
         self._chains = self._chains or (
             *self._compiler.common(mark, self._noisy),
             *self._compiler.bridged(mark, self._host.bridges),
-            *(own_host.stages(self._compiler, self._own_host, mark) if self._own_host and self._protects_host else ()),
+            *(own_host.stages(self._compiler, self._own_host, mark) if self._own_host and self._host_chains else ()),
             *gate.chains(),
             *self._host.chains,
         )
@@ -219,7 +225,7 @@ class PolicyRules:
         """Merge the pods' chains with those that protect the host itself."""
         host, entries = self._own_host, [entry for entry in self._own.values() if entry]
         compiled = own_host.compile_host(self._compiler, host, entries) if host and self._compiler.families else None
-        self._protects_host, self.gated_host = compiled is not None, None
+        self._host_chains, self.gated_host = compiled[0] if compiled else None, None
         if host is None or compiled is None:
             return self._compiler.host(pods)
         if self.is_enforced:

@@ -59,7 +59,8 @@ def why(host, *words):
 
 
 def test_why_and_denials_explain_names(host):
-    assert apply(host, PAY) == ""
+    warnings = apply(host, PAY)
+    assert warnings.count("warning:") == 1 and "`app=pay` in pay matches nothing" in warnings
     pay, _ = host.add_container("pay")
     before = why(host, "pay", "1.Example.com.")
     assert before.startswith("egress is allowed: pay allows it") and address(1) in before

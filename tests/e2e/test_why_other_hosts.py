@@ -70,6 +70,7 @@ def test_an_ipv4_exception_holds_in_both_families(hosts):
   cache: {{for: app=cache, in: [{{from: [any, "!{guest_address}"]}}]}}
 """
     try:
+        wait_until(lambda: "app=cache" in one.weavemesh("ps", "--all").stdout, what="the labels")
         warnings = apply(one, MESH_FILE.replace("policies:\n", policies)).stderr
         wait_for(three, "egress is denied: job restricts", client="job", server="cache")
         wait_for(three, "ingress is denied: cache restricts", client="guest", server="cache")

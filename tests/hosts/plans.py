@@ -14,10 +14,11 @@ from weavemesh.access.overlap.plan import Needs, plan
 from weavemesh.access.overlap.surroundings import surroundings_in
 from weavemesh.access.routes import host_routes
 from weavemesh.access.routes.decision import Facts, decide
+from weavemesh.base.public_networks import NOT_PUBLIC
 from weavemesh.linux import host
 from weavemesh.linux.firewalls.transit import transit_in
 from weavemesh.linux.host_view import HostViewer, NetworkReader
-from weavemesh.linux.internet import NOT_PUBLIC, non_public_networks
+from weavemesh.linux.internet import non_public_networks
 from weavemesh.linux.original_settings import Enabled
 
 RECORDED = Path(__file__).with_name("recorded")

@@ -7,8 +7,9 @@ import pytest
 from weavemesh.access.overlap import kernel
 from weavemesh.access.overlap.plan import Needs, plan
 from weavemesh.access.overlap.surroundings import surroundings_in
+from weavemesh.base.public_networks import NOT_PUBLIC
 from weavemesh.linux.host_view import HostViewer
-from weavemesh.linux.internet import NOT_PUBLIC, non_public_networks
+from weavemesh.linux.internet import non_public_networks
 from weavemesh.linux.netlink.rtnetlink import RouteSocket
 from weavemesh.mesh.peers.routes import RoutedNetwork
 

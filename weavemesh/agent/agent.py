@@ -71,6 +71,7 @@ from weavemesh.policy.domains.service import DomainService
 from weavemesh.policy.endpoints import Endpoints
 from weavemesh.policy.enforce.enforcer import Enforcer
 from weavemesh.policy.enforce.gate import PolicyGate
+from weavemesh.policy.preview.service import InventoryService
 from weavemesh.policy.service import PolicyService
 from weavemesh.policy.sources import PolicySources
 
@@ -287,6 +288,7 @@ def build_services(
         podman,
         dns,
         NameList(directory, host.peers, signed=dns.signed_names),
+        InventoryService(directory),
         ipam,
         FlowService(host, pods=pods, policy=policy),
         MirrorService(kernel=host.kernel, directory=directory, pool=pool, folder=host.folder, policy=policy),

@@ -1,13 +1,15 @@
 """`weavemesh apply` signs a mesh file and distributes its policies and routes to all hosts."""
 
 import difflib
+import sys
 import time
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from ipaddress import ip_address, ip_network
 from pathlib import Path
 from typing import Final
 
 import click
+from msgspec import Struct
 from msgspec.structs import replace
 
 from weavemesh.access.admin import mesh_file, requests
@@ -16,26 +18,30 @@ from weavemesh.access.routes.report import public_route_warnings
 from weavemesh.api.client import ApiClient
 from weavemesh.base.errors import UserError
 from weavemesh.base.formatting import display_name, printable
-from weavemesh.base.problem import Problem, by_severity
+from weavemesh.base.problem import by_severity
 from weavemesh.cli.shared import completion
 from weavemesh.cli.shared.admin import REVISION_CAP, applied_revision, ask_state, clock_ms, key_option, key_path
 from weavemesh.cli.shared.command import Command
 from weavemesh.cli.shared.confirmation import confirm
 from weavemesh.cli.shared.host_policies import refuse_unenforced
+from weavemesh.cli.shared.inventory import mesh_networks
 from weavemesh.cli.shared.invocation import Invocation
 from weavemesh.cli.shared.policy_files import nothing_found, read_into
+from weavemesh.cli.shared.policy_preview import Effects, effects
 from weavemesh.cli.shared.policy_review import review
 from weavemesh.cli.shared.render import print_note
 from weavemesh.cli.shared.result import Result, plain
 from weavemesh.containers.dns.requests import REPLICAS, ReplicasQuery
+from weavemesh.containers.dns.signed import SignedDns
 from weavemesh.credentials.admin_key import AdminKey
+from weavemesh.mesh.directory.names import relative
 from weavemesh.mesh.peers.config_summary import ConfigSummary, networks_digest
 from weavemesh.operations.status import config_drift
 from weavemesh.operations.status.diagnose import join_display_names
 from weavemesh.operations.status.explain import domain_of
 from weavemesh.operations.status.report import PeerStatus, StatusReport
 from weavemesh.operations.status.requests import BRIEF, STATUS, STATUS_AFTER_CHANGE
-from weavemesh.policy.formats.read import named_hosts, read
+from weavemesh.policy.formats.read import named_hosts
 
 PROPAGATION_TIMEOUT_S: Final = 10.0
 """Maximum time to wait for all reachable hosts to apply the new revision."""
@@ -72,9 +78,9 @@ apply mesh.yaml
     help="YAML or JSON: a file, a directory, or - for standard input",
     shell_complete=completion.FILES,
 )
-@click.option("--dry-run", is_flag=True, help="show the difference, and change nothing")
+@click.option("--dry-run", is_flag=True, help="make all checks and show the effects, but change nothing")
 @click.option("--show", is_flag=True, help="print what is applied, as a file")
-@click.option("--yes", is_flag=True, help="do not ask before removing anything")
+@click.option("--yes", is_flag=True, help="do not ask before removing anything or cutting you off")
 @key_option
 @click.option("-R", "--recursive", is_flag=True, help="also read the directories in a directory")
 @click.option("-f", is_flag=True, hidden=True, expose_value=False)
@@ -92,7 +98,8 @@ def apply(
     """Apply the policies, routes and names in a mesh file to all hosts.
 
     Hosts that are offline or join later also receive them. The given files are combined into one revision, which
-    replaces the previous one. Any policy file is a valid mesh file.
+    replaces the previous one. Any policy file is a valid mesh file. The command lists the connections that the change
+    opens and closes, and warns of selectors that match nothing.
 
     The revision is signed with the admin key, which never leaves this machine. With --on, that host distributes the
     revision.
@@ -108,43 +115,94 @@ def apply(
         raise nothing_found(files, what="policy or route", is_recursive=recursive, remedy=remedy)
 
     agent = cli.single_agent()
+    plan = _check(agent, written, as_json=cli.as_json)
+    if dry_run:
+        _warn((*plan.risks, *plan.effects.lockouts))
+        old, new = (mesh_file.as_text(side).splitlines() for side in (plan.before, plan.after))
+        diff = difflib.unified_diff(old, new, "applied", "new", lineterm="")
+        return _result(plan, plan.report, revision=plan.parent, diff=[*diff])
+
+    key, revision = _load_key(key_path(cli, key_file), state=plan.state), plan.parent
+    if plan.number is not None:
+        _ask_for_consent(plan, is_given=yes)
+        revision = Revision.sign(key, plan.after, number=plan.number, ring_id=plan.ring_id, parent=plan.parent)
+        _warn(agent.ask(requests.SUBMIT, requests.SubmitRequest(signed=revision.encode())).sentences)
+    assert revision is not None
+    report = _await_propagation(agent, revision)
+    _warn(map(str, by_severity(problem for problem in report.problems if problem.subject in plan.after.routes)))
+    return _result(plan, report, revision=revision, diff=None)
+
+
+class _Plan(Struct, frozen=True, kw_only=True):
+    """A mesh file that has passed all checks, and only needs to be signed."""
+
+    state: requests.MeshFileState
+    report: StatusReport
+    parent: Revision | None
+    before: Content
+    after: Content
+    changes: Mapping[str, str]
+    ring_id: str
+    number: int | None
+    """The number of the new revision, or None if the applied one can stay."""
+    risks: Sequence[str]
+    """What the operator must confirm."""
+    effects: Effects
+
+
+def _check(agent: ApiClient, written: mesh_file.MeshFiles, *, as_json: bool) -> _Plan:
+    """Make all checks that need no admin key, and print their warnings. Raises UserError if one fails.
+
+    Each new check belongs here, so that `--dry-run` makes it too.
+    """
     state = ask_state(agent, gateways=(*written.gateway_names(), *written.host_names()))
     report, parent = agent.ask(STATUS, BRIEF), applied_revision(state)
     if parent is not None and (unknown := parent.unknown_sections()):
         raise UserError(f"the mesh file has a section of a later release: {unknown[0]!r}", remedy="upgrade weavemesh")
     before = parent.content() if parent else Content()
-    mesh = [ip_network(text) for text in (report.ipam.range, report.ipam.ipv6_range) if text]
-    after = written.content(peers=_resolved(before, state=state, report=report), before=before, mesh=mesh)
+    peers = _resolved(before, state=state, report=report)
+    after = written.content(peers=peers, before=before, mesh=[*mesh_networks(report)])
     written.check_dns(domain=domain_of(report), hosts=[address for peer in report.peers for address in peer.addresses])
     after.pack()
     refuse_unenforced(before, after, report=report)
-    doubts = review(written, agent, report=report, signed_names=after.names, signed_before=before.policies)
+    doubts = review(written, agent, report=report, signed_names=after.names, signed_before=before.all_policies)
+    if report.ipam.ring_id is None:
+        raise UserError("this host has not joined a mesh yet", remedy="see `weavemesh status`")
     changes = mesh_file.changes(before, after)
-    lines = [*_change_lines(changes, after)]
+    preview = effects(agent, before, after, state=state, report=report, as_json=as_json)
     _warn_of_former_names(after, peers=state.gateways)
-    _warn_of_rules(after, doubts)
+    _warn((*map(str, doubts), *preview.warnings))
     for sentence in public_route_warnings(ip_network(text) for text in after.routes if text not in before.routes):
         print_note(sentence)
-    if dry_run:
-        old, new = (mesh_file.as_text(side).splitlines() for side in (before, after))
-        lines += [*difflib.unified_diff(old, new, "applied", "new", lineterm=""), "dry run: nothing was changed"]
-        return _result(report, revision=parent, changes=changes, lines=lines, has_summary=False)
+    _warn(_missing_targets(agent, after, domain=domain_of(report)))
+    is_needed = _is_in_doubt(parent, report=report) or not state.is_current or set(changes.values()) - {"unchanged"}
+    risks = (*_risky_changes(before, after, state=state, report=report), *_lockouts(before, after, logins=state.logins))
+    return _Plan(
+        state=state,
+        report=report,
+        parent=parent,
+        before=before,
+        after=after,
+        changes=changes,
+        ring_id=report.ipam.ring_id,
+        number=_next_number(state, parent=parent) if is_needed else None,
+        risks=risks if is_needed else (),
+        effects=preview,
+    )
 
-    key = _load_key(key_path(cli, key_file), state=state)
-    if _is_in_doubt(parent, report=report) or not state.is_current or set(changes.values()) - {"unchanged"}:
-        risks = [*_risky_changes(before, after, state=state, report=report)]
-        risks += _lockouts(before, after, logins=state.logins)
-        if risks and not yes:
-            confirm(risks)
-        for sentence in risks if yes else ():
-            print_note(f"warning: {printable(sentence)}")
-        parent = _submit(agent, key, after, state=state, report=report, parent=parent)
-    assert parent is not None
-    report = _await_propagation(agent, parent)
-    for problem in by_severity(problem for problem in report.problems if problem.subject in after.routes):
-        print_note(f"warning: {printable(str(problem))}")
-    _warn_of_missing_targets(agent, after)
-    return _result(report, revision=parent, changes=changes, lines=lines, has_summary=True)
+
+def _warn(sentences: Iterable[str]) -> None:
+    for sentence in sentences:
+        print_note(f"warning: {printable(sentence)}")
+
+
+def _ask_for_consent(plan: _Plan, *, is_given: bool) -> None:
+    """Raise UserError unless the operator accepts the risks. A script is only warned of what its policies cut off."""
+    is_terminal = all(stream is not None and stream.isatty() for stream in (sys.stdin, sys.stderr))
+    if is_given or not (plan.risks or (is_terminal and plan.effects.lockouts)):
+        _warn((*plan.risks, *plan.effects.lockouts))
+    else:
+        confirm((*(plan.effects.lines if is_terminal else ()), *plan.risks, *plan.effects.lockouts))
 
 
 def _show(agent: ApiClient) -> Result:
@@ -186,37 +244,19 @@ def _is_in_doubt(revision: Revision | None, *, report: StatusReport) -> bool:
     )
 
 
-def _next_number(key: AdminKey, *, state: requests.MeshFileState, parent: Revision | None) -> int:
+def _next_number(state: requests.MeshFileState, *, parent: Revision | None) -> int:
     """Return the number of a new revision, which is the time unless that is too low for the host.
 
     Hosts keep the highest number. With a count, the side of a partition with more revisions would win, and could undo a
     later denial on the other side. A partition is noticed only after a while, so the time is used always.
     """
-    last = max(parent.number if parent and parent.key == key.public else 1, min(state.revision_min, REVISION_CAP))
+    last = max(parent.number if parent and parent.key == state.admin_key else 1, min(state.revision_min, REVISION_CAP))
     if (now_ms := clock_ms()) < last - CLOCK_SKEW_MS:
         print_note(
             "warning: this machine's clock is behind the last revision, so an earlier one from across a partition "
             "could replace this one; correct the clock, or run `weavemesh admin create --replace` if it is right"
         )
     return max(last + 1, now_ms)
-
-
-def _submit(
-    agent: ApiClient,
-    key: AdminKey,
-    content: Content,
-    *,
-    state: requests.MeshFileState,
-    report: StatusReport,
-    parent: Revision | None,
-) -> Revision:
-    if report.ipam.ring_id is None:
-        raise UserError("this host has not joined a mesh yet", remedy="see `weavemesh status`")
-    number = _next_number(key, state=state, parent=parent)
-    revision = Revision.sign(key, content, number=number, ring_id=report.ipam.ring_id, parent=parent)
-    for sentence in agent.ask(requests.SUBMIT, requests.SubmitRequest(signed=revision.encode())).sentences:
-        print_note(f"warning: {printable(sentence)}")
-    return revision
 
 
 def _gateway_ids(content: Content) -> dict[str, str]:
@@ -244,12 +284,14 @@ def _resolved(before: Content, *, state: requests.MeshFileState, report: StatusR
 
 
 def _change_lines(changes: Mapping[str, str], after: Content) -> Iterator[str]:
+    policies = after.all_policies
     for name, outcome in changes.items():
         gateways = after.routes.get(name.removeprefix("route/"), ()) if outcome != "unchanged" else ()
         display_names = (display_name(nickname=None if name == peer else name, name=peer) for name, peer in gateways)
         line = f"{name} {outcome}" + (f", via {', '.join(display_names)}" if gateways else "")
-        document = after.policies.get(name.removeprefix("policy/"), {}) if outcome != "unchanged" else {}
-        hosts = (host for host in named_hosts(document) if host.peer not in (None, host.name))
+        document = policies.get(name.removeprefix("policy/"), {}) if outcome != "unchanged" else {}
+        named = named_hosts(document) if "hosts" in document else ()
+        hosts = (host for host in named if host.peer not in (None, host.name))
         yield line + "".join(f", {host} is {host.peer}" for host in hosts)
 
 
@@ -260,17 +302,14 @@ def _warn_of_former_names(content: Content, *, peers: Mapping[str, str | None]) 
         print_note(f"warning: no host is called {name!r} any more, or several are, so {keeper} keeps its last ID")
 
 
-def _warn_of_rules(content: Content, doubts: Sequence[Problem]) -> None:
-    policies = (policy for document in content.policies.values() for policy in read(document, is_mesh_file=True))
-    for text in (*(text for policy in policies for text in policy.unsupported), *map(str, doubts)):
-        print_note(f"warning: {printable(text)}")
-
-
-def _warn_of_missing_targets(agent: ApiClient, content: Content) -> None:
+def _missing_targets(agent: ApiClient, content: Content, *, domain: str | None) -> Iterator[str]:
     replicas = replace(REPLICAS, timeout_s=STATUS_AFTER_CHANGE.timeout_s)
+    signed = SignedDns(names=content.names, wildcard_names=content.wildcard_names, resolvers=content.resolvers)
+    signed = signed.within(domain)
     for name, targets in content.all_names.items():
-        if agent.ask(replicas, ReplicasQuery(name=name)).addresses == ():
-            print_note(f"warning: {name} has no address until something in the mesh is called {targets[0]}")
+        target = signed.target_of(relative(name, domain))
+        if isinstance(target, str) and agent.ask(replicas, ReplicasQuery(name=target, as_target=True)).addresses == ():
+            yield f"{name} has no address until something in the mesh is called {targets[0]}"
 
 
 def _risky_changes(
@@ -315,14 +354,12 @@ def _await_propagation(agent: ApiClient, revision: Revision) -> StatusReport:
         time.sleep(_POLL_S)
 
 
-def _result(
-    report: StatusReport, *, revision: Revision | None, changes: Mapping[str, str], lines: list[str], has_summary: bool
-) -> Result:
-    """Build the command's result, which says which hosts have applied the revision of the mesh file.
+def _result(plan: _Plan, report: StatusReport, *, revision: Revision | None, diff: Sequence[str] | None) -> Result:
+    """Build the command's result, which says which hosts have applied the revision. Only a dry run has a `diff`.
 
     A Kubernetes node without an admin key counts only if it lacks routes, names or resolvers of the file.
     """
-    members, content = config_drift.members(report), revision.content() if revision else Content()
+    members, content = config_drift.members(report), plan.after
     file = ConfigSummary(
         file_routes=networks_digest(content.routes), file_has_dns=bool(content.all_names or content.resolvers)
     )
@@ -339,7 +376,7 @@ def _result(
     local = [peer for peer in plain_hosts if peer.config and peer.config.has_local_policies]
     applied = requests.Spread(
         revision=revision.number if revision else 0,
-        changes=changes,
+        changes=plan.changes,
         hosts=len(hosts) - sum(map(len, missing.values())) if revision else 0,
         missing=tuple(
             requests.MissingHost(name=peer.name, nickname=peer.nickname, reason=reason)
@@ -347,15 +384,19 @@ def _result(
             for peer in peers
         ),
         local_policies=tuple(peer.name for peer in local),
+        preview=plan.effects.json,
     )
-    if has_summary:
-        count = f"{applied.hosts} of {len(hosts)} {'hosts' if hosts[1:] else 'host'}"
-        lines.append(f"revision {applied.revision} is applied on {count}")
-        for reason, peers in missing.items():
-            if others := [peer for peer in peers if peer.name not in lacking]:
-                lines.append(_MISSING[reason].format(join_display_names(others)))
-        lines += map(str, of_nodes)
-        if content.policies and any(peer.node for peer in members):
-            lines.append("its policies do not apply on Kubernetes nodes, which enforce those of their API server")
+    lines = [*_change_lines(plan.changes, content), *(diff or ()), *plan.effects.lines]
+    count = f"{applied.hosts} of {len(hosts)} {'hosts' if hosts[1:] else 'host'}"
+    lines.append(
+        f"revision {applied.revision} is applied on {count}" if diff is None else "dry run: nothing was changed"
+    )
+    for reason, peers in missing.items():
+        others = [peer for peer in peers if peer.name not in lacking]
+        if others and (diff is None or reason in ("no-key", "other-key")):
+            lines.append(_MISSING[reason].format(join_display_names(others)))
+    lines += map(str, of_nodes)
+    if content.all_policies and any(peer.node for peer in members):
+        lines.append("its policies do not apply on Kubernetes nodes, which enforce those of their API server")
     lines += config_drift.exceptions(plain_hosts)
     return plain(applied, map(printable, lines))

@@ -8,7 +8,6 @@ from collections.abc import Container, Iterable, Iterator, Mapping
 from contextlib import suppress
 from functools import partial
 from ipaddress import ip_address
-from pathlib import Path
 from typing import Final
 
 from weavemesh.base import api_server
@@ -16,7 +15,7 @@ from weavemesh.base.errors import UserError
 from weavemesh.base.host_port import API_SERVER_PORT, split_address
 from weavemesh.base.types import Endpoint, IPAddress
 from weavemesh.config.agent_config import AgentConfig
-from weavemesh.linux import tcp_sockets, time_servers
+from weavemesh.linux import ssh_sessions, tcp_sockets, time_servers
 from weavemesh.linux.netlink import conntrack
 from weavemesh.linux.resolv_conf import host_resolvers
 from weavemesh.linux.wireguard.device import ObservedPeer
@@ -121,7 +120,7 @@ async def of_configuration(config: AgentConfig, *, targets: Iterable[str], resol
 
 async def ssh_ports(listeners: Mapping[str, int]) -> set[int]:
     """Return the ports at which operators log in to this host. `listeners` comes from `tcp_sockets.read`."""
-    connections = [os.environ.get("SSH_CONNECTION", ""), *await asyncio.to_thread(_ssh_connections)]
+    connections = [os.environ.get("SSH_CONNECTION", ""), *await asyncio.to_thread(ssh_sessions.of_commands)]
     in_use = {connection.rpartition(" ")[2] for connection in connections}
     of_logins = {port for port in listeners.values() if str(port) in in_use}
     return of_logins | await asyncio.to_thread(tcp_sockets.ssh_ports, listeners)
@@ -141,7 +140,7 @@ async def logins(ssh_connection: str = "") -> list[IPAddress]:
 
     They come from `ssh_connection`, and from the SSH_CONNECTION variable of running weavemesh commands.
     """
-    connections = [ssh_connection, *await asyncio.to_thread(_ssh_connections)]
+    connections = [ssh_connection, *await asyncio.to_thread(ssh_sessions.of_commands)]
     return list(_addresses(connection.partition(" ")[0] for connection in connections))
 
 
@@ -168,22 +167,6 @@ async def _api_servers() -> set[IPAddress]:
         )
         servers.update(ip_address(connection.server) for connection in connections if connection.is_answered)
     return servers
-
-
-def _ssh_connections() -> list[str]:
-    """Return the SSH_CONNECTION values of all running weavemesh commands that can add a route.
-
-    The values are read from /proc, because sudo removes the variable from the environment of the command that it runs.
-    The sudo process itself still has the variable.
-    """
-    values = []
-    for process in (Path("/proc", name) for name in os.listdir("/proc") if name.isdigit()):
-        with suppress(OSError):
-            words = {os.path.basename(word) for word in (process / "cmdline").read_bytes().split(b"\0")}
-            if b"weavemesh" in words and b"--foreground" not in words and words & {b"route", b"apply", b"stdio", b"up"}:
-                pairs = (pair.partition(b"=") for pair in (process / "environ").read_bytes().split(b"\0"))
-                values += [value.decode(errors="replace") for name, _, value in pairs if name == b"SSH_CONNECTION"]
-    return values
 
 
 def _addresses(texts: Iterable[str]) -> Iterator[IPAddress]:

@@ -15,7 +15,7 @@ from weavemesh.mesh.directory.model import CLUSTER_LABEL, Entry
 from weavemesh.mesh.directory.names import host_names
 from weavemesh.policy import model
 from weavemesh.policy.cluster_scope import PLAIN_HOSTS
-from weavemesh.policy.endpoints import Endpoint
+from weavemesh.policy.endpoint import Endpoint
 from weavemesh.policy.formats.fields import DOMAIN_NAME
 from weavemesh.policy.formats.short_form import HOST_NAME
 from weavemesh.policy.requests import Decision

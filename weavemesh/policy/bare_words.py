@@ -182,22 +182,6 @@ def meant_labels(
     return None
 
 
-def unknown_label(word: Requirement, place: Place, *, policy: str, known: KnownNames) -> Problem | None:
-    """Return a warning for a word that may be a label of containers that have yet to start, or one of their names.
-
-    A negated word gets none, because it is normal that nothing has to be excepted at the moment.
-    """
-    if word.operator != "Exists" or word_mistake(word, place, known=known):
-        return None
-    if re.search("[./]", word.key) or known.has_key(word.key, of_pods=place.field == "labels"):
-        return None
-    return codes.RULE_INEFFECTIVE(
-        f"`{word}` in {policy} is read as a label, which no container has yet",
-        remedy=f"if it is a name, give that container a label such as app={word.key}, and write that",
-        subject=policy,
-    )
-
-
 def unprotected(
     policies: Iterable[Policy], own: Collection[Entry], *, everything: Callable[[], Iterable[Entry]]
 ) -> Iterator[Problem]:

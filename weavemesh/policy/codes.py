@@ -40,7 +40,7 @@ RULE_INEFFECTIVE = Code(
     name="rule-ineffective",
     severity="warning",
     meaning="A network policy is valid and applies, but probably does not match what you mean.",
-    cause="A bare word is read as the name of a label, and no container has that label. It may be meant as a "
+    cause="A selector matches nothing that runs. A bare word is read as the name of a label, but may be meant as a "
     "container's name, a keyword or a domain. Or a rule has a multicast address, an empty list of ports, or a network "
     "in only one address family.",
     remedy="Select containers by their labels or with `any`, and write `domain:` before a domain. For an address "

@@ -15,7 +15,7 @@ from weavemesh.base.own_pod import WORKLOAD
 from weavemesh.linux.firewalls.iptables import DNS_SERVER
 from weavemesh.policy import agent_traffic, model, unknown_labels
 from weavemesh.policy.advice import for_namesake, host_policy_to_add, rule_to_add
-from weavemesh.policy.endpoints import Endpoint
+from weavemesh.policy.endpoint import Endpoint
 from weavemesh.policy.requests import Decision
 
 _NAMES_MAX: Final = 3

@@ -2,6 +2,7 @@
 
 import re
 from collections.abc import Mapping
+from functools import lru_cache
 from typing import Final, Literal, Self
 
 from msgspec import Struct
@@ -61,6 +62,7 @@ class Selector(Struct, frozen=True):
         )
 
     @classmethod
+    @lru_cache(maxsize=4096)
     def parse(cls, text: str) -> Self:
         """Parse a selector in `kubectl -l` syntax; "" selects everything. Raises ValueError for invalid syntax."""
         requirements = []

@@ -234,7 +234,8 @@ def _with_host_ids(document: Mapping[str, Any], known: Mapping[str, PeerName]) -
 
 def host_ids(content: Content) -> dict[str, PeerName]:
     """Return the ID that was signed with each name that the policies have after `host:`."""
-    hosts = (host for document in content.all_policies.values() for host in named_hosts(document))
+    documents = (document for document in content.all_policies.values() if "hosts" in document)
+    hosts = (host for document in documents for host in named_hosts(document))
     return {host.name: PeerName(host.peer) for host in hosts if host.peer}
 
 

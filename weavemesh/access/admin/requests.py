@@ -5,6 +5,7 @@ from collections.abc import Mapping
 from msgspec import Struct
 
 from weavemesh.base.request import Changed, Request
+from weavemesh.policy.preview.requests import Preview
 
 
 class MeshFileQuery(Struct, frozen=True, kw_only=True):
@@ -76,6 +77,8 @@ class Spread(Struct, frozen=True, kw_only=True):
     missing: tuple[MissingHost, ...]
     local_policies: tuple[str, ...]
     """The IDs of the hosts that also have local policies."""
+    preview: Preview | None = None
+    """What the change opens and closes. None if the host cannot tell."""
 
 
 class Trusted(Struct, frozen=True, kw_only=True):

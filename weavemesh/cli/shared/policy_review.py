@@ -5,7 +5,6 @@ The command checks this, and not the agent, so that it also holds for an agent o
 
 from collections.abc import Collection, Mapping, Sequence
 from contextlib import suppress
-from ipaddress import ip_network
 from typing import Any
 
 from msgspec.structs import replace
@@ -15,18 +14,20 @@ from weavemesh.base.errors import UserError
 from weavemesh.base.host_port import DEFAULT_DNS_DOMAIN
 from weavemesh.base.problem import Problem
 from weavemesh.base.request import Nothing
+from weavemesh.cli.shared.inventory import ask_inventory, mesh_networks
 from weavemesh.mesh.directory.names import host_names, relative
 from weavemesh.mesh.directory.requests import ALIASES, AliasesQuery, ask_names
 from weavemesh.operations.status.explain import domain_of
 from weavemesh.operations.status.report import StatusReport
 from weavemesh.policy import codes
-from weavemesh.policy.bare_words import KnownNames, Mistake, unknown_label
+from weavemesh.policy.bare_words import KnownNames, Mistake
 from weavemesh.policy.family_gaps import family_gaps
 from weavemesh.policy.formats.files import PolicyFiles
 from weavemesh.policy.formats.read import display_name, read, split
 from weavemesh.policy.ineffective import ineffective_rules
 from weavemesh.policy.label_values import NAME_KEYS, policy_conditions
 from weavemesh.policy.mistakes import Written, mistakes, needs_names, words_of
+from weavemesh.policy.preview.unmatched import unmatched
 from weavemesh.policy.requests import POLICIES
 from weavemesh.policy.selector import Requirement
 
@@ -46,9 +47,9 @@ def review(
     singles = (single for document in files.documents for single in split(document))
     policies = [Written(read(single, is_mesh_file=True)[0], single) for single in singles]
     known = _known_names(agent, policies, report=report, signed_names=signed_names)
-    mesh = tuple(ip_network(text) for text in (report.ipam.range, report.ipam.ipv6_range) if text)
+    mesh = mesh_networks(report)
     refused: list[tuple[str, Mistake]] = []
-    warnings: list[Problem | None] = []
+    warnings: list[Problem] = []
     found = {written.policy.name: [*mistakes(written, known=known, mesh=mesh)] for written in policies}
     doubted = [written for written in policies if any(mistake.guess for mistake in found[written.policy.name])]
     applied = _applied_conditions(agent, doubted, signed=signed_before)
@@ -67,14 +68,16 @@ def review(
             else:
                 warnings.append(codes.RULE_INEFFECTIVE(f"{name} {gap.effect}", remedy=gap.remedy, subject=name))
         warnings += ineffective_rules(written.policy)
-        warnings += (unknown_label(word, place, policy=name, known=known) for place, word in words_of(written))
     if refused:
         (name, first), *others = dict.fromkeys(refused)
         document = next(written.document for written in policies if written.policy.name == name)
         subject = display_name(document) if "kind" in document else f"`policies.{name}`"
         more = f" (this is the first of {len(others) + 1} mistakes)" if others else ""
         raise files.error_in(name, f"{subject}: {first.sentence}", first.remedy + more)
-    return [*dict.fromkeys(filter(None, warnings))]
+    # For the mesh file, the preview names these selectors.
+    if signed_before is None and (inventory := ask_inventory(agent)):
+        warnings += unmatched([written.policy for written in policies], inventory)[1]
+    return [*dict.fromkeys(warnings)]
 
 
 def _applied_conditions(

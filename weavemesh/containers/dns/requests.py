@@ -55,6 +55,8 @@ class ReplicasQuery(Struct, frozen=True, kw_only=True):
 
     name: str
     project: str = ""
+    as_target: bool = False
+    """If true, the name is looked up only in the mesh, as if an entry of the mesh file pointed to it."""
 
 
 class Replicas(Struct, frozen=True, kw_only=True):

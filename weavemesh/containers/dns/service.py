@@ -172,6 +172,10 @@ class DnsService(Service):
 
     async def _replicas(self, query: ReplicasQuery) -> Replicas:
         name, signed = relative(query.name, self._domain), self._zone.signed
+        if query.as_target:
+            return Replicas(
+                addresses=_preferring_ipv4([one.address for one in self._services.resolve(name, None).entries])
+            )
         order, project = self._directory.lookup.order(name), query.project.lower()
         entries = self._services.in_project(name, project) if project and "project" in order else None
         if (key := signed.match(name)) and (entries is None or order[0] == "mesh file"):

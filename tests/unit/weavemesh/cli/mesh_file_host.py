@@ -10,14 +10,17 @@ from tests.unit.weavemesh.operations.status.reports import report_of
 from weavemesh.access.admin import requests
 from weavemesh.access.admin.revision import Content, Revision
 from weavemesh.access.admin.trust import TrustFiles
+from weavemesh.base.errors import UserError
 from weavemesh.base.request import Changed
 from weavemesh.cli.main import main
 from weavemesh.cli.shared.invocation import Invocation
+from weavemesh.containers.dns.requests import REPLICAS, Replicas
 from weavemesh.credentials.admin_key import AdminKey
 from weavemesh.mesh.directory.requests import ALIASES, NAMES
 from weavemesh.mesh.peers.config_summary import ConfigSummary
 from weavemesh.operations.status.requests import STATUS
 from weavemesh.policy.formats.read import read
+from weavemesh.policy.preview.requests import INVENTORY
 from weavemesh.policy.requests import APPLY, POLICIES, Applied, PolicySummary
 
 KEY = AdminKey.generate()
@@ -38,6 +41,9 @@ class MeshFileHost:
         self.submitted = []
         self.trusted = []
         self.names = []
+        self.inventory = None
+        """None for an agent of the last release, which has only `names`."""
+        self.ipam = sample.ipam()
         self.aliases = {}
         self.local = {}
         self.peers = [*sample.peers()]
@@ -45,6 +51,9 @@ class MeshFileHost:
             admin_key=KEY.public, revision_min=5, signed=b"", is_current=True, is_lost=False, gateways={}
         )
         self.adopt(Revision.sign(KEY, CONTENT, number=5, ring_id=RING_ID, parent=None))
+        self.own_address = self.own_session = None
+        patch.setattr("weavemesh.cli.shared.policy_preview.own_address", lambda _: self.own_address)
+        patch.setattr("weavemesh.linux.ssh_sessions.own", lambda: self.own_session)
         patch.setattr(os, "fsync", id)
         patch.setattr(Invocation, "agent", lambda *_, **__: self)
         patch.setenv("WEAVEMESH_STATE_DIR", str(self.files.state_dir))
@@ -56,7 +65,7 @@ class MeshFileHost:
     def adopt(self, revision):
         self.revision = revision
         self.change(signed=revision.encode())
-        config = ConfigSummary(admin_key=revision.key, revision=revision.number, tag=revision.tag)
+        config = ConfigSummary(admin_key=revision.key, revision=revision.number, tag=revision.tag, hosts_fingerprint="")
         self.peers = [replace(peer, config=config) for peer in self.peers]
 
     def change(self, **fields):
@@ -81,10 +90,14 @@ class MeshFileHost:
         if request is requests.TRUST:
             self.trusted.append(content)
             return Changed()
-        if request is NAMES:
-            return self.names
-        if request is ALIASES:
-            return self.aliases
+        if request is INVENTORY:
+            if self.inventory is None:
+                raise UserError("the running agent is older than this command", remedy="restart it")
+            return self.inventory
+        if request.path == REPLICAS.path:
+            return Replicas(addresses=tuple(name.addresses[0] for name in self.names if name.name == content.name))
+        if request is NAMES or request is ALIASES:
+            return self.names if request is NAMES else self.aliases
         if request is POLICIES:
             return [
                 PolicySummary(name=name, source="local", selects=str(policy.subject), pods=0)
@@ -95,4 +108,4 @@ class MeshFileHost:
             self.submitted.append(content)
             return Applied(policies={})
         assert request.path == STATUS.path
-        return report_of(peers=tuple(self.peers))
+        return report_of(peers=tuple(self.peers), ipam=self.ipam)

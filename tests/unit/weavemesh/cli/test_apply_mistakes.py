@@ -174,7 +174,9 @@ def test_each_way_to_apply_refuses_it_and_names_the_line(host, capsys, command):
 
 
 @pytest.mark.parametrize("text", SOUND, ids=lambda text: text.splitlines()[-1])
-def test_a_sound_policy_is_applied_without_a_warning(host, capsys, text):
+def test_a_sound_policy_is_applied_without_a_warning(host, capsys, monkeypatch, text):
+    # Many of these containers have yet to start, which has a warning and tests of its own.
+    monkeypatch.setattr("weavemesh.cli.shared.policy_review.unmatched", lambda *_: ([], []))
     assert apply(host, text, "policy apply") == 0
     assert host.submitted and not capsys.readouterr().err
 

@@ -405,6 +405,7 @@ def test_an_open_panel_explains_the_current_denial_by_the_current_policy(page, m
         assert all("409" in error for error in page.errors())
 
 
+@pytest.mark.long
 def test_a_host_that_failed_before_the_map_started_has_its_containers_counted(page):
     mesh = well_mesh()
     mesh.peers[2], mesh.silent, mesh.unlisted = replace(mesh.peers[2], containers=1), {2}, {2}
@@ -462,7 +463,8 @@ def test_enter_opens_the_exact_match_with_its_labels(page):
         assert "fd00::a20:104" in page.text(".top") and page.script("return document.images.length") == 1
 
 
-@pytest.mark.parametrize("width", [1400, pytest.param(1000, marks=pytest.mark.long)])
+@pytest.mark.long
+@pytest.mark.parametrize("width", [1000, 1400])
 def test_the_arrow_keys_reach_every_result_and_namesakes_have_their_namespaces(page, width):
     mesh = MadeUpMesh(2)
     for number in range(10):
@@ -494,7 +496,8 @@ def long_names():
     return mesh
 
 
-@pytest.mark.parametrize("width", [390, pytest.param(1000, marks=pytest.mark.long)])
+@pytest.mark.long
+@pytest.mark.parametrize("width", [390, 1000])
 def test_long_names_keep_their_ends_and_the_width_of_the_page(page, width):
     def assert_fits():
         assert page.script("return document.documentElement.scrollWidth") <= width

@@ -85,6 +85,8 @@ def row(pod: PodStatus) -> tuple[Cell, ...]:
     """Return the table cells for a local pod or container."""
     container = "(device)" if pod.ident.startswith(DEVICE_IDENT) else short_container_id(pod.container_id or pod.ident)
     addresses = (DISCONNECTED,) if pod.is_disconnected else pod.addresses
+    if pod.ident.startswith(DEVICE_IDENT) and pod.pod is None:
+        return pod.ident.removeprefix(DEVICE_IDENT), *(*addresses, "")[:2], "(expired device)"
     return pod.pod or "-", *(*addresses, "")[:2], container
 
 

@@ -1,14 +1,16 @@
 """Defines the data that `weavemesh ui` keeps from the responses of the agents that it polls."""
 
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from typing import Final
 
 from msgspec import Struct
 from msgspec.structs import replace
 
+from weavemesh.access.devices.requests import DeviceStatus
 from weavemesh.access.routes.requests import RouteStatus
 from weavemesh.base.problem import Problem
 from weavemesh.config.routes import ROUTES_MAX
+from weavemesh.mesh.directory.model import DEVICE_LABEL
 from weavemesh.mesh.directory.requests import NameStatus
 from weavemesh.operations.flows.requests import Flows
 from weavemesh.operations.status.diagnose import departed_peers
@@ -81,6 +83,28 @@ class MeshAnswer(Struct, frozen=True):
     names: tuple[NameStatus, ...]
     remembered: frozenset[str] = frozenset()
     """The peers whose entries in `names` are from an earlier response."""
+    expired: frozenset[str] = frozenset()
+    """The addresses of the devices whose access has ended."""
+
+    def with_expired(self, devices: Iterable[DeviceStatus]) -> "MeshAnswer":
+        """Return a copy of this response that also lists these expired devices, which have no directory entries."""
+        hosts = {name.peer: name for name in self.names if name.kind == "host"}
+        expired = {
+            device.addresses[0]: replace(
+                hosts[device.peer],
+                name=name,
+                kind="container",
+                namespace=namespace,
+                labels={**device.labels, DEVICE_LABEL: "true"},
+                addresses=device.addresses,
+            )
+            for device in devices
+            for namespace, _, name in [device.name.rpartition("/")]
+            if device.addresses and device.peer in hosts
+        }
+        # A stopped agent still has an entry for a device that has expired since.
+        others = (name for name in self.names if name.addresses[0] not in expired)
+        return replace(self, names=(*others, *expired.values()), expired=frozenset(expired))
 
     def with_pods_of_unreachable(self, before: "MeshAnswer | None") -> "MeshAnswer":
         """Return a copy of this response, completed with the pods from the earlier response `before` for each host that

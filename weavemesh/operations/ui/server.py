@@ -99,7 +99,7 @@ class MapServer:
         if path == "pod":
             return self._pod(query.get("address", ""), query.get("name", ""))
         if path == "search":
-            return search(self._watcher.answers(), self._watcher.lead(), query.get("text", ""))
+            return search(self._watcher.look(), self._watcher.lead(), query.get("text", ""))
         raise Refused(404, f"there is no {path} here", "open the main page")
 
     def _why(self, query: Mapping[str, str]) -> list[str]:
@@ -108,7 +108,7 @@ class MapServer:
         The hosts of both endpoints are queried where possible, because each knows its own policies.
         """
         ends = query.get("one", ""), query.get("other", "")
-        hosts = {name.addresses[0]: name.peer for name in self._watcher.answers().mesh.names if name.kind != "custom"}
+        hosts = {name.addresses[0]: name.peer for name in self._watcher.look().mesh.names if name.kind != "custom"}
         client, server = (self._watcher.agent_of(hosts.get(end)) for end in ends)
         protocol, _, number = query.get("port", "").partition("/")
         port = int(number) if number.isascii() and number.isdigit() and len(number) <= 5 else None
@@ -128,13 +128,13 @@ class MapServer:
         return self._said_by(lead, explain(lead, peer))
 
     def _said_by(self, agent: ApiClient, sentences: list[str]) -> list[str]:
-        names = distinct_names(self._watcher.answers().mesh.report)
+        names = distinct_names(self._watcher.look().mesh.report)
         host = names.get(self._watcher.peer_of(agent) or "", "this host")
         return [said_by(host, sentence) for sentence in sentences]
 
     def _pod(self, address: str, name: str) -> dict[str, list[str]]:
         """Return a pod's addresses and labels. They would multiply the size of the view, so it lacks them."""
-        names = self._watcher.answers().mesh.names
+        names = self._watcher.look().mesh.names
         pods = [pod for pod in names if pod.addresses[0] == address and printable(pod.name) == name][:1]
         return {
             "addresses": [printable(address) for pod in pods for address in pod.addresses],

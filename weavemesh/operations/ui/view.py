@@ -95,6 +95,8 @@ class View(Struct, frozen=True, kw_only=True):
     routes: Sequence[Route]
     problems: Sequence[MeshProblem]
     ends: Sequence[End]
+    expired: Sequence[str]
+    """The addresses of the devices in `ends` whose access has ended."""
     connections: Sequence[Connection]
     left_out: int
     """The number of connections that `weavemesh ui` does not show because there are too many."""
@@ -143,6 +145,7 @@ def view(answers: Answers) -> View:
         routes=joined_routes(asked, display_names),
         problems=problems,
         ends=connections.ends,
+        expired=sorted(answers.mesh.expired),
         connections=connections.all(),
         left_out=connections.left_out,
         notes=[said_by(display_names.get(peer, peer), note) for note, peer in notes.items()][:NOTES_MAX],

@@ -13,6 +13,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from typing import Final, NamedTuple, TypeVar
 
+from weavemesh.access.devices.requests import LIST_DEVICES, DevicesQuery
 from weavemesh.api.client import ApiClient
 from weavemesh.base.errors import UserError
 from weavemesh.mesh.connectivity.requests import WATCH_TUNNELS, WatchRequest
@@ -285,4 +286,7 @@ def _ask_host(agent: ApiClient) -> HostAnswer:
 
 
 def _ask_mesh(agent: ApiClient) -> MeshAnswer:
-    return MeshAnswer(agent.ask(STATUS), tuple(name for name in agent.ask(NAMES) if name.addresses))
+    devices = agent.ask(LIST_DEVICES, DevicesQuery(all_hosts=True, only_expired=True))
+    mesh = MeshAnswer(agent.ask(STATUS), tuple(name for name in agent.ask(NAMES) if name.addresses))
+    # While 0.7.0 is adjacent, an agent may ignore the query, and list all its devices.
+    return mesh.with_expired(device for device in devices if device.is_expired)

@@ -180,8 +180,9 @@ export function detailOf(scope, group) {
   if (group.kind === "route") return [routeState(group, scope.hosts()).text];
   const [end] = group.ends;
   if (group.kind === "device") {
-    const hosts = group.ends.map(({ host }) => hostName(host)).sort(order);
-    return [group.namespace, `device of ${firstNames(hosts)}`].filter(Boolean);
+    const working = group.ends.filter(({ isExpired }) => !isExpired);
+    const hosts = (working.length ? working : group.ends).map(({ host }) => hostName(host)).sort(order);
+    return [group.namespace, `${working.length ? "" : "expired "}device of ${firstNames(hosts)}`].filter(Boolean);
   }
   const [inside, all] = [sizeOf(group.ends.filter((other) => scope.has(other))), sizeOf(group.ends)];
   const isPart = inside > 0 && inside < all;
@@ -244,6 +245,7 @@ const chip = (scope, group) =>
     { key: group.key, href: scope.toGroup(group), class: [group.colour], "data-group": group.key, title: group.name },
     h("i.dot"),
     name(shortened(group.name)),
+    group.kind === "device" && group.ends.every(({ isExpired }) => isExpired) && " (expired)",
   );
 
 function notDrawn(scope, others, links) {

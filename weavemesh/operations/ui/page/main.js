@@ -196,7 +196,8 @@ function click({ target }) {
     if (last.isConnected) (last.nextElementSibling ?? last).focus({ preventScroll: true });
   }
   const link = target.closest("#panel a[href]");
-  if (link) byId("search").value = "";
+  // If the field kept the focus, it would take the next `/` as text.
+  if (link) ((byId("search").value = ""), byId("search").blur());
   if (link?.hash === location.hash) show();
 }
 

@@ -45,8 +45,10 @@ export function meshOf(view) {
     }
   }
   const hostById = new Map(hosts.map((host) => [host.id, host]));
+  const expired = new Set(view.expired);
   const ends = view.ends.map(([kind, address, name, namespace, application, host, route]) => {
-    return { kind, address, name, namespace, application, host: hostById.get(host), route };
+    const isExpired = kind === "device" && expired.has(address);
+    return { kind, address, name, namespace, application, host: hostById.get(host), route, isExpired };
   });
   const connections = view.connections.map(([client, server, port, state, count, rate, policies, ago]) => {
     ends[client].isClient = true;
@@ -66,7 +68,7 @@ export function meshOf(view) {
       end.groups[level] = groups.get(described.key);
       if (end.groups[level].ends.at(-1) !== end) end.groups[level].ends.push(end);
     }
-    if (POD_KINDS.includes(end.kind)) end.host.pods.push(end);
+    if (POD_KINDS.includes(end.kind) && !end.isExpired) end.host.pods.push(end);
   }
   // The listed pods come first, and take precedence over former users of their addresses.
   const endByAddress = new Map(ends.toReversed().map((end) => [end.address, end]));

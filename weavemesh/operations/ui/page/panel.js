@@ -113,7 +113,7 @@ export function panelOf(scope, links, reply) {
       ),
     cards,
     scope.group?.kind === "route" ? routeDetails(scope) : !scope.group && routeList(scope),
-    scope.group?.kind === "device" && tunnelList(scope),
+    scope.group?.kind === "device" && [tunnelList(scope), renewalNote(scope.group)],
     list("Labels", reply?.answer?.labels ?? [], (label) => h("div.row", { key: label }, h("code", null, name(label)))),
     list(
       "Connections",
@@ -296,9 +296,20 @@ const tunnelList = (scope) =>
   list(
     "Tunnels",
     scope.group.ends.toSorted((one, other) => order(one.host.name, other.host.name)),
-    ({ host, address }) =>
-      row({ key: address, href: scope.toHost(host) }, name(host.name), address, STATES[host.state]),
+    ({ host, address, isExpired }) => {
+      const state = isExpired ? "expired" : STATES[host.state];
+      return row({ key: address, href: scope.toHost(host) }, name(host.name), address, state);
+    },
   );
+
+function renewalNote({ ends }) {
+  const hosts = ends.filter(({ isExpired }) => isExpired).map(({ host }) => host.name);
+  // The namespace of a device in another cluster begins with that cluster's name.
+  const fullName = [ends[0].namespace.split("/").at(-1), ends[0].name].filter(Boolean).join("/");
+  const command = h("code", null, "weavemesh device set ", name(fullName), " --expires 30d");
+  const text = ["To renew it, run ", command, " on ", some(hosts, 3, name), "."];
+  return hosts.length > 0 && h("p.note", { key: "renewal" }, text);
+}
 
 // List the routes of the hosts in the scope, broken routes first.
 function routeList(scope) {

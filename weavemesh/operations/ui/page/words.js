@@ -17,7 +17,7 @@ export const sizeOf = (pods) => new Set(pods.map((pod) => pod.groups.pod)).size;
 // including those that `hosts` have last reported without their names being known.
 export function podCounts(pods, hosts = []) {
   return POD_KINDS.flatMap((kind) => {
-    const all = pods.filter((pod) => pod.kind === kind);
+    const all = pods.filter((pod) => pod.kind === kind && !pod.isExpired);
     const running = sizeOf(all.filter((pod) => !pod.host.isLost));
     const unlisted = hosts.reduce((sum, host) => sum + (host.noun === kind ? host.unlisted : 0), 0);
     const lost = sizeOf(all) - running + unlisted;

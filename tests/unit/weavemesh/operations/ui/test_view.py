@@ -4,6 +4,8 @@ from msgspec.structs import replace
 
 from tests.toolkit.made_up_mesh import MadeUpMesh
 from tests.unit.weavemesh import sample
+from weavemesh.access.devices.requests import DeviceStatus
+from weavemesh.mesh.directory.model import DEVICE_LABEL
 from weavemesh.operations.flows.requests import Flows
 from weavemesh.operations.remote.codes import NO_ACCESS
 from weavemesh.operations.status.report import PathStatus
@@ -97,6 +99,17 @@ def test_the_page_names_the_host_that_an_agent_calls_this_host():
     ailing = replace(answers.hosts[1], problems=(problem,))
     (shown,) = view(replace(answers, hosts=(answers.hosts[0], ailing))).problems
     assert (shown.sentence, shown.remedy) == ("node2's disk is full", "free some space on node2")
+
+
+def test_an_expired_device_replaces_the_entry_that_its_stopped_agent_has_left():
+    mesh = MadeUpMesh(2)
+    entry = mesh.add_pod("shop/bob", 1, {DEVICE_LABEL: "true"})
+    unknown = {"public_key": "", "last_seen_s": None, "endpoint": None, "missing_networks": ()}
+    bob = DeviceStatus(name="shop/bob", addresses=entry.addresses, labels={}, peer=entry.peer, **unknown)
+    answers = mesh.answers()
+    page = view(replace(answers, mesh=answers.mesh.with_expired([bob])))
+    assert [(end.namespace, end.name) for end in page.ends if end.kind == "device"] == [("shop", "bob")]
+    assert page.expired == [entry.addresses[0]]
 
 
 def test_a_problem_of_a_host_itself_marks_this_host():

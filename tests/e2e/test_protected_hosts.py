@@ -1,6 +1,7 @@
 """A policy for hosts lets the admins log in through the mesh, and closes the other ports to all but outsiders."""
 
 import json
+import re
 import select
 import socket
 from contextlib import ExitStack
@@ -9,12 +10,13 @@ from types import SimpleNamespace
 
 import pytest
 
-from tests.toolkit import login
+from tests.toolkit import leaks, login
 from tests.toolkit.agent import addresses_of, kill_agent, wait_until_well
+from tests.toolkit.current_firewalld import START
 from tests.toolkit.device import bring_up_device
 from tests.toolkit.engines import engine  # noqa: F401
 from tests.toolkit.lab import BIN, running, wait_until
-from tests.toolkit.mesh_file import apply, found_mesh
+from tests.toolkit.mesh_file import apply, found_mesh, invite
 from tests.toolkit.multicast import Member, wait_until_served
 from tests.toolkit.office import NETWORK, PRINTER, office_behind, wait_for_answer
 from tests.toolkit.port_servers import SILENT, Servers, ask, socket_in
@@ -28,6 +30,7 @@ NOTHING = "policies: {}\n"
 ADMIN = {"role": "admin"}
 GATEWAY = "172.20.0.2"
 OTHER_PORT = 5432
+FIREWALLD_ALLOW = "firewall-cmd --permanent --add-port={}; firewall-cmd --reload"
 
 
 def wait_open(client, address, port, protocol="tcp"):
@@ -56,6 +59,12 @@ def _site(lab):
 @pytest.fixture(scope="module")
 def shared(module_lab):
     return _site(module_lab)
+
+
+@pytest.fixture
+def servers():
+    with Servers() as running_servers:
+        yield running_servers
 
 
 @pytest.fixture
@@ -147,6 +156,8 @@ def test_a_flush_does_not_open_the_host_although_no_agent_runs(site):
     kill_agent(two)
     try:
         wait_open(site.laptop, own[0], 22)
+        assert is_closed(site.tool, own[0], 22)
+        assert site.tool.run("dig", "+short", "+tries=10", "@169.254.1.1", "one.mesh.internal").stdout
         two.nft("flush ruleset")
         for address in (*own, GATEWAY):
             assert all(is_closed(client, address, OTHER_PORT) for client in (site.one, site.tool))
@@ -185,23 +196,81 @@ def test_observing_and_a_lost_revision_open_the_host_to_the_mesh_but_not_to_devi
 
 
 @pytest.mark.long
-def test_ufw_still_has_its_say(lab):
-    require("ufw")
+@pytest.mark.parametrize(
+    ("program", "start", "allow"),
+    [
+        ("ufw", "ufw --force enable", "ufw allow {}"),
+        ("firewalld", START, FIREWALLD_ALLOW),
+    ],
+    ids=["ufw", "firewalld"],
+)
+def test_the_hosts_own_firewall_still_has_its_say(lab, servers, program, start, allow):
+    """The port is not 22, which firewalld always opens to the mesh."""
+    require(program)
     site = _site(lab)
-    apply(site.one, SERVERS + ROUTE, "--yes")
-    site.two.run("sh", "-ec", "ufw allow 6783; ufw --force enable")
+    servers.listen(site.two, 2222, OTHER_PORT, protocols=["tcp"])
+    apply(site.one, SERVERS.replace("tcp/22", "tcp/2222"), "--yes")
+    for script in (start, allow.format("6783/tcp"), allow.format("6783/udp")):
+        site.two.run("sh", "-ec", script, timeout_s=300)
     wait_until_well(site.two)
-    assert all(is_closed(site.laptop, address, 22) for address in addresses_of(site.two))
-    site.two.run("sh", "-ec", f"ufw allow 22; ufw allow {OTHER_PORT}")
     for address in addresses_of(site.two):
-        wait_open(site.laptop, address, 22)
-        assert is_closed(site.tool, address, 22) and is_closed(site.admin, address, OTHER_PORT)
+        wait_until(lambda at=address: ask(site.laptop, at, 2222, seconds=1).server != "two:2222", what="the firewall")
+    for port in (2222, OTHER_PORT):
+        site.two.run("sh", "-ec", allow.format(f"{port}/tcp"), timeout_s=300)
+    for address in addresses_of(site.two):
+        wait_until(lambda at=address: ask(site.laptop, at, 2222, seconds=1).server == "two:2222", what="the open port")
+        for client, port in ((site.tool, 2222), (site.admin, OTHER_PORT)):
+            assert ask(client, address, port, seconds=0.3).server == SILENT
 
 
 @pytest.mark.long
-def test_containers_of_an_engine_are_judged_at_every_address_and_published_ports_stay_open(pair, engine):  # noqa: F811
+def test_no_packet_arrives_while_the_host_goes_down_and_starts_with_an_empty_kernel(pair):
+    one, other = pair
+    found_mesh(one, other)
+    apply(one, SERVERS)
+    one.nft(leaks.COUNTING)
+    (tool, _), (admin, _), own = one.add_container("tool"), one.add_container("admin", ADMIN), addresses_of(other)
+    with socket_in(other, "::", "udp") as server, leaks.no_leak(one, [tool], *own):
+        server.bind(("::", leaks.PORT))
+        for _ in range(2):
+            other.weavemesh("down")
+            assert not other.ip("xfrm", "policy")
+            other.weavemesh("up")
+            for address in own:
+                wait_open(admin, address, 22)
+        assert not select.select([server], [], [], 0)[0]
+
+
+@pytest.mark.long
+def test_a_new_host_is_protected_from_its_start_and_checks_and_mirrors_still_work(lab):
+    one, new = lab.lan("one", "new")
+    found_mesh(one)
+    apply(one, SERVERS)
+    (tool, _), (admin, _) = one.add_container("tool"), one.add_container("admin", ADMIN)
+    new.weavemesh(*invite(one, "--ephemeral"))
+    new.weavemesh("expose")
+    (exposed,) = re.findall(r"local (10\.[\d.]+) .*proto 87", new.ip("route", "show", "table", "local"))
+    for address in (*addresses_of(new), exposed):
+        wait_open(admin, address, 22)
+        assert is_closed(tool, address, 22)
+    wait_until_well(one, new)
+    one.weavemesh("check", timeout_s=300)
+    with socket_in(new, "0.0.0.0", "udp") as collector:
+        collector.bind(("", 4789))
+        one.weavemesh("mirror", "tool", "--to", "new")
+        wait_until(
+            lambda: not tool.answers(exposed, seconds=0.3) and select.select([collector], [], [], 0)[0], what="a copy"
+        )
+
+    kill_agent(new)
+    new.nft("flush ruleset")
+    assert is_closed(tool, exposed, 22)
+
+
+@pytest.mark.long
+def test_containers_of_an_engine_are_judged_at_every_address_and_published_ports_stay_open(pair, engine, servers):  # noqa: F811
     host, other = pair
-    with engine(host) as on_host, Servers() as servers:
+    with engine(host) as on_host:
         found_mesh(host, other)
         on_host.wait_for_network()
         apply(host, SERVERS)

@@ -66,14 +66,6 @@ def config_drift(report: StatusReport) -> tuple[list[Problem], list[str]]:
     return problems, [*notes, *([] if problems else _local_differences(hosts))]
 
 
-def ignoring_host_policies(hosts: Sequence[PeerStatus]) -> list[PeerStatus]:
-    """Return the plain hosts whose release does not know policies for hosts.
-
-    While 0.7.0 is adjacent, a host may ignore these policies. Then delete this function.
-    """
-    return [peer for peer in hosts if peer.node is None and peer.config and peer.config.hosts_fingerprint is None]
-
-
 def is_keyless_node(peer: PeerStatus) -> bool:
     return peer.node is not None and not (peer.config and peer.config.admin_key)
 

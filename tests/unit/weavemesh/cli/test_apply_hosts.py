@@ -1,85 +1,76 @@
-"""`weavemesh apply` signs the ID of each host that a policy names, and never lets the name alone decide."""
+"""Policies for hosts are signed apart from the others, and never for a host that would ignore them."""
 
 import json
 
 import pytest
+from msgspec.structs import replace
 
 from tests.unit.weavemesh import sample
-from tests.unit.weavemesh.cli.mesh_file_host import KEY, RING_ID, MeshFileHost
-from weavemesh.access.admin.mesh_file import host_ids
-from weavemesh.access.admin.revision import Content, Revision
+from tests.unit.weavemesh.cli.mesh_file_host import CONTENT, KEY, RING_ID, MeshFileHost
+from weavemesh.access.admin.decision import DENY_ALL, decide
+from weavemesh.access.admin.replica import Replica
+from weavemesh.access.admin.revision import Revision
+from weavemesh.credentials.admin_key import TrustAnchor
 
-NEW = "n" * 16
+SSH = {"for": "host:*", "in": [{"from": "role=admin", "ports": "tcp/22"}]}
+DB = {"for": "app=db", "in": "none"}
 
 
 @pytest.fixture
 def host(tmp_path, monkeypatch):
     host = MeshFileHost(tmp_path, monkeypatch)
-    host.adopt(Revision.sign(KEY, Content(), number=5, ring_id=RING_ID, parent=None))
-    host.change(gateways={"n2": sample.B})
+    host.peers = [replace(peer, reachable=True, version="0.8.0.dev1") for peer in host.peers]
+    host.change(gateways={"n1": sample.A, "n2": sample.B})
     return host
 
 
-def apply(host, *options, peer="host:n2", answer="", **sections):
+def apply(host, *words, **policies):
     path = host.key_file.with_name("mesh.json")
-    path.write_text(json.dumps({"policies": {"db": {"for": "app=db", "in": [{"from": peer}]}}, **sections}))
-    return host.run("apply", str(path), *options, answer=answer)
+    path.write_text(json.dumps({"policies": policies}))
+    return host.run(*words or ("apply", "--yes"), str(path))
 
 
-def signed(host):
-    return host_ids(host.revision.content())
-
-
-def said(capsys):
-    return " ".join(" ".join(capsys.readouterr()).split())
-
-
-def test_the_id_is_signed_and_shown_and_what_is_shown_applies_unchanged(host, capsys):
-    assert apply(host, "--dry-run") == 0
-    assert f"+# host:n2 is {sample.B}" in said(capsys) and not host.submitted
-    assert apply(host, peer="host:N2") == 0
-    assert signed(host) == {"n2": sample.B}
-    assert f"policy/db created, host:n2 is {sample.B}" in said(capsys)
+def test_they_have_a_section_of_their_own_and_are_shown_with_the_others(host, capsys):
+    assert apply(host, db=DB, servers=SSH | {"for": "host:N2"}) == 0
+    content = host.revision.content()
+    assert content.policies.keys() == {"db"} and content.host_policies["servers"]["hosts"] == {"n2": sample.B}
+    capsys.readouterr()
     host.run("apply", "--show")
-    shown = host.key_file.with_name("shown.yaml")
-    shown.write_text(capsys.readouterr().out)
-    assert host.run("apply", str(shown)) == 0
-    assert len(host.submitted) == 1
+    path = host.key_file.with_name("shown.yaml")
+    path.write_text(capsys.readouterr().out)
+    assert host.run("apply", str(path)) == 0 and host.revision.content() == content
 
 
-def test_an_unknown_or_ambiguous_name_is_refused_unless_it_was_signed_before(host, capsys):
-    host.change(gateways={"n2": None})
-    assert apply(host) == 1
-    assert "no host of the mesh is called 'n2', or several are" in said(capsys)
-    host.change(gateways={"n2": sample.B})
-    apply(host)
-    host.change(gateways={"n2": None})
-    assert apply(host, peer=["host:n2", "app=web"]) == 0
-    assert signed(host) == {"n2": sample.B} and "host:n2 keeps its last ID" in said(capsys)
+@pytest.mark.parametrize("option", ["--yes", "--dry-run"])
+def test_none_is_introduced_for_a_host_with_an_older_release(host, capsys, option):
+    host.change_peer(version="0.7.0")
+    assert apply(host, "apply", option, servers=SSH) != 0 and not host.submitted
+    assert "would not protect n2" in capsys.readouterr().err
+    assert apply(host, "apply", option, servers=SSH | {"for": "host:n1"}) == 0
 
 
-def test_a_file_cannot_give_the_ids_itself(host):
-    assert apply(host, hosts={"n2": NEW}) == 1
+def test_neither_an_older_node_nor_a_late_joiner_holds_up_a_change(host):
+    host.change_peer(version="0.7.0", node="cluster/n2")
+    assert apply(host, servers=SSH) == 0
+    host.change_peer(node=None)
+    assert apply(host, db=DB, servers=SSH | {"in": "none"}) == 0
 
 
-def test_a_running_host_keeps_its_rules_when_another_takes_its_name(host, capsys):
-    apply(host)
-    host.change(gateways={"n2": NEW})
-    assert apply(host, "--yes") == 0
-    assert signed(host) == {"n2": sample.B} and "still runs and keeps its rules" in said(capsys)
+def test_a_local_policy_cannot_select_a_host(host, capsys):
+    assert apply(host, "policy", "apply", servers=SSH) != 0 and not host.submitted
+    assert "weavemesh apply FILE" in " ".join(capsys.readouterr().err.split())
 
 
-def test_a_rebuilt_host_needs_a_confirmation(host, capsys):
-    apply(host)
-    host.change(gateways={"n2": NEW})
-    host.change_peer(reachable=False, tunnel="silent")
-    assert apply(host) == 1
-    assert signed(host) == {"n2": sample.B} and f"host:n2 was the host {sample.B}" in said(capsys)
-    assert apply(host, answer="yes\n") == 0
-    assert signed(host) == {"n2": NEW}
+def decision_for(**host_policies):
+    documents = {name: {"policies": {name: policy}} for name, policy in host_policies.items()}
+    revision = Revision.sign(KEY, replace(CONTENT, host_policies=documents), number=6, ring_id=RING_ID, parent=None)
+    replica = Replica(revision, anchor=TrustAnchor(KEY.public, 6))
+    replica.set_ring(RING_ID)
+    return decide(replica, protected_by=revision.tag)
 
 
-def test_a_bare_host_name_is_refused(host, capsys):
-    host.change(gateways={})
-    assert apply(host, peer="n2") == 1
-    assert "write `from: host:n2` in the mesh file" in said(capsys)
+def test_an_unreadable_one_closes_neither_the_host_nor_its_containers():
+    assert len(decision_for(servers=SSH).policies) == 2
+    decision = decision_for(servers=SSH, later=SSH | {"when": "weekdays"})
+    assert decision.policies == [*CONTENT.policies.values()] and DENY_ALL not in decision.policies
+    assert decision.unknown

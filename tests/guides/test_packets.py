@@ -111,6 +111,18 @@ def test_policies_in_the_short_form_and_from_kubectl(guide, host1):
 
 @pytest.mark.long
 @follows("docs/guides/network-policy.md", "Protect the hosts")
+def test_the_policy_for_hosts_admits_admins_and_other_hosts_to_ssh(guide, mesh):
+    host1, host2 = mesh
+    host1.write_file(f"{HOME}/mesh.yaml", guide.file())
+    host1.weavemesh("apply", f"{HOME}/mesh.yaml", "--yes")
+    (admin, _), (tool, _) = host1.add_container("admin", {"role": "admin"}), host1.add_container("tool")
+    for address in next(peer["addresses"] for peer in host1.status()["peers"] if peer["ourselves"]):
+        assert admin.reaches(address, 22) and host2.reaches(address, 22)
+        assert not tool.reaches(address, 22, seconds=0.3) and not host2.reaches(address, 80, seconds=0.3)
+
+
+@pytest.mark.long
+@follows("docs/guides/network-policy.md", "Protect a node")
 def test_only_the_firewall_table_closes_the_ports_of_a_host(guide, mesh):
     host1, host2 = mesh
     host1.write_file(f"{HOME}/mesh.yaml", "policies: {default-deny: {for: any, in: none}}")

@@ -27,7 +27,7 @@ class Recipe(Struct, frozen=True):
 
 def recipes() -> list[Recipe]:
     """The files of the guide, except those that need hosts, pods or nodes. `tests/guides/elsewhere.py` has these."""
-    elsewhere = ("Admit a host", "Between pods and containers", "Nodes")
+    elsewhere = ("Admit a host", "Between pods and containers", "Nodes", "Protect the hosts")
     files = (block for block in blocks(PAGE) if block.language == "yaml" and block.heading not in elsewhere)
     return [Recipe(block.heading, yaml.safe_load(block.text)) for block in files]
 

@@ -121,8 +121,8 @@ def word_mistake(word: Requirement, place: Place, *, known: KnownNames) -> Mista
     elif name in known.hosts:
         sentence = f"{as_label}, not as the host of that name"
         remedy = f"write {place.line(f'host:{name}')} in the mesh file"
-        if place.field not in ("from", "to") or is_negated or not is_only:
-            remedy = f"only `from` and `to` can name a host, and none can be excepted; write {place.line('app=web')}"
+        if place.field not in ("for", "from", "to") or is_negated or not is_only:
+            remedy = f"a host must stand alone, and cannot be excepted; write {place.line('app=web')}"
             remedy += " with your label"
     elif is_no_label or name in known.signed:
         sentence, remedy = as_label, f"write {place.line('app=web')} with a label from `weavemesh ps --all`"

@@ -40,9 +40,12 @@ class ToHosts:
         """Return the chain, which accepts or returns, and the sets that it uses."""
         rules: dict[nft.Rule, None] = {}
         sets: dict[str, nft.Map] = {}
+        devices = {family: self._devices(family) for family in families if policies.for_hosts}
         for policy, family in product(policies.for_hosts, families):
             name = hashed(f"protected{family.version}", policy.hosts)
-            if not (matches := [*self._matches(policy, family)]):
+            if not (
+                matches := [(source, *ports) for device, source in devices[family] for ports in _ports(policy, device)]
+            ):
                 continue
             if name not in sets:
                 sets[name] = nft.set_of(name, family.type, map(family.address, self._selected(policy.hosts)))
@@ -50,17 +53,11 @@ class ToHosts:
             rules |= dict.fromkeys((to_host, *match, nft.ACCEPT) for match in ((nft.CT_STATE_RELATED,), *matches))
         return nft.Chain(_CHAIN, tuple(rules)), tuple(sets.values())
 
-    def _matches(self, policy: HostPolicy, family: Family) -> Iterator[tuple[nft.Part, ...]]:
-        """Yield a match for each device and each range of ports that the policy opens to it."""
-        devices = (entry for ident, entry in self._directory.pods().items() if ident.startswith(DEVICE_IDENT))
-        for device in devices:
-            address = ip_address(family.address(device.address))
-            source = nft.saddr(ip_network(address))
-            for rule in rules_for(Endpoint(address, device, is_mesh=True), [policy]):
-                if rule.ports is None:
-                    yield (source,)
-                ranges = (port for port in rule.ports or () if isinstance(port, PortRange))
-                yield from ((source, *port_match(port, INGRESS)) for port in ranges)
+    def _devices(self, family: Family) -> list[tuple[Endpoint, nft.Part]]:
+        """Return each of this host's devices, with the match for its packets."""
+        entries = (entry for ident, entry in self._directory.pods().items() if ident.startswith(DEVICE_IDENT))
+        devices = (Endpoint(ip_address(family.address(entry.address)), entry, is_mesh=True) for entry in entries)
+        return [(device, nft.saddr(ip_network(device.address))) for device in devices]
 
     def _selected(self, hosts: Hosts) -> Iterator[IPv4Address]:
         directory = self._directory
@@ -69,3 +66,11 @@ class ToHosts:
                 if peer not in self._addresses:
                     self._addresses[peer] = [user.address for user in directory.users(peer) if user.kind == "host"]
                 yield from self._addresses[peer]
+
+
+def _ports(policy: HostPolicy, device: Endpoint) -> Iterator[tuple[nft.Part, ...]]:
+    """Yield a match for each range of ports that the policy opens to the device."""
+    for rule in rules_for(device, [policy]):
+        if rule.ports is None:
+            yield ()
+        yield from (port_match(port, INGRESS) for port in rule.ports or () if isinstance(port, PortRange))

@@ -3,18 +3,13 @@
 While 0.7.0 is adjacent, a host may not know such policies. Then delete this module.
 """
 
-from typing import Final
-
 from weavemesh.access.admin.revision import Content
 from weavemesh.base.errors import UserError
-from weavemesh.base.version import release_of
 from weavemesh.operations.status import config_drift
 from weavemesh.operations.status.diagnose import join_display_names
-from weavemesh.operations.status.report import PeerStatus, StatusReport
+from weavemesh.operations.status.report import StatusReport
 from weavemesh.policy.formats.read import read
 from weavemesh.policy.model import Policies
-
-_FIRST_RELEASE: Final = (0, 8, 0)
 
 
 def refuse_unenforced(before: Content, after: Content, *, report: StatusReport) -> None:
@@ -23,18 +18,13 @@ def refuse_unenforced(before: Content, after: Content, *, report: StatusReport) 
     A host that was selected before does not count, so that one late joiner cannot hold up all changes.
     """
     old, new = _policies(before), _policies(after)
-    outdated = filter(_ignores_them, config_drift.members(report))
+    outdated = config_drift.ignoring_host_policies(config_drift.members(report))
     if hosts := [peer for peer in outdated if new.protecting(peer.name) and not old.protecting(peer.name)]:
         raise UserError(
             f"the policy {new.protecting(hosts[0].name)[0].name} would not protect {join_display_names(hosts)}, "
             "whose release ignores policies for hosts",
             remedy="upgrade weavemesh there first, or select only the upgraded hosts, each with `for: host:NAME`",
         )
-
-
-def _ignores_them(peer: PeerStatus) -> bool:
-    # The version decides, because an agent of 0.7.0 leaves the newer fields of all hosts out of its report.
-    return peer.node is None and (release_of(peer.version or "") or _FIRST_RELEASE) < _FIRST_RELEASE
 
 
 def _policies(content: Content) -> Policies:

@@ -10,6 +10,7 @@ from typing import Literal
 from weavemesh.access.admin import codes
 from weavemesh.base.node_remedies import GIVE_ADMIN_KEY
 from weavemesh.base.problem import Code, Problem
+from weavemesh.base.version import release_of
 from weavemesh.mesh.peers.config_summary import ConfigSummary
 from weavemesh.operations.status.diagnose import departed_peers, join_display_names
 from weavemesh.operations.status.report import PeerStatus, StatusReport
@@ -64,6 +65,17 @@ def config_drift(report: StatusReport) -> tuple[list[Problem], list[str]]:
     notes = [str(problem) for problem, matters in findings if not matters]
     notes += exceptions(plain) if own is not None and not own.is_empty else ()
     return problems, [*notes, *([] if problems else _local_differences(hosts))]
+
+
+def ignoring_host_policies(hosts: Sequence[PeerStatus]) -> list[PeerStatus]:
+    """Return the plain hosts whose release does not know policies for hosts.
+
+    While 0.7.0 is adjacent, a host may ignore these policies. Then delete this function.
+    """
+    silent = (peer for peer in hosts if not (peer.config and peer.config.hosts_fingerprint is not None))
+    # An agent of 0.7.0 leaves that field of all hosts out of its report, so the version must agree.
+    releases = ((peer, release_of(peer.version or "")) for peer in silent if peer.node is None)
+    return [peer for peer, release in releases if release and release < (0, 8, 0)]
 
 
 def is_keyless_node(peer: PeerStatus) -> bool:

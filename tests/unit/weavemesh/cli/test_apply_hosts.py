@@ -30,6 +30,10 @@ def apply(host, *words, **policies):
     return host.run(*words or ("apply", "--yes"), str(path))
 
 
+def downgrade(host, **fields):
+    host.change_peer(version="0.7.0", config=replace(host.peers[1].config, hosts_fingerprint=None), **fields)
+
+
 def test_they_have_a_section_of_their_own_and_are_shown_with_the_others(host, capsys):
     assert apply(host, db=DB, servers=SSH | {"for": "host:N2"}) == 0
     content = host.revision.content()
@@ -43,16 +47,16 @@ def test_they_have_a_section_of_their_own_and_are_shown_with_the_others(host, ca
 
 @pytest.mark.parametrize("option", ["--yes", "--dry-run"])
 def test_none_is_introduced_for_a_host_with_an_older_release(host, capsys, option):
-    host.change_peer(version="0.7.0")
+    downgrade(host)
     assert apply(host, "apply", option, servers=SSH) != 0 and not host.submitted
     assert "would not protect n2" in capsys.readouterr().err
     assert apply(host, "apply", option, servers=SSH | {"for": "host:n1"}) == 0
 
 
 def test_neither_an_older_node_nor_a_late_joiner_holds_up_a_change(host):
-    host.change_peer(version="0.7.0", node="cluster/n2")
+    downgrade(host, node="cluster/n2")
     assert apply(host, servers=SSH) == 0
-    host.change_peer(node=None)
+    downgrade(host, node=None)
     assert apply(host, db=DB, servers=SSH | {"in": "none"}) == 0
 
 

@@ -60,7 +60,7 @@ REFUSED = {
     short("later.mesh.internal"): "with a label from",
     short("10.40.0.0/24"): "with a label from",
     short("0123456789ab"): "with a label from",
-    short("n2"): "only `from` and `to` can name a host",
+    short("n2"): "for: host:n2",
     short("all"): "write `for: any`",
     short("Any"): "write `for: any`",
     short("none"): "with a label from",

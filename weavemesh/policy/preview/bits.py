@@ -1,8 +1,12 @@
 """Treats integers as sets of small numbers, because Python intersects those in nanoseconds."""
 
+import re
 from collections.abc import Iterable, Iterator
 from functools import reduce
 from operator import or_
+from typing import Final
+
+_FEW: Final = 32
 
 
 def union(sets: Iterable[int]) -> int:
@@ -20,6 +24,10 @@ def each(numbers: int) -> Iterator[int]:
     >>> [*each(0b1010)]
     [1, 3]
     """
+    # Each operation copies the whole integer, so many numbers are found faster in its digits.
+    if numbers.bit_count() > _FEW:
+        yield from (digit.start() for digit in re.finditer("1", f"{numbers:b}"[::-1]))
+        return
     while numbers:
         yield lowest(numbers)
         numbers &= numbers - 1

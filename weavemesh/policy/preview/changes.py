@@ -79,7 +79,9 @@ class Changes:
             yield f"{effect} {self._phrase(servers)} {ports}{family}: from {self._phrase(clients)}"
         if more := len(self._changes) - len(shown):
             opened = sum(one.difference.is_opened for one in self._changes) - sum(one[0].is_opened for one in shown)
-            yield f"and {opened} more that open, {more - opened} more that close; --json lists them"
+            counts = {"open": opened, "close": more - opened}
+            rest = ", ".join(f"{count} more that {verb}{'s' * (count == 1)}" for verb, count in counts.items() if count)
+            yield f"and {rest}; see --json"
 
     def _ends(self, side: _Side, *, at_most: int) -> Ends:
         if side.except_on is None:
@@ -122,9 +124,9 @@ def _without_fixed(difference: Difference, groups: Groups) -> _Change | None:
     _, first_host = next(groups.members(servers))
     if first_host in groups.of_host and all(host == first_host for _, host in groups.members(servers)):
         clients &= ~groups.of_host[first_host]
-    if groups.count(servers) == 1:
+    if groups.is_single(servers):
         clients &= ~servers
-    if groups.count(clients) != 1:
+    if not groups.is_single(clients):
         return _Change(difference, _Side(servers), _Side(clients)) if clients else None
     if clients & groups.of_kind["host"]:
         return _Change(difference, _Side(servers, except_on=next(groups.members(clients))[1]), _Side(clients))

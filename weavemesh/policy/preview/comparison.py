@@ -23,7 +23,7 @@ from weavemesh.policy.preview.traffic import PortRanges
 T = TypeVar("T")
 
 STEPS_MAX: Final = 3_000_000
-"""Maximum number of operations on sets, which take about a second. 600 usual policies need less than 100,000."""
+"""Maximum number of operations on sets, which take about a second. 600 usual policies need less than a third."""
 _ELSEWHERE: Final = IPv4Address("0.0.0.1")
 
 Traffic = tuple[int, int]
@@ -57,7 +57,12 @@ class Comparison:
         for number, group in enumerate(groups.groups):
             self._of_ports[group.ports] |= 1 << number
         self.ports = PortRanges(groups.rules, {group.ports for group in groups.groups})
-        self._selecting = self._selections(before), self._selections(after)
+        self._bundle_numbers: dict[tuple[int, ...], int] = {}
+        self._bundles: dict[int, Sequence[model.Policy]] = {}
+        self._selecting = {
+            direction: (self._selections(before, direction), self._selections(after, direction))
+            for direction in model.DIRECTIONS
+        }
         self._allowed: dict[Hashable, _Allowed] = {}
         self._traffic: dict[Hashable, int] = {}
         self._verdicts: dict[Hashable, bool] = {}
@@ -65,26 +70,41 @@ class Comparison:
         self.uncompared = 0
         """The servers that `differences` had to leave out."""
 
-    def _selections(self, policies: Sequence[model.Policy]) -> list[list[model.Policy]]:
+    def _selections(self, policies: Sequence[model.Policy], direction: model.Direction) -> list[tuple[int, ...]]:
+        """Return for each group the numbers of the bundles that select it and have rules for this direction."""
         groups = self.groups.groups
-        selecting = [[*group.local] for group in groups]
         following = bits.union(1 << number for number, group in enumerate(groups) if group.follows_file)
-        for policy in policies:
-            for number in bits.each(self.groups.selected_by(policy) & following):
-                selecting[number].append(policy)
+        by_subjects: dict[int, list[model.Policy]] = defaultdict(list)
+        for policy in (policy for policy in policies if policy.rules(direction) is not None):
+            by_subjects[self.groups.selected_by(policy) & following].append(policy)
+        selecting: list[tuple[int, ...]] = [()] * len(groups)
+        for number, group in enumerate(groups):
+            if group.local and (local := [policy for policy in group.local if policy.rules(direction) is not None]):
+                selecting[number] = (self._bundle(local),)
+        for subjects, bundle in by_subjects.items():
+            added = (self._bundle(bundle),)
+            for number in bits.each(subjects):
+                selecting[number] += added
         return selecting
+
+    def _bundle(self, policies: Sequence[model.Policy]) -> int:
+        """Return a number for some policies that select the same groups."""
+        number = self._bundle_numbers.setdefault(tuple(map(id, policies)), len(self._bundle_numbers))
+        self._bundles[number] = policies
+        return number
 
     # One direction of one group
 
     def allowed(self, number: int, direction: model.Direction, *, is_after: bool) -> _Allowed:
         """Return what a group may send to each group, or receive from it."""
         group = self.groups.groups[number]
-        policies = [policy for policy in self._selecting[is_after][number] if policy.rules(direction) is not None]
+        bundles = self._selecting[direction][is_after][number]
         has_internet = group.kind == "device" and INTERNET_LABEL in getattr(group.sample().entry, "labels", ())
-        key = direction, group.kind, has_internet, direction == "ingress" and group.ports, *map(id, policies)
+        key = direction, group.kind, has_internet, direction == "ingress" and group.ports, bundles
         if (allowed := self._allowed.get(key)) is None:
             allowed = self._allowed[key] = defaultdict(int)
-            subject = _Subject(group, direction, policies)
+            self._steps += 300
+            subject = _Subject(group, direction, [policy for bundle in bundles for policy in self._bundles[bundle]])
             fixed = self._beyond_policies(group, direction, has_internet=has_internet)
             for traffic, peers in fixed.items():
                 allowed[traffic] |= peers
@@ -195,6 +215,10 @@ class Comparison:
             for server in bits.each(servers):
                 exceptions[server][traffic] |= clients
         for server in range(len(self.groups.groups)):
+            if server not in exceptions:
+                yield usual
+                continue
+            self._steps += len(usual)
             both = exceptions[server]
             others = ~bits.union(both.values())
             for traffic, clients in usual.items():
@@ -207,14 +231,22 @@ class Comparison:
 
     def differences(self) -> list[Difference]:
         """Return all that opens or closes. A group counts as its own client, even if it has only one member."""
-        servers: dict[tuple[bool, int, int | None, int], int] = defaultdict(int)
-        self.uncompared = self.groups.all
+        found: dict[Hashable, dict[tuple[bool, int, int | None], int]] = {}
+        alike: dict[Hashable, int] = defaultdict(int)
         for server, egress in enumerate(self._egress_by_server()):
             if self._steps > STEPS_MAX:
                 break
-            self.uncompared ^= 1 << server
-            for kind, clients in self._differences_at(server, egress).items():
-                servers[*kind, clients] |= 1 << server
+            group, is_dns = self.groups.groups[server], self.groups.dns >> server & 1
+            bundles = [selecting[server] for selecting in self._selecting["ingress"]]
+            if (key := (id(egress), group.kind, group.ports, is_dns, *group.samples, *bundles)) not in found:
+                found[key] = self._differences_at(server, egress)
+                self._steps += 100 * len(found[key])
+            alike[key] |= 1 << server
+        self.uncompared = self.groups.all & ~bits.union(alike.values())
+        servers: dict[tuple[bool, int, int | None, int], int] = defaultdict(int)
+        for case, some in alike.items():
+            for kind, clients in found[case].items():
+                servers[*kind, clients] |= some
         return [
             Difference(is_opened, group, traffic, version, clients)
             for (is_opened, traffic, version, clients), group in servers.items()
@@ -227,7 +259,8 @@ class Comparison:
         ipv4, ipv6 = (of_version[version] if version in group.samples else 0 for version in VERSIONS)
         shown = self.ports.across_agent_ports if group.kind == "host" else int
         changing = {traffic: clients for traffic, clients in egress.items() if clients and traffic[0] != traffic[1]}
-        ingress = self._both(server, "ingress") if changing or not self._is_unchanged(server) else {}
+        before, after = (selecting[server] for selecting in self._selecting["ingress"])
+        ingress = self._both(server, "ingress") if changing or before != after else {}
         found: dict[tuple[bool, int, int | None], int] = defaultdict(int)
         for (old_in, new_in), admitted in ingress.items():
             candidates = changing if old_in == new_in else egress
@@ -243,10 +276,6 @@ class Comparison:
                         if traffic and clients & able:
                             found[is_opened, traffic, version] |= clients & able
         return found
-
-    def _is_unchanged(self, number: int) -> bool:
-        before, after = (selecting[number] for selecting in self._selecting)
-        return [*map(id, before)] == [*map(id, after)]
 
     def at(self, client: int, server: int, *, host: int | None = None, is_after: bool) -> Traffic:
         """Return what one group may send to another. `host` is the group whose ingress rules apply, if it differs."""

@@ -282,6 +282,10 @@ class Groups:
                 return Found(number, *group.members[group.addresses.index(ipv4)])
         return None
 
+    def is_single(self, groups: int) -> bool:
+        """Return whether there is exactly one member."""
+        return groups > 0 and not groups & (groups - 1) and len(self.groups[groups.bit_length() - 1].members) == 1
+
     def count(self, groups: int) -> int:
         """Return the number of members."""
         return sum((groups & having).bit_count() << digit for digit, having in enumerate(self._size_digits))

@@ -81,7 +81,7 @@ def _of_machine(comparison: Comparison, own: int, name: str, *, ssh: int) -> Ite
         return before is not None and after is None
 
     is_host = groups.groups[own].kind == "host"
-    others = groups.all & ~groups.of_kind["outside"] & ~(1 << own if groups.count(1 << own) == 1 else 0)
+    others = groups.all & ~groups.of_kind["outside"] & ~(1 << own if groups.is_single(1 << own) else 0)
     hosts = others & groups.of_kind["host"]
     unreserved = comparison.ports.all & ~comparison.ports.of_agents
     if not is_host and is_lost([(own, server) for server in bits.each(others)], unreserved):

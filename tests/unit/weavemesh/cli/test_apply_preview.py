@@ -153,7 +153,7 @@ def test_long_lists_are_counted(host, capsys):
     assert apply(host, "policies:\n" + policies, "--dry-run") == 0
     out, err = capsys.readouterr()
     assert "closes c00 all ports: from all containers (but c00 and c01), addresses outside the mesh\n" in out
-    assert "and 0 more that open, 18 more that close" in out
+    assert "and 18 more that close" in out
     assert "10 more selectors match nothing" in " ".join(err.split())
 
 

@@ -55,6 +55,14 @@ class Guide:
                 if time.monotonic() > deadline:
                     raise
 
+    def confirm(self, text: str) -> None:
+        """Run the next command, which must ask a question, and answer yes."""
+        (command,) = self._take(text)
+        with self._start(command) as terminal:
+            terminal.wait_for("[yes/no]")
+            terminal.type("yes\n")
+            assert terminal.wait() == 0, str(terminal)
+
     @contextmanager
     def running(self, text: str, *, varying: Sequence[str] = ()) -> Iterator[Terminal]:
         """The next command runs during the block. Then Ctrl-C ends it."""

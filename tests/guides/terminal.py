@@ -82,7 +82,10 @@ class Terminal:
         """Interrupt the command, and wait for its end. LabError if it has ended before."""
         if self._process.poll() is not None:
             raise LabError(f"ended by itself: {self}")
-        assert self._process.stdin
-        self._process.stdin.write("\x03")
-        self._process.stdin.flush()
+        self.type("\x03")
         self.wait()
+
+    def type(self, keys: str) -> None:
+        assert self._process.stdin
+        self._process.stdin.write(keys)
+        self._process.stdin.flush()

@@ -149,6 +149,7 @@ def test_only_what_is_meant_is_published(guide, engine, lab, tmp_path):
         stack.enter_context(ssh_server(home, client=home))
         connect(vps1, home)
 
+        guide.confirm("apply")
         guide.run("proxy=private")
         assert PAGE_OF_NGINX in guide.repeat(WIKI)
         bring_up_device(phone, scan(guide.run("add phone"), tmp_path))

@@ -69,6 +69,11 @@ def rules_for(client: Endpoint, policies: Iterable[model.HostPolicy]) -> tuple[m
     )
 
 
+def rules_for_all(policies: Iterable[model.Policy]) -> tuple[model.Rule, ...]:
+    """Return the ingress rules that admit any client."""
+    return tuple(rule for policy in policies for rule in policy.ingress or () if rule.peers is None)
+
+
 def is_peer(peer: model.Peer, end: Endpoint, policies: model.Policies) -> bool:
     """Return whether a rule's peer matches the endpoint."""
     match peer:
@@ -169,6 +174,13 @@ def _evaluate_host(connection: _Connection) -> Decision:
         return Decision(True, (), "a host can always connect to itself")
     if _is_agent_traffic(connection):
         return Decision(True, (), "no policy restricts the mesh's own traffic, such as DNS and probes")
+    if client.is_host and not host.is_mesh and not any(map(connection.matches, rules_for_all(connection.selecting))):
+        sentence = (
+            f"at {host.address}, {host.display_name} cannot tell {client.display_name} from the Docker containers "
+            "there, so only a rule with `from: any` applies"
+        )
+        names = tuple(sorted(policy.name for policy in connection.selecting))
+        return Decision(False, names, sentence, f"connect to the mesh name or address of {host.display_name}")
     if decision := _evaluate_isolation(connection):
         return decision
     sentence = f"{host.display_name} is a host, and a device reaches a host only through a policy for that host"

@@ -127,12 +127,17 @@ class Explanation:
             notes += self._outside_notes(client, server)
         outside = _OF_NODE if server.node else _outside(server.display_name)
         ingress = at_host or (self._decide(client, server, "ingress") if server.is_mesh else outside)
-        notes += self._hosts.notes(client, server, ingress)
         notes += self._unconfirmed_notes(client, server) if False in (egress.allowed, ingress.allowed) else ()
         notes += self._remote_notes(client, server, egress, ingress)
         notes += _detour_notes(client, server, egress=egress, ingress=ingress)
         egress = egress if client.is_mesh else _outside(client.display_name)
-        return Evaluation(egress=egress, ingress=ingress, in_mesh=client.is_mesh and server.is_mesh, notes=tuple(notes))
+        return Evaluation(
+            egress=egress,
+            ingress=ingress,
+            in_mesh=client.is_mesh and server.is_mesh,
+            notes=tuple(notes),
+            may_be_published=self._hosts.may_be_published(client, server, ingress),
+        )
 
     async def ingress_on(self, host: PeerName) -> Decision:
         """Return whether the ingress rules of the requested connection's server allow the connection.

@@ -1,7 +1,7 @@
 """Explains for `weavemesh why` whether the policies for hosts allow a connection, or why they do not apply to it."""
 
 import asyncio
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Sequence
 from contextlib import suppress
 from ipaddress import IPv4Address
 
@@ -12,7 +12,7 @@ from weavemesh.base.formatting import abridged
 from weavemesh.base.types import IPAddress
 from weavemesh.linux.firewalls.iptables import DNS_SERVER
 from weavemesh.linux.netlink.rtnetlink import LOOPBACK_INDEX, RouteSocket
-from weavemesh.mesh.directory.model import Entry
+from weavemesh.mesh.directory.model import Entry, PublishedPort
 from weavemesh.mesh.directory.service import Directory
 from weavemesh.policy.endpoints import Endpoint, Endpoints
 from weavemesh.policy.enforce.enforcer import Enforcer
@@ -50,18 +50,30 @@ class HostAccess:
             return self._at_own_address(client, host) if host.is_host else None
         return self._at_possible_host(client, server)
 
-    def notes(self, client: Endpoint, server: Endpoint, ingress: Decision) -> list[str]:
-        """Return a note if a denial may not hold, because this host knows only some of the published ports."""
-        may_be_published = self._port[1] is not None and client.is_mesh and not client.is_device
-        if server.is_host and ingress.allowed is False and may_be_published:
-            return [f"if a container on {server.display_name} publishes this port, policies for hosts leave it open"]
-        return []
+    def may_be_published(self, client: Endpoint, server: Endpoint, ingress: Decision) -> bool:
+        """Return whether a denial may not hold, because only the server's host knows its published ports."""
+        is_other_host = server.is_host and server.owner != self._own_name
+        is_exempt = self._port[1] is not None and client.is_mesh and not client.is_device
+        return is_other_host and ingress.allowed is False and is_exempt
 
     def _at_own_address(self, client: Endpoint, host: Endpoint) -> Decision:
         """Decide for an address of this host other than its mesh address."""
-        if host.is_mesh or client.owner in (None, self._own_name) or self._endpoints.is_gateway_for(host.address):
+        if host.is_mesh or client.owner in (None, self._own_name):
             return self._at_host(client, host)
-        return self._exempt(host, "packets for this address come from outside the mesh")
+        if not self._endpoints.is_gateway_for(host.address):
+            return self._exempt(host, "packets for this address come from outside the mesh")
+        decision = self._at_host(client, host)
+        is_container = client.entry is not None and client.entry.kind == "container" and not client.is_device
+        as_host = self._at_host(self._as_host(client), host) if is_container else decision
+        if as_host.allowed == decision.allowed:
+            return decision
+        sentence = f"{decision.sentence}, unless it is a Docker container, which has its host's address here"
+        return Decision(None, (), sentence, f"connect to the mesh name or address of {host.display_name}")
+
+    def _as_host(self, container: Endpoint) -> Endpoint:
+        """Return a container as a routed network sees it if Docker masquerades it."""
+        name = self._directory.display_name(container.owner or self._own_name)
+        return replace(container, entry=Entry(IPv4Address(0), name, "host"))
 
     def _at_possible_host(self, client: Endpoint, server: Endpoint) -> Decision | None:
         """Another host does not publish its exposed address, or its addresses in the networks that it routes."""
@@ -73,6 +85,9 @@ class HostAccess:
             return None
         name = self._directory.display_name(peer)
         host = replace(server, entry=Entry(IPv4Address(0), name, "host"), owner=peer)
+        bridged = client.entry.bridged if client.entry and not server.is_mesh else ()
+        if any(interface.version == server.address.version for interface in bridged):
+            client = self._as_host(client)
         if evaluate(self._policies, client, host, *self._port, "ingress").allowed:
             return None
         sentence = f"if {server.address} is an address of {name} itself, no rule of {_names(protecting)} allows it"
@@ -144,9 +159,9 @@ class HostAccess:
         if host.owner == self._own_name:
             if not host.is_mesh:
                 return self._exempt(host, f"{client.address} is outside the mesh")
-            sentence = f"{client.address} is outside the mesh, so policies for hosts apply only if it enters on another"
-            return Decision(True, (), f"{sentence} host", "to see that, run the same command on the exposed host")
-        if exposed is None:
+            if not self._endpoints.is_tunnelled(client.address):
+                return self._exempt(host, f"{client.address} is outside the mesh, unless it enters on another host")
+        if exposed is None or host.owner == self._own_name:
             sentence = f"{host.display_name} sees {client.address} at the address of the host on which it enters"
             return Decision(None, (), sentence, "run the same command on the exposed host")
         decision = self._at_host(self._endpoints.at(exposed), host)
@@ -160,27 +175,33 @@ class HostAccess:
 
     def _published(self, client: Endpoint, host: Endpoint) -> Decision | None:
         """Decide for a port of this host that leads to a container."""
-        if host.owner != self._own_name or (found := next(self._publishers(host.address), None)) is None:
+        if host.owner != self._own_name:
             return None
-        container, port = found
-        assert container.description is not None
-        reason = f"{container.display_name} publishes this port"
-        question = f"`weavemesh why {client.address} {container.address} {self._port[0]}/{port}`"
-        if not container.description.engine_forwards_ports:
-            return Decision(None, (), f"{reason}, so its own policies apply instead", f"see {question}")
-        if client.is_device and host.is_mesh:
-            sentence = f"{reason}, and a device cannot connect to a host's published ports"
-            return Decision(False, (), sentence, f"connect to the container itself; see {question}")
-        return self._exempt(host, reason)
+        reason = "a container publishes this port"
+        for pod in self._directory.pods().values():
+            if pod.description and (port := self._target_port(pod.description.published, host.address)):
+                reason = f"{pod.display_name} publishes this port"
+                if not pod.description.engine_forwards_ports:
+                    question = f"`weavemesh why {client.address} {pod.address} {self._port[0]}/{port}`"
+                    return Decision(None, (), f"{reason}, so its own policies apply instead", f"see {question}")
+                break
+        else:
+            if not self._target_port(self._enforcer.proxied, host.address):
+                return None
+        if not (client.is_device and host.is_mesh):
+            return self._exempt(host, reason)
+        # Over IPv6, Docker's proxy is a process of the host, so a rule can admit the device.
+        sentence = f"{reason}, and a device cannot connect to a host's published ports over IPv4"
+        return Decision(False, (), sentence, "connect to the container itself") if host.address.version == 4 else None
 
-    def _publishers(self, address: IPAddress) -> Iterator[tuple[Entry, int]]:
-        protocol, number = self._port
-        for container in self._directory.pods().values() if number is not None else ():
-            for published in container.description.published if container.description else ():
-                offset = (number or 0) - published.host_port
-                is_at_address = published.host_address in (str(address), "0.0.0.0" if address.version == 4 else "::")
-                if published.protocol == protocol and 0 <= offset < published.count and is_at_address:
-                    yield container, published.port + offset
+    def _target_port(self, ports: Iterable[PublishedPort], address: IPAddress) -> int | None:
+        """Return the container's port to which one of these published ports leads the connection, if any."""
+        (protocol, number), addresses = self._port, (str(address), "0.0.0.0" if address.version == 4 else "::")
+        for published in ports:
+            offset = (number or 0) - published.host_port
+            if published.protocol == protocol and 0 <= offset < published.count and published.host_address in addresses:
+                return published.port + offset
+        return None
 
     def _exempt(self, host: Endpoint, reason: str) -> Decision:
         return Decision(True, (), f"the policies for {host.display_name} do not apply, because {reason}")

@@ -165,6 +165,8 @@ class Evaluation(Struct, frozen=True, kw_only=True):
     """Additional remarks about the connection. Most concern a client or server that is outside the mesh."""
     address: str | None = None
     """If the server is a domain, the address to which the verdicts apply."""
+    may_be_published: bool = False
+    """True if another host's policies deny the port, which does not hold if a container there publishes it."""
 
 
 class PolicyStatus(Struct, frozen=True, kw_only=True):

@@ -222,6 +222,12 @@ def _evaluate_families(
 
 def _evaluate(client: ApiClient, query: ConnectionRequest, *, other: ApiClient | None) -> Evaluation:
     evaluation = client.ask(EVALUATE, query)
+    if evaluation.may_be_published:
+        with suppress(UserError):
+            if other is not None and not (answer := other.ask(EVALUATE, query)).may_be_published:
+                return replace(evaluation, ingress=answer.ingress)
+        note = "a port that a container publishes on that host stays open, which only `why` there can show"
+        return replace(evaluation, notes=(*evaluation.notes, note))
     if evaluation.ingress.allowed is not None or other is None:
         return evaluation
     try:

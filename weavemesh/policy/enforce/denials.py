@@ -172,8 +172,11 @@ class Denials:
         if prefix == "out" and (source in self.undescribed or source in self._just_described()):
             self.denied_early.notify(logged)
         direction, group = _DIRECTIONS[prefix], server if server.is_multicast else None
-        if group is not None and direction == "ingress" and logged.mark:
-            server = self._endpoints.of_version(group.version, IPv4Address(logged.mark))
+        if group is not None and direction == "ingress":
+            # A member's copy has that pod's address as its mark. Any other packet was for this host.
+            member = self._endpoints.of_version(group.version, IPv4Address(logged.mark or 0))
+            is_for_pod = any(member in network for network in self._endpoints.networks())
+            server, group = (member, group) if is_for_pod else (server, None)
         key = (client, server, group, packet.protocol_name, port, direction)
         # Remove and reinsert the entry to keep the dict ordered by last packet.
         before = self._denied.pop(key, None)

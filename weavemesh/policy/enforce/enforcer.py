@@ -154,7 +154,7 @@ class Enforcer(Service):
 
         The search is skipped while they stay the same.
         """
-        self._proxied: frozenset[PublishedPort] = frozenset()
+        self.proxied: frozenset[PublishedPort] = frozenset()
         self._own_host: OwnHost | None = None
         self.other_tables: list[NftTableGuard] = []
         """The other tables that enforce policies, and count what they deny in a chain DENIED_IN."""
@@ -196,7 +196,7 @@ class Enforcer(Service):
 
     def set_proxied(self, ports: Iterable[PublishedPort]) -> None:
         """Set the ports that an engine publishes itself, also for containers outside the mesh. They stay open."""
-        self._proxied = frozenset(ports)
+        self.proxied = frozenset(ports)
         self._follow_own_host()
 
     def _describe_host(self) -> OwnHost | None:
@@ -209,7 +209,7 @@ class Enforcer(Service):
             tunnel=self._sources.tunnel,
             addresses=self._sources.own_addresses(),
             routed=tuple(route.network for route in self._peers.routes if route.role in ("gateway", "inside")),
-            proxied=self._proxied.union(*(pod.published for pod in described if pod.engine_forwards_ports)),
+            proxied=self.proxied.union(*(pod.published for pod in described if pod.engine_forwards_ports)),
         )
 
     def _follow_own_host(self) -> None:

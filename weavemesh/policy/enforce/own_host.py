@@ -28,9 +28,10 @@ from weavemesh.policy.endpoints import Endpoint
 from weavemesh.policy.enforce import gate
 from weavemesh.policy.enforce.compiler import INGRESS, Compiler, Family, PodChains, SharedChain, allowed_in, port_match
 from weavemesh.policy.enforce.names import address_set
-from weavemesh.policy.evaluation import rules_for
+from weavemesh.policy.evaluation import rules_for, rules_for_all
 
 _TO_HOST: Final = "to/host"
+_ROUTED: Final = "to/host/routed"
 _EXEMPT: Final = "host-exempt"
 _CLIENTS: Final = {4: "host-clients", 6: "host-clients-6"}
 _GATED: Final = {4: "host-gated", 6: "host-gated-6"}
@@ -61,7 +62,20 @@ def compile_host(
     agents = compiler.accepting(agent_traffic.RULES)
     exempt = Chain(_EXEMPT, (*_needed(compiler), (nft.jump(agents.chain.name),), *_proxied(host.proxied)))
     shared: list[SharedChain] = [*written, agents, SharedChain(exempt, (), {}, (model.Resolvers(),))]
-    chains = {_TO_HOST: _deciding(_TO_HOST, written)}
+    # Docker masquerades its containers on their way to a routed network, so a host's address proves nothing there.
+    shared.append(for_all := compiler.accepting(rules_for_all(policies)))
+    masqueraded = (
+        (
+            compiler.peer_in(model.Hosts(), INGRESS, family),
+            nft.no(nft.ct_saddr("reply", family.network)),
+            nft.goto(_ROUTED),
+        )
+        for family in compiler.families
+    )
+    chains = {
+        _TO_HOST: Chain(_TO_HOST, (*masqueraded, *_deciding(_TO_HOST, written).rules)),
+        _ROUTED: _deciding(_ROUTED, [for_all]),
+    }
     clients: dict[int, dict[tuple[nft.Value, ...], nft.Value]] = {4: {}, 6: {}}
     for pod in (pod for pod in pods if pod.description and pod.description.bridged):
         for interface in pod.bridged:

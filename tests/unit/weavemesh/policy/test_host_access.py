@@ -25,7 +25,8 @@ ENTRIES = (
     Entry(IPv4Address("10.32.0.9"), "web", "container", labels={"app": "web"}, description=PUBLISHING),
     Entry(IPv4Address("10.32.0.10"), "laptop", "container", labels={DEVICE_LABEL: "true", "role": "admin"}),
 )
-SERVERS = {"policies": {"servers": {"for": "host:*", "in": [{"from": "role=admin", "ports": "tcp/22"}]}}}
+RULES = [{"from": "role=admin", "ports": "tcp/22"}, {"from": ["host:*", "app=far"], "ports": "tcp/23"}]
+SERVERS = {"policies": {"servers": {"for": "host:*", "in": RULES}}}
 
 
 class Agent:
@@ -73,6 +74,9 @@ def test_each_client_gets_the_verdict_of_its_way_to_the_host(run):
         ("172.18.0.2", LAN, 22, "add an ingress rule for app=web"),
         ("far", EXPOSED, 22, "denied: servers restricts connections to host1"),
         ("far", OFFICE, 22, "denied: servers restricts connections to host1"),
+        ("vps", OWN, 23, "allowed: servers allows it"),
+        ("vps", OFFICE, 23, "denied: at 172.20.0.2, host1 cannot tell vps from the Docker containers there"),
+        ("far", OFFICE, 23, "unknown: servers allows it, unless it is a Docker container"),
         ("far", LAN, 22, "allowed: the policies for host1 do not apply"),
         ("203.0.113.7", LAN, 22, "allowed: the policies for host1 do not apply"),
         ("172.20.0.9", "vps", 22, f"add an ingress rule for the network {EXPOSED}/32 and tcp/22 to servers"),
@@ -116,9 +120,10 @@ def test_a_host_is_judged_by_the_policies_that_it_states(run, stated, words, for
     run(check)
 
 
-def test_a_denial_on_a_bridge_names_the_container_the_host_and_the_policy(run):
+@pytest.mark.parametrize("destination", ["172.18.0.1", "224.0.0.251"])
+def test_a_denial_on_a_bridge_names_the_container_the_host_and_the_policy(run, destination):
     async def check(agent):
-        ends = {"src": IPv4Address("172.18.0.2").packed, "dst": IPv4Address("172.18.0.1").packed}
+        ends = {"src": IPv4Address("172.18.0.2").packed, "dst": IPv4Address(destination).packed}
         packet = dpkt.ip.IP(**ends, p=6, data=dpkt.tcp.TCP(sport=40000, dport=22))
         agent.parts.enforcer.denials.add(LoggedPacket("in", bytes(packet)))
         (denial,) = (await agent.parts.service.denials(Poll())).denials

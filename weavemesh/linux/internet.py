@@ -1,6 +1,6 @@
 """Lists the networks that are not part of the public internet from this host's point of view."""
 
-from weavemesh.base.public_networks import NOT_PUBLIC as NOT_PUBLIC
+from weavemesh.base.public_networks import NOT_PUBLIC
 from weavemesh.base.types import SPECIFIC_PREFIX_LENGTH_MIN, IPNetwork
 from weavemesh.linux.host_view import HostView
 

@@ -13,11 +13,12 @@ from weavemesh.base.errors import UserError
 from weavemesh.base.formatting import abridged
 from weavemesh.base.host_port import DNS_OVER_TLS_PORT, DNS_PORT
 from weavemesh.base.own_pod import WORKLOAD
+from weavemesh.base.public_networks import NOT_PUBLIC
 from weavemesh.base.types import IPAddress, IPNetwork
 from weavemesh.linux import name_lookup
 from weavemesh.linux.firewalls.iptables import DNS_SERVER
 from weavemesh.linux.host_view import HostViewer
-from weavemesh.linux.internet import NOT_PUBLIC, non_public_networks
+from weavemesh.linux.internet import non_public_networks
 from weavemesh.linux.netlink import conntrack
 from weavemesh.linux.resolv_conf import has_route
 from weavemesh.mesh.control.address_pool import AddressPool

@@ -41,6 +41,15 @@ def is_closed(client, address, port, protocol="tcp"):
     return not client.reaches(address, port, protocol=protocol, seconds=0.3)
 
 
+def is_heard(client, host, group):
+    """Whether the host receives a broadcast or multicast datagram at UDP port 7."""
+    with socket_in(host, group, "udp") as server, socket_in(client, group, "udp") as sender:
+        server.bind(("", 7))
+        sender.setsockopt(socket.SOL_SOCKET, socket.SO_BROADCAST, 1)
+        sender.sendto(b"?", (group, 7))
+        return bool(select.select([server], [], [], 0.5)[0])
+
+
 def _site(lab):
     """The laptop joins through `one`. `two` is a gateway, and has the containers `admin` and `tool`."""
     one, two, laptop, outside = lab.lan("one", "two", "laptop", "outside")
@@ -89,6 +98,7 @@ def test_admins_reach_the_named_ports_and_nobody_the_others(site):
     wait_for_answer(site.one, PRINTER)
 
 
+@pytest.mark.long
 def test_a_laptop_logs_in_with_ssh(site):
     login.install({site.two: "192.0.2.2", site.laptop: "192.0.2.3"})
     (name,) = site.laptop.run("dig", "+short", f"@{site.addresses[0]}", "two.mesh.internal").stdout.split()
@@ -138,6 +148,7 @@ def test_open_connections_end_in_both_directions_when_they_become_denied(site):
         assert not select.select([server for _, server, _ in flows], [], [], 0.5)[0]
 
 
+@pytest.mark.long
 def test_a_policy_for_one_host_leaves_the_other_open_to_the_mesh_and_closed_to_devices(site):
     apply(site.one, SERVERS.replace("host:*", "host:two") + ROUTE, "--yes")
     for of_one, of_two in zip(addresses_of(site.one), addresses_of(site.two), strict=True):
@@ -150,7 +161,6 @@ def test_a_policy_for_one_host_leaves_the_other_open_to_the_mesh_and_closed_to_d
     assert "# host:two is " in shown and "policy/servers unchanged" in apply(site.one, shown).stdout
 
 
-@pytest.mark.kernel_smoke
 def test_a_flush_does_not_open_the_host_although_no_agent_runs(site):
     two, own = site.two, addresses_of(site.two)
     kill_agent(two)
@@ -293,6 +303,9 @@ def test_containers_of_an_engine_are_judged_at_every_address_and_published_ports
         for address in addresses:
             wait_open(admin, address, 22)
             assert is_closed(client, address, 22) and is_closed(admin, address, OTHER_PORT)
+        for group in ("255.255.255.255", "224.0.0.1"):
+            wait_until(partial(is_heard, admin, host, group), what=f"a datagram for {group}")
+            assert not is_heard(client, host, group)
         for place, address in ((client, "192.0.2.1"), (other, "192.0.2.1"), (other, own[0]), (host, "127.0.0.1")):
             assert ask(place, address, 8080).server == "web:81"
         for address in addresses:

@@ -64,6 +64,7 @@ class Policy:
     """Each direction is None if it is unrestricted, and otherwise lists the allowed labels, hosts and networks."""
 
     subject: str
+    """A label, or `host:NAME` or `host:*`."""
     ingress: tuple | None = None
     egress: tuple | None = None
     protocol: str | None = None
@@ -140,6 +141,17 @@ def _is_partner(network):
     return network.network_address in WIDE_PARTNER
 
 
+def _admits(policies, direction, peer, address, protocol):
+    """Rules see mesh ends by their labels, and all other servers by their addresses."""
+    labels = ("host:*", f"host:{peer.name}") if peer.kind == "host" else (peer.label,)
+    return any(
+        entry in labels if isinstance(entry, str) else direction == "egress" and address in entry
+        for policy in policies
+        if policy.protocol in (None, protocol)
+        for entry in getattr(policy, direction)
+    )
+
+
 def entrance_of(end):
     """Return the host to which an end sends its packets for the mesh."""
     return end.host or {"outside": "host1", "on-link": "host1", "office": "host2"}.get(end.kind)
@@ -206,8 +218,13 @@ class Model:
         """Return the obstacle that the operator intends, if any. Unlike a failure, it must hold at every moment."""
         if self._needs_tables(client, server):
             return None
-        intended = (*self._policies(client, server, address, protocol), *self._device_reach(client, server, address))
-        return self._from_outside(client, server) or next(iter(intended), None)
+        intended = (
+            *self._policies(client, server, address, protocol),
+            *self._device_reach(client, server, address, protocol),
+        )
+        return self._from_outside(client, server) or next(
+            (found for found in intended if found is not UNSPECIFIED), None
+        )
 
     def _needs_tables(self, client, server):
         """Whether only a table could stop these packets, and a flush has removed it. These are known limits.
@@ -217,7 +234,10 @@ class Model:
         name = server.host if server.kind == "vpn" else entrance_of(client)
         if client.kind == "removed" or not self.hosts[name].is_flushed:
             return False
-        sides = ((client, "egress"), (server.container or server, "ingress"))
+        sides = [(client, "egress")]
+        # The policies for hosts never govern outsiders.
+        if client.in_mesh or server.kind not in ("host", "gateway"):
+            sides.append((server.container or server, "ingress"))
         if any(end.host == name and self._rules(end, direction) for end, direction in sides):
             return False
         if client.in_mesh:
@@ -305,35 +325,60 @@ class Model:
         return next((network for network in self.hosts[host].config.routes if address in network), None)
 
     def _rules(self, end, direction):
-        policies = self.hosts[end.host].config.policies if end.label else ()
-        return [policy for policy in policies if policy.subject == end.label and getattr(policy, direction) is not None]
+        return self._selecting(end, direction, known_to=end.host)
+
+    def _selecting(self, end, direction, *, known_to):
+        subjects = ("host:*", f"host:{end.host}") if end.kind in ("host", "gateway") else (end.label,)
+        policies = self.hosts[known_to].config.policies if known_to else ()
+        return [policy for policy in policies if policy.subject in subjects and getattr(policy, direction) is not None]
 
     def _policies(self, client, server, address, protocol):
-        def admits(policy, direction, peer):
-            # Rules see mesh ends by their labels, and all other servers by their addresses.
-            label = f"host:{peer.name}" if peer.kind == "host" else peer.label
-            return policy.protocol in (None, protocol) and any(
-                entry == label if isinstance(entry, str) else peer is server and address in entry
-                for entry in getattr(policy, direction)
-            )
-
         for direction, subject, peer in (("egress", client, server), ("ingress", server, client)):
             policies = self._rules(subject, direction)
             is_own_host = direction == "ingress" and client.kind == "host" and client.host == server.host
-            if policies and not is_own_host and not any(admits(policy, direction, peer) for policy in policies):
-                yield Obstacle(f"the {direction} rules of {subject.name} deny it")
+            # A gateway cannot tell a host from its Docker containers, whose IPv4 packets leave by their bridge.
+            is_masqueraded = client.kind == "host" or (client.kind, address.version) == ("docker", 4)
+            is_anonymous = subject.kind == "gateway" and client.host != server.host and is_masqueraded
+            if (
+                not policies
+                or is_own_host
+                or (not is_anonymous and _admits(policies, direction, peer, address, protocol))
+            ):
+                continue
+            is_governed = subject.kind not in ("host", "gateway") or self._comes_from_mesh(client, server, address)
+            if is_governed is None:
+                yield UNSPECIFIED
+            elif is_governed:
+                excuse = "unless it is a Docker container" if is_anonymous else None
+                yield Obstacle(f"the {direction} rules of {subject.name} deny it", excuse=excuse)
 
-    def _devices(self, client, server, address, _protocol):
+    def _comes_from_mesh(self, client, server, address):
+        """Whether the policies of a host govern these packets, or None if that depends on the choice of a gateway."""
+        if not client.in_mesh:
+            return entrance_of(client) != server.host
+        if server.kind == "host" or client.host == server.host:
+            return True
+        network = self.route(client.host, address)
+        if network is None or self._local(client.host, address):
+            return False
+        if server.host not in self.hosts[client.host].config.routes[network]:
+            return False
+        return True if len(self.hosts[client.host].config.routes[network]) == 1 else None
+
+    def _devices(self, client, server, address, protocol):
         for end in (client, server):
             if end.kind == "device":
                 yield from self._device_link(end, is_server=end is server)
-        yield from self._device_reach(client, server, address)
+        yield from self._device_reach(client, server, address, protocol)
 
-    def _device_reach(self, client, server, address):
+    def _device_reach(self, client, server, address, protocol):
         if client.kind != "device":
             return
         if server.kind == "host":
-            yield Obstacle("a device reaches no host")
+            if not _admits(
+                self._selecting(server, "ingress", known_to=client.host), "ingress", client, address, protocol
+            ):
+                yield Obstacle("a device reaches a host only through a rule")
         elif not server.in_mesh:
             network, local = self.route(client.host, address), self._local(client.host, address)
             is_inside = network is not None and self._is_inside(client.host, network)

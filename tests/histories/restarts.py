@@ -8,6 +8,7 @@ import json
 import re
 import time
 from contextlib import contextmanager
+from dataclasses import replace
 from itertools import permutations, product
 
 from tests.histories import steps
@@ -212,6 +213,12 @@ def lose(history, host, file, how="zeros"):
     backup = _backup(machine)
     for name in (file, f"{file}.copy"):
         _DAMAGES[how](file_of(machine, f"{disks.STATE}/{name}"))
+    if file in ("revision", "admin.trust"):
+        # A lost revision must not lock the owner out, so the host is open until it has the mesh file again.
+        state = history.model.hosts[host]
+        kept = tuple(policy for policy in state.config.policies if not policy.subject.startswith("host:"))
+        state.config = replace(state.config, policies=kept)
+        history.laws.note_promises()
     with _partitioned(history, host):
         _start_and_watch(history, host, may_refuse=file in _NEEDED_TO_START)
         if file in _NEEDED_TO_START:

@@ -98,6 +98,17 @@ def admit(history, label, *peers):
     history.world.apply(replace(mesh_file, policies=(*mesh_file.policies, Policy(label, peers))))
 
 
+def _protections(model):
+    named = ("host:*", *(f"host:{name}" for name in model.hosts))
+    return product(named, (*DEVICES.values(), *named[:2]), (*_LABELS, "nobody"))
+
+
+@step(_protections, weight=4)
+def protect(history, hosts, *peers):
+    """Add a policy for hosts that admits only these labels and hosts."""
+    admit(history, hosts, *(peer for peer in peers if peer != "nobody"))
+
+
 @step(lambda model: range(len(model.mesh_file.policies)), weight=3)
 def remove_policy(history, number):
     policies = list(history.model.mesh_file.policies)

@@ -11,12 +11,20 @@ IN_CI = "a little of everything"
 HISTORIES = {
     IN_CI: """route office host2,host3; route wide-partner host2; policy app=shop out 0; push-route host1 longer
         down-and-up host3; down host1; up host1; admit app=db app=tool host:host1; kill-alone host2 host3
-        expose host1; device phone host2 internet; new-interface host2 tun; flush host2; kill host1; flush host1
+        expose host1; device phone host2 internet; protect host:* role=guest app=web; new-interface host2 tun
+        flush host2; kill host1; flush host1
         up host1; link-down host2 disabled; firewall host3 forward; remedy host3 forward; fill-disk host2
         remove-device phone""",
     "flushes": """route office host2,host3; device laptop host1; policy app=box both 7; policy app=shop out 0
         policy role=admin out 0; admit app=db host:host1; flush host1; flush host2 stateful; stop host2; flush host2
         up host2; stop host1; flush host1 stateful; up host1; remove-policy 3; flush host2""",
+    "protected hosts": """route office host2; device laptop host1; device phone host2
+        protect host:host2 role=admin app=web; expose host1
+        protect host:* host:host1 app=box; policy role=admin out 0; remove-policy 2; flush host2
+        kill host1; flush host1; up host1; stop host2; flush host2 stateful; up host2; remove-policy 0""",
+    "protected hosts that restart": """device laptop host1; protect host:* role=admin app=db; reboot host2 agent
+        lose host2 revision; restart host1 --interface=wm1; kill-alone host1 host2; down-and-up host2; stop host3
+        remove-policy 0; up host3; protect host:host1 nobody; invite host4; remove-device laptop""",
     "pushed routes": """push-route host1 longer; route office host2; route partner host3; dns on; device laptop host1
         withdraw-route host1; push-route host1 equal; flush host1; withdraw-route host1; stop host1
         push-route host1 longer; flush host1; up host1; withdraw-route host1; push-route host1 mesh; stop host1""",

@@ -103,8 +103,12 @@ def test_the_kernel_and_the_evaluator_agree_for_each_client(documents, addresses
         assert (verdict(packet, table) == "accept") == decision.allowed, (interface, entry.name)
         counted = [] if decision.allowed else [Labels("ingress", "(host)", ",".join(decision.policies))]
         assert [*map(labels_of, packet.counted)] == counted
+        if interface == "wm0" and host.is_mesh:
+            renamed = Packet("wm1", source, "-", destination, protocol, number or 128)
+            assert (verdict(renamed, table) == "accept") == decision.allowed
         reply = Packet(interface, source, "-", destination, protocol, number or 129, flags=["reply"])
         assert verdict(reply, table) == "accept"
+    assert verdict(Packet("lo", ADDRESSES[0][is_ipv6], "-", destination, protocol, number or 128), table) == "accept"
     for interface, source in (("eth0", ("198.51.100.7", "2001:db8:7::7")), ("br-1", ("172.18.0.9", "fd18::9"))):
         for flags in ([], ["invalid"], ["untracked"]):
             outsider = Packet(interface, source[is_ipv6], "-", destination, protocol, number or 128, flags=flags)

@@ -101,6 +101,11 @@ def stages(compiler: Compiler, host: OwnHost, number: int) -> Iterator[Chain]:
         (nft.CT_DIRECTION_REPLY, nft.ACCEPT),
         (allowed_in(number), nft.ACCEPT),
         *((nft.iifname(name), to_host) for name in interfaces),
+        # After a change of `--interface`, the tunnel has another name than in these rules for a moment.
+        *(
+            (nft.saddr(family.network), nft.daddr(ip_network(family.address(own))), nft.no(nft.iifname("lo")), to_host)
+            for own, family in product(host.addresses, compiler.families)
+        ),
         *((nft.vmap(nft.SADDR[version], name),) for version, name in _CLIENTS.items()),
     )
     yield nft.base_chain(claims.TO_HOST, arriving, changes_last=True)

@@ -29,6 +29,7 @@ def test_declared_grace_periods():
     assert {code.name: code.grace_s for code in all_codes() if code.grace_s} == {
         "api-server-unreachable": 40,
         "cluster-unconfirmed": 30,
+        "container-cut-off": 15,
         "docker-unreachable": 30,
         "labels-unknown": 10,
         "mirror-interrupted": 5,

@@ -22,7 +22,7 @@ def test_codes_that_mean_open_access():
         *("admin-key-differs", "admin-key-missing", "versions-apart"),
         *("revision-behind", "revision-missing", "revision-overridden"),
         *("policies-outdated", "policy-from-removed"),
-        *("admin-policy-ignored", "podman-not-followed"),
+        *("admin-policy-ignored", "host-unprotected", "podman-not-followed"),
         *("bridge-unguarded", "domains-bypassed", "egress-bypassed", "kube-proxy-ipvs"),
         *("boot-guard-failed", "node-address-skipped", "policy-gate-failed", "route-unsafe"),
         *("firewall-unreadable", "kernel-feature-missing", "leftovers-stay", "nftables-failed"),

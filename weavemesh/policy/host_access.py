@@ -175,7 +175,8 @@ class HostAccess:
 
     def _published(self, client: Endpoint, host: Endpoint) -> Decision | None:
         """Decide for a port of this host that leads to a container."""
-        if host.owner != self._own_name:
+        # Another host's device needs a rule for the port, because its own host cannot know that it is published.
+        if host.owner != self._own_name or (client.is_device and client.owner != self._own_name and host.is_mesh):
             return None
         reason = "a container publishes this port"
         for pod in self._directory.pods().values():
@@ -191,7 +192,7 @@ class HostAccess:
         if not (client.is_device and host.is_mesh):
             return self._exempt(host, reason)
         # Over IPv6, Docker's proxy is a process of the host, so a rule can admit the device.
-        sentence = f"{reason}, and a device cannot connect to a host's published ports over IPv4"
+        sentence = f"{reason}, and a device cannot connect to its own host's published ports over IPv4"
         return Decision(False, (), sentence, "connect to the container itself") if host.address.version == 4 else None
 
     def _target_port(self, ports: Iterable[PublishedPort], address: IPAddress) -> int | None:

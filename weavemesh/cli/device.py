@@ -58,6 +58,7 @@ def _expires(text: str) -> int | Literal["never"]:
 def _label_change(text: str) -> tuple[str, str | None]:
     key, equals, value = text.partition("=")
     if key and equals:
+        label(text)
         return key, value
     if len(key) > 1 and key.endswith("-"):
         return key[:-1], None

@@ -1,6 +1,7 @@
 """click options and argument types that are shared by several commands."""
 
 import re
+import shlex
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from typing import Any, Final, NamedTuple
@@ -89,6 +90,9 @@ def option_name(text: str) -> str:
     return name
 
 
+_LABEL: Final = r"[\w./-]+=[^\s,;()=!]*"
+
+
 class Port(NamedTuple):
     protocol: str
     number: int | None
@@ -115,7 +119,12 @@ def address(text: str) -> str:
 
 
 def label(text: str) -> str:
-    """Validate a label argument of the form KEY=VALUE."""
-    if "=" not in text or text.startswith("="):
-        raise click.BadParameter("write a label like app=web")
-    return text
+    """Validate a label argument of the form KEY=VALUE. A policy would silently miss one that is really a list."""
+    if re.fullmatch(_LABEL, text):
+        return text
+    parts = re.split(r"[\s,;]+", re.sub(r"\s*=+\s*", "=", text).strip(" \t\r\n,;"))
+    if all(re.fullmatch(_LABEL, part) for part in parts):
+        raise click.BadParameter(f"write `{' '.join(f'--label {shlex.quote(part)}' for part in parts)}`")
+    if "=" in text[1:]:
+        raise click.BadParameter("write one key and one value, like app=web, without spaces or any of , ; ( ) = !")
+    raise click.BadParameter("write a label like app=web")

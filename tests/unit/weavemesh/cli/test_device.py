@@ -64,3 +64,17 @@ def test_the_labels_exclusions_and_own_key_of_a_device_reach_the_agent(agent, ca
     assert agent.request.excluded == ("172.20.0.0/16",)
     assert agent.request.public_key == SOME_KEY
     assert "PrivateKey = " not in capsys.readouterr().out
+
+
+@pytest.mark.parametrize("command", ["device add laptop", "device set laptop", "attach 1"])
+@pytest.mark.parametrize(
+    ("typed", "remedy"),
+    [
+        *((f"role=guest{gap}team=x", "`--label role=guest --label team=x`") for gap in (",", ", ", " ", ";")),
+        *((text, "`--label role=guest`") for text in ("role=guest ", " role=guest", "role = guest", "role==guest")),
+        *((text, "one key and one value") for text in ("role=a,b", "role=a b", "role!=a", "role=(a)", "my role=a")),
+    ],
+)
+def test_a_label_that_a_policy_would_miss_is_refused(agent, capsys, command, typed, remedy):
+    assert main([*command.split(), "--label", typed]) == 2
+    assert remedy in " ".join(capsys.readouterr().err.split()) and not hasattr(agent, "request")

@@ -10,6 +10,7 @@ import click
 import msgspec
 
 from weavemesh.api.client import ApiClient
+from weavemesh.base.errors import UserError
 from weavemesh.base.own_pod import is_in_pod
 from weavemesh.base.terminal import paragraphs
 from weavemesh.cli.shared import completion, parameters
@@ -22,7 +23,7 @@ from weavemesh.containers.multicast import text as multicast
 from weavemesh.operations.remote.hosts import TargetHost
 from weavemesh.operations.status.why import explain
 
-_WITH_PORT: Final = re.compile(r"(?:([^:]+)|\[(.+)\]):([0-9]+)")
+_WITH_PORT: Final = re.compile(r"(?:((?:host:)?[^:]+)|\[(.+)\]):([0-9]+)")
 """Matches `office:22` and `[fd00::1]:22`."""
 
 
@@ -51,6 +52,7 @@ def why(cli: Invocation, source: str, destination: str | None, port: Port | None
     """Explain the path between two hosts or pods, and whether network policies allow a connection."""
     if port is None and (both := _WITH_PORT.fullmatch(destination or "")):
         destination, port = both[1] or both[2], parameters.port(both[3])
+    source, destination = _plain(source), destination and _plain(destination)
 
     def agent_of(name: str) -> ApiClient | None:
         return cli.hosts.running(name).agent if cli.hosts is not None and len(cli.hosts) > 1 else None
@@ -74,6 +76,13 @@ def why(cli: Invocation, source: str, destination: str | None, port: Port | None
         return HostResults(of_source, partial(_in_pod, words=command_words(with_json=True)))
     other = cli.hosts.running(destination).agent
     return HostResults(of_source, lambda host: ask(host.agent, other))
+
+
+def _plain(end: str) -> str:
+    """Accept a host as policies and `apply` spell it."""
+    if end == "host:*":
+        raise UserError("host:* is not one host", remedy="name one, such as host:office", exit_status=2)
+    return end.removeprefix("host:") or end
 
 
 def _in_pod(host: TargetHost, *, words: Sequence[str]) -> Result:

@@ -41,7 +41,9 @@ def value_mistakes(policy: Policy, *, known: KnownNames) -> Iterator[Mistake]:
     for pods in (policy.subject, *policy.pod_peers):
         for condition in pods.pods.requirements if pods.namespaces == EVERYTHING else ():
             if condition.key in NAME_KEYS and not known.has_own_key(condition.key):
-                yield from filter(None, (_name(condition, value, known=known) for value in condition.values))
+                is_subject = pods is policy.subject
+                found = (_name(condition, value, known=known, is_subject=is_subject) for value in condition.values)
+                yield from filter(None, found)
 
 
 def _is_placeholder(value: str) -> bool:
@@ -76,11 +78,13 @@ def _words(value: str, *, at_spaces: bool) -> list[str]:
     return [word for part in parts if (word := part.strip(" \"'~"))]
 
 
-def _name(condition: Requirement, value: str, *, known: KnownNames) -> Mistake | None:
+def _name(condition: Requirement, value: str, *, known: KnownNames, is_subject: bool) -> Mistake | None:
     label = f"{condition.key}={value}"
     sentence = f"`{condition}` is read as a label that no container has, not as"
     if condition.key in _HOST_KEYS and value.lower() in known.hosts:
-        remedy = f"give that host's containers the label {label}; a rule names the host itself as `host:{value}`"
+        remedy = f"give that host's containers the label {label}"
+        if condition.operator == "In":
+            remedy = f"write `{'for: ' * is_subject}host:{value}` in the mesh file for the host itself, or {remedy}"
         return Mistake(f"{sentence} the host of that name", remedy, guess=condition)
     if meant := meant_labels(value, known=known, of_pods=False, by_value=False):
         what, labels = meant

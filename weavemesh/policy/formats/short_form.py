@@ -132,13 +132,14 @@ class _Policy(_Fields, frozen=True, kw_only=True):
     egress: Literal["any", "none"] | tuple[_EgressRule, ...] | UnsetType = field(default=UNSET, name="out")
 
     def __post_init__(self) -> None:
-        if isinstance(_selector(self.subject), Hosts) and self.egress is not UNSET:
+        is_for_hosts = isinstance(_selector(self.subject), Hosts)
+        if is_for_hosts and self.egress is not UNSET:
             raise InvalidValue(
                 "a policy for hosts cannot have `out`, because it never restricts their own connections",
                 remedy="remove `out`; to keep a host from another one, leave it out of that one's `in`",
             )
         if self.ingress is UNSET and self.egress is UNSET:
-            raise InvalidValue("it has no rules", remedy="add `in` or `out`")
+            raise InvalidValue("it has no rules", remedy="add `in`" if is_for_hosts else "add `in` or `out`")
 
 
 class _Document(_Fields, frozen=True):

@@ -75,7 +75,7 @@ REFUSED = {
     **{short(f'"{text}"'): "write `app in (db, web)`" for text in ("app in (db web)", "app=db|web", "app=db web")},
     **{short(text): "write `app=db`, or give it" for text in ("name=db", "container=db", "service=postgres")},
     short("name=plain"): "give it the label name=plain",
-    short("host=n2"): "give that host's containers the label host=n2",
+    short("host=n2"): "write `for: host:n2` in the mesh file for the host itself, or give that host's containers",
     short(peers="name!=db"): "write `app!=db`",
     short(peers="10.32.0.3/12"): "write 10.32.0.3/32 for one address, or 10.32.0.0/12 for the network",
     out('[any, "!2001:db8::7/64"]'): 'write "!2001:db8::7/128" for one address',

@@ -141,6 +141,14 @@ def test_why_takes_a_tcp_port_behind_a_colon(tmp_path, typed, server):
     assert agent.policy_api.asked[0] == ConnectionRequest(client="10.32.0.1", server=server, protocol="tcp", port=22)
 
 
+@pytest.mark.parametrize("words", [("host:n2", "tcp/22"), ("host:n2:22",)])
+def test_why_takes_hosts_as_apply_prints_them(tmp_path, words):
+    agent = SampleAgent()
+    assert run(tmp_path, agent, "why", "host:n1", *words) == 0
+    (asked, *_) = agent.policy_api.asked
+    assert asked == ConnectionRequest(client="10.32.0.1", server="10.40.0.1", protocol="tcp", port=22)
+
+
 def test_why_explains_no_path_to_the_outside(tmp_path, capsys):
     assert run(tmp_path, SampleAgent(), "why", "n1", "198.51.100.7", "icmp") == 0
     assert len(capsys.readouterr().out.splitlines()) == 2

@@ -39,7 +39,8 @@ class Agent:
         monkeypatch.setattr(parts.sources, "config_of", lambda _: self.config)
         for entry in (*ENTRIES, Entry(OWN, "host1", "host")):
             directory.put(HOST_IDENT if entry.kind == "host" else entry.name, entry)
-        host.say(OTHER, Entry(FAR - 1, "vps", "host"), Entry(FAR, "far", "container", labels={"app": "far"}))
+        phone = Entry(FAR + 1, "phone", "container", labels={DEVICE_LABEL: "true", "role": "guest"})
+        host.say(OTHER, Entry(FAR - 1, "vps", "host"), Entry(FAR, "far", "container", labels={"app": "far"}), phone)
         parts.sources.set_signed([SERVERS])
         policies = parts.sources.without_twins
         self.config = ConfigSummary(fingerprint=policies.fingerprint, hosts_fingerprint=policies.hosts_fingerprint)
@@ -89,6 +90,18 @@ def test_each_client_gets_the_verdict_of_its_way_to_the_host(run):
         agent.route("gateway")
         for client, server, port, words in cases:
             assert words in await agent.ingress(client, server, port), (client, server, port)
+
+    run(check)
+
+
+def test_a_rule_leads_another_hosts_device_to_a_published_port(run):
+    async def check(agent):
+        assert "add an ingress rule for role=guest and tcp/8080 to servers" in await agent.ingress("phone", OWN, 8080)
+        agent.parts.sources.set_signed([{"policies": {"servers": {"for": "host:*", "in": "any"}}}])
+        policies = agent.parts.sources.without_twins
+        agent.config = ConfigSummary(fingerprint=policies.fingerprint, hosts_fingerprint=policies.hosts_fingerprint)
+        assert "allowed: servers allows it" in await agent.ingress("phone", OWN, 8080)
+        assert "its own host's published ports" in await agent.ingress("laptop", OWN, 8080)
 
     run(check)
 

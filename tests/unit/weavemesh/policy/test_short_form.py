@@ -111,3 +111,9 @@ def test_errors_name_the_remedy(fields, message):
     with pytest.raises(PolicyInvalid) as raised:
         policy(**fields)
     assert message in str(raised.value)
+
+
+def test_a_policy_for_hosts_is_not_advised_to_add_out():
+    with pytest.raises(PolicyInvalid) as raised:
+        read({"policies": {"servers": {"for": "host:*"}}}, is_mesh_file=True)
+    assert raised.value.remedy == "add `in`"

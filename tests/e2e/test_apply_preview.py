@@ -66,3 +66,8 @@ def test_the_preview_of_a_real_mesh(lab):
             assert refused.returncode == 1 and words in said(refused)
         assert "warning: this machine is laptop" in said(laptop.run(*from_laptop("one")))
         assert laptop.run("ssh", "-oConnectTimeout=1", addresses_of(one)[0], "true", check=False).returncode
+
+        apply(one, text)
+        cut_off = laptop.run(*from_laptop(addresses_of(one)[0]), check=False)
+        assert cut_off.returncode == 1 and "has evidently taken effect" in said(cut_off)
+        assert "role=admni" in one.weavemesh("apply", "--show").stdout

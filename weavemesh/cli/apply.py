@@ -4,6 +4,7 @@ import difflib
 import sys
 import time
 from collections.abc import Iterable, Iterator, Mapping, Sequence
+from contextlib import contextmanager
 from ipaddress import ip_address, ip_network
 from pathlib import Path
 from typing import Final
@@ -36,6 +37,8 @@ from weavemesh.containers.dns.signed import SignedDns
 from weavemesh.credentials.admin_key import AdminKey
 from weavemesh.mesh.directory.names import relative
 from weavemesh.mesh.peers.config_summary import ConfigSummary, networks_digest
+from weavemesh.operations.remote.client import CUT_OFF_S, RemoteClient
+from weavemesh.operations.remote.codes import NO_ACCESS
 from weavemesh.operations.status import config_drift
 from weavemesh.operations.status.diagnose import join_display_names
 from weavemesh.operations.status.explain import domain_of
@@ -126,9 +129,11 @@ def apply(
     if plan.number is not None:
         _ask_for_consent(plan, is_given=yes)
         revision = Revision.sign(key, plan.after, number=plan.number, ring_id=plan.ring_id, parent=plan.parent)
-        _warn(agent.ask(requests.SUBMIT, requests.SubmitRequest(signed=revision.encode())).sentences)
     assert revision is not None
-    report = _await_propagation(agent, revision)
+    with _expecting_lockout(agent, plan):
+        if plan.number is not None:
+            _warn(agent.ask(requests.SUBMIT, requests.SubmitRequest(signed=revision.encode())).sentences)
+        report = _await_propagation(agent, revision)
     _warn(map(str, by_severity(problem for problem in report.problems if problem.subject in plan.after.routes)))
     return _result(plan, report, revision=revision, diff=None)
 
@@ -203,6 +208,26 @@ def _ask_for_consent(plan: _Plan, *, is_given: bool) -> None:
         _warn((*plan.risks, *plan.effects.lockouts))
     else:
         confirm((*(plan.effects.lines if is_terminal else ()), *plan.risks, *plan.effects.lockouts))
+
+
+@contextmanager
+def _expecting_lockout(agent: ApiClient, plan: _Plan) -> Iterator[None]:
+    """If the revision cuts off the session of --on, wait only briefly for responses, and explain their absence."""
+    if not (plan.effects.ends_session and isinstance(agent, RemoteClient)):
+        yield
+        return
+    agent.patience_s = CUT_OFF_S
+    try:
+        yield
+    except UserError as error:
+        if error.problem.code != NO_ACCESS.name:
+            raise
+        raise UserError(
+            f"revision {plan.number} was sent, and has evidently taken effect: the host no longer answers this session",
+            remedy="to get back in, correct the file and apply it over an address outside the mesh, which no policy "
+            "closes: `weavemesh --on USER@ADDRESS apply FILE`",
+            code=NO_ACCESS,
+        ) from error
 
 
 def _show(agent: ApiClient) -> Result:

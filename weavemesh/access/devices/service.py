@@ -16,6 +16,7 @@ from msgspec.structs import replace
 from weavemesh.access.devices import codes, requests, saved
 from weavemesh.access.devices.expiry import Expiry
 from weavemesh.access.devices.interface import DeviceInterface
+from weavemesh.access.devices.label_notes import selection_changes, spelling_warnings
 from weavemesh.access.devices.other_hosts import OtherHosts
 from weavemesh.access.devices.requests import DEVICES_MAX, PORT
 from weavemesh.access.devices.saved import AUTOMATIC_LABELS, Device
@@ -233,6 +234,7 @@ class DeviceService(Service):
             )
         if device.expiry is not None:
             notes.append(f"the device {_when_it_expires(device)}; `weavemesh device set` changes that")
+        notes += spelling_warnings(self._enforcer.policies, full_name, device.labels)
         domain = self._host.config.dns_domain
         networks = _SPLIT_INTERNET if device.has_internet and excluded else map(ip_network, device.networks)
         offered = (network for network in networks if device.has_ipv6 or network.version == 4)
@@ -320,7 +322,10 @@ class DeviceService(Service):
             await self._tunnel.apply(full_name)
         labels = ",".join(f"{key}={value}" for key, value in new.labels.items())
         sentence = f"the device {full_name} has {f'the labels {labels}' if labels else 'no labels'}, and "
-        return Changed(sentences=(sentence + _when_it_expires(new), *warnings(self._file.unstored("the devices"))))
+        policies, given = self._enforcer.policies, {key: new.labels[key] for key in new.labels.keys() & request.labels}
+        notes = *selection_changes(policies, full_name, old, new), *spelling_warnings(policies, full_name, given)
+        unstored = warnings(self._file.unstored("the devices"))
+        return Changed(sentences=(sentence + _when_it_expires(new), *notes, *unstored))
 
     def _check_exists(self, full_name: str) -> None:
         if full_name not in self._devices:

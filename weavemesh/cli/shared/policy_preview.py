@@ -18,7 +18,7 @@ from weavemesh.operations.status.config_drift import ignoring_host_policies, mem
 from weavemesh.operations.status.diagnose import join_display_names
 from weavemesh.operations.status.report import PeerStatus, StatusReport
 from weavemesh.policy.formats.read import closed, read
-from weavemesh.policy.model import Policy
+from weavemesh.policy.model import Policies, Policy
 from weavemesh.policy.preview.changes import Changes
 from weavemesh.policy.preview.comparison import Comparison
 from weavemesh.policy.preview.groups import Groups, Host
@@ -35,6 +35,8 @@ class Effects(NamedTuple):
     lines: Sequence[str] = ()
     warnings: Sequence[str] = ()
     lockouts: Sequence[str] = ()
+    ends_session: bool = False
+    """True if the change cuts off an ssh session in which a command runs on the agent's host, such as that of --on."""
 
 
 class _Reader:
@@ -86,8 +88,12 @@ def effects(
     groups = Groups(hosts, (*old, *new), mesh=mesh, routes=[*map(ip_network, routes)])
     comparison = Comparison(groups, old, new)
     cut_off = [*_lockouts(comparison, inventory, report=report)]
+    sessions = filter(None, (Login.parse(session, host=report.agent.name) for session in inventory.ssh_sessions))
+    ends_session = any(lockouts(comparison, logins=sessions, own_address=None))
     if state.is_lost or (state.revision_min > 1 and not state.signed):
-        return Effects(None, ["this host lacks the last revision, so it cannot say what changes"], warnings, cut_off)
+        lacking = "this host lacks the last revision, so it cannot say what changes"
+        return Effects(None, [lacking], warnings, cut_off, ends_session)
+    warnings += _opened_gateways(old, new, routes=after.routes, report=report)
     changes = Changes(comparison)
     listed, uncompared = changes.as_json() if as_json else (), groups.count(comparison.uncompared)
     known = {host.peer for host in hosts if host.local or host.is_node}
@@ -107,7 +113,29 @@ def effects(
         unknown_local_policies=tuple(peer.name for peer in unknown),
         unmatched=tuple(selectors),
     )
-    return Effects(preview, lines, warnings, cut_off)
+    return Effects(preview, lines, warnings, cut_off, ends_session)
+
+
+def _opened_gateways(
+    old: Sequence[Policy],
+    new: Sequence[Policy],
+    *,
+    routes: Mapping[str, Sequence[tuple[str, str]]],
+    report: StatusReport,
+) -> Iterator[str]:
+    """Warn of each gateway that loses its protection. The comparison knows only the mesh addresses of hosts."""
+    gateways = {route.network: {*route.peers} for route in report.routes if route.sources != ("mesh file",)}
+    for network, signed in routes.items():
+        gateways.setdefault(network, set()).update(peer for _, peer in signed)
+    before, after = Policies(tuple(old)), Policies(tuple(new))
+    for peer in report.peers:
+        if peer.node is None and before.protecting(peer.name) and not after.protecting(peer.name):
+            yield from (
+                f"no policy protects the gateway {peer.host} any more, so this opens all ports at its own address in "
+                f"{network} to all that reach that network, including devices"
+                for network, peers in gateways.items()
+                if peer.name in peers
+            )
 
 
 def _host(host: HostInventory, peer: PeerStatus | None, *, reader: _Reader, admin_key: str | None) -> Host:

@@ -21,7 +21,7 @@ from weavemesh.operations.status.requests import STATUS
 START_S: Final = 20.0
 """Timeout for ssh or kubectl to log in and for `weavemesh stdio` to start."""
 CUT_OFF_S: Final = 5.0
-"""The same for a node that is not Ready, runs no agent, or reports that it is cut off from other hosts."""
+"""The same for a host that is probably cut off, such as a node that is not Ready or runs no agent."""
 TRANSFER_S: Final = 15.0
 """Time allowed for transferring a request and its response, in addition to the time that the agent may take."""
 SILENT_S: Final = 5.0
@@ -119,11 +119,13 @@ class RemoteClient(ApiClient):
         """Held while a session's process is started, so that `close` cannot miss it and leave it behind."""
         self._timeout: tuple[float, UserError] | None = None
         """When the host last failed to answer in time, and the error that said so."""
+        self.patience_s: float | None = None
+        """If set, the time to wait for each response, whatever the request allows."""
 
     def exchange(self, method: str, target: str, body: bytes, timeout_s: float) -> Response:
         question = messages.Question(method=method, target=target, body=body.decode(), timeout_s=timeout_s)
         with self._locked_session() as session:
-            return _response(session, question)
+            return _response(session, question, timeout_s=self.patience_s)
 
     def run(self, words: Sequence[str], on_output: Callable[[messages.Output], object], *, stdin: str = "") -> int:
         """Run weavemesh with these arguments on the host, pass its output to `on_output`, and return its exit status.
@@ -282,12 +284,12 @@ def _peer(session: Session) -> str | None:
     return None
 
 
-def _response(session: Session, question: messages.Question) -> Response:
+def _response(session: Session, question: messages.Question, *, timeout_s: float | None = None) -> Response:
     """Send an API request over the session and return the response.
 
     Raises SessionFailed if the session breaks, and UserError if the remote side cannot reach its agent.
     """
-    reply = session.ask(question, messages.Reply, STARTING_S + question.timeout_s + TRANSFER_S)
+    reply = session.ask(question, messages.Reply, timeout_s or STARTING_S + question.timeout_s + TRANSFER_S)
     if reply.error is not None:
         raise UserError.of(
             reply.error, exit_status=NOT_RUNNING_STATUS if reply.exit_status == NOT_RUNNING_STATUS else 1

@@ -76,12 +76,22 @@ class Changes:
         for difference, servers, clients in shown:
             effect, ports = "opens" if difference.is_opened else "closes", _ports(difference.traffic, self._ports)
             family = f" over IPv{difference.version}" if difference.version else ""
-            yield f"{effect} {self._phrase(servers)} {ports}{family}: from {self._phrase(clients)}"
+            # Ports are hard to find behind a name of several words, such as "the internet".
+            is_prose = any(" " in name for name in self._of_kind(servers, "outside"))
+            names = self._phrase(servers)
+            what = f"{ports}{family} to {names}" if is_prose else f"{names} {ports}{family}"
+            yield f"{effect} {what}: from {self._phrase(clients)}"
         if more := len(self._changes) - len(shown):
             opened = sum(one.difference.is_opened for one in self._changes) - sum(one[0].is_opened for one in shown)
             counts = {"open": opened, "close": more - opened}
             rest = ", ".join(f"{count} more that {verb}{'s' * (count == 1)}" for verb, count in counts.items() if count)
             yield f"and {rest}; see --json"
+        # Only a container's own host knows its published ports.
+        kinds = self._groups.of_kind
+        ways = (kinds["container"], self._networks), (kinds["host"], kinds["container"] | kinds["host"])
+        closed = (change for change in self._changes if not change.difference.is_opened)
+        if any(one.servers.groups & to and one.clients.groups & of for one in closed for to, of in ways):
+            yield "ports that Docker publishes (-p) stay open, because no policy restricts them"
 
     def _ends(self, side: _Side, *, at_most: int) -> Ends:
         if side.except_on is None:

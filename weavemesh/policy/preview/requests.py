@@ -57,6 +57,7 @@ class AccessChange(Struct, frozen=True, kw_only=True):
     """Connections that a change opens or closes: those from each of the clients to each of the servers.
 
     A connection to the client itself, or from a host to its own container, is always open and never meant.
+    Neither is one to a port that Docker publishes.
     """
 
     effect: Literal["opens", "closes"]
@@ -74,7 +75,7 @@ class UnmatchedSelector(Struct, frozen=True, kw_only=True):
     policy: str
     selector: str
     nearest: str | None
-    """The most similar label that exists. None if there is none, or if too many selectors match nothing."""
+    """The most similar label that exists. None if none is similar, or if too many selectors match nothing."""
 
 
 class Preview(Struct, frozen=True, kw_only=True):

@@ -2,7 +2,7 @@
 
 from bisect import bisect_left
 from collections import defaultdict
-from collections.abc import Collection, Iterator, Sequence
+from collections.abc import Collection, Iterator, Mapping, Sequence
 from difflib import SequenceMatcher
 from functools import cached_property, lru_cache, partial
 from ipaddress import IPv4Address
@@ -10,10 +10,11 @@ from typing import Final, NamedTuple
 
 from msgspec.structs import replace
 
+from weavemesh.base.formatting import abridged
 from weavemesh.base.problem import Problem
 from weavemesh.mesh.directory.model import CLUSTER_LABEL, Entry
 from weavemesh.policy import codes, model
-from weavemesh.policy.preview.requests import Inventory, Member, UnmatchedSelector
+from weavemesh.policy.preview.requests import HostInventory, Inventory, Member, UnmatchedSelector
 from weavemesh.policy.selector import Requirement, Selector
 from weavemesh.policy.stable_labels import stable_labels
 
@@ -25,6 +26,8 @@ _COMPARED_MAX: Final = 64
 """Maximum number of characters to compare."""
 _TYPO_RATIO: Final = 0.7
 """The similarity from which an exception that matches nothing counts as misspelt. Most just have nothing to except."""
+_NEAR_RATIO: Final = 0.6
+"""The similarity from which a label is suggested. `role=admin` is no substitute for `role=family`."""
 _ANY_ADDRESS: Final = IPv4Address(0)
 _OUTSIDE: Final = ("internet", "world", "public", "external", "outside", "wan", "lan", "localhost")
 
@@ -40,18 +43,38 @@ def unmatched(policies: Sequence[model.Policy], inventory: Inventory) -> tuple[l
     """Return the selectors and values that match nothing, and warnings about the first of them."""
     selectors = (pods.pods for policy in policies for pods in (policy.subject, *policy.pod_peers))
     labels = _Labels(inventory, {condition.key for selector in selectors for condition in selector.requirements})
-    findings = dict.fromkeys(finding for policy in policies for finding in _findings(policy, labels))
-    listed, warnings = [], list[Problem]()
-    for finding in findings:
+    alike: dict[tuple[str, Requirement | None], list[_Finding]] = defaultdict(list)
+    for finding in dict.fromkeys(finding for policy in policies for finding in _findings(policy, labels)):
+        alike[finding.selector, finding.missing].append(finding)
+    listed, warnings = list[UnmatchedSelector](), list[Problem]()
+    for (selector, missing), findings in alike.items():
         nearest = None
         if len(warnings) < WARNINGS_MAX:
-            nearest = labels.nearest(finding.missing) if finding.missing else None
-            warnings.append(_warning(finding, nearest=nearest))
-        listed.append(UnmatchedSelector(policy=finding.policy, selector=finding.selector, nearest=nearest))
-    if more := len(listed) - len(warnings):
+            nearest = labels.nearest(missing) if missing else None
+            warnings.append(_warning(findings, nearest=nearest))
+        listed += (UnmatchedSelector(policy=one.policy, selector=selector, nearest=nearest) for one in findings)
+    if more := len(alike) - len(warnings):
         remedy = "check them against the labels in `weavemesh ps --all`"
         warnings.append(codes.RULE_INEFFECTIVE(f"{more} more selectors match nothing that runs", remedy=remedy))
     return listed, warnings
+
+
+def misspelt(labels: Mapping[str, str], policies: Sequence[model.Policy]) -> dict[tuple[str, str], str]:
+    """Map each of the labels that no policy names to the similar one that a policy names, if there is one."""
+    named: dict[str, set[str]] = defaultdict(set)
+    for pods in (pods for policy in policies for pods in (policy.subject, *policy.pod_peers)):
+        for condition in pods.pods.requirements:
+            named[condition.key].update(condition.values)
+    # A selector without a value names its key with any value.
+    pairs = ((key, value) for key, values in named.items() for value in values or labels.values())
+    members = tuple(Member(0, "", "container", labels={key: value}) for key, value in pairs)
+    known = _Labels(Inventory(hosts=(HostInventory(peer="", members=members),)), {*labels})
+    parts = {(key, value): Requirement(key, "In", (value,)) for key, value in sorted(labels.items())}
+    return {
+        label: nearest
+        for label, part in parts.items()
+        if not known.has(part) and known.is_typo(part) and (nearest := known.nearest(part))
+    }
 
 
 def _findings(policy: model.Policy, labels: "_Labels") -> Iterator[_Finding]:
@@ -77,13 +100,15 @@ def _parts(condition: Requirement) -> list[Requirement]:
     return [Requirement(condition.key, condition.operator, (value,)) for value in condition.values] or [condition]
 
 
-def _warning(finding: _Finding, *, nearest: str | None) -> Problem:
+def _warning(findings: Sequence[_Finding], *, nearest: str | None) -> Problem:
+    """Return one warning for a selector, however many policies have it."""
+    finding, names = findings[0], abridged([one.policy for one in findings], at_most=3)
     missing, remedy = finding.missing, "check it against the labels in `weavemesh ps --all`"
-    sentence = f"`{finding.selector}` in {finding.policy} matches nothing that runs"
+    sentence = f"`{finding.selector}` in {names} matches nothing that runs"
     if missing and missing.operator == "Exists" and str(missing) == finding.selector:
-        sentence = f"`{missing}` in {finding.policy} is read as a label, which no container has yet"
+        sentence = f"`{missing}` in {names} is read as a label, which no container has yet"
     elif missing and missing.operator in ("NotIn", "DoesNotExist"):
-        sentence = f"`{missing}` in {finding.policy} excepts nothing that runs"
+        sentence = f"`{missing}` in {names} excepts nothing that runs"
     if missing and not missing.values and missing.key.lower() in _OUTSIDE:
         remedy = "in a rule, write `any` or a network such as 198.51.100.0/24 for addresses outside the mesh"
     elif nearest:
@@ -146,7 +171,7 @@ class _Labels:
         return all(_similarity(written, existing) >= _TYPO_RATIO for written, existing in pairs)
 
     def nearest(self, part: Requirement) -> str | None:
-        """Return the most similar label. A container's name stands for the label that would select it."""
+        """Return the most similar label, if any. A container's name stands for the label that would select it."""
         word = next(iter(part.values), part.key)
         key = max(self._sorted(None).around(part.key), key=partial(_similarity, part.key), default=None)
         if key is None:
@@ -162,7 +187,10 @@ class _Labels:
         best = max(labels, key=score)
         named = self._by_name.get(word.lower())
         own = stable_labels(named.labels) if named and score(best) < 1.5 else {}
-        return ",".join(map("=".join, own.items() or [best]))
+        closeness = max(_similarity(word, text) for text in (best[1:] if part.values else best))
+        # One wrong letter is half of a short word.
+        is_similar = closeness >= (_NEAR_RATIO if word[3:] else 0.5) or word.lower().startswith(best[1].lower() or " ")
+        return ",".join(map("=".join, own.items() or [best])) if own or is_similar else None
 
     @cached_property
     def _by_name(self) -> dict[str, Member]:

@@ -157,6 +157,34 @@ def test_long_lists_are_counted(host, capsys):
     assert "10 more selectors match nothing" in " ".join(err.split())
 
 
+def test_a_selector_gets_one_warning_and_no_far_fetched_label(host, capsys):
+    assert apply(host, FILE.replace("from: [", "from: [role=family, "), "--dry-run") == 0
+    warnings = " ".join(capsys.readouterr().err.split())
+    assert warnings.count("warning:") == 1 and "`role=family` in db, wiki matches" in warnings
+    assert "nearest" not in warnings
+
+
+def test_the_ports_precede_names_of_several_words(host, capsys):
+    assert apply(host, FILE + "  quiet: {for: app=wiki, out: [{to: 192.0.2.0/24}, {to: 10.0.0.0/8}]}\n") == 0
+    assert "closes all ports to the rest of the private networks, the " in printed(capsys)
+
+
+def test_published_ports_are_not_said_to_close(host, capsys):
+    closed = FILE.replace("[{from: any, ports: tcp/443}]", "none")
+    for text, is_said in ((closed, True), (FILE + SERVERS, True), (FILE.replace("5432", "5433"), False)):
+        assert apply(host, text, "--dry-run") == 0
+        assert ("ports that Docker publishes (-p) stay open" in printed(capsys)) == is_said
+
+
+def test_a_gateway_that_loses_its_protection_opens_at_its_routed_address(host, capsys):
+    routes = "routes: {172.20.0.0/24: [n2]}\n"
+    host.change(gateways={"n2": sample.B})
+    assert apply(host, FILE + SERVERS + routes) == 0
+    assert "the gateway" not in printed(capsys)
+    assert apply(host, FILE + routes, "--dry-run") == 0
+    assert "the gateway n2 any more, so this opens all ports at its own address in 172.20.0.0/24" in printed(capsys)
+
+
 def test_too_much_work_is_counted_and_stops_nothing(host, capsys, monkeypatch):
     monkeypatch.setattr("weavemesh.policy.preview.comparison.STEPS_MAX", 0)
     assert apply(host, FILE.replace("5432", "5433")) == 0

@@ -143,3 +143,25 @@ async def test_labels_that_were_taken_away_do_not_return_with_an_older_file_of_n
         host.directory.put(LAPTOP, msgspec.structs.replace(host.directory.own(LAPTOP), labels={"role": "admin"}))
         service.DeviceService(host, interface=agent.device_interface, pods=pods, enforcer=enforcer)
         assert host.directory.own(LAPTOP).labels == {DEVICE_LABEL: "true"}
+
+
+async def test_a_change_of_labels_names_the_policies_that_it_affects_and_likely_typos(tmp_path):
+    policies = {"guests": {"for": "role=guest", "out": "none"}, "db": {"for": "app=db", "in": [{"from": "vip"}]}}
+    async with running_agent(tmp_path) as agent:
+        await agent.ask(APPLY, documents=({"policies": policies},))
+
+        async def said(**labels):
+            return (await agent.ask(SET_DEVICE, name="laptop", labels=labels)).sentences[1:]
+
+        key = PublicKey(secrets.token_bytes(32)).text()
+        added = await agent.ask(ADD_DEVICE, name="laptop", public_key=key, labels={"role": "geust", "old": "a, b"})
+        advice = "if you mean `role=guest`, run `weavemesh device set laptop --label role=guest`"
+        assert added.notes[-1] == f"warning: no policy names `role=geust`; {advice}"
+        opened = "warning: guests no longer selects the device, so no policy restricts it"
+        for value in ("geust", "Guest", "family", None):
+            assert await said(role="guest") == ("guests now selects the device",)
+            typos = (f"warning: no policy names `role={value}`; {advice}",) if value in ("geust", "Guest") else ()
+            assert await said(role=value) == (opened, *typos)
+        assert await said(team="sales", vip="yes") == ()
+        assert "--label role=guest --label rol-`" in (await said(rol="guest"))[0]
+        assert "if you mean `vip=yes`" in (await said(Vip="yes"))[0]

@@ -99,14 +99,13 @@ class HostAccess:
         assert host.owner is not None, "it has an entry"
         if host.is_node and not client.is_device and self._policies.protecting(host.owner):
             return Decision(True, (), f"policies for hosts do not apply to the Kubernetes node {host.display_name}")
-        # A device's own host lets its packets pass only if a rule admits them, whatever the other host enforces.
-        first = self._by_policies_of(client.owner, client, host) if client.is_device and client.owner else None
         if self._protecting(host.owner):
             if decision := self._published(client, host):
-                is_relayed = client.owner != host.owner and host.is_mesh
-                return first if first and is_relayed and (decision.allowed or not first.allowed) else decision
+                return decision
             if not client.is_mesh:
                 return self._from_outside(client, host)
+        # A device's own host lets its packets pass only if a rule admits them, whatever the other host enforces.
+        first = self._by_policies_of(client.owner, client, host) if client.is_device and client.owner else None
         if first is not None and (first.allowed is False or host.is_node):
             return first
         config = self._sources.config_of(host.owner)
@@ -190,7 +189,7 @@ class HostAccess:
         else:
             if not self._target_port(self._enforcer.proxied, host.address):
                 return None
-        if not (client.is_device and host.is_mesh and client.owner == host.owner):
+        if not (client.is_device and host.is_mesh):
             return self._exempt(host, reason)
         # Over IPv6, Docker's proxy is a process of the host, so a rule can admit the device.
         sentence = f"{reason}, and a device cannot connect to its own host's published ports over IPv4"

@@ -87,7 +87,7 @@ def test_commands_say_where_it_is_and_what_keeps_its_packets_from_arriving(share
         for ends in (("phone", "web"), ("web", "phone"), ("phone", PRINTER), ("phone", "198.51.100.7", "tcp/80")):
             assert "phone has not connected" in said(two, "why", *ends), ends
         assert "belongs to the device's host" in said(two, "why", "phone", "192.0.2.2", "tcp/443")
-        assert said(two, "why", "phone", "two", "tcp/443").startswith("egress is denied: two is a host")
+        assert "ingress is denied: two is a host" in said(two, "why", "phone", "two", "tcp/443")
         assert said(two, "why", "phone", "172.31.0.9", "tcp/443").startswith("egress is denied: 172.31.0.9 is not a")
         assert "add a port" in two.weavemesh("why", "phone", "192.0.2.2", check=False).stderr
         assert "IPv6 traffic bypasses" in said(two, "why", "phone", "2001:db8::7", "tcp/443")
@@ -127,7 +127,7 @@ def test_it_reaches_nothing_else_whatever_its_file_says(site):
     widen_tunnel(site.laptop)
     for address in ("192.0.2.4", *addresses_of(site.one), *addresses_of(site.two)):
         assert not site.laptop.reaches(address, 22, seconds=0.5), address
-    assert "egress is denied" in site.one.weavemesh("why", "laptop", "two", "tcp/22").stdout
+    assert "ingress is denied: two is a host" in site.one.weavemesh("why", "laptop", "two", "tcp/22").stdout
     site.one.weavemesh("route", "add", "192.0.2.4", "--via=one")
     wait_for_answer(site.laptop, "192.0.2.4")
     assert devices(site.one)[0]["missing_networks"] == ["192.0.2.4/32"]

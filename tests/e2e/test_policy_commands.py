@@ -29,7 +29,14 @@ def test_policies_are_applied_explained_and_deleted(pair):
     one.write_file("/etc/db.yaml", DATABASE.replace("5432", "5433"))
     assert one.weavemesh("policy", "apply", "/etc/db.yaml").stdout == "policy/database configured\n"
     assert json.loads(one.weavemesh("policy", "list", "--json").stdout) == [
-        {"name": "database", "source": "local", "selects": "app=db", "pods": 1, "unsupported": []}
+        {
+            "name": "database",
+            "source": "local",
+            "selects": "app=db",
+            "pods": 1,
+            "unsupported": [],
+            "selects_host": False,
+        }
     ]
 
     egress, ingress, *_ = one.weavemesh("why", "web", "db", "tcp/5433").stdout.splitlines()

@@ -8,7 +8,7 @@ Beside other conditions it is more likely a label, and gets only a warning.
 import json
 import re
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
-from functools import cached_property
+from functools import cache, cached_property
 from typing import Final, NamedTuple
 
 from msgspec import Struct
@@ -190,11 +190,13 @@ def unprotected(
     `apply` cannot refuse a name whose container starts later, and earlier releases did not refuse these words.
     `everything` lists the containers of all hosts.
     """
+    by_name = {name: entry for entry in reversed([*own]) for name in _names_of(entry)}
+    keys = cache(lambda: {key for entry in everything() for key in entry.labels})
     for policy in policies:
         for word in bare_words(policy.subject.pods) if isinstance(policy, ShortFormPolicy) else ():
             is_keyword = bool(_LIKE_ANY.fullmatch(word.key))
-            meant = next((entry for entry in own if is_keyword or word.key.lower() in _names_of(entry)), None)
-            if meant is None or word.operator != "Exists" or any(word.key in entry.labels for entry in everything()):
+            meant = next(iter(own), None) if is_keyword else by_name.get(word.key.lower())
+            if meant is None or word.operator != "Exists" or word.key in keys():
                 continue
             labels = stable_labels(meant.labels)
             selector = ",".join(f"{key}={value}" for key, value in (labels or {"app": word.key}).items())

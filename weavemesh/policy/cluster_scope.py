@@ -97,9 +97,9 @@ def _with_nodes(peer: Peer, cluster: str | None, direction: Direction) -> Iterat
         yield Nodes(rest.pods, only_mesh=direction == "ingress")
 
 
-def named_clusters(policies: Iterable[Policy]) -> set[str]:
-    """Return the clusters whose pods the rules of these scoped policies select by name."""
-    selectors = (peer.pods for policy in policies for peer in policy.pod_peers if peer.namespace != "")
+def named_clusters(peers: Iterable[Pods]) -> set[str]:
+    """Return the clusters whose pods these peers of scoped policies select by name."""
+    selectors = (peer.pods for peer in peers if peer.namespace != "")
     parts = (part for selector in selectors for part in selector.requirements if part.key == CLUSTER_LABEL)
     return {name for part in parts for name in part.values} - {PLAIN_HOSTS}
 

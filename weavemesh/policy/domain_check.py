@@ -146,7 +146,7 @@ class DomainCheck:
         """
         running = await self.problems()
         address = IPv4Address(self._endpoints.networks()[0][-1])
-        examples = (_example(policy, address) for policy in self._sources.policies.policies if policy.domains)
+        examples = (_example(policy, address) for policy in self._sources.policies.with_domains)
         subjects = {problem.subject for problem in running}
         return running + [problem for problem in await self.denied_queries(examples) if problem.subject not in subjects]
 

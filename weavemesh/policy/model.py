@@ -13,7 +13,7 @@ If no tier decides, the connection is allowed. A host has only ingress rules, wh
 """
 
 import hashlib
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from functools import cached_property
 from ipaddress import ip_network
 from typing import Final, Literal, assert_never
@@ -25,6 +25,7 @@ from weavemesh.base.types import IPAddress, IPNetwork
 from weavemesh.mesh.directory.model import Entry, Labels
 from weavemesh.policy.domains.patterns import patterns_of
 from weavemesh.policy.selector import EVERYTHING, Selector
+from weavemesh.policy.selector_index import SelectorIndex
 
 Direction = Literal["ingress", "egress"]
 DIRECTIONS: Final[tuple[Direction, ...]] = ("egress", "ingress")
@@ -42,7 +43,7 @@ ALL_HOSTS: Final = "*"
 PROTOCOLS: Final[tuple[Protocol, ...]] = ("tcp", "udp", "sctp")
 
 
-class Pods(Struct, frozen=True):
+class Pods(Struct, frozen=True, cache_hash=True):
     """Pods and containers, selected by their labels and those of their namespaces."""
 
     pods: Selector = EVERYTHING
@@ -207,7 +208,7 @@ class Rule(Struct, frozen=True):
         return tuple(protocol for protocol in PROTOCOLS if named & {None, protocol})
 
 
-class Policy(Struct, frozen=True):
+class Policy(Struct, frozen=True, cache_hash=True):
     """A network policy: the ingress and egress rules for the pods that `subject` selects."""
 
     name: str
@@ -312,6 +313,21 @@ class Policies(Struct, frozen=True, dict=True):
     def for_hosts(self) -> tuple[HostPolicy, ...]:
         return tuple(policy for policy in self.policies if isinstance(policy, HostPolicy))
 
+    @cached_property
+    def with_domains(self) -> tuple[Policy, ...]:
+        """The policies whose rules allow domain names."""
+        return tuple(policy for policy in self.policies if policy.domains)
+
+    @cached_property
+    def named_hosts(self) -> tuple[Hosts, ...]:
+        """The hosts that the policies name anywhere."""
+        return tuple(dict.fromkeys(host for policy in self.policies for host in policy.named_hosts))
+
+    @cached_property
+    def pod_peers(self) -> frozenset[Pods]:
+        """The selectors in the rules of all policies."""
+        return frozenset(peer for policy in self.policies for peer in policy.pod_peers)
+
     def protecting(self, host: str) -> list[HostPolicy]:
         """Return the policies that select the plain host with this ID. The caller must rule out Kubernetes nodes."""
         return [policy for policy in self.for_hosts if policy.hosts.includes(host)]
@@ -337,15 +353,24 @@ class Policies(Struct, frozen=True, dict=True):
         return {}
 
     def selecting(self, pod: Entry) -> list[Policy]:
-        """Return the policies that select this pod or container."""
-        return [policy for policy in self._candidates(pod) if self.selects(policy, pod)]
+        """Return the policies that select this pod or container, beginning with the cluster-wide ones."""
+        return self._with_subjects(self.subjects_of(pod))
+
+    def subjects_of(self, pod: Entry) -> set[Pods]:
+        """Return the subjects that match a pod. They match a Podman pod if they match any of its containers."""
+        of_namespace = namespace_labels(pod, self.namespaces)
+        return {
+            subject
+            for member in _members(pod)
+            for subject, _ in self._index.candidates(
+                member.labels, namespace=pod.namespace, namespace_labels=of_namespace
+            )
+            if subject.matches(member, self.namespaces)
+        }
 
     def selects(self, policy: Policy, pod: Entry) -> bool:
-        """Return whether a policy selects a pod. It selects a Podman pod if it selects any of the pod's containers."""
-        if pod.description is None or not pod.description.label_sets:
-            return policy.subject.matches(pod, self.namespaces)
-        members = (replace(pod, labels=labels) for labels in pod.description.label_sets)
-        return any(policy.subject.matches(member, self.namespaces) for member in members)
+        """Return whether a policy selects a pod. It need not be one of these policies."""
+        return any(policy.subject.matches(member, self.namespaces) for member in _members(pod))
 
     def undecided(self, pod: Entry) -> list[Policy]:
         """Return the policies that might select the pod once its labels and those of its namespace are known.
@@ -364,15 +389,31 @@ class Policies(Struct, frozen=True, dict=True):
             )
             return (known != subject or not pod.is_described) and known.matches(pod, self.namespaces)
 
-        return [policy for policy in self._candidates(pod) if is_undecided(policy.subject)]
+        in_scope = (subject for subject in self._positions if subject.namespace in (None, pod.namespace))
+        return self._with_subjects(filter(is_undecided, in_scope))
 
-    def _candidates(self, pod: Entry) -> list[Policy]:
-        return self._by_namespace.get(None, []) + self._by_namespace.get(pod.namespace, [])
+    def _with_subjects(self, subjects: Iterable[Pods]) -> list[Policy]:
+        places = (
+            (subject.namespace is not None, position) for subject in subjects for position in self._positions[subject]
+        )
+        return [self.for_pods[position] for _, position in sorted(places)]
 
     @cached_property
-    def _by_namespace(self) -> dict[str | None, list[Policy]]:
-        """The policies, indexed by the namespace that they select. The key None holds the cluster-wide policies."""
-        by_namespace: dict[str | None, list[Policy]] = {}
-        for policy in self.for_pods:
-            by_namespace.setdefault(policy.subject.namespace, []).append(policy)
-        return by_namespace
+    def _positions(self) -> dict[Pods, list[int]]:
+        """Maps each subject to the positions of its policies in `for_pods`."""
+        positions: dict[Pods, list[int]] = {}
+        for position, policy in enumerate(self.for_pods):
+            positions.setdefault(policy.subject, []).append(position)
+        return positions
+
+    @cached_property
+    def _index(self) -> SelectorIndex[Pods, list[int]]:
+        return SelectorIndex(self._positions)
+
+
+def _members(pod: Entry) -> Iterator[Entry]:
+    """Yield the pod once with each set of labels that it has."""
+    if pod.description is None or not pod.description.label_sets:
+        yield pod
+    else:
+        yield from (replace(pod, labels=labels) for labels in pod.description.label_sets)

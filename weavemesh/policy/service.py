@@ -1,6 +1,7 @@
 """Handles API requests that change or list network policies, report denials, and explain decisions."""
 
 import asyncio
+from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping
 from contextlib import suppress
 from typing import Protocol
@@ -75,7 +76,7 @@ class PolicyService(Service):
         return sorted(policy.name for policy in self._sources.policies.protecting(self._own_name))
 
     def _has_domains(self) -> bool:
-        return any(policy.domains for policy in self._sources.policies.policies)
+        return bool(self._sources.policies.with_domains)
 
     async def serving(self) -> None:
         if self._sources.policies.policies:
@@ -96,7 +97,7 @@ class PolicyService(Service):
         policies = self._sources.policies
         status = requests.PolicyStatus(
             policies=len(policies.policies),
-            pods=sum(bool(policies.selecting(pod)) for pod in self._directory.pods().values()),
+            pods=sum(bool(policies.subjects_of(pod)) for pod in self._directory.pods().values()),
             enforced=self._enforcer.is_enforced,
             denied_ingress=await self._denied("ingress"),
             denied_egress=await self._denied("egress"),
@@ -113,7 +114,7 @@ class PolicyService(Service):
 
     def notes(self) -> Iterator[str]:
         """Yield a note if rules name a cluster that is misspelt, was renamed, or has yet to join."""
-        if unknown := self._directory.clusters.unknown(named_clusters(self._sources.policies.policies)):
+        if unknown := self._directory.clusters.unknown(named_clusters(self._sources.policies.pod_peers)):
             names = printable(abridged(sorted(unknown), at_most=3))
             yield f"policies select by a cluster name that no node has: {names}; compare them with --cluster-name"
 
@@ -184,12 +185,13 @@ class PolicyService(Service):
     async def policies(self, _: Nothing) -> tuple[requests.PolicySummary, ...]:
         """Return a summary of each policy that applies on this host."""
         pods, protecting = self._directory.pods().values(), set(self.protecting())
+        counts = Counter(subject for pod in pods for subject in self._sources.policies.subjects_of(pod))
         return tuple(
             requests.PolicySummary(
                 name=policy.name,
                 source=source if source in OWN_SOURCES else LOCAL,
                 selects=policy.written_subject,
-                pods=sum(self._sources.policies.selects(policy, pod) for pod in pods),
+                pods=counts[self._sources.enforced_subject(policy)],
                 unsupported=policy.unsupported,
                 selects_host=source == MESH_FILE and policy.name in protecting,
             )

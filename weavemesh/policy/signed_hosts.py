@@ -4,7 +4,7 @@ A rule follows the ID that was signed with the name. A rebuilt host has a new ID
 a member that has merely taken the name.
 """
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Collection, Iterator
 from typing import Final
 
 from gossip import Mesh, PeerName
@@ -13,7 +13,7 @@ from weavemesh.base.problem import Problem
 from weavemesh.mesh.directory.service import Directory
 from weavemesh.mesh.peers.table import PeerTable
 from weavemesh.policy import codes
-from weavemesh.policy.model import Policy
+from weavemesh.policy.model import Hosts
 
 _NAMED_MAX: Final = 3
 """Maximum number of hosts to list in one message."""
@@ -22,10 +22,9 @@ _NAMED_MAX: Final = 3
 class SignedHosts:
     """Compares the signed IDs with the hosts that have these names now."""
 
-    def __init__(self, policies: Iterable[Policy], *, directory: Directory, peers: PeerTable, mesh: Mesh) -> None:
+    def __init__(self, hosts: Collection[Hosts], *, directory: Directory, peers: PeerTable, mesh: Mesh) -> None:
         self._names, self._gone = directory.host_names, directory.gone
         self._peers, self._mesh = peers, mesh
-        hosts = [host for policy in policies for host in policy.named_hosts]
         self.has_any = bool(hosts)
         """True if any policy names a host, or all hosts."""
         self._ids = {host.name: PeerName(host.peer) for host in hosts if host.peer}

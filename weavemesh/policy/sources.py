@@ -40,7 +40,7 @@ from weavemesh.mesh.peers.table import PeerTable
 from weavemesh.policy import codes, copies, requests
 from weavemesh.policy.cluster_scope import scoped
 from weavemesh.policy.formats.read import closed, read, selects_pods, split
-from weavemesh.policy.model import Node, Policies, Policy
+from weavemesh.policy.model import Node, Pods, Policies, Policy
 from weavemesh.policy.requests import NodeDetails
 from weavemesh.policy.signed_hosts import SignedHosts
 from weavemesh.policy.twins import with_twins
@@ -273,8 +273,12 @@ class PolicySources(Service):
 
     def signed_hosts(self) -> SignedHosts:
         """Return the hosts that the policies of the mesh file name."""
-        policies = self.by_source.get(MESH_FILE, ())
-        return SignedHosts(policies, directory=self._directory, peers=self._peers, mesh=self._mesh)
+        hosts = self.without_twins.named_hosts
+        return SignedHosts(hosts, directory=self._directory, peers=self._peers, mesh=self._mesh)
+
+    def enforced_subject(self, policy: Policy) -> Pods:
+        """Return the subject that a policy of `by_source` has in `policies`."""
+        return self._scoped.get(policy, policy).subject
 
     def _unstored(self) -> tuple[Problem, ...]:
         return self._file.unstored("the network policies")

@@ -7,8 +7,7 @@ are matched, and only against selectors that could match.
 """
 
 from array import array
-from collections import Counter
-from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence, Set
+from collections.abc import Collection, Iterable, Mapping, Sequence, Set
 from itertools import chain
 from math import inf
 from typing import Final, Literal
@@ -19,7 +18,7 @@ from gossip import PeerName
 from weavemesh.linux.nftables.elements import Group, at_addresses, element, set_of, with_changes
 from weavemesh.mesh.directory.model import Entry, Labels
 from weavemesh.policy.model import Hosts, Pods, Protocol, has_known_namespace, namespace_labels
-from weavemesh.policy.selector import Selector
+from weavemesh.policy.selector_index import SelectorIndex
 
 USUAL_WORK: Final = 16
 """Upper bound on the work needed to add an ordinary pod to the nftables sets of the selectors that match it.
@@ -58,14 +57,6 @@ Members = Pods | Hosts | PortMembers | Known
 """Specifies what an nftables set contains: the pods that match a selector, the hosts that a rule names, the pods with a
 named port, or all pods whose labels are known.
 """
-
-_Label = tuple[bool, str, str | None] | None
-"""A label that a selector requires, under which the selector is indexed.
-
-The tuple holds whether the label belongs to the pod's namespace, its key, and its value (None for any value). Selectors
-that require no label are indexed under None.
-"""
-
 
 Left = Literal["nothing", "costly", "any"]
 
@@ -111,7 +102,7 @@ class _Matched(Struct):
 
 
 class _Selectors:
-    """Finds the selectors and named ports that match a pod. Each selector is indexed by a label that it requires."""
+    """Finds the selectors and named ports that match a pod."""
 
     def __init__(self, numbers: Mapping[Members, int], namespaces: Mapping[str, Labels]) -> None:
         self.numbers = numbers
@@ -123,17 +114,7 @@ class _Selectors:
             if isinstance(member, PortMembers)
         }
         self._hosts = [(member, number) for member, number in self.numbers.items() if isinstance(member, Hosts)]
-        self._index: dict[str | None, dict[_Label, list[tuple[Pods, int]]]] = {}
-        """An index for finding the selectors that could match a pod.
-
-        The outer key is the namespace that a selector is limited to, or None. The inner key is a label that it
-        requires. Each selector is stored with the number of its nftables set.
-        """
-        required = {pods: list(_required(pods)) for pods in numbers if isinstance(pods, Pods)}
-        uses = Counter(label for choices in required.values() for labels in choices for label in labels)
-        for pods, choices in required.items():
-            for label in min(choices, key=lambda labels: sum(uses[label] for label in labels), default=[None]):
-                self._index.setdefault(pods.namespace, {}).setdefault(label, []).append((pods, self.numbers[pods]))
+        self._index = SelectorIndex({pods: number for pods, number in numbers.items() if isinstance(pods, Pods)})
 
     def match(self, pod: Entry, *, owner: PeerName, with_costly: bool) -> _Match:
         """Find the nftables sets that a pod belongs to, according to its labels and named ports.
@@ -141,15 +122,8 @@ class _Selectors:
         `owner` is the host that has published the pod. A pod that unusually many selectors could match is skipped
         unless `with_costly` is True.
         """
-        candidates: list[tuple[Pods, int]] = []
-        for namespace in (None, pod.namespace):
-            if by_label := self._index.get(namespace):
-                candidates += by_label.get(None, ())
-                of_namespace = namespace_labels(pod, self.namespaces) if namespace is None else {}
-                for is_of_namespace, labels in ((False, pod.labels), (True, of_namespace)):
-                    for key, value in labels.items():
-                        candidates += by_label.get((is_of_namespace, key, value), ())
-                        candidates += by_label.get((is_of_namespace, key, None), ())
+        of_namespace = namespace_labels(pod, self.namespaces)
+        candidates = self._index.candidates(pod.labels, namespace=pod.namespace, namespace_labels=of_namespace)
         elements = {
             element(number, port=port.number)
             for port in (pod.ports if self._ports else ())
@@ -165,21 +139,6 @@ class _Selectors:
         if self._known is not None and has_known_namespace(pod, self.namespaces):
             elements.add(element(self._known))
         return _Match(elements, work + len(candidates), is_costly)
-
-
-def _required(pods: Pods) -> Iterator[list[_Label]]:
-    """For each `In` or `Exists` requirement in the selectors of `pods`, yield a list of the labels that satisfy it.
-
-    A pod can match only if it has one label from each list.
-    """
-    selectors: dict[bool, Selector] = {False: pods.pods} | ({True: pods.namespaces} if pods.namespace is None else {})
-    for is_of_namespace, selector in selectors.items():
-        for requirement in selector.requirements:
-            if requirement.operator in ("In", "Exists"):
-                yield [
-                    (is_of_namespace, requirement.key, value)
-                    for value in (requirement.values if requirement.operator == "In" else [None])
-                ]
 
 
 class _Host(Struct, frozen=True):

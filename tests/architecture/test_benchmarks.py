@@ -1,7 +1,9 @@
-"""A benchmark exists only while a published figure rests on it."""
+"""A benchmark exists only while a published figure rests on it, and one of them times every command."""
 
 import re
 
+from scripts.reference import leaves
+from tests.bench.commands.table import LINES, UNTIMED
 from tests.toolkit.lab import PROJECT
 
 BENCHMARKS = PROJECT / "tests/bench"
@@ -16,3 +18,9 @@ def test_each_benchmark_is_named_beside_its_figure_or_is_part_of_another():
         used_by_others |= set(re.findall(r"tests\.bench\.(\w+)", path.read_text())) - {path.stem}
     names = {path.relative_to(BENCHMARKS).parts[0].removesuffix(".py") for path in BENCHMARKS.rglob("*.py")}
     assert names - published - used_by_others == set()
+
+
+def test_each_command_is_timed_or_has_a_reason():
+    commands = {context.command_path.removeprefix("weavemesh ") for context in leaves()}
+    timed = {command for command in commands if any(f"{line.command} ".startswith(f"{command} ") for line in LINES)}
+    assert commands - timed == set(UNTIMED)

@@ -30,10 +30,10 @@ def labels_of(application):
     }
 
 
-def policies():
-    """Return one policy for each application, in the short form."""
+def policies(count=APPLICATIONS):
+    """Return one policy for each of the first applications, in the short form."""
     by_name = {}
-    for application in range(APPLICATIONS):
+    for application in range(count):
         clients = [
             {"namespace": _namespace_of(client), "labels": f"{NAME}={_name_of(client)}"}
             for client in _clients_of(application)

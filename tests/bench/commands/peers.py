@@ -1,0 +1,50 @@
+"""Plays the other hosts while commands run: python -m tests.bench.commands.peers ADDRESS.
+
+They are those of `tests/toolkit/busy_peers.py`, on one control link. They also adopt each revision of the mesh file,
+and return to an agent that has restarted.
+"""
+
+import asyncio
+import sys
+
+from gossip import wire
+from tests.toolkit.busy_peers import BusyPeers
+from weavemesh.mesh.peers.summary import summary_in
+
+
+class FollowingPeers(BusyPeers):
+    def __init__(self):
+        super().__init__()
+        self._config = None
+
+    def _hear(self, encoded):
+        super()._hear(encoded)
+        config = self._agent and summary_in(self._agent.summary).config
+        if self._records and config != self._config:
+            self._start(self._publish([self._me, *self._hosts]))
+        self._config = config
+
+    def _send_on(self, _, frame):
+        self._send(frame)
+
+    async def _stay_linked(self, dial):
+        self._send(wire.Hello(1, 1, 1, next(self._versions)))
+        while True:
+            await self._link.read(self._hear)
+            self._link = await _dial_until_answered(dial)
+            self._send(wire.Hello(1, 1, 1, next(self._versions)))
+            self._send(wire.Digest(self._ranks(self._records.values())))
+            for neighbour in self._neighbours.values():
+                neighbour.load([])
+
+
+async def _dial_until_answered(dial):
+    while True:
+        try:
+            return await dial()
+        except Exception:  # noqa: BLE001  # The agent may end at any step of the handshake.
+            await asyncio.sleep(0.2)
+
+
+if __name__ == "__main__":
+    asyncio.run(FollowingPeers().run(sys.argv[1]))

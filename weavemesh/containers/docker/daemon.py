@@ -74,6 +74,8 @@ def settings() -> dict[str, object]:
         line = Path(f"/proc/{process_id()}/cmdline").read_text(errors="replace")
         arguments = re.findall(r"\0--([\w-]+)(?:[=\0](?!-)([^\0]+))?", line)
     given: dict[str, object] = {name: value or True for name, value in arguments}
+    if servers := [server for name, value in arguments if name == "dns" for server in value.split(",")]:
+        given["dns"] = servers
     network_options: dict[str, dict[str, str]] = {}
     for name, value in arguments:
         if name == "default-network-opt":

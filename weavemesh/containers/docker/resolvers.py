@@ -58,9 +58,7 @@ def bypasses(denied: Iterable[Container], *, internal_networks: Collection[str],
 
 def _default_servers() -> Sequence[object]:
     """Return the resolvers of a container without `--dns`: those of dockerd's settings, or else the host's."""
-    match daemon.settings().get("dns"):
-        case str(server):
-            return [server]
-        case [_, *_] as servers:
-            return servers
+    servers = daemon.settings().get("dns")
+    if isinstance(servers, list) and servers:
+        return servers
     return [str(server) for server in resolv_conf.read().servers]

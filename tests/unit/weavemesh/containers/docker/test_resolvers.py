@@ -18,7 +18,6 @@ MESH, OTHER = "169.254.1.1", "192.0.2.53"
         ({}, True),
         ({"own": [OTHER, MESH]}, False),
         ({"dockerd": [MESH]}, False),
-        ({"dockerd": MESH}, False),
         ({"dockerd": [], "host": MESH}, False),
         ({"own": [OTHER], "dockerd": [MESH]}, True),
         ({"dockerd": [OTHER], "host": MESH}, True),

@@ -109,6 +109,9 @@ async def samples():
         has_devices=True,
         has_node_networks=True,
         resets_unrouted=True,
+        own_blocks=MESH,
+        running=(WEB,),
+        just_removed=(DB,),
         spares_bridged=True,
         bypass=_BYPASS,
     )

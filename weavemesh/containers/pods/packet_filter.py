@@ -19,6 +19,7 @@
 - `unrouted`: resets connections that leave the mesh if the host has no route for them, as for IPv4 on an IPv6-only
   host. The kernel's own ICMP errors are rate-limited, so clients would hang instead of trying the other address family.
   `gone` resets those to this host's blocks if no route leads to a pod, because an open connection ignores ICMP errors.
+  It spares the pods that still run, and the open connections of those that may return (`spared_addresses`).
 - `into_tunnel`: settles the source of what is forwarded into the tunnel, before the source NAT rules of other software.
   A masquerade rule, such as Docker's for its bridges, would choose the host's mesh address, which policies may admit.
 - `postrouting`: masquerades packets that leave the mesh. Packets between pods and hosts keep their source address. The
@@ -130,7 +131,9 @@ class PodFilter(Struct, frozen=True, kw_only=True):
     resets_unrouted: bool = False
     """True if the kernel can look up a route and reject a packet in the prerouting hook."""
     own_blocks: tuple[IPNetwork, ...] = ()
-    """This host's blocks, if every running pod in them has its route."""
+    """This host's blocks, once `running` is complete."""
+    running: tuple[PodAddress, ...] = ()
+    just_removed: tuple[PodAddress, ...] = ()
     spares_bridged: bool = False
     """True if the kernel can tell the frames that a bridge passes on from the packets that this host routes."""
     bypass: Bypass = Bypass()
@@ -163,18 +166,23 @@ class PodFilter(Struct, frozen=True, kw_only=True):
             chains.append(nft.base_chain(claims.FROM_BRIDGE, ((*self._from_other_bridge(), _CHECK_OUTSIDER),)))
         if self.resets_unrouted:
             # The chain runs after destination NAT, because the address of a Service needs no route.
-            resets = tuple((nft.daddr(block), nft.REJECT_WITH_TCP_RESET) for block in self.own_blocks)
-            chains += nft.base_chain(claims.UNROUTED, self._unrouted()), Chain("gone", resets)
+            chains += nft.base_chain(claims.UNROUTED, self._unrouted()), Chain("gone", tuple(self._gone()))
         if self.has_nat:
             chains.append(nft.base_chain(claims.INTO_TUNNEL, self._into_tunnel()))
         source_nat = (*(first["postrouting"] if self.has_nat else ()), *(self._source_nat() if self.masquerade else ()))
         if source_nat:
             chains += nft.base_chain(claims.MASQUERADE, source_nat), Chain("outwards", tuple(self._outwards()))
-        sets = [*self.bypass.sets(), *(self.sources.sets() if self.sources else ())]
-        for version, kind in nft.ADDRESS_TYPES.items() if self.without_default_route else ():
-            addresses = (ip for pod in self.without_default_route for ip in pod.all() if ip.version == version)
-            sets.append(nft.set_of(f"without_default_route{version}", kind, addresses))
-        return Table(claims.PODS.name, tuple(chains), tuple(sets))
+        return Table(claims.PODS.name, tuple(chains), tuple(self._sets()))
+
+    def _sets(self) -> Iterator[nft.Map]:
+        yield from self.bypass.sets()
+        if self.sources:
+            yield from self.sources.sets()
+        if self.resets_unrouted:
+            yield from _address_sets("running", self.running)
+            yield from _address_sets("just_removed", self.just_removed)
+        if self.without_default_route:
+            yield from _address_sets("without_default_route", self.without_default_route)
 
     def missed_nat(self, connection: Connection) -> bool:
         """Return whether a connection leaves or enters the mesh without the source NAT that it needs."""
@@ -272,6 +280,14 @@ class PodFilter(Struct, frozen=True, kw_only=True):
                 *_without_route(network),
                 nft.REJECT_WITH_TCP_RESET,
             )
+
+    def _gone(self) -> Iterator[Rule]:
+        for version, field in nft.DADDR.items():
+            yield nft.is_in(field, f"running{version}"), nft.ACCEPT
+            # A new connection is refused at once, so that its client can try another replica.
+            yield nft.is_in(field, f"just_removed{version}"), nft.TCP_FLAGS_ACK, nft.ACCEPT
+        for block in self.own_blocks:
+            yield nft.daddr(block), nft.REJECT_WITH_TCP_RESET
 
     def _reject_or_drop(self, reject: nft.Part) -> nft.Part:
         return reject if self.can_reject else nft.DROP
@@ -386,6 +402,12 @@ class PodFilter(Struct, frozen=True, kw_only=True):
             yield nft.match("udp sport", ports), nft.MASQUERADE_FULLY_RANDOM
         yield nft.l4proto("udp"), nft.MASQUERADE
         yield (nft.MASQUERADE_FULLY_RANDOM,)
+
+
+def _address_sets(name: str, pods: tuple[PodAddress, ...]) -> Iterator[nft.Map]:
+    """Yield a set of the pods' addresses for each address family, whose version is appended to `name`."""
+    for version, kind in nft.ADDRESS_TYPES.items():
+        yield nft.set_of(f"{name}{version}", kind, (ip for pod in pods for ip in pod.all() if ip.version == version))
 
 
 def _without_route(network: IPNetwork) -> Rule:

@@ -39,6 +39,7 @@ from weavemesh.containers.pods.model import (
     host_ifname,
 )
 from weavemesh.containers.pods.recovery import PodRecovery
+from weavemesh.containers.pods.spared_addresses import SparedAddresses
 from weavemesh.containers.pods.wiring import PodWiring
 from weavemesh.linux import claims
 from weavemesh.linux.codes import NFTABLES_FAILED
@@ -114,8 +115,7 @@ class PodService(Service):
         self._bridges: tuple[str, ...] = ()
         self._expose_problems: tuple[Problem, ...] = ()
         self._repairs = Repairs()
-        self._are_all_connected = False
-        """True if the last repair has left no pod without its routes."""
+        self._spared = SparedAddresses(directory, on_change=self._reconciler.wake)
         self._own_blocks: tuple[IPv4Network, ...] = ()
         """The blocks in which connections to addresses without a route are reset."""
         pool.changed.watch(self._follow_own_blocks)
@@ -139,6 +139,7 @@ class PodService(Service):
             self._table.run,
             self.other_filters.run,
             self._ipv6.run,
+            self._spared.run,
             self._repair_pods,
             self._follow_lease,
             self._follow_policy_failures,
@@ -173,9 +174,8 @@ class PodService(Service):
             self._reconciler.wake()
 
     def _follow_own_blocks(self) -> None:
-        """A missing route shows that a pod is gone only after the start, which restores the routes after `down`."""
-        has_all_routes = self._readiness.ready and self._are_all_connected
-        blocks = self._pool.allocator.owned(self._owner) if has_all_routes else ()
+        """Nothing is reset until the agent is ready, because only then does it know all running pods."""
+        blocks = self._pool.allocator.owned(self._owner) if self._readiness.ready else ()
         if blocks != self._own_blocks:
             self._own_blocks = blocks
             self._reconciler.wake()
@@ -297,16 +297,9 @@ class PodService(Service):
         except NotEnforced:
             return False
         except UserError:
-            self._set_connected(are_all=False)
             may_restrict = self._enforcer.may_restrict
             return await self.wiring.repair(lambda ident: None if may_restrict(ident) else self._usable_address(ident))
-        has_repaired = await self.wiring.repair(self._usable_address)
-        self._set_connected(are_all=not closed)
-        return has_repaired
-
-    def _set_connected(self, *, are_all: bool) -> None:
-        self._are_all_connected = are_all
-        self._follow_own_blocks()
+        return await self.wiring.repair(self._usable_address)
 
     def _usable_address(self, ident: str) -> PodAddress | None:
         is_closed = ident in self._pool.allocator.unusable() or ident in self._enforcer.unprotected
@@ -397,6 +390,7 @@ class PodService(Service):
             sentence = f"the packet filter cannot be updated: {error.reason}"
             return (NFTABLES_FAILED(sentence, remedy="the agent tries again", subject=claims.PODS.name),)
         await self._hide_if_unusable()
+        await self._spared.update()
         exposed, mesh = self._usable_address(EXPOSED_IDENT), self.addresses.mesh()
         ula = self._pool.ula
         wanted = packet_filter.PodFilter(
@@ -415,6 +409,8 @@ class PodService(Service):
             can_reject=features.has(features.REJECT),
             resets_unrouted=self._has_fib and features.rejects_before_routing(),
             own_blocks=(*self._own_blocks, *(embedded_network(ula, block) for block in self._own_blocks if ula)),
+            running=tuple(map(self.addresses.with_ipv6, self._spared.running)),
+            just_removed=tuple(map(self.addresses.with_ipv6, self._spared.removed)),
             spares_bridged=features.tells_bridged_from_routed(),
             bypass=self._guard.bypass,
         )

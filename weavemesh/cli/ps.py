@@ -75,10 +75,14 @@ def _pods(agent: ApiClient, words: Sequence[str]) -> Result:
 def _whole_mesh(agent: ApiClient, words: Sequence[str]) -> Result:
     named = _addresses(agent, words)
     names = [name for name in ask_names(agent) if not words or name.addresses[0] in named or _has_any(name, words)]
-    legend = ""
-    if any(_shown_labels(name) != name.labels for name in names):
+    is_terminal, legend = width() is not None, ""
+    shown = [_shown_labels(name, is_terminal=is_terminal) for name in names]
+    if any(labels != name.labels for name, labels in zip(names, shown, strict=True)):
         legend = wrap("(+N) counts further labels, such as versions; a pipe or --json has all.", style="quiet") + "\n"
-    return Result(names, [Table(_ALL_COLUMNS, [_all_row(name) for name in names]), legend])
+    # In a terminal, separate the labels with ", " so that the line can wrap. The text is still a valid label selector.
+    separator = ", " if is_terminal else ","
+    rows = [_all_row(name, labels, separator=separator) for name, labels in zip(names, shown, strict=True)]
+    return Result(names, [Table(_ALL_COLUMNS, rows), legend])
 
 
 def row(pod: PodStatus) -> tuple[Cell, ...]:
@@ -90,23 +94,22 @@ def row(pod: PodStatus) -> tuple[Cell, ...]:
     return pod.pod or "-", *(*addresses, "")[:2], container
 
 
-def _all_row(name: NameStatus) -> tuple[Cell, ...]:
-    shown = _shown_labels(name)
-    # In a terminal, separate the labels with ", " so that the line can wrap. The text is still a valid label selector.
-    labels = ("," if width() is None else ", ").join(f"{key}={value}" for key, value in shown.items())
+def _all_row(name: NameStatus, shown: Mapping[str, str], *, separator: str) -> tuple[Cell, ...]:
+    labels = separator.join(f"{key}={value}" for key, value in shown.items())
     if more := len(name.labels) - len(shown):
         labels = f"{labels} (+{more})".lstrip()
     return *name.cells(), *(*name.addresses, "")[:2], labels
 
 
-def _shown_labels(name: NameStatus) -> Mapping[str, str]:
+def _shown_labels(name: NameStatus, *, is_terminal: bool) -> Mapping[str, str]:
     """Return the labels to display, starting with the labels that are stable enough to use in a policy selector.
 
     In a terminal, the remaining labels are omitted unless all labels together are short.
     """
     selector_labels = selectable_labels(name.labels)
-    is_short = sum(len(key) + len(value) for key, value in name.labels.items()) <= _SHORT_LABELS_CHARACTERS
-    return {**selector_labels, **name.labels} if is_short or width() is None else selector_labels
+    if is_terminal and sum(len(key) + len(value) for key, value in name.labels.items()) > _SHORT_LABELS_CHARACTERS:
+        return selector_labels
+    return {**selector_labels, **name.labels}
 
 
 def _has_any(name: NameStatus, words: Sequence[str]) -> bool:

@@ -5,6 +5,7 @@ This module does no I/O.
 
 import re
 from collections.abc import Mapping
+from functools import lru_cache
 from typing import Final
 
 CONTROLLER_LABELS: Final = frozenset(
@@ -76,10 +77,11 @@ def selectable_labels(labels: Mapping[str, str]) -> dict[str, str]:
 
 
 def _is_stable(key: str, value: str) -> bool:
+    return _is_stable_key(key) and _VALUE.fullmatch(value) is not None and not _UNSTABLE_VALUE.search(value)
+
+
+# `ps --all` asks about the labels of every pod in the mesh, which share a few keys.
+@lru_cache(maxsize=1024)
+def _is_stable_key(key: str) -> bool:
     words = re.findall(r"[A-Z]?[a-z]+|[A-Z]+", key.rpartition("/")[2])
-    return (
-        not _TOOL_KEY.match(key)
-        and not any(map(_UNSTABLE_KEY_WORD.fullmatch, words))
-        and _VALUE.fullmatch(value) is not None
-        and not _UNSTABLE_VALUE.search(value)
-    )
+    return not _TOOL_KEY.match(key) and not any(map(_UNSTABLE_KEY_WORD.fullmatch, words))

@@ -53,6 +53,9 @@ class SampleDirectory(Directory):
     def user(self, address: IPAddress) -> Found | None:
         return self.at(address)
 
+    def owner_at(self, _address):
+        return self.own_name
+
     def containers(self, _peer):
         return len(self.held)
 

@@ -27,7 +27,9 @@ _SEEN_REPLY, _SRC_NAT = 1 << 1, 1 << 4
 """Bits of a connection's status field (linux/netfilter/nf_conntrack_common.h)."""
 _COUNTERS_ORIG, _COUNTERS_REPLY = 9, 10
 _PACKETS, _BYTES = 1, 2
-"""Attributes nested in the counters of each direction. Their offsets vary, because some architectures add padding."""
+"""Attributes nested in the counters of each direction."""
+_UNPADDED_COUNTERS: Final = struct.Struct("!4xQ4xQ")
+"""Layout of these two attributes, unless the architecture adds padding."""
 _TIMESTAMP: Final = 20
 _START: Final = 1
 """The start time attribute, nested in `_TIMESTAMP`."""
@@ -74,7 +76,7 @@ class Counters(Struct, frozen=True, gc=False):
     """Time until the conntrack entry expires, unless another packet arrives."""
 
 
-class Connection(Struct, frozen=True):
+class Connection(Struct, frozen=True, gc=False):
     """A conntrack entry, with its addresses in packed form."""
 
     client: bytes
@@ -152,17 +154,25 @@ class Connection(Struct, frozen=True):
 
     def counters(self) -> Counters | None:
         """Return the connection's counters, or None if accounting was disabled or this is a new-connection event."""
-        values = dict(sockets.raw_attributes(bytes(self.message.content[NFGENMSG_BYTES:])))
+        values = dict(sockets.raw_attributes(self.message.content[NFGENMSG_BYTES:]))
         if _COUNTERS_REPLY not in values:
             return None
-        sent, received = (dict(sockets.raw_attributes(values[kind])) for kind in (_COUNTERS_ORIG, _COUNTERS_REPLY))
+        sent_packets, sent_bytes = _packets_and_bytes(values[_COUNTERS_ORIG])
+        received_packets, received_bytes = _packets_and_bytes(values[_COUNTERS_REPLY])
         return Counters(
             hash((values[_TUPLE_ORIG], values.get(_ID))),
-            int.from_bytes(sent[_PACKETS]) + int.from_bytes(received[_PACKETS]),
-            int.from_bytes(sent[_BYTES]) + int.from_bytes(received[_BYTES]),
+            sent_packets + received_packets,
+            sent_bytes + received_bytes,
             self.protocol == socket.IPPROTO_TCP and values.get(_PROTOINFO, b"")[_TCP_STATE] in _CLOSED,
             int.from_bytes(values.get(_TIMEOUT, b"")),
         )
+
+
+def _packets_and_bytes(counters: bytes) -> tuple[int, int]:
+    if len(counters) == _UNPADDED_COUNTERS.size:
+        return _UNPADDED_COUNTERS.unpack(counters)
+    values = dict(sockets.raw_attributes(counters))
+    return int.from_bytes(values[_PACKETS]), int.from_bytes(values[_BYTES])
 
 
 def is_unsupported() -> bool:

@@ -39,6 +39,7 @@ _RECEIVE_BYTES: Final = 1 << 18
 DUMP_ATTEMPTS: Final = 20
 _HEADER: Final = struct.Struct("=IHHII")
 _ATTRIBUTE: Final = struct.Struct("=HH")
+_ATTRIBUTE_BYTES: Final = _ATTRIBUTE.size
 _KIND_MASK: Final = 0x3FFF
 """Mask for the type of a netlink attribute. The remaining bits of the type field are flags."""
 _SO_RCVBUFFORCE: Final = 33  # asm-generic/socket.h
@@ -85,7 +86,7 @@ def attributes(message: Message, *names: str) -> dict[str, Any]:
     return {pair[0]: pair[1] for pair in message["attrs"] if not names or pair[0] in names}
 
 
-class RawMessage(Struct):
+class RawMessage(Struct, gc=False):
     """A netlink message whose payload has not been decoded."""
 
     kind: int
@@ -116,26 +117,27 @@ def raw_messages(datagram: bytes) -> Iterator[RawMessage]:
 
 def raw_attribute(content: memoryview, offset: int, kind: int) -> bytes | None:
     """Return the payload of the first attribute of type `kind`, or None. The attributes start at `offset`."""
-    while offset + _ATTRIBUTE.size <= len(content):
+    end = len(content) - _ATTRIBUTE_BYTES
+    while offset <= end:
         length, attribute_kind = _ATTRIBUTE.unpack_from(content, offset)
         if attribute_kind == kind:
-            return bytes(content[offset + _ATTRIBUTE.size : offset + length])
-        offset += max(length, _ATTRIBUTE.size) + 3 & ~3
+            return bytes(content[offset + _ATTRIBUTE_BYTES : offset + length])
+        offset += length + 3 & ~3 or _ATTRIBUTE_BYTES
     return None
 
 
 def raw_attributes(content: bytes | memoryview) -> Iterator[tuple[int, bytes]]:
     """Yield the type and payload of each netlink attribute in `content`."""
-    offset = 0
-    while offset + _ATTRIBUTE.size <= len(content):
-        length, kind = _ATTRIBUTE.unpack_from(content, offset)
-        yield kind & _KIND_MASK, bytes(content[offset + _ATTRIBUTE.size : offset + length])
-        offset += max(length, _ATTRIBUTE.size) + 3 & ~3
+    data, offset, end = bytes(content), 0, len(content) - _ATTRIBUTE_BYTES
+    while offset <= end:
+        length, kind = _ATTRIBUTE.unpack_from(data, offset)
+        yield kind & _KIND_MASK, data[offset + _ATTRIBUTE_BYTES : offset + length]
+        offset += length + 3 & ~3 or _ATTRIBUTE_BYTES
 
 
 def pack_attribute(kind: int, content: bytes) -> bytes:
     """Encode a netlink attribute, including its padding."""
-    return _ATTRIBUTE.pack(_ATTRIBUTE.size + len(content), kind) + content + bytes(-len(content) % 4)
+    return _ATTRIBUTE.pack(_ATTRIBUTE_BYTES + len(content), kind) + content + bytes(-len(content) % 4)
 
 
 def pack_message(kind: int, flags: int, sequence: int, content: bytes) -> bytes:

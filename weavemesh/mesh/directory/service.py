@@ -114,6 +114,7 @@ class Directory(Service):
         self._bridged: Mapping[IPAddress, Entry] | None = None
         self._running: Mapping[str, Entry] | None = None
         """Cache of this host's running pods and containers by ident. Reset to None whenever any of them changes."""
+        self._running_by_address: Mapping[IPv4Address, Entry] | None = None
         self._host_has_ipv6 = True
         self.own_changed = Notifier[()]("a change of a name")
         """Notifies watchers when an entry of this host has changed."""
@@ -214,8 +215,7 @@ class Directory(Service):
 
     def cluster_at(self, address: IPAddress) -> str | None:
         """Return the display name of the cluster that owns an address, or None unless the mesh has several clusters."""
-        ipv4 = self._ipv4(address) if self.clusters.are_several else None
-        peer = None if ipv4 is None else self.owner(ipv4)
+        peer = self.owner_at(address) if self.clusters.are_several else None
         return None if peer is None else self.clusters.shown(peer)
 
     def conflict(self, entry: Entry) -> str | None:
@@ -313,6 +313,11 @@ class Directory(Service):
             self._owners = Owners(self._peers.ranges)
         return self._owners.of(address)
 
+    def owner_at(self, address: IPAddress) -> PeerName | None:
+        """Like `owner`, for an address of either family."""
+        ipv4 = self._ipv4(address)
+        return None if ipv4 is None else self.owner(ipv4)
+
     def _ipv4(self, address: IPAddress) -> IPv4Address | None:
         """Return an IPv4 address as is, or the IPv4 address embedded in a mesh IPv6 address, or else None."""
         if address.version == 4:
@@ -382,9 +387,10 @@ class Directory(Service):
 
     def user(self, address: IPAddress) -> Found | None:
         """Return the host, pod or container at an address, with the labels that network policies match on, or None."""
+        if self._running_by_address is None:
+            self._running_by_address = {entry.address: entry for entry in self.pods().values()}
         ipv4 = self._ipv4(address)
-        own = next((entry for entry in self.pods().values() if entry.address == ipv4), None)
-        if own is not None:
+        if ipv4 is not None and (own := self._running_by_address.get(ipv4)) is not None:
             return self._peers.own_name, own
         user = self._at(address)
         if user is None or user[1].kind == "custom" or self._is_gone(*user):
@@ -604,7 +610,7 @@ class Directory(Service):
     def _own_changed(self) -> None:
         self._file.changed()
         self._published = self._own_entries()
-        self._bridged = self._running = None
+        self._bridged = self._running = self._running_by_address = None
         stopped = [(int(entry.address), entry.name) for entry in self._stopped()]
         self._own_groups = document.grouped(self._published, stopped) + self._service_groups(self._published)
         self.lookup.clear_cache()

@@ -9,7 +9,7 @@ import time
 from collections import Counter, deque
 from collections.abc import Callable, Sequence
 from contextlib import closing
-from ipaddress import IPv4Address, IPv6Address, ip_address
+from ipaddress import ip_address
 from operator import attrgetter
 from typing import Final
 
@@ -21,18 +21,18 @@ from weavemesh.base import supervision
 from weavemesh.base.errors import UserError
 from weavemesh.base.ip_packet import PROTOCOLS, WITH_PORTS
 from weavemesh.base.notifier import Notifier
+from weavemesh.base.pacing import paced
 from weavemesh.base.request import Poll
 from weavemesh.base.types import Endpoint, IPAddress, IPNetwork
 from weavemesh.linux.netlink.conntrack import Connection, ConnectionEvents, Counters, connections
 from weavemesh.linux.sysctl import ACCOUNTING, Settings
-from weavemesh.mesh.directory.model import DEVICE_LABEL
 from weavemesh.mesh.directory.service import Directory
 from weavemesh.operations.flows.former_pods import Departures, FormerPod, holder_at
+from weavemesh.operations.flows.names import Names
 from weavemesh.operations.flows.own_pods import OwnPods
 from weavemesh.operations.flows.rates import History
 from weavemesh.operations.flows.requests import Flow, Flows, State
 from weavemesh.operations.flows.selection import Selection, ranks_within
-from weavemesh.policy.endpoints import Endpoints
 from weavemesh.policy.requests import Denial
 from weavemesh.policy.service import PolicyService
 
@@ -55,10 +55,6 @@ are more, the host and the pod that opened the most are the first to have flows 
 """
 SHARE_BATCH_FLOWS: Final = 25
 """Granularity, in flows, with which the room in a response is divided among the hosts when not all flows fit."""
-LOOKUP_BATCH_FLOWS: Final = 10
-"""Number of flows whose endpoints are looked up before yielding to the event loop."""
-SELECTION_BATCH_FLOWS: Final = 200
-"""Number of flows that are compared with a selection before yielding to the event loop."""
 REMEMBERED_S: Final = 150.0
 """How long the counters of the last conntrack dump are kept for computing rates. It exceeds the longest polling
 interval of `weavemesh ui`, which is two minutes.
@@ -71,34 +67,6 @@ _Endpoints = tuple[IPAddress, IPAddress]
 """The client's address and the original destination address of a connection."""
 _Former = tuple[FormerPod | None, FormerPod | None]
 """A connection's client and server. An end is set only if it was a pod that has since been removed."""
-
-
-class _Names(dict[bytes, tuple[IPAddress, str | None]]):
-    """A cache that maps a packed address to its parsed address and display name, and looks up missing entries on
-    demand.
-    """
-
-    def __init__(self, directory: Directory, pods: OwnPods, endpoints: Endpoints) -> None:
-        super().__init__()
-        self._directory, self._pods, self._endpoints = directory, pods, endpoints
-        self._devices: set[IPAddress] = set()
-
-    def __missing__(self, packed: bytes) -> tuple[IPAddress, str | None]:
-        address = IPv4Address(packed) if len(packed) == 4 else IPv6Address(packed)
-        user = self._directory.user(address)
-        entry = user[1] if user else None
-        if entry is None and self._pods.is_protected_host(packed):
-            entry = self._endpoints.own_host_at(address).entry
-        self[packed] = end = address, None if entry is None else entry.display_name
-        if entry is not None and DEVICE_LABEL in entry.labels:
-            self._devices.add(address)
-        return end
-
-    def devices(self, *ends: bytes) -> tuple[str, ...]:
-        return tuple(str(address) for end in ends if (address := self[end][0]) in self._devices)
-
-    def ends(self, connection: Connection) -> _Endpoints:
-        return self[connection.client][0], self[connection.target][0]
 
 
 class Collector:
@@ -142,7 +110,7 @@ class Collector:
             totals = await self._totals(pods)
         except OSError as error:
             raise _unusable(error) from error
-        names, now = _Names(self._directory, pods, endpoints), time.time()
+        names, now = Names(self._directory, pods, endpoints), time.time()
         denials = (await self._policy.denials(Poll())).denials
         denied = {_key(flow): flow for flow in map(self._former_ends().renamed, map(_denied_flow, denials))}
 
@@ -150,35 +118,19 @@ class Collector:
             flow = total.flow(names, at=now)
             return _with_denial(flow, denied.get(_key(flow)))
 
+        def is_selected(total: _Total) -> bool:
+            domain = endpoints.name_asked(*_ends(total.example, names)) if selection.to else None
+            return selection.has(replace(describe(total), domain=domain))
+
         if selection != _ALL:
-            totals = await self._selected(totals, selection, names=names, describe=describe)
+            totals = [total async for total in paced(totals) if is_selected(total)]
         shown = await asyncio.to_thread(_shown, totals, endpoints.senders(), endpoints.networks())
-        flows: list[Flow] = []
-        for total in shown:
-            flows.append(self._with_details(describe(total), names.ends(total.example)))
-            if len(flows) % LOOKUP_BATCH_FLOWS == 0:
-                await asyncio.sleep(0)
+        flows = [self._with_details(describe(total), _ends(total.example, names)) async for total in paced(shown)]
         merged = {_key(flow) for flow in flows if flow.policies}
         flows += (
             self._with_details(flow, None) for key, flow in denied.items() if key not in merged and selection.has(flow)
         )
         return Flows(flows=tuple(flows), missed=len(totals) - len(shown), notes=_notes())
-
-    async def _selected(
-        self, totals: list["_Total"], selection: Selection, *, names: _Names, describe: Callable[["_Total"], Flow]
-    ) -> list["_Total"]:
-        by_ends, by_verdict = selection._replace(dropped=False), Selection(dropped=True)
-        has_ends: dict[tuple[object, ...], bool] = {}
-        selected = []
-        for count, total in enumerate(totals, start=1):
-            if (key := total.ends()) not in has_ends:
-                domain = self._policy.endpoints.name_asked(*names.ends(total.example)) if selection.to else None
-                has_ends[key] = by_ends.has(replace(describe(total), domain=domain))
-            if has_ends[key] and (not selection.dropped or by_verdict.has(describe(total))):
-                selected.append(total)
-            if count % SELECTION_BATCH_FLOWS == 0:
-                await asyncio.sleep(0)
-        return selected
 
     async def poll_events(self, poll: Poll) -> Flows:
         """Return the new connections, ended connections and denied packets that follow event number `poll.known`.
@@ -190,8 +142,9 @@ class Collector:
         # restarted. In both cases, start from the latest event.
         known = poll.known if 0 < poll.known <= self._count else self._count
         await self._new_events.wait_until(lambda: self._count > known, timeout_s=min(poll.wait_s, WAIT_S_MAX))
-        flows = tuple(self._with_details(flow, ends) for number, flow, ends in self._recent if number > known)
-        return Flows(flows=flows, missed=self._count - known - len(flows), notes=_notes(), known=self._count)
+        count, events = self._count, [(flow, ends) for number, flow, ends in self._recent if number > known]
+        flows = [self._with_details(flow, ends) async for flow, ends in paced(events)]
+        return Flows(flows=tuple(flows), missed=count - known - len(flows), notes=_notes(), known=count)
 
     async def run(self) -> None:
         """Read conntrack events and policy denials whenever a client is polling for flow events, until cancelled."""
@@ -241,7 +194,7 @@ class Collector:
         """
         cpu_deadline = time.thread_time() + BUDGET_S
         pods, now = self._pods(), time.time()
-        names = _Names(self._directory, pods, self._policy.endpoints)
+        names = Names(self._directory, pods, self._policy.endpoints)
         former_ends = self._former_ends()
         while time.thread_time() < cpu_deadline and (event := events.receive()):
             if pods.has(event):
@@ -250,7 +203,7 @@ class Collector:
                 counters = event.counters() if event.has_ended else None
                 traffic = None if counters is None else (counters.packets, counters.bytes_)
                 former = former_ends.of(event)
-                self._add(_flow(event, names, former=former, at=now, state=state, traffic=traffic), names.ends(event))
+                self._add(_flow(event, names, former=former, at=now, state=state, traffic=traffic), _ends(event, names))
         lost = events.lost()
         self._count += lost - self._lost
         self._lost = lost
@@ -289,33 +242,38 @@ class Collector:
         return OwnPods(self._directory, in_mesh=endpoints.in_mesh, mesh=endpoints.networks(), is_protected=is_protected)
 
 
-class _Total(Struct):
+class _Total(Struct, gc=False):
     """An aggregate of the connections that differ only in the client's port."""
 
     example: Connection
     former: _Former
+    state: State
     connections: int = 0
     counted: list[Counters] = field(default_factory=list)
     """The counters of the connections that started while conntrack accounting was enabled."""
+    packets: int = 0
+    bytes_: int = 0
     bytes_per_s: float | None = None
 
+    def add(self, counters: Counters | None) -> None:
+        self.connections += 1
+        if counters is not None:
+            self.counted.append(counters)
+            self.packets += counters.packets
+            self.bytes_ += counters.bytes_
+
     def traffic(self) -> _Traffic | None:
-        if len(self.counted) < self.connections:
-            return None
-        return sum(counters.packets for counters in self.counted), sum(counters.bytes_ for counters in self.counted)
+        return None if len(self.counted) < self.connections else (self.packets, self.bytes_)
 
-    def ends(self) -> tuple[object, ...]:
-        """Return all that --pod and --to depend on. The flows of a port scan have it in common."""
-        example = self.example
-        is_translated = (example.server, example.port) != (example.target, example.target_port)
-        service = (example.target, example.target_port, example.protocol) if is_translated else None
-        return example.client, example.server, service, self.former
-
-    def flow(self, names: _Names, *, at: float) -> Flow:
-        example = self.example
-        state: State = "unanswered" if not example.is_answered else "ended" if example.is_closed else "open"
+    def flow(self, names: Names, *, at: float) -> Flow:
         flow = _flow(
-            example, names, former=self.former, at=at, state=state, connections=self.connections, traffic=self.traffic()
+            self.example,
+            names,
+            former=self.former,
+            at=at,
+            state=self.state,
+            connections=self.connections,
+            traffic=self.traffic(),
         )
         return flow if self.bytes_per_s is None else replace(flow, bytes_per_s=self.bytes_per_s)
 
@@ -325,18 +283,21 @@ def _totals(pods: OwnPods, history: History, former_ends: "_FormerEnds") -> list
     fails.
     """
     totals: dict[tuple[object, ...], _Total] = {}
-    key_of = attrgetter("client", "target", "target_port", "server", "port", "protocol", "is_answered", "is_closed")
+    key_of = attrgetter("client", "target", "target_port", "server", "port", "protocol")
     now = time.monotonic()
     for connection in map(pods.in_mesh, connections(pods.has)):
-        former = former_ends.of(connection)
-        total = totals.setdefault((key_of(connection), former), _Total(connection, former))
-        total.connections += 1
-        if counters := connection.counters():
-            total.counted.append(counters)
+        former, counters = former_ends.of(connection), connection.counters()
+        is_answered = connection.is_answered
+        is_closed = counters.is_closed if counters else connection.is_closed
+        key = *key_of(connection), is_answered, is_closed, *former
+        if (total := totals.get(key)) is None:
+            state: State = "unanswered" if not is_answered else "ended" if is_closed else "open"
+            total = totals[key] = _Total(connection, former, state)
+        total.add(counters)
     if before := history.add((counters for total in totals.values() for counters in total.counted), now):
         for total in totals.values():
             total.bytes_per_s = before.bytes_per_s(total.counted, now) if total.counted else None
-    return sorted(totals.values(), key=lambda total: (total.traffic() or (0, 0), total.connections), reverse=True)
+    return sorted(totals.values(), key=lambda total: (*(total.traffic() or (0, 0)), total.connections), reverse=True)
 
 
 class _FormerEnds:
@@ -348,15 +309,20 @@ class _FormerEnds:
 
     def of(self, connection: Connection) -> _Former:
         """Return the connection's client and server, if they are pods that were removed after it started."""
-        if not self._departures or (started_at := connection.started_at) is None:
+        # Reading the start takes longer than these lookups, and few addresses have had another pod.
+        client, server = self._ipv4(connection.client), self._ipv4(connection.server)
+        has_departure = client in self._departures or server in self._departures
+        if not has_departure or (started_at := connection.started_at) is None:
             return None, None
         return self.holder(connection.client, started_at), self.holder(connection.server, started_at)
 
     def holder(self, packed: bytes, at: float) -> FormerPod | None:
         """Return the removed pod that had this packed address at a Unix time, if any."""
+        return holder_at(self._departures, self._ipv4(packed), at)
+
+    def _ipv4(self, packed: bytes) -> int:
         # A pod's IPv6 address ends with its IPv4 address.
-        key = packed[-4:] if packed.startswith(self._ipv6_prefixes) else packed
-        return holder_at(self._departures, int.from_bytes(key), at)
+        return int.from_bytes(packed[-4:] if packed.startswith(self._ipv6_prefixes) else packed)
 
     def renamed(self, denied: Flow) -> Flow:
         """Correct the names in a denial. During a flood, they are looked up later, and may be those of other pods."""
@@ -399,7 +365,7 @@ def _shown(totals: list[_Total], sender: Callable[[IPAddress], Lineage], mesh: S
 
 def _flow(
     connection: Connection,
-    names: _Names,
+    names: Names,
     *,
     former: _Former,
     at: float,
@@ -408,22 +374,21 @@ def _flow(
     traffic: _Traffic | None,
 ) -> Flow:
     former_client, former_server = former
-    source, source_name = names[connection.client]
-    destination, destination_name = names[connection.server]
+    client, server = names[connection.client], names[connection.server]
     protocol = PROTOCOLS.get(connection.protocol, str(connection.protocol))
     port, service = None, None
     if protocol in WITH_PORTS:
         port = connection.port
     if (connection.server, port) != (connection.target, port and connection.target_port):
-        target, _ = names[connection.target]
-        service = str(target) if port is None else Endpoint(target, connection.target_port).text()
+        target = names[connection.target]
+        service = target.text if port is None else Endpoint(target.address, connection.target_port).text()
     return Flow(
         at=at,
         state=state,
-        source=str(source),
-        source_name=source_name if former_client is None else former_client.display_name,
-        destination=str(destination),
-        destination_name=destination_name if former_server is None else former_server.display_name,
+        source=client.text,
+        source_name=(former_client or client.user).display_name,
+        destination=server.text,
+        destination_name=(former_server or server.user).display_name,
         protocol=protocol,
         port=port,
         service=service,
@@ -431,8 +396,12 @@ def _flow(
         packets=traffic and traffic[0],
         bytes_=traffic and traffic[1],
         verdict="allowed",
-        devices=names.devices(connection.client, connection.server),
+        devices=tuple(end.text for end in (client, server) if end.user.is_device),
     )
+
+
+def _ends(connection: Connection, names: Names) -> _Endpoints:
+    return names[connection.client].address, names[connection.target].address
 
 
 def _with_denial(flow: Flow, denial: Flow | None) -> Flow:

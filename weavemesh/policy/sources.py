@@ -6,6 +6,7 @@ users wrote them, so that neither state files nor other releases depend on `weav
 """
 
 import asyncio
+from collections import defaultdict
 from collections.abc import Iterable, Iterator, Mapping, Sequence, Set
 from contextlib import suppress
 from functools import lru_cache, partial
@@ -40,10 +41,11 @@ from weavemesh.mesh.peers.table import PeerTable
 from weavemesh.policy import codes, copies, requests
 from weavemesh.policy.cluster_scope import scoped
 from weavemesh.policy.formats.read import closed, read, selects_pods, split
+from weavemesh.policy.memo import memoized
 from weavemesh.policy.model import Node, Pods, Policies, Policy
 from weavemesh.policy.requests import NodeDetails
 from weavemesh.policy.signed_hosts import SignedHosts
-from weavemesh.policy.twins import with_twins
+from weavemesh.policy.twins import policy_with_twins, with_twins
 
 KUBERNETES: Final = "kubernetes"
 LOCAL: Final = "local"
@@ -219,16 +221,20 @@ class PolicySources(Service):
         """Maps each place that policies come from, such as "local", to the problems with its invalid or unsupported
         policies.
         """
-        self._parsed_cluster: Parsed = {}
+        self._parsed: dict[str, Parsed] = defaultdict(dict)
+        """The valid documents of each source, so that a change parses only the new ones."""
         self._parsing = asyncio.Lock()
-        """Held while a thread updates `_parsed_cluster`."""
+        """Held while a thread updates the parsed documents of Kubernetes."""
         self._scoped: dict[Policy, Policy] = {}
         """Maps each policy to the form in which the nodes of this cluster enforce it."""
+        self._twinned: dict[Policy, Policy] = {}
+        """Maps each policy of `without_twins` to its form in `policies`."""
+        self._selects_pods: dict[bytes, bool] = {}
+        """Maps each document of the mesh file to whether it names a namespace or cluster."""
         self.policies = Policies()
         """All network policies that apply on this host, wherever they came from."""
         self.without_twins = Policies()
         """The same without the IPv6 twins of their networks. Hosts compare this form, which all releases share."""
-        self.mesh_file_selects_pods = False
         self.incomplete: Problem | None = None
         """The reason why this host may lack policies that a new container needs. None if it has all policies."""
         self.changed = Notifier[()]("a change of network policies")
@@ -243,8 +249,7 @@ class PolicySources(Service):
         for name in saved.sources:
             if name in (LOCAL, KUBERNETES, *self.hosts):
                 source = saved.source(name)
-                parsed = self._parsed_cluster if name == KUBERNETES else None
-                self._use(name, source, source.read(name, parsed=parsed))
+                self._use(name, source, self._read(name, source))
         if (*self._copies(),) == saved.kept_copies:
             self._file.mark_loaded()
         else:
@@ -258,6 +263,10 @@ class PolicySources(Service):
     def resolvers(self) -> tuple[str, ...]:
         """The addresses of the Kubernetes cluster's DNS servers. Empty unless a policy names domains."""
         return self._cluster.resolvers
+
+    @property
+    def mesh_file_selects_pods(self) -> bool:
+        return any(self._selects_pods.values())
 
     def own_addresses(self) -> tuple[IPv4Address, ...]:
         """Return this host's mesh address, and then its exposed address, as far as it has them."""
@@ -358,7 +367,7 @@ class PolicySources(Service):
             reading = self.by_source[KUBERNETES], self._invalid[KUBERNETES]
         else:
             async with self._parsing:
-                reading = await asyncio.to_thread(source.read, KUBERNETES, parsed=self._parsed_cluster)
+                reading = await asyncio.to_thread(self._read, KUBERNETES, source)
         self._node_peers = self._peers_of(source)
         self._change(KUBERNETES, source, reading)
 
@@ -374,11 +383,14 @@ class PolicySources(Service):
 
     def set_signed(self, documents: Sequence[Mapping[str, Any]]) -> None:
         """Replace the policies that come from the mesh file."""
-        source = Source(tuple(msgspec.Raw(msgspec.json.encode(document)) for document in documents))
+        contents = [*map(msgspec.json.encode, documents)]
+        source = Source(tuple(map(msgspec.Raw, contents)))
         if source == self._sources.get(MESH_FILE, Source()):
             return
-        self.mesh_file_selects_pods = any(map(selects_pods, documents))
-        self._change(MESH_FILE, source, source.read(MESH_FILE))
+        self._selects_pods = memoized(
+            lambda content: selects_pods(msgspec.json.decode(content)), contents, before=self._selects_pods
+        )
+        self._change(MESH_FILE, source, self._read(MESH_FILE, source))
 
     def set_incomplete(self, problem: Problem | None) -> None:
         """Set the problem that this host lacks the required revision of the mesh file, or clear it by passing None.
@@ -440,7 +452,7 @@ class PolicySources(Service):
                 "this host is a Kubernetes node, so the API server has its network policies", remedy="use `kubectl`"
             )
         objects = self._sources.get(LOCAL, Source()).objects
-        return {_read(content, is_local=True)[0].name: content for content in objects}
+        return {self._parsed[LOCAL][bytes(content)][0].name: content for content in objects}
 
     def _set_local(self, kept: Mapping[str, msgspec.Raw]) -> None:
         source = Source(tuple(kept[name] for name in sorted(kept)))
@@ -450,7 +462,7 @@ class PolicySources(Service):
                 remedy="delete others, or write one policy in place of several similar ones",
             )
         if source != self._sources.get(LOCAL):
-            self._change(LOCAL, source, source.read(LOCAL))
+            self._change(LOCAL, source, self._read(LOCAL, source))
             self._publish()
 
     def _publish(self) -> None:
@@ -463,6 +475,9 @@ class PolicySources(Service):
         packed = _packed(self._sources.get(LOCAL, Source()))
         assert packed is not None, "`_set_local` has checked it"
         self._directory.publish_policies(packed)
+
+    def _read(self, name: str, source: Source) -> Reading:
+        return source.read(name, parsed=self._parsed[name])
 
     def _change(self, name: str, source: Source, reading: Reading) -> None:
         self._use(name, source, reading)
@@ -478,7 +493,7 @@ class PolicySources(Service):
         every = self.policies.policies
         if self.by_source[name] is not earlier:
             self.without_twins = Policies(self._of_all_sources())
-            every = with_twins(self.without_twins, self._mesh_networks).policies
+            every = self._with_twins()
         self.policies = Policies(
             every,
             self._cluster.namespaces,
@@ -491,10 +506,15 @@ class PolicySources(Service):
     def _follow_mesh_networks(self) -> None:
         if (networks := self._pool.networks()) == self._mesh_networks:
             return
-        self._mesh_networks = networks
-        if (every := with_twins(self.without_twins, networks).policies) != self.policies.policies:
+        self._mesh_networks, self._twinned = networks, {}
+        if (every := self._with_twins()) != self.policies.policies:
             self.policies = replace(self.policies, policies=every)
             self.changed.notify()
+
+    def _with_twins(self) -> tuple[Policy, ...]:
+        add_twins = partial(policy_with_twins, mesh=self._mesh_networks)
+        self._twinned = memoized(add_twins, self.without_twins.policies, before=self._twinned)
+        return tuple(map(self._twinned.__getitem__, self.without_twins.policies))
 
     def _of_all_sources(self) -> tuple[Policy, ...]:
         """Return the policies of all sources as this host enforces them, but without twins."""
@@ -503,7 +523,7 @@ class PolicySources(Service):
         if not self.is_node:
             return tuple(every)
         cluster = self._directory.clusters.own_name
-        self._scoped = {policy: self._scoped.get(policy) or scoped(policy, cluster) for policy in every}
+        self._scoped = memoized(partial(scoped, cluster=cluster), every, before=self._scoped)
         return tuple(self._scoped.values())
 
     # Stored copies of other hosts' policies
@@ -540,7 +560,7 @@ class PolicySources(Service):
                 if names.isdisjoint(policy.name for policy in Source((content,)).read(host)[0])
             )
             rest = Source(tuple(kept))
-            self._change(host, rest, rest.read(host))
+            self._change(host, rest, self._read(host, rest))
         self._export_copies()
 
     def _export_copies(self) -> None:

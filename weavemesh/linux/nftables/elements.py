@@ -54,6 +54,13 @@ def at_addresses(group: Group, addresses: Set[int]) -> set[int]:
     return {member for member in group if (member & _KEY_MASK) >> _ADDRESS_SHIFT in addresses}
 
 
+def in_sets(group: Group, numbers: Set[int]) -> set[int]:
+    """Return the elements of `group` that belong to one of these sets."""
+    if not numbers:
+        return set()
+    return {member for member in group if member >> _SET_SHIFT in numbers}
+
+
 def with_changes(group: Group, *, removed: Set[int], added: Sequence[int]) -> Group:
     """Return a group without the elements `removed`, and then with those `added`. It is `group` if both are empty."""
     if not removed and not added:

@@ -40,8 +40,9 @@ from weavemesh.policy import model, unknown_labels
 from weavemesh.policy.domains.set_names import USED_SETS
 from weavemesh.policy.endpoints import Endpoint
 from weavemesh.policy.enforce.members import Known, Members, PortMembers
-from weavemesh.policy.enforce.names import Addresses, address_set, name_of, unique_names
+from weavemesh.policy.enforce.names import Addresses, address_set, name_of, readable, unique_names
 from weavemesh.policy.evaluation import evaluate
+from weavemesh.policy.memo import memoized
 
 LOGGED_PER_SECOND_MAX: Final = 100
 LOGGED_BYTES: Final = 352
@@ -190,6 +191,8 @@ class PodChains(Struct, frozen=True, eq=False):
 
     Empty unless the pod has egress rules.
     """
+    selecting: Sequence[model.Policy] | None = None
+    """The policies that select the pod. None if that is not known for certain."""
 
 
 class HostChains(Struct, frozen=True, eq=False):
@@ -217,27 +220,54 @@ class Compiler:
         is_enforced: bool,
         has_fib: bool = True,
         has_log: bool = True,
+        earlier: "Compiler | None" = None,
     ) -> None:
         """Create a compiler.
 
         `has_fib` is True if the kernel supports the nftables `fib` expression, and `has_log` if it supports both `log`
-        and `limit`.
+        and `limit`. What an `earlier` compiler has made of unchanged policies is reused. It must differ only in its
+        policies.
         """
         self.policies, self.families, self._is_enforced = policies, families, is_enforced
         self._has_log = has_log
         self._to_this_host = nft.FIB_DADDR_TYPE_LOCAL if has_fib else nft.daddr(_LINK_LOCAL)
-        self.members = tuple(dict.fromkeys(members for policy in policies.policies for members in _members_of(policy)))
+        self._members_of: Mapping[model.Policy, tuple[Members, ...]] = memoized(
+            lambda policy: tuple(_members_of(policy)), policies.policies, before=earlier._members_of if earlier else {}
+        )
+        self.members = dict.fromkeys(members for of_policy in self._members_of.values() for members in of_policy).keys()
         """The pod selectors and named ports in all policies. Each needs an nftables set of the matching pods'
         addresses.
         """
-        self._sets = unique_names({members: name_of(members) for members in self.members}, ipv6_suffix="-6")
+        self._readable: Mapping[model.Policy | Members, str] = memoized(
+            _readable_name, (*policies.policies, *self.members), before=earlier._readable if earlier else {}
+        )
+        self._sets = unique_names({members: self._readable[members] for members in self.members}, ipv6_suffix="-6")
         """Maps each pod selector or named port to the name of its nftables set."""
-        self._names = unique_names({policy: policy.name for policy in policies.policies})
+        self._names = unique_names({policy: self._readable[policy] for policy in policies.policies})
         self._chains: dict[str, PolicyChain] = {}
         """Cache of compiled policy chains, by chain name."""
+        if earlier:
+            self._chains = {name: chain for name, chain in earlier._chains.items() if self._has_same_names(chain)}
         self._unnamed: dict[tuple[model.Rule, ...], SharedChain] = {}
         self._cases: dict[tuple[model.Direction, unknown_labels.Case], SharedChain] = {}
         self._dns_rules: dict[tuple[bool, tuple[PolicyChain, ...] | None], list[nft.Rule]] = {}
+
+    def _has_same_names(self, compiled: PolicyChain) -> bool:
+        """Return whether a chain's policy still exists, and no name in the chain has changed through a collision."""
+        return self._names.get(compiled.policy) == compiled.chain.name.rpartition("/")[0] and all(
+            self._sets[members] == name for name, members in compiled.sets.items()
+        )
+
+    def is_current(self, pod: PodChains) -> bool:
+        """Return whether the chains that an earlier compiler has made for a pod are those that this one would make."""
+        return (
+            pod.selecting is not None
+            and pod.selecting == self._selecting(pod.entry)
+            and all(self._chains.get(shared.chain.name) is shared for shared in pod.policies)
+        )
+
+    def _selecting(self, entry: Entry | None) -> list[model.Policy] | None:
+        return None if entry is None or self.policies.undecided(entry) else self.policies.selecting(entry)
 
     def common(self, number: int, noisy: Sequence[IPv4Network] = ()) -> Iterator[Chain]:
         """Yield the nftables chains that all packets traverse, whichever policies apply.
@@ -322,7 +352,7 @@ class Compiler:
                     for interface in entry.bridged if entry and side is EGRESS else ():
                         if interface.version == family.version:
                             bridged.setdefault(interface, {})[prefix + family.suffix] = nft.goto(chain.name)
-        return PodChains(entry, tuple(chains), tuple(policies), verdicts, bridged)
+        return PodChains(entry, tuple(chains), tuple(policies), verdicts, bridged, self._selecting(entry))
 
     def host(self, pods: Collection[PodChains]) -> HostChains:
         """Merge the compiled rules of all local pods into the chains, verdict maps and sets for the host's nftables
@@ -644,6 +674,10 @@ def _pairs(firsts: Iterable[_Parts], others: Sequence[_Parts]) -> Iterator[_Part
     for (version, parts), (other_version, other_parts) in product(firsts, others):
         if None in (version, other_version) or version == other_version:
             yield version or other_version, (*parts, *other_parts)
+
+
+def _readable_name(named: model.Policy | Members) -> str:
+    return readable(named.name if isinstance(named, model.Policy) else name_of(named))
 
 
 def _members_of(policy: model.Policy, *directions: model.Direction) -> Iterator[Members]:

@@ -542,7 +542,7 @@ class Enforcer(Service):
         if (inputs := (policies, pods, self._endpoints.networks(), self._sources.resolvers)) == self._domain_inputs:
             return
         self._domain_inputs = inputs
-        named = {id(policy): domains for policy in policies.policies if (domains := policy.domains)}
+        named = {id(policy): policy.domains for policy in policies.with_domains}
         patterns, held = set[str](), set[IPAddress]()
         for pod in pods if named else ():
             # Also intercept the pod's DNS responses for policies that might select it once its labels are known. The

@@ -1,22 +1,25 @@
 """Computes the addresses that each selector in a policy matches. This module does no I/O.
 
-The pods of each host become one `Group` of set elements. Only a hash of their labels is kept. Only new or changed pods
-are matched, and only against selectors that could match.
+The pods of each host become one `Group` of set elements, with a hash of each pod's profile. Only new or changed pods
+are matched, and only against selectors that could match. A new selector is matched against the distinct profiles.
 
 *Work* is measured in comparisons of a pod with a selector, plus elements added.
 """
 
 from array import array
 from collections.abc import Collection, Iterable, Mapping, Sequence, Set
+from copy import copy
 from itertools import chain
 from math import inf
 from typing import Final, Literal
 
 from msgspec import Struct
+from msgspec.structs import replace
 
 from gossip import PeerName
-from weavemesh.linux.nftables.elements import Group, at_addresses, element, set_of, with_changes
+from weavemesh.linux.nftables.elements import Group, at_addresses, element, in_sets, set_of, with_changes
 from weavemesh.mesh.directory.model import Entry, Labels
+from weavemesh.policy.enforce.profiles import Profiles, hashed_profiles
 from weavemesh.policy.model import Hosts, Pods, Protocol, has_known_namespace, namespace_labels
 from weavemesh.policy.selector_index import SelectorIndex
 
@@ -32,6 +35,11 @@ Each match adds the pod to another nftables set, which needs a separate netlink 
 """
 USUAL_HOST_ELEMENTS: Final = 256 * USUAL_WORK
 """Upper bound on the set elements of an ordinary host. Copying this many costs about as much as receiving a change."""
+GROWTH_MAX: Final = 250_000
+"""Maximum number of set elements that a change of the policies adds at once: two for each pod of 1,100 full hosts.
+
+Further pods are added by `set_pods`, whose caller limits the share of each host.
+"""
 _COPIES_PER_WORK: Final = 8
 """Copying this many set elements costs as much as adding one."""
 _NUMBERS_MAX: Final = 1 << 16
@@ -141,6 +149,61 @@ class _Selectors:
         return _Match(elements, work + len(candidates), is_costly)
 
 
+class _Difference(Struct, frozen=True):
+    """The set elements that each pod of a profile gains and loses. The caller must fill in the pod's address."""
+
+    gained: Set[int] = frozenset()
+    lost: Set[int] = frozenset()
+
+
+_NO_DIFFERENCE: Final = _Difference()
+
+
+class _Transition:
+    """Finds out what other selectors, or other labels of namespaces, mean for each profile."""
+
+    def __init__(self, before: _Selectors, after: _Selectors, profiles: Profiles) -> None:
+        self._before, self._after, self._profiles = before, after, profiles
+        added = {member: number for member, number in after.numbers.items() if member not in before.numbers}
+        self._added = _Selectors(added, after.namespaces)
+        self.removed = {number for member, number in before.numbers.items() if member not in after.numbers}
+        """The numbers of the sets that are no longer needed."""
+        names = before.namespaces.keys() | after.namespaces.keys()
+        self._relabelled = {name for name in names if before.namespaces.get(name) != after.namespaces.get(name)}
+        self._differences: dict[int, _Difference | None] = {}
+
+    def concerned(self, in_use: Set[int]) -> Set[int]:
+        """Return those hashes of namespaces in `in_use` that have other labels, or that a new member may reach."""
+        selectors = [member for member in self._added.numbers if isinstance(member, Pods)]
+        if len(selectors) < len(self._added.numbers):
+            return in_use
+        namespaces = self._after.namespaces
+        names = self._relabelled.union(pods.namespace for pods in selectors if pods.namespace is not None)
+        by_labels = {pods.namespaces for pods in selectors if pods.namespace is None}
+        names.update(name for name, labels in namespaces.items() if any(part.matches(labels) for part in by_labels))
+        # Other clusters have namespaces that this one lacks, and a selector can match them by name.
+        foreign = in_use - set(map(hash, namespaces)) if by_labels else set()
+        return in_use & set(map(hash, names)) | foreign
+
+    def difference(self, hashed: int, *, owner: PeerName) -> _Difference | None:
+        """Return what changes for a profile, or None if the profile was not kept or is costly."""
+        if hashed not in self._differences:
+            pod = self._profiles.sample(hashed)
+            self._differences[hashed] = None if pod is None else self._compare(pod, owner)
+        return self._differences[hashed]
+
+    def _compare(self, pod: Entry, owner: PeerName) -> _Difference | None:
+        def elements(selectors: _Selectors) -> set[int] | None:
+            return selectors.match(pod, owner=owner, with_costly=False).elements
+
+        if pod.namespace not in self._relabelled and elements(self._added) == set():
+            return _NO_DIFFERENCE
+        old, new = elements(self._before), elements(self._after)
+        if old is None or new is None:
+            return None
+        return _NO_DIFFERENCE if old == new else _Difference(new - old, old - new)
+
+
 class _Host(Struct, frozen=True):
     """The pods of one host that have been added to the nftables sets.
 
@@ -149,8 +212,7 @@ class _Host(Struct, frozen=True):
 
     addresses: Sequence[int] = ()
     hashes: Sequence[int] = ()
-    """A hash of each pod's kind, namespace, labels and ports, in the order of `addresses`. Used to detect changed pods.
-    """
+    """A hash of each pod's profile, in the order of `addresses`."""
     namespaces: Sequence[int] = ()
     """A hash of each pod's namespace, in the order of `addresses`."""
     elements: Group = ()
@@ -167,7 +229,9 @@ class MemberSets:
     def __init__(self) -> None:
         self._selectors = _Selectors({}, {})
         self._next_number = 0
+        self._profiles = Profiles()
         self._outdated_hosts: set[PeerName] = set()
+        self._resized_hosts: set[PeerName] = set()
         self._hosts: dict[PeerName, _Host] = {}
         self._hosts_by_prefix: dict[int, set[PeerName]] = {}
         """The hosts that have pods in each address prefix, used to find conflicting claims to an address."""
@@ -188,31 +252,66 @@ class MemberSets:
         Return True if this emptied the sets. The caller must then call `set_pods` again for every host, and otherwise
         for those of `pop_outdated_hosts`.
 
-        Matching all pods of a large cluster again takes seconds, and its policies and namespaces change often. But
-        most changes concern few namespaces. So the sets keep their numbers, and only those namespaces lose their pods.
+        Matching all pods of a large cluster again takes seconds, and its policies and namespaces change often. So the
+        sets keep their numbers, and only the profiles of the concerned namespaces are matched again.
         """
         before = self._selectors
         added = [member for member in members if member not in before.numbers]
-        if members and not added and namespaces == before.namespaces:
-            return False
-        selectors = [member for member in added if isinstance(member, Pods)]
-        concerns_all_pods = len(selectors) < len(added) or bool(namespaces) != bool(before.namespaces)
         lacks_numbers = self._next_number + len(added) > _NUMBERS_MAX
-        if not members or not before.numbers or concerns_all_pods or lacks_numbers:
+        if not members or not before.numbers or bool(namespaces) != bool(before.namespaces) or lacks_numbers:
             self._selectors = _Selectors({member: number for number, member in enumerate(members)}, namespaces)
             self._next_number = len(members)
+            self._profiles = Profiles()
             self._hosts = {}
             self._hosts_by_prefix = {}
             self._shrunk = set()
             self._outdated_hosts = set()
+            self._resized_hosts = set()
             return True
-        # The remaining pods may still be in the sets of former selectors, so no number is used twice.
-        numbers = {member: before.numbers[member] for member in members if member in before.numbers}
-        numbers.update((member, number) for number, member in enumerate(added, start=self._next_number))
-        self._next_number += len(added)
-        self._selectors = _Selectors(numbers, namespaces)
-        self._remove_namespaces(self._outdated_namespaces(selectors, before=before.namespaces))
+        if added or len(members) < len(before.numbers):
+            numbers = {member: before.numbers[member] for member in members if member in before.numbers}
+            numbers.update((member, number) for number, member in enumerate(added, start=self._next_number))
+            self._next_number += len(added)
+            self._selectors = _Selectors(numbers, namespaces)
+        elif namespaces != before.namespaces:
+            self._selectors = copy(before)
+            self._selectors.namespaces = namespaces
+        else:
+            return False
+        transition = _Transition(before, self._selectors, self._profiles)
+        concerned = transition.concerned(set(chain.from_iterable(host.namespaces for host in self._hosts.values())))
+        room = GROWTH_MAX
+        for peer in [*self._hosts]:
+            room -= self._follow(peer, transition, namespaces=concerned, room=room)
         return False
+
+    def _follow(self, peer: PeerName, transition: _Transition, *, namespaces: Set[int], room: int) -> int:
+        """Update a host's pods in these namespaces, and return the number of new elements, which is at most `room`.
+
+        A pod that cannot be updated is removed from every set, so that its labels count as unknown.
+        """
+        host = self._hosts[peer]
+        gained: list[int] = []
+        lost = in_sets(host.elements, transition.removed)
+        outdated: set[int] = set()
+        for address, hashed, namespace in zip(host.addresses, host.hashes, host.namespaces, strict=True):
+            if namespace not in namespaces:
+                continue
+            difference = transition.difference(hashed, owner=peer)
+            if difference is None or len(gained) + len(difference.gained) > room:
+                outdated.add(address)
+            elif difference is not _NO_DIFFERENCE:
+                at_address = element(0, address).__or__
+                gained += map(at_address, difference.gained)
+                lost.update(map(at_address, difference.lost))
+        if gained or lost:
+            self._shrunk.update(map(set_of, lost))
+            self._hosts[peer] = replace(host, elements=with_changes(host.elements, removed=lost, added=gained))
+            self._resized_hosts.add(peer)
+        if outdated:
+            self._change(peer, outdated, _Matched())
+            self._outdated_hosts.add(peer)
+        return len(gained)
 
     def pop_outdated_hosts(self) -> set[PeerName]:
         """Return the hosts of which `set_members` has removed some pods since the last call."""
@@ -220,28 +319,11 @@ class MemberSets:
         self._outdated_hosts = set()
         return hosts
 
-    def _outdated_namespaces(self, added: Collection[Pods], *, before: Mapping[str, Labels]) -> set[int]:
-        """Return the hashes of the namespaces that have other labels than before, or that a new selector may reach."""
-        namespaces = self._selectors.namespaces
-        names = {name for name in namespaces.keys() | before.keys() if namespaces.get(name) != before.get(name)}
-        names.update(pods.namespace for pods in added if pods.namespace is not None)
-        by_labels = {pods.namespaces for pods in added if pods.namespace is None}
-        for selector in by_labels:
-            names.update(name for name, labels in namespaces.items() if selector.matches(labels))
-        outdated = set(map(hash, names))
-        if by_labels:
-            # Other clusters have namespaces that this one lacks, and a selector can match them by name.
-            in_use = set(chain.from_iterable(host.namespaces for host in self._hosts.values()))
-            outdated |= in_use.difference(map(hash, namespaces))
-        return outdated
-
-    def _remove_namespaces(self, outdated: Set[int]) -> None:
-        """Remove the pods whose namespaces have these hashes from every nftables set."""
-        for peer, host in [*self._hosts.items()]:
-            if not outdated.isdisjoint(host.namespaces):
-                pods = zip(host.addresses, host.namespaces, strict=True)
-                self._change(peer, {address for address, namespace in pods if namespace in outdated}, _Matched())
-                self._outdated_hosts.add(peer)
+    def pop_resized_hosts(self) -> dict[PeerName, int]:
+        """Return the hosts whose elements `set_members` has changed since the last call, with their number."""
+        hosts = self._resized_hosts
+        self._resized_hosts = set()
+        return {peer: len(self._hosts.get(peer, _NO_PODS).elements) for peer in hosts}
 
     def set_pods(
         self, peer: PeerName, pods: Sequence[Entry], *, work_max: float = inf, with_costly: bool = True
@@ -298,7 +380,7 @@ class MemberSets:
             # No work is left for picking out the changed pods, so all are removed.
             self._clear(peer)
             return Progress(unusual_elements // _COPIES_PER_WORK, left="any")
-        described, samples = _described(pods)
+        described, samples = hashed_profiles(pods, owner=peer)
         present = dict(zip(before.addresses, before.hashes, strict=True))
         outdated = {address for address in present.keys() & addresses if described.get(address) != present[address]}
         new = {address: hashed for address, hashed in described.items() if present.get(address) != hashed}
@@ -307,6 +389,8 @@ class MemberSets:
         if outdated or matched.hashes:
             self._remove_from_others(peer, matched.hashes.keys())
             self._change(peer, outdated, matched)
+            for hashed in matched.hashes.values():
+                self._profiles.add(hashed, samples[hashed], owner=peer)
             work += unusual_elements // _COPIES_PER_WORK
         return Progress(work, matched.costly_work, matched.left, len(self._hosts.get(peer, _NO_PODS).elements))
 
@@ -319,7 +403,7 @@ class MemberSets:
         work_max: float,
         with_costly: bool,
     ) -> _Matched:
-        """Find the set elements of pods until the work reaches `work_max`. The arguments come from `_described`."""
+        """Find the set elements of pods until the work reaches `work_max`. See `hashed_profiles`."""
         matched = _Matched()
         matches: dict[int, _Match] = {}
         for address, hashed in hashes.items():
@@ -361,6 +445,7 @@ class MemberSets:
         host = self._hosts.get(peer, _NO_PODS)
         hashes = dict(zip(host.addresses, host.hashes, strict=True))
         namespaces = dict(zip(host.addresses, host.namespaces, strict=True))
+        self._profiles.remove(hashes[address] for address in removed)
         for address in removed:
             del hashes[address]
             del namespaces[address]
@@ -374,6 +459,7 @@ class MemberSets:
 
     def _clear(self, peer: PeerName) -> None:
         self._shrunk.update(map(set_of, self._hosts[peer].elements))
+        self._profiles.remove(self._hosts[peer].hashes)
         self._store(peer, _NO_PODS)
 
     def _store(self, peer: PeerName, host: _Host) -> None:
@@ -391,24 +477,3 @@ class MemberSets:
 
 def _prefixes(addresses: Collection[int]) -> set[int]:
     return {address >> _PREFIX_SHIFT for address in addresses}
-
-
-def _described(pods: Sequence[Entry]) -> tuple[dict[int, int], dict[int, Entry]]:
-    """Return a mapping from each pod's address to a hash, and a mapping from each hash to one pod that has it.
-
-    The hash covers the pod's kind, namespace, labels and ports. Python hashes strings with a random key, so a host
-    cannot craft collisions. A collision would only mix up the labels of that host's own pods.
-    """
-    hashes: dict[int, int] = {}
-    samples: dict[int, Entry] = {}
-    last, hashed = None, 0
-    for pod in pods:
-        if not pod.is_described:
-            continue
-        # A host's document lists identical pods together, and they share the same label and port objects. Reuse the
-        # previous pod's hash in that case.
-        if (profile := (pod.kind, pod.namespace, id(pod.labels), id(pod.ports))) != last:
-            last, hashed = profile, hash((pod.kind, pod.namespace, frozenset(pod.labels.items()), pod.ports))
-            samples[hashed] = pod
-        hashes[int(pod.address)] = hashed
-    return hashes, samples

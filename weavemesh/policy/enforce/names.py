@@ -18,21 +18,21 @@ Addresses = str | Nodes | Resolvers
 
 
 def unique_names(names: Mapping[T, str], *, ipv6_suffix: str = "") -> dict[T, str]:
-    """Convert names to unique nftables identifiers, adding a hash only to those that collide or are too long.
+    """Make the results of `readable` unique, adding a hash only to those that collide or are too long.
 
     The identifiers stay unique even if the caller appends `ipv6_suffix` to some of them.
     """
-    readable = {key: _readable(name) for key, name in names.items()}
-    uses = Counter(name for readable_ in readable.values() for name in {readable_, readable_ + ipv6_suffix})
+    uses = Counter(name for plain in names.values() for name in {plain, plain + ipv6_suffix})
     return {
         key: name
         if uses[name] == 1 == uses[name + ipv6_suffix] and len(name) <= NAME_CHARACTERS_MAX
         else hashed(name, key)
-        for key, name in readable.items()
+        for key, name in names.items()
     }
 
 
-def _readable(name: str) -> str:
+def readable(name: str) -> str:
+    """Convert a name to an nftables identifier."""
     name = re.sub(r"[^A-Za-z0-9_./-]+", ".", name)
     return name if re.match(r"[A-Za-z_]", name) else f"_{name}"
 
@@ -45,7 +45,7 @@ def address_set(addresses: Addresses, version: int) -> str:
     only on the arguments, so a restarted agent finds the sets of its predecessor.
     """
     if isinstance(addresses, Nodes):
-        return hashed(f"nodes/{version}/{_readable(_selector_name(addresses.selector))}", addresses)
+        return hashed(f"nodes/{version}/{readable(_selector_name(addresses.selector))}", addresses)
     if isinstance(addresses, Resolvers):
         return f"resolvers/{version}/all"
     return domain_set(addresses, version)

@@ -139,6 +139,11 @@ class PeerLabels:
             # The hosts have not caused this work, so what they have used earlier must not keep their pods out.
             self._reset_rates()
         own = self._peers.own_name
+        for peer, elements in self._rules.pop_resized_hosts().items():
+            # The quota may just have evicted this host to make room for an earlier one.
+            is_evicted = peer in self._waiting and peer not in self._element_quota
+            if peer != own and not is_evicted:
+                self._record_size(peer, elements)
         for peer in self._unread - {own}:
             self._pending.pop(peer)
             pods = self._directory.users(peer)
@@ -259,19 +264,20 @@ class PeerLabels:
             self._costly(peer).spend(lineage, self._clock(), count=progress.costly_work)
 
     def _record_progress(self, peer: PeerName, progress: Progress) -> None:
-        """Record whether a host still has pods to add to the nftables sets, and how many set elements its pods have.
-
-        If the sets have too many elements in total, remove the pods of hosts that use more than their fair share.
-        """
+        """Record whether a host still has pods to add to the nftables sets, and how many set elements its pods have."""
         self._waiting.pop(peer, None)
         if progress.left != "nothing":
             self._waiting[peer] = progress.left == "costly"
-        (self._full.add if progress.elements >= HOST_ELEMENTS_MAX else self._full.discard)(peer)
-        if progress.left == "nothing" and not progress.elements:
+        self._record_size(peer, progress.elements)
+
+    def _record_size(self, peer: PeerName, elements: int) -> None:
+        """If the sets now have too many elements, remove the pods of hosts that use more than their fair share."""
+        (self._full.add if elements >= HOST_ELEMENTS_MAX else self._full.discard)(peer)
+        if peer not in self._waiting and not elements:
             self._element_quota.remove(peer)
             return
         self._element_quota.limit = int(ELEMENTS_MAX * self._peers.lineages.scale())
-        for lost in self._element_quota.put(peer, self._peers.lineages.group_of(peer), progress.elements):
+        for lost in self._element_quota.put(peer, self._peers.lineages.group_of(peer), elements):
             self._rules.set_pods(lost, ())
             self._waiting[lost] = False
             self._full.discard(lost)

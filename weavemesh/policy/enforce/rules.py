@@ -23,6 +23,7 @@ from weavemesh.policy.enforce.compiler import EGRESS, Compiler, Family, HostChai
 from weavemesh.policy.enforce.denial_counters import DenialCounters
 from weavemesh.policy.enforce.members import Members, MemberSets, PortMembers, Progress
 from weavemesh.policy.enforce.names import Addresses, address_set, describe
+from weavemesh.policy.memo import memoized
 from weavemesh.policy.model import Nodes, Policies, Resolvers
 
 _GENERATIONS: Final = 2 ** claims.GENERATION_MARK.mask.bit_count()
@@ -35,6 +36,8 @@ _USED_S: Final = 86400
 
 A running agent collects and clears this information much sooner, so the timeout matters only while no agent runs.
 """
+_SetKey = tuple[str, Members, int]
+"""The name of an IPv4 set of pod addresses, what it contains, and its number."""
 
 
 class PolicyRules:
@@ -67,11 +70,8 @@ class PolicyRules:
         self._is_compiled = True
         """True if the compiled nftables chains are up to date with the local pods and the policies."""
         self._members = MemberSets()
-        self._sets: dict[str, tuple[Set, ...]] = {}
-        """The nftables sets of pod addresses that the rules use.
-
-        Maps the name of each IPv4 set to a tuple of that set and, if IPv6 is enabled, its IPv6 counterpart.
-        """
+        self._sets: dict[_SetKey, tuple[Set, ...]] = {}
+        """The nftables sets of pod addresses that the rules use, in each address family."""
         self._policies = Policies()
         """The latest policies.
 
@@ -117,19 +117,26 @@ class PolicyRules:
         self._policies = policies
         if policies.has_rules_of(self._compiler.policies):
             return False
-        self._compile(policies, self._compiler.families)
+        pods = self._pods
+        self._compile(policies, self._compiler.families, earlier=self._compiler)
+        self._pods = {address: pod for address, pod in pods.items() if self._compiler.is_current(pod)}
         return self._members.set_members(self._compiler.members, policies.namespaces)
 
     def pop_outdated_hosts(self) -> set[PeerName]:
         """Return the hosts with pods that must be matched again, because the policies have changed."""
         return self._members.pop_outdated_hosts()
 
+    def pop_resized_hosts(self) -> dict[PeerName, int]:
+        """Return the hosts whose set elements have changed with the policies, and how many each has now."""
+        return self._members.pop_resized_hosts()
+
     def set_mesh(self, networks: tuple[IPNetwork, ...]) -> None:
         """Set the mesh's IPv4 network and, if IPv6 is enabled, its IPv6 network."""
         families = tuple(map(Family, networks))
         if families != self._compiler.families:
             self._epoch += 1
-            self._compile(self._compiler.policies, families)
+            self._compile(self._compiler.policies, families, earlier=None)
+            self._sets = {}
 
     def set_pods(
         self, peer: PeerName, pods: Sequence[Entry], *, work_max: float = inf, with_costly: bool = True
@@ -191,7 +198,8 @@ class PolicyRules:
             self.gated = {address: self._gated(address) for address in restricted}
             self._is_compiled = True
             self._chains, self._maps = (), ()
-            self._sets = {name: self._sets.get(name) or self._sets_of(name) for name in self._host.sets}
+            keys = ((name, members, self.numbers[members]) for name, members in self._host.sets.items())
+            self._sets = memoized(self._sets_of, keys, before=self._sets)
         groups, shrunk = self._members.update()
         if not self._host.chains:
             return None
@@ -234,11 +242,16 @@ class PolicyRules:
         merged = self._compiler.host([*pods, chains])
         return replace(merged, maps=(*merged.maps, *maps))
 
-    def _compile(self, policies: Policies, families: tuple[Family, ...]) -> None:
+    def _compile(self, policies: Policies, families: tuple[Family, ...], *, earlier: Compiler | None) -> None:
         self._compiler = Compiler(
-            policies, families, is_enforced=self.is_enforced, has_fib=self._has_fib, has_log=self._has_log
+            policies,
+            families,
+            is_enforced=self.is_enforced,
+            has_fib=self._has_fib,
+            has_log=self._has_log,
+            earlier=earlier,
         )
-        self._pods, self._sets = {}, {}
+        self._pods = {}
         self._is_compiled = False
         self._is_stricter = True
 
@@ -289,16 +302,10 @@ class PolicyRules:
                     assert_never(addresses)
             yield set_of(name, family.type, (address.packed for address in every if address.version == family.version))
 
-    def _sets_of(self, name: str) -> tuple[Set, ...]:
-        members = self._host.sets[name]
+    def _sets_of(self, key: _SetKey) -> tuple[Set, ...]:
+        name, members, number = key
         ports = (INET_SERVICE,) if isinstance(members, PortMembers) else ()
         return tuple(
-            Set(
-                name + family.suffix,
-                (family.type, *ports),
-                self._members.numbers[members],
-                family.prefix,
-                describe(members),
-            )
+            Set(name + family.suffix, (family.type, *ports), number, family.prefix, describe(members))
             for family in self._compiler.families
         )

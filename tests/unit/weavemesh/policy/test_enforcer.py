@@ -59,6 +59,9 @@ class Rules(PolicyRules):
     def pop_outdated_hosts(self):
         return set()
 
+    def pop_resized_hosts(self):
+        return {}
+
     def set_mesh(self, networks):
         self.networks = networks
 

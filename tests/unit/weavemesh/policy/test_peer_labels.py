@@ -9,7 +9,7 @@ from tests.toolkit.policy_exchange import MESH
 from tests.unit.weavemesh.directory_host import FAR, LIAR, LIARS_BLOCK, OTHER, Host
 from weavemesh.linux.nftables.elements import address_of
 from weavemesh.mesh.directory.model import Entry
-from weavemesh.policy.enforce import peer_labels
+from weavemesh.policy.enforce import peer_labels, profiles
 from weavemesh.policy.enforce.peer_labels import PeerLabels
 from weavemesh.policy.enforce.rules import PolicyRules
 from weavemesh.policy.formats.read import read
@@ -75,6 +75,8 @@ def test_a_host_that_needs_several_steps_meets_no_limit(tmp_path):
 
 
 def test_a_heavy_user_waits_with_its_changed_pods_closed(tmp_path, monkeypatch):
+    # Without profiles, a change of the policies reads the hosts again, which no earlier use of the limit may delay.
+    monkeypatch.setattr(profiles, "BYTES_MAX", 0)
     monkeypatch.setattr(peer_labels, "WORK_BURST", 100_000)
     monkeypatch.setattr(peer_labels, "UNPROVEN_COSTLY_BURST", 10**9)
 
@@ -128,6 +130,20 @@ def test_costly_pods_wait_for_the_first_answer_of_their_tunnel(tmp_path, monkeyp
         assert await scene.in_sets() == addresses | {later.address}
         scene.host.table.answered(LIAR)
         assert len(await scene.in_sets()) == 62
+
+    play(tmp_path, scenario)
+
+
+def test_elements_that_come_with_a_new_selector_count_against_the_limit(tmp_path, monkeypatch):
+    monkeypatch.setattr(peer_labels, "ELEMENTS_MAX", 400)
+
+    async def scenario(scene):
+        await scene.select(SELECTORS[:2])
+        scene.host.say(LIAR, *heavy(60))
+        scene.host.say(OTHER, WEB)
+        assert len(await scene.in_sets()) == 61
+        await scene.select(SELECTORS[:20])
+        assert await scene.in_sets() == {WEB.address}
 
     play(tmp_path, scenario)
 

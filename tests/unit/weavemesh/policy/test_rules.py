@@ -1,7 +1,6 @@
 """Tests that the nftables table for network policies tracks changes, and has readable names."""
 
 from ipaddress import IPv4Address, IPv6Network
-from itertools import count
 from random import Random
 
 import pytest
@@ -13,10 +12,11 @@ from weavemesh.linux.nftables.elements import keys_of, missing, packed
 from weavemesh.linux.nftables.messages import additions, removals
 from weavemesh.linux.nftables.rules import Table
 from weavemesh.mesh.directory.model import Entry, Kind, NamedPort
-from weavemesh.policy.enforce.names import address_set, unique_names
+from weavemesh.policy.enforce import profiles
+from weavemesh.policy.enforce.names import address_set, readable, unique_names
 from weavemesh.policy.enforce.rules import PolicyRules
 from weavemesh.policy.formats.read import read
-from weavemesh.policy.model import NAMESPACE_NAME, Domains, Node, Nodes, Pods, Policies, Policy, PortRange, Rule
+from weavemesh.policy.model import Domains, Node, Nodes, Pods, Policies, Policy, PortRange, Rule
 from weavemesh.policy.selector import Selector
 
 HERE, THERE = PeerName("here"), PeerName("there")
@@ -135,8 +135,6 @@ def test_a_pod_in_a_namespace_that_this_node_does_not_know_counts_as_unknown():
     rules = rules_for(Policies(read(deny), {"shop": {}}), [DB], [WEB, new])
     assert elements(table_of(rules), "known") == {DB.address.packed, WEB.address.packed}
     rules.set_policies(Policies(read(deny), {"shop": {}, "new": {"team": "lab"}}))
-    assert rules.pop_outdated_hosts() == {THERE}
-    rules.set_pods(THERE, [WEB, new])
     assert new.address.packed in elements(table_of(rules), "known") & elements(table_of(rules), "team.lab/all")
 
 
@@ -245,46 +243,45 @@ def test_sets_have_what_their_selectors_match_and_differences_lead_there():
         before = table
 
 
-def test_after_a_change_of_policies_or_namespaces_only_the_outdated_hosts_need_to_be_read():
-    random = Random(3)
-    names = ["shop", "lab", "new", "far"]
-    texts = ["", "app=a", "app!=a", "tier", *(f"{NAMESPACE_NAME}={name}" for name in names)]
-    selectors = [Selector.parse(text) for text in texts]
-
-    def some_labels():
-        return {key: random.choice("ab") for key in ("app", "tier") if random.random() < 0.7}
-
-    def some_peer():
-        return Pods(random.choice(selectors[:4]), random.choice([*names, "", None, None]), random.choice(selectors))
-
-    addresses = (WEB.address + number for number in count())
-    hosts = {
-        PeerName(f"host{number}"): [
-            Entry(next(addresses), "x", "pod", random.choice([*names, ""]), some_labels()) for _ in range(2)
-        ]
-        for number in range(6)
-    }
-    peers = [some_peer() for _ in range(3)]
-    namespaces = {}
-    rules = rules_for(policies(), [DB])
-    for _ in range(200):
-        if random.random() < 0.5:
-            peers = [*peers[1:], some_peer()]
-        else:
-            namespaces = {**namespaces, random.choice(names[:3]): some_labels()}
-            namespaces.pop(random.choice(names), None)
-        applied = Policies((Policy("all", Pods(), (Rule("deny", tuple(peers)),), tier="admin"),), namespaces)
-        is_emptied = rules.set_policies(applied)
-        for host in hosts if is_emptied else rules.pop_outdated_hosts():
-            rules.set_pods(host, hosts[host])
-        anew = rules_for(applied, [DB])
-        anew.set_pods(HERE, [])
-        for host, pods in hosts.items():
-            anew.set_pods(host, pods)
-        assert content(rules.table()) == content(anew.table())
+def test_a_new_selector_or_a_label_of_a_namespace_needs_no_host_to_be_read_again():
+    anywhere = {"namespaceSelector": {"matchLabels": {"team": "a"}}, "podSelector": {"matchLabels": {"app": "web"}}}
+    more = policies(ACCESS, network_policy("more", {}, ingress=[{"from": [anywhere], "ports": [{"port": "http"}]}]))
+    rules = rules_for(replace(policies(ACCESS), namespaces={"shop": {"team": "a"}}), [DB], [WEB])
+    for team, members in (("a", {WEB.address.packed}), ("b", set())):
+        assert not rules.set_policies(replace(more, namespaces={"shop": {"team": team}}))
+        assert not rules.pop_outdated_hosts()
+        assert rules.pop_resized_hosts() == {THERE: 1 + len(members)}
+        assert elements(table_of(rules), "team.a/app.web") == members
 
 
-def test_a_change_in_one_namespace_leaves_the_pods_of_the_others_alone():
+def test_a_changed_policy_leaves_the_chains_and_sets_of_the_others_as_they_are():
+    def with_port(port):
+        return policies(ACCESS, network_policy("web", {"app": "web"}, ingress=[{"ports": [{"port": port}]}]))
+
+    rules = rules_for(with_port(80), [DB, WEB])
+    before = table_of(rules)
+    rules.set_policies(with_port(81))
+    after = table_of(rules)
+    kept = {chain.name for chain in after.chains if any(chain is old for old in before.chains)}
+    assert kept == {"shop/access/in", f"to/{DB.address}"}
+    assert after.sets[0] is before.sets[0]
+
+
+def test_profiles_have_a_limited_size_and_go_with_their_pods(monkeypatch):
+    monkeypatch.setattr(profiles, "BYTES_MAX", 10_000)
+    rules = rules_for(policies(ACCESS), [])
+    pods = [replace(WEB, address=WEB.address + number, labels={"app": f"{number // 2:063}"}) for number in range(200)]
+    kept = rules._members._profiles
+    rules.set_pods(THERE, pods)
+    assert 9_000 < kept.size_bytes <= 10_000
+    rules.set_pods(THERE, pods[1:2])
+    assert 0 < kept.size_bytes < 500
+    rules.set_pods(THERE, [])
+    assert kept.size_bytes == 0
+
+
+def test_without_profiles_a_change_in_one_namespace_leaves_the_pods_of_the_others_alone(monkeypatch):
+    monkeypatch.setattr(profiles, "BYTES_MAX", 0)
     namespaces = {"shop": {}, "lab": {}}
     in_lab = [Entry(WEB.address + number, "x", "pod", "lab", {"app": f"a{number}"}) for number in range(1, 100)]
     rules = rules_for(replace(policies(ACCESS), namespaces=namespaces), [DB], [WEB, *in_lab])
@@ -315,9 +312,8 @@ def content(table):
 
 
 def test_names_are_readable_and_only_equal_ones_get_a_hash():
-    names = unique_names(
-        {1: "shop/app.web", 2: "3scale/x y", 3: "a/b!c", 4: "a/b?c", 5: "a/d-6", 6: "a/d"}, ipv6_suffix="-6"
-    )
+    written = {1: "shop/app.web", 2: "3scale/x y", 3: "a/b!c", 4: "a/b?c", 5: "a/d-6", 6: "a/d"}
+    names = unique_names({key: readable(name) for key, name in written.items()}, ipv6_suffix="-6")
     assert names[1] == "shop/app.web" and names[2] == "_3scale/x.y"
     assert names[3].startswith("a/b.c-") and names[3] != names[4]
     assert len({name + suffix for name in names.values() for suffix in ("", "-6")}) == 12

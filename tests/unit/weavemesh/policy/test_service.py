@@ -97,6 +97,26 @@ def test_a_change_of_one_cluster_policy_parses_only_that_one(tmp_path):
     asked(tmp_path, check, kind="pod")
 
 
+def test_a_change_of_one_local_or_signed_policy_parses_no_other(tmp_path):
+    def documents(prefix, *apps):
+        return [
+            {"policies": {f"{prefix}{number}": {"for": f"app={app}", "in": "none"}}} for number, app in enumerate(apps)
+        ]
+
+    async def check(parts):
+        parts.sources.apply(documents("local", "a", "b"))
+        parts.sources.set_signed(documents("signed", "a", "b"))
+        with patch.object(sources, "read", wraps=sources.read) as reading:
+            parts.sources.apply(documents("local", "x"))
+            parts.sources.set_signed(documents("signed", "a", "y"))
+            parts.sources.delete(["closed"])
+        assert {name for call in reading.call_args_list for name in call.args[0]["policies"]} == {"local0", "signed1"}
+        subjects = {policy.name: str(policy.subject) for policy in parts.sources.policies.policies}
+        assert subjects == {"local0": "app=x", "local1": "app=b", "signed0": "app=a", "signed1": "app=y"}
+
+    asked(tmp_path, check)
+
+
 def test_all_nodes_of_kubernetes_have_the_same_policies(tmp_path):
     async def check(parts):
         assert (await judged(parts, str(FAR), str(DB))).egress.allowed

@@ -4,7 +4,6 @@ from collections import Counter
 from collections.abc import Iterator, Mapping
 from typing import Generic, Protocol, TypeVar
 
-from weavemesh.mesh.directory.model import Labels
 from weavemesh.policy.selector import Selector
 
 
@@ -42,7 +41,9 @@ class SelectorIndex(Generic[S, T]):
             for label in rarest:
                 by_label.setdefault(label, []).append(item)
 
-    def candidates(self, labels: Labels, *, namespace: str, namespace_labels: Labels) -> list[tuple[S, T]]:
+    def candidates(
+        self, labels: Mapping[str, str], *, namespace: str, namespace_labels: Mapping[str, str]
+    ) -> list[tuple[S, T]]:
         """Return each selector that could match such a pod, with its value. The caller must still test them."""
         candidates: list[tuple[S, T]] = []
         for scope, of_namespace in ((None, namespace_labels), (namespace, {})):

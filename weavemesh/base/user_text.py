@@ -1,8 +1,10 @@
 """Turns the bytes of a user's file into text."""
 
+import errno
 import json
 import re
 import sys
+from pathlib import Path
 from typing import Final
 
 from weavemesh.base.errors import UserError
@@ -43,13 +45,25 @@ def decode(content: bytes, *, what: str) -> str:
 
 
 def _normalized(text: str) -> str:
-    text = re.sub(r"\r\r?\n|\r", "\n", text)
+    text = re.sub(r"\r(?:\r?\n)?", "\n", text)
     # Windows' `copy` appends a Ctrl-Z. Concatenated files have that, and byte order marks, between their parts.
-    return re.sub(r"(?m)^[\ufeff\x1a]+|\x1a$", "", text)
+    return re.sub(r"(?m)^[\ufeff\x1a]+|\x1a$", "", text) if "\ufeff" in text or "\x1a" in text else text
+
+
+def file_content(path: str | Path, *, bytes_max: int) -> bytes:
+    """Return the bytes of a file, which may be endless. Raises OSError, with EFBIG if there are too many."""
+    with open(path, "rb") as file:
+        return _limited(file.read(bytes_max + 1), bytes_max)
 
 
 def standard_input(bytes_max: int) -> bytes:
-    """Return up to `bytes_max` raw bytes from standard input, or no bytes if it is closed."""
+    """Return the bytes of standard input, or none if it is closed. Raises OSError as `file_content` does."""
     stream = getattr(sys.stdin, "buffer", sys.stdin)
-    content = stream.read(bytes_max) if stream else b""
-    return content.encode() if isinstance(content, str) else content
+    content = stream.read(bytes_max + 1) if stream else b""
+    return _limited(content.encode() if isinstance(content, str) else content, bytes_max)
+
+
+def _limited(content: bytes, bytes_max: int) -> bytes:
+    if len(content) > bytes_max:
+        raise OSError(errno.EFBIG, f"it is larger than {bytes_max >> 10} KiB")
+    return content

@@ -173,8 +173,12 @@ class ClusterSecret:
     @classmethod
     def from_standard_input(cls, *, force: bool = False) -> Self:
         """Read the secret from standard input. Raises UserError if it is not text, or if `parse` rejects it."""
-        content = user_text.standard_input(_FILE_BYTES_MAX)
-        return cls.parse(user_text.decode_unicode(content, what="the cluster secret on standard input"), force=force)
+        what = "the cluster secret on standard input"
+        try:
+            content = user_text.standard_input(_FILE_BYTES_MAX)
+        except OSError as error:
+            raise UserError(f"{what} cannot be read: {error.strerror}", remedy="give only the secret") from error
+        return cls.parse(user_text.decode_unicode(content, what=what), force=force)
 
     def write(self, path: Path, *, force: bool = False) -> None:
         """Write the secret to a private file. Raises UserError if the file exists and `force` is not set."""

@@ -3,7 +3,8 @@
 import json
 from collections.abc import Iterator, Sequence
 from ipaddress import ip_network
-from itertools import combinations, product
+from itertools import combinations, islice, product
+from typing import Final
 
 from weavemesh.policy.bare_words import KnownNames, Mistake, bare_words, meant_labels, selection
 from weavemesh.policy.formats.short_form import ANY, selector_of
@@ -11,18 +12,27 @@ from weavemesh.policy.model import DIRECTIONS, Pods, Policy, Rule
 from weavemesh.policy.selector import EVERYTHING, Selector
 from weavemesh.policy.twins import MeshNetworks
 
+_QUOTED_MAX: Final = 20
+"""Maximum number of selectors of one kind that a remedy repeats."""
+_COMPARED_MAX: Final = 50
+"""Maximum number of rules with negated selectors for the same ports whose pairs are compared."""
+
 
 def false_exceptions(
     field: str, peers: Sequence[object], *, known: KnownNames, mesh: MeshNetworks
 ) -> Iterator[Mistake]:
     """Yield the mistake if a list of peers has a negated selector beside other containers."""
-    texts = [*dict.fromkeys(peer for peer in peers if isinstance(peer, str))]
-    negated = [text for text in texts if _is_negated(selector_of(text))]
-    others = [peer for peer in peers if peer not in negated and _admits_containers(peer, mesh)]
-    if not negated or not (others or negated[1:]):
+    texts = dict.fromkeys(peer for peer in peers if isinstance(peer, str) and _is_negated(selector_of(peer)))
+    if not texts:
+        return
+    others = [
+        peer for peer in peers if not (isinstance(peer, str) and peer in texts) and _admits_containers(peer, mesh)
+    ]
+    negated = [*texts][:_QUOTED_MAX]
+    if not (others or negated[1:]):
         return
     exception = ",".join(negated)
-    selectors = [peer for peer in others if isinstance(peer, str) and selector_of(peer)]
+    selectors = [peer for peer in others if isinstance(peer, str) and selector_of(peer)][:_QUOTED_MAX]
     if ANY in others or not others:
         exception = ",".join(_corrected(text, known) for text in negated)
         remedy = f"write {json.dumps(exception)} as one item"
@@ -49,7 +59,7 @@ def self_cancelling_rules(policy: Policy) -> Iterator[Mistake]:
             # A list with several of them is a false exception already.
             by_ports.setdefault(ports, {}).update(dict.fromkeys(_broad_selectors(rule)[:1]))
         for selectors in by_ports.values():
-            for one, other in combinations(selectors, 2):
+            for one, other in combinations(islice(selectors, _COMPARED_MAX), 2):
                 if _match_everything(one, other):
                     both = json.dumps(str(Selector.of(*one.requirements, *other.requirements)))
                     yield Mistake(

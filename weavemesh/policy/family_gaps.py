@@ -5,14 +5,16 @@ the mesh has no counterpart that could be known here.
 """
 
 import json
-from collections.abc import Iterator, Sequence
+from collections import defaultdict
+from collections.abc import Hashable, Iterable, Iterator, Sequence
 from ipaddress import ip_network
 from itertools import product
 from typing import Final, NamedTuple
 
 from weavemesh.base.types import IPAddress, IPNetwork
 from weavemesh.policy.model import DIRECTIONS, Network, Policy, Rule, ShortFormPolicy
-from weavemesh.policy.twins import MeshNetworks, in_family, is_within, networks_of, policy_with_twins
+from weavemesh.policy.networks import NetworkIndex, is_within
+from weavemesh.policy.twins import MeshNetworks, in_family, networks_of, policy_with_twins
 
 _RFC_1918: Final = tuple(map(ip_network, ("10.0.0.0/8", "172.16.0.0/12", "192.168.0.0/16")))
 _PRIVATE_IPV4: Final = (*_RFC_1918, ip_network("100.64.0.0/10"))
@@ -33,17 +35,36 @@ class Gap(NamedTuple):
     """False if the rule merely closes more than its author may think, or if a correct rule can look the same."""
 
 
+class _Matcher:
+    """Finds those of many networks that match an address."""
+
+    def __init__(self, networks: Sequence[Network]) -> None:
+        texts = dict.fromkeys(text for network in networks for text in network.excepted)
+        self.exceptions = {ip_network(text): text for text in texts}
+        self.blocks: dict[IPNetwork, list[frozenset[str]]] = defaultdict(list)
+        """The exceptions of each network that has this block."""
+        for network in dict.fromkeys(networks):
+            self.blocks[ip_network(network.block)].append(frozenset(network.excepted))
+        self._block_index, self._exception_index = NetworkIndex(self.blocks), NetworkIndex(self.exceptions)
+
+    def blocks_of(self, address: IPAddress) -> list[IPNetwork]:
+        single = ip_network(address)
+        excepting = [self.exceptions[exception] for exception in self._exception_index.around(single)]
+        blocks = self._block_index.around(single)
+        return [block for block in blocks if any(excepted.isdisjoint(excepting) for excepted in self.blocks[block])]
+
+
 def family_gaps(policy: Policy, mesh: MeshNetworks) -> list[Gap]:
     """Return what is wrong with each rule of a policy, as written, whose author has overlooked one family."""
     enforced, is_short = policy_with_twins(policy, mesh), isinstance(policy, ShortFormPolicy)
     gaps: list[Gap | None] = []
     for direction in DIRECTIONS:
         rules, is_egress = policy.rules(direction) or (), direction == "egress"
-        accepting = [rule for rule in rules if rule.action == "accept"]
+        other_halves = _ipv6_halves((rule for rule in rules if rule.action == "accept"), mesh)
         for written, rule in zip(rules, enforced.rules(direction) or (), strict=True):
             if rule.action == "accept" and any(network.excepted for network in networks_of(written)):
                 gaps.append(_gap_in_mesh(networks_of(written), networks_of(rule), mesh, is_short=is_short))
-                other_half = [*_ipv6_rules(written, accepting)]
+                other_half = [*other_halves[written.ports].values()]
                 gaps.append(
                     _outside_gap(networks_of(written), other_half, mesh, is_short=is_short, is_egress=is_egress)
                 )
@@ -56,15 +77,16 @@ def _gap_in_mesh(
     written: Sequence[Network], enforced: Sequence[Network], mesh: MeshNetworks, *, is_short: bool
 ) -> Gap | None:
     """Find an exception whose containers one of the rule's blocks admits in only one family."""
-    exceptions = dict.fromkeys(ip_network(text) for network in written for text in network.excepted)
-    harmless = None
+    matcher, harmless = _Matcher(written), None
+    exceptions: dict[IPNetwork, IPNetwork] = {}
+    for exception, version in product(matcher.exceptions, (4, 6)):
+        # The formats of Kubernetes have no twins, so there an exception closes nothing in the other family.
+        if (is_short or exception.version != version) and (part := in_family(exception, version, mesh)):
+            exceptions.setdefault(part, exception)
+    parts = NetworkIndex(exceptions)
     for address in _one_sided(enforced, mesh):
-        blocks = (ip_network(network.block) for network in written if network.contains(address))
-        for block, exception in product(blocks, exceptions):
-            part = in_family(exception, address.version, mesh)
-            # The formats of Kubernetes have no twins, so there an exception closes nothing in the other family.
-            if part is None or address not in part or (exception.version == address.version and not is_short):
-                continue
+        for block, part in product(matcher.blocks_of(address), parts.around(ip_network(address))):
+            exception = exceptions[part]
             effect = f"excepts {exception}, but {block} admits containers in it over IPv{address.version} only"
             if not is_within(block, part):
                 return Gap(effect, _except([part], block, is_short=is_short))
@@ -74,12 +96,30 @@ def _gap_in_mesh(
     return harmless
 
 
-def _ipv6_rules(rule: Rule, rules: Sequence[Rule]) -> Iterator[Network]:
-    """Yield the networks of the other rules that serve as the IPv6 half of `rule`."""
-    for other in rules:
-        networks = networks_of(other)
-        if other is not rule and other.ports == rule.ports and all(":" in network.block for network in networks):
-            yield from networks
+def _ipv6_halves(rules: Iterable[Rule], mesh: MeshNetworks) -> dict[Hashable, dict[Hashable, Network]]:
+    """Return, by their ports, the wide networks of the rules that can serve as the IPv6 half of another rule.
+
+    Each is compared with all other rules, so it keeps only one exception of each kind, and equivalent ones are merged.
+    """
+    halves: dict[Hashable, dict[Hashable, Network]] = defaultdict(dict)
+    for rule in (rule for rule in rules if all(":" in network.block for network in networks_of(rule))):
+        for network in filter(_is_wide, networks_of(rule)):
+            kinds = {_kind_of_exception(ip_network(text), mesh): text for text in network.excepted}
+            halves[rule.ports][network.block, frozenset(kinds)] = Network(network.block, (*kinds.values(),))
+    return halves
+
+
+def _kind_of_exception(network: IPNetwork, mesh: MeshNetworks) -> Hashable:
+    """Return all that `_missing_counterparts` asks about an IPv6 network."""
+    covered = is_within(_ASSIGNED_PRIVATE_IPV6, network), is_within(_HOST_IPV6, network)
+    return covered, bool(_ipv6_outside([network], mesh)), network.num_addresses > 1, is_within(network, _PRIVATE_IPV6)
+
+
+def _is_wide(network: Network) -> bool:
+    """Return whether a network's block has all private or all link-local IPv6 addresses."""
+    return ":" in network.block and any(
+        is_within(inner, ip_network(network.block)) for inner in (_PRIVATE_IPV6, _LINK_LOCAL_IPV6)
+    )
 
 
 def _outside_gap(
@@ -87,10 +127,10 @@ def _outside_gap(
 ) -> Gap | None:
     """Find IPv4 exceptions outside the mesh whose IPv6 counterparts one of the blocks admits."""
     ipv4 = [ip_network(text) for network in networks for text in network.excepted if ":" not in text]
-    for network in (*networks, *other_half):
+    if not _missing_counterparts(ipv4, mesh, is_egress=is_egress):
+        return None
+    for network in dict.fromkeys((*filter(_is_wide, networks), *other_half)):
         block = ip_network(network.block)
-        if not (is_within(_PRIVATE_IPV6, block) or is_within(_LINK_LOCAL_IPV6, block)):
-            continue
         closed = [*ipv4, *map(ip_network, network.excepted)]
         missing = {
             counterpart: cause
@@ -171,7 +211,7 @@ def _kinds(counterparts: Sequence[IPNetwork]) -> str:
 def _denial_gap(networks: Sequence[Network], mesh: MeshNetworks) -> Gap | None:
     """Find a network of a ClusterNetworkPolicy's `Deny` rules whose containers they deny in only one family."""
     for address in _one_sided(networks, mesh):
-        block = next(ip_network(network.block) for network in networks if network.contains(address))
+        block = _Matcher(networks).blocks_of(address)[0]
         remedy = f'add "{_counterpart(block, mesh)}" to its `networks`'
         return Gap(f"denies the containers in {block} over IPv{address.version} only", remedy)
     return None
@@ -182,14 +222,14 @@ def _one_sided(networks: Sequence[Network], mesh: MeshNetworks) -> Iterator[IPAd
 
     The verdict changes only where a block or an exception begins or ends, so these places are enough as samples.
     """
-    if len(mesh) < 2:
+    if len(mesh) < 2 or not networks:
         return
-    texts = (text for network in networks for text in (network.block, *network.excepted))
-    parts = [part for text in texts if (part := in_family(ip_network(text), 4, mesh))]
+    matcher = _Matcher(networks)
+    parts = [part for network in (*matcher.blocks, *matcher.exceptions) if (part := in_family(network, 4, mesh))]
     edges = {edge - int(mesh[0][0]) for part in parts for edge in (int(part[0]), int(part[-1]) + 1)}
     for offset in sorted(edges - {mesh[0].num_addresses}):
         addresses: list[IPAddress] = [mesh_range[offset] for mesh_range in mesh]
-        matched = [address for address in addresses if any(network.contains(address) for network in networks)]
+        matched = [address for address in addresses if matcher.blocks_of(address)]
         if len(matched) == 1:
             yield matched[0]
 

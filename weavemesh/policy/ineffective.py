@@ -24,7 +24,7 @@ def ineffective_rules(policy: Policy) -> Iterator[Problem]:
             if rule.ports == ():
                 doubts.append(("`ports`", "is an empty list, which matches nothing", "leave it out to allow all ports"))
             # A `deny` rule for all namespaces has each selector twice: for pods, and for containers.
-            every = rule.peers or ()
+            every = dict.fromkeys(rule.peers or ())
             for peer in every:
                 if not (isinstance(peer, Pods) and peer.namespace == "" and Pods(peer.pods) in every):
                     doubts += _doubts(peer, is_destination=direction == "egress")

@@ -11,6 +11,8 @@ from weavemesh.policy.selector import EVERYTHING, Requirement
 _PLACEHOLDER: Final = re.compile(r"None|null|\*|[${<].*")
 _LIKE_PLACEHOLDER: Final = re.compile(r"|.*[*${<].*")
 _SYNTAX: Final = re.compile(r"""[|;]|[\w\s]#|^["'~]|["']$""")
+DOUBTS_MAX: Final = 20
+"""Maximum number of doubtful words of a selector, or values of a condition, to examine. Each message quotes all."""
 NAME_KEYS: Final = ("name", "container", "container_name", "service", "hostname", "host", "node")
 _HOST_KEYS: Final = ("hostname", "host", "node")
 
@@ -18,7 +20,7 @@ _HOST_KEYS: Final = ("hostname", "host", "node")
 def has_doubtful_values(policy: Policy) -> bool:
     """Return whether `value_mistakes` needs to know what runs in the mesh."""
     return any(
-        condition.key in NAME_KEYS or _is_placeholder(value) or _SYNTAX.search(value) or " " in value
+        condition.key in NAME_KEYS or _is_doubtful(value)
         for condition in policy_conditions(policy)
         for value in condition.values
     )
@@ -33,17 +35,21 @@ def policy_conditions(policy: Policy) -> list[Requirement]:
 def value_mistakes(policy: Policy, *, known: KnownNames) -> Iterator[Mistake]:
     """Yield the mistakes in a policy's values. A value that a running container has is no mistake."""
     for condition in policy_conditions(policy):
-        for value in (value for value in condition.values if not known.has_label(condition.key, value)):
-            if _is_placeholder(value):
-                yield _placeholder(condition, value)
-            elif _SYNTAX.search(value) or " " in value:
-                yield _syntax(condition, value, known=known)
+        values = [
+            value for value in condition.values if _is_doubtful(value) and not known.has_label(condition.key, value)
+        ]
+        for value in values[:DOUBTS_MAX]:
+            yield _placeholder(condition, value) if _is_placeholder(value) else _syntax(condition, value, known=known)
     for pods in (policy.subject, *policy.pod_peers):
         for condition in pods.pods.requirements if pods.namespaces == EVERYTHING else ():
             if condition.key in NAME_KEYS and not known.has_own_key(condition.key):
                 is_subject = pods is policy.subject
-                found = (_name(condition, value, known=known, is_subject=is_subject) for value in condition.values)
-                yield from filter(None, found)
+                names = condition.values[:DOUBTS_MAX]
+                yield from filter(None, (_name(condition, name, known=known, is_subject=is_subject) for name in names))
+
+
+def _is_doubtful(value: str) -> bool:
+    return _is_placeholder(value) or bool(_SYNTAX.search(value)) or " " in value
 
 
 def _is_placeholder(value: str) -> bool:

@@ -4,20 +4,21 @@ The parser cannot refuse them, because stored and signed policies must keep thei
 """
 
 import re
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from ipaddress import ip_interface, ip_network
-from typing import Any, Final, NamedTuple
+from itertools import groupby
+from typing import Any, Final
 
 from weavemesh.mesh.directory.model import CLUSTER_LABEL
 from weavemesh.policy.alternatives import false_exceptions, self_cancelling_rules
 from weavemesh.policy.bare_words import KnownNames, Mistake, Place, bare_words, word_mistake
-from weavemesh.policy.formats.short_form import ANY, is_peer, selector_of
-from weavemesh.policy.label_values import has_doubtful_values, value_mistakes
+from weavemesh.policy.formats.read import Written
+from weavemesh.policy.formats.short_form import ANY, is_peer, peer_lists, selector_of
+from weavemesh.policy.label_values import DOUBTS_MAX, has_doubtful_values, value_mistakes
 from weavemesh.policy.model import DIRECTIONS, NAMESPACE_NAME, Network, Policy, ShortFormPolicy
 from weavemesh.policy.selector import Requirement, Selector
 from weavemesh.policy.twins import MeshNetworks, networks_of
 
-_FIELDS: Final = {"in": "from", "out": "to"}
 _NOT_EMPTY: Final = {
     "from": "remove `from` to allow every source",
     "to": "remove `to` to allow every destination",
@@ -30,13 +31,6 @@ _NOT_EMPTY: Final = {
 """The fields of Kubernetes' formats that match everything if they are left empty, and how to say that on purpose."""
 
 
-class Written(NamedTuple):
-    """A policy of a file, with the document that has only this policy."""
-
-    policy: Policy
-    document: Mapping[str, Any]
-
-
 def needs_names(policies: Iterable[Written]) -> bool:
     """Return whether the verdict on these policies depends on what runs in the mesh."""
     return any(any(words_of(written)) or has_doubtful_values(written.policy) for written in policies)
@@ -45,8 +39,8 @@ def needs_names(policies: Iterable[Written]) -> bool:
 def words_of(written: Written) -> Iterator[tuple[Place, Requirement]]:
     """Yield the bare words of a policy in the short form. The formats of Kubernetes spell `Exists` out."""
     for place in _places(written):
-        selector = selector_of(place.text, in_rule=place.field in _FIELDS.values())
-        yield from ((place, word) for word in bare_words(selector))
+        selector = selector_of(place.text, in_rule=place.field in ("from", "to"))
+        yield from ((place, word) for word in bare_words(selector)[:DOUBTS_MAX])
 
 
 def mistakes(written: Written, *, known: KnownNames, mesh: MeshNetworks) -> Iterator[Mistake]:
@@ -72,9 +66,7 @@ def mistakes(written: Written, *, known: KnownNames, mesh: MeshNetworks) -> Iter
 def _rules(written: Written) -> Iterator[tuple[str, list[Any]]]:
     """Yield the field `from` or `to` of each rule in the short form, and its items."""
     for given in written.document.get("policies", {}).values():
-        for direction, field in _FIELDS.items():
-            for rule in given[direction] if isinstance(given.get(direction), list) else ():
-                yield field, rule[field] if isinstance(rule[field], list) else [rule[field]]
+        yield from peer_lists(given)
 
 
 def _places(written: Written) -> Iterator[Place]:
@@ -161,22 +153,33 @@ def _blocks(part: object, field: str = "") -> Iterator[str]:
 
 
 def _subject_mistakes(subject: Selector) -> Iterator[Mistake]:
-    for key in dict.fromkeys(requirement.key for requirement in subject.requirements):
-        conditions = Selector(tuple(requirement for requirement in subject.requirements if requirement.key == key))
+    for key, requirements in groupby(subject.requirements, key=lambda requirement: requirement.key):
+        conditions = Selector(tuple(requirements))
         values = sorted({value for requirement in conditions.requirements for value in requirement.values})
-        samples: list[dict[str, str]] = [{}, *({key: value} for value in (*values, "\0"))]
-        if not any(map(conditions.matches, samples)):
+        if not _can_match(conditions):
             remedy = "remove one of them"
             if all(requirement.operator == "In" for requirement in conditions.requirements):
                 others = (requirement for requirement in subject.requirements if requirement.key != key)
                 either = Selector.of(Requirement(key, "In", tuple(values)), *others)
                 remedy = f"write {Place('for', '').line(str(either))}"
             yield Mistake(f"`{conditions}` selects nothing, because a container must meet all conditions", remedy)
-        elif key in (NAMESPACE_NAME, CLUSTER_LABEL) and not conditions.matches({}):
+            return
+        if key in (NAMESPACE_NAME, CLUSTER_LABEL) and not conditions.matches({}):
             yield Mistake(
                 f"`{conditions}` selects nothing, because containers have no namespace or cluster",
                 "leave that condition out, and apply policies for pods with `kubectl`",
             )
+
+
+def _can_match(conditions: Selector) -> bool:
+    """Return whether some value of a label, or its absence, meets all these conditions on it."""
+    if conditions.matches({}):
+        return True
+    if any(condition.operator == "DoesNotExist" for condition in conditions.requirements):
+        return False
+    wanted = [{*condition.values} for condition in conditions.requirements if condition.operator == "In"]
+    unwanted = (condition.values for condition in conditions.requirements if condition.operator == "NotIn")
+    return not wanted or bool(set.intersection(*wanted).difference(*unwanted))
 
 
 def _denied_groups(policy: Policy) -> Iterator[Mistake]:

@@ -15,6 +15,7 @@ from msgspec.structs import replace
 
 from weavemesh.base.types import IPNetwork
 from weavemesh.policy.model import Network, Policies, Policy, Rule, ShortFormPolicy
+from weavemesh.policy.networks import NetworkIndex, inside_each, is_within
 
 MeshNetworks = tuple[IPNetwork, ...]
 """The mesh's IPv4 range and, once its IPv6 prefix is known, the twin of that range."""
@@ -53,11 +54,6 @@ def in_family(network: IPNetwork, version: int, mesh: MeshNetworks) -> IPNetwork
     return ip_network((first, part.prefixlen + target.max_prefixlen - part.max_prefixlen))
 
 
-def is_within(inner: IPNetwork, outer: IPNetwork) -> bool:
-    """Return whether `outer` contains or equals `inner`. Unlike `subnet_of`, this accepts mixed address families."""
-    return inner.prefixlen >= outer.prefixlen and inner.network_address in outer
-
-
 def _rule_with_twins(rule: Rule, mesh: MeshNetworks) -> Rule:
     networks = networks_of(rule)
     if not networks or (extended := _networks_with_twins(networks, mesh)) == networks:
@@ -72,32 +68,25 @@ def _networks_with_twins(networks: tuple[Network, ...], mesh: MeshNetworks) -> t
     if len(mesh) == 1 and any(in_family(exception, 4, mesh) for exception in exceptions):
         # Until the prefix is known, any IPv6 address may belong to an excepted container.
         return tuple(network for network in networks if ip_network(network.block).version == 4)
-    extended = [
-        Network(network.block, (*network.excepted, *_twins_to_except(network, exceptions, mesh)))
-        for network in networks
-    ]
     blocks = [ip_network(network.block) for network in networks]
+    twins_inside = inside_each(blocks, _ipv6_parts((one for one in exceptions if one.version == 4), mesh))
+    extended = [_without(network, twins_inside[block]) for network, block in zip(networks, blocks, strict=True)]
     excepted = _ipv6_parts(exceptions, mesh)
     # An exception of either family wins over a twin, and a written block that contains the twin makes it redundant.
-    extended += (
-        Network(str(twin), tuple(str(part) for part in excepted if is_within(part, twin)))
-        for twin in _ipv6_parts((block for block in blocks if block.version == 4), mesh)
-        if not any(is_within(twin, larger) for larger in (*excepted, *blocks))
-    )
+    larger = NetworkIndex((*excepted, *blocks))
+    twins = [twin for twin in _ipv6_parts((one for one in blocks if one.version == 4), mesh) if not larger.around(twin)]
+    extended += (Network(str(twin), tuple(parts)) for twin, parts in inside_each(twins, excepted).items())
     return tuple(extended)
 
 
-def _twins_to_except(network: Network, exceptions: Sequence[IPNetwork], mesh: MeshNetworks) -> list[str]:
-    """Return the exceptions that a written block lacks. Like a written exception, a twin cuts only larger blocks."""
-    block = ip_network(network.block)
-    if block.version == 4:
-        return []
-    written = _exceptions([network])
-    return [
-        str(twin)
-        for twin in _ipv6_parts((exception for exception in exceptions if exception.version == 4), mesh)
-        if twin != block and is_within(twin, block) and not any(is_within(twin, other) for other in written)
-    ]
+def _without(network: Network, twins: Sequence[str]) -> Network:
+    """Return a written network with those of the twins as exceptions that it does not except already."""
+    if not twins:
+        return network
+    written = NetworkIndex(_exceptions([network]))
+    return Network(
+        network.block, (*network.excepted, *(twin for twin in twins if not written.around(ip_network(twin))))
+    )
 
 
 def _exceptions(networks: Iterable[Network]) -> list[IPNetwork]:

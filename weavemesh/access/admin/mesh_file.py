@@ -21,7 +21,7 @@ from weavemesh.access.admin.dns_sections import (
     parse_targets,
     refuse_loop,
 )
-from weavemesh.access.admin.revision import Content, Gateway
+from weavemesh.access.admin.revision import CONTENT_BYTES_MAX, Content, Gateway, too_large
 from weavemesh.base.errors import UserError
 from weavemesh.base.types import IPNetwork
 from weavemesh.config.routes import check_addition, parse_gateways, parse_network
@@ -29,8 +29,8 @@ from weavemesh.containers.dns.signed import WILDCARD, SignedDns
 from weavemesh.mesh.directory.names import relative
 from weavemesh.policy.formats.file_syntax import Table
 from weavemesh.policy.formats.files import PolicyFiles, as_number
-from weavemesh.policy.formats.read import named_hosts, read, selects_hosts, split
-from weavemesh.policy.model import ALL_HOSTS
+from weavemesh.policy.formats.read import Written, named_hosts, selects_hosts
+from weavemesh.policy.model import ALL_HOSTS, Policy
 
 _SECTIONS: Final = ("policies", "routes", "resolvers", "names")
 _OBJECT_FIELDS: Final = {"kind", "apiVersion", "metadata", "spec", "resources", "bases"}
@@ -60,6 +60,8 @@ class MeshFiles(PolicyFiles):
 
     command = "weavemesh apply"
     is_mesh_file = True
+    bytes_max = CONTENT_BYTES_MAX
+    too_large = staticmethod(too_large)
 
     def __init__(self) -> None:
         super().__init__()
@@ -75,7 +77,7 @@ class MeshFiles(PolicyFiles):
             # YAML reads an unquoted asterisk as the start of an alias, and its own message does not say so.
             if isinstance(cause := error.__cause__, yaml.MarkedYAMLError):
                 index = cause.problem_mark.line
-                if match := _UNQUOTED_WILDCARD.search("".join(text.split("\n")[index : index + 1])):
+                if match := _UNQUOTED_WILDCARD.search("".join(text.split("\n", index + 1)[index : index + 1])):
                     raise self.error("YAML needs quotes around a wildcard", f'write "{match[1]}"', index + 1) from error
             raise
 
@@ -84,7 +86,7 @@ class MeshFiles(PolicyFiles):
 
     def host_names(self) -> tuple[str, ...]:
         """Return the names that the policies have after `host:`."""
-        return tuple(dict.fromkeys(name for document in self.documents for name in _host_names(document)))
+        return tuple(dict.fromkeys(name for policy, _ in self.policies for name in _host_names(policy)))
 
     def content(self, *, peers: Mapping[str, str | None], before: Content, mesh: list[IPNetwork]) -> Content:
         """Return the parsed content, with the name of each gateway, and of each host in a policy, resolved to an ID.
@@ -106,8 +108,7 @@ class MeshFiles(PolicyFiles):
                     f"no host of the mesh is called {name!r}, or several are",
                     remedy="use a name or an ID from `weavemesh status peers`",
                 )
-        documents = (_with_host_ids(single, known) for combined in self.documents for single in split(combined))
-        by_name = {read(document, is_mesh_file=True)[0].name: document for document in documents}
+        by_name = {written.policy.name: _with_host_ids(written, known) for written in self.policies}
         dns = self._signed_dns()
         return Content(
             policies={name: document for name, document in by_name.items() if not selects_hosts(document)},
@@ -213,20 +214,20 @@ class MeshFiles(PolicyFiles):
         self._routes[network] = route
 
 
-def _host_names(document: Mapping[str, Any]) -> list[str]:
-    return [host.name for host in named_hosts(document) if host.name != ALL_HOSTS]
+def _host_names(policy: Policy) -> list[str]:
+    return [host.name for host in policy.named_hosts if host.name != ALL_HOSTS]
 
 
-def _with_host_ids(document: Mapping[str, Any], known: Mapping[str, PeerName]) -> dict[str, Any]:
+def _with_host_ids(written: Written, known: Mapping[str, PeerName]) -> dict[str, Any]:
     """Return a policy with the IDs of the hosts that it names. Raises UserError if a name is not in `known`.
 
     A section of their own would be reported as unsupported by older Kubernetes nodes, which ignore these policies.
     """
-    names = _host_names(document)
+    policy, document = written
+    names = _host_names(policy)
     for name in (name for name in names if name not in known):
-        (policy,) = document["policies"]
         raise UserError(
-            f"the policy {policy} has host:{name}, but no host of the mesh is called {name!r}, or several are",
+            f"the policy {policy.name} has host:{name}, but no host of the mesh is called {name!r}, or several are",
             remedy="use a name or an ID from `weavemesh status peers`; a host must join before a policy can name it",
         )
     return {**document, "hosts": {name: known[name] for name in names}} if names else dict(document)
@@ -279,7 +280,7 @@ def _entries(content: Content) -> dict[str, object]:
     return {f"{kind}/{name}": entry for kind, entries in sections.items() for name, entry in entries.items()}
 
 
-class _Dumper(yaml.SafeDumper):  # type: ignore[misc]
+class _Dumper(getattr(yaml, "CSafeDumper", yaml.SafeDumper)):  # type: ignore[misc]
     def resolve(self, kind: type, value: Any, implicit: Any) -> Any:
         """Make PyYAML quote texts such as 089 and 1e3, which `apply` can read as numbers."""
         is_number = kind is yaml.ScalarNode and implicit[0] and as_number(value) != value

@@ -24,6 +24,13 @@ ANCESTORS_MAX: Final = 16
 _ENCODED_BYTES_MAX: Final = BODY_BYTES_MAX + 2048
 
 
+def too_large() -> UserError:
+    return UserError(
+        f"the mesh file is larger than {CONTENT_BYTES_MAX >> 10} KiB, or {BODY_BYTES_MAX >> 10} KiB compressed",
+        remedy="write one policy in place of several similar ones",
+    )
+
+
 class Gateway(NamedTuple):
     """A gateway's name in the mesh file, and the peer ID to which it resolved when the revision was signed."""
 
@@ -65,10 +72,7 @@ class Content(Struct, frozen=True, kw_only=True):
         encoded = msgspec.json.encode(self)
         body = zlib.compress(encoded) if self != Content() else b""
         if len(encoded) > CONTENT_BYTES_MAX or len(body) > BODY_BYTES_MAX:
-            raise UserError(
-                f"the mesh file is larger than {CONTENT_BYTES_MAX >> 10} KiB, or {BODY_BYTES_MAX >> 10} KiB compressed",
-                remedy="write one policy in place of several similar ones",
-            )
+            raise too_large()
         return body
 
 

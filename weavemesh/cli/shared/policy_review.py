@@ -23,10 +23,10 @@ from weavemesh.policy import codes
 from weavemesh.policy.bare_words import KnownNames, Mistake
 from weavemesh.policy.family_gaps import family_gaps
 from weavemesh.policy.formats.files import PolicyFiles
-from weavemesh.policy.formats.read import display_name, read, split
+from weavemesh.policy.formats.read import Written, display_name, read
 from weavemesh.policy.ineffective import ineffective_rules
 from weavemesh.policy.label_values import NAME_KEYS, policy_conditions
-from weavemesh.policy.mistakes import Written, mistakes, needs_names, words_of
+from weavemesh.policy.mistakes import mistakes, needs_names, words_of
 from weavemesh.policy.preview.unmatched import unmatched
 from weavemesh.policy.requests import POLICIES
 from weavemesh.policy.selector import Requirement
@@ -44,8 +44,7 @@ def review(
 
     `signed_names` are the keys of `names` in the same mesh file, and `signed_before` are the applied policies.
     """
-    singles = (single for document in files.documents for single in split(document))
-    policies = [Written(read(single, is_mesh_file=True)[0], single) for single in singles]
+    policies = files.policies
     known = _known_names(agent, policies, report=report, signed_names=signed_names)
     mesh = mesh_networks(report)
     refused: list[tuple[str, Mistake]] = []

@@ -8,6 +8,7 @@ import msgspec
 
 from weavemesh.base.errors import UserError
 from weavemesh.base.formatting import printable
+from weavemesh.base.types import IPNetwork
 from weavemesh.policy.domains.patterns import plain_name
 
 T = TypeVar("T")
@@ -52,7 +53,7 @@ _LABEL: Final = r"[a-z0-9_]([-a-z0-9_]{0,61}[a-z0-9])?"
 DOMAIN_NAME = re.compile(rf"(\*\.)?({_LABEL}\.)+{_LABEL}")
 """Matches the domain names that ClusterNetworkPolicy accepts, with the label length limit of DNS."""
 _DOMAIN_CHARACTERS_MAX: Final = 253
-_PATH = re.compile(r" - at .*`\$([^`]*)`$")
+_PATH = re.compile(r" - at (?:`key` in )?`\$([^`]*)`$")
 _WRONG_TYPE = re.compile(r"Expected `([^`]+)`, got `([^`]+)`")
 _OUT_OF_RANGE = re.compile(r"Expected `\w+`(?: of length)? (<=|>=) (\d+)")
 _UNKNOWN_FIELD = re.compile(r"Object contains unknown field (`[^`]+`)")
@@ -73,7 +74,7 @@ class InvalidValue(ValueError):
     """Raised by validation in `__post_init__`. It is a ValueError so that msgspec adds the field's path."""
 
     def __init__(self, sentence: str, *, remedy: str) -> None:
-        super().__init__(sentence)
+        super().__init__(sentence[:SENTENCE_CHARACTERS_MAX])
         self.remedy = remedy
 
 
@@ -127,10 +128,10 @@ def refuse_list(text: str) -> None:
         raise InvalidValue(f"{text!r} is read as a single value", remedy=_BRACKETS)
 
 
-def network(text: str) -> str:
-    """Return the network in CIDR notation without host bits. Raises InvalidValue if `text` is not a network."""
+def network(text: str) -> IPNetwork:
+    """Return the network without host bits. Raises InvalidValue if `text` is not a network."""
     try:
-        return str(ip_network(text, strict=False))
+        return ip_network(text, strict=False)
     except ValueError:
         raise InvalidValue(f"{text!r} is not a network", remedy="write it like 10.0.0.0/8 or fd00::/8") from None
 
@@ -149,9 +150,3 @@ def domain(text: str) -> str:
     else:
         remedy = "write the whole name, like api.example.com or *.example.com"
     raise InvalidValue(f"{text!r} is not a domain name", remedy=remedy)
-
-
-def is_proper_subnet(inner: str, outer: str) -> bool:
-    """Return whether `inner` is a proper subnet of `outer`. Both must be in CIDR notation without host bits."""
-    part, whole = ip_network(inner), ip_network(outer)
-    return part.prefixlen > whole.prefixlen and part.supernet(new_prefix=whole.prefixlen) == whole

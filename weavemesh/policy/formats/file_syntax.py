@@ -1,29 +1,34 @@
 """Parses YAML or JSON as kubectl does, and explains syntax errors. This module does no I/O.
 
 PyYAML's safe loader rejects input that kubectl accepts, such as unknown tags and reused anchor names. It also turns
-labels into dates and booleans, and discards line numbers. This module therefore has its own loader.
+labels into dates and booleans, and discards line numbers. This module therefore has its own loader, which also
+stops at the first value beyond a limit.
 """
 
 import json
 import re
 from collections.abc import Iterator
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 import yaml
-from yaml.composer import Composer
-from yaml.constructor import BaseConstructor
-from yaml.resolver import BaseResolver
 
 from weavemesh.base.errors import UserError
 from weavemesh.base.formatting import printable
+from weavemesh.policy.formats.fields import SENTENCE_CHARACTERS_MAX
 
-ALIASED_VALUES_MAX: Final = 1_000_000
-"""Maximum number of values that YAML aliases may expand to.
+VALUES_MAX: Final = 250_000
+"""Maximum number of keys and values in all files of one command, with YAML aliases expanded.
 
-Nested aliases can produce billions of values from a few lines. A typical policy has about 50.
+Nested aliases can produce billions of values from a few lines. A typical policy has about 50, and a large rendered Helm
+chart with its CustomResourceDefinitions about 150,000.
 """
+DOCUMENT_VALUES_MAX: Final = 100_000
+"""The same for one document. The largest valid mesh file has fewer, so a much larger one is not read to its end."""
 VALUE_CHARACTERS: Final = 100
-"""Number of characters in a string that count as one extra value towards the limit on the expansion of YAML aliases."""
+"""Number of characters in a string that count as one extra value towards VALUES_MAX."""
+DEPTH_MAX: Final = 100
+"""Maximum nesting of lists and mappings. A policy has about 10 levels, and a CustomResourceDefinition about 40."""
+ONLY_POLICIES: Final = "give only the policies, and write one policy in place of several similar ones"
 
 TEMPLATE: Final = re.compile(r"\{\{|\{%|\$\{")
 TYPOGRAPHIC: Final = re.compile(r"(?<!\w)[\u2010-\u2015\u2018-\u201f\u2212«»]|[\u201c-\u201f«»]")
@@ -31,7 +36,12 @@ TYPOGRAPHIC_REMEDY: Final = "type plain quotes and hyphens instead; word process
 
 _PARSER: Final = getattr(yaml, "CBaseLoader", yaml.BaseLoader)
 """The C parser is preferred, because only it accepts a tab as whitespace within a line, as kubectl does."""
+_WRONG_FILE: Final = "check that this is the right file"
 _TEXT_TAG: Final = "tag:yaml.org,2002:str"
+_JSON_TOKEN: Final = re.compile(r'"(?:[^"\\]++|\\.)*+"?|[][{},:]')
+_TAG_DIRECTIVE: Final = re.compile(r"%TAG(?<![^\n\x85\u2028\u2029]%TAG)")
+_EXPLAINED_LINES_MAX: Final = 5000
+"""Number of lines before a syntax error that are searched for its cause."""
 _NULLS: Final = ("", "~", "null", "Null", "NULL")
 _SPACES: Final = r"[\xa0\u2000-\u200a\u202f\u3000]"
 _KUBECTL_SUMMARY: Final = re.compile(
@@ -51,6 +61,8 @@ _LEFTOVERS: Final = (
 
 class Table(dict[str, Any]):
     """A parsed mapping that records the line number of each key, and any duplicate keys."""
+
+    __slots__ = ("lines", "repeated")
 
     def __init__(self) -> None:
         self.lines: dict[str, int] = {}
@@ -75,13 +87,37 @@ class Table(dict[str, Any]):
 class Unquoted(str):
     """An unquoted YAML scalar, which is read as a number where a number is expected and as text elsewhere."""
 
+    __slots__ = ()
+
 
 class Tagged(Unquoted):
     """The rest of a scalar that begins with an unquoted `!`, which YAML takes for a tag."""
 
+    __slots__ = ()
 
-def parse(text: str, *, name: str, command: str) -> list[Any]:
-    """Return the documents in `text`. Raises UserError if it is neither valid YAML nor valid JSON.
+
+class Budget:
+    """Counts the values in the files of one command."""
+
+    def __init__(self) -> None:
+        self.values = self.values_max = 0
+
+    def begin_document(self) -> None:
+        self.values_max = min(self.values + DOCUMENT_VALUES_MAX, VALUES_MAX)
+
+    @property
+    def limit(self) -> str:
+        """The limit that the current document reaches first."""
+        if self.values_max == VALUES_MAX:
+            return f"{VALUES_MAX:,} keys and values in all files"
+        return f"{DOCUMENT_VALUES_MAX:,} keys and values in one document"
+
+    def exceeded(self, name: str) -> UserError:
+        return UserError(f"{name} is too large: there are more than {self.limit}", remedy=ONLY_POLICIES)
+
+
+def parse(text: str, *, name: str, command: str, budget: Budget) -> list[Any]:
+    """Return the documents in `text`. Raises UserError if it is neither valid YAML nor valid JSON, or exceeds a limit.
 
     `name` and `command` identify the file and the command that reads it in error messages.
     """
@@ -90,15 +126,20 @@ def parse(text: str, *, name: str, command: str) -> list[Any]:
             f"{name} is a summary from kubectl, which lacks the complete policies",
             remedy="save them with `kubectl get networkpolicy -o yaml`",
         )
-    text = _without_invisible(text)
+    text, before = _without_invisible(text), budget.values
     try:
         try:
-            return list(_json_documents(text))
+            return _json_documents(text, name=name, budget=budget)
         except json.JSONDecodeError as error:
-            not_json = error
-        return list(yaml.load_all(text, _Loader))
-    except (RecursionError, ValueError) as error:
+            not_json, budget.values = error, before
+        # As in kubectl. The parser's time grows with the square of the number of these directives.
+        if _TAG_DIRECTIVE.search(text):
+            raise UserError(f"{name} has a %TAG directive", remedy="remove it")
+        return list(_Loader(text, name=name, budget=budget).documents())
+    except RecursionError as error:
         raise too_deep(name) from error
+    except ValueError as error:
+        raise UserError(f"{name} has a number with thousands of digits", remedy=_WRONG_FILE) from error
     except yaml.reader.ReaderError as error:
         line = text.count("\n", 0, text.find(chr(error.character))) + 1
         raise UserError(
@@ -120,20 +161,21 @@ def template_remedy(command: str) -> str:
 
 
 def too_deep(name: str) -> UserError:
-    """Return the error for a file that exceeds Python's limit on recursion or on integer size."""
-    return UserError(f"{name} is nested too deeply, or has a huge number", remedy="check that this is the right file")
+    return UserError(f"{name} is nested too deeply, with more than {DEPTH_MAX} levels", remedy=_WRONG_FILE)
 
 
 def _without_invisible(text: str) -> str:
     """Normalize invisible characters, such as special spaces from web pages and tabs on otherwise empty lines."""
-    text = re.sub(r"[\u200b\u2060\ufeff]", "", text)
-    text = re.sub(rf"(?<!\w){_SPACES}|{_SPACES}(?!\w)", " ", text)
-    text = re.sub(r"(?m)^[ \t]+(?=#|$)", lambda blanks: blanks[0].expandtabs(), text)
+    if not text.isascii():
+        text = re.sub(r"[\u200b\u2060\ufeff]", "", text)
+        text = re.sub(rf"{_SPACES}(?:(?<!\w.)|(?!\w))", " ", text)
+    if "\t" in text:
+        text = re.sub(r"(?m)^ *+\t[ \t]*+(?=#|$)", lambda blanks: blanks[0].expandtabs(), text)
     return text.replace("\n---#", "\n--- #")
 
 
-def _json_documents(text: str) -> Iterator[Any]:
-    """Yield each document from a sequence of concatenated JSON documents."""
+def _json_documents(text: str, *, name: str, budget: Budget) -> list[Any]:
+    """Return the documents in a sequence of concatenated JSON documents."""
 
     def table(pairs: list[tuple[str, Any]]) -> Table:
         made = Table()
@@ -142,85 +184,129 @@ def _json_documents(text: str) -> Iterator[Any]:
         return made
 
     decoder, start, end = json.JSONDecoder(object_pairs_hook=table), re.compile(r"\S"), 0
+    documents = []
     while opening := start.search(text, end):
+        _count_json(text, opening.start(), name=name, budget=budget)
         document, end = decoder.raw_decode(text, opening.start())
-        yield document
+        documents.append(document)
+    return documents
 
 
-class _Loader(Composer, BaseConstructor, BaseResolver):  # type: ignore[misc]
+def _count_json(text: str, start: int, *, name: str, budget: Budget) -> None:
+    """Count the values of the JSON document at `start`, and raise UserError if they are too many or too deep.
+
+    The decoder itself cannot be stopped before it has built all of them.
+    """
+    budget.begin_document()
+    budget.values += 1
+    depth = 0
+    for token in _JSON_TOKEN.finditer(text, start) if text[start] in "[{" else ():
+        if (character := text[token.start()]) in "]}":
+            depth -= 1
+        elif character != '"':
+            budget.values += 1
+            depth += character in "[{"
+        if depth > DEPTH_MAX:
+            raise too_deep(name)
+        if not depth or budget.values > budget.values_max:
+            break
+    if budget.values > budget.values_max:
+        raise budget.exceeded(name)
+
+
+class _Anchor(NamedTuple):
+    event: Any
+    value: Any
+    size: int
+    """The number of values that an alias of it expands to."""
+
+
+class _Loader:
     """A YAML loader that ignores type tags and produces only None, strings, lists and `Table` objects."""
 
-    def __init__(self, text: str) -> None:
-        Composer.__init__(self)
-        BaseConstructor.__init__(self)
-        BaseResolver.__init__(self)
-        parser = _PARSER(text)
-        self.check_event, self.peek_event, self.get_event = parser.check_event, parser.peek_event, parser.get_event
-        self.dispose = parser.dispose
-        self._anchors: dict[str, tuple[yaml.Node, int]] = {}
-        """The node of each anchor, and the number of values that it expands to."""
-        self._written = self._aliased = 0
+    def __init__(self, text: str, *, name: str, budget: Budget) -> None:
+        self._next_event = _PARSER(text).get_event
+        self._name, self._budget = name, budget
+        self._anchors: dict[str, _Anchor] = {}
 
-    def compose_node(self, parent: yaml.Node | None, index: object) -> yaml.Node:
-        """Compose the next YAML node.
+    def documents(self) -> Iterator[Any]:
+        while event := self._next_event():
+            if isinstance(event, yaml.NodeEvent):
+                self._budget.begin_document()
+                yield self._value(event, depth=0)
 
-        This override tracks anchors itself, so that it can limit how far aliases expand and let an anchor name be
-        redefined.
-        """
-        event, before = self.peek_event(), self._written + self._aliased
-        if isinstance(event, yaml.AliasEvent):
-            return self._alias(self.get_event())
-        anchor, event.anchor = event.anchor, None
-        # The composer would discard the tag of `! text`.
-        if isinstance(event, yaml.ScalarEvent) and event.tag == "!" and not event.style:
-            event.tag = "!!"
-        self._written += 1 + len(getattr(event, "value", "")) // VALUE_CHARACTERS
-        node = super().compose_node(parent, index)
-        if anchor is not None:
-            self._anchors[anchor] = node, self._written + self._aliased - before
-        return node
+    def _value(self, event: Any, *, depth: int) -> Any:
+        """Return the value that begins with `event`."""
+        kind, budget = type(event), self._budget
+        if kind is yaml.AliasEvent:
+            return self._alias(event)
+        if depth > DEPTH_MAX:
+            raise too_deep(self._name)
+        before = budget.values
+        budget.values += 1 + len(event.value) // VALUE_CHARACTERS if kind is yaml.ScalarEvent else 1
+        if budget.values > budget.values_max:
+            raise budget.exceeded(self._name)
+        value: Any
+        if kind is yaml.ScalarEvent:
+            value = _scalar(event)
+        elif kind is yaml.MappingStartEvent:
+            value = self._mapping(depth + 1)
+        else:
+            value = []
+            while type(item := self._next_event()) is not yaml.SequenceEndEvent:
+                value.append(self._value(item, depth=depth + 1))
+        if event.anchor is not None:
+            self._anchors[event.anchor] = _Anchor(event, value, budget.values - before)
+        return value
 
-    def _alias(self, event: yaml.AliasEvent) -> yaml.Node:
-        if event.anchor not in self._anchors:
+    def _alias(self, event: Any) -> Any:
+        if (anchor := self._anchors.get(event.anchor)) is None:
             raise _invalid(f"*{event.anchor} has no anchor before it", event)
-        node, size = self._anchors[event.anchor]
-        self._aliased += size
-        if self._aliased > ALIASED_VALUES_MAX:
-            raise _invalid(f"its aliases expand to more than {ALIASED_VALUES_MAX} values", event)
-        return node
+        self._budget.values += anchor.size
+        if self._budget.values > self._budget.values_max:
+            raise UserError(
+                f"{self._name} is too large: its aliases expand to more than {self._budget.limit}, in line "
+                f"{event.start_mark.line + 1}",
+                remedy="repeat less, and write one policy in place of several similar ones",
+            )
+        return anchor.value
 
-    def resolve(self, kind: type, _value: str | None, implicit: Any) -> str:
-        """Return the tag for an untagged node. Only quoted and block scalars are known to be strings."""
-        return _TEXT_TAG if kind is yaml.ScalarNode and implicit[1] else "?"
-
-    def construct_scalar(self, node: yaml.ScalarNode) -> str | None:
-        if node.tag == _TEXT_TAG:
-            return str(node.value)
-        if node.tag.startswith("!"):
-            return Tagged(node.value)
-        return None if node.value in _NULLS else Unquoted(node.value)
-
-    def construct_mapping(self, node: yaml.MappingNode) -> Table:
+    def _mapping(self, depth: int) -> Table:
         table, merged = Table(), []
-        for key, value_node in node.value:
-            value = self.construct_object(value_node)
-            if not isinstance(key, yaml.ScalarNode):
+        while type(key := self._next_event()) is not yaml.MappingEndEvent:
+            is_quoted = type(self._value(key, depth=depth)) is str
+            written = self._anchors[key.anchor].event if type(key) is yaml.AliasEvent else key
+            if type(written) is not yaml.ScalarEvent:
                 raise _invalid("a key is not a string", key)
-            if key.value == "<<" and not (key.tag == _TEXT_TAG and isinstance(value, str)):
+            value = self._value(self._next_event(), depth=depth)
+            if written.value == "<<" and not (is_quoted and isinstance(value, str)):
                 sources = value if isinstance(value, list) else [value]
                 if not all(isinstance(source, Table) for source in sources):
                     raise _invalid("<< needs a mapping or a list of mappings", key)
                 merged += sources
             else:
-                table.add(key.value, value)
-                table.lines[key.value] = key.start_mark.line + 1
+                table.add(written.value, value)
+                table.lines[written.value] = key.start_mark.line + 1
         for source in merged:
+            self._budget.values += len(source)
+            if self._budget.values > self._budget.values_max:
+                raise self._budget.exceeded(self._name)
             for name in [name for name in source if name not in table]:
                 table[name], table.lines[name] = source[name], source.lines[name]
         return table
 
 
-def _invalid(problem: str, place: yaml.Event | yaml.Node) -> Any:
+def _scalar(event: Any) -> str | None:
+    """Return the value of a scalar. Only quoted and block scalars are known to be strings."""
+    tag = event.tag
+    if tag == _TEXT_TAG or (tag is None and event.style):
+        return str(event.value)
+    if tag and tag.startswith("!") and not (tag == "!" and event.style):
+        return Tagged(event.value)
+    return None if event.value in _NULLS else Unquoted(event.value)
+
+
+def _invalid(problem: str, place: Any) -> Any:
     return yaml.MarkedYAMLError(problem=problem, problem_mark=place.start_mark)
 
 
@@ -234,11 +320,10 @@ def _leftover(numbered: list[tuple[int, str]], name: str) -> UserError | None:
 
 def _explained(text: str, name: str, language: str, problem: str, line: int, command: str) -> UserError:
     """Return the error for a syntax problem, searching earlier lines of the same document for the likely cause."""
-    lines = text.split("\n")[:line]
-    first = max((number for number, content in enumerate(lines[:-1], 1) if content.startswith("---")), default=0)
-    numbered = [
-        (number, re.sub(r"(^|\s)#.*", "", content)) for number, content in enumerate(lines, 1) if number > first
-    ]
+    skipped = max(line - _EXPLAINED_LINES_MAX, 0)
+    lines = list(enumerate(text.split("\n", line)[skipped:line], skipped + 1))
+    first = max((number for number, content in lines[:-1] if content.startswith("---")), default=0)
+    numbered = [(number, re.sub(r"(^|\s)#.*", "", content)) for number, content in lines if number > first]
     if error := _leftover(numbered, name):
         return error
     for number, content in numbered:
@@ -255,4 +340,7 @@ def _explained(text: str, name: str, language: str, problem: str, line: int, com
             return UserError(f"{name} has ! without quotes in line {line}", remedy=f'write "{negated[1]}"')
         if number == line and re.search(r"\bto:\s+domain:\s", content):
             return UserError(f"{name} has a space after `domain:` in line {line}", remedy="remove it")
-    return UserError(f"{name} is not valid {language}: {printable(problem)} in line {line}", remedy="correct it")
+    return UserError(
+        f"{name} is not valid {language}: {printable(problem[:SENTENCE_CHARACTERS_MAX])} in line {line}",
+        remedy="correct it",
+    )

@@ -10,20 +10,28 @@ from contextlib import suppress
 from difflib import get_close_matches
 from typing import Any, Final
 
+import msgspec
 from msgspec.structs import astuple
 
 from weavemesh.base import node_remedies
 from weavemesh.base.errors import UserError
-from weavemesh.base.formatting import printable
+from weavemesh.base.formatting import abridged, printable
 from weavemesh.base.own_pod import with_node_note
+from weavemesh.mesh.directory.document import UNPACKED_BYTES_MAX
 from weavemesh.policy.formats import file_syntax
-from weavemesh.policy.formats.fields import PolicyInvalid
-from weavemesh.policy.formats.read import display_name, read, split
+from weavemesh.policy.formats.fields import SENTENCE_CHARACTERS_MAX, PolicyInvalid
+from weavemesh.policy.formats.read import Written, count_exceptions, display_name, read, split, too_many_policies
 from weavemesh.policy.formats.short_form import refuse_excepted_hosts
+from weavemesh.policy.model import Policy
 
 _KINDS: Final = ("NetworkPolicy", "ClusterNetworkPolicy")
 _NUMBERS: Final = ("port", "ports", "endPort", "priority", "number", "start", "end")
 """Fields whose unquoted values are parsed as numbers."""
+_NUMBER_MAX: Final = 10**18
+"""Larger numbers are clamped to this one, because they parse as infinity or cannot be printed."""
+_DOUBTFUL: Final = re.compile(r"[^\0-z]")
+"""Finds a brace or a character beyond ASCII. Other texts need no further check."""
+_SKIPPED_KINDS_MAX: Final = 50
 _SELECTORS: Final = ("for", "from", "to", "labels")
 _SPEC_FIELDS: Final = ("podSelector", "policyTypes", "ingress", "egress")
 _OBJECT_FIELDS: Final = ("apiVersion", "kind", "metadata", "spec", "status")
@@ -36,11 +44,17 @@ class PolicyFiles:
     command = "weavemesh policy apply"
     """The command to mention in remedies."""
     is_mesh_file = False
+    bytes_max = UNPACKED_BYTES_MAX
+    """Maximum size of the policies as JSON. What they are stored in is a little larger, and is checked again."""
+    too_large = staticmethod(too_many_policies)
 
     def __init__(self) -> None:
         self.documents: list[dict[str, Any]] = []
+        self.policies: list[Written] = []
         self._by_name: dict[str, tuple[object, str, int | None]] = {}
         """Each policy's fields, file and line, by policy name."""
+        self._budget = file_syntax.Budget()
+        self._bytes = self._exceptions = 0
         self._namespace = ""
         self._skipped: Counter[str] = Counter()
         self._warnings: list[str] = []
@@ -50,10 +64,10 @@ class PolicyFiles:
         """Add the policies in `text`, the content of the file `name`. Raises UserError if the file is invalid."""
         self._file = name
         try:
-            for table in self._objects(file_syntax.parse(text, name=name, command=self.command)):
+            for table in self._objects(file_syntax.parse(text, name=name, command=self.command, budget=self._budget)):
                 if (rest := self.take_sections(table)) and self._is_policy(rest):
                     self._add(rest)
-        # Since Python 3.12, the JSON parser accepts deeper nesting than recursive Python functions can traverse.
+        # Aliases can nest values more deeply than they are written.
         except RecursionError as error:
             raise file_syntax.too_deep(name) from error
 
@@ -77,7 +91,7 @@ class PolicyFiles:
         skipped.
         """
         if self._skipped:
-            kinds = ", ".join(f"{count} {kind}" for kind, count in self._skipped.items())
+            kinds = abridged([f"{count} {kind}" for kind, count in self._skipped.items()], at_most=_SKIPPED_KINDS_MAX)
             yield printable(f"skipped objects that are not network policies: {kinds}")
         if self._namespace:
             yield printable(
@@ -134,28 +148,37 @@ class PolicyFiles:
 
     def _add(self, table: file_syntax.Table) -> None:
         document = self.plain(self._stripped(table) if "kind" in table else table)
+        if len(msgspec.json.encode(document)) > self.bytes_max:
+            raise self.too_large()
         try:
             policies = read(document, is_local=True, is_mesh_file=self.is_mesh_file)
             if "kind" not in document:
                 refuse_excepted_hosts(document)
         except PolicyInvalid as invalid:
             raise self.error(invalid.sentence, invalid.remedy, _line(table, invalid.at)) from invalid
-        repeated = set()
-        for policy in policies:
-            line = _line(table, "") if "kind" in table else table["policies"].lines.get(policy.name)
-            if policy.name not in self._by_name:
-                self._by_name[policy.name] = astuple(policy), self._file, line
-            elif self._by_name[policy.name][0] == astuple(policy):
-                repeated.add(policy.name)
-            else:
-                _, file, first = self._by_name[policy.name]
+        added = [written for written in map(Written, policies, split(document)) if self._is_new(written.policy, table)]
+        documents = [document] if added and len(added) == len(policies) else [dict(part) for _, part in added]
+        self._bytes += sum(len(msgspec.json.encode(document)) for document in documents)
+        if self._bytes > self.bytes_max:
+            raise self.too_large()
+        self.policies += added
+        self.documents += documents
+
+    def _is_new(self, policy: Policy, table: file_syntax.Table) -> bool:
+        """Note a policy of `table`. Return False if it was given before. Raises UserError if only its name was."""
+        line = _line(table, "") if "kind" in table else table["policies"].lines.get(policy.name)
+        if policy.name in self._by_name:
+            fields, file, first = self._by_name[policy.name]
+            if fields != astuple(policy):
                 sentence = f"another policy is also named {policy.name} ({file}{f', line {first}' if first else ''})"
                 raise self.error(sentence, "rename one of them", line)
-        if repeated:
-            pairs = zip(policies, split(document), strict=True)
-            self.documents += [dict(part) for policy, part in pairs if policy.name not in repeated]
-        elif policies:
-            self.documents.append(document)
+            return False
+        try:
+            self._exceptions = count_exceptions(policy, before=self._exceptions)
+        except PolicyInvalid as invalid:
+            raise self.error(invalid.sentence, invalid.remedy, line) from invalid
+        self._by_name[policy.name] = astuple(policy), self._file, line
+        return True
 
     def _stripped(self, table: file_syntax.Table) -> file_syntax.Table:
         """Return the object without its namespace and without the fields that the API server adds."""
@@ -226,6 +249,8 @@ class PolicyFiles:
             raise UserError(f"{self._file} {where}", remedy=remedy)
 
     def _check_text(self, text: str, line: int | None, *, is_free: bool = False) -> None:
+        if not _DOUBTFUL.search(text):
+            return
         if not is_free and file_syntax.TEMPLATE.search(text):
             raise self.error(
                 f"{text[:80]!r} is a template placeholder", file_syntax.template_remedy(self.command), line
@@ -249,7 +274,8 @@ class PolicyFiles:
 
 
 def _error(file: str, line: int | None, sentence: str, remedy: str) -> UserError:
-    return UserError(f"{file}: {f'line {line}: ' if line else ''}{printable(sentence)}", remedy=remedy)
+    place = f"{file}: line {line}" if line else file
+    return UserError(f"{place}: {printable(sentence[: 2 * SENTENCE_CHARACTERS_MAX])}", remedy=remedy)
 
 
 def _may_restrict_traffic(kind: str, group: str, spec: object) -> bool:
@@ -280,10 +306,9 @@ def as_number(text: str) -> int | float | str:
     """Parse a number as kubectl does, or return the text if it is not a number."""
     digits = text.replace("_", "")
     with suppress(ValueError):
-        return int(digits, 8 if re.fullmatch(r"0[0-7]+", digits) else 0)
+        return max(-_NUMBER_MAX, min(int(digits, 8 if re.fullmatch(r"0[0-7]+", digits) else 0), _NUMBER_MAX))
     if re.fullmatch(r"[-+]?(\.[0-9]+|[0-9]+(\.[0-9]*)?)([eE][-+]?[0-9]+)?", digits):
-        # Clamp the value, because a very large number parses as infinity.
-        number = max(-1e18, min(float(digits), 1e18))
+        number = float(max(-_NUMBER_MAX, min(float(digits), _NUMBER_MAX)))
         return int(number) if number.is_integer() else number
     return str(text)
 

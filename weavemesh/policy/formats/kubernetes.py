@@ -11,8 +11,9 @@ from msgspec import Meta, Struct, field
 from msgspec.structs import replace
 
 from weavemesh.policy import model
-from weavemesh.policy.formats.fields import InvalidValue, PolicyInvalid, convert, domain, is_proper_subnet, network
+from weavemesh.policy.formats.fields import InvalidValue, PolicyInvalid, convert, domain, network
 from weavemesh.policy.model import Action, Network, Peer, Pods, Policy, PortName, PortRange, Protocol, Rule
+from weavemesh.policy.networks import is_within
 from weavemesh.policy.selector import EVERYTHING, Requirement, Selector
 
 T = TypeVar("T")
@@ -75,11 +76,11 @@ class _IPBlock(_Object, frozen=True):
         self.read()
 
     def read(self) -> Network:
-        block = Network(network(self.cidr), tuple(map(network, self.excluded or ())))
-        for excepted in block.excepted:
-            if not is_proper_subnet(excepted, block.block):
-                raise InvalidValue(f"{excepted} is not a subnet of {block.block}", remedy="exclude a smaller network")
-        return block
+        block, exceptions = network(self.cidr), [*map(network, self.excluded or ())]
+        for excepted in exceptions:
+            if excepted == block or not is_within(excepted, block):
+                raise InvalidValue(f"{excepted} is not a subnet of {block}", remedy="exclude a smaller network")
+        return Network(str(block), tuple(map(str, exceptions)))
 
 
 class _Peer(_Object, frozen=True):
@@ -222,7 +223,9 @@ class _ClusterEgressPeer(_ClusterPods, frozen=True):
         if self.domain_names is not None:
             return (model.Domains(tuple(dict.fromkeys(map(domain, self.domain_names)))),)
         return (
-            super().read_peers() if self.networks is None else tuple(Network(network(block)) for block in self.networks)
+            super().read_peers()
+            if self.networks is None
+            else tuple(Network(str(network(block))) for block in self.networks)
         )
 
 

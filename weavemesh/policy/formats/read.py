@@ -2,10 +2,12 @@
 
 import re
 from collections.abc import Iterator, Mapping
-from typing import Any, assert_never
+from typing import Any, Final, NamedTuple, assert_never
 
 from msgspec.structs import replace
 
+from weavemesh.base.errors import UserError
+from weavemesh.mesh.directory.document import POLICIES_BYTES_MAX, UNPACKED_BYTES_MAX
 from weavemesh.mesh.directory.model import CLUSTER_LABEL
 from weavemesh.policy import model
 from weavemesh.policy.cluster_scope import in_cluster, names_nodes, with_plain_hosts
@@ -25,6 +27,18 @@ from weavemesh.policy.stable_labels import CONTROLLER_LABELS
 
 POLICY_NAME = re.compile(r"[a-z0-9]([a-z0-9.-]{0,251}[a-z0-9])?")
 """Matches valid policy names. As in Kubernetes, these are DNS subdomain names."""
+EXCEPTIONS_MAX: Final = 20_000
+"""Maximum number of exceptions in new policies, each counted once for every network of its rule that contains it.
+
+Each such pair is an nftables rule. Only networks that lie inside each other can reach this within the limit in bytes.
+"""
+
+
+class Written(NamedTuple):
+    """A policy of a file, with the document that has only this policy."""
+
+    policy: Policy
+    document: Mapping[str, Any]
 
 
 def split(document: Mapping[str, Any]) -> tuple[Mapping[str, Any], ...]:
@@ -54,6 +68,29 @@ def read(document: Mapping[str, Any], *, is_local: bool = False, is_mesh_file: b
         raise PolicyInvalid(
             f"{display_name(document)}: {invalid.sentence}", remedy=invalid.remedy, at=invalid.at
         ) from invalid
+
+
+def too_many_policies() -> UserError:
+    """Return the error for local policies that their host could not publish."""
+    return UserError(
+        f"there are too many policies for one host, which can have {UNPACKED_BYTES_MAX >> 10} KiB of them, or "
+        f"{POLICIES_BYTES_MAX >> 10} KiB compressed",
+        remedy="delete others, or write one policy in place of several similar ones",
+    )
+
+
+def count_exceptions(policy: Policy, *, before: int) -> int:
+    """Add a new policy's exceptions to those `before` it. Raises PolicyInvalid if there are too many.
+
+    `read` cannot refuse them, because stored policies must keep their meaning.
+    """
+    peers = (peer for direction in DIRECTIONS for rule in policy.rules(direction) or () for peer in rule.peers or ())
+    if (count := before + sum(len(peer.excepted) for peer in peers if isinstance(peer, Network))) > EXCEPTIONS_MAX:
+        raise PolicyInvalid(
+            f"with {policy.name}, the networks of the policies have more than {EXCEPTIONS_MAX:,} exceptions in all",
+            remedy="remove the networks that lie inside another one of the same rule",
+        )
+    return count
 
 
 def closed(document: object, *, is_local: bool) -> Policy:

@@ -24,14 +24,16 @@ policies:
 """
 
 import re
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
+from functools import cached_property
+from itertools import chain
 from typing import Any, Final, Literal, TypeVar, cast
 
 from msgspec import UNSET, Struct, UnsetType, field
 from msgspec.structs import replace
 
 from weavemesh.base.host_port import DNS_PORT
-from weavemesh.base.types import CLUSTER_NAME
+from weavemesh.base.types import CLUSTER_NAME, IPNetwork
 from weavemesh.mesh.directory.model import CLUSTER_LABEL
 from weavemesh.policy import model
 from weavemesh.policy.cluster_scope import PLAIN_HOSTS
@@ -40,11 +42,11 @@ from weavemesh.policy.formats.fields import (
     PolicyInvalid,
     convert,
     domain,
-    is_proper_subnet,
     network,
     refuse_list,
 )
 from weavemesh.policy.model import Domains, Hosts, Network, Peer, Pods, Policy, PortRange, Protocol, Resolvers, Rule
+from weavemesh.policy.networks import inside_each
 from weavemesh.policy.selector import EVERYTHING, Requirement, Selector
 
 ANY: Final = "any"
@@ -55,7 +57,9 @@ HOST_NAME: Final = re.compile(r"\w[\w.-]*")
 _DNS: Final = Rule(
     peers=(Resolvers(),), ports=(PortRange("udp", DNS_PORT, DNS_PORT), PortRange("tcp", DNS_PORT, DNS_PORT))
 )
-_ALL_NETWORKS: Final = ("0.0.0.0/0", "::/0")
+_ALL_NETWORKS: Final = (network("0.0.0.0/0"), network("::/0"))
+_REPEATED_PAIRS_MAX: Final = 10_000
+"""Number of pairs of a network and an exception up to which a rule keeps its repeated networks."""
 _NOT_EXCLUDED: Final = "a host cannot be excluded"
 _NAME_THE_ALLOWED: Final = "name only the hosts that are allowed"
 _PORTS = re.compile(r"(tcp|udp|sctp)(?:/(\d{1,5})(?:-(\d{1,5}))?)?")
@@ -92,14 +96,15 @@ class _PodPeer(_Fields, frozen=True):
 _Peers = str | _PodPeer | tuple[str | _PodPeer, ...]
 
 
-class _Rule(_Fields, frozen=True, kw_only=True):
+class _Rule(_Fields, frozen=True, kw_only=True, dict=True):
     ports: _Texts | UnsetType = UNSET
     peers: _Peers
 
     def __post_init__(self) -> None:
-        self.read()
+        _ = self.rule
 
-    def read(self) -> Rule:
+    @cached_property
+    def rule(self) -> Rule:
         ports = None if self.ports is UNSET else tuple(map(_ports, _list(self.ports)))
         peers = _peers(self.texts)
         pods = [peer.read() for peer in _list(self.peers) if isinstance(peer, _PodPeer)]
@@ -119,7 +124,7 @@ class _IngressRule(_Rule, frozen=True, kw_only=True):
                 "a domain cannot be the source of a connection",
                 remedy="name its networks, or use it with `out` and `to`",
             )
-        self.read()
+        super().__post_init__()
 
 
 class _EgressRule(_Rule, frozen=True, kw_only=True):
@@ -183,12 +188,18 @@ def refuse_excepted_hosts(document: Mapping[str, Any]) -> None:
     in a new file, this would admit the very host that it seems to except.
     """
     for name, given in document["policies"].items():
-        policy = convert(given, _Policy)
-        for rules in (policy.ingress, policy.egress):
-            texts = [text for rule in rules for text in rule.texts] if isinstance(rules, tuple) else []
-            if any(text.startswith(f"!{HOST}") for text in texts):
-                at = f"policies.{name}"
-                raise PolicyInvalid(f"`{at}`: {_NOT_EXCLUDED}", remedy=_NAME_THE_ALLOWED, at=at)
+        if any(
+            isinstance(peer, str) and peer.startswith(f"!{HOST}") for _, peers in peer_lists(given) for peer in peers
+        ):
+            at = f"policies.{name}"
+            raise PolicyInvalid(f"`{at}`: {_NOT_EXCLUDED}", remedy=_NAME_THE_ALLOWED, at=at)
+
+
+def peer_lists(policy: Mapping[str, Any]) -> Iterator[tuple[str, list[Any]]]:
+    """Yield the field `from` or `to` of each rule of a valid policy, and its items as they are written."""
+    for direction, name in (("in", "from"), ("out", "to")):
+        for rule in policy[direction] if isinstance(policy.get(direction), list) else ():
+            yield name, rule[name] if isinstance(rule[name], list) else [rule[name]]
 
 
 def selector_of(text: str, *, in_rule: bool = True) -> Selector | None:
@@ -224,7 +235,7 @@ def _rules(
         return None
     if isinstance(given, str):
         return (Rule(),) if given == ANY else ()
-    rules = tuple(_with_ids(rule.read(), ids) for rule in given)
+    rules = tuple(_with_ids(rule.rule, ids) for rule in given)
     has_domain = any(isinstance(peer, Domains) for rule in rules for peer in rule.peers or ())
     return (*rules, _DNS) if has_domain else rules
 
@@ -277,17 +288,25 @@ def _peers(texts: Sequence[str]) -> tuple[Peer, ...] | None:
         if not exceptions:
             return None
         blocks += _ALL_NETWORKS
-    for excepted in exceptions:
-        if not any(is_proper_subnet(excepted, block) for block in blocks):
-            raise InvalidValue(f"!{excepted} excludes nothing", remedy="add the larger network to the same list")
     return (
         *(_selector(text) for text in texts if text != ANY and not _NETWORK.fullmatch(text.removeprefix("!"))),
-        *(
-            Network(block, tuple(excepted for excepted in exceptions if is_proper_subnet(excepted, block)))
-            for block in blocks
-        ),
+        *_networks(blocks, exceptions),
         *([Domains(names)] if names else []),
     )
+
+
+def _networks(blocks: Sequence[IPNetwork], exceptions: Sequence[IPNetwork]) -> list[Network]:
+    """Return each block with the exceptions inside it. Raises InvalidValue if an exception is in no larger block."""
+    if not exceptions:
+        return [Network(str(block)) for block in blocks]
+    # While 0.7.0 is adjacent, ordinary rules keep their repetitions, because hosts compare hashes of the result.
+    if len(blocks) * len(exceptions) > _REPEATED_PAIRS_MAX:
+        blocks, exceptions = [*dict.fromkeys(blocks)], [*dict.fromkeys(exceptions)]
+    inside = inside_each(blocks, exceptions)
+    used = {*chain.from_iterable(inside.values())}
+    for text in (str(excepted) for excepted in exceptions if str(excepted) not in used):
+        raise InvalidValue(f"!{text} excludes nothing", remedy="add the larger network to the same list")
+    return [Network(str(block), tuple(inside[block])) for block in blocks]
 
 
 def _selector(text: str) -> Pods | Hosts:

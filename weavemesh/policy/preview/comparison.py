@@ -7,7 +7,9 @@ Sets of groups and of ports are integers, as in `bits`.
 
 from collections import defaultdict
 from collections.abc import Hashable, Iterator, Sequence
+from contextlib import suppress
 from ipaddress import IPv4Address, IPv6Address
+from math import inf
 from typing import Final, NamedTuple, TypeVar
 
 from msgspec.structs import replace
@@ -24,6 +26,7 @@ T = TypeVar("T")
 
 STEPS_MAX: Final = 3_000_000
 """Maximum number of operations on sets, which take about a second. 600 usual policies need less than a third."""
+_TAGS_PER_STEP: Final = 32
 _ELSEWHERE: Final = IPv4Address("0.0.0.1")
 
 Traffic = tuple[int, int]
@@ -47,6 +50,10 @@ class Difference(NamedTuple):
     clients: int
 
 
+class _TooManySteps(Exception):
+    """Ends the search for differences."""
+
+
 class Comparison:
     """Evaluates the policies of the mesh file before and after a change, together with those of each host."""
 
@@ -67,6 +74,7 @@ class Comparison:
         self._traffic: dict[Hashable, int] = {}
         self._verdicts: dict[Hashable, bool] = {}
         self._steps = 0
+        self._steps_max = inf
         self.uncompared = 0
         """The servers that `differences` had to leave out."""
 
@@ -93,6 +101,11 @@ class Comparison:
         self._bundles[number] = policies
         return number
 
+    def _count(self, steps: int) -> None:
+        self._steps += steps
+        if self._steps > self._steps_max:
+            raise _TooManySteps
+
     # One direction of one group
 
     def allowed(self, number: int, direction: model.Direction, *, is_after: bool) -> _Allowed:
@@ -102,8 +115,8 @@ class Comparison:
         has_internet = group.kind == "device" and INTERNET_LABEL in getattr(group.sample().entry, "labels", ())
         key = direction, group.kind, has_internet, direction == "ingress" and group.ports, bundles
         if (allowed := self._allowed.get(key)) is None:
-            allowed = self._allowed[key] = defaultdict(int)
-            self._steps += 300
+            allowed = defaultdict(int)
+            self._count(300)
             subject = _Subject(group, direction, [policy for bundle in bundles for policy in self._bundles[bundle]])
             fixed = self._beyond_policies(group, direction, has_internet=has_internet)
             for traffic, peers in fixed.items():
@@ -115,6 +128,7 @@ class Comparison:
                 is_alike = len(rules4) == len(rules6) == len(rules) and not subject.is_special
                 ipv6 = ipv4 if is_alike else self._traffic_of(subject, peer, 6, rules6)
                 allowed[ipv4, ipv6] |= peers
+            self._allowed[key] = allowed
         return allowed
 
     def _beyond_policies(self, group: Group, direction: model.Direction, *, has_internet: bool) -> _Allowed:
@@ -149,20 +163,21 @@ class Comparison:
         self, sets: list[tuple[int, tuple[T, ...]]], part: int, tags: tuple[T, ...]
     ) -> list[tuple[int, tuple[T, ...]]]:
         """Divide each set into what is inside `part`, which gets more tags, and the rest."""
-        self._steps += len(sets)
-        divided = []
+        divided, copied = [], 0
         for pair in sets:
             if inside := pair[0] & part:
                 divided.append((inside, pair[1] + tags))
+                copied += len(pair[1])
                 if inside != pair[0]:
                     divided.append((pair[0] ^ inside, pair[1]))
             else:
                 divided.append(pair)
+        self._count(len(sets) + copied // _TAGS_PER_STEP)
         return divided
 
     def _traffic_of(self, subject: "_Subject", peer: Group, version: int, rules: Sequence[model.Rule]) -> int:
         """Return the ports that are allowed for a peer which matches these rules of the subject, and no others."""
-        self._steps += 10
+        self._count(10 + len(rules))
         named = (subject.group if subject.direction == "ingress" else peer).ports
         case = subject.case, subject.is_special and (peer.kind, peer.sample().is_resolver, version)
         key = case, named, *map(id, rules)
@@ -176,7 +191,7 @@ class Comparison:
         traffic = 0
         for ports, matching in sets:
             if (case, matching) not in self._verdicts:
-                self._steps += 100
+                self._count(100 + 3 * subject.size)
                 self._verdicts[case, matching] = subject.allows(peer, version, *self.ports.sample(ports))
             traffic |= ports if self._verdicts[case, matching] else 0
         self._traffic[key] = traffic
@@ -188,7 +203,7 @@ class Comparison:
         before, after = (self.allowed(number, direction, is_after=is_after) for is_after in (False, True))
         if before is after:
             return {(traffic, traffic): peers for traffic, peers in before.items()}
-        self._steps += len(before) * len(after)
+        self._count(len(before) * len(after))
         pairs = (((old, new), some & others) for old, some in before.items() for new, others in after.items())
         return {traffic: peers for traffic, peers in pairs if peers}
 
@@ -198,8 +213,6 @@ class Comparison:
         for number in bits.each(self.groups.all & ~self._only_servers):
             before, after = (self.allowed(number, "egress", is_after=is_after) for is_after in (False, True))
             alike[id(before), id(after)] |= 1 << number
-            if self._steps > STEPS_MAX:
-                return
         usual: _Both = defaultdict(int)
         unusual: dict[tuple[int, tuple[Traffic, Traffic]], int] = defaultdict(int)
         for clients in alike.values():
@@ -207,9 +220,7 @@ class Comparison:
             usual[most := max(both, key=lambda traffic: both[traffic].bit_count())] |= clients
             for traffic in both.keys() - {most}:
                 unusual[both[traffic], traffic] |= clients
-        self._steps += sum(4 * servers.bit_count() for servers, _ in unusual)
-        if self._steps > STEPS_MAX:
-            return
+        self._count(sum(4 * servers.bit_count() for servers, _ in unusual))
         exceptions: dict[int, _Both] = defaultdict(lambda: defaultdict(int))
         for (servers, traffic), clients in unusual.items():
             for server in bits.each(servers):
@@ -218,7 +229,7 @@ class Comparison:
             if server not in exceptions:
                 yield usual
                 continue
-            self._steps += len(usual)
+            self._count(len(usual))
             both = exceptions[server]
             others = ~bits.union(both.values())
             for traffic, clients in usual.items():
@@ -233,15 +244,16 @@ class Comparison:
         """Return all that opens or closes. A group counts as its own client, even if it has only one member."""
         found: dict[Hashable, dict[tuple[bool, int, int | None], int]] = {}
         alike: dict[Hashable, int] = defaultdict(int)
-        for server, egress in enumerate(self._egress_by_server()):
-            if self._steps > STEPS_MAX:
-                break
-            group, is_dns = self.groups.groups[server], self.groups.dns >> server & 1
-            bundles = [selecting[server] for selecting in self._selecting["ingress"]]
-            if (key := (id(egress), group.kind, group.ports, is_dns, *group.samples, *bundles)) not in found:
-                found[key] = self._differences_at(server, egress)
-                self._steps += 100 * len(found[key])
-            alike[key] |= 1 << server
+        self._steps_max = STEPS_MAX
+        with suppress(_TooManySteps):
+            for server, egress in enumerate(self._egress_by_server()):
+                group, is_dns = self.groups.groups[server], self.groups.dns >> server & 1
+                bundles = [selecting[server] for selecting in self._selecting["ingress"]]
+                if (key := (id(egress), group.kind, group.ports, is_dns, *group.samples, *bundles)) not in found:
+                    found[key] = self._differences_at(server, egress)
+                    self._count(100 * len(found[key]))
+                alike[key] |= 1 << server
+        self._steps_max = inf
         self.uncompared = self.groups.all & ~bits.union(alike.values())
         servers: dict[tuple[bool, int, int | None, int], int] = defaultdict(int)
         for case, some in alike.items():
@@ -264,11 +276,11 @@ class Comparison:
         found: dict[tuple[bool, int, int | None], int] = defaultdict(int)
         for (old_in, new_in), admitted in ingress.items():
             candidates = changing if old_in == new_in else egress
-            self._steps += len(candidates)
+            self._count(len(candidates))
             for (old_out, new_out), sending in candidates.items():
                 if not (clients := admitted & sending):
                     continue
-                self._steps += 20
+                self._count(20)
                 old4, old6 = old_in[0] & old_out[0] & served, old_in[1] & old_out[1] & served
                 new4, new6 = new_in[0] & new_out[0] & served, new_in[1] & new_out[1] & served
                 for is_opened, in4, in6 in ((True, new4 & ~old4, new6 & ~old6), (False, old4 & ~new4, old6 & ~new6)):
@@ -305,6 +317,8 @@ class _Subject:
 
     def __init__(self, group: Group, direction: model.Direction, policies: Sequence[model.Policy]) -> None:
         self.group, self.direction, self.policies = group, direction, policies
+        self.size = sum(len(rule.peers or ()) for policy in policies for rule in policy.rules(direction) or ())
+        """The number of peers in the rules, all of which the evaluator may try."""
         self.is_special = (group.kind, direction) in (("host", "ingress"), ("device", "egress"))
         """True if the evaluator also looks at the kind of the peer, and at the agents' own ports."""
         self.case = direction, self.is_special, any(policy.tier == "namespace" for policy in policies)

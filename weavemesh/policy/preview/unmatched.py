@@ -86,7 +86,7 @@ def _findings(policy: model.Policy, labels: "_Labels") -> Iterator[_Finding]:
     for (pods, namespaces), matching in matches.items():
         conditions = (*pods.requirements, *namespaces.requirements)
         missing = [part for condition in conditions for part in _parts(condition) if not labels.has(part)]
-        wanted = [part for part in missing if part.operator in ("In", "Exists")]
+        wanted = dict.fromkeys(part for part in missing if part.operator in ("In", "Exists"))
         if conditions and not matching:
             yield _Finding(policy.name, str(Selector(conditions)), next(iter(wanted), None))
         else:
@@ -141,11 +141,11 @@ class _Labels:
     def has_match(self, pods: model.Pods) -> bool:
         if pods not in self._matches:
             conditions = (*pods.pods.requirements, *pods.namespaces.requirements)
+            of_pods = {*pods.pods.requirements}
             options: list[Sequence[Collection[int]]] = [
                 [self._having[condition.key, value] for value in condition.values or [None]]
                 for condition in conditions
-                if condition.operator == "In"
-                or (condition.operator == "Exists" and condition in pods.pods.requirements)
+                if condition.operator == "In" or (condition.operator == "Exists" and condition in of_pods)
             ]
             fewest = min(options, key=lambda sets: sum(map(len, sets)), default=[range(len(self._members))])
             members = (self._members[number] for numbers in fewest for number in numbers)

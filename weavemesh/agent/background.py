@@ -5,7 +5,6 @@ The new process runs `weavemesh.agent.foreground`, which reports the outcome of 
 """
 
 import os
-import select
 import signal
 import site
 import subprocess
@@ -23,6 +22,7 @@ from weavemesh.api.client import AgentNotRunning, ApiClient
 from weavemesh.api.start_deadline import SLOW_START_S_MAX, StartDeadline
 from weavemesh.api.start_progress import NOTIFY_ENV, REPORT_ENV, StartProgress, StartReport
 from weavemesh.base.errors import UserError
+from weavemesh.base.open_files import wait_readable
 from weavemesh.base.private_file import PRIVATE_DIR_MODE, PRIVATE_MODE, make_directory, unwritable
 from weavemesh.base.problem import Problem
 
@@ -98,7 +98,7 @@ class StartingAgent:
         """
         progress = StartProgress(self._api, on_progress)
         while True:
-            if select.select([self._pipe], [], [], PROGRESS_INTERVAL_S)[0]:
+            if wait_readable([self._pipe], timeout_s=PROGRESS_INTERVAL_S):
                 return self._outcome()
             try:
                 progress.poll()

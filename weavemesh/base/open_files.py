@@ -1,6 +1,8 @@
-"""Raises the limit on open files, because the usual soft limit of 1,024 is too low for a large mesh."""
+"""Lets a process use more than 1,024 open files. That is the usual soft limit, and too low for a large mesh."""
 
 import resource
+import select
+from collections.abc import Iterable
 from contextlib import suppress
 
 
@@ -12,3 +14,11 @@ def allow_open_files(count: int) -> None:
             resource.setrlimit(resource.RLIMIT_NOFILE, (min(hard, count) if hard > 0 else count, hard))
             if 0 < hard < count:
                 resource.setrlimit(resource.RLIMIT_NOFILE, (count, count))
+
+
+def wait_readable(descriptors: Iterable[int], *, timeout_s: float) -> list[int]:
+    """Block until descriptors can be read or have ended, and return them. select(2) fails for those above 1023."""
+    watched = select.poll()
+    for descriptor in descriptors:
+        watched.register(descriptor, select.POLLIN)
+    return [descriptor for descriptor, _ in watched.poll(1000 * timeout_s)]

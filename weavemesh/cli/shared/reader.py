@@ -17,6 +17,7 @@ from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from typing import Final
 
+from weavemesh.base.open_files import wait_readable
 from weavemesh.base.own_pod import is_in_pod
 
 UNATTENDED_S: Final = 3600
@@ -70,7 +71,7 @@ def run_until_hangup(command: Sequence[str]) -> int:
 
     def end(*_: object) -> None:
         program.terminate()
-        if not select.select([finished], [], [], KILL_GRACE_S)[0]:
+        if not wait_readable([finished], timeout_s=KILL_GRACE_S):
             program.kill()
 
     signal.signal(signal.SIGINT, end)

@@ -2,7 +2,6 @@
 
 import math
 import os
-import select
 import signal
 import subprocess
 import sys
@@ -15,6 +14,7 @@ import msgspec
 from weavemesh import __version__
 from weavemesh.api.client import ANSWER_BYTES_MAX, STARTING_S, ApiClient
 from weavemesh.base.errors import UserError
+from weavemesh.base.open_files import wait_readable
 from weavemesh.operations.remote import messages
 
 THIS_PROGRAM: Final = (sys.executable, "-P", "-m", "weavemesh")
@@ -125,7 +125,7 @@ def _forward_output(fields: dict[int, str]) -> None:
     `fields` maps the file descriptor of each pipe to the `Output` field that carries its data.
     """
     while fields:
-        ready = select.select([_STDIN, *fields], [], [], messages.IDLE_S / 6)[0]
+        ready = wait_readable([_STDIN, *fields], timeout_s=messages.IDLE_S / 6)
         if not ready:
             _send(messages.Output())
         for stream in ready:

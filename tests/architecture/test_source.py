@@ -54,6 +54,10 @@ def test_no_function_is_used_that_builds_of_python_lack():
     assert not [name for name in NAMES if lacking.search((PROJECT / name).read_text())]
 
 
+def test_no_code_fails_for_descriptors_above_1023():
+    assert not [name for name in NAMES if re.search(r"select\.select\b|SelectSelector", (PROJECT / name).read_text())]
+
+
 def test_families_of_types_are_imported_as_a_module(imports):
     """The `__init__` of a pure package lists what the package offers."""
     long_imports = [name for name, statement in imports if "\n" in statement and statement.count(",") > 8]

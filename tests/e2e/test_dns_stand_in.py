@@ -11,6 +11,7 @@ from threading import Event
 
 import pytest
 
+from tests.toolkit import disks
 from tests.toolkit.agent import addresses_of, file_of, kill_agent, resolve, start_mesh, wait_until_well
 from tests.toolkit.changing_dns import set_resolvers
 from tests.toolkit.docker import dockerd
@@ -178,6 +179,35 @@ def test_an_agent_starts_after_its_stand_in_was_killed_or_is_frozen(site):
         wait_until_well(host)
     host.run("kill", "-CONT", str(stand_in))
     take_down(host)
+
+
+@pytest.mark.long
+def test_a_standby_shell_that_was_killed_is_replaced_once_the_run_directory_has_room(lab):
+    (host,) = lab.lan("host")
+    disks.mount_small_disks(host)
+    host.weavemesh("up", "--init")
+    web = host.add_pod("web")
+    assert resolve(web, "web") == [str(web.ipv4)]
+
+    def kill_shell():
+        (shell,) = host.processes("weavemesh-standby")
+        host.run("kill", "-9", str(shell))
+        return shell
+
+    killed = kill_shell()
+    wait_until(lambda: {*host.processes("weavemesh-standby")} - {killed}, what="the next shell")
+    host.run("sh", "-c", f"yes >{disks.RUN}/fill", check=False)
+    kill_shell()
+    wait_until(lambda: not host.processes("weavemesh-standby"), what="the shell's end")
+    # This is too much for the last block of the file with the responses.
+    for number in range(20):
+        resolve(web, f"{number:060}.example")
+    wait_until(lambda: not file_of(host, f"{disks.RUN}/dns-responses").exists(), what="the failed write")
+    host.run("rm", f"{disks.RUN}/fill")
+    wait_until(lambda: host.processes("weavemesh-standby"), what="a new shell")
+    wait_until(file_of(host, f"{disks.RUN}/dns-responses").exists, what="the responses")
+    kill_agent(host)
+    assert resolve(web, "web") == [str(web.ipv4)]
 
 
 @pytest.mark.long

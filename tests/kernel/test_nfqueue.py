@@ -53,6 +53,19 @@ def test_no_packet_is_lost_before_the_queue_is_opened_or_when_it_is_closed(machi
     assert [echo.recv(9) for _ in range(4)] == [b"before", b"read", b"unread", b"after"]
 
 
+def test_a_packet_that_the_kernel_has_dropped_from_the_queue_is_reported(machine, echo):
+    lost = []
+    with machine.call(lambda: PacketQueue(QUEUE, on_lost=lost.append)) as queue:
+        echo.send(b"lost")
+        machine.nft("table inet wm-other { chain input { type filter hook input priority 0; }; }")
+        machine.nft("delete table inet wm-other")
+        echo.send(b"kept")
+        packets = queue.waiting()
+        queue.decide([Verdict(packet.number, copy=packet.content) for packet in packets])
+        assert not queue.waiting()
+    assert (lost, echo.recv(9)) == ([packets[0].content], b"kept")
+
+
 @pytest.mark.usefixtures("echo")
 def test_a_queue_has_one_listener(machine):
     with machine.call(lambda: PacketQueue(QUEUE)), pytest.raises(OSError, match="not permitted"):

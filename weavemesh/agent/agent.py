@@ -220,8 +220,7 @@ def build_services(
     routes = RouteService(host, gateways=Gateways(host, probes=probes), tunnels=mesh.tunnels, pods=pods)
     overlap = OverlapService(host)
     traffic = TrafficService(host, enforcer=enforcer)
-    dns = DnsService(host, addresses=pods.addresses)
-    dns.responded.watch(domains.note_response)
+    dns = DnsService(host, addresses=pods.addresses, allow=domains.allow)
     admin = AdminService(host, sources=sources, policy=policy, routes=routes, dns=dns)
     ipam = IpamService(
         host.mesh.core, pool=pool, membership=host.membership, directory=directory, pods=pods, domain=config.dns_domain

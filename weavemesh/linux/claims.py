@@ -41,10 +41,14 @@ MESH_MARK: Final = Mark("packet", 0x200000, "Keeps a packet of the host in the m
 GATE_MARK: Final = Mark("packet", 0x400000, "Lets a packet through the gate of the policies.", _THIRD_BYTE)
 NODE_REPLY_MARK: Final = Mark("packet", 0x800000, "Lets a pod's reply to a far node leave as it came.", _THIRD_BYTE)
 RELAYED_MARK: Final = Mark(
-    "packet", 0xFF000000, "Tells firewalls of a relayed packet (0x67), or one for Podman's ports (0x68).", _UPPER_HALF
+    "packet",
+    0xFF000000,
+    "Identifies a relayed packet (0x67), one for Podman's ports (0x68), or a DNS response that is sent again (0x69).",
+    _UPPER_HALF,
 )
 RELAYED: Final = RELAYED_MARK.holding(0x67)
 PUBLISHED: Final = RELAYED_MARK.holding(0x68)
+RESENT: Final = RELAYED_MARK.holding(0x69)
 RELAY_PAIR_MARK: Final = Mark("packet", 0x3FFF, "Selects a relayed packet's receiver.", _ANYONE, is_transient=True)
 MULTICAST_MARK: Final = Mark("packet", 0xFFFFFFFF, "Carries a multicast frame's verdict.", _ANYONE, is_transient=True)
 FROM_MESH_MARK: Final = Mark("conntrack", 0x200000, "Tags a connection from the mesh to the host.", _THIRD_BYTE)
@@ -234,6 +238,7 @@ TRAFFIC_FORWARD: Final = Stage("forward", 200, TRAFFIC, "arriving", "Counts what
 
 FALLBACK_OUTPUT: Final = Stage("output", -1001, FALLBACK, "output", "Readdresses a response from loopback.", "route")
 DNS_RESPONSES: Final = Stage("output", -1000, DNS, "answers", "Moves the agent's response back to port 53.")
+DOMAIN_RESENT: Final = Stage("output", -320, DOMAINS, "resent", "Exempts a repeated DNS response from conntrack.")
 RELAY_OUTPUT: Final = Stage("output", -310, RELAY, "output", "Exempts the relay's own packets from conntrack.")
 LOCALHOST_REQUESTS: Final = Stage("output", -110, PORTS, "requests", "Makes a packet from `localhost` routable.")
 DNS_PIN_OUTPUT: Final = Stage("output", -120, DNS, "output", "Keeps a published port 53 off our queries.", "nat")

@@ -39,7 +39,7 @@ PAUSE_S: Final = 0.1
 PAUSE_FACTOR: Final = 20
 """The pause is also this many times as long as the last revision, so that revisions take at most 5 % of a core."""
 UNSETTLED_S: Final = 2.0
-"""Interval between revisions while names can change without notice."""
+"""Interval between revisions while names can change without notice, or the file cannot be written."""
 
 _BATCH: Final = 32
 """Number of questions that are revised before other tasks run."""
@@ -133,7 +133,7 @@ class LastResponses:
                         began = time.monotonic()
                 await asyncio.sleep(max(PAUSE_S, PAUSE_FACTOR * (took_s + time.monotonic() - began)))
                 with suppress(TimeoutError):
-                    async with asyncio.timeout(None if was_settled else UNSETTLED_S):
+                    async with asyncio.timeout(None if was_settled and not self._has_failed else UNSETTLED_S):
                         await self.changed.wait()
         finally:
             for _ in self._revision():
@@ -249,6 +249,7 @@ class LastResponses:
             self._path.unlink()
         if not self._has_failed:
             log(WARNING, Event.STATE_WRITE_FAILED, reason=f"mesh names will not resolve while no agent runs: {reason}")
+            self.changed.set()
         self._has_failed = True
 
     def _close_file(self) -> None:

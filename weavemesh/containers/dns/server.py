@@ -8,11 +8,11 @@ import asyncio
 import socket
 import struct
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Awaitable, Callable, Iterator
 from contextlib import ExitStack, contextmanager, nullcontext, suppress
 from functools import lru_cache, partial
 from ipaddress import ip_address
-from typing import Final, NamedTuple
+from typing import Final, NamedTuple, Protocol
 
 import dns.flags
 import dns.opcode
@@ -24,7 +24,6 @@ from dns.name import Name
 from gossip import Lineage
 from weavemesh.base import supervision
 from weavemesh.base.connection_limit import oldest_of_largest_user
-from weavemesh.base.notifier import Notifier
 from weavemesh.base.types import IPAddress
 from weavemesh.base.unix_socket import accept_connection
 from weavemesh.containers.dns import cnames, cookies
@@ -79,6 +78,16 @@ class _Client(NamedTuple):
     address: IPAddress
     user: Lineage | None
     """The lineage of the client's host, or None if that is this host."""
+    asked_at: float
+
+
+class Allow(Protocol):
+    """Lets a client connect to the addresses in a response, as far as its policies name the domain."""
+
+    def __call__(
+        self, client: str, response: bytes, *, asked_at: float, is_repeated: bool
+    ) -> Callable[[], Awaitable[None]] | None:
+        """Return a function that waits until the response may be sent, or None if it may be sent at once."""
 
 
 class Server:
@@ -92,12 +101,11 @@ class Server:
         *,
         last: LastResponses,
         serves: Callable[[IPAddress], bool],
+        allow: Allow,
     ) -> None:
         """Create a server. `serves` returns whether the client at an address is allowed to use it."""
         self._zone, self._forwarder, self._others, self._serves = zone, forwarder, others, serves
-        self._last = last
-        self.responded = Notifier[IPAddress, bytes](_PART)
-        """Notifies of each response to a local client over UDP before it is sent, unless it is only repeated."""
+        self._last, self._allow = last, allow
         self.short_path = ShortPath(zone, forwarder)
         self._queues = ClientQueues[_Datagram](self._handle_datagram, self._note_drops)
         self._connections: dict[socket.socket, str] = {}
@@ -164,7 +172,7 @@ class Server:
         """Send the stored response to a query. Return False if there is none."""
         if response := self.short_path.repeat(datagram[0], datagram[1][0], now):
             self.answered += 1
-            _send(datagram, response)
+            self._send_once_allowed(datagram, response, asked_at=now, is_repeated=True)
         return response is not None
 
     def _handle_datagram(self, datagram: _Datagram, now: float) -> None:
@@ -185,14 +193,23 @@ class Server:
     def _answer_as_before(self, datagram: _Datagram) -> bool:
         """Repeat the stand-in's response while this agent is still starting. Return False if there is none."""
         if response := self._last.inherited(datagram[0], datagram[1][0]):
-            _send(datagram, response)
+            self._send_once_allowed(datagram, response, asked_at=time.monotonic())
         return response is not None
 
     def _send_new(self, datagram: _Datagram, client: _Client, response: bytes) -> None:
         if client.user is None:
             self._last.note(datagram[0], client.address, response)
-            self.responded.notify(client.address, response)
-        _send(datagram, response)
+        self._send_once_allowed(datagram, response, asked_at=client.asked_at)
+
+    def _send_once_allowed(
+        self, datagram: _Datagram, response: bytes, *, asked_at: float, is_repeated: bool = False
+    ) -> None:
+        source = datagram[1][0]
+        wait = self._allow(source, response, asked_at=asked_at, is_repeated=is_repeated)
+        if wait is None:
+            _send(datagram, response)
+        elif datagram[2] in self._sockets:
+            self._queues.hold(source, datagram[3].create_task(_send_after(wait, datagram, response)))
 
     def _pass_on(self, datagram: _Datagram, client: _Client, query: PlainQuery, asked: _Asked) -> None:
         if asked.cancelled():
@@ -233,6 +250,8 @@ class Server:
                 unanswered.callback(_shut_down, connection)
                 if response := await self._respond(wire, client, None):
                     wire = response.to_wire(max_size=65535, prefer_truncation=True, want_shuffle=False)
+                    if wait := self._allow(source, wire, asked_at=client.asked_at, is_repeated=False):
+                        await wait()
                     async with asyncio.timeout(IDLE_S), writing:
                         await asyncio.get_running_loop().sock_sendall(connection, len(wire).to_bytes(2) + wire)
                     unanswered.pop_all()
@@ -273,7 +292,7 @@ class Server:
         self.answered += 1
         if user is not None:
             self._others.spend(user, TASK_S)
-        return _Client(source, address, user)
+        return _Client(source, address, user, time.monotonic())
 
     async def _respond(self, wire: bytes, client: _Client, asked: _Asked | None) -> Message | None:
         """Take the full path. `asked` has the upstream reply if the short path has already forwarded the query."""
@@ -300,7 +319,7 @@ class Server:
     async def look_up(self, name: str, client: IPAddress) -> list[IPAddress]:
         """Resolve a name on behalf of `client`. Return its IPv4 addresses, or its IPv6 addresses if it has none."""
         for kind in (dns.rdatatype.A, dns.rdatatype.AAAA):
-            response = await self._answer(make_query(name, kind), _Client(str(client), client, None))
+            response = await self._answer(make_query(name, kind), _Client(str(client), client, None, time.monotonic()))
             addresses = [
                 ip_address(record.address) for rrset in response.answer if rrset.rdtype == kind for record in rrset
             ]
@@ -361,6 +380,11 @@ def _send(datagram: _Datagram, response: bytes) -> None:
     except OSError:
         # The client retries.
         return
+
+
+async def _send_after(wait: Callable[[], Awaitable[None]], datagram: _Datagram, response: bytes) -> None:
+    await wait()
+    _send(datagram, response)
 
 
 def _shut_down(connection: socket.socket) -> None:

@@ -2,6 +2,7 @@
 
 import asyncio
 import socket
+import time
 from collections.abc import Collection, Iterable, Mapping
 from contextlib import suppress
 from functools import partial
@@ -36,7 +37,7 @@ from weavemesh.containers.dns.last_responses import LastResponses
 from weavemesh.containers.dns.other_hosts import OtherHosts
 from weavemesh.containers.dns.requests import DnsStatus, NameRequest, Replicas, ReplicasQuery, check_destination
 from weavemesh.containers.dns.resolvers import Resolvers
-from weavemesh.containers.dns.server import Server
+from weavemesh.containers.dns.server import Allow, Server
 from weavemesh.containers.dns.service_names import ServiceNames
 from weavemesh.containers.dns.signed import SignedDns
 from weavemesh.containers.dns.sockets import open_first_free, open_sockets
@@ -58,8 +59,9 @@ from weavemesh.mesh.host import Host
 CHECK_INTERVAL_S: Final = 5.0
 """Interval between checks of the DNS sockets, the route for the pods' gateway address, and systemd-resolved's settings.
 
-This interval applies while a socket or the route is missing. It also applies on hosts that have systemd-resolved, which
-may start or lose its settings at any time. Health checks of failing upstream resolvers use the same interval.
+This interval applies while a socket, the route or the standby shell is missing. It also applies on hosts that have
+systemd-resolved, which may start or lose its settings at any time. Health checks of failing upstream resolvers use the
+same interval.
 """
 IDLE_INTERVAL_S: Final = 120.0
 """Interval between the DNS service's periodic checks while nothing is failing and systemd-resolved is not installed.
@@ -88,7 +90,7 @@ class _Served(NamedTuple):
 class DnsService(Service):
     """The agent service that runs the DNS server and manages the names that users add."""
 
-    def __init__(self, host: Host, *, addresses: PodAddresses) -> None:
+    def __init__(self, host: Host, *, addresses: PodAddresses, allow: Allow) -> None:
         config, directory, peers = host.config, host.directory, host.peers
         self._host, self._signed = host, SignedDns()
         self._directory, self._pods, self._peers = directory, addresses, peers
@@ -101,9 +103,10 @@ class DnsService(Service):
         zone.host_search = self._resolvers.search_domains
         self._last = LastResponses(zone, config.run_dir / stand_in.RESPONSES_FILE, plan=self._stand_in_plan)
         others = OtherHosts(self._lineage, peers.excess)
-        self._server = Server(zone, self._forwarder, others, last=self._last, serves=self._serves)
-        self.responded = self._server.responded
-        self._standby = standby.Standby(config.run_dir)
+        self._server = Server(zone, self._forwarder, others, last=self._last, serves=self._serves, allow=allow)
+        self._allow = allow
+        self._changed = asyncio.Event()
+        self._standby = standby.Standby(config.run_dir, on_lost=self._changed.set)
         self._socket_problems: dict[IPv4Address, Problem] = {}
         self._table = NftTableGuard(claims.DNS, kernel=host.kernel)
         self._can_redirect: bool | None = None
@@ -123,7 +126,6 @@ class DnsService(Service):
         """This host's mesh address and the tunnel device's interface index, as of the last change to the peer table.
         They are kept so that changes that affect neither can be ignored.
         """
-        self._changed = asyncio.Event()
         self._listened = Notifier[()]("a change of the DNS server's sockets")
         peers.watch(self._on_peers_changed)
         for notifier in (directory.changed, directory.own_changed, host.pool.changed):
@@ -291,7 +293,8 @@ class DnsService(Service):
                     own = self._peers.own_address
                     if own is not None and not self._signed.is_unknown and (index := self._device_index()):
                         await self._resolved.update(index, own, (self._domain, *self._signed_domains()))
-                    is_idle = not (self._socket_problems or self._is_gateway_due or systemd_resolved.is_installed())
+                    is_failing = self._socket_problems or self._is_gateway_due or self._standby.is_missing
+                    is_idle = not (is_failing or systemd_resolved.is_installed())
                     with suppress(TimeoutError):
                         async with asyncio.timeout(IDLE_INTERVAL_S if is_idle else CHECK_INTERVAL_S):
                             await self._changed.wait()
@@ -357,28 +360,33 @@ class DnsService(Service):
             await self._resolvers.changed.wait()
             self._resolvers.changed.clear()
             self._last.changed.set()
-            # Leave the previous agent's rules in place until this agent has tried to listen on the gateway address.
-            if GATEWAY_IPV4 in {*self._served, *self._socket_problems} and not self._signed.is_unknown:
-                self._fallback.declare(await self._fallback_table())
+            # Leave the previous agent's rules in place until this agent knows its own. Each time that they are deleted,
+            # the kernel drops the packets in all netfilter queues.
+            has_listened = GATEWAY_IPV4 in {*self._served, *self._socket_problems} and self._can_redirect is not None
+            if not has_listened or self._signed.is_unknown:
+                continue
+            self._fallback.declare(table := self._fallback_table())
+            if table is not None and self._can_fall_back is None:
+                self._can_fall_back = await self._fallback.wait_attempted()
+                if not self._can_fall_back:
+                    log(WARNING, Event.KERNEL_FAILED, reason="containers find no names while no agent runs")
+                    self._fallback.declare(None)
 
-    async def _fallback_table(self) -> Table | None:
+    def _fallback_table(self) -> Table | None:
         # In Kubernetes, pods use the cluster's DNS server instead.
-        if self._domain is None or self._directory.is_node or not self._can_redirect:
+        if self._domain is None or self._directory.is_node or not self._can_redirect or self._can_fall_back is False:
             return None
         resolver, is_needed = self._resolvers.fallback_resolver(), self._can_fall_back or self._directory.pods()
         if resolver is None or not is_needed or GATEWAY_IPV4 not in self._served:
             return None
         signed = self._zone.signed
-        table = fallback.table(
+        return fallback.table(
             resolver,
             port=self._served[GATEWAY_IPV4].port,
             domains=tuple(dict.fromkeys((self._domain, *signed.resolvers, *signed.wildcard_domains()))),
             names=tuple(signed.exact_public_names()),
             mesh=self._pods.mesh(),
         )
-        if table is not None and self._can_fall_back is None:
-            self._can_fall_back = await _try_table(table, loss="containers find no names while no agent runs")
-        return table if self._can_fall_back else None
 
     # The stand-in
 
@@ -449,12 +457,15 @@ class DnsService(Service):
             )
         # A stand-in on port 53 itself would be in the way of other servers. A node's agent runs in a container, with
         # which the stand-in would end.
-        if self._served.keys() != before and self._can_redirect and not self._directory.is_node:
-            await asyncio.to_thread(self._standby.hold, [served.datagrams for served in self._served.values()])
+        is_due = self._served.keys() != before or self._standby.is_missing
+        if is_due and self._can_redirect and not self._directory.is_node:
+            await self._standby.hold([served.datagrams for served in self._served.values()])
 
     async def _relieve_stand_in(self, group: asyncio.TaskGroup) -> None:
         """Serve on the stand-in's sockets, so that no query is lost and the kernel's rules need not change."""
-        taken = await asyncio.to_thread(standby.take_sockets, self._host.config.run_dir)
+        taken, connection = await asyncio.to_thread(standby.take_sockets, self._host.config.run_dir)
+        if connection is not None:
+            group.create_task(self._allow_forwarded(connection))
         self._last.load()
         for address, datagrams in taken.items():
             if address not in self._addresses():
@@ -463,6 +474,12 @@ class DnsService(Service):
             with suppress(UserError):
                 sockets = open_sockets(address, port=datagrams.getsockname()[1], datagrams=datagrams)
                 self._start_serving(address, sockets, group)
+
+    async def _allow_forwarded(self, connection: socket.socket) -> None:
+        """Allow the addresses that clients got from the stand-in. They may still be trying to connect."""
+        async for client, response in standby.forwarded_responses(connection):
+            self._allow(client, response, asked_at=time.monotonic(), is_repeated=False)
+            await asyncio.sleep(0)
 
     def _start_serving(
         self, address: IPv4Address, sockets: tuple[socket.socket, socket.socket], group: asyncio.TaskGroup

@@ -2,6 +2,7 @@
 
 It knows no rule for names. It repeats the responses that the agent has written down, and treats any other query as the
 agent's `Plan` says. It ends when a process connects to its unix socket, and gives that process the UDP sockets.
+It then writes its latest forwarded responses to the connection, so that domain rules can allow their addresses.
 
 `standby` runs a copy of this file, after an upgrade may have replaced the package. So the module may import nothing but
 the standard library.
@@ -10,11 +11,12 @@ the standard library.
 import json
 import os
 import re
-import select
+import selectors
 import socket
 import sys
 import threading
-from collections import defaultdict
+import time
+from collections import defaultdict, deque
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from ipaddress import IPv4Address, IPv4Network
@@ -31,10 +33,19 @@ PENDING_MAX: Final = 256
 TIMEOUT_S: Final = 2.0
 """How long the stand-in waits for a resolver before it asks the next one."""
 DEVICE_CHECK_S: Final = 5.0
+TTL_S_MAX: Final = 5
+"""Upper limit for TTLs. A client that caches must soon ask the agent, which may respond otherwise, and which allows the
+addresses for domain rules.
+"""
+FORWARDED_MAX, FORWARDED_S = 4096, 300.0
+"""Maximum number and age of the forwarded responses that the next agent gets."""
 
 _SO_DETACH_FILTER: Final = 27
 _SERVFAIL, _REFUSED = 2, 5
 _TRUNCATED: Final = 0x02
+_PAYLOAD_BYTES: Final = 1232
+_OPT: Final = 41
+_POINTER: Final = 0xC0
 _QUERY: Final = re.compile(
     # The header is that of a standard query with one question, and at most one additional record.
     rb"..[\0\x01].\0\x01\0{5}[\0\x01]"
@@ -124,6 +135,28 @@ def response_to(query: Query, stored: bytes) -> bytes:
     return header + query.start[12:] + stored[len(query.start) :] + (_OUR_OPT if query.opt else b"")
 
 
+def with_short_ttls(response: bytes) -> bytes:
+    """Lower each TTL to TTL_S_MAX. A malformed response is changed as far as it can be read."""
+    changed = bytearray(response)
+    with suppress(IndexError):
+        at = _after_name(response, 12) + 4
+        for _ in range(sum(int.from_bytes(response[count : count + 2]) for count in (6, 8, 10))):
+            at = _after_name(response, at)
+            kind, ttl_s = int.from_bytes(response[at : at + 2]), int.from_bytes(response[at + 4 : at + 8])
+            size = response[at + 8] << 8 | response[at + 9]
+            # An OPT record has flags in place of a TTL.
+            if kind != _OPT:
+                changed[at + 4 : at + 8] = min(ttl_s, TTL_S_MAX).to_bytes(4)
+            at += 10 + size
+    return bytes(changed)
+
+
+def _after_name(wire: bytes, at: int) -> int:
+    while 0 < wire[at] < _POINTER:
+        at += 1 + wire[at]
+    return at + (2 if wire[at] else 1)
+
+
 def _error(query: Query, rcode: int) -> bytes:
     return response_to(query, bytes((0, 0, 0x80, 0x80 | rcode, 0, 1, 0, 0, 0, 0, 0, 0)))
 
@@ -168,16 +201,22 @@ class StandIn:
         self._clients = [IPv4Network(network) for network in plan["clients"]]
         self._slots: defaultdict[str, threading.Semaphore] = defaultdict(lambda: threading.Semaphore(PENDING_MAX))
         self._failing: set[tuple[str, int]] = set()
+        self._forwarded: deque[tuple[float, str, bytes]] = deque(maxlen=FORWARDED_MAX)
+        """The latest responses of resolvers that have records, each with its time and its client."""
 
     def serve(self, sockets: Sequence[socket.socket], control: socket.socket) -> bool:
         """Answer until a process connects to `control`, and return True. Return False once the tunnel device is gone.
 
         `weavemesh down` cannot reach a stand-in whose socket has been deleted, but it removes the device.
         """
-        while control not in (ready := select.select([control, *sockets], [], [], DEVICE_CHECK_S)[0]):
+        # The sockets have kept their numbers from the agent, which can be too high for select(2).
+        selector = selectors.PollSelector()
+        for opened in (control, *sockets):
+            selector.register(opened, selectors.EVENT_READ, opened)
+        while control not in (ready := [key.data for key, _ in selector.select(DEVICE_CHECK_S)]):
             for datagrams in ready:
                 with suppress(OSError):
-                    self._handle(datagrams, *datagrams.recvfrom(1232))
+                    self._handle(datagrams, *datagrams.recvfrom(_PAYLOAD_BYTES))
             if not ready and not _exists(self._plan["interface"]):
                 return False
         return True
@@ -189,7 +228,7 @@ class StandIn:
         if not any(IPv4Address(client) in network for network in self._clients):
             datagrams.sendto(_error(query, _REFUSED), source)
         elif stored := self._responses.get((client, query.name, query.kind)):
-            datagrams.sendto(response_to(query, stored), source)
+            datagrams.sendto(with_short_ttls(response_to(query, stored)), source)
         elif servers := servers_for(self._plan, client, query.name):
             if (slots := self._slots[client]).acquire(blocking=False):
                 threading.Thread(target=self._forward, args=(query, servers, datagrams, source, slots)).start()
@@ -217,8 +256,20 @@ class StandIn:
             if response[3] & 0x0F not in (_SERVFAIL, _REFUSED):
                 break
         slots.release()
+        response = with_short_ttls(response)
+        # The agent goes by the name in the response, so a resolver must not be able to choose it.
+        has_question = response[12:].lower().startswith(query.start[12:].lower())
+        if has_question and response[6:8] != b"\0\0":
+            self._forwarded.append((time.monotonic(), source[0], response[:_PAYLOAD_BYTES]))
         with suppress(OSError):
             datagrams.sendto(response, source)
+
+    def report_forwarded(self, connection: socket.socket) -> None:
+        """Write a line for each response that was recently forwarded. No query may be pending."""
+        with suppress(OSError):
+            for sent_at, client, response in self._forwarded:
+                if time.monotonic() < sent_at + FORWARDED_S:
+                    connection.sendall(f"{client} {response.hex()}\n".encode())
 
 
 def _exists(interface: str) -> bool:
@@ -237,10 +288,15 @@ def main(directory: str, *descriptors: str) -> None:
         # The agent may have blocked a flooding client for a few seconds.
         with suppress(OSError):
             datagrams.setsockopt(socket.SOL_SOCKET, _SO_DETACH_FILTER, 0)
-    if StandIn(plan, responses).serve(sockets, control):
+    stand_in = StandIn(plan, responses)
+    if stand_in.serve(sockets, control):
         connection, _ = control.accept()
         socket.send_fds(connection, [b"\n"], [datagrams.fileno() for datagrams in sockets])
-        # The connection closes when the process ends, which is after the last forwarded query.
+        for thread in threading.enumerate():
+            if thread is not threading.current_thread():
+                thread.join()
+        stand_in.report_forwarded(connection)
+        # The connection closes when the process ends.
         connection.detach()
     else:
         for name in FILES:

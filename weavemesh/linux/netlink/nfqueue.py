@@ -1,16 +1,24 @@
 """Receives the packets that nftables rules send to an NFQUEUE. The kernel holds each packet until it gets a verdict."""
 
 import asyncio
+import errno
 import struct
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from contextlib import suppress
 from typing import Final, Self
 
 from msgspec import Struct
-from pyroute2.netlink import NETLINK_NETFILTER
+from pyroute2.netlink import NETLINK_NETFILTER, NLMSG_ERROR
 from pyroute2.netlink.nfnetlink import NFNL_SUBSYS_QUEUE
 
-from weavemesh.linux.netlink.sockets import NFGENMSG_BYTES, NetlinkSocket, Request, pack_attribute, raw_attributes
+from weavemesh.linux.netlink.sockets import (
+    NFGENMSG_BYTES,
+    NetlinkSocket,
+    Request,
+    pack_attribute,
+    raw_attribute,
+    raw_attributes,
+)
 from weavemesh.linux.nftables import rules as nft
 from weavemesh.linux.nftables import ruleset
 from weavemesh.linux.nftables.expressions import Expression
@@ -28,6 +36,10 @@ _PACKET_HEADER, _VERDICT_HEADER, _PAYLOAD = 1, 2, 10
 _COMMAND, _PARAMETERS, _LENGTH_MAX, _FLAGS_MASK, _FLAGS = 1, 2, 3, 4, 5
 _BIND, _COPY_PACKET, _FAIL_OPEN = 1, 2, 1
 _DROP, _ACCEPT = 0, 1
+_COPY: Final = 0
+"""NFQA_UNSPEC, an attribute that the kernel ignores."""
+_ERROR: Final = struct.Struct(f"=i16x{NFGENMSG_BYTES}x")
+"""A netlink error up to the attributes of the failed request, which it quotes in full."""
 
 
 class QueuedPacket(Struct, frozen=True):
@@ -45,6 +57,8 @@ class Verdict(Struct, frozen=True):
     is_accepted: bool = True
     replacement: bytes = b""
     """A packet with valid checksums to deliver instead of the original, or empty to keep the original."""
+    copy: bytes = b""
+    """What `on_lost` gets if the kernel has dropped the packet before this verdict, or empty for no call."""
 
 
 async def statement(queue: int) -> nft.Part:
@@ -69,9 +83,10 @@ async def _checked(part: nft.Part) -> nft.Part:
 class PacketQueue:
     """An NFQUEUE in the network namespace of the thread that opens it. Queued packets are lost if the process dies."""
 
-    def __init__(self, queue: int) -> None:
+    def __init__(self, queue: int, *, on_lost: Callable[[bytes], None] = lambda _: None) -> None:
         """Bind to a queue. Raises OSError on failure, with EPERM if another process has bound the queue."""
         self._header = bytes(2) + queue.to_bytes(2)
+        self._on_lost = on_lost
         self._last: int | None = None
         self._kernel = NetlinkSocket(NETLINK_NETFILTER)
         try:
@@ -107,13 +122,22 @@ class PacketQueue:
         return self._kernel.fileno()
 
     def waiting(self) -> list[QueuedPacket]:
-        """Return the next batch of queued packets without blocking."""
-        packets = []
-        for message in self._kernel.waiting(_PACKET, messages_max=BATCH_PACKETS_MAX):
-            values = dict(raw_attributes(message.content[NFGENMSG_BYTES:]))
-            self._last = int.from_bytes(values[_PACKET_HEADER][:4])
-            packets.append(QueuedPacket(self._last, values.get(_PAYLOAD, b"")))
+        """Return the next batch of queued packets without blocking, and report the verdicts that came too late."""
+        packets: list[QueuedPacket] = []
+        while not packets and (messages := self._kernel.waiting(_PACKET, NLMSG_ERROR, messages_max=BATCH_PACKETS_MAX)):
+            for message in messages:
+                if message.kind == NLMSG_ERROR:
+                    self._report_loss(message.content)
+                    continue
+                values = dict(raw_attributes(message.content[NFGENMSG_BYTES:]))
+                self._last = int.from_bytes(values[_PACKET_HEADER][:4])
+                packets.append(QueuedPacket(self._last, values.get(_PAYLOAD, b"")))
         return packets
+
+    def _report_loss(self, error: memoryview) -> None:
+        (code,) = _ERROR.unpack_from(error)
+        if code == -errno.ENOENT and (copy := raw_attribute(error, _ERROR.size, _COPY)):
+            self._on_lost(copy)
 
     def decide(self, verdicts: Iterable[Verdict]) -> None:
         """Send verdicts to the kernel. Accepted packets continue in the order of their verdicts."""
@@ -127,4 +151,6 @@ class PacketQueue:
         content = self._header + pack_attribute(_VERDICT_HEADER, struct.pack("!II", code, verdict.number))
         if verdict.replacement:
             content += pack_attribute(_PAYLOAD, verdict.replacement)
+        if verdict.copy:
+            content += pack_attribute(_COPY, verdict.copy)
         return Request("decide about a packet", (kind, 0, content))

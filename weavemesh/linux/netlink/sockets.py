@@ -311,8 +311,8 @@ class NetlinkSocket:
                 (code,) = struct.unpack_from("=i", message.content)
                 raise KernelError(-code, os.strerror(-code))
 
-    def waiting(self, kind: int, *, messages_max: int) -> list[RawMessage]:
-        """Return the pending messages of type `kind` without blocking, ignoring receive buffer overflows.
+    def waiting(self, *kinds: int, messages_max: int) -> list[RawMessage]:
+        """Return the pending messages of these types without blocking, ignoring receive buffer overflows.
 
         A result with fewer than `messages_max` messages means that the socket is drained. The result can exceed
         `messages_max`, because datagrams are read whole.
@@ -324,7 +324,7 @@ class NetlinkSocket:
         while len(messages) < messages_max:
             try:
                 datagram = bytes(self._buffer[: self._socket.recv_into(self._buffer)])
-                messages += (message for message in raw_messages(datagram) if message.kind == kind)
+                messages += (message for message in raw_messages(datagram) if message.kind in kinds)
             except BlockingIOError:
                 break
             except OSError as error:

@@ -5,7 +5,6 @@ import errno
 import socket
 from collections.abc import Collection, Iterable, Mapping
 from contextlib import suppress
-from ipaddress import IPv4Address
 from logging import WARNING
 from typing import Final
 
@@ -26,6 +25,7 @@ from weavemesh.linux.nftables.rules import Part
 from weavemesh.linux.nftables.table_guard import NftTableGuard
 from weavemesh.policy.domains import codes, table
 from weavemesh.policy.domains.reader import Reader
+from weavemesh.policy.domains.resend import resend
 
 HEARTBEAT_INTERVAL_S: Final = table.ALIVE_S / 4
 LOG_DELAY_S: Final = 0.05
@@ -52,7 +52,7 @@ class Follower:
     capture. At other times, a failure only means that reports show addresses without their domain names.
     """
 
-    def __init__(self, reader: Reader, *, kernel: HostKernel, tunnel: str, mesh_dns: IPv4Address | None) -> None:
+    def __init__(self, reader: Reader, *, kernel: HostKernel, tunnel: str) -> None:
         self._reader = reader
         self._has_had_pods = False
         """True once the host has had a pod. Until then, the agent does not capture DNS traffic."""
@@ -65,7 +65,6 @@ class Follower:
             held=frozenset(),
             queue=None,
             has_fib=features.has(features.FIB),
-            mesh_dns=mesh_dns,
         )
         self._declared: table.TableSpec | None = None
         self._has_log = False
@@ -163,7 +162,7 @@ class Follower:
             await self._changed.wait_until(lambda: self._spec.held)
             try:
                 statement = await nfqueue.statement(claims.DOMAINS_QUEUE.value)
-                queue = nfqueue.PacketQueue(claims.DOMAINS_QUEUE.value)
+                queue = nfqueue.PacketQueue(claims.DOMAINS_QUEUE.value, on_lost=resend)
             except (UserError, OSError) as error:
                 await self._fail("queue", _no_queue(error))
                 continue

@@ -2,12 +2,16 @@
 
 If a pod's policies allow domain names, each DNS response to it is *held* in a netfilter queue until the firewall allows
 the addresses in the response. Each pod has its own FIFO queue of held packets, so no pod waits for another.
+
+The agent's own DNS server needs no queue, because it calls `allow` before it sends a response.
 """
 
 import asyncio
+import socket
 import time
 from collections import deque
-from collections.abc import Callable, Collection, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
+from functools import partial
 from typing import Final, NamedTuple
 
 from gossip.token_bucket import TokenBucket
@@ -16,6 +20,7 @@ from weavemesh.base.types import IPAddress
 from weavemesh.linux.netlink.nflog import LoggedPacket, PacketLog
 from weavemesh.linux.netlink.nfqueue import PacketQueue, Verdict
 from weavemesh.policy.domains import table
+from weavemesh.policy.domains.learned import Pair
 from weavemesh.policy.domains.lookups import Lookups
 from weavemesh.policy.domains.message import Answer
 from weavemesh.policy.domains.packet import Packet
@@ -61,7 +66,8 @@ class _Held(NamedTuple):
     number: int
     """The packet's ID in the netfilter queue."""
     packet: Packet
-    size: int
+    content: bytes
+    """The whole IP packet."""
     since: float
 
 
@@ -80,7 +86,7 @@ class _Pod:
         held, size = [], 0
         while self.waiting and size < TURN_BYTES:
             held.append(self.waiting.popleft())
-            size += held[-1].size
+            size += len(held[-1].content)
         return held
 
 
@@ -111,13 +117,21 @@ class Reader:
         seen = known.lookups.names.get(address.packed) if known else None
         return seen.name if seen else None
 
-    def note_response(self, client: IPAddress, response: bytes) -> None:
-        """Record a response of the agent's own DNS server, which the kernel does not log."""
-        if pod := self._pods.get(key := self._key(client.packed)):
-            answers = pod.lookups.trusted([response], now := time.monotonic(), asked_at=now)
-            # The pod may have got its domain rules after it sent the query, which the queue then does not trust.
-            for answer in answers if key in self._held else ():
-                self._add_late(pod, answer)
+    def allow(
+        self, client: str, response: bytes, *, asked_at: float, is_repeated: bool
+    ) -> Callable[[], Awaitable[None]] | None:
+        """Allow the addresses in a response that the agent's own DNS server is about to send to an IPv4 client.
+
+        Return a function that waits until the response may be sent, or None if it may be sent at once.
+        """
+        key = self._key(socket.inet_aton(client))
+        if (is_repeated and key not in self._held) or (pod := self._pods.get(key)) is None:
+            return None
+        answers = pod.lookups.trusted([response], time.monotonic(), asked_at=asked_at)
+        elements: set[Pair] = set()
+        for answer in answers if key in self._held else ():
+            elements |= self._sets.add(key, answer.name, answer.addresses, answer.ttl_s)
+        return partial(self._sets.wait_for, elements) if elements and self._sets.are_pending(elements) else None
 
     def set_bridged(self, bridged: Mapping[IPAddress, IPAddress]) -> None:
         """Set the mapping from containers' Docker bridge addresses to their mesh addresses."""
@@ -221,7 +235,7 @@ class Reader:
                 queue.decide([Verdict(queued.number, is_accepted=False)])
                 over_limit.add(pod)
             else:
-                pod.waiting.append(_Held(queued.number, packet, len(queued.content), now))
+                pod.waiting.append(_Held(queued.number, packet, queued.content, now))
                 if not pod.has_task:
                     pod.has_task = True
                     group.create_task(self._release(pod, queue))
@@ -248,10 +262,13 @@ class Reader:
         # seen.
         await self._read_log()
         now, answers, verdicts = time.monotonic(), [], []
-        for number, packet, *_ in held:
+        for number, packet, content, _ in held:
             completed, verdict = pod.lookups.answered(packet, now, is_held=True)
             answers += completed
-            verdicts.append(Verdict(number, verdict != "drop", packet.as_reset() if verdict == "reset" else b""))
+            replacement = packet.as_reset() if verdict == "reset" else b""
+            # TCP repeats a lost segment by itself.
+            copy = content if packet.sequence is None else b""
+            verdicts.append(Verdict(number, verdict != "drop", replacement, copy))
         if is_overdue:
             for answer in answers:
                 self._add_late(pod, answer)

@@ -59,8 +59,8 @@ class DomainService(Service):
         self.sets = DomainSets(folder, table=policy_table)
         self._reuse = AddressReuse(directory, pool, self.sets)
         self._reader = Reader(self.sets, on_dropped=self._on_dropped)
-        self._follower = Follower(self._reader, kernel=kernel, tunnel=tunnel, mesh_dns=mesh_dns)
-        self.note_response = self._reader.note_response
+        self._follower = Follower(self._reader, kernel=kernel, tunnel=tunnel)
+        self.allow = self._reader.allow
         self._former = FormerResolvers(folder)
         self._is_open = False
         self.outdated: list[tuple[Entry, frozenset[IPAddress]]] = []
@@ -164,8 +164,10 @@ class DomainService(Service):
             self._refresh()
 
     def _current_resolvers(self) -> frozenset[IPAddress]:
-        own = (self._mesh_dns, self._peers.own_address) if self._mesh_dns else ()
-        return self.host_resolvers.union(filter(None, own), *(former for _, former in self.outdated))
+        return self.host_resolvers.union(self._own_server(), *(former for _, former in self.outdated))
+
+    def _own_server(self) -> set[IPAddress]:
+        return {*filter(None, (self._mesh_dns, self._peers.own_address))} if self._mesh_dns else set()
 
     def _on_dropped(self, pod: IPAddress) -> None:
         self._peers.excess.note_local(self.sets.display_name(pod.packed), "DNS responses under domain policies")
@@ -190,7 +192,7 @@ class DomainService(Service):
                 bridged={address: pod.address for address, pod in self._directory.bridged().items()},
                 held=self._held,
                 mesh=self._pool.networks(),
-                resolvers=self.resolvers | self._cluster_resolvers,
+                resolvers=(self.resolvers | self._cluster_resolvers) - self._own_server(),
             )
         if self.resolvers != before:
             self.resolvers_changed.notify()

@@ -102,13 +102,29 @@ class DomainSets:
         `pod` is the pod's packed IPv4 address, and `name` is the queried name. This method never raises: a refusal by
         the kernel or by a limit is reported through `problems`.
         """
+        await self.wait_for(self.add(pod, name, addresses, ttl_s))
+
+    def add(self, pod: bytes, name: str, addresses: Collection[bytes], ttl_s: float) -> set[Pair]:
+        """Like `learn`, but return the set elements that the response needs, instead of waiting for them."""
         name, now = plain_name(name), self._clock()
         if new := self.learned.add(pod, name, addresses, ttl_s=ttl_s, now=now):
             record = Record((name,), now, now + min(ttl_s, learned.TTL_S_MAX), now)
             self._allow({pod: dict.fromkeys(new, record)})
-        # Wait for the addresses to reach the nftables sets even if none is new. A concurrent DNS response may have
-        # returned the same addresses, and they may not have been written yet.
-        await self._wait_for(self._elements_of((name, address) for address in addresses))
+        # Addresses that are not new count too. A concurrent DNS response may have returned the same addresses, and they
+        # may not have been written yet.
+        return self._elements_of((name, address) for address in addresses)
+
+    def are_pending(self, elements: set[Pair]) -> bool:
+        """Return whether any of these set elements is about to be written. False while the kernel rejects updates."""
+        is_written = self._pending.isdisjoint(elements) and self._writing.isdisjoint(elements)
+        return not (is_written or self._reconciler.problems)
+
+    async def wait_for(self, elements: set[Pair]) -> None:
+        """Wait up to WAIT_S until these set elements are no longer pending."""
+        if self.are_pending(elements):
+            with suppress(TimeoutError):
+                async with asyncio.timeout(WAIT_S):
+                    await self._reconciler.wait_attempted()
 
     def revoke(self, address: bytes) -> None:
         """Remove an IP address from the nftables sets of all domains, so that domain names no longer allow it."""
@@ -149,7 +165,7 @@ class DomainSets:
                     forgotten[pod] = expired
                 remaining = learned.pairs(expired)
                 while pairs := [*islice(remaining, REMOVAL_BATCH_MAX)]:
-                    await self._wait_for(self._mark(pairs))
+                    await self.wait_for(self._mark(pairs))
                 await asyncio.sleep(0)
         if forgotten:
             await self._restore_used(forgotten)
@@ -214,17 +230,6 @@ class DomainSets:
             self._pending |= elements
             self._reconciler.wake()
         return elements
-
-    async def _wait_for(self, elements: set[Pair]) -> None:
-        """Wait up to WAIT_S until these (domain pattern, IP address) pairs have been written to the nftables sets.
-
-        Do not wait at all if the kernel rejected the last update.
-        """
-        if self._reconciler.problems or (self._pending.isdisjoint(elements) and self._writing.isdisjoint(elements)):
-            return
-        with suppress(TimeoutError):
-            async with asyncio.timeout(WAIT_S):
-                await self._reconciler.wait_attempted()
 
     async def _write(self) -> Iterable[Problem]:
         """Write all pending changes in one transaction, so that a slow kernel causes larger batches, not a backlog."""

@@ -5,15 +5,17 @@
   connections, and untracked packets from this host, such as those of NodeLocal DNSCache.
 - `hold` queues the responses to pods that have domain rules. Responses bypass the queue if no agent is running, and
   also if the agent is frozen: its heartbeats then stop renewing the element in the set `alive`.
-- The lookups of other pods are only logged, in batches and with a lower rate limit. The agent's own DNS server
-  reports its datagrams itself, which costs much less.
+- `resent` keeps conntrack from changing the port of a response that the agent sends again (see `resend`).
+- The lookups of other pods are only logged, in batches and with a lower rate limit.
+
+The agent's own DNS server is not among the resolvers, because it reports its responses itself. So a packet that claims
+to come from that server is never read, and can allow nothing.
 
 Responses are held in a queue rather than logged and dropped, because a DNS server on this host would get a send error
 for each dropped packet.
 """
 
 from collections.abc import Collection, Iterator
-from ipaddress import IPv4Address, IPv4Network
 from typing import Final
 
 from msgspec import Struct
@@ -63,6 +65,7 @@ _RATE_S: Final = 10
 """Idle time after which the kernel discards a pod's rate limiter."""
 _NO_RECORDS: Final = *nft.l4proto("udp"), *nft.carried(14, bytes(2))
 """Matches UDP responses without answer records, which is what most names on a search list get."""
+_RESENT: Final = nft.meta_mark(claims.RESENT, claims.RELAYED_MARK.mask), nft.NOTRACK
 
 
 class _Version(Struct, frozen=True):
@@ -95,8 +98,6 @@ class TableSpec(Struct, frozen=True, kw_only=True):
     has_fib: bool = True
     bridged: frozenset[IPAddress] = frozenset()
     """The addresses of containers on Docker's bridges."""
-    mesh_dns: IPv4Address | None = None
-    """Where pods reach the agent's DNS server. None if that is disabled."""
 
     def table(self) -> Table:
         """Build the nftables table that passes the pods' DNS traffic to the agent."""
@@ -127,6 +128,7 @@ class TableSpec(Struct, frozen=True, kw_only=True):
             Chain("hold", tuple(self._hold())),
             Chain("log-question", (_logged(QUESTION, _QUESTION_BYTES),)),
             Chain("log-answer", (_logged(ANSWER, _ANSWER_BYTES),)),
+            *([nft.base_chain(claims.DOMAIN_RESENT, (_RESENT,))] if self.queue else []),
         )
         return Table(claims.DOMAINS.name, chains, tuple(self._sets()))
 
@@ -146,8 +148,6 @@ class TableSpec(Struct, frozen=True, kw_only=True):
             is_held = nft.is_in(version.saddr, f"held{version.suffix}")
             within = nft.limit_by(version.saddr, f"rate-held-questions{version.suffix}", ASKED_PER_S, burst=ASKED_BURST)
             yield is_held, within, nft.log(_LOG, QUESTION, packet_bytes=_QUESTION_BYTES), nft.ACCEPT
-        if self.mesh_dns:
-            yield nft.daddr(IPv4Network(self.mesh_dns)), nft.ACCEPT
         for version, network in self._networks():
             within = nft.limit_by(version.saddr, f"rate-questions{version.suffix}", LOGGED_PER_S, burst=LOGGED_BURST)
             yield nft.saddr(network), within, nft.goto("log-question")
@@ -160,8 +160,6 @@ class TableSpec(Struct, frozen=True, kw_only=True):
             yield nft.is_in(version.daddr, f"held{version.suffix}"), nft.is_in("th sport", "alive"), nft.goto("hold")
         for name in (self.tunnel, "lo"):
             yield nft.oifname(name), nft.ACCEPT
-        if self.mesh_dns:
-            yield nft.saddr(IPv4Network(self.mesh_dns)), nft.l4proto("udp"), nft.ACCEPT
         for version, network in self._networks():
             within = nft.limit_by(version.daddr, f"rate-answers{version.suffix}", LOGGED_PER_S, burst=LOGGED_BURST)
             yield nft.daddr(network), within, nft.goto("log-answer")

@@ -90,7 +90,7 @@ def lineage(client):
     return {1: ("first", "mallory", f"ghost{host}"), 2: ("first", f"honest{host}")}.get(group)
 
 
-def run_scenario(tmp_path, scenario, *, client=SERVER):
+def run_scenario(tmp_path, scenario, *, client=SERVER, allow=lambda *_, **__: None):
     """Run a scenario against a server that serves only `client` and the other hosts that `lineage` knows."""
 
     async def main():
@@ -112,6 +112,7 @@ def run_scenario(tmp_path, scenario, *, client=SERVER):
             OtherHosts(lineage, excess),
             last=LastResponses(zone, tmp_path / "responses", plan=dict),
             serves=lambda address: str(address) == client or lineage(address) is not None,
+            allow=allow,
         )
         datagrams, listener = open_free_sockets()
         try:

@@ -28,7 +28,7 @@ async def serving(path, signed, *, has_stand_in=False):
         patch(dns_service, "_try_table", returning(True))
         patch(service, "_device_index", lambda: 1)
         patch(service, "_resolved", AsyncMock())
-        patch(service, "_standby", Mock(is_running=lambda: has_stand_in))
+        patch(service, "_standby", Mock(hold=AsyncMock(), is_missing=False, is_running=lambda: has_stand_in))
         patch(service, "_test_resolvers", forever)
         patch(service._server, "serve", forever)
         patch(service._forwarder.domains, "run", forever)

@@ -10,8 +10,9 @@ from unittest.mock import Mock
 
 import dns.rcode
 import dns.reversename
+import dns.rrset
 import pytest
-from dns.message import from_wire, make_query
+from dns.message import from_wire, make_query, make_response
 
 from tests.unit.weavemesh.containers.dns.directory import ULA, UNIVERSE, FakeNames, sample_zone
 from tests.unit.weavemesh.containers.dns.serving import addresses
@@ -134,6 +135,29 @@ def test_a_response_is_written_before_the_agent_can_crash(agent):
     response = agent.stand_in_answers(make_query("DB.Mesh.internal", "A", use_edns=0))
     assert addresses(response) == ["10.32.0.10"] and response.edns == 0
     assert addresses(agent.stand_in_answers(make_query("db.mesh.internal", "AAAA"))) == ["fd00::a20:a"]
+
+
+def long_lived_response(query):
+    response = make_response(query)
+    response.answer.append(dns.rrset.from_text("nas.", 300, "IN", "CNAME", "nas.example.com."))
+    response.answer.append(dns.rrset.from_text("nas.example.com.", 2, "IN", "A", "192.0.2.80"))
+    response.authority.append(dns.rrset.from_text("example.com.", 3600, "IN", "SOA", "ns. admin. 1 2 3 4 3600"))
+    return response
+
+
+def test_a_stored_response_of_a_resolver_is_repeated_with_short_ttls(agent):
+    query = make_query("nas", "A")
+    agent.last.note(query.to_wire(), IPv4Address(WEB), long_lived_response(query).to_wire())
+    response = agent.stand_in_answers(make_query("nas", "A", use_edns=0))
+    assert [rrset.ttl for rrset in (*response.answer, *response.authority)] == [5, 2, 5]
+
+
+def test_shorter_ttls_change_neither_the_edns_flags_nor_the_length_of_a_malformed_response():
+    response = long_lived_response(make_query("nas", "A", want_dnssec=True))
+    response.want_dnssec()
+    wire = response.to_wire()
+    assert from_wire(stand_in.with_short_ttls(wire)).ednsflags == response.ednsflags
+    assert all(len(stand_in.with_short_ttls(wire[:size])) == size for size in range(len(wire)))
 
 
 def test_a_half_written_line_loses_no_other_response(agent):

@@ -107,22 +107,22 @@ async def test_a_response_does_not_wait_for_the_large_responses_of_another_pod()
     assert [verdict.number for verdict in queue.verdicts].index(100) <= 2
 
 
-async def test_a_response_of_the_agents_own_server_needs_no_logged_query():
+async def test_a_response_of_the_agents_own_server_counts_for_a_later_policy():
     learned = []
 
     async def learn(*arguments):
         learned.append(arguments)
 
-    follower = Reader(SimpleNamespace(learn=learn), on_dropped=None)
-    follower.set_pods([POD[0]], held=[])
+    dns_reader = Reader(SimpleNamespace(learn=learn), on_dropped=None)
+    dns_reader.set_pods([POD[0]], held=[])
     response = dns.responses(dns.question("1.example.com"))[-1]
     address = IPv4Address(dns.addresses_in(response)[0])
-    follower.note_response(POD[0], response)
-    assert follower.name_asked(POD[0], address) == "1.example.com"
+    assert dns_reader.allow(str(POD[0]), response, asked_at=0, is_repeated=False) is None
+    assert dns_reader.name_asked(POD[0], address) == "1.example.com"
 
-    follower.set_pods([POD[0]], held=[POD[0]])
+    dns_reader.set_pods([POD[0]], held=[POD[0]])
     async with asyncio.TaskGroup() as group:
-        task = group.create_task(follower.learn_late())
+        task = group.create_task(dns_reader.learn_late())
         await until(lambda: learned)
         task.cancel()
     assert learned[0][:2] == (POD[0].packed, "1.example.com")

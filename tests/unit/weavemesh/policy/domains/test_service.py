@@ -23,9 +23,10 @@ async def test_a_former_resolver_is_trusted_only_while_a_pod_that_has_it_runs(tm
         agent.services["PolicySources"].apply([PAYMENT])
         await agent.add_pod(app="payment")
         assert follower.follow.call_args.kwargs["held"] == set(ADDRESSES["pod"])
-        assert follower.follow.call_args.kwargs["resolvers"] == {FIRST, *OF_MESH}
+        assert follower.follow.call_args.kwargs["resolvers"] == {FIRST}
+        assert domains.resolvers == {FIRST, *OF_MESH}
         of_host = {SECOND}
         domains._refresh()
-        assert follower.follow.call_args.kwargs["resolvers"] == {FIRST, SECOND, *OF_MESH}
+        assert follower.follow.call_args.kwargs["resolvers"] == {FIRST, SECOND}
         agent.host.directory.withdraw("net/pod/eth0")
-        assert follower.follow.call_args.kwargs["resolvers"] == {SECOND, *OF_MESH}
+        assert follower.follow.call_args.kwargs["resolvers"] == {SECOND}

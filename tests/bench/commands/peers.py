@@ -15,14 +15,15 @@ from weavemesh.mesh.peers.summary import summary_in
 class FollowingPeers(BusyPeers):
     def __init__(self):
         super().__init__()
-        self._config = None
+        self._revision = None
 
     def _hear(self, encoded):
         super()._hear(encoded)
         config = self._agent and summary_in(self._agent.summary).config
-        if self._records and config != self._config:
+        revision = config and (config.admin_key, config.revision, config.tag)
+        if self._records and revision != self._revision:
             self._start(self._publish([self._me, *self._hosts]))
-        self._config = config
+        self._revision = revision
 
     def _send_on(self, _, frame):
         self._send(frame)

@@ -102,7 +102,8 @@ def requests() -> dict[str, tuple[Any, Any]]:
         for request in declarations
         if request.path == STATUS.path and request.answer not in (STATUS.answer, ALL_FIELDS.answer)
     ]
-    more = [(field.name, field.type, field.default) for part in added for field in msgspec.structs.fields(part)]
+    fields = (field for part in added for field in msgspec.structs.fields(part))
+    more = [(field.name, field.type, field.default) for field in fields if not hasattr(STATUS.answer, field.name)]
     whole = msgspec.defstruct("Status", more, bases=(STATUS.answer,), kw_only=True, frozen=True)
     return {
         f"{request.method} {request.path}": (None if request.method == "GET" else request.content, request.answer)

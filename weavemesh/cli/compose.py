@@ -35,7 +35,7 @@ from weavemesh.containers.dns.requests import REPLICAS, ReplicasQuery
 from weavemesh.containers.docker import placeholders
 from weavemesh.mesh.directory.requests import ask_names
 from weavemesh.operations.status.explain import domain_of
-from weavemesh.operations.status.requests import BRIEF, STATUS
+from weavemesh.operations.status.requests import LOCAL, LOCAL_STATUS
 from weavemesh.policy.requests import POLICIES
 
 _SERVICES_NAMED_MAX: Final = 8
@@ -85,7 +85,7 @@ def compose(
         remedy = "list the profiles by name there"
         raise UserError("COMPOSE_PROFILES=* would also start the services of other hosts here", remedy=remedy)
     agent = cli.agent()
-    status = agent.ask(STATUS, BRIEF)
+    status = agent.ask(LOCAL_STATUS, LOCAL)
     domain = domain_of(status)
     if domain is None:
         remedy = "run `weavemesh set --unset no-dns`, then `weavemesh stop` and `weavemesh up`"

@@ -20,7 +20,7 @@ from weavemesh.containers.dns.requests import ADD_NAME, REMOVE_NAME, NameRequest
 from weavemesh.mesh.directory.names import relative
 from weavemesh.mesh.directory.requests import ask_names
 from weavemesh.operations.status.explain import domain_of
-from weavemesh.operations.status.requests import BRIEF, STATUS
+from weavemesh.operations.status.requests import LOCAL, LOCAL_STATUS
 
 _COLUMNS = (
     Column("NAME", Cut(9, to=24, tail=5)),
@@ -68,7 +68,7 @@ def remove(cli: Invocation, name: str, address: str | None) -> Output:
     request = NameRequest(name=name, address=address)
 
     def holders(agent: ApiClient) -> set[str]:
-        wanted = relative(name, domain_of(agent.ask(STATUS, BRIEF)))
+        wanted = relative(name, domain_of(agent.ask(LOCAL_STATUS, LOCAL)))
         added = (entry for entry in ask_names(agent, added=True) if entry.kind == "custom")
         return {entry.peer for entry in added if entry.name.lower() == wanted and address in (None, *entry.addresses)}
 

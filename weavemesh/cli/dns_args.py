@@ -8,7 +8,7 @@ from weavemesh.cli.shared.invocation import Invocation
 from weavemesh.cli.shared.result import Output, Result, plain
 from weavemesh.containers.dns.client_options import NDOTS
 from weavemesh.containers.pods.model import GATEWAY_IPV4
-from weavemesh.operations.status.requests import BRIEF, STATUS
+from weavemesh.operations.status.requests import LOCAL, LOCAL_STATUS
 
 
 @click.command(cls=Command, example="dns-args", on="all")
@@ -22,7 +22,7 @@ def dns_args(cli: Invocation) -> Output:
 
 
 def _options(agent: ApiClient) -> Result:
-    dns = agent.ask(STATUS, BRIEF).dns
+    dns = agent.ask(LOCAL_STATUS, LOCAL).dns
     if dns is None:
         return Result([], ["\n"], if_empty="this host runs no DNS server, so there are no options for containers")
     options = [f"--dns={GATEWAY_IPV4}", f"--dns-search={dns.domain}", f"--dns-option={NDOTS}"]

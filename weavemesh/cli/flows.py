@@ -26,7 +26,7 @@ from weavemesh.mesh.directory.requests import ask_names, names_called
 from weavemesh.operations.flows.requests import FLOW_UPDATES, FLOWS, Flow, Verdict
 from weavemesh.operations.flows.selection import Called, Selection, is_unanswered
 from weavemesh.operations.status.explain import domain_of
-from weavemesh.operations.status.requests import BRIEF, STATUS
+from weavemesh.operations.status.requests import LOCAL, LOCAL_STATUS
 
 COLUMNS: Final = (
     Column("TIME", Drop(5), expected=8),
@@ -140,7 +140,7 @@ def _addresses(client: ApiClient, wanted: _Filter) -> _Addresses:
     texts = [text for text in (wanted.pod, wanted.to) if text]
     if not texts:
         return {}
-    domain = domain_of(client.ask(STATUS, BRIEF))
+    domain = domain_of(client.ask(LOCAL_STATUS, LOCAL))
     return {text: _resolve(client, text, domain=domain) for text in texts}
 
 

@@ -21,7 +21,7 @@ from weavemesh.cli.shared.result import Output, Result, sentences
 from weavemesh.mesh.directory.requests import ask_names, names_called
 from weavemesh.operations.mirror.requests import LIST, START, STOP, MirrorRequest, UnmirrorRequest
 from weavemesh.operations.status.explain import domain_of
-from weavemesh.operations.status.requests import BRIEF, STATUS
+from weavemesh.operations.status.requests import BRIEF, LOCAL, LOCAL_STATUS, STATUS
 
 _COLUMNS = (
     Column("SOURCE", Cut(8, to=16, tail=5)),
@@ -79,15 +79,15 @@ def _start(agent: ApiClient, name: str, *, collector: str, port: Port | None) ->
 
 
 def _stop(agent: ApiClient, name: str) -> Result:
-    report = agent.ask(STATUS)
+    local = agent.ask(LOCAL_STATUS, LOCAL)
     mirrored = [mirror.pod for mirror in agent.ask(LIST).mirrors]
-    named = names_called(ask_names(agent, name), name, domain=domain_of(report))
+    named = names_called(ask_names(agent, name), name, domain=domain_of(local))
     addresses = {entry.addresses[0] for entry in named}
     pods = [pod for pod in mirrored if name in (pod, pod.rpartition("/")[2])] or [
-        pod.pod for pod in report.pods if pod.pod and pod.addresses[0] in addresses
+        pod.pod for pod in local.pods if pod.pod and pod.addresses[0] in addresses
     ]
-    if named and not pods and all(entry.peer != report.agent.name for entry in named):
-        raise not_local_error(report, named, name, ("mirror", name, "--stop"))
+    if named and not pods and all(entry.peer != local.agent.name for entry in named):
+        raise not_local_error(agent.ask(STATUS), named, name, ("mirror", name, "--stop"))
     changed = agent.ask(STOP, UnmirrorRequest(pod=pods[0] if len(pods) == 1 else name))
     return sentences(map(printable, changed.sentences))
 

@@ -18,7 +18,7 @@ from weavemesh.containers.pods.requests import PodStatus
 from weavemesh.mesh.directory.names import is_id_of
 from weavemesh.mesh.directory.requests import NameStatus, ask_names, names_called
 from weavemesh.operations.status.explain import domain_of
-from weavemesh.operations.status.requests import BRIEF, STATUS
+from weavemesh.operations.status.requests import BRIEF, LOCAL, LOCAL_STATUS, STATUS
 from weavemesh.operations.status.text import DISCONNECTED, disconnected_legend
 from weavemesh.policy.stable_labels import selectable_labels
 
@@ -61,15 +61,15 @@ def ps(cli: Invocation, *, words: Sequence[str], whole_mesh: bool) -> Output:
 
 def _pods(agent: ApiClient, words: Sequence[str]) -> Result:
     named = _addresses(agent, words)
-    report = agent.ask(STATUS, BRIEF)
     pods = [
         pod
-        for pod in report.pods
+        for pod in agent.ask(LOCAL_STATUS, LOCAL).pods
         if not words
         or (pod.addresses[0] in named and not pod.is_disconnected)
         or any(_matches(pod, word) for word in words)
     ]
-    return Result(pods, [Table(COLUMNS, [row(pod) for pod in pods]), *disconnected_legend(report, pods)])
+    legend = disconnected_legend(agent.ask(STATUS, BRIEF), pods) if any(pod.is_disconnected for pod in pods) else []
+    return Result(pods, [Table(COLUMNS, [row(pod) for pod in pods]), *legend])
 
 
 def _whole_mesh(agent: ApiClient, words: Sequence[str]) -> Result:
@@ -121,7 +121,7 @@ def _addresses(client: ApiClient, words: Sequence[str]) -> set[str]:
     """Look up each search term in `words` as a name in the mesh, and return the IPv4 addresses that are found."""
     if not words:
         return set()
-    names, domain = ask_names(client, *words), domain_of(client.ask(STATUS, BRIEF))
+    names, domain = ask_names(client, *words), domain_of(client.ask(LOCAL_STATUS, LOCAL))
     return {name.addresses[0] for word in words for name in names_called(names, word, domain=domain)}
 
 

@@ -24,8 +24,7 @@ from weavemesh.operations.status.by_place import MeshPlaces
 from weavemesh.operations.status.mesh_text import HostRow, mesh_status
 from weavemesh.operations.status.peer_view import peer_view
 from weavemesh.operations.status.report import StatusReport
-from weavemesh.operations.status.requests import ALL_FIELDS
-from weavemesh.operations.status.settled_status import settled_status, status_with_places
+from weavemesh.operations.status.settled_status import settled_fields, settled_status, status_with_places
 
 _PARTS: Final[Mapping[str, Callable[[StatusReport], Result]]] = {
     "peers": lambda report: Result(report.peers, text.peers(report)),
@@ -54,11 +53,11 @@ def status(cli: Invocation, part: str | None, *, details: bool) -> Output:
     """
 
     def ask(agent: ApiClient) -> Result:
-        is_brief = part in (None, "targets", "pods", "multicast")
-        report = settled_status(agent, brief=is_brief) if part or details or cli.as_json else status_with_places(agent)
         if part is None and cli.as_json:
-            fields = agent.ask(ALL_FIELDS)
+            fields = settled_fields(agent)
             return Result(fields, status=0 if fields["ok"] else 1)
+        is_brief = part in (None, "targets", "pods", "multicast")
+        report = settled_status(agent, brief=is_brief) if part or details else status_with_places(agent)
         if part is None:
             result = Result(text=[text.overview(report) if details else peer_view(report)])
         else:

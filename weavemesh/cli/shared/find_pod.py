@@ -15,7 +15,7 @@ from weavemesh.mesh.directory.requests import NameStatus, ask_names, names_calle
 from weavemesh.operations.status.ephemeral_hosts import advice_on_disconnected
 from weavemesh.operations.status.explain import domain_of
 from weavemesh.operations.status.report import StatusReport
-from weavemesh.operations.status.requests import STATUS
+from weavemesh.operations.status.requests import BRIEF, LOCAL, LOCAL_STATUS, STATUS
 
 PODS_MAX: Final = 3
 """Maximum number of pods that the error about an ambiguous name lists."""
@@ -27,22 +27,22 @@ def pod_of_this_host(client: ApiClient, text: str, command: tuple[str, ...]) -> 
     Raises UserError unless there is exactly one match and it has a network interface. If the pod runs on another host,
     the remedy explains how to run `command` there.
     """
-    report = client.ask(STATUS)
-    named = names_called(ask_names(client, text), text, domain=domain_of(report))
-    addresses = {name.addresses[0] for name in named if name.peer == report.agent.name}
-    pods = [pod for pod in report.pods if text in _names(pod) or is_id_of(text, pod.container_id or "")] or [
-        pod for pod in report.pods if pod.addresses[0] in addresses
+    local = client.ask(LOCAL_STATUS, LOCAL)
+    named = names_called(ask_names(client, text), text, domain=domain_of(local))
+    addresses = {name.addresses[0] for name in named if name.peer == local.agent.name}
+    pods = [pod for pod in local.pods if text in _names(pod) or is_id_of(text, pod.container_id or "")] or [
+        pod for pod in local.pods if pod.addresses[0] in addresses
     ]
     if len(pods) > 1:
         both = " and ".join(pod.addresses[0] for pod in pods)
         raise UserError(f"{both} are both called {text!r}", remedy="use the address")
     if not pods:
-        raise not_local_error(report, named, text, command)
+        raise not_local_error(client.ask(STATUS), named, text, command)
     if pods[0].ident.startswith(DEVICE_IDENT):
         capture = f"tcpdump -i {DEVICES_INTERFACE} host {pods[0].addresses[0]}"
         raise UserError(f"{text!r} is a device, and has no interface of its own", remedy=f"run `{capture}` on its host")
     if pods[0].is_disconnected:
-        raise UserError(f"{text!r} is disconnected", remedy=advice_on_disconnected(report))
+        raise UserError(f"{text!r} is disconnected", remedy=advice_on_disconnected(client.ask(STATUS, BRIEF)))
     if pods[0].host_interface == "none":
         raise UserError(f"{text!r} has no network interface now", remedy="start it, and try again")
     return pods[0]

@@ -11,7 +11,7 @@ from weavemesh.base.host_port import DEFAULT_DNS_DOMAIN, split_address
 from weavemesh.base.pasted_secrets import SECRET_PATTERN, redacted
 from weavemesh.base.types import IPNetwork
 from weavemesh.config.agent_config import parse_target
-from weavemesh.operations.status.requests import BRIEF, STATUS
+from weavemesh.operations.status.requests import BRIEF, LOCAL, LOCAL_STATUS, STATUS
 
 _BROADCAST = IPv4Address("255.255.255.255")
 _OUTSIDE = "give the address that the host has outside the mesh"
@@ -66,7 +66,7 @@ def normalized(targets: Sequence[str], client: ApiClient) -> tuple[str, ...]:
     for text in targets:
         # Validate the syntax first, so that a typo is reported even if no agent is running.
         parse_target(text, default_port=1)
-    port = client.ask(STATUS, BRIEF).agent.port
+    port = client.ask(LOCAL_STATUS, LOCAL).agent.port
     return tuple(dict.fromkeys(parse_target(text, default_port=port) for text in targets))
 
 

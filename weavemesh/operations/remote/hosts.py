@@ -22,7 +22,7 @@ from weavemesh.operations.remote.messages import Output
 from weavemesh.operations.remote.server import THIS_PROGRAM
 from weavemesh.operations.status.explain import domain_of, own_cluster
 from weavemesh.operations.status.report import PeerStatus
-from weavemesh.operations.status.requests import BRIEF, STATUS
+from weavemesh.operations.status.requests import BRIEF, LOCAL, LOCAL_STATUS, STATUS
 
 T = TypeVar("T")
 
@@ -182,7 +182,7 @@ class Hosts:
         for host in (*self.listed[:1], *rest):
             try:
                 with naming(host):
-                    host.peer = host.agent.ask(STATUS, BRIEF).agent.name
+                    host.peer = host.agent.ask(LOCAL_STATUS, LOCAL).agent.name
             except UserError as error:
                 errors.append(error)
             else:
@@ -210,7 +210,7 @@ class Hosts:
             if host.peer == peer.name or (host.peer is None and host.name in names):
                 return host
         unknown = Hosts([host for host in self if host.peer is None])
-        answers = unknown.answers(lambda host: host.agent.ask(STATUS, BRIEF).agent.name)
+        answers = unknown.answers(lambda host: host.agent.ask(LOCAL_STATUS, LOCAL).agent.name)
         return next((host for host, name in answers if name == peer.name), None)
 
 

@@ -16,6 +16,7 @@ from weavemesh.mesh.peers.codes import PROXY_FAILED, PROXY_INTERCEPTS
 from weavemesh.operations.status.diagnose import departed_peers
 from weavemesh.operations.status.namesakes import is_running, is_silent, yielding_peers
 from weavemesh.operations.status.report import PeerStatus, StatusReport
+from weavemesh.operations.status.requests import LocalStatus
 
 _OVER_TCP: Final = (
     "the path uses TCP because UDP is blocked or lossy; packets stay encrypted, but the agents must carry them"
@@ -288,7 +289,7 @@ def distinct_names(report: StatusReport) -> dict[str, str]:
     return names
 
 
-def domain_of(report: StatusReport) -> str | None:
+def domain_of(report: StatusReport | LocalStatus) -> str | None:
     """Return the mesh's DNS domain, or None if this host does not run the DNS server."""
     return None if report.dns is None else report.dns.domain
 

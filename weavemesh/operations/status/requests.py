@@ -5,7 +5,9 @@ from typing import Any
 from msgspec import Struct
 
 from weavemesh.base.request import Nothing, Request
-from weavemesh.operations.status.report import StatusReport
+from weavemesh.containers.dns.requests import DnsStatus
+from weavemesh.containers.pods.requests import PodStatus
+from weavemesh.operations.status.report import AgentStatus, StatusReport
 
 
 class StatusQuery(Struct, frozen=True, kw_only=True):
@@ -15,6 +17,17 @@ class StatusQuery(Struct, frozen=True, kw_only=True):
     """If true, the report omits the indirect paths, each peer's control links, and most details of surplus unproven
     peers.
     """
+    local: bool = False
+    """If true, the agent looks at no other host and diagnoses nothing. The response is then a `LocalStatus`."""
+
+
+class LocalStatus(Struct, frozen=True, kw_only=True):
+    """The fields of `StatusReport` whose cost does not grow with the mesh."""
+
+    agent: AgentStatus
+    """Its `device_is_up` is not set."""
+    pods: tuple[PodStatus, ...]
+    dns: DnsStatus | None = None
 
 
 class ObstacleQuery(Struct, frozen=True, kw_only=True):
@@ -33,10 +46,14 @@ class HostQuery(Struct, frozen=True, kw_only=True):
 
 
 BRIEF = StatusQuery(brief=True)
+# While 0.7.0 is adjacent, an agent may ignore `local`, and send a report. That one should be brief.
+LOCAL = StatusQuery(brief=True, local=True)
 
 STATUS = Request("GET", "/v1/status", StatusQuery, StatusReport)
 STATUS_AFTER_CHANGE = Request("GET", "/v1/status", StatusQuery, StatusReport, timeout_s=60.0)
 """Requests the status from an agent that may be busy with a change. A timeout would make that change look failed."""
+LOCAL_STATUS = Request("GET", "/v1/status", StatusQuery, LocalStatus)
+"""Requests, with the query LOCAL, what a command needs to know about this host alone."""
 ALL_FIELDS = Request("GET", "/v1/status", StatusQuery, dict[str, Any])
 """Requests the status as a plain dict, including the fields that services add to those of `StatusReport`."""
 REPORT = Request("GET", "/v1/report", Nothing, dict[str, object])

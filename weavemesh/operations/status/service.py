@@ -103,6 +103,8 @@ class StatusService(Service):
 
     async def _answer(self, query: StatusQuery) -> dict[str, object]:
         fields = await self._fields()
+        if query.local:
+            return fields | {"pods": self._pod_statuses(self._pod_addresses(), await self._pod_links([]))}
         return fields | asdict(await self._report(fields, brief=query.brief))
 
     async def _bug_report(self, _: Nothing) -> dict[str, object]:
@@ -133,11 +135,9 @@ class StatusService(Service):
         peers = await _collect_in_batches(counted, PEERS_PER_STEP)
         router = await self._router(inputs, findings)
         peers, router = await self._with_firewalls(peers, router, findings)
-        allocations = self._pool.allocator.allocations()
+        allocations, addresses = self._pool.allocator.allocations(), self._pod_addresses()
         waiting_for = self._host.readiness.last or "waiting for a host with an address ring"
         ipam = collect.ipam_status(inputs, waiting_for=waiting_for, allocations=allocations)
-        unlisted = {HOST_IDENT, EXPOSED_IDENT, *filter(self._pods.addresses.is_reserved, allocations)}
-        addresses = {ident: ipv4 for ident, ipv4 in allocations.items() if ident not in unlisted}
         links = await self._pod_links(findings)
         # Until the tunnel device is up, the agent has not configured the host, so there is nothing to check.
         if device is not None and device.up:
@@ -269,6 +269,11 @@ class StatusService(Service):
         except UserError as error:
             findings.append(error.problem)
             return None
+
+    def _pod_addresses(self) -> dict[str, IPv4Address]:
+        allocations = self._pool.allocator.allocations()
+        unlisted = {HOST_IDENT, EXPOSED_IDENT, *filter(self._pods.addresses.is_reserved, allocations)}
+        return {ident: ipv4 for ident, ipv4 in allocations.items() if ident not in unlisted}
 
     async def _pod_links(self, findings: list[Problem]) -> Mapping[str, PodLink]:
         try:

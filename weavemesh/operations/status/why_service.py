@@ -13,7 +13,7 @@ from weavemesh.mesh.directory.model import PROJECT_LABEL
 from weavemesh.mesh.directory.names import EXPORT_SUFFIX, export_name, in_cluster, is_dns_name, relative
 from weavemesh.mesh.directory.requests import NameStatus, ask_names, names_called
 from weavemesh.operations.status.explain import domain_of
-from weavemesh.operations.status.requests import BRIEF, STATUS
+from weavemesh.operations.status.requests import LOCAL, LOCAL_STATUS
 
 _Port = tuple[str, int | None]
 
@@ -23,7 +23,7 @@ def is_export(agent: ApiClient, text: str) -> bool:
 
     Such a name has the form "service.namespace.svc", followed by the mesh's domain.
     """
-    return EXPORT_SUFFIX in text.lower() and bool(export_name(text, domain_of(agent.ask(STATUS, BRIEF))))
+    return EXPORT_SUFFIX in text.lower() and bool(export_name(text, domain_of(agent.ask(LOCAL_STATUS, LOCAL))))
 
 
 class Resolution(NamedTuple):

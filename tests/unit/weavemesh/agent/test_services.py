@@ -48,7 +48,7 @@ from weavemesh.mesh.control.targets import Targets
 from weavemesh.mesh.peers.config_summary import ConfigSummary
 from weavemesh.operations.status import collect, host_requirements, problem_log, text
 from weavemesh.operations.status.codes import ROUTE_MISSING, UDP_BLOCKED
-from weavemesh.operations.status.requests import ALL_FIELDS, BRIEF, REPORT, STATUS
+from weavemesh.operations.status.requests import ALL_FIELDS, BRIEF, LOCAL, LOCAL_STATUS, REPORT, STATUS
 from weavemesh.operations.status.service import StatusService
 from weavemesh.policy.codes import LABELS_UNKNOWN
 
@@ -190,6 +190,15 @@ def test_service_adds_its_fields_lines_and_problems_to_the_status(play, troubled
         play(scenario)
     logged = [(record.msg, record.fields["code"]) for record in caplog.records if "code" in record.fields]
     assert logged == [("problem", "full"), ("problem-ended", "full")]
+
+
+def test_local_status_has_the_values_of_a_report_but_no_diagnosis(play):
+    async def scenario(_, ask):
+        report, local = await ask(STATUS), await ask(LOCAL_STATUS, LOCAL)
+        assert (local.agent.name, local.pods, local.dns) == (report.agent.name, report.pods, report.dns)
+        assert not (await ask(ALL_FIELDS, LOCAL)).keys() & {"peers", "problems"}
+
+    play(scenario)
 
 
 @pytest.mark.parametrize("has_moved", [False, True])

@@ -24,7 +24,7 @@ from weavemesh.cli.main import main
 from weavemesh.config import options_file
 from weavemesh.credentials.cluster_secret import ClusterSecret
 from weavemesh.linux.systemd import Unit
-from weavemesh.operations.status.requests import STATUS, STATUS_AFTER_CHANGE
+from weavemesh.operations.status.requests import LOCAL_STATUS, STATUS, STATUS_AFTER_CHANGE
 
 RING = Path(__file__).parents[3] / "released/0.4.0/signed-mesh/branch/state/ring"
 MANUAL_PID = 4711
@@ -53,6 +53,7 @@ class PlainHost:
         self.answers = {
             READY: Readiness(ready=True, steps=("ready",), known=1),
             STATUS: sound_report(),
+            LOCAL_STATUS: sound_report(),
             STATUS_AFTER_CHANGE: sound_report(),
         }
         self.asked = []

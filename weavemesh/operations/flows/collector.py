@@ -13,7 +13,7 @@ from ipaddress import ip_address
 from operator import attrgetter
 from typing import Final
 
-from msgspec import Struct, field
+from msgspec import Struct
 from msgspec.structs import replace
 
 from gossip import FairShare, Lineage
@@ -122,15 +122,19 @@ class Collector:
             domain = endpoints.name_asked(*_ends(total.example, names)) if selection.to else None
             return selection.has(replace(describe(total), domain=domain))
 
-        if selection != _ALL:
-            totals = [total async for total in paced(totals) if is_selected(total)]
-        shown = await asyncio.to_thread(_shown, totals, endpoints.senders(), endpoints.networks())
+        selected = totals if selection == _ALL else [total async for total in paced(totals) if is_selected(total)]
+        shown = await asyncio.to_thread(_shown, selected, endpoints.senders(), endpoints.networks())
         flows = [self._with_details(describe(total), _ends(total.example, names)) async for total in paced(shown)]
         merged = {_key(flow) for flow in flows if flow.policies}
         flows += (
             self._with_details(flow, None) for key, flow in denied.items() if key not in merged and selection.has(flow)
         )
-        return Flows(flows=tuple(flows), missed=len(totals) - len(shown), notes=_notes())
+        missed = len(selected) - len(shown)
+        # Freeing 30,000 totals at once would hold up the event loop for longer than any step above.
+        for freed in (totals, selected):
+            async for _ in paced(range(len(freed))):
+                freed.pop()
+        return Flows(flows=tuple(flows), missed=missed, notes=_notes())
 
     async def poll_events(self, poll: Poll) -> Flows:
         """Return the new connections, ended connections and denied packets that follow event number `poll.known`.
@@ -249,21 +253,23 @@ class _Total(Struct, gc=False):
     former: _Former
     state: State
     connections: int = 0
-    counted: list[Counters] = field(default_factory=list)
-    """The counters of the connections that started while conntrack accounting was enabled."""
+    counted: int = 0
+    """Number of those that started while conntrack accounting was enabled, and so have packets and bytes."""
     packets: int = 0
     bytes_: int = 0
+    new_bytes: int = 0
+    """The bytes since an earlier dump."""
     bytes_per_s: float | None = None
 
     def add(self, counters: Counters | None) -> None:
         self.connections += 1
         if counters is not None:
-            self.counted.append(counters)
+            self.counted += 1
             self.packets += counters.packets
             self.bytes_ += counters.bytes_
 
     def traffic(self) -> _Traffic | None:
-        return None if len(self.counted) < self.connections else (self.packets, self.bytes_)
+        return None if self.counted < self.connections else (self.packets, self.bytes_)
 
     def flow(self, names: Names, *, at: float) -> Flow:
         flow = _flow(
@@ -284,6 +290,8 @@ def _totals(pods: OwnPods, history: History, former_ends: "_FormerEnds") -> list
     """
     totals: dict[tuple[object, ...], _Total] = {}
     key_of = attrgetter("client", "target", "target_port", "server", "port", "protocol")
+    counted: list[Counters] = []
+    totals_of_counted: list[_Total] = []
     now = time.monotonic()
     for connection in map(pods.in_mesh, connections(pods.has)):
         former, counters = former_ends.of(connection), connection.counters()
@@ -294,9 +302,13 @@ def _totals(pods: OwnPods, history: History, former_ends: "_FormerEnds") -> list
             state: State = "unanswered" if not is_answered else "ended" if is_closed else "open"
             total = totals[key] = _Total(connection, former, state)
         total.add(counters)
-    if before := history.add((counters for total in totals.values() for counters in total.counted), now):
-        for total in totals.values():
-            total.bytes_per_s = before.bytes_per_s(total.counted, now) if total.counted else None
+        if counters is not None:
+            counted.append(counters)
+            totals_of_counted.append(total)
+    if before := history.add(counted, now):
+        for total, counters in zip(totals_of_counted, counted, strict=True):
+            total.new_bytes += before.bytes_since(counters)
+            total.bytes_per_s = total.new_bytes / (now - before.at)
     return sorted(totals.values(), key=lambda total: (*(total.traffic() or (0, 0)), total.connections), reverse=True)
 
 

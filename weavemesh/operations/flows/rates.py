@@ -33,11 +33,8 @@ class Sample(Struct, frozen=True):
     left_out_bytes: int
     """Upper bound on the byte count of any connection that was omitted from the sample."""
 
-    def bytes_per_s(self, connections: Iterable[Counters], now: float) -> float:
-        """Return the combined throughput of `connections` between the time of these saved counters (`at`) and `now`."""
-        return sum(map(self._bytes_since, connections)) / (now - self.at)
-
-    def _bytes_since(self, now: Counters) -> int:
+    def bytes_since(self, now: Counters) -> int:
+        """Return how many bytes a connection has carried since this sample was taken."""
         before = self.counters.get(now.ident)
         if before is None:
             return max(0, now.bytes_ - self.left_out_bytes)

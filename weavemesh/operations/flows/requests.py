@@ -90,7 +90,9 @@ class FlowsQuery(Struct, frozen=True, kw_only=True):
     dropped: bool = False
 
 
-FLOWS = Request("GET", "/v1/flows", FlowsQuery, Flows)
-"""Request for the currently tracked connections and the most recent policy denials."""
+FLOWS = Request("GET", "/v1/flows", FlowsQuery, Flows, timeout_s=30.0)
+"""Request for the currently tracked connections and the most recent policy denials. A full conntrack
+table takes several seconds.
+"""
 FLOW_UPDATES = Request("GET", "/v1/flows/news", Poll, Flows)
 """Long-poll request for new connections, ended connections and denied packets."""

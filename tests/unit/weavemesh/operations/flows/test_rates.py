@@ -13,7 +13,7 @@ def held(ident, bytes_, *, is_closed=False, timeout_s=100):
 
 def rate(history, now, *connections):
     before = history.add(connections, now)
-    return None if before is None else before.bytes_per_s(connections, now)
+    return None if before is None else sum(map(before.bytes_since, connections)) / (now - before.at)
 
 
 @pytest.mark.parametrize(
@@ -48,5 +48,5 @@ def test_connections_beyond_the_limit_neither_displace_large_ones_nor_count_agai
     history.add([*scan, held(100, 5000)], 0)
     before = history.add([*scan, held(100, 6000)], 10)
     assert len(before.counters) == 10
-    assert before.bytes_per_s(scan, 10) == 0
-    assert before.bytes_per_s([held(100, 6000)], 10) == 100
+    assert sum(map(before.bytes_since, scan)) == 0
+    assert before.bytes_since(held(100, 6000)) == 1000

@@ -6,6 +6,7 @@ The outcome is reported to systemd (sd_notify(3)), or through a pipe to `weaveme
 import asyncio
 import os
 import socket
+import sys
 from collections.abc import Awaitable, Callable, MutableMapping
 from contextlib import suppress
 from functools import partial
@@ -32,6 +33,10 @@ from weavemesh.linux.wireguard.datapath import kernel_has_wireguard
 
 SAVE_RETRY_S = 1.0
 """Interval between attempts to save the options, for example until a full disk has free space again."""
+SWITCH_INTERVAL_S = 0.001
+"""How long a busy thread keeps the interpreter lock from the event loop, which needs it back after each system call.
+With Python's default of 5 ms, a DNS query waits several times that long while a thread renders metrics or sorts flows.
+"""
 
 
 class RunAgent(Protocol):
@@ -56,6 +61,7 @@ def run_in_foreground(
     reporter = _StartReporter(environment)
     # Other users must not be able to read the files that the agent writes.
     os.umask(0o077)
+    sys.setswitchinterval(SWITCH_INTERVAL_S)
     with suppress(OSError):
         # Set the process name that `ps -e`, `top` and `pgrep` show.
         Path("/proc/self/comm").write_text("weavemesh")

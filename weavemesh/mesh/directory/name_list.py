@@ -4,6 +4,7 @@ A large mesh has 100,000 names, so the list is built host by host and yields to 
 """
 
 import asyncio
+import socket
 from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Final
@@ -14,6 +15,7 @@ from msgspec.structs import replace
 from gossip import FairShare, PeerName
 from weavemesh.api.http_server import Answer
 from weavemesh.base.service import Answers, Service
+from weavemesh.base.types import IPAddress
 from weavemesh.mesh.directory.requests import ALIASES, NAMES, AliasesQuery, NamesQuery, NameStatus, names_called
 from weavemesh.mesh.directory.service import Directory
 from weavemesh.mesh.peers.table import PeerTable
@@ -78,7 +80,7 @@ def _names_of(directory: Directory, peer: PeerName, *, added: bool) -> list[Name
             namespace=entry.namespace,
             labels=entry.labels,
             ports=entry.ports,
-            addresses=tuple(map(str, directory.addresses(entry))),
+            addresses=tuple(map(_text, directory.addresses(entry))),
             peer=peer,
             nickname=nickname,
             conflict=directory.conflict(entry),
@@ -94,6 +96,11 @@ def _names_of(directory: Directory, peer: PeerName, *, added: bool) -> list[Name
     if added:
         return [row for name in names for row in ([name] if name.kind == "custom" else _exports_of(name))]
     return [name for name in names if name.conflict is None]
+
+
+def _text(address: IPAddress) -> str:
+    """`str` takes ten times as long for an IPv6 address, which is a quarter of the time for a whole list."""
+    return socket.inet_ntop(socket.AF_INET if address.version == 4 else socket.AF_INET6, address.packed)
 
 
 def _exports_of(pod: NameStatus) -> list[NameStatus]:

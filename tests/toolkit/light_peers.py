@@ -2,8 +2,8 @@
 
 It takes the commands of `inventor.py`, and `tunnels`, which returns once the agent has used the tunnels of all hosts.
 Each host has an address in UNDERLAY, for which the machine needs a `local` route. One socket answers the connectivity
-checks and WireGuard handshakes of all. Inside the tunnels, the hosts answer probes and ICMP echo requests over IPv4,
-and echo all other UDP datagrams. They never start an exchange themselves.
+checks and WireGuard handshakes of all. Inside the tunnels, the hosts answer probes, and ICMP echo requests over IPv4.
+They echo all other UDP datagrams, and never start an exchange themselves.
 """
 
 import asyncio
@@ -113,21 +113,31 @@ def _derive(chain, material, key_count):
 
 
 def _reply_to(packet):
-    """Return the IPv4 packet that answers a packet in the tunnel, or None."""
+    """Return the packet that answers a packet in the tunnel, or None."""
+    if packet and packet[0] >> 4 == 6 and packet[6] == socket.IPPROTO_UDP:
+        reply = _udp_reply(packet[40 : 40 + int.from_bytes(packet[4:6])])
+        length, addresses = len(reply).to_bytes(2), packet[24:40] + packet[8:24]
+        covered = addresses + length + socket.IPPROTO_UDP.to_bytes(2) + reply + bytes(len(reply) % 2)
+        return packet[:4] + length + packet[6:8] + addresses + reply[:6] + checksum(covered) + reply[8:]
     if not packet.startswith(b"\x45"):
         return None
     protocol, payload = packet[9], packet[20 : int.from_bytes(packet[2:4])]
     if protocol == socket.IPPROTO_ICMP and payload[0] == 8:
         reply = bytes(2) + checksum(payload[4:] + bytes(len(payload) % 2)) + payload[4:]
     elif protocol == socket.IPPROTO_UDP:
-        (source_port, port), content = struct.unpack_from("!HH", payload), payload[8:]
-        if port == PROBE_PORT and content.startswith(_PROBE):
-            content = _PROBE_ANSWER + content[len(_PROBE) :][:8]
-        reply = struct.pack("!HHHH", port, source_port, 8 + len(content), 0) + content
+        reply = _udp_reply(payload)
     else:
         return None
     header, addresses = struct.pack("!BxH4xBB", 0x45, 20 + len(reply), 64, protocol), packet[16:20] + packet[12:16]
     return header + checksum(header + addresses) + addresses + reply
+
+
+def _udp_reply(datagram):
+    """Return the datagram that answers this one, without a checksum."""
+    (source_port, port), content = struct.unpack_from("!HH", datagram), datagram[8:]
+    if port == PROBE_PORT and content.startswith(_PROBE):
+        content = _PROBE_ANSWER + content[len(_PROBE) :][:8]
+    return struct.pack("!HHHH", port, source_port, 8 + len(content), 0) + content
 
 
 class LightPeers(Inventor):

@@ -3,6 +3,8 @@
 One real agent has containers, policies and connections, and the other hosts are emulated. The agent's CPU time counts
 until it is idle again, with the programs that it runs, but without wireguard-go. A line fails unless its command has
 the expected exit status and output. WM_TEST_SOURCE=DIR measures the agent and the commands of another checkout.
+
+"DNS waits" is the longest time in which a container got no response to a query. It needs an idle machine.
 """
 
 import argparse
@@ -13,7 +15,7 @@ from statistics import median
 
 from tests.bench.commands.mesh import SIZES, Size, mesh_of
 from tests.bench.commands.table import LINES
-from tests.bench.commands.timing import AgentClock, Cost, Failed, measure
+from tests.bench.commands.timing import AgentClock, Cost, Failed, dns_wait_s, measure
 from tests.toolkit.agent import logged_internal_errors
 
 TITLE_COLUMNS = 44
@@ -27,17 +29,19 @@ def measure_all(size, lines, options):
     costs = {}
     with mesh_of(size) as mesh:
         AgentClock(mesh).wait_until_quiet()
-        print_row("seconds", "command", "agent", "together", "target", "wall")
+        print_row("seconds", "command", "agent", "together", "target", "wall", "DNS waits")
         for line in lines:
             try:
                 rounds = [measure(mesh, line) for _ in range(options.rounds)]
+                waits_s = [dns_wait_s(mesh, line) for _ in range(options.rounds) if line.times_dns]
             except Failed as error:
                 print(f"{line.title} FAILED: {error}", flush=True)
                 continue
             cost = costs[line] = Cost(*map(median, zip(*rounds, strict=True)))
             figures = (f"{value:.2f}" for value in (cost.command_s, cost.agent_s, cost.cpu_s))
             verdict = "MISSED" if cost.cpu_s > line.target_s else ""
-            print_row(line.title, *figures, f"{line.target_s:g}", f"{cost.wall_s:.2f}", verdict)
+            wait = f"{median(waits_s):.3f}" if waits_s else ""
+            print_row(line.title, *figures, f"{line.target_s:g}", f"{cost.wall_s:.2f}", wait, verdict)
         if options.keep:
             keep(mesh)
         if errors := logged_internal_errors(mesh.host):

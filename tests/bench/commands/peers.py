@@ -1,7 +1,7 @@
 """Plays the other hosts while commands run: python -m tests.bench.commands.peers ADDRESS.
 
 They are those of `tests/toolkit/busy_peers.py`, on one control link. They also adopt each revision of the mesh file,
-and return to an agent that has restarted.
+offer a test pod to `weavemesh check`, and return to an agent that has restarted.
 """
 
 import asyncio
@@ -10,6 +10,8 @@ import sys
 from gossip import wire
 from tests.toolkit.busy_peers import BusyPeers
 from weavemesh.mesh.peers.summary import summary_in
+from weavemesh.operations.check import messages
+from weavemesh.operations.check.pod_exchange import CHECK_CHANNEL
 
 
 class FollowingPeers(BusyPeers):
@@ -19,11 +21,20 @@ class FollowingPeers(BusyPeers):
 
     def _hear(self, encoded):
         super()._hear(encoded)
+        if isinstance(frame := wire.decode(encoded), wire.Unicast) and frame.channel == CHECK_CHANNEL:
+            self._offer_pod(frame)
         config = self._agent and summary_in(self._agent.summary).config
         revision = config and (config.admin_key, config.revision, config.tag)
         if self._records and revision != self._revision:
             self._start(self._publish([self._me, *self._hosts]))
         self._revision = revision
+
+    def _offer_pod(self, request):
+        """The emulated tunnels answer at any address of a host's block."""
+        host = next(host for host in (self._me, *self._hosts) if host.name == request.destination)
+        nonce = messages.decode(request.payload).nonce
+        reply = messages.PodReply(nonce=nonce, ipv4=host.own()[0].start + 254, has_ipv6=True)
+        self._unicast(host, CHECK_CHANNEL, request.source, messages.encode(reply))
 
     def _send_on(self, _, frame):
         self._send(frame)

@@ -21,6 +21,8 @@ class Line(NamedTuple):
     """The exit status, or None for a command that runs until it is interrupted. It is timed until `expected`."""
     fetch: str = ""
     """A URL that is fetched. `expected` describes the response. With a command, it is relative to the printed URL."""
+    times_dns: bool = False
+    """Whether it runs once more while a container sends DNS queries, to find how long they wait."""
 
     @property
     def title(self):
@@ -56,17 +58,19 @@ LINES = (
     ),
     Line("report", '"violations"'),
     Line("netcheck", "192.0.2.1"),
-    Line("check", "from a container", status=1),
+    Line("check", r"ok +a container on ghost\d+ +IPv4 and IPv6"),
     Line("why container-0 container-1 tcp/8080", "ingress is denied: service-1"),
     Line("ps", "container-1"),
     Line("ps container-1", "container-1"),
-    Line("ps --all", "service-", target_s=2),
+    Line("ps --all", "service-", target_s=2, times_dns=True),
     Line("dns-args", "--dns-search=mesh.internal"),
-    Line("flows", "container-1", target_s=2),
-    Line("flows --pod container-1", "container-1", target_s=2),
+    Line("flows", "container-1", target_s=2, times_dns=True),
+    Line("flows --pod container-1", "container-1", target_s=2, times_dns=True),
+    Line("flows --dropped", "no such connections|denied", target_s=2),
     Line("flows --follow", "SOURCE|FROM", status=None, target_s=2),
-    Line("ui", "container-1", status=None, fetch="view", target_s=2),
-    Line("", "weavemesh_", fetch=f"http://{METRICS}/metrics"),
+    Line("ui", "container-1", status=None, fetch="view", target_s=2, times_dns=True),
+    # The agent repeats its response for a second.
+    Line("", "weavemesh_", before="sleep 1", fetch=f"http://{METRICS}/metrics", times_dns=True),
     Line("capture container-1", "listening on", status=None),
     Line("mirror", "nothing is being mirrored"),
     *pair("mirror container-1 --to container-0", "mirror container-1 --stop", done="container-1", undone="container-1"),

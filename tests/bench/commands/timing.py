@@ -11,6 +11,7 @@ from pathlib import Path
 from typing import NamedTuple
 from urllib.parse import urljoin, urlsplit
 
+from tests.bench.commands.dns_wait import longest_wait_s
 from tests.toolkit.lab import LabError, interrupt
 
 DEADLINE_S = 180
@@ -89,6 +90,15 @@ def measure(mesh, line):
         raise
     _restore(mesh, line, pid)
     return cost
+
+
+def dns_wait_s(mesh, line):
+    """Return the longest wait of a DNS query during a line that changes nothing. Raises Failed."""
+    mesh.run(line.before or ":")
+    agent = AgentClock(mesh)
+    wait_s = longest_wait_s(mesh, lambda: _run(mesh, line, agent) if line.command else _fetch(mesh, line.fetch))
+    agent.wait_until_quiet()
+    return wait_s
 
 
 def _restore(mesh, line, former_pid):

@@ -7,7 +7,6 @@ that no encryption hides the cost, and the sender's thread does the work of both
 
 import asyncio
 import os
-import socket
 import statistics
 import sys
 import time
@@ -19,6 +18,7 @@ from msgspec.structs import replace
 from pyroute2.netlink.nfnetlink import nftsocket
 
 from scripts.reference import full_report
+from tests.bench.packet_cost import PACKETS, established, replace_tunnel, sender_s
 from tests.bench.throughput import ratio
 from tests.toolkit.agent import bring_up, share_secret, wait_until_connected
 from tests.toolkit.lab import Lab
@@ -30,7 +30,7 @@ from weavemesh.operations.metrics.counts import Counts
 from weavemesh.operations.metrics.exposition import exposition
 from weavemesh.operations.metrics.traffic_table import FarSide, table
 
-ROUNDS, PACKETS, BURST, PORT = 100, 300, 50, 9000
+ROUNDS, BURST = 100, 50
 PODS, NAMESPACES, PEERS = 110, 100, 1000
 
 
@@ -57,17 +57,6 @@ def addresses(pod):
     return pod.ipv4, pod.ipv6
 
 
-def replace_tunnel(machine, *, own, other, far):
-    """`own` and `other` are the numbers of the hosts on their network."""
-    lines = [
-        "link delete wm0",
-        f"link add wm0 address 2:0:0:0:0:{own} up type vxlan id 1 dstport 4789 remote 192.0.2.{other}",
-    ]
-    for address in addresses(far):
-        lines += f"route add {address} dev wm0", f"neighbour add {address} lladdr 2:0:0:0:0:{other} dev wm0"
-    machine.run("ip", "-batch", "-", stdin="\n".join(lines))
-
-
 def switch(machine, *, is_on):
     """The kernel unhooks the chains of a dormant table."""
     flags = int(not is_on).to_bytes(4)
@@ -75,26 +64,6 @@ def switch(machine, *, is_on):
         nftsocket.nft_table_msg, nftsocket.NFT_MSG_NEWTABLE, NAME=claims.TRAFFIC.name, FLAGS=flags
     )
     machine.call(lambda: ruleset._commit([message], "inet"))
-
-
-def established(client, server, address):
-    """Return the two sockets of a UDP flow that has had a reply."""
-    family = socket.AF_INET if address.version == 4 else socket.AF_INET6
-    sender, receiver = (pod.call(lambda: socket.socket(family, socket.SOCK_DGRAM)) for pod in (client, server))
-    receiver.bind((str(address), PORT))
-    receiver.settimeout(10)
-    sender.connect((str(address), PORT))
-    sender.send(b"hello")
-    receiver.sendto(*receiver.recvfrom(100))
-    return sender, receiver
-
-
-def sender_s(sender, _receiver):
-    """Return the sender's CPU time for a packet. The receiver's socket overflows."""
-    content, began = bytes(64), time.thread_time()
-    for _ in range(PACKETS):
-        sender.send(content)
-    return (time.thread_time() - began) / PACKETS
 
 
 def total_s(sender, receiver, *, processes):
@@ -173,8 +142,8 @@ def main():
         far = {f"IPv{address.version}": established(mine, theirs, address) for address in addresses(theirs)}
         flows = {f"wireguard-go, {family}": sockets for family, sockets in far.items()}
         measure_packets(machines, flows, partial(total_s, processes=[*wireguard_go(machines)]), rounds)
-        replace_tunnel(one, own=1, other=2, far=theirs)
-        replace_tunnel(other, own=2, other=1, far=mine)
+        replace_tunnel(one, own=1, other=2, far=addresses(theirs))
+        replace_tunnel(other, own=2, other=1, far=addresses(mine))
         os.sched_setaffinity(0, {min(os.sched_getaffinity(0))})
         flows = {f"VXLAN, {family}": sockets for family, sockets in far.items()}
         measure_packets(machines, flows | {"one host": established(mine, neighbour, neighbour.ipv4)}, sender_s, rounds)

@@ -13,7 +13,7 @@ from ipaddress import ip_address
 from weavemesh.linux.nftables.elements import keys_of, packed
 from weavemesh.linux.nftables.expressions import number
 
-_PROTOCOLS = {"icmp": 1, "tcp": 6, "udp": 17, "icmpv6": 58, "sctp": 132}
+_PROTOCOLS = {"icmp": 1, "igmp": 2, "tcp": 6, "udp": 17, "icmpv6": 58, "sctp": 132}
 _STATES = {"invalid": 1, "related": 4, "untracked": 64, "established": 2, "reply": 2}
 _COMPARISONS = operator.eq, operator.ne, operator.lt, operator.le, operator.gt, operator.ge
 _ETHERNET = 1
@@ -25,7 +25,7 @@ _VERDICTS = {0: "drop", 1: "accept", -3: "jump", -4: "goto", -5: "return"}
 
 @dataclass
 class Packet:
-    """The interface "-" is the host itself. `port` is the destination port, or the ICMPv6 type."""
+    """The interface "-" is the host itself. `port` is the destination port, or the ICMP type."""
 
     iif: str
     source: str
@@ -36,8 +36,8 @@ class Packet:
     sport: int = 40000
     flags: tuple[str, ...] = ()
     """A conntrack state other than `new`; `forged` fails the reverse path check, and `flood` exceeds rate limits.
-    `ack` is TCP's flag, and `point-to-point` says that the outgoing interface is not Ethernet. `snat` says that
-    another program translates the connection's source.
+    `syn` and `ack` are TCP's flags, and `point-to-point` says that the outgoing interface is not Ethernet. `snat` says
+    that another program translates the connection's source, and `unrouted` that the destination has no route.
     """
     via: str | None = None
     """The router to which the packet is sent."""
@@ -53,6 +53,8 @@ class Packet:
     """The packed interface index and the MAC addresses of each copy that `dup` has made."""
     counted: list = field(default_factory=list)
     """The named counters that have counted it."""
+    effects: list = field(default_factory=list)
+    """Has `clamp`, `log` or `rewrite` for each such statement that it has met."""
 
 
 def position(chain):
@@ -113,9 +115,9 @@ class _Machine:
         is_ipv6, is_reply = len(source) == 16, "reply" in packet.flags
         ttl, sport, port = bytes([packet.ttl]), packet.sport.to_bytes(2), packet.port.to_bytes(2)
         network = (bytes(7) + ttl if is_ipv6 else bytes(8) + ttl + bytes(3)) + source + destination
-        transport = (port[1:] if packet.protocol == "icmpv6" else sport + port).ljust(8, b"\0") + packet.payload
-        if "ack" in packet.flags:
-            transport = transport.ljust(13, b"\0") + b"\x10"
+        transport = (port[1:] if "icmp" in packet.protocol else sport + port).ljust(8, b"\0") + packet.payload
+        if tcp_flags := 0x02 * ("syn" in packet.flags) | 0x10 * ("ack" in packet.flags):
+            transport = transport.ljust(13, b"\0") + bytes([tcp_flags])
         self.headers = [bytearray(header) for header in (packet.ethernet, network, transport)]
         meta = {0: bytes(4), 1: b"\x86\xdd" if is_ipv6 else b"\x08\0", 15: b"\x0a" if is_ipv6 else b"\2"}
         meta |= {key: name.encode().ljust(16, b"\0") for key, name in ((6, packet.iif), (7, packet.oif))}
@@ -172,6 +174,7 @@ class _Machine:
     def payload(self, fields):
         header, place = self.headers[fields["BASE"]], slice(fields["OFFSET"], fields["OFFSET"] + fields["LEN"])
         if "SREG" in fields:
+            self.packet.effects.append("rewrite")
             return operator.setitem(header, place, self._read(fields["SREG"], fields["LEN"]))
         return self._load(fields, header[place])
 
@@ -179,6 +182,8 @@ class _Machine:
         is_local, has_reverse_path = self.packet.oif == "-", "forged" not in self.packet.flags
         # The lookups are `daddr type`, `daddr oif exists`, and `saddr . iif oif exists`.
         results = {(3, 2): 2 if is_local else 1, (1, 34): not is_local, (1, 41): has_reverse_path}
+        if "unrouted" in self.packet.flags and not is_local:
+            results |= {(3, 2): 7 if ":" in self.packet.destination else 1, (1, 34): False}
         # And `saddr type`.
         results[3, 1] = 2 if self.packet.iif == "-" else 1
         return self._load(fields, number(results[fields["RESULT"], fields["FLAGS"]]))
@@ -193,6 +198,8 @@ class _Machine:
         return False
 
     def exthdr(self, fields):
+        if "SREG" in fields:
+            return self.packet.effects.append("clamp")
         return self._load(fields, b"\0" if "FLAGS" in fields else None)
 
     def immediate(self, fields):
@@ -254,7 +261,10 @@ class _Machine:
     def reject(self, _):
         return ["reject"]
 
-    byteorder = comment = counter = log = notrack = lambda *_: None
+    def log(self, _):
+        self.packet.effects.append("log")
+
+    byteorder = comment = counter = notrack = lambda *_: None
 
 
 def _kind(name):

@@ -91,15 +91,18 @@ def routes():
                 yield RoutedNetwork(network, role, paths=(LocalPrefix(network, "eth0"),))
 
 
-async def samples():
-    """Return two lists of tables. The second has the variants that cannot exist together with those of the first."""
+def destinations():
     ranges = tuple(guard.Protected(str(network), ((str(network), "cni0"),)) for network in MESH)
     protected = guard.Destinations(
         tunnel="wm0", ranges=ranges, routed=tuple(guard.of_routes(routes())), bypass=_BYPASS, spares_bridged=True
     )
     exceptions = (prefix for routed in protected.routed for prefix, _ in routed.exceptions)
     protected = replace(protected, exits=dict.fromkeys(exceptions, _EXITS))
-    protected = replace(protected, node=NodeRules(port=6783, far=("172.22.0.12", "fd22::12")))
+    return replace(protected, node=NodeRules(port=6783, far=("172.22.0.12", "fd22::12")))
+
+
+def pod_filters():
+    """Return the filter of a host with a current kernel, and that of an exposed host with fewer modules."""
     pods = PodFilter(
         mesh=MESH,
         interface="wm0",
@@ -116,6 +119,12 @@ async def samples():
         bypass=_BYPASS,
     )
     sources = Sources(by_interface={"wmvweb": WEB}, delegated=(DB,))
+    return pods, replace(pods, exposed=HOST, without_default_route=(WEB,), sources=sources, can_reject=False)
+
+
+async def samples():
+    """Return two lists of tables. The second has the variants that cannot exist together with those of the first."""
+    protected, (pods, exposed) = destinations(), pod_filters()
     held = domains.TableSpec(
         mesh=MESH,
         tunnel="wm0",
@@ -152,7 +161,7 @@ async def samples():
     ]
     second = [
         protected.table(at_boot=True),
-        replace(pods, exposed=HOST, without_default_route=(WEB,), sources=sources, can_reject=False).table(),
+        exposed.table(),
         replace(held, has_fib=False).table(),
         fallback.table(_ELSEWHERE[0], **names),
         *_policies(is_enforced=False),

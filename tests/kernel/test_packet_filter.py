@@ -24,13 +24,17 @@ def test_rules_of_a_host(machine):
         set own6 { type ipv6_addr; }
         chain sources {
             type filter hook prerouting priority raw;
-            iifname "wmv*" fib saddr . iif oif missing drop
-            iifname "wmv*" accept
-            iifname != "wm0" iifname != "wmv*" iifname != "cni0" iifname != "lo" ip daddr @own4 jump to_host
-            iifname != "wm0" iifname != "wmv*" iifname != "cni0" iifname != "lo" ip6 daddr @own6 jump to_host
-            iifname != "wm0" iifname != "wmv*" iifname != "cni0" iifname != "lo" jump outsiders
-            iifname "wm0" ip daddr != 10.32.0.0/12 drop
-            iifname "cni0" ip saddr 10.32.0.0/12 fib saddr . iif oif missing drop
+            iifname "wmv*" goto from_pod
+            iifname "wm0" goto from_tunnel
+            iifname "cni0" goto from_delegated
+            ip saddr 10.32.0.0/12 iifname != "lo" goto from_elsewhere
+        }
+        chain from_pod { fib saddr . iif oif missing drop; }
+        chain from_tunnel { ip daddr != 10.32.0.0/12 drop; }
+        chain from_elsewhere {
+            ip daddr @own4 jump to_host
+            ip6 daddr @own6 jump to_host
+            jump outsiders
         }
         chain to_host {
             icmp type destination-unreachable accept
@@ -40,19 +44,15 @@ def test_rules_of_a_host(machine):
             ip daddr 255.255.255.255 udp sport 67 udp dport 68 return
             ip saddr 10.32.0.0/12 drop
         }
-        chain from_outside {
-            ip saddr != 10.32.0.0/12 ip daddr 10.32.0.0/12 ct state invalid,untracked drop
-            ip saddr != 10.32.0.0/12 ip daddr 10.32.0.0/12 ct state related ct original ip saddr 10.32.0.0/12 \
-                ct reply ip saddr 10.32.0.0/12 drop
-            ip saddr != 10.32.0.0/12 ip daddr 10.32.0.0/12 ct state established,new ct direction original \
-                ct status & dnat == 0 reject with icmpx admin-prohibited
-        }
         chain input {
             type filter hook input priority filter;
-            ip saddr 10.32.0.0/12 tcp dport 6783 reject with tcp reset
-            ip daddr 10.32.0.0/12 ip daddr != @own4 tcp dport 6783 reject with tcp reset
+            tcp dport 6783 jump control_link
             ip saddr 10.32.0.0/12 udp dport 6783 drop
-            iifname != "lo" jump from_outside
+            ip saddr != 10.32.0.0/12 ip daddr 10.32.0.0/12 iifname != "lo" jump inwards
+        }
+        chain control_link {
+            meta l4proto tcp ip saddr 10.32.0.0/12 reject with tcp reset
+            meta l4proto tcp ip daddr 10.32.0.0/12 ip daddr != @own4 reject with tcp reset
         }
         chain output {
             type filter hook output priority filter;
@@ -60,14 +60,23 @@ def test_rules_of_a_host(machine):
         }
         chain forward {
             type filter hook forward priority mangle;
-            iifname != "wm0" iifname != "wmv*" iifname != "cni0" iifname != "lo" ct status dnat jump outsiders
-            jump from_outside
+            ct status dnat iifname != "wm0" iifname != "wmv*" iifname != "cni0" iifname != "lo" jump outsiders
+            ip saddr != 10.32.0.0/12 ip daddr 10.32.0.0/12 jump inwards
             ct state invalid oifname != "wm0" jump invalid
-            oifname "wm0" tcp flags & (syn | rst) == syn tcp option maxseg size set rt mtu
-            iifname "wm0" tcp flags & (syn | rst) == syn tcp option maxseg size set rt mtu
-            iifname "wmv*" tcp flags & (syn | rst) == syn tcp option maxseg size set rt mtu
-            iifname "cni0" tcp flags & (syn | rst) == syn tcp option maxseg size set rt mtu
+            tcp flags & (syn | rst) == syn goto clamp
         }
+        chain clamp {
+            oifname "wm0" tcp option maxseg size set rt mtu
+            iifname "wm0" tcp option maxseg size set rt mtu
+            iifname "wmv*" tcp option maxseg size set rt mtu
+            iifname "cni0" tcp option maxseg size set rt mtu
+        }
+        chain inwards {
+            ct state invalid,untracked drop
+            ct state related ct original ip saddr 10.32.0.0/12 ct reply ip saddr 10.32.0.0/12 drop
+            ct state established,new ct direction original ct status & dnat == 0 reject with icmpx admin-prohibited
+        }
+        chain from_delegated { ip saddr 10.32.0.0/12 fib saddr . iif oif missing drop; }
         chain invalid {
             ip daddr 10.32.0.0/12 return
             ip daddr 224.0.0.0/4 return
@@ -111,12 +120,16 @@ def test_rules_of_an_exposed_host(machine):
         set own6 { type ipv6_addr; }
         chain sources {
             type filter hook prerouting priority raw;
-            iifname "wmv*" fib saddr . iif oif missing drop
-            iifname "wmv*" accept
-            iifname != "wm0" iifname != "wmv*" iifname != "lo" ip daddr @own4 jump to_host
-            iifname != "wm0" iifname != "wmv*" iifname != "lo" ip6 daddr @own6 jump to_host
-            iifname != "wm0" iifname != "wmv*" iifname != "lo" jump outsiders
-            iifname "wm0" ip6 daddr != fd57::a20:0/108 drop
+            iifname "wmv*" goto from_pod
+            iifname "wm0" goto from_tunnel
+            ip6 saddr fd57::a20:0/108 iifname != "lo" goto from_elsewhere
+        }
+        chain from_pod { fib saddr . iif oif missing drop; }
+        chain from_tunnel { ip6 daddr != fd57::a20:0/108 drop; }
+        chain from_elsewhere {
+            ip daddr @own4 jump to_host
+            ip6 daddr @own6 jump to_host
+            jump outsiders
         }
         chain to_host {
             icmp type destination-unreachable accept
@@ -126,13 +139,14 @@ def test_rules_of_an_exposed_host(machine):
             ip daddr 255.255.255.255 udp sport 67 udp dport 68 return
             ip6 saddr fd57::a20:0/108 drop
         }
-        chain from_outside { }
         chain input {
             type filter hook input priority filter;
-            ip6 saddr fd57::a20:0/108 tcp dport 6783 reject with tcp reset
-            ip6 daddr fd57::a20:0/108 ip6 daddr != @own6 tcp dport 6783 reject with tcp reset
+            tcp dport 6783 jump control_link
             ip6 saddr fd57::a20:0/108 udp dport 6783 drop
-            iifname != "lo" jump from_outside
+        }
+        chain control_link {
+            meta l4proto tcp ip6 saddr fd57::a20:0/108 reject with tcp reset
+            meta l4proto tcp ip6 daddr fd57::a20:0/108 ip6 daddr != @own6 reject with tcp reset
         }
         chain output {
             type filter hook output priority filter;
@@ -140,12 +154,14 @@ def test_rules_of_an_exposed_host(machine):
         }
         chain forward {
             type filter hook forward priority mangle;
-            iifname != "wm0" iifname != "wmv*" iifname != "lo" ct status dnat jump outsiders
-            jump from_outside
+            ct status dnat iifname != "wm0" iifname != "wmv*" iifname != "lo" jump outsiders
             ct state invalid oifname != "wm0" jump invalid
-            oifname "wm0" tcp flags & (syn | rst) == syn tcp option maxseg size set rt mtu
-            iifname "wm0" tcp flags & (syn | rst) == syn tcp option maxseg size set rt mtu
-            iifname "wmv*" tcp flags & (syn | rst) == syn tcp option maxseg size set rt mtu
+            tcp flags & (syn | rst) == syn goto clamp
+        }
+        chain clamp {
+            oifname "wm0" tcp option maxseg size set rt mtu
+            iifname "wm0" tcp option maxseg size set rt mtu
+            iifname "wmv*" tcp option maxseg size set rt mtu
         }
         chain invalid {
             ip6 daddr fd57::a20:0/108 return
@@ -194,5 +210,5 @@ def test_nft_can_load_the_rules_for_a_kernel_without_fib(machine):
     machine.call_async(lambda: nftables.apply(wanted.table()))
     shown = machine.nft("list ruleset")
     assert '"wmv0123456789" . 10.32.0.8' in shown and '"wmv0123456789" . fd57::a20:8' in shown
-    assert 'iifname "cni0" ip saddr 10.32.0.0/12 ip saddr != @delegated4 drop' in shown
+    assert "ip saddr 10.32.0.0/12 ip saddr != @delegated4 drop" in shown
     machine.assert_nft_shows(shown)

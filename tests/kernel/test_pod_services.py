@@ -53,7 +53,7 @@ def test_the_table_follows_the_mesh_and_the_exposed_address(machine):
 
 def test_packets_of_a_bridge_with_the_hosts_mesh_address_are_accepted(machine):
     async def scenario(pods):
-        await until(lambda: "from_outside" in table(machine))
+        await until(lambda: "inwards" in table(machine))
         for name, address in (("wm0", "10.32.0.1/32"), ("virbr0", "10.33.0.1/24"), ("cni0", "10.32.0.1/24")):
             machine.ip("link", "add", name, "type", "bridge")
             machine.ip("address", "add", address, "dev", name)

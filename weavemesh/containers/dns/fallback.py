@@ -79,8 +79,11 @@ def table(
     else:
         absent.append((nft.set_ct_zone(claims.FALLBACK_ZONE.value),))
         chains = _to_elsewhere(resolver)
-    questions = tuple((*question, nft.match(field, DNS_PORT), nft.goto("absent")) for field in _FIELDS.values())
-    first = nft.base_chain(claims.FALLBACK_QUERIES, questions), Chain("absent", tuple(absent))
+    first = (
+        nft.base_chain(claims.FALLBACK_QUERIES, ((*question, nft.goto("to_server")),)),
+        Chain("to_server", tuple((nft.match(field, DNS_PORT), nft.goto("absent")) for field in _FIELDS.values())),
+        Chain("absent", tuple(absent)),
+    )
     no_cookies = Chain("cookies", tuple(cookies.hiding_rules(datagram_bytes_max=_BYTES_MAX)))
     return Table(claims.FALLBACK.name, (*first, no_cookies, *chains, *_sorting(domains, names, mesh)))
 

@@ -5,7 +5,8 @@ address. The server therefore listens on a different port.
 
 - The `questions` and `answers` chains rewrite the port without NAT. `questions` runs after all other input chains, and
   `answers` runs before all other output chains. Firewalls, network policies and conntrack therefore see only port 53.
-  While no agent is listening, queries keep their port.
+  While no agent is listening, queries keep their port. Both chains only compare ports, because all of the host's
+  packets pass them, and leave the rest to `to_server` and `from_server`.
 - The `prerouting` and `output` chains apply a no-op destination NAT to queries for the server. Only the first
   destination NAT of a connection takes effect, so a container that publishes port 53 on all host addresses cannot
   capture these queries.
@@ -57,10 +58,15 @@ def table(ports: Mapping[IPv4Address, int], *, tunnel: str) -> Table:
             questions.append((to_server, nft.rewrite(destination, port, DNS_PORT)))
             answers.append((from_server, nft.rewrite(source, port, DNS_PORT)))
             translations.append((to_server, nft.match(destination, DNS_PORT), nft.dnat(address)))
+    socket_ports = sorted(set(ports.values()))
+    arriving = ((nft.match("th dport", port), nft.goto("to_server")) for port in (DNS_PORT, *socket_ports))
+    leaving = ((nft.match("th sport", port), nft.goto("from_server")) for port in socket_ports)
     chains = (
         Chain("from_tunnel", ((nft.limit(TUNNEL_PACKETS_PER_S), nft.RETURN), (nft.DROP,))),
-        nft.base_chain(claims.DNS_QUERIES, questions),
-        nft.base_chain(claims.DNS_RESPONSES, answers),
+        nft.base_chain(claims.DNS_QUERIES, arriving),
+        Chain("to_server", tuple(questions)),
+        nft.base_chain(claims.DNS_RESPONSES, leaving),
+        Chain("from_server", tuple(answers)),
         nft.base_chain(claims.DNS_PIN, translations),
         nft.base_chain(claims.DNS_PIN_OUTPUT, translations),
     )

@@ -53,12 +53,13 @@ def table() -> nft.Table:
     """Return the table that logs the pods' membership reports. It runs before source addresses are validated, because
     MLD reports may have the unspecified source address.
     """
-    kinds = nft.l4proto("igmp"), *(nft.match("icmpv6 type", kind) for kind in _MLD_REPORTS)
+    report = nft.goto("report")
     rates = nft.Map("rates", (nft.IFNAME,), None, timeout_s=60)
     within = nft.limit_by_iifname(rates.name, PER_SECOND_MAX, burst=BURST)
     log = nft.log(claims.REPORTS_LOG.value, "", packet_bytes=0xFFFF)
     chains = (
-        nft.base_chain(claims.GROUP_REPORTS, tuple((kind, nft.goto("report")) for kind in kinds)),
+        nft.base_chain(claims.GROUP_REPORTS, ((nft.l4proto("igmp"), report), (nft.l4proto("icmpv6"), nft.goto("mld")))),
+        nft.Chain("mld", tuple((nft.match("icmpv6 type", kind), report) for kind in _MLD_REPORTS)),
         nft.Chain("report", ((nft.iifname(f"{HOST_PREFIX}*"), within, log),)),
     )
     return nft.Table(claims.REPORTS.name, chains, (rates,))

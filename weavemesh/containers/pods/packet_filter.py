@@ -1,14 +1,19 @@
 """Builds the nftables table for pods, which blocks spoofing and connections from outside, and does source NAT.
 
-- `outsiders`: a mesh address is always behind the tunnel device, a pod's interface, or another CNI plugin's bridge.
-  Packets from a mesh address on any other interface are dropped. `weavemesh.mesh.guard` covers the other direction.
-  `sources` postpones this check for the host's own traffic (`weavemesh.mesh.guard.bypass`), and for packets on a
-  bridge, which may only be passing between its ports. They are checked if the host turns out to route them.
-- `sources`: a pod may send only from its own addresses. Linux has a built-in check only for IPv4. The rules use a
-  reverse path lookup (`fib`), or sets of the pods' addresses if the kernel lacks that expression.
-- `sources`: packets from the tunnel must be addressed to a mesh address. WireGuard checks only the source address, so a
-  peer could otherwise reach this host's other addresses and networks. `weavemesh.access.nodes` marks the exceptions.
-- `from_outside`: connections from outside to mesh addresses are rejected, including any that began while the table was
+Every packet of the host pays for each rule of a base chain, so these mostly pick the packets that another chain checks.
+
+- `sources` picks one of the next three chains by the packet's interface.
+- `from_pod`: a pod may send only from its own addresses. Linux has a built-in check only for IPv4. The rules use a
+  reverse path lookup (`fib`), or sets of the pods' addresses if the kernel lacks that expression. `from_delegated` does
+  the same on the bridges of other CNI plugins.
+- `from_tunnel`: packets from the tunnel must be addressed to a mesh address. WireGuard checks only the source address,
+  so a peer could otherwise reach this host's other addresses and networks. `weavemesh.access.nodes` marks the
+  exceptions.
+- `from_elsewhere` and `outsiders`: packets from a mesh address or a routed network on any other interface are dropped.
+  `weavemesh.mesh.guard` covers the other direction. `from_elsewhere` postpones this check for the host's own traffic
+  (`weavemesh.mesh.guard.bypass`), and for packets on a bridge, which may only be passing between its ports. They are
+  checked if the host turns out to route them.
+- `inwards`: connections from outside to mesh addresses are rejected, including any that began while the table was
   missing. Connections through destination NAT, such as for a Service or a host port, are exempt. An exposed host
   accepts connections from outside.
 - `input` and `output`: the tunnel device's own encrypted packets must not be sent to or from mesh addresses. Otherwise
@@ -30,7 +35,7 @@
 """
 
 from collections import defaultdict
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from ipaddress import IPv4Network, IPv6Network, ip_address, ip_network
 from typing import Final
 
@@ -141,32 +146,37 @@ class PodFilter(Struct, frozen=True, kw_only=True):
     def table(self) -> Table:
         """Build the nftables table."""
         first: dict[str, list[Rule]] = defaultdict(list)
-        if self.has_node_networks:
-            first["sources"].append((nft.iifname(self.interface), nft.has_mark(claims.NODE_MARK.mask), nft.ACCEPT))
         for name, rule in route_rules.rules(self.routes, mesh=self.mesh, tunnel=self.interface, port=self.control_port):
             first[name].append(rule)
-        if first["from_routed"]:
-            first["sources"] += ((nft.iifname(bridge), nft.jump("from_routed")) for bridge in self.bridges)
-        if self.has_devices:
-            first["sources"].append((nft.iifname(DEVICES_INTERFACE), nft.ACCEPT))
         chains = [
-            nft.base_chain(claims.SOURCES, (*first["sources"], *self._sources())),
+            nft.base_chain(claims.SOURCES, self._sources()),
+            Chain("from_pod", tuple(self._from_pod())),
+            Chain("from_tunnel", tuple(self._from_tunnel(first["from_tunnel"]))),
+            Chain("from_elsewhere", tuple(self._from_elsewhere())),
             Chain("to_host", tuple((*match, nft.ACCEPT) for match in self.bypass.arriving())),
             Chain("outsiders", (*first["outsiders"], *self._outsiders())),
-            Chain("from_outside", (*first["from_outside"], *self._from_outside())),
             nft.base_chain(claims.PODS_INPUT, self._input()),
+            Chain("control_link", tuple(self._control_link())),
             nft.base_chain(claims.PODS_OUTPUT, (*first["output"], *self._output())),
             nft.base_chain(claims.PODS_FORWARD, (*first["forward"], *self._forward())),
+            Chain("clamp", tuple(self._clamp())),
         ]
+        if self.exposed is None:
+            chains.append(Chain("inwards", tuple(self._inwards())))
+        if self.bridges:
+            chains.append(Chain("from_delegated", tuple(self._from_delegated())))
         if self.masquerade:
             chains.append(Chain("invalid", tuple(self._invalid())))
-        if first["from_routed"]:
-            chains.append(Chain("from_routed", tuple(first["from_routed"])))
+        if self._routed_networks():
+            chains += (Chain(name, tuple(first[name])) for name in ("from_routed", "from_gateways"))
         if self.spares_bridged:
             chains.append(nft.base_chain(claims.FROM_BRIDGE, ((*self._from_other_bridge(), _CHECK_OUTSIDER),)))
+            not_own = ((nft.no(to_own(network.version)), _CHECK_OUTSIDER) for network in self.mesh)
+            chains.append(Chain("bridge_to_host", tuple(not_own)))
         if self.resets_unrouted:
             # The chain runs after destination NAT, because the address of a Service needs no route.
-            chains += nft.base_chain(claims.UNROUTED, self._unrouted()), Chain("gone", tuple(self._gone()))
+            chains.append(nft.base_chain(claims.UNROUTED, ((nft.l4proto("tcp"), nft.goto("resets")),)))
+            chains += Chain("resets", tuple(self._resets())), Chain("gone", tuple(self._gone()))
         if self.has_nat:
             chains.append(nft.base_chain(claims.INTO_TUNNEL, self._into_tunnel()))
         source_nat = (*(first["postrouting"] if self.has_nat else ()), *(self._source_nat() if self.masquerade else ()))
@@ -200,7 +210,7 @@ class PodFilter(Struct, frozen=True, kw_only=True):
         if connection.is_answered and connection.is_diverted:
             return False
         # An answered connection counts too. It may have come from outside while conntrack was off, and be tracked in
-        # reverse, so that `from_outside` takes the client's packets for replies.
+        # reverse, so that `inwards` takes the client's packets for replies.
         _, is_tunnelled = connection.ends_in([prefix for route in self.routes for prefix in route.prefixes])
         return from_mesh and not is_tunnelled
 
@@ -213,21 +223,48 @@ class PodFilter(Struct, frozen=True, kw_only=True):
         return connection.source not in (connection.client, *(address.packed for address in exposed))
 
     def _sources(self) -> Iterator[Rule]:
-        yield from self._sources_of_pods()
-        elsewhere = self._from_elsewhere()
-        for version in nft.ADDRESS_TYPES:
-            yield *elsewhere, to_own(version), nft.jump("to_host")
-        if self.spares_bridged:
-            yield *self._from_other_bridge(), nft.no(nft.FIB_DADDR_TYPE_LOCAL), nft.ACCEPT
-        yield *elsewhere, _CHECK_OUTSIDER
+        yield nft.iifname(_PODS), nft.goto("from_pod")
+        yield nft.iifname(self.interface), nft.goto("from_tunnel")
+        for bridge in self.bridges:
+            yield nft.iifname(bridge), nft.goto("from_delegated")
+        if self.has_devices:
+            yield nft.iifname(DEVICES_INTERFACE), nft.ACCEPT
+        # These are all the sources that `outsiders` drops.
+        for network in (*self.mesh, *self._routed_networks()):
+            yield nft.saddr(network), nft.no(nft.iifname("lo")), nft.goto("from_elsewhere")
+
+    def _from_pod(self) -> Iterator[Rule]:
+        if self.sources is None:
+            yield nft.FIB_SADDR_IIF_OIF_MISSING, nft.DROP
+            return
+        for version, (field, _) in _SOURCES.items():
+            yield nft.iifname_and_in(field, f"pods{version}"), nft.ACCEPT
+        # Docker containers use neighbour discovery to resolve their gateway.
+        yield nft.saddr(_LINK_LOCAL), nft.match("icmpv6 type", _NEIGHBOR_SOLICITATION), nft.ACCEPT
+        yield (nft.DROP,)
+
+    def _from_tunnel(self, of_routes: Iterable[Rule]) -> Iterator[Rule]:
+        if self.has_node_networks:
+            yield nft.has_mark(claims.NODE_MARK.mask), nft.ACCEPT
+        yield from of_routes
         for own in self._own_networks():
-            yield nft.iifname(self.interface), nft.daddr(own), nft.DROP
+            yield nft.daddr(own), nft.DROP
         for network in self.mesh:
-            yield nft.iifname(self.interface), nft.no(nft.daddr(network)), nft.DROP
+            yield nft.no(nft.daddr(network)), nft.DROP
+
+    def _from_delegated(self) -> Iterator[Rule]:
+        if self._routed_networks():
+            yield (nft.jump("from_routed"),)
+        for network in self.mesh:
             unlisted = nft.no(nft.is_in(_SOURCES[network.version][0], f"delegated{network.version}"))
-            is_forged = unlisted if self.sources else nft.FIB_SADDR_IIF_OIF_MISSING
-            for bridge in self.bridges:
-                yield nft.iifname(bridge), nft.saddr(network), is_forged, nft.DROP
+            yield nft.saddr(network), unlisted if self.sources else nft.FIB_SADDR_IIF_OIF_MISSING, nft.DROP
+
+    def _from_elsewhere(self) -> Iterator[Rule]:
+        for version in nft.ADDRESS_TYPES:
+            yield to_own(version), nft.jump("to_host")
+        if self.spares_bridged:
+            yield nft.IIFKIND_BRIDGE, nft.no(nft.FIB_DADDR_TYPE_LOCAL), nft.ACCEPT
+        yield (_CHECK_OUTSIDER,)
 
     def _outsiders(self) -> Iterator[Rule]:
         client, server = DHCP_PORTS[0]
@@ -238,34 +275,26 @@ class PodFilter(Struct, frozen=True, kw_only=True):
     def _mesh_interfaces(self) -> tuple[str, ...]:
         return self.interface, _PODS, *self.bridges, *([DEVICES_INTERFACE] if self.has_devices else [])
 
-    def _from_elsewhere(self) -> Rule:
+    def _on_other_interface(self) -> Rule:
         """Match the packets that arrive on an interface which is not part of the mesh."""
         return tuple(nft.no(nft.iifname(name)) for name in (*self._mesh_interfaces(), "lo"))
 
     def _from_other_bridge(self) -> Rule:
         return nft.IIFKIND_BRIDGE, *(nft.no(nft.iifname(name)) for name in self.bridges)
 
+    def _routed_networks(self) -> list[IPNetwork]:
+        """Return the networks that this host reaches through a gateway."""
+        return [route.network for route in self.routes if route.role == "client"]
+
     def _own_networks(self) -> list[IPNetwork]:
         """Return the host's addresses that lie in the mesh's range, but are not mesh addresses."""
         return [ip_network(own) for own in self.bypass.addresses_in(self.mesh)]
 
-    def _sources_of_pods(self) -> Iterator[Rule]:
-        from_pod = nft.iifname(_PODS)
-        if self.sources is None:
-            yield from_pod, nft.FIB_SADDR_IIF_OIF_MISSING, nft.DROP
-            yield from_pod, nft.ACCEPT
-            return
-        for version, (field, _) in _SOURCES.items():
-            yield from_pod, nft.iifname_and_in(field, f"pods{version}"), nft.ACCEPT
-        # Docker containers use neighbour discovery to resolve their gateway.
-        yield from_pod, nft.saddr(_LINK_LOCAL), nft.match("icmpv6 type", _NEIGHBOR_SOLICITATION), nft.ACCEPT
-        yield from_pod, nft.DROP
-
-    def _unrouted(self) -> Iterator[Rule]:
+    def _resets(self) -> Iterator[Rule]:
         if self.spares_bridged:
             yield *self._from_other_bridge(), nft.ACCEPT
         for network in self.mesh:
-            yield nft.saddr(network), nft.daddr(network), nft.l4proto("tcp"), *_without_route(network), nft.jump("gone")
+            yield nft.saddr(network), nft.daddr(network), *_without_route(network), nft.jump("gone")
         yield nft.no(nft.CT_STATE_NEW), nft.ACCEPT
         # A missing tunnel or gateway may return before the client gives up.
         for route in self.routes:
@@ -292,62 +321,66 @@ class PodFilter(Struct, frozen=True, kw_only=True):
     def _reject_or_drop(self, reject: nft.Part) -> nft.Part:
         return reject if self.can_reject else nft.DROP
 
-    def _from_outside(self) -> Iterator[Rule]:
-        if self.exposed is None:
-            for own in self._own_networks():
-                yield nft.daddr(own), nft.RETURN
-            # The guard drops what this host routes to a mesh address on another bridge.
-            if self.spares_bridged:
-                yield nft.OIFKIND_BRIDGE, *(nft.no(nft.oifname(name)) for name in self.bridges), nft.RETURN
-            for network in self.mesh:
-                inwards = nft.no(nft.saddr(network)), nft.daddr(network)
-                # Drop packets that conntrack marks as invalid, because Linux would still deliver some of them, such as
-                # IPv6 UDP packets with a length field of 0.
-                yield *inwards, nft.CT_STATE_INVALID_OR_UNTRACKED, nft.DROP
-                # Drop ICMP errors from outside that refer to a connection within the mesh, because they could lower
-                # that connection's path MTU.
-                inside = nft.ct_saddr("original", network), nft.ct_saddr("reply", network)
-                yield *inwards, nft.CT_STATE_RELATED, *inside, nft.DROP
-                yield (
-                    *inwards,
-                    nft.CT_FROM_CLIENT,
-                    nft.no(nft.CT_STATUS_DNAT),
-                    self._reject_or_drop(nft.REJECT_ADMIN_PROHIBITED),
-                )
+    def _from_outside(self, *arrival: nft.Part) -> Iterator[Rule]:
+        """Yield the rules that keep outsiders from opening connections. `arrival` narrows them."""
+        if self._routed_networks():
+            yield nft.iifname(self.interface), nft.jump("from_gateways")
+        for network in self.mesh if self.exposed is None else ():
+            yield nft.no(nft.saddr(network)), nft.daddr(network), *arrival, nft.jump("inwards")
+
+    def _inwards(self) -> Iterator[Rule]:
+        for own in self._own_networks():
+            yield nft.daddr(own), nft.RETURN
+        # The guard drops what this host routes to a mesh address on another bridge.
+        if self.spares_bridged:
+            yield nft.OIFKIND_BRIDGE, *(nft.no(nft.oifname(name)) for name in self.bridges), nft.RETURN
+        # Drop packets that conntrack marks as invalid, because Linux would still deliver some of them, such as IPv6 UDP
+        # packets with a length field of 0.
+        yield nft.CT_STATE_INVALID_OR_UNTRACKED, nft.DROP
+        # Drop ICMP errors from outside that refer to a connection within the mesh, because they could lower that
+        # connection's path MTU.
+        for network in self.mesh:
+            yield nft.CT_STATE_RELATED, nft.ct_saddr("original", network), nft.ct_saddr("reply", network), nft.DROP
+        yield nft.CT_FROM_CLIENT, nft.no(nft.CT_STATUS_DNAT), self._reject_or_drop(nft.REJECT_ADMIN_PROHIBITED)
 
     def _input(self) -> Iterator[Rule]:
-        """Yield the rules of the `input` chain, which block the control port for mesh addresses.
+        if self.spares_bridged:
+            yield *self._from_other_bridge(), nft.jump("bridge_to_host")
+        yield nft.match("tcp dport", self.control_port), nft.jump("control_link")
+        for network in self.mesh:
+            yield nft.saddr(network), nft.match("udp dport", self.control_port), nft.DROP
+        yield from self._from_outside(nft.no(nft.iifname("lo")))
+
+    def _control_link(self) -> Iterator[Rule]:
+        """Yield the rules that block the control port for mesh addresses.
 
         Control links must never run through the tunnels that they set up, and pods must not reach the control port.
         """
-        control_link = nft.match("tcp dport", self.control_port)
-        refusal = self._reject_or_drop(nft.REJECT_WITH_TCP_RESET)
+        is_tcp, refusal = nft.l4proto("tcp"), self._reject_or_drop(nft.REJECT_WITH_TCP_RESET)
         for network in self.mesh:
-            not_own = nft.no(to_own(network.version))
-            if self.spares_bridged:
-                yield *self._from_other_bridge(), not_own, _CHECK_OUTSIDER
-            yield nft.saddr(network), control_link, refusal
-            yield nft.daddr(network), not_own, control_link, refusal
-            yield nft.saddr(network), nft.match("udp dport", self.control_port), nft.DROP
-        yield nft.no(nft.iifname("lo")), nft.jump("from_outside")
+            yield is_tcp, nft.saddr(network), refusal
+            yield is_tcp, nft.daddr(network), nft.no(to_own(network.version)), refusal
 
     def _output(self) -> Iterator[Rule]:
         for network in self.mesh:
             yield nft.daddr(network), nft.match("udp sport", self.control_port), nft.DROP
 
     def _forward(self) -> Iterator[Rule]:
-        """Yield the rules of the `forward` chain, which reject external connections and clamp the TCP MSS.
+        yield nft.CT_STATUS_DNAT, *self._on_other_interface(), _CHECK_OUTSIDER
+        yield from self._from_outside()
+        if self.masquerade:
+            yield nft.CT_STATE_INVALID, nft.no(nft.oifname(self.interface)), nft.jump("invalid")
+        yield nft.TCP_FLAGS_SYN, nft.goto("clamp")
+
+    def _clamp(self) -> Iterator[Rule]:
+        """Yield the rules that clamp the TCP MSS of the mesh's connections.
 
         The MSS is lowered to fit the route MTU in both directions (`rt mtu`), and is never raised. That covers the
         containers inside a pod, whose own MTU is usually too large.
         """
-        yield *self._from_elsewhere(), nft.CT_STATUS_DNAT, _CHECK_OUTSIDER
-        yield (nft.jump("from_outside"),)
-        if self.masquerade:
-            yield nft.CT_STATE_INVALID, nft.no(nft.oifname(self.interface)), nft.jump("invalid")
-        yield nft.oifname(self.interface), nft.TCP_FLAGS_SYN, nft.MAXSEG_SIZE_SET_RT_MTU
+        yield nft.oifname(self.interface), nft.MAXSEG_SIZE_SET_RT_MTU
         for name in self._mesh_interfaces():
-            yield nft.iifname(name), nft.TCP_FLAGS_SYN, nft.MAXSEG_SIZE_SET_RT_MTU
+            yield nft.iifname(name), nft.MAXSEG_SIZE_SET_RT_MTU
 
     def _invalid(self) -> Iterator[Rule]:
         for network in self.mesh:

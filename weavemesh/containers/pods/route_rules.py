@@ -37,12 +37,12 @@ def _client_rules(route: RoutedNetwork, *, tunnel: str, port: int) -> _Rules:
     for exception in route.exceptions:
         prefix, interface = exception.prefix, exception.interface
         yield "from_routed", (nft.saddr(prefix), *([nft.iifname(interface)] if interface else []), nft.RETURN)
-        yield "sources", (nft.iifname(tunnel), nft.saddr(prefix), nft.DROP)
+        yield "from_tunnel", (nft.saddr(prefix), nft.DROP)
     yield "from_routed", (nft.saddr(network), nft.DROP)
     # The gateway host can forge any source address in the routed network, so accept only replies to connections that
     # this host or its pods have opened.
     for state in (nft.CT_FROM_CLIENT, nft.CT_STATE_INVALID_OR_UNTRACKED):
-        yield "from_outside", (nft.iifname(tunnel), nft.saddr(network), state, nft.DROP)
+        yield "from_gateways", (nft.saddr(network), state, nft.DROP)
     # The gateway host's tunnel endpoint may lie in the routed network. Drop the tunnel's own packets to that network,
     # so that the tunnel is never routed through itself.
     yield "output", (nft.oifname(tunnel), nft.daddr(network), nft.match("udp sport", port), nft.DROP)
@@ -52,8 +52,8 @@ def _gateway_rules(route: RoutedNetwork, *, mesh: IPNetwork, tunnel: str) -> _Ru
     from_member = nft.iifname(tunnel), nft.saddr(mesh)
     to_network = nft.daddr(route.network)
     for exception in route.exceptions:
-        yield "sources", (nft.iifname(tunnel), nft.daddr(exception.prefix), nft.DROP)
-    yield "sources", (*from_member, to_network, nft.ACCEPT)
+        yield "from_tunnel", (nft.daddr(exception.prefix), nft.DROP)
+    yield "from_tunnel", (nft.saddr(mesh), to_network, nft.ACCEPT)
     if route.interfaces:
         yield "forward", (*from_member, to_network, *(nft.no(nft.oifname(name)) for name in route.interfaces), nft.DROP)
     yield "postrouting", (*from_member, to_network, nft.goto("outwards"))

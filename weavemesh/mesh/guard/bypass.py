@@ -100,6 +100,7 @@ class Bypass(Struct, frozen=True, kw_only=True):
         yield nft.base_chain(claims.STEERING, self._steering(ranges, local))
         if self._answers:
             yield nft.base_chain(claims.FROM_MESH, self._from_mesh(ranges, mesh_interfaces))
+            yield Chain("tag", tuple((to_own(version), _TAG_FROM_MESH) for version in nft.ADDRESS_TYPES))
 
     def at_boot(self, *, served: Collection[IPNetwork], known_source: nft.Part) -> Iterator[Rule]:
         """Yield the rules that replace the chains until an agent runs. The host may have other addresses by then.
@@ -149,13 +150,10 @@ class Bypass(Struct, frozen=True, kw_only=True):
             yield nft.daddr(network), from_own(network.version), steer
 
     def _from_mesh(self, ranges: Collection[IPNetwork], mesh_interfaces: Collection[str]) -> Iterator[Rule]:
-        yield nft.iifname("lo"), nft.ACCEPT
         for name in mesh_interfaces:
-            for version in nft.ADDRESS_TYPES:
-                yield nft.iifname(name), to_own(version), _TAG_FROM_MESH
-            yield nft.iifname(name), nft.ACCEPT
+            yield nft.iifname(name), nft.goto("tag")
         for network in ranges:
-            yield nft.saddr(network), _FROM_MESH, nft.DROP
+            yield nft.saddr(network), _FROM_MESH, nft.no(nft.iifname("lo")), nft.DROP
 
 
 def clients_chain(

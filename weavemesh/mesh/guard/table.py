@@ -1,8 +1,9 @@
 """Builds the nftables table that drops packets for protected destinations outside the tunnel. This module does no I/O.
 
-All rules that drop are in one chain, which one transaction replaces. A destination that is protected before and after a
-change is therefore protected during it, in whatever order the routes change. `bypass` exempts some of the host's own
-traffic, and `exits` keeps the exceptions from following a host that moves.
+`leaving` sends the packets for these destinations to `protected`, which decides. One transaction replaces both chains.
+A destination that is protected before and after a change is therefore protected during it, in whatever order the routes
+change. `bypass` exempts some of the host's own traffic, and `exits` keeps the exceptions from following a host that
+moves.
 
 The boot form may meet another kernel than the agent did. It therefore uses nothing that needs a further module, such as
 conntrack or `fib`, except in `node_rules`. It may also meet the tunnels and routes of a stopped agent, when it is
@@ -28,6 +29,7 @@ NEIGHBOR_DISCOVERY: Final = nft.match("icmpv6 type", range(133, 138)), nft.match
 DHCP_PORTS: Final = (68, 67), (546, 547)
 """The ports of the client and the server, for DHCP and DHCPv6."""
 _KNOWN_SOURCE: Final = "known_source"
+_PROTECTED: Final = "protected"
 
 
 class Protected(Struct, frozen=True):
@@ -81,8 +83,17 @@ class Destinations(Struct, frozen=True, kw_only=True):
         rules = (*self._unprotected(), *self._bridged(), (nft.jump(CHAIN),), *to_far, *self._ranges(), *self._routed())
         ranges = _networks(self.ranges)
         bypass = self.bypass.chains(ranges=ranges, local=self._local(), mesh_interfaces=self.mesh_interfaces())
-        chains = nft.base_chain(claims.LEAVING, rules), *bypass
+        leaving = nft.base_chain(claims.LEAVING, self._leaving(has_far=bool(to_far)))
+        chains = leaving, nft.Chain(_PROTECTED, rules), *bypass
         return self._table(chains, (*hop_sets(), *self.bypass.sets()), has_node_rules=bool(to_far))
+
+    def _leaving(self, *, has_far: bool) -> Iterator[nft.Rule]:
+        decide = nft.goto(_PROTECTED)
+        for network in dict.fromkeys(_networks((*self.ranges, *self.routed))):
+            yield nft.daddr(network), decide
+        # The addresses of other nodes lie anywhere.
+        if has_far:
+            yield (decide,)
 
     def _boot_table(self) -> nft.Table:
         served = _networks(protected for protected in self.routed if protected.is_local)

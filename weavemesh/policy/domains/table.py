@@ -102,7 +102,7 @@ class TableSpec(Struct, frozen=True, kw_only=True):
     def table(self) -> Table:
         """Build the nftables table that passes the pods' DNS traffic to the agent."""
         local = nft.CT_STATE_UNTRACKED, nft.FIB_SADDR_TYPE_LOCAL if self.has_fib else nft.FROM_OWN_SOCKET
-        answers = ((nft.match("th sport", DNS_PORT), nft.l4proto(name), nft.goto("from-53")) for name in ("udp", "tcp"))
+        answers = nft.match("th sport", DNS_PORT), nft.goto("by-protocol")
         alive = nft.update_with("udp sport", DNS_PORT, "alive")
         renew = nft.oifname("lo"), nft.l4proto("udp"), nft.carried(8, ALIVE), alive, nft.DROP
         from_53 = (
@@ -111,18 +111,15 @@ class TableSpec(Struct, frozen=True, kw_only=True):
             for real in ((nft.CT_DIRECTION_REPLY,), local)
         )
         questions = (
-            (
-                nft.match("udp dport", DNS_PORT),
-                nft.is_in(version.daddr, f"resolvers{version.suffix}"),
-                nft.goto("asked"),
-            )
-            for version in _VERSIONS
+            (nft.is_in(version.daddr, f"resolvers{version.suffix}"), nft.goto("asked")) for version in _VERSIONS
         )
         chains = (
             # This chain runs after the chain that drops packets with a spoofed source.
-            nft.base_chain(claims.DOMAIN_QUERIES, questions),
+            nft.base_chain(claims.DOMAIN_QUERIES, ((nft.match("udp dport", DNS_PORT), nft.goto("to-53")),)),
+            Chain("to-53", tuple(questions)),
             Chain("asked", tuple(self._asked())),
-            nft.base_chain(claims.DOMAIN_RESPONSES, (*answers, *([renew] if self.queue else []))),
+            nft.base_chain(claims.DOMAIN_RESPONSES, (answers, *([renew] if self.queue else []))),
+            Chain("by-protocol", tuple((nft.l4proto(name), nft.goto("from-53")) for name in ("udp", "tcp"))),
             Chain("from-53", tuple(from_53)),
             Chain("from-resolver", tuple(self._from_resolver())),
             Chain("hold", tuple(self._hold())),

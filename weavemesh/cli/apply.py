@@ -17,6 +17,7 @@ from weavemesh.access.admin import mesh_file, requests
 from weavemesh.access.admin.revision import Content, Revision
 from weavemesh.access.routes.report import public_route_warnings
 from weavemesh.api.client import ApiClient
+from weavemesh.base.codes import REFUSED
 from weavemesh.base.errors import UserError
 from weavemesh.base.formatting import display_name, printable
 from weavemesh.base.problem import by_severity
@@ -133,7 +134,7 @@ def apply(
     with _expecting_lockout(agent, plan):
         if plan.number is not None:
             _warn(agent.ask(requests.SUBMIT, requests.SubmitRequest(signed=revision.encode())).sentences)
-        report = _await_propagation(agent, revision)
+        report = _await_propagation(agent, revision, report=plan.report)
     _warn(map(str, by_severity(problem for problem in report.problems if problem.subject in plan.after.routes)))
     return _result(plan, report, revision=revision, diff=None)
 
@@ -368,15 +369,28 @@ def _lockouts(before: Content, after: Content, *, logins: Sequence[str]) -> Iter
             yield f"you are logged in from {login}, and the route to {network} ends your access to the other hosts"
 
 
-def _await_propagation(agent: ApiClient, revision: Revision) -> StatusReport:
+def _await_propagation(agent: ApiClient, revision: Revision, *, report: StatusReport) -> StatusReport:
+    """Wait a while for the reachable hosts in `report` to apply the revision, and return the status after that."""
+    hosts = {peer.name for peer in config_drift.members(report)}
     deadline = time.monotonic() + PROPAGATION_TIMEOUT_S
-    while True:
-        report = agent.ask(STATUS_AFTER_CHANGE, BRIEF)
-        claims = [peer.config for peer in config_drift.members(report) if peer.reachable and peer.config]
-        has_propagated = all(claim.tag == revision.tag for claim in claims if claim.admin_key == revision.key)
-        if has_propagated or time.monotonic() > deadline:
-            return report
+    while not hosts.isdisjoint(_lagging(agent, revision)) and time.monotonic() < deadline:
         time.sleep(_POLL_S)
+    return agent.ask(STATUS_AFTER_CHANGE, BRIEF)
+
+
+def _lagging(agent: ApiClient, revision: Revision) -> Sequence[str]:
+    try:
+        return agent.ask(requests.LAGGING, requests.LaggingQuery(key=revision.key, tag=revision.tag))
+    except UserError as error:
+        if error.problem.code != REFUSED.name:
+            raise
+    # While 0.7.0 is adjacent, a whole status must do, because its agent lacks that request.
+    claims = {peer.name: peer.config for peer in agent.ask(STATUS_AFTER_CHANGE, BRIEF).peers if peer.reachable}
+    return [
+        name
+        for name, claim in claims.items()
+        if claim and claim.admin_key == revision.key and claim.tag != revision.tag
+    ]
 
 
 def _result(plan: _Plan, report: StatusReport, *, revision: Revision | None, diff: Sequence[str] | None) -> Result:

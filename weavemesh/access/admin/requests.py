@@ -46,6 +46,13 @@ class SubmitRequest(Struct, frozen=True, kw_only=True):
     signed: bytes
 
 
+class LaggingQuery(Struct, frozen=True, kw_only=True):
+    """Request the IDs of the reachable hosts that trust an admin key, but have not applied the revision with a tag."""
+
+    key: str = ""
+    tag: str = ""
+
+
 class TrustRequest(Struct, frozen=True, kw_only=True):
     """Replace or remove the admin key that this host trusts."""
 
@@ -101,4 +108,5 @@ class Shown(Struct, frozen=True, kw_only=True):
 
 MESH_FILE = Request("GET", "/v1/mesh-file", MeshFileQuery, MeshFileState)
 SUBMIT = Request("POST", "/v1/mesh-file/apply", SubmitRequest, Changed, timeout_s=40.0)
+LAGGING = Request("GET", "/v1/mesh-file/lagging", LaggingQuery, tuple[str, ...], timeout_s=60.0)
 TRUST = Request("POST", "/v1/mesh-file/trust", TrustRequest, Changed, timeout_s=40.0)

@@ -114,7 +114,12 @@ class AdminService(Service):
         await self._reconciler.passes.wait_until(lambda: self._is_node or not self._missing_revision_problem())
 
     def answers(self) -> Answers:
-        return {requests.MESH_FILE: self._state, requests.SUBMIT: self._submit, requests.TRUST: self._change_trust}
+        return {
+            requests.MESH_FILE: self._state,
+            requests.SUBMIT: self._submit,
+            requests.LAGGING: self._lagging,
+            requests.TRUST: self._change_trust,
+        }
 
     def status_lines(self) -> Iterator[tuple[str, str]]:
         if (revision := self._replica.revision) is not None and revision.body:
@@ -413,6 +418,11 @@ class AdminService(Service):
                 remedy="`weavemesh admin show` prints the key that it trusts",
             )
         return Changed(sentences=(*map(str, await self._reconciler.wait_attempted()), *self._policy.notes()))
+
+    async def _lagging(self, query: requests.LaggingQuery) -> list[str]:
+        summaries = ((view.name, summary_of(view)) for view in self._host.mesh.core.peers() if view.reachable)
+        claims = ((peer, summary.config) for peer, summary in summaries if summary and summary.config)
+        return [peer for peer, claim in claims if claim.admin_key == query.key and claim.tag != query.tag]
 
     async def _change_trust(self, request: requests.TrustRequest) -> Changed:
         if self._is_node:

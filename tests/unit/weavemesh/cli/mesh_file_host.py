@@ -87,6 +87,8 @@ class MeshFileHost:
             self.submitted.append(Revision.decode(content.signed))
             self.adopt(self.submitted[-1])
             return Changed()
+        if request is requests.LAGGING:
+            return ()
         if request is requests.TRUST:
             self.trusted.append(content)
             return Changed()

@@ -7,9 +7,12 @@ from msgspec.structs import replace
 
 from tests.unit.weavemesh import sample
 from tests.unit.weavemesh.cli.mesh_file_host import CONTENT, KEY, RING_ID, MeshFileHost
+from weavemesh.access.admin.requests import LAGGING
 from weavemesh.access.admin.revision import Revision
+from weavemesh.base.errors import UserError
 from weavemesh.cli.shared.admin import REVISION_CAP
 from weavemesh.credentials.admin_key import AdminKey
+from weavemesh.operations.status.requests import STATUS
 
 DB = {"db": {"for": "app=db", "in": "none"}}
 WEB = {"web": {"for": "app=web", "out": "none"}}
@@ -196,3 +199,27 @@ def test_only_a_new_route_gets_that_warning(host, capsys):
     capsys.readouterr()
     assert apply(host, routes=routes) == 0
     assert "public addresses" not in capsys.readouterr().err
+
+
+@pytest.mark.parametrize("is_older", [False, True])
+def test_it_waits_for_the_hosts_without_asking_for_the_status_again_and_again(host, monkeypatch, capsys, is_older):
+    ask, asked, lagging = host.ask, [], [3]
+    monkeypatch.setattr("weavemesh.cli.apply._POLL_S", 0)
+    monkeypatch.setattr("weavemesh.cli.apply.PROPAGATION_TIMEOUT_S", 600)
+
+    def answer(request, content=None):
+        asked.append(request.path)
+        if request is LAGGING and is_older:
+            raise UserError("the running agent is older than this command", remedy="restart it")
+        if host.submitted and request.path in (LAGGING.path, STATUS.path):
+            lagging[0] -= 1
+            host.change_peer(
+                config=replace(host.peers[0].config, tag="old") if lagging[0] > 0 else host.peers[0].config
+            )
+        if request is LAGGING:
+            return [peer.name for peer in host.peers if peer.config.tag != content.tag]
+        return ask(request, content)
+
+    monkeypatch.setattr(host, "ask", answer)
+    assert apply(host) == 0 and "is applied on 3 of 3 hosts" in capsys.readouterr().out
+    assert asked.count(STATUS.path) == (5 if is_older else 2)

@@ -20,8 +20,8 @@ from weavemesh.base.request import Nothing, Request
 from weavemesh.base.service import Service
 from weavemesh.base.unix_socket import LocalSocket
 
-BODY_BYTES_MAX = 64 * 1024 * 1024
-"""Maximum size of a request body. Most requests are about 1 KiB, but some carry a mesh file or many policies."""
+BODY_BYTES_MAX = 1024 * 1024
+"""Maximum size of a request body. Most requests are about 1 KiB, and the largest carries 256 KiB of policies."""
 _SWITCHES = dict.fromkeys(("1", "true", "yes", "on"), True) | dict.fromkeys(("0", "false", "no", "off"), False)
 
 
@@ -69,7 +69,10 @@ class ApiServer(Service):
 
 def _content(request: Request[Any, Any], received: HttpRequest) -> object:
     if request.method == "POST" and request.content is not Nothing:
-        return msgspec.json.decode(received.body or b"{}", type=request.content)
+        try:
+            return msgspec.json.decode(received.body or b"{}", type=request.content)
+        except RecursionError as error:
+            raise msgspec.DecodeError("it is nested too deeply") from error
     query = parse_qs(received.query)
     given = (field for field in msgspec.structs.fields(request.content) if field.name in query)
     return request.content(**{field.name: _value(field.name, field.type, query[field.name]) for field in given})

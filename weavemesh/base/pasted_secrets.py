@@ -12,4 +12,6 @@ _URL_PASSWORD: Final = r"(//[^\s:/@]*):\S*@"
 
 def redacted(text: str) -> str:
     """Hide a secret that was written in place of a value, and the password in a URL."""
-    return re.sub(_DAMAGED_SECRET, "…", re.sub(_URL_PASSWORD, r"\1:…@", text))
+    # In a word without an @, the search for a password would fail again and again, in quadratic time.
+    text = re.sub(r"(?<!\S)\S*@", lambda word: re.sub(_URL_PASSWORD, r"\1:…@", word[0]), text)
+    return re.sub(_DAMAGED_SECRET, "…", text)

@@ -4,7 +4,9 @@ A line may hold the cluster secret, so findings never quote a line or a value.
 """
 
 import re
+from bisect import bisect_left
 from collections.abc import Collection, Iterator, Mapping
+from itertools import islice
 from typing import Final
 
 from msgspec import Struct
@@ -18,6 +20,8 @@ _ASSIGNMENT: Final = re.compile(
 )
 """Matches NAME=VALUE. The value has a part in single or double quotes, and an unquoted part."""
 
+_CHECKED_MAX: Final = 500
+"""Maximum number of assignments, and of other lines, to find fault with. There are far fewer options."""
 _SECRETS: Final = ("WEAVEMESH_SECRET", "WEAVEMESH_PROXY_PASSWORD")
 _COMMENT: Final = re.compile(r"(?:^|\s)#")
 _COMMENT_AFTER_NICKNAME: Final = re.compile(r"\s#|^#\s")
@@ -68,15 +72,16 @@ def _split_comment(match: re.Match[str]) -> tuple[str, str]:
 
 def _swallows_lines(match: re.Match[str]) -> bool:
     """Return whether an open quote or a backslash has made a later assignment or comment part of the value."""
-    return re.search(r"\n\s*(#|(export\s+)?WEAVEMESH_\w+\s*=)", match[0]) is not None
+    return re.search(r"\n[^\S\n]*+(#|(export\s+)?WEAVEMESH_\w+\s*=)", match[0]) is not None
 
 
 def findings(text: str) -> list[Finding]:
     """Return all that is wrong with the syntax and the names, in the order of the lines. Values are not checked."""
-    assignments = [(text.count("\n", 0, match.start()) + 1, match) for match in _ASSIGNMENT.finditer(text)]
+    line_ends = [match.start() for match in re.finditer("\n", text)]
+    assignments = [(bisect_left(line_ends, match.start()) + 1, match) for match in _ASSIGNMENT.finditer(text)]
     winners = {match["name"]: (line, _value(match)) for line, match in assignments}
-    found = list(_other_lines(text))
-    for line, match in assignments:
+    found = list(islice(_other_lines(text), _CHECKED_MAX))
+    for line, match in assignments[:_CHECKED_MAX]:
         name = match["name"]
         problems = list(_wrong_name(name) or _wrong_syntax(match))
         last_line, last_value = winners[name]

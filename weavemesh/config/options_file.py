@@ -4,6 +4,7 @@ systemd skips lines that begin with a byte order mark or with `export`, and igno
 would then start without those options and might create a separate mesh, so the agent also parses the file itself.
 """
 
+import errno
 import os
 from collections.abc import Iterable
 from pathlib import Path
@@ -17,6 +18,8 @@ from weavemesh.config import codes, environment_file
 from weavemesh.config.options import Options, variable
 
 PATH: Final = Path("/etc/weavemesh/options")
+BYTES_MAX: Final = 256 * 1024
+"""Maximum size of the file. The kernel passes no variable of more than half of this to a process."""
 
 
 def required_variables(*, is_passed_on: bool = False) -> dict[str, str]:
@@ -25,12 +28,22 @@ def required_variables(*, is_passed_on: bool = False) -> dict[str, str]:
     `is_passed_on` is True for a service. It needs no permission to read the file, because systemd does that.
     """
     try:
-        content = PATH.read_bytes()
+        content = _content(PATH)
     except OSError as error:
         if isinstance(error, FileNotFoundError) or (is_passed_on and isinstance(error, PermissionError)):
             return {}
         raise UserError(f"cannot read {PATH}: {error.strerror}", remedy="restore it, or remove it") from error
     return environment_file.parse(user_text.decode(content, what=str(PATH)))
+
+
+def _content(path: Path) -> bytes:
+    """Return the file's bytes. Raises UserError if there are too many, and OSError if it cannot be read."""
+    try:
+        return user_text.file_content(path, bytes_max=BYTES_MAX)
+    except OSError as error:
+        if error.errno == errno.EFBIG:
+            raise UserError(f"cannot read {path}: {error.strerror}", remedy="keep only the options in it") from error
+        raise
 
 
 def is_read_only(path: Path) -> bool:
@@ -56,7 +69,7 @@ def read(path: Path) -> dict[str, str]:
 def text_of(path: Path) -> str:
     """Return the file's text, which is empty if it cannot be opened. Raises UserError if it is not a text file."""
     try:
-        return user_text.decode(path.read_bytes(), what=str(path))
+        return user_text.decode(_content(path), what=str(path))
     except OSError:
         return ""
 
@@ -76,7 +89,7 @@ def faults(path: Path, *, with_harmless: bool = False) -> list[Problem]:
         for finding in environment_file.findings(text)
         if with_harmless or not finding.is_harmless
     ]
-    if with_harmless and text and path.read_bytes() != text.encode():
+    if with_harmless and text and _content(path) != text.encode():
         sentence = f"{path} has Windows line endings (CRLF), a byte order mark or an encoding other than UTF-8"
         found.append(codes.OPTIONS_INVALID(sentence, remedy="weavemesh reads it, and converts it at the next change"))
     return found

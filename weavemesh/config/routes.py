@@ -2,7 +2,7 @@
 
 from collections.abc import Collection, Iterable, Mapping
 from ipaddress import ip_interface, ip_network
-from itertools import combinations, product
+from itertools import pairwise, product
 from typing import Final
 
 from weavemesh.base.errors import UserError
@@ -67,7 +67,7 @@ def parse_routes(texts: Iterable[str], *, mesh: Collection[IPNetwork]) -> Mappin
 def parse_node_networks(texts: Iterable[str], *, mesh: Collection[IPNetwork]) -> tuple[IPNetwork, ...]:
     """Parse the private networks of a cluster's clouds."""
     networks = tuple(dict.fromkeys(map(parse_network, _words(texts))))
-    for network, other in combinations(networks, 2):
+    for network, other in pairwise(sorted(networks, key=lambda network: (network.version, network))):
         if overlap(network, other):
             raise _invalid(f"{network} overlaps {other}", "list each cloud's network once, without a larger one")
     for network, taken in product(networks, mesh):

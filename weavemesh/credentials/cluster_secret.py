@@ -56,7 +56,7 @@ _SALT: Final = b"weavemesh/1 cluster secret"
 """The salt is the same for all clusters, because peers must derive the same keys before they can communicate."""
 
 _INVISIBLE: Final = r"\s\u200b\u2060\ufeff"
-_SURROUNDING_BLANKS: Final = re.compile(rf"\A[{_INVISIBLE}]+|[{_INVISIBLE}\x1a]+\Z")
+_SURROUNDING_BLANKS: Final = re.compile(rf"\A[{_INVISIBLE}]+|(?<![{_INVISIBLE}\x1a])[{_INVISIBLE}\x1a]+\Z")
 """Matches whitespace and invisible characters around a secret. Even an environment variable can contain a byte order
 mark if it was set from a file.
 """

@@ -21,6 +21,7 @@ RESOLVED_PATH: Final = "/run/systemd/resolve/resolv.conf"
 RESOLVED_STUBS: Final = ("127.0.0.53", "127.0.0.54")
 SERVERS_MAX: Final = 3
 """The C library ignores further name servers."""
+_BYTES_MAX: Final = 256 * 1024
 TEST_DOMAIN: Final = "weavemesh-test"
 
 
@@ -37,7 +38,7 @@ class ResolvConf(Struct, frozen=True):
 def read(path: str = PATH) -> ResolvConf:
     """Read and parse a resolv.conf file. Invalid lines are skipped, as in the C library."""
     try:
-        text = user_text.decode(Path(path).read_bytes(), what=path)
+        text = user_text.decode(user_text.file_content(path, bytes_max=_BYTES_MAX), what=path)
     except FileNotFoundError:
         return ResolvConf(failure="is a link to a missing file" if Path(path).is_symlink() else "is missing")
     except OSError as error:

@@ -7,6 +7,7 @@ Beside other conditions it is more likely a label, and gets only a warning.
 
 import json
 import re
+from collections import defaultdict
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from functools import cache, cached_property
 from typing import Final, NamedTuple
@@ -71,9 +72,32 @@ class KnownNames(Struct, frozen=True, kw_only=True, dict=True):
 
     def has_own_key(self, key: str) -> bool:
         """Return whether a container has this label, apart from the `name` that Red Hat's images carry."""
-        if key != "name":
-            return self.has_key(key)
-        return any(key in entry.labels and "com.redhat.component" not in entry.labels for entry in self.entries)
+        return self._has_own_name_label if key == "name" else self.has_key(key)
+
+    @cached_property
+    def _has_own_name_label(self) -> bool:
+        return any("name" in entry.labels and "com.redhat.component" not in entry.labels for entry in self.entries)
+
+    def related(self, word: str) -> list[NameStatus]:
+        """Return the entries that a word could name in any way, so that no search has to go through all of them."""
+        name = relative(word, self.domain)
+        numbers = {number for key in (word, name, _stem(word)) for number in self._by_word.get(key, ())}
+        addresses = {*(self.entries[number].addresses[0] for number in numbers), *self.aliases.get(name, ())}
+        numbers.update(number for address in addresses for number in self._by_word.get(address, ()))
+        return [self.entries[number] for number in sorted(numbers)]
+
+    def with_word(self, word: str) -> list[NameStatus]:
+        """Return the entries that have exactly this word, for example as the value of a label."""
+        return [self.entries[number] for number in self._by_word.get(word, ())]
+
+    @cached_property
+    def _by_word(self) -> dict[str, list[int]]:
+        by_word = defaultdict(list)
+        for number, entry in enumerate(self.entries):
+            services = entry.labels.get(SERVICES_LABEL, "").split(",")
+            for word in {_stem(entry.name), *entry.addresses, *entry.exports, *services, *entry.labels.values()}:
+                by_word[word].append(number)
+        return by_word
 
     @cached_property
     def _labels(self) -> set[tuple[str, str]]:
@@ -82,6 +106,11 @@ class KnownNames(Struct, frozen=True, kw_only=True, dict=True):
     @cached_property
     def _keys(self) -> set[tuple[str, bool]]:
         return {(key, bool(entry.namespace)) for entry in self.entries for key in entry.labels}
+
+
+def _stem(name: str) -> str:
+    """Return a name without the namespace, cluster, host and domain that can qualify it."""
+    return name.lower().rpartition("/")[2].partition(".")[0]
 
 
 def bare_words(selector: Selector | None) -> list[Requirement]:
@@ -157,7 +186,8 @@ def selection(labels: Mapping[str, str], *, is_negated: bool, known: KnownNames)
     """Return the selector that matches or excepts these labels, and a clause if several containers have them."""
     pairs = [*labels.items()][-1 if is_negated else 0 :]
     selector = ",".join(f"{key}{'!=' if is_negated else '='}{value}" for key, value in pairs)
-    count = sum(all(entry.labels.get(key) == value for key, value in pairs) for entry in known.entries)
+    candidates = known.with_word(pairs[-1][1])
+    count = sum(all(entry.labels.get(key) == value for key, value in pairs) for entry in candidates)
     verb = "excepts" if is_negated else "selects"
     return selector, f", which {verb} all {count} containers with that label" if count > 1 else ""
 
@@ -167,7 +197,7 @@ def meant_labels(
 ) -> tuple[str, Mapping[str, str]] | None:
     """Return what a word names, and the labels that select it, which are empty if it has none."""
     name = relative(word, known.domain)
-    entries = [entry for entry in known.entries if entry.kind != "host" and bool(entry.namespace) == of_pods]
+    entries = [entry for entry in known.related(word) if entry.kind != "host" and bool(entry.namespace) == of_pods]
     called = {entry.addresses[0] for entry in names_called(entries, word, domain=known.domain)}
     for entry in entries:
         if entry.kind != "custom" and entry.addresses[0] in (*called, *known.aliases.get(name, ())):

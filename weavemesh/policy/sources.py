@@ -40,7 +40,7 @@ from weavemesh.mesh.peers.summary import summary_of
 from weavemesh.mesh.peers.table import PeerTable
 from weavemesh.policy import codes, copies, requests
 from weavemesh.policy.cluster_scope import scoped
-from weavemesh.policy.formats.read import closed, read, selects_pods, split
+from weavemesh.policy.formats.read import closed, count_exceptions, read, selects_pods, split, too_many_policies
 from weavemesh.policy.memo import memoized
 from weavemesh.policy.model import Node, Pods, Policies, Policy
 from weavemesh.policy.requests import NodeDetails
@@ -403,15 +403,19 @@ class PolicySources(Service):
 
     # Policies of this host
 
-    def apply(self, documents: Iterable[Mapping[str, Any]]) -> dict[str, Outcome]:
+    def apply(self, documents: Sequence[Mapping[str, Any]]) -> dict[str, Outcome]:
         """Add local policies, replacing any with the same name, and return the outcome for each name.
 
         Raises UserError, and changes nothing, if a policy is invalid or the policies are too large to publish.
         """
         kept = self._local()
+        if len(msgspec.json.encode(documents)) > document.UNPACKED_BYTES_MAX:
+            raise too_many_policies()
         outcomes: dict[str, Outcome] = {}
+        exceptions = 0
         for written in (single for several in documents for single in split(several)):
-            name = read(written, is_local=True)[0].name
+            policy = read(written, is_local=True)[0]
+            name, exceptions = policy.name, count_exceptions(policy, before=exceptions)
             if name in outcomes:
                 raise UserError(f"there are two policies with the name {name}", remedy="rename one of them")
             if name in kept and msgspec.json.decode(kept[name]).get("kind") != written.get("kind"):
@@ -457,10 +461,7 @@ class PolicySources(Service):
     def _set_local(self, kept: Mapping[str, msgspec.Raw]) -> None:
         source = Source(tuple(kept[name] for name in sorted(kept)))
         if _packed(source) is None:
-            raise UserError(
-                "there are too many policies for one host to publish",
-                remedy="delete others, or write one policy in place of several similar ones",
-            )
+            raise too_many_policies()
         if source != self._sources.get(LOCAL):
             self._change(LOCAL, source, self._read(LOCAL, source))
             self._publish()

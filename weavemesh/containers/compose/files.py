@@ -1,15 +1,19 @@
 """Finds the files of a Compose project, and writes the override file next to them. User files are never modified."""
 
+import errno
 import hashlib
 import os
 import re
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from pathlib import Path
 from typing import Final, NamedTuple
 
+from weavemesh.base import user_text
 from weavemesh.base.errors import UserError
 from weavemesh.base.private_file import unwritable
 
+BYTES_MAX: Final = 8 << 20
+"""Maximum size of a Compose file, or of a file of variables. A project of 100 services has less than 100 KiB."""
 _MAIN_NAMES: Final = ("compose.yaml", "compose.yml", "docker-compose.yml", "docker-compose.yaml")
 _OVERRIDE_NAMES: Final = tuple(
     f"{stem}.override.{ending}" for stem in ("compose", "docker-compose") for ending in ("yml", "yaml")
@@ -124,9 +128,24 @@ def _is_generated(path: Path) -> bool:
 def _text(path: Path) -> str:
     """Return the text of a file, or an empty string if it cannot be read. Compose reports unreadable files itself."""
     try:
-        return path.read_text(errors="replace") if path.is_file() else ""
+        content = user_text.file_content(path, bytes_max=BYTES_MAX) if path.is_file() else b""
     except OSError:
         return ""
+    return content.decode(errors="replace").replace("\r\n", "\n")
+
+
+def refuse_huge(paths: Iterable[Path]) -> None:
+    """Raise UserError for a file that is too large or endless. Compose would read it until the memory is full."""
+    for path in paths:
+        try:
+            # What is read from a pipe would be missing for Compose.
+            if not path.is_fifo():
+                user_text.file_content(path, bytes_max=BYTES_MAX)
+        except OSError as error:
+            if error.errno == errno.EFBIG:
+                raise UserError(
+                    f"{path} is larger than {BYTES_MAX >> 20} MiB", remedy="check that this is the right file"
+                ) from error
 
 
 def _checksum(body: str) -> str:

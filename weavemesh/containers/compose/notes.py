@@ -213,9 +213,10 @@ def _fixed_address(
 
 def _published_ports(name: str, service: Service, project: Project, away: dict[str, Service]) -> Iterator[Case]:
     gateways = "host.docker.internal", "172.17.0.1", *re.findall(r"([\w.-]+)[=:]host-gateway", str(service.extra_hosts))
-    for other, port in sorted(
-        {(key, str(port.published)) for key in away for port in away[key].ports if port.published}
-    ):
+    # Compose expands a range into all its ports, and each search below compiles a pattern.
+    numbers = {number for _, text in project.settings(service) for number in re.findall(r"\d+", text)}
+    published = {(key, str(port.published)) for key in away for port in away[key].ports if port.published}
+    for other, port in sorted((key, port) for key, port in published if port.partition("-")[0] in numbers):
         # The port may have a setting of its own.
         ending = f"(:{port})?(?![:=])" if port in service.environment.values() else f":{port}"
         keys = project.mentions(service, f"({'|'.join(map(re.escape, gateways))}){ending}")

@@ -13,6 +13,7 @@ import msgspec
 
 from weavemesh.base.errors import UserError
 from weavemesh.base.formatting import printable
+from weavemesh.containers.compose.files import refuse_huge
 from weavemesh.containers.compose.project import Project, Service
 from weavemesh.containers.docker import daemon
 
@@ -46,6 +47,7 @@ class Compose:
 
     def __init__(self, *, env_files: Sequence[str]) -> None:
         """`env_files` are passed to Compose as `--env-file` options."""
+        refuse_huge(map(Path, env_files or [".env"]))
         self._words = [*_program(), *(f"--env-file={path}" for path in env_files)]
         self._variables = msgspec.json.decode(self._config("--file=-", stdin=_VARIABLES), type=_Variables)
 
@@ -55,6 +57,7 @@ class Compose:
 
     def project(self, files: Sequence[Path], *, name: str | None) -> Project:
         """Parse `files` into a project with the services of all profiles. `name` is passed as `--project-name`."""
+        refuse_huge(files)
         merged = self._merge([*files, Path("-")], name=name, stdin=_PROFILES)
         try:
             project = msgspec.json.decode(merged, type=Project)

@@ -55,6 +55,7 @@ _CONTAINER_IFNAME_PREFIX = "wmd"
 """Name prefix of the container end of a veth pair until dockerd moves it into the container."""
 _CONTAINER_IFNAME = re.compile(_CONTAINER_IFNAME_PREFIX + "[0-9a-f]{12}")
 _POOL_IDS = {False: "ipv4", True: "ipv6"}
+_UNDECODABLE = (msgspec.DecodeError, UnicodeDecodeError, RecursionError)
 _FAILURES = (AllocationRefused, NotDurable, NotEnforced, model.InterfaceExists, WiringFailed)
 
 
@@ -125,7 +126,7 @@ class Plugin:
             return await fixed_answer(request)
         try:
             return Answer(msgspec.json.encode(await method(request.body)))
-        except (UserError, msgspec.DecodeError, *_FAILURES) as error:
+        except (UserError, *_UNDECODABLE, *_FAILURES) as error:
             log(logging.WARNING, Event.CONTAINER_FAILED, command=request.path, reason=error)
             self.start_failed.notify()
             return Answer(msgspec.json.encode({"Err": str(error)}), 400)

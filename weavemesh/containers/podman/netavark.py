@@ -56,7 +56,7 @@ def decode(call: Call) -> Request:
     """Decode and validate a call. Raises CniError if it is invalid."""
     try:
         given = msgspec.json.decode(call.stdin, type=_Input)
-    except (msgspec.DecodeError, UnicodeError) as error:
+    except (msgspec.DecodeError, UnicodeError, RecursionError) as error:
         raise CniError(ErrorCode.DECODING_FAILURE, "netavark's input cannot be decoded", str(error)) from error
     options = given.network_options
     environment = {

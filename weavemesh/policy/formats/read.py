@@ -1,7 +1,7 @@
 """Parses a policy document in any supported format. This module does no I/O."""
 
 import re
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from typing import Any, Final, NamedTuple, assert_never
 
 from msgspec.structs import replace
@@ -41,11 +41,11 @@ class Written(NamedTuple):
     document: Mapping[str, Any]
 
 
-def split(document: Mapping[str, Any]) -> tuple[Mapping[str, Any], ...]:
+def split(document: Mapping[str, Any]) -> Iterable[Mapping[str, Any]]:
     """Split a parsed YAML or JSON object into one per policy, so that each can be replaced or deleted by name."""
     match document:
         case {"policies": dict(policies)}:
-            return tuple({**document, "policies": {name: policy}} for name, policy in policies.items())
+            return ({**document, "policies": {name: policy}} for name, policy in policies.items())
         case {"kind": "List", "items": list(items)}:
             return tuple(items)
     return (document,)

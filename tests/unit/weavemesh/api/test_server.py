@@ -99,6 +99,12 @@ async def test_too_large_request_is_refused(tmp_path, monkeypatch):
         assert (await ask(tmp_path / SOCKET_NAME, request("POST", "/v1/connect", b" " * 101)))[0] == 413
 
 
+async def test_deeply_nested_request_is_refused(tmp_path):
+    async with serving(tmp_path, SampleAgent()):
+        body = b'{"other": ' + b"[" * 100_000
+        assert (await ask(tmp_path / SOCKET_NAME, request("POST", "/v1/connect", body)))[0] == 400
+
+
 @settings(suppress_health_check=[HealthCheck.function_scoped_fixture], max_examples=50, deadline=None)
 @given(
     garbage=st.binary(max_size=200) | st.binary(max_size=50).map(lambda some: b"POST /v1/connect HTTP/1.1\r\n" + some)

@@ -8,9 +8,10 @@ from dns.message import make_query
 from dns.rcode import SERVFAIL
 from msgspec.structs import replace
 
+from tests.toolkit.waiting import until
 from tests.unit.weavemesh.sample_agent import returning, running_agent
 from weavemesh.access.admin import saved
-from weavemesh.access.admin.requests import SUBMIT, TRUST
+from weavemesh.access.admin.requests import LAGGING, SUBMIT, TRUST
 from weavemesh.access.admin.revision import Content, Revision
 from weavemesh.access.admin.service import AdminService
 from weavemesh.access.admin.trust import TrustFiles
@@ -20,7 +21,9 @@ from weavemesh.base.state_directory import StateDirectory
 from weavemesh.containers.dns.requests import REPLICAS
 from weavemesh.containers.dns.wire import Question
 from weavemesh.credentials.admin_key import AdminKey, TrustAnchor
+from weavemesh.mesh.peers.summary import summary_of
 from weavemesh.policy.enforce.enforcer import NotEnforced
+from weavemesh.policy.requests import APPLY
 
 KEY, OTHER_KEY = AdminKey.generate(), AdminKey.generate()
 CONTENT = Content(
@@ -52,6 +55,21 @@ async def test_no_container_starts_before_the_required_revision_is_enforced(tmp_
         agent.assert_verdicts(ENFORCED)
         assert (await agent.ask(REPLICAS, name="wiki.example.com")).addresses == ("172.20.0.7",)
         await agent.services["Enforcer"].wait_for_pod("net/pod/eth0")
+
+
+async def test_a_host_lags_until_it_has_applied_the_revision_of_its_key(tmp_path):
+    async with running_agent(tmp_path, admin=TrustAnchor(KEY.public)) as agent:
+        revision = await submit(agent, 2)
+        await until(lambda: summary_of(agent.host.mesh.core.peer(agent.host.identity.name)).config.tag == revision.tag)
+        assert not await agent.ask(LAGGING, key=KEY.public, tag=revision.tag)
+        assert not await agent.ask(LAGGING, key=OTHER_KEY.public, tag="next")
+        assert [*await agent.ask(LAGGING, key=KEY.public, tag="next")] == [agent.host.identity.name]
+
+
+async def test_too_many_local_policies_are_refused_before_they_are_read(tmp_path):
+    async with running_agent(tmp_path) as agent:
+        with pytest.raises(UserError, match="too many policies for one host, which can have 256 KiB"):
+            await agent.ask(APPLY, documents=({"policies": {f"p{n}": "invalid" for n in range(20_000)}},))
 
 
 async def test_a_revision_of_another_key_mesh_or_parent_changes_nothing(tmp_path):

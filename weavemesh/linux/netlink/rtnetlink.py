@@ -59,6 +59,8 @@ _SKIP_STATISTICS: Final = 8  # RTEXT_FILTER_SKIP_STATS
 _NO_LINK_LOCAL: Final = 1  # IN6_ADDR_GEN_MODE_NONE
 _TEMPORARY, _NODAD, _DEPRECATED, _TENTATIVE = 0x01, 0x02, 0x20, 0x40  # IFA_F_*
 _ONLINK, _CLONED = 0x4, 0x200  # RTNH_F_ONLINK, RTM_F_CLONED
+_FIB_MATCH: Final = 0x2000
+"""RTM_F_FIB_MATCH asks for the route itself, and not for the next hop that one flow would get."""
 _PERMANENT: Final = 0x80  # NUD_PERMANENT
 _LINK_HEADER: Final = struct.Struct("=4xiI4x")  # ifinfomsg: index, flags
 _IFLA_IFNAME, _IFLA_MTU, _IFLA_MASTER, _IFLA_LINKINFO, _IFLA_INFO_KIND = 3, 4, 10, 18, 1
@@ -445,15 +447,35 @@ class RouteSocket(NetlinkSocket):
 
     def index_towards(self, destination: IPAddress, *, mark: int = 0) -> int | None:
         """Return the index of the outgoing interface for `destination`, or None if there is no route to it."""
+        response = self._look_up_route(destination, mark=mark)
+        return None if response is None else sockets.attributes(response, "RTA_OIF").get("RTA_OIF")
+
+    def way_towards(
+        self, destination: IPAddress, *, source: IPAddress | None = None, mark: int = 0
+    ) -> tuple[int | None, str | None] | None:
+        """Return the interface's index and the router of the route that a packet matches, or None if it matches none.
+
+        A route with several next hops has neither.
+        """
+        response = self._look_up_route(destination, source=source, mark=mark, flags=_FIB_MATCH)
+        if response is None:
+            return None
+        found = sockets.attributes(response, "RTA_OIF", "RTA_GATEWAY")
+        return found.get("RTA_OIF"), found.get("RTA_GATEWAY")
+
+    def _look_up_route(
+        self, destination: IPAddress, *, mark: int, source: IPAddress | None = None, flags: int = 0
+    ) -> Message | None:
         query = rtmsg()
-        query["family"], query["dst_len"] = _family(destination), destination.max_prefixlen
+        query["family"], query["dst_len"], query["flags"] = _family(destination), destination.max_prefixlen, flags
         query["attrs"] = [("RTA_DST", str(destination)), ("RTA_MARK", mark)]
+        if source is not None:
+            query["src_len"] = source.max_prefixlen
+            query["attrs"].append(("RTA_SRC", str(source)))
         try:
-            response = self.ask(request(f"look up the route to {destination}", query, rtnl.RTM_GETROUTE))
+            return self.ask(request(f"look up the route to {destination}", query, rtnl.RTM_GETROUTE))
         except KernelError:
             return None
-        index: int | None = sockets.attributes(response, "RTA_OIF").get("RTA_OIF")
-        return index
 
 
 # -- links --------------------------------------------------------------------------------------------

@@ -135,6 +135,9 @@ def apply(
         if plan.number is not None:
             _warn(agent.ask(requests.SUBMIT, requests.SubmitRequest(signed=revision.encode())).sentences)
         report = _await_propagation(agent, revision, report=plan.report)
+        # Only a new status has the problems of a new route.
+        if plan.after.routes != plan.before.routes or (plan.after.routes and not plan.state.is_current):
+            report = agent.ask(STATUS_AFTER_CHANGE, BRIEF)
     _warn(map(str, by_severity(problem for problem in report.problems if problem.subject in plan.after.routes)))
     return _result(plan, report, revision=revision, diff=None)
 
@@ -175,7 +178,7 @@ def _check(agent: ApiClient, written: mesh_file.MeshFiles, *, as_json: bool) -> 
     if report.ipam.ring_id is None:
         raise UserError("this host has not joined a mesh yet", remedy="see `weavemesh status`")
     changes = mesh_file.changes(before, after)
-    preview = effects(agent, before, after, state=state, report=report, as_json=as_json)
+    preview = effects(agent, before, after, written=written.policies, state=state, report=report, as_json=as_json)
     _warn_of_former_names(after, peers=state.gateways)
     _warn((*map(str, doubts), *preview.warnings))
     for sentence in public_route_warnings(ip_network(text) for text in after.routes if text not in before.routes):
@@ -370,27 +373,29 @@ def _lockouts(before: Content, after: Content, *, logins: Sequence[str]) -> Iter
 
 
 def _await_propagation(agent: ApiClient, revision: Revision, *, report: StatusReport) -> StatusReport:
-    """Wait a while for the reachable hosts in `report` to apply the revision, and return the status after that."""
-    hosts = {peer.name for peer in config_drift.members(report)}
     deadline = time.monotonic() + PROPAGATION_TIMEOUT_S
-    while not hosts.isdisjoint(_lagging(agent, revision)) and time.monotonic() < deadline:
+    while True:
+        report = _with_current_claims(agent, report)
+        claims = [peer.config for peer in config_drift.members(report) if peer.reachable and peer.config]
+        has_propagated = all(claim.tag == revision.tag for claim in claims if claim.admin_key == revision.key)
+        if has_propagated or time.monotonic() > deadline:
+            return report
         time.sleep(_POLL_S)
-    return agent.ask(STATUS_AFTER_CHANGE, BRIEF)
 
 
-def _lagging(agent: ApiClient, revision: Revision) -> Sequence[str]:
+def _with_current_claims(agent: ApiClient, report: StatusReport) -> StatusReport:
     try:
-        return agent.ask(requests.LAGGING, requests.LaggingQuery(key=revision.key, tag=revision.tag))
+        claims = agent.ask(requests.CLAIMS)
     except UserError as error:
         if error.problem.code != REFUSED.name:
             raise
-    # While 0.7.0 is adjacent, a whole status must do, because its agent lacks that request.
-    claims = {peer.name: peer.config for peer in agent.ask(STATUS_AFTER_CHANGE, BRIEF).peers if peer.reachable}
-    return [
-        name
-        for name, claim in claims.items()
-        if claim and claim.admin_key == revision.key and claim.tag != revision.tag
-    ]
+        # While 0.7.0 is adjacent, a whole status must do, because its agent lacks that request.
+        return agent.ask(STATUS_AFTER_CHANGE, BRIEF)
+    peers = (
+        replace(peer, reachable=claim.reachable, config=claim.config) if (claim := claims.get(peer.name)) else peer
+        for peer in report.peers
+    )
+    return replace(report, peers=tuple(peers))
 
 
 def _result(plan: _Plan, report: StatusReport, *, revision: Revision | None, diff: Sequence[str] | None) -> Result:

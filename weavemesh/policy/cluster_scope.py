@@ -52,7 +52,7 @@ def in_cluster(pods: Pods, default: str | None) -> Pods:
     on_cluster, rest = _split(pods)
     if default is not None and not on_cluster:
         on_cluster = [Requirement(CLUSTER_LABEL, "In", (default,))]
-    return replace(rest, pods=Selector.of(*rest.pods.requirements, *on_cluster))
+    return replace(rest, pods=Selector.of(*rest.pods.requirements, *on_cluster)) if on_cluster else rest
 
 
 def with_plain_hosts(pods: Pods) -> Iterator[Pods]:
@@ -108,5 +108,7 @@ def _split(pods: Pods) -> tuple[list[Requirement], Pods]:
     """Return the requirements on CLUSTER_LABEL, and the selector without them."""
     parts = pods.pods.requirements, pods.namespaces.requirements
     on_cluster = [requirement for part in parts for requirement in part if requirement.key == CLUSTER_LABEL]
+    if not on_cluster:
+        return [], pods
     of_pods, of_namespaces = (Selector.of(*set(part).difference(on_cluster)) for part in parts)
     return on_cluster, Pods(of_pods, pods.namespace, of_namespaces)

@@ -7,9 +7,10 @@ also contain the sections `routes`, `resolvers` and `names`.
 import re
 from collections.abc import Collection, Mapping
 from difflib import get_close_matches
-from functools import partial
+from functools import cache, partial
 from typing import Any, Final, NamedTuple
 
+import msgspec
 import yaml
 
 from gossip import PeerName
@@ -248,7 +249,9 @@ def as_text(content: Content) -> str:
     objects = [document for document in content.policies.values() if "kind" in document]
     documents = content.all_policies.items()
     short = {name: document["policies"][name] for name, document in documents if "kind" not in document}
-    text = "---\n".join(map(_yaml, (*objects, {"policies": short})))
+    text = "".join(f"{_yaml(document)}---\n" for document in objects)
+    text += "policies:\n" if short else "policies: {}\n"
+    text += "".join(_yaml({"policies": {name: policy}}).removeprefix("policies:\n") for name, policy in short.items())
     text += "".join(f"# host:{name} is {peer}\n" for name, peer in host_ids(content).items() if name != peer)
     text += "routes:\n" if content.routes else ""
     for network, gateways in content.routes.items():
@@ -283,9 +286,16 @@ def _entries(content: Content) -> dict[str, object]:
 class _Dumper(getattr(yaml, "CSafeDumper", yaml.SafeDumper)):  # type: ignore[misc]
     def resolve(self, kind: type, value: Any, implicit: Any) -> Any:
         """Make PyYAML quote texts such as 089 and 1e3, which `apply` can read as numbers."""
-        is_number = kind is yaml.ScalarNode and implicit[0] and as_number(value) != value
+        is_number = kind is yaml.ScalarNode and implicit[0] and not value[:1].isalpha() and as_number(value) != value
         return "tag:yaml.org,2002:int" if is_number else super().resolve(kind, value, implicit)
 
 
 def _yaml(document: Mapping[str, Any]) -> str:
+    return _dumped(msgspec.json.encode(document))
+
+
+@cache
+def _dumped(content: bytes) -> str:
+    """Convert JSON to YAML. The result is cached, because the two sides of a diff share nearly all entries."""
+    document = msgspec.json.decode(content)
     return str(yaml.dump(document, Dumper=_Dumper, sort_keys=False, default_flow_style=None, width=10_000))

@@ -4,7 +4,8 @@ from collections.abc import Mapping
 
 from msgspec import Struct
 
-from weavemesh.base.request import Changed, Request
+from weavemesh.base.request import Changed, Nothing, Request
+from weavemesh.mesh.peers.config_summary import ConfigSummary
 from weavemesh.policy.preview.requests import Preview
 
 
@@ -46,11 +47,11 @@ class SubmitRequest(Struct, frozen=True, kw_only=True):
     signed: bytes
 
 
-class LaggingQuery(Struct, frozen=True, kw_only=True):
-    """Request the IDs of the reachable hosts that trust an admin key, but have not applied the revision with a tag."""
+class Claim(Struct, frozen=True, kw_only=True):
+    """What a host says about its configuration. The status has the same, but costs a diagnosis."""
 
-    key: str = ""
-    tag: str = ""
+    reachable: bool
+    config: ConfigSummary | None
 
 
 class TrustRequest(Struct, frozen=True, kw_only=True):
@@ -108,5 +109,6 @@ class Shown(Struct, frozen=True, kw_only=True):
 
 MESH_FILE = Request("GET", "/v1/mesh-file", MeshFileQuery, MeshFileState)
 SUBMIT = Request("POST", "/v1/mesh-file/apply", SubmitRequest, Changed, timeout_s=40.0)
-LAGGING = Request("GET", "/v1/mesh-file/lagging", LaggingQuery, tuple[str, ...], timeout_s=60.0)
+CLAIMS = Request("GET", "/v1/mesh-file/claims", Nothing, dict[str, Claim], timeout_s=60.0)
+"""Requests the claim of each host, by its ID."""
 TRUST = Request("POST", "/v1/mesh-file/trust", TrustRequest, Changed, timeout_s=40.0)

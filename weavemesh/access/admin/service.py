@@ -24,7 +24,7 @@ from weavemesh.base.logs import Event, log
 from weavemesh.base.node_remedies import GIVE_ADMIN_KEY
 from weavemesh.base.problem import Problem
 from weavemesh.base.reconciler import Reconciler
-from weavemesh.base.request import Changed
+from weavemesh.base.request import Changed, Nothing
 from weavemesh.base.service import Answers, Service
 from weavemesh.containers.dns.service import DnsService
 from weavemesh.containers.dns.signed import SignedDns
@@ -117,7 +117,7 @@ class AdminService(Service):
         return {
             requests.MESH_FILE: self._state,
             requests.SUBMIT: self._submit,
-            requests.LAGGING: self._lagging,
+            requests.CLAIMS: self._claims,
             requests.TRUST: self._change_trust,
         }
 
@@ -419,10 +419,12 @@ class AdminService(Service):
             )
         return Changed(sentences=(*map(str, await self._reconciler.wait_attempted()), *self._policy.notes()))
 
-    async def _lagging(self, query: requests.LaggingQuery) -> list[str]:
-        summaries = ((view.name, summary_of(view)) for view in self._host.mesh.core.peers() if view.reachable)
-        claims = ((peer, summary.config) for peer, summary in summaries if summary and summary.config)
-        return [peer for peer, claim in claims if claim.admin_key == query.key and claim.tag != query.tag]
+    async def _claims(self, _: Nothing) -> dict[str, requests.Claim]:
+        return {
+            view.name: requests.Claim(reachable=view.reachable, config=summary.config)
+            for view in self._host.mesh.core.peers()
+            if (summary := summary_of(view))
+        }
 
     async def _change_trust(self, request: requests.TrustRequest) -> Changed:
         if self._is_node:

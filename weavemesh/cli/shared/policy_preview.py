@@ -17,7 +17,7 @@ from weavemesh.operations.remote.device import own_address
 from weavemesh.operations.status.config_drift import ignoring_host_policies, members
 from weavemesh.operations.status.diagnose import join_display_names
 from weavemesh.operations.status.report import PeerStatus, StatusReport
-from weavemesh.policy.formats.read import closed, read
+from weavemesh.policy.formats.read import Written, closed, read
 from weavemesh.policy.model import Policies, Policy
 from weavemesh.policy.preview.changes import Changes
 from weavemesh.policy.preview.comparison import Comparison
@@ -42,9 +42,10 @@ class Effects(NamedTuple):
 class _Reader:
     """Parses policies as a host enforces them. Equal documents are parsed once, and give the same objects."""
 
-    def __init__(self, mesh: MeshNetworks) -> None:
+    def __init__(self, mesh: MeshNetworks, *, written: Sequence[Written]) -> None:
+        """`written` are policies of the mesh file that are parsed already."""
         self._mesh = mesh
-        self._parsed: dict[tuple[bytes, bool], list[Policy]] = {}
+        self._parsed = {(_key(document), True): [policy_with_twins(policy, mesh)] for policy, document in written}
 
     def signed(self, documents: Mapping[str, Mapping[str, Any]]) -> list[Policy]:
         return [policy for document in documents.values() for policy in self._read(document, is_mesh_file=True)]
@@ -56,7 +57,7 @@ class _Reader:
         return ()
 
     def _read(self, document: Mapping[str, Any], *, is_mesh_file: bool) -> list[Policy]:
-        if (key := (msgspec.json.encode(document, order="deterministic"), is_mesh_file)) not in self._parsed:
+        if (key := (_key(document), is_mesh_file)) not in self._parsed:
             try:
                 policies = read(document, is_local=True, is_mesh_file=is_mesh_file)
             except UserError:
@@ -65,14 +66,25 @@ class _Reader:
         return self._parsed[key]
 
 
+def _key(document: Mapping[str, Any]) -> bytes:
+    return msgspec.json.encode(document, order="deterministic")
+
+
 def effects(
-    agent: ApiClient, before: Content, after: Content, *, state: MeshFileState, report: StatusReport, as_json: bool
+    agent: ApiClient,
+    before: Content,
+    after: Content,
+    *,
+    state: MeshFileState,
+    report: StatusReport,
+    as_json: bool,
+    written: Sequence[Written] = (),
 ) -> Effects:
     """Compare two versions of the mesh file over what runs. Only `as_json` lists the connections, which takes time."""
     if not (before.all_policies or after.all_policies):
         return Effects(Preview())
     mesh, peers = mesh_networks(report), {peer.name: peer for peer in report.peers}
-    reader = _Reader(mesh)
+    reader = _Reader(mesh, written=written)
     old, new = reader.signed(before.all_policies), reader.signed(after.all_policies)
     warnings = [text for policy in new for text in policy.unsupported]
     if (inventory := ask_inventory(agent)) is None:

@@ -87,8 +87,8 @@ class MeshFileHost:
             self.submitted.append(Revision.decode(content.signed))
             self.adopt(self.submitted[-1])
             return Changed()
-        if request is requests.LAGGING:
-            return ()
+        if request is requests.CLAIMS:
+            return {peer.name: requests.Claim(reachable=peer.reachable, config=peer.config) for peer in self.peers}
         if request is requests.TRUST:
             self.trusted.append(content)
             return Changed()

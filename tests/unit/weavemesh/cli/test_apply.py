@@ -7,7 +7,7 @@ from msgspec.structs import replace
 
 from tests.unit.weavemesh import sample
 from tests.unit.weavemesh.cli.mesh_file_host import CONTENT, KEY, RING_ID, MeshFileHost
-from weavemesh.access.admin.requests import LAGGING
+from weavemesh.access.admin.requests import CLAIMS
 from weavemesh.access.admin.revision import Revision
 from weavemesh.base.errors import UserError
 from weavemesh.cli.shared.admin import REVISION_CAP
@@ -209,17 +209,15 @@ def test_it_waits_for_the_hosts_without_asking_for_the_status_again_and_again(ho
 
     def answer(request, content=None):
         asked.append(request.path)
-        if request is LAGGING and is_older:
+        if request is CLAIMS and is_older:
             raise UserError("the running agent is older than this command", remedy="restart it")
-        if host.submitted and request.path in (LAGGING.path, STATUS.path):
+        if host.submitted and request.path in (CLAIMS.path, STATUS.path):
             lagging[0] -= 1
             host.change_peer(
                 config=replace(host.peers[0].config, tag="old") if lagging[0] > 0 else host.peers[0].config
             )
-        if request is LAGGING:
-            return [peer.name for peer in host.peers if peer.config.tag != content.tag]
         return ask(request, content)
 
     monkeypatch.setattr(host, "ask", answer)
     assert apply(host) == 0 and "is applied on 3 of 3 hosts" in capsys.readouterr().out
-    assert asked.count(STATUS.path) == (5 if is_older else 2)
+    assert asked.count(STATUS.path) == (4 if is_older else 1)

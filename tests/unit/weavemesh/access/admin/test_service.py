@@ -11,7 +11,7 @@ from msgspec.structs import replace
 from tests.toolkit.waiting import until
 from tests.unit.weavemesh.sample_agent import returning, running_agent
 from weavemesh.access.admin import saved
-from weavemesh.access.admin.requests import LAGGING, SUBMIT, TRUST
+from weavemesh.access.admin.requests import CLAIMS, SUBMIT, TRUST
 from weavemesh.access.admin.revision import Content, Revision
 from weavemesh.access.admin.service import AdminService
 from weavemesh.access.admin.trust import TrustFiles
@@ -57,13 +57,12 @@ async def test_no_container_starts_before_the_required_revision_is_enforced(tmp_
         await agent.services["Enforcer"].wait_for_pod("net/pod/eth0")
 
 
-async def test_a_host_lags_until_it_has_applied_the_revision_of_its_key(tmp_path):
+async def test_a_host_claims_the_revision_that_it_has_applied(tmp_path):
     async with running_agent(tmp_path, admin=TrustAnchor(KEY.public)) as agent:
-        revision = await submit(agent, 2)
-        await until(lambda: summary_of(agent.host.mesh.core.peer(agent.host.identity.name)).config.tag == revision.tag)
-        assert not await agent.ask(LAGGING, key=KEY.public, tag=revision.tag)
-        assert not await agent.ask(LAGGING, key=OTHER_KEY.public, tag="next")
-        assert [*await agent.ask(LAGGING, key=KEY.public, tag="next")] == [agent.host.identity.name]
+        revision, name = await submit(agent, 2), agent.host.identity.name
+        await until(lambda: summary_of(agent.host.mesh.core.peer(name)).config.tag == revision.tag)
+        claim = (await agent.ask(CLAIMS))[name]
+        assert (claim.reachable, claim.config.admin_key, claim.config.tag) == (True, KEY.public, revision.tag)
 
 
 async def test_too_many_local_policies_are_refused_before_they_are_read(tmp_path):

@@ -97,14 +97,17 @@ def test_no_lookup_is_lost_when_multicast_members_leave(site):
 def test_no_lookup_is_lost_in_a_restart(site, count):
     host, pay = site
 
-    def fallback_table():
-        return host.nft("--handle", "list table inet weavemesh-fallback").splitlines()[0]
+    def handles():
+        """Those of a table and a chain that a start must not delete even for a moment."""
+        listed = host.nft("--handle", "list ruleset").splitlines()
+        return [line for line in listed if "weavemesh-fallback {" in line or "chain resent {" in line]
 
-    before = wait_until(lambda: "weavemesh-fallback" in host.nft("list tables") and fallback_table(), what="the table")
+    wait_until(lambda: len(handles()) == 2, what="the tables")
+    before = handles()
     with looking_up(pay, connects=False):
         for _ in range(count):
             host.restart_agent()
-    assert fallback_table() == before
+    assert handles() == before
 
 
 def test_an_address_from_the_stand_in_is_allowed_once_the_agent_is_back(site):

@@ -125,7 +125,9 @@ class TableSpec(Struct, frozen=True, kw_only=True):
             Chain("hold", tuple(self._hold())),
             Chain("log-question", (_logged(QUESTION, _QUESTION_BYTES),)),
             Chain("log-answer", (_logged(ANSWER, _ANSWER_BYTES),)),
-            *([nft.base_chain(claims.DOMAIN_RESENT, (_RESENT,))] if self.queue else []),
+            # A starting agent has no queue yet. It must keep this chain all the same, or it would lose the responses
+            # that the previous table queues meanwhile.
+            *([nft.base_chain(claims.DOMAIN_RESENT, (_RESENT,))] if self.held else []),
         )
         return Table(claims.DOMAINS.name, chains, tuple(self._sets()))
 

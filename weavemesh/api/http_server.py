@@ -212,6 +212,9 @@ class HttpServer:
             try:
                 event = parser.next_event()
             except h11.RemoteProtocolError as error:
+                if error.error_status_hint == 431:
+                    sentence = f"the request's URL and headers are larger than {HEAD_BYTES_MAX} bytes"
+                    raise Refused(431, sentence, "give fewer or shorter names") from error
                 raise Refused(
                     error.error_status_hint, f"this is not an HTTP request: {error}", "see the documentation"
                 ) from error

@@ -61,7 +61,7 @@ def _question(line: bytes) -> messages.Question:
     remedy = 'write a line such as {"method": "GET", "target": "/v1/status"}'
     try:
         question = msgspec.json.decode(line, type=messages.Question)
-    except (msgspec.DecodeError, UnicodeDecodeError) as error:
+    except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:
         raise UserError(f"this is not a valid request: {error}", remedy=remedy) from error
     if question.command and "\0" not in "".join(question.command):
         return question

@@ -6,6 +6,7 @@ import subprocess
 import sys
 from ipaddress import IPv4Address
 
+import msgspec
 import pytest
 from msgspec.structs import replace
 
@@ -17,6 +18,7 @@ from weavemesh.config import options_file
 from weavemesh.containers.compose.files import refuse_huge
 from weavemesh.mesh.directory.requests import NameStatus
 from weavemesh.policy.preview.requests import HostInventory, Inventory, Member
+from weavemesh.policy.sources import LOCAL, Source
 
 CAPPED = """
 import json, resource, sys
@@ -130,6 +132,17 @@ def test_a_large_rendered_chart_is_still_read(host, tmp_path):
     definition = f"kind: CustomResourceDefinition\nspec:\n{fields}---\n"
     (file := tmp_path / "chart.yaml").write_text(definition * 9 + policies(1))
     assert file.stat().st_size > 4 << 20 and host.run("apply", "--dry-run", str(file)) == 0
+
+
+def test_each_of_many_policies_may_use_an_alias(host, tmp_path):
+    others = "".join(f"  p{n}: {{<<: *common, for: app=a{n}}}\n" for n in range(600))
+    (file := tmp_path / "mesh.yaml").write_text(f"policies:\n  first: &common {{for: app=db, in: none}}\n{others}")
+    assert host.run("apply", "--dry-run", str(file)) == 0
+
+
+def test_a_stored_policy_beyond_the_limit_on_exceptions_keeps_its_meaning():
+    (policy,), problems = Source((msgspec.Raw(nested_networks().encode()),)).read(LOCAL)
+    assert not problems and [len(network.excepted) for network in policy.ingress[0].peers] == [300] * 94
 
 
 def test_an_endless_options_file_or_compose_file_is_refused(tmp_path):

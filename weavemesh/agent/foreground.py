@@ -4,6 +4,7 @@ The outcome is reported to systemd (sd_notify(3)), or through a pipe to `weaveme
 """
 
 import asyncio
+import gc
 import os
 import socket
 import sys
@@ -37,6 +38,10 @@ SWITCH_INTERVAL_S = 0.001
 """How long a busy thread keeps the interpreter lock from the event loop, which needs it back after each system call.
 With Python's default of 5 ms, a DNS query waits several times that long while a thread renders metrics or sorts flows.
 """
+GC_THRESHOLDS = 2000, 10, 200
+"""When Python collects each generation. A full collection stops the agent for as long as it takes to scan all objects,
+and frees hardly anything, so it must be rare. The younger generations stay small enough for a pause of milliseconds.
+"""
 
 
 class RunAgent(Protocol):
@@ -62,6 +67,7 @@ def run_in_foreground(
     # Other users must not be able to read the files that the agent writes.
     os.umask(0o077)
     sys.setswitchinterval(SWITCH_INTERVAL_S)
+    gc.set_threshold(*GC_THRESHOLDS)
     with suppress(OSError):
         # Set the process name that `ps -e`, `top` and `pgrep` show.
         Path("/proc/self/comm").write_text("weavemesh")
@@ -97,6 +103,9 @@ def _run(
                 reporter.report(StartReport(sentence=sentence))
                 reporter.notify(f"READY=1\nSTATUS={sentence}")
                 say(sentence)
+                # What the start has built, such as the client of Kubernetes, stays. No later collection need scan it.
+                gc.collect(1)
+                gc.freeze()
 
             async def run() -> None:
                 gate = BootGate(reporter.notify)

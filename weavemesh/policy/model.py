@@ -43,7 +43,7 @@ ALL_HOSTS: Final = "*"
 PROTOCOLS: Final[tuple[Protocol, ...]] = ("tcp", "udp", "sctp")
 
 
-class Pods(Struct, frozen=True, cache_hash=True):
+class Pods(Struct, frozen=True, cache_hash=True, gc=False):
     """Pods and containers, selected by their labels and those of their namespaces."""
 
     pods: Selector = EVERYTHING
@@ -93,7 +93,7 @@ class Network(Struct, frozen=True, dict=True):
         return ip_network(self.block), [ip_network(block) for block in self.excepted]
 
 
-class Domains(Struct, frozen=True):
+class Domains(Struct, frozen=True, gc=False):
     """A destination in a policy rule that is given by DNS names. Valid only in egress rules with the action `accept`.
 
     It matches the IP addresses that local pods have resolved for these names.
@@ -107,7 +107,7 @@ class Domains(Struct, frozen=True):
         return any(pattern in self.names for pattern in patterns_of(name))
 
 
-class Node(Struct, frozen=True):
+class Node(Struct, frozen=True, gc=False):
     """A Kubernetes node."""
 
     name: str
@@ -118,7 +118,7 @@ class Node(Struct, frozen=True):
     """The node's own addresses in the mesh. Unlike the others, they are verified."""
 
 
-class Nodes(Struct, frozen=True):
+class Nodes(Struct, frozen=True, gc=False):
     """The addresses of the Kubernetes nodes that match a label selector."""
 
     selector: Selector = EVERYTHING
@@ -126,11 +126,11 @@ class Nodes(Struct, frozen=True):
     """True to match only mesh addresses, as ingress rules do. A node can write any address into its Node object."""
 
 
-class Resolvers(Struct, frozen=True):
+class Resolvers(Struct, frozen=True, gc=False):
     """The mesh's DNS server and the host's resolvers. Valid only in egress rules that accept."""
 
 
-class Hosts(Struct, frozen=True):
+class Hosts(Struct, frozen=True, gc=False):
     """The own mesh addresses of one host or of all hosts, without their containers. Valid only in the mesh file."""
 
     name: str = ALL_HOSTS
@@ -167,7 +167,7 @@ def _needs_labels(peer: Peer) -> bool:
             assert_never(peer)
 
 
-class PortRange(Struct, frozen=True):
+class PortRange(Struct, frozen=True, gc=False):
     """An inclusive range of server ports for one protocol."""
 
     protocol: Protocol
@@ -175,7 +175,7 @@ class PortRange(Struct, frozen=True):
     last: int = 65535
 
 
-class PortName(Struct, frozen=True):
+class PortName(Struct, frozen=True, gc=False):
     """A named port, whose number each server defines for itself. Servers outside the mesh have no named ports."""
 
     name: str
@@ -183,7 +183,7 @@ class PortName(Struct, frozen=True):
     """Protocol of the port, or None to match any protocol."""
 
 
-class Rule(Struct, frozen=True):
+class Rule(Struct, frozen=True, gc=False):
     """One rule of a network policy. It accepts, denies or passes on the connections that match both `peers` and
     `ports`.
     """
@@ -208,7 +208,7 @@ class Rule(Struct, frozen=True):
         return tuple(protocol for protocol in PROTOCOLS if named & {None, protocol})
 
 
-class Policy(Struct, frozen=True, cache_hash=True):
+class Policy(Struct, frozen=True, cache_hash=True, gc=False):
     """A network policy: the ingress and egress rules for the pods that `subject` selects."""
 
     name: str

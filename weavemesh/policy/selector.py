@@ -16,7 +16,7 @@ _REQUIREMENT: Final = re.compile(
 )
 
 
-class Requirement(Struct, frozen=True):
+class Requirement(Struct, frozen=True, gc=False):
     """A condition on a single label."""
 
     key: str
@@ -47,7 +47,7 @@ class Requirement(Struct, frozen=True):
         return f"{self.key}{equal}{self.values[0]}" if is_single else f"{self.key} {among} ({', '.join(self.values)})"
 
 
-class Selector(Struct, frozen=True):
+class Selector(Struct, frozen=True, gc=False):
     """A label selector. All requirements must match, so an empty selector matches everything."""
 
     requirements: tuple[Requirement, ...] = ()

@@ -10,6 +10,8 @@ change is what the agent uses beyond its idle load, without wireguard-go.
 
 import argparse
 import json
+import os
+import signal
 import tempfile
 import time
 from collections import Counter
@@ -34,6 +36,7 @@ SERVER, CLIENT = 0, 7
 """The applications of the two local pods whose connection shows the verdict. Usually, it is denied."""
 PORT = 7000
 ROUNDS = 6
+SPARE_APPLICATIONS = range(10, 10 + ROUNDS)
 TAIL_S = 1.0
 """How long the agent may go on working after a change."""
 IDLE_S = 10
@@ -72,6 +75,16 @@ class Benchmark:
     def show_memory(self, label):
         now, peak = (memory_mib(self.pid, field) for field in ("VmRSS", "VmHWM"))
         show(label, f"{now:.0f} MiB, at the peak {peak:.0f} MiB; the pod requests {cluster.requested_memory()}")
+
+    def show_collections(self):
+        """Print the collector's longest pause. A full collection is rare, so also force one."""
+        pauses_s = cluster.collections_s(self.host)
+        share = sum(pauses_s) / time.clock_gettime(~self.pid << 3 | 2)
+        show("the longest garbage collection", f"{1000 * max(pauses_s):.0f} ms; all took {share:.1%} of the CPU time")
+        count = len(cluster.collections_s(self.host, generations=[2]))
+        os.kill(self.pid, signal.SIGUSR2)
+        forced_s = wait_until(lambda: cluster.collections_s(self.host, generations=[2])[count:], what="a collection")
+        show("a forced full collection", f"{1000 * forced_s[0]:.0f} ms; Python had started {count} by itself")
 
     def show_requests(self, requests):
         show("", ", ".join(f"{count} {kind}" for kind, count in sorted(requests.items())))
@@ -135,6 +148,14 @@ class Benchmark:
         self._set_policy({"from": [granted], "ports": [{"port": PORT}]})
         self._prepare(self._set_namespace_label)
         self._toggle("a namespace gets a label that a policy uses", self._set_namespace_label)
+        self._toggle("a policy gets a new named port", self._set_named_port)
+        self._toggle("a new selector matches every pod", self._set_broad_selector)
+        with self.measuring("a policy is deleted", count=ROUNDS):
+            for application in SPARE_APPLICATIONS:
+                self._change("DELETE", f"{cluster.policies_in(application)}/app-{application}")
+        with self.measuring("a policy is created", count=ROUNDS):
+            for application in SPARE_APPLICATIONS:
+                self._change("POST", cluster.policies_in(application), objects.policy(application))
         with self.measuring("a namespace is created", count=ROUNDS):
             for number in range(ROUNDS):
                 self._change("POST", NAMESPACES, objects.namespace(f"preview-{number}"))
@@ -151,6 +172,7 @@ class Benchmark:
 
     def finish(self):
         self.show_memory("memory")
+        self.show_collections()
         problems = self.host.status()["problems"]
         show("problems", len(problems))
         for problem in problems:
@@ -195,6 +217,13 @@ class Benchmark:
         self._set_policy(
             {"from": [{"namespaceSelector": namespaces, "podSelector": selector}], "ports": [{"port": PORT}]}
         )
+
+    def _set_named_port(self, number, is_open):
+        self._set_policy({"ports": [{"port": f"new-{number}"}, {"port": PORT if is_open else PORT + 1}]})
+
+    def _set_broad_selector(self, number, is_open):
+        selector = {"matchExpressions": [{"key": objects.NAME_LABEL, "operator": "NotIn", "values": [f"new-{number}"]}]}
+        self._set_port({"namespaceSelector": {}, "podSelector": selector}, number, is_open)
 
     def _set_namespace_label(self, _, is_open):
         labels = {"example.com/access": "granted" if is_open else None}

@@ -3,6 +3,7 @@
 import json
 import time
 from contextlib import contextmanager
+from pathlib import Path
 
 import yaml
 
@@ -18,6 +19,7 @@ NODES = "/api/v1/nodes"
 NAMESPACES = "/api/v1/namespaces"
 _ACCOUNT = "/var/run/secrets/kubernetes.io/serviceaccount"
 _CNI_CONFIGURATIONS = "/run/cni/net.d"
+_COLLECTIONS_LOG = "/run/collections.log"
 _SERVICE_RULES = """
 table ip wm-service {{
     chain output {{
@@ -84,13 +86,20 @@ def node_agent(host, source):
     }
     command = [
         *("env", *(f"{name}={value}" for name, value in variables.items())),
-        *(str(BIN / "weavemesh"), "kubernetes", "agent", "--bin-dir=/run/cni/bin", f"--conf-dir={_CNI_CONFIGURATIONS}"),
+        *(str(BIN / "python"), "-P", str(Path(__file__).with_name("collections_log.py")), _COLLECTIONS_LOG),
+        *("kubernetes", "agent", "--bin-dir=/run/cni/bin", f"--conf-dir={_CNI_CONFIGURATIONS}"),
     ]
     with (
         foreground_log(host).open("a") as log,
         running(host.start(*command, stdout=log.fileno(), stderr=log.fileno())) as process,
     ):
         yield wait_until(lambda: children_of(process.pid), what="the agent's process")[0]
+
+
+def collections_s(host, *, generations=(0, 1, 2)):
+    """Return how long each of the agent's garbage collections has taken so far."""
+    lines = map(str.split, file_of(host, _COLLECTIONS_LOG).read_text().splitlines())
+    return [float(seconds) for generation, seconds in lines if int(generation) in generations]
 
 
 def wait_until_ready(host):

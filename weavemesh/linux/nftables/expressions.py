@@ -4,7 +4,7 @@ import sys
 from collections.abc import Mapping
 from typing import Any, Final
 
-from msgspec import Struct
+from msgspec import Struct, msgpack
 
 REGISTER: Final = 8
 """Number of the first 32-bit nftables register, which the expressions in this module use by default."""
@@ -18,7 +18,8 @@ class Expression(Struct, frozen=True):
     attributes: Mapping[str, Any] = {}
 
     def __hash__(self) -> int:
-        return hash(repr(self))
+        # Each rule that is compiled or written is hashed, and `repr` takes several times as long.
+        return hash(msgpack.encode(self, enc_hook=repr))
 
 
 def data(content: bytes) -> dict[str, Any]:

@@ -21,6 +21,7 @@
 """
 
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
+from functools import cached_property
 from ipaddress import IPv4Address, IPv4Network, ip_network
 from itertools import product
 from typing import Final, assert_never
@@ -122,7 +123,7 @@ INGRESS: Final = Side("ingress", "in", "reply", "original", "to", nft.DADDR, cla
 EGRESS: Final = Side("egress", "out", "original", "reply", "from", nft.SADDR, claims.EGRESS)
 
 
-class Family(Struct, frozen=True):
+class Family(Struct, frozen=True, dict=True):
     """An address family (IPv4 or IPv6), together with the mesh's network in that family."""
 
     network: IPNetwork
@@ -140,7 +141,7 @@ class Family(Struct, frozen=True):
     def type(self) -> nft.DataType:
         return nft.ADDRESS_TYPES[self.version]
 
-    @property
+    @cached_property
     def prefix(self) -> bytes:
         """The bytes that turn a pod's IPv4 address into its IPv6 address when prepended. Empty for the IPv4 family."""
         return self.network[0].packed[:-4]

@@ -84,11 +84,12 @@ class DenialCounters:
     def _rewrite(self, chain: Chain, counting: str | None) -> tuple[Chain, Chain]:
         if (known := self._rewritten.get(chain.name)) and known[0] is chain:
             return known
-        detours = [(side.deny, nft.goto(counting or _isolated(side))) for side in _SIDES]
-        rules = tuple(
-            tuple(next((detour for deny, detour in detours if part == deny), part) for part in rule)
-            for rule in chain.rules
-        )
+        rules = chain.rules
+        for side in _SIDES:
+            deny, detour = side.deny, nft.goto(counting or _isolated(side))
+            rules = tuple(
+                tuple(detour if part == deny else part for part in rule) if deny in rule else rule for rule in rules
+            )
         return chain, replace(chain, rules=rules)
 
 

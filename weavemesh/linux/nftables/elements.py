@@ -54,11 +54,10 @@ def at_addresses(group: Group, addresses: Set[int]) -> set[int]:
     return {member for member in group if (member & _KEY_MASK) >> _ADDRESS_SHIFT in addresses}
 
 
-def in_sets(group: Group, numbers: Set[int]) -> set[int]:
-    """Return the elements of `group` that belong to one of these sets."""
-    if not numbers:
-        return set()
-    return {member for member in group if member >> _SET_SHIFT in numbers}
+def without_sets(group: Group, numbers: Set[int]) -> Group:
+    """Return a group without the elements of these sets. It is `group` if that has none of them."""
+    kept = [member for member in group if member >> _SET_SHIFT not in numbers] if numbers else group
+    return group if len(kept) == len(group) else group_of(kept)
 
 
 def with_changes(group: Group, *, removed: Set[int], added: Sequence[int]) -> Group:

@@ -17,7 +17,7 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from gossip import PeerName
-from weavemesh.linux.nftables.elements import Group, at_addresses, element, in_sets, set_of, with_changes
+from weavemesh.linux.nftables.elements import Group, at_addresses, element, set_of, with_changes, without_sets
 from weavemesh.mesh.directory.model import Entry, Labels
 from weavemesh.policy.enforce.profiles import Profiles, hashed_profiles
 from weavemesh.policy.model import Hosts, Pods, Protocol, has_known_namespace, namespace_labels
@@ -196,12 +196,14 @@ class _Transition:
         def elements(selectors: _Selectors) -> set[int] | None:
             return selectors.match(pod, owner=owner, with_costly=False).elements
 
-        if pod.namespace not in self._relabelled and elements(self._added) == set():
+        if pod.namespace in self._relabelled:
+            old, new = elements(self._before), elements(self._after)
+            if old is None or new is None:
+                return None
+            return _NO_DIFFERENCE if old == new else _Difference(new - old, old - new)
+        if (gained := elements(self._added)) == set():
             return _NO_DIFFERENCE
-        old, new = elements(self._before), elements(self._after)
-        if old is None or new is None:
-            return None
-        return _NO_DIFFERENCE if old == new else _Difference(new - old, old - new)
+        return None if gained is None or elements(self._after) is None else _Difference(gained)
 
 
 class _Host(Struct, frozen=True):
@@ -292,7 +294,7 @@ class MemberSets:
         """
         host = self._hosts[peer]
         gained: list[int] = []
-        lost = in_sets(host.elements, transition.removed)
+        lost: set[int] = set()
         outdated: set[int] = set()
         for address, hashed, namespace in zip(host.addresses, host.hashes, host.namespaces, strict=True):
             if namespace not in namespaces:
@@ -304,9 +306,10 @@ class MemberSets:
                 at_address = element(0, address).__or__
                 gained += map(at_address, difference.gained)
                 lost.update(map(at_address, difference.lost))
-        if gained or lost:
+        elements = with_changes(without_sets(host.elements, transition.removed), removed=lost, added=gained)
+        if elements is not host.elements:
             self._shrunk.update(map(set_of, lost))
-            self._hosts[peer] = replace(host, elements=with_changes(host.elements, removed=lost, added=gained))
+            self._hosts[peer] = replace(host, elements=elements)
             self._resized_hosts.add(peer)
         if outdated:
             self._change(peer, outdated, _Matched())

@@ -20,6 +20,7 @@ import msgspec
 from msgspec import Struct
 
 from gossip import PeerName
+from weavemesh.api.agent_process import TUNNELS_FILE
 from weavemesh.base.errors import UserError
 from weavemesh.base.formatting import abridged
 from weavemesh.base.grace import Finding, lasting
@@ -40,7 +41,6 @@ from weavemesh.mesh.peers.summary import Summary, summary_of
 from weavemesh.mesh.tunnel.apply import Kernel
 from weavemesh.operations.status.codes import ROLLOUT_STOPPED
 
-FILE: Final = "tunnels"
 CHECK_S: Final = 0.25
 LAST_PROBES_MAX: Final = 8
 """Number of tunnels to each place that an agent probes when it stops."""
@@ -84,7 +84,7 @@ class RolloutGate(Service):
 
     def __init__(self, host: Host, *, paths: ConnectivityService, kernel: Kernel) -> None:
         self._host, self._paths, self._kernel = host, paths, kernel
-        self._path = host.config.run_dir / FILE
+        self._path = host.config.run_dir / TUNNELS_FILE
         self._awaited: tuple[Tunnel, ...] = ()
         """The tunnels of the former revision. Empty once the gate is open."""
         self._since: float | None = None

@@ -21,6 +21,8 @@ from weavemesh.base.private_file import PRIVATE_DIR_MODE, PRIVATE_MODE, make_dir
 
 LOCK_NAME, SOCKET_NAME = "agent.pid", "agent.sock"
 """Names of the PID file and the API socket in the run directory."""
+TUNNELS_FILE = "tunnels"
+"""The file there in which an agent that stops records its working tunnels. See `weavemesh.agent.rollout_gate`."""
 
 TERM_TIMEOUT_S = 10.0
 """Grace period between SIGTERM and SIGKILL. An agent that is not hung exits in well under a second."""

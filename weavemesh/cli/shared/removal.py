@@ -13,8 +13,9 @@ from pathlib import Path
 from typing import NamedTuple
 
 from weavemesh.access.invitations import guest
-from weavemesh.agent import fresh_start, rollout_gate, systemd_service
+from weavemesh.agent import fresh_start, systemd_service
 from weavemesh.agent.cleanup import cleanup_error, pods_left, remove_everything, restore_settings
+from weavemesh.api.agent_process import TUNNELS_FILE
 from weavemesh.base import state_files
 from weavemesh.base.errors import UserError
 from weavemesh.base.private_file import TEMPORARY_SUFFIX
@@ -53,7 +54,7 @@ RUN_FILES = (
     state_files.GUARD.name,
     *(boot_record.FILE, *boot_record.LOADER_FILES),
     REJECTION_FILE,
-    rollout_gate.FILE,
+    TUNNELS_FILE,
     copies.EXPORT_FILE,
     *("agent.sock", "agent.sock.new", "agent.pid", "agent.log", "agent.log.1", "cni.sock", "cni.sock.new"),
     "cni.sock.unanswered",

@@ -20,6 +20,7 @@ from weavemesh.base.types import IPAddress, IPNetwork, overlap
 from weavemesh.linux import claims
 from weavemesh.linux.host_view import inside
 from weavemesh.linux.interface_names import POD_LINK
+from weavemesh.linux.netlink.host_monitor import index_of
 from weavemesh.linux.netlink.rtnetlink import MAIN_TABLE, RouteSocket
 from weavemesh.linux.sysctl import FORWARDING, Settings
 from weavemesh.mesh.peers.routes import RoutedNetwork
@@ -180,8 +181,11 @@ def _overriding_rule(
 
 def _effect(netlink: RouteSocket, network: IPNetwork, interfaces: Collection[str]) -> str:
     """Describe where the kernel sends packets for a network, or return "" if it uses one of the expected interfaces."""
-    names = dict(socket.if_nameindex())
     index = netlink.index_towards(_sample(network), mark=claims.MESH_MARK.mask)
+    if index in map(index_of, interfaces):
+        return ""
+    # Only a wrong route is worth listing all interfaces.
+    names = dict(socket.if_nameindex())
     actual = None if index is None else names.get(index, "lo")
     if actual in ("lo", *interfaces) or not any(name in names.values() for name in interfaces):
         return ""

@@ -2,10 +2,9 @@
 
 import asyncio
 import time
-from collections.abc import Collection, Iterable, Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from ipaddress import IPv4Address, IPv4Network
-from itertools import islice
-from typing import Any, Protocol, TypeVar
+from typing import Any, Protocol
 
 from msgspec.structs import asdict, replace
 
@@ -15,6 +14,7 @@ from weavemesh.base.codes import DISK_FULL
 from weavemesh.base.errors import UserError
 from weavemesh.base.grace import problems_after_grace
 from weavemesh.base.own_pod import WORKLOAD
+from weavemesh.base.pacing import paced
 from weavemesh.base.problem import Problem, all_codes
 from weavemesh.base.request import Nothing
 from weavemesh.base.service import Answers, Service
@@ -50,11 +50,6 @@ CHECK_INTERVAL_S = 60.0
 """Interval between background status checks, which log problems even if no client requests the status."""
 CHECK_INTERVAL_S_PER_PEER, CHECK_INTERVAL_S_MAX = 2.0, 300.0
 """A large mesh is checked less often, because a check takes 0.4 ms of CPU time for each peer."""
-PEERS_PER_STEP = 100
-"""Number of peers that are processed before yielding to the event loop, so that each step takes a few milliseconds."""
-PATHS_PER_STEP = 2000
-
-T = TypeVar("T")
 
 
 class Reporter(Protocol):
@@ -132,7 +127,7 @@ class StatusService(Service):
             )
             for peer in collect.peer_statuses(inputs)
         )
-        peers = await _collect_in_batches(counted, PEERS_PER_STEP)
+        peers = tuple([peer async for peer in paced(counted)])
         router = await self._router(inputs, findings)
         peers, router = await self._with_firewalls(peers, router, findings)
         allocations, addresses = self._pool.allocator.allocations(), self._pod_addresses()
@@ -301,7 +296,7 @@ class StatusService(Service):
             own_endpoints=collect.own_endpoints(inputs),
             seen_as=tuple(SeenStatus(peer=peer, endpoint=endpoint.text()) for peer, endpoint in seen_as),
             relayed=await self._relayed(findings),
-            indirect=await _collect_in_batches(collect.indirect_paths(inputs), PATHS_PER_STEP),
+            indirect=tuple([path async for path in paced(collect.indirect_paths(inputs))]),
             counters=asdict(self._mesh.core.counters()),
             terminations=self._mesh.links.terminations,
             streams=tuple(collect.stream_statuses(inputs, self._paths.paths.needs_stream)),
@@ -309,7 +304,7 @@ class StatusService(Service):
 
     async def _inputs(self, device: ObservedState | None, *, is_brief: bool) -> collect.StatusInputs:
         views = filter(None, map(self._mesh.core.peer, self._mesh.core.names()))
-        peers = await _collect_in_batches(((view, summary_of(view)) for view in views), PEERS_PER_STEP)
+        peers = [(view, summary_of(view)) async for view in paced(views)]
         summaries: dict[str, Summary] = {view.name: summary for view, summary in peers if summary}
         ranking = Ranking([view.name for view, _ in peers], self._peers.lineages)
         await asyncio.sleep(0)
@@ -352,12 +347,3 @@ class StatusService(Service):
             RelayedStatus(one=first, other=second, packets=packets, octets=octets)
             for (first, second), (packets, octets) in sorted(counted.items())
         )
-
-
-async def _collect_in_batches(items: Iterable[T], per_step: int) -> tuple[T, ...]:
-    """Collect all items into a tuple, yielding to the event loop after every `per_step` items."""
-    left, taken = iter(items), list[T]()
-    while step := [*islice(left, per_step)]:
-        taken += step
-        await asyncio.sleep(0)
-    return tuple(taken)

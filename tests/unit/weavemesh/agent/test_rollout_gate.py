@@ -202,7 +202,7 @@ async def test_only_a_change_is_gated(world, start):
     assert await world.passes("old")
     world.cut(*PLACES)
     if start == "boot":
-        (world.run_dir / rollout_gate.FILE).unlink()
+        (world.run_dir / rollout_gate.TUNNELS_FILE).unlink()
     if start == "reset":
         world.name = "another"
     assert await world.passes("old" if start == "restart" else "new")

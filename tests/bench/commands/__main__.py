@@ -31,22 +31,27 @@ def measure_all(size, lines, options):
         AgentClock(mesh).wait_until_quiet()
         print_row("seconds", "command", "agent", "together", "target", "wall", "DNS waits")
         for line in lines:
+            refuse_internal_errors(mesh)
             try:
-                rounds = [measure(mesh, line) for _ in range(options.rounds)]
+                rounds = [measure(mesh, line) for _ in range(1 if line.is_last else options.rounds)]
                 waits_s = [dns_wait_s(mesh, line) for _ in range(options.rounds) if line.times_dns]
             except Failed as error:
                 print(f"{line.title} FAILED: {error}", flush=True)
                 continue
             cost = costs[line] = Cost(*map(median, zip(*rounds, strict=True)))
             figures = (f"{value:.2f}" for value in (cost.command_s, cost.agent_s, cost.cpu_s))
-            verdict = "MISSED" if cost.cpu_s > line.target_s else ""
+            verdict = "MISSED" if line.target_s and cost.cpu_s > line.target_s else ""
             wait = f"{median(waits_s):.3f}" if waits_s else ""
-            print_row(line.title, *figures, f"{line.target_s:g}", f"{cost.wall_s:.2f}", wait, verdict)
+            print_row(line.title, *figures, line.target_s or "", f"{cost.wall_s:.2f}", wait, verdict)
         if options.keep:
             keep(mesh)
-        if errors := logged_internal_errors(mesh.host):
-            raise SystemExit(f"failed: the agent has logged an internal error: {errors[0]}")
+        refuse_internal_errors(mesh)
     return costs
+
+
+def refuse_internal_errors(mesh):
+    if errors := logged_internal_errors(mesh.host):
+        raise SystemExit(f"failed: the agent has logged an internal error: {errors[0]}")
 
 
 def keep(mesh):
@@ -58,12 +63,12 @@ def keep(mesh):
     signal.sigwait({signal.SIGINT, signal.SIGTERM})
 
 
-def print_growth(costs, doubled):
+def print_growth(costs, halved):
     print()
-    print_row("CPU time after doubling", *doubled)
+    print_row("growth of the CPU time with twice the", *halved)
     for line, cost in costs.items():
-        factors = [larger[line].cpu_s / cost.cpu_s for larger in doubled.values() if line in larger]
-        if len(factors) == len(doubled):
+        factors = [cost.cpu_s / half[line].cpu_s for half in halved.values() if line in half]
+        if len(factors) == len(halved):
             verdict = "TOO STEEP" if max(factors) > GROWTH_MAX else ""
             print_row(line.title, *(f"{factor:.1f}" for factor in factors), verdict)
 
@@ -79,7 +84,7 @@ def parse_options():
     for name, value in SIZES["large"]._asdict().items():
         parser.add_argument(f"--{name}", type=int, metavar="N", help=f"{value} in the large mesh")
     parser.add_argument("--rounds", type=int, default=1, help="print the median of so many runs of each line")
-    parser.add_argument("--double", nargs="*", choices=Size._fields, help="double these dimensions in turn, or all")
+    parser.add_argument("--double", nargs="*", choices=Size._fields, help="compare with half of these, or of each")
     parser.add_argument("--keep", action="store_true", help="keep the mesh after the last line, as for a profiler")
     return parser.parse_args()
 
@@ -94,12 +99,12 @@ def main():
         size = SIZES[name]._replace(**given)
         results.append(measure_all(size, lines, options))
     if options.double is not None:
-        doubled = {
-            name: measure_all(size._replace(**{name: 2 * getattr(size, name)}), lines, options)
+        halved = {
+            name: measure_all(size._replace(**{name: getattr(size, name) // 2}), lines, options)
             for name in options.double or Size._fields
         }
-        print_growth(results[0], doubled)
-        results += doubled.values()
+        print_growth(results[-1], halved)
+        results += halved.values()
     return any(len(costs) < len(lines) for costs in results)
 
 

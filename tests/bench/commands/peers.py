@@ -9,15 +9,29 @@ import sys
 
 from gossip import wire
 from tests.toolkit.busy_peers import BusyPeers
+from tests.toolkit.inventor import Host
+from weavemesh.credentials.identity import Identity
 from weavemesh.mesh.peers.summary import summary_in
 from weavemesh.operations.check import messages
 from weavemesh.operations.check.pod_exchange import CHECK_CHANNEL
+
+JOIN_S = 2
 
 
 class FollowingPeers(BusyPeers):
     def __init__(self):
         super().__init__()
         self._revision = None
+
+    async def lose(self, nickname):
+        """One more host joins, and vanishes."""
+        host = Host(Identity.generate(nickname=nickname), [self._me.name])
+        self._give(self._me, host)
+        self._me.links.append(host.name)
+        await self._publish([self._me, host])
+        await asyncio.sleep(JOIN_S)
+        self._me.links.remove(host.name)
+        await self._publish([self._me])
 
     def _hear(self, encoded):
         super()._hear(encoded)

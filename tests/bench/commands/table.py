@@ -15,7 +15,9 @@ class Line(NamedTuple):
     before: str = ""
     after: str = ""
     """Shell scripts that are not timed."""
-    target_s: float = 1
+    peers: str = ""
+    """A command for the emulated hosts that comes first."""
+    target_s: float | None = 1
     """For the CPU time of the command and the agent together."""
     status: int | None = 0
     """The exit status, or None for a command that runs until it is interrupted. It is timed until `expected`."""
@@ -23,6 +25,8 @@ class Line(NamedTuple):
     """A URL that is fetched. `expected` describes the response. With a command, it is relative to the printed URL."""
     times_dns: bool = False
     """Whether it runs once more while a container sends DNS queries, to find how long they wait."""
+    is_last: bool = False
+    """Whether it destroys the mesh, and so runs only once."""
 
     @property
     def title(self):
@@ -113,16 +117,16 @@ LINES = (
     *pair("cni install", "cni uninstall", done="weavemesh", undone="weavemesh"),
     Line("rotate-key --force", "key"),
     Line("stop", "has ended", after=UP),
-    Line("up", "ready|running", before="weavemesh stop"),
-    Line("down", "removed", after=UP),
+    Line("up", "ready", before="weavemesh stop", target_s=None),
+    Line("down", "removed the tunnel", after=UP),
+    Line("rmpeer lost", "is removed", peers="lose lost"),
+    Line("reset", "removed the interface of container-1", is_last=True),
 )
 
 UNTIMED = {
     "compose": "most of its time is Compose's",
     "expel": "it logs in to every host, and the emulated ones have no ssh",
-    "rmpeer": "it needs a host that is gone",
-    "reset": "it does what `down` does, and deletes files",
-    "uninstall": "it does what `down` and `cni uninstall` do",
+    "uninstall": "it does what `reset` and `cni uninstall` do",
     "kubernetes agent": "`busy_api_server` times its start",
     "kubernetes boot-guard": "only a node's pod runs it, and it asks no agent",
     "kubernetes wireguard": "only a node's pod runs it, and it asks no agent",

@@ -74,8 +74,10 @@ class AgentClock:
 def measure(mesh, line):
     """Return the cost of a line. Raises Failed."""
     pid = mesh.agent_pid()
-    if line.before:
-        mesh.run(line.before)
+    if line.peers:
+        mesh.peers.say(line.peers)
+    if line.before or line.peers:
+        mesh.run(line.before or ":")
         AgentClock(mesh).wait_until_quiet()
     try:
         agent, began = AgentClock(mesh), time.monotonic()
@@ -102,6 +104,8 @@ def dns_wait_s(mesh, line):
 
 
 def _restore(mesh, line, former_pid):
+    if line.is_last:
+        return
     if line.after:
         mesh.run(line.after)
     has_restarted = mesh.agent_pid() != former_pid

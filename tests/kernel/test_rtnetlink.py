@@ -13,7 +13,7 @@ from msgspec.structs import replace
 
 from weavemesh.linux.netlink import rtnetlink
 from weavemesh.linux.netlink.rtnetlink import LOOPBACK_INDEX, PROTOCOL, KernelRoute, RouteSocket, VethPeer
-from weavemesh.linux.netlink.sockets import KernelError, NetlinkSocket
+from weavemesh.linux.netlink.sockets import BATCH_REQUESTS_MAX, KernelError, NetlinkSocket
 
 pytestmark = pytest.mark.root
 
@@ -74,6 +74,26 @@ def test_a_link_is_created_changed_and_deleted(host, netlink):
         netlink.perform(rtnetlink.delete_link("wmp7"))
     assert caught.value.errno == errno.ENODEV
     netlink.perform(rtnetlink.delete_link("wmp7"), allowed=(errno.ENODEV,))
+
+
+def test_links_are_deleted_together_and_no_others(host, netlink, veth):
+    before = show(host, "link")
+    names = [f"wmp{number}" for number in range(BATCH_REQUESTS_MAX + 1)]
+    netlink.perform(*(rtnetlink.add_link(name, "veth") for name in names))
+    links = [netlink.link(name) for name in names]
+    netlink.perform(rtnetlink.delete_link(names[0]))
+    for _ in range(2):
+        netlink.perform(*rtnetlink.delete_links(links), allowed=(errno.ENODEV,))
+        assert [link["ifname"] for link in show(host, "link")] == [link["ifname"] for link in before]
+
+
+def test_a_tun_device_is_read_with_its_header_flag_and_any_alias(host, netlink):
+    for name, flags in (("wmplain", ()), ("wmoffload", ("vnet_hdr",))):
+        host.ip("tuntap", "add", name, "mode", "tun", *flags)
+        host.ip("link", "set", name, "alias", "caf\udce9")
+        link = netlink.link(name)
+        assert (link.kind, link.mac, link.has_vnet_header) == ("tun", "", bool(flags))
+        assert link.alias == "caf\N{REPLACEMENT CHARACTER}"
 
 
 def test_the_ends_of_a_veth_pair_know_each_other(host, netlink, veth):

@@ -136,8 +136,7 @@ def _pod_links(netlink: RouteSocket) -> list[Link]:
 
 def _remove_pods(netlink: RouteSocket, links: Sequence[Link] | None = None) -> list[str]:
     links = _pod_links(netlink) if links is None else links
-    for link in links:
-        netlink.perform(rtnetlink.delete_link(link.name), allowed=(errno.ENODEV,))
+    netlink.perform(*rtnetlink.delete_links(links), allowed=(errno.ENODEV,))
     return [f"removed the interface of {_display_name(link)}" for link in links]
 
 

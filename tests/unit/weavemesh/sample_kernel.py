@@ -28,6 +28,7 @@ class SampleKernel:
         """The names of the interfaces and tables that were removed or taken down, in that order."""
         self.busy = set()
         """The names of the interfaces that cannot be deleted."""
+        self._groups = {}
         patch.setattr(sockets, "open_socket", _refuse_socket)
         patch.setattr(socket, "if_nameindex", lambda: [(link.index, name) for name, link in self.links.items()])
         patch.setattr(NetlinkSocket, "__init__", lambda *_: None)
@@ -64,10 +65,16 @@ class SampleKernel:
         kind = request.message["header"]["type"]
         if kind == rtnl.RTM_DELRULE:
             return KernelError(errno.ENOENT, request.what)
+        attributes = dict(request.message["attrs"])
+        group = attributes.get("IFLA_GROUP")
         if kind == rtnl.RTM_DELLINK:
-            return self._delete_link(dict(request.message["attrs"])["IFLA_IFNAME"])
+            names = self._groups.pop(group) if group else [attributes["IFLA_IFNAME"]]
+            return next(filter(None, map(self._delete_link, names)), None)
         assert kind == rtnl.RTM_NEWLINK, request.what
         (link,) = (link for link in self.links.values() if link.index == request.message["index"])
+        if group:
+            self._groups.setdefault(group, []).append(link.name)
+            return None
         self.links[link.name] = replace(link, up=bool(request.message["flags"]))
         self.removed.append(link.name)
         return None

@@ -6,6 +6,7 @@ pyroute2 silently ignores unknown attribute names, so each function is tested in
 import asyncio
 import errno
 import os
+import secrets
 import socket
 import struct
 import sys
@@ -63,7 +64,9 @@ _FIB_MATCH: Final = 0x2000
 """RTM_F_FIB_MATCH asks for the route itself, and not for the next hop that one flow would get."""
 _PERMANENT: Final = 0x80  # NUD_PERMANENT
 _LINK_HEADER: Final = struct.Struct("=4xiI4x")  # ifinfomsg: index, flags
-_IFLA_IFNAME, _IFLA_MTU, _IFLA_MASTER, _IFLA_LINKINFO, _IFLA_INFO_KIND = 3, 4, 10, 18, 1
+_IFLA_ADDRESS, _IFLA_IFNAME, _IFLA_MTU, _IFLA_LINK, _IFLA_MASTER, _IFLA_LINKINFO = 1, 3, 4, 5, 10, 18
+_IFLA_IFALIAS, _IFLA_EXT_MASK, _IFLA_NETNSID = 20, 29, 37  # The last is IFLA_LINK_NETNSID.
+_IFLA_INFO_KIND, _IFLA_INFO_DATA, _IFLA_TUN_VNET_HDR = 1, 2, 5
 _ADDRESS_HEADER: Final = struct.Struct("=BBBBI")  # ifaddrmsg
 _IFA_ADDRESS, _IFA_LOCAL = 1, 2
 _RTMSG = struct.Struct("=BB2xBBBBI")
@@ -258,11 +261,11 @@ class RouteSocket(NetlinkSocket):
     def link(self, name: str) -> Link | None:
         """Return the interface with the given name, or None if it does not exist."""
         try:
-            return _decode_link(self.ask(get_link(name)))
+            return _decode_link(self.ask_raw(rtnl.RTM_GETLINK, _link_query(name)).content)
         except KernelError as error:
             if error.errno == errno.ENODEV:
                 return None
-            raise
+            raise KernelError(error.errno or 0, str(error), f"look up {name}") from error
 
     def raw_links(self) -> list[RawLink]:
         """Return all interfaces. As with if_nameindex(3), the dump is not repeated if they change meanwhile."""
@@ -384,12 +387,15 @@ class RouteSocket(NetlinkSocket):
     def unicast_routes(self, networks: Collection[IPNetwork] | None, *, tunnel: int) -> tuple[KernelRoute, ...]:
         """Return the unicast routes `concerning` the networks, from all tables.
 
-        Our own routes through the interface `tunnel` are skipped without being decoded, because a large mesh has many.
+        Our own routes through the interface `tunnel` and in our own tables are skipped without being decoded, because
+        there is one for each peer or pod.
         """
         concerns = concerning(networks)
 
         def choose(message: memoryview) -> bool:
-            if message[5] == PROTOCOL and _number(raw_attribute(message, _RTMSG.size, _RTA_OIF)) == tunnel:
+            if message[5] == PROTOCOL and (
+                message[4] == _LARGE_TABLE or _number(raw_attribute(message, _RTMSG.size, _RTA_OIF)) == tunnel
+            ):
                 return False
             return concerns(message)
 
@@ -483,8 +489,7 @@ class RouteSocket(NetlinkSocket):
 
 def get_link(name: str) -> Request:
     """Build a request that looks up an interface. The kernel processes pending carrier changes before responding."""
-    query = _link(attrs=[("IFLA_IFNAME", name), ("IFLA_EXT_MASK", _SKIP_STATISTICS)])
-    return request(f"look up {name}", query, rtnl.RTM_GETLINK)
+    return Request(f"look up {name}", (rtnl.RTM_GETLINK, 0, _link_query(name)))
 
 
 def add_link(name: str, kind: str) -> Request:
@@ -618,6 +623,17 @@ def delete_link(name: str) -> Request:
     return request(f"delete {name}", _link(attrs=[("IFLA_IFNAME", name)]), rtnl.RTM_DELLINK)
 
 
+def delete_links(links: Collection[Link]) -> list[Request]:
+    """Build the requests that delete interfaces together, for which the kernel waits as long as for a single one.
+
+    They fail with ENODEV for interfaces that no longer exist.
+    """
+    # The kernel deletes all interfaces of a group. Its number is random, so that it has none of another program.
+    group: list[tuple[str, object]] = [("IFLA_GROUP", 1 << 30 | secrets.randbits(30))]
+    moves = [request(f"delete {link.name}", _link(link.index, attrs=group), rtnl.RTM_NEWLINK) for link in links]
+    return [*moves, request("delete interfaces", _link(attrs=group), rtnl.RTM_DELLINK)] if moves else []
+
+
 # -- addresses, neighbours ----------------------------------------------------------------------------
 
 
@@ -736,6 +752,11 @@ def _link(index: int = 0, *, up: bool = False, attrs: list[tuple[str, object]] |
     return message
 
 
+def _link_query(name: str) -> bytes:
+    wanted = sockets.pack_attribute(_IFLA_IFNAME, os.fsencode(name) + b"\0")
+    return bytes(_LINK_HEADER.size) + wanted + _pack_number(_IFLA_EXT_MASK, _SKIP_STATISTICS)
+
+
 def _address(index: int, address: IPInterface) -> Message:
     message = ifaddrmsg()
     message["family"], message["prefixlen"], message["index"] = _family(address), address.network.prefixlen, index
@@ -795,35 +816,26 @@ def _is_default(route: memoryview) -> bool:
     return route[1] == 0  # rtm_dst_len
 
 
-def _decode_link(message: Message) -> Link:
-    values = sockets.attributes(
-        message,
-        *("IFLA_IFNAME", "IFLA_LINKINFO", "IFLA_MTU", "IFLA_ADDRESS", "IFLA_LINK", "IFLA_IFALIAS"),
-        *("IFLA_LINK_NETNSID", "IFLA_MASTER"),
-    )
-    information = values.get("IFLA_LINKINFO")
-    kind = sockets.attributes(information, "IFLA_INFO_KIND").get("IFLA_INFO_KIND", "") if information else ""
+def _decode_link(content: memoryview) -> Link:
+    """Decode a link message. This bypasses pyroute2, which is ten times slower, because each pod has an interface."""
+    index, flags = _LINK_HEADER.unpack_from(content)
+    values = dict(sockets.raw_attributes(content[_LINK_HEADER.size :]))
+    information = dict(sockets.raw_attributes(values.get(_IFLA_LINKINFO, b"")))
+    kind, alias, netns = _text(information.get(_IFLA_INFO_KIND)), values.get(_IFLA_IFALIAS), values.get(_IFLA_NETNSID)
+    tun = dict(sockets.raw_attributes(information.get(_IFLA_INFO_DATA, b""))) if kind == "tun" else {}
     return Link(
-        index=message["index"],
-        name=values["IFLA_IFNAME"],
+        index=index,
+        name=_text(values[_IFLA_IFNAME]),
         kind=kind,
-        mtu=values["IFLA_MTU"],
-        up=bool(message["flags"] & _UP),
-        mac=values.get("IFLA_ADDRESS") or "",
-        peer_index=values.get("IFLA_LINK") or None,
-        alias=values.get("IFLA_IFALIAS"),
-        peer_netns=values.get("IFLA_LINK_NETNSID"),
-        master=values.get("IFLA_MASTER"),
-        has_vnet_header=_has_vnet_header(values["IFLA_LINKINFO"]) if kind == "tun" else None,
+        mtu=_number(values[_IFLA_MTU]) or 0,
+        up=bool(flags & _UP),
+        mac=values.get(_IFLA_ADDRESS, b"").hex(":"),
+        peer_index=_number(values.get(_IFLA_LINK)) or None,
+        alias=alias.rstrip(b"\0").decode(errors="replace") if alias else None,
+        peer_netns=int.from_bytes(netns, sys.byteorder, signed=True) if netns else None,
+        master=_number(values.get(_IFLA_MASTER)),
+        has_vnet_header=any(tun.get(_IFLA_TUN_VNET_HDR, b"")) if tun else None,
     )
-
-
-def _has_vnet_header(information: Message) -> bool | None:
-    """Return a TUN device's flag IFF_VNET_HDR, or None if the kernel does not report it."""
-    settings = sockets.attributes(information, "IFLA_INFO_DATA").get("IFLA_INFO_DATA")
-    if settings is None:
-        return None
-    return bool(sockets.attributes(settings, "IFLA_TUN_VNET_HDR").get("IFLA_TUN_VNET_HDR"))
 
 
 def _has_ipv6(families: Message | None) -> bool:

@@ -76,7 +76,7 @@ def test_a_link_is_created_changed_and_deleted(host, netlink):
     netlink.perform(rtnetlink.delete_link("wmp7"), allowed=(errno.ENODEV,))
 
 
-def test_links_are_deleted_together_and_no_others(host, netlink, veth):
+def test_links_are_deleted_together_and_no_others(host, netlink):
     before = show(host, "link")
     names = [f"wmp{number}" for number in range(BATCH_REQUESTS_MAX + 1)]
     netlink.perform(*(rtnetlink.add_link(name, "veth") for name in names))

@@ -21,6 +21,12 @@ from tests.toolkit.agent import logged_internal_errors
 TITLE_COLUMNS = 44
 GROWTH_MAX = 2.2
 """A doubled dimension may double a cost. The rest allows for noise."""
+DIMENSIONS = (*Size._fields, "all")
+"""The last doubles the others together, which reveals a cost that grows with the product of two."""
+
+
+def half_of(size, dimension):
+    return size._replace(**{name: value // 2 for name, value in size._asdict().items() if dimension in (name, "all")})
 
 
 def measure_all(size, lines, options):
@@ -84,7 +90,7 @@ def parse_options():
     for name, value in SIZES["large"]._asdict().items():
         parser.add_argument(f"--{name}", type=int, metavar="N", help=f"{value} in the large mesh")
     parser.add_argument("--rounds", type=int, default=1, help="print the median of so many runs of each line")
-    parser.add_argument("--double", nargs="*", choices=Size._fields, help="compare with half of these, or of each")
+    parser.add_argument("--double", nargs="*", choices=DIMENSIONS, help="compare with half of these, or of each")
     parser.add_argument("--keep", action="store_true", help="keep the mesh after the last line, as for a profiler")
     return parser.parse_args()
 
@@ -99,10 +105,7 @@ def main():
         size = SIZES[name]._replace(**given)
         results.append(measure_all(size, lines, options))
     if options.double is not None:
-        halved = {
-            name: measure_all(size._replace(**{name: getattr(size, name) // 2}), lines, options)
-            for name in options.double or Size._fields
-        }
+        halved = {name: measure_all(half_of(size, name), lines, options) for name in options.double or DIMENSIONS}
         print_growth(results[-1], halved)
         results += halved.values()
     return any(len(costs) < len(lines) for costs in results)

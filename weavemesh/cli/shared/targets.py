@@ -74,12 +74,11 @@ def reachable(targets: Sequence[str], client: ApiClient) -> tuple[str, ...]:
     """Return the normalized targets. Raises UserError if a new target can never be reached by a control link."""
     for text in targets:
         refuse_part_of_secret(text)
-    wanted, report = normalized(targets, client), client.ask(STATUS, BRIEF)
-    ranges = [ip_network(text) for text in (report.ipam.range, report.ipam.ipv6_range) if text]
-    known = {target.address for target in report.router.targets}
+    wanted, local = normalized(targets, client), client.ask(LOCAL_STATUS, LOCAL)
+    ranges = [ip_network(text) for text in (local.ipam.range, local.ipam.ipv6_range) if text]
     for target in wanted:
-        error = unreachable(target, ranges=ranges, domain=report.dns.domain if report.dns else None)
-        if error is not None and target not in known:
+        error = unreachable(target, ranges=ranges, domain=local.dns.domain if local.dns else None)
+        if error is not None and all(target != known.address for known in client.ask(STATUS, BRIEF).router.targets):
             raise error
     return wanted
 

@@ -9,7 +9,7 @@ from msgspec import Meta, Struct
 
 from weavemesh.containers.cni.result import CniError, ErrorCode
 from weavemesh.containers.description.facts import port_ranges
-from weavemesh.containers.pods.port_table import PROTOCOLS
+from weavemesh.containers.pods.model import PROTOCOLS
 from weavemesh.mesh.directory.model import PublishedPort
 
 _Port = Annotated[int, Meta(ge=1, le=65535)]

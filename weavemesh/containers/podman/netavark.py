@@ -15,8 +15,7 @@ from weavemesh.containers.cni import request
 from weavemesh.containers.cni.frame import Call
 from weavemesh.containers.cni.request import Command, Request
 from weavemesh.containers.cni.result import CniError, ErrorCode, InterfaceResult
-from weavemesh.containers.pods.model import gateway_of
-from weavemesh.containers.pods.port_table import PROTOCOLS
+from weavemesh.containers.pods.model import PROTOCOLS, gateway_of
 from weavemesh.mesh.directory.model import PublishedPort
 
 _CNI_VERSION: Final = "0.4.0"

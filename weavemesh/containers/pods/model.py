@@ -5,6 +5,7 @@ This module does no I/O. `weavemesh.containers.pods.wiring` creates the interfac
 
 import hashlib
 import re
+import socket
 from ipaddress import IPv4Address, IPv4Network, IPv6Address, IPv6Network, ip_interface
 from typing import Final
 
@@ -19,6 +20,8 @@ GATEWAY_IPV4 = IPv4Address("169.254.1.1")
 GATEWAY_IPV6 = IPv6Address("fe80::1")
 
 DEFAULT_ROUTES: tuple[IPNetwork, ...] = (IPv4Network("0.0.0.0/0"), IPv6Network("::/0"))
+PROTOCOLS: Final = {"tcp": socket.IPPROTO_TCP, "udp": socket.IPPROTO_UDP, "sctp": socket.IPPROTO_SCTP}
+"""The protocols in which a pod can publish ports."""
 
 _HOST_IFNAME = re.compile(HOST_PREFIX + "[0-9a-f]{10}")
 _LONG_ID = re.compile("[0-9a-f]{64}")

@@ -19,15 +19,13 @@ from typing import Final
 from msgspec import Struct
 
 from weavemesh.base.types import IPAddress
-from weavemesh.containers.pods.model import PodAddress
+from weavemesh.containers.pods.model import PROTOCOLS, PodAddress
 from weavemesh.linux import claims
 from weavemesh.linux.netlink.conntrack import Connection
 from weavemesh.linux.nftables import messages
 from weavemesh.linux.nftables import rules as nft
 from weavemesh.linux.nftables.rules import Chain, Map, Rule, Table
 from weavemesh.mesh.directory.model import PublishedPort
-
-PROTOCOLS: Final = {"tcp": socket.IPPROTO_TCP, "udp": socket.IPPROTO_UDP, "sctp": socket.IPPROTO_SCTP}
 
 Key = tuple[bytes, int, int]
 """The host's packed address, which is zero for all of them, the protocol, and the host's port."""

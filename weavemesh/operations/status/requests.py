@@ -21,11 +21,19 @@ class StatusQuery(Struct, frozen=True, kw_only=True):
     """If true, the agent looks at no other host and diagnoses nothing. The response is then a `LocalStatus`."""
 
 
+class MeshRanges(Struct, frozen=True, kw_only=True):
+    """The fields of `IpamStatus` that give the mesh's address ranges."""
+
+    range: str
+    ipv6_range: str | None
+
+
 class LocalStatus(Struct, frozen=True, kw_only=True):
     """The fields of `StatusReport` whose cost does not grow with the mesh."""
 
     agent: AgentStatus
     """Its `device_is_up` is not set."""
+    ipam: MeshRanges
     pods: tuple[PodStatus, ...]
     dns: DnsStatus | None = None
 

@@ -42,7 +42,7 @@ from weavemesh.operations.status.namesakes import mark_namesakes, yielding_peers
 from weavemesh.operations.status.problem_log import ProblemLog
 from weavemesh.operations.status.ranking import Ranking
 from weavemesh.operations.status.report import PeerStatus, RelayedStatus, RouterStatus, SeenStatus, StatusReport
-from weavemesh.operations.status.requests import REPORT, STATUS, StatusQuery
+from weavemesh.operations.status.requests import REPORT, STATUS, MeshRanges, StatusQuery
 from weavemesh.operations.status.versions import version_problems
 
 PROTOCOL = "weavemesh/1"
@@ -99,7 +99,9 @@ class StatusService(Service):
     async def _answer(self, query: StatusQuery) -> dict[str, object]:
         fields = await self._fields()
         if query.local:
-            return fields | {"pods": self._pod_statuses(self._pod_addresses(), await self._pod_links([]))}
+            ipv4, *ipv6 = map(str, self._pool.networks())
+            pods = self._pod_statuses(self._pod_addresses(), await self._pod_links([]))
+            return fields | {"ipam": MeshRanges(range=ipv4, ipv6_range=next(iter(ipv6), None)), "pods": pods}
         return fields | asdict(await self._report(fields, brief=query.brief))
 
     async def _bug_report(self, _: Nothing) -> dict[str, object]:

@@ -196,6 +196,7 @@ def test_local_status_has_the_values_of_a_report_but_no_diagnosis(play):
     async def scenario(_, ask):
         report, local = await ask(STATUS), await ask(LOCAL_STATUS, LOCAL)
         assert (local.agent.name, local.pods, local.dns) == (report.agent.name, report.pods, report.dns)
+        assert (local.ipam.range, local.ipam.ipv6_range) == (report.ipam.range, report.ipam.ipv6_range)
         assert not (await ask(ALL_FIELDS, LOCAL)).keys() & {"peers", "problems"}
 
     play(scenario)

@@ -313,7 +313,7 @@ bench: setup
 	@$(BIN)/python -m tests.bench.lossy_paths
 	@$(BIN)/python -m tests.bench.idle_host
 	@$(BIN)/python -m tests.bench.mesh_file
-	@$(BIN)/python -m tests.bench.preview
+	@$(BIN)/python -m tests.bench.commands --rounds 3
 	@$(BIN)/python -m tests.bench.nebula
 	@$(BIN)/python -m tests.bench.growing_mesh
 	@$(BIN)/python -m tests.bench.slow_agent

@@ -33,8 +33,6 @@ from tests.toolkit.lab import BIN, Machine, Pod, running, wait_until
 from weavemesh.api.client import ApiClient
 from weavemesh.mesh.connectivity.probing.probe_schedule import WATCHED_FOR_S
 from weavemesh.mesh.directory.requests import NAMES
-from weavemesh.operations.flows.requests import FLOWS
-from weavemesh.operations.status.requests import BRIEF, STATUS
 from weavemesh.operations.ui.watch import LOOKED_AT_S, PAUSE_S_MAX
 
 CONNECTIONS, ROUNDS = 400, 3
@@ -42,7 +40,6 @@ PLAYED_HOSTS, PLAYED_PODS, PODS = 45, 22, 20
 TURN_S, PAGE_S = 60, 2
 SOCKET = "/run/weavemesh/agent.sock"
 POLICY = "policies: {closed: {for: app=app0, in: none}}"
-REQUESTS = {"flows": (FLOWS,), "brief status": (STATUS, BRIEF), "status": (STATUS,), "names": (NAMES,)}
 
 
 def main() -> None:
@@ -51,7 +48,6 @@ def main() -> None:
     print(f"time of a small packet between pods, counted / not counted: {cost_of_counting():.3f}")
     with mesh(connections) as host:
         agent = agent_pid(host)
-        print_requests(host, agent)
         with map_of(host) as fetch:
             watched, alone = [], []
             for _ in range(rounds):
@@ -137,18 +133,6 @@ def agent_pid(host: Machine) -> int:
 def processor_s(pid: int) -> float:
     """Of all its threads (clock_getcpuclockid(3)). /proc has only hundredths of a second."""
     return time.clock_gettime(~pid << 3 | 2)
-
-
-def print_requests(host: Machine, agent: int) -> None:
-    client = client_of(host)
-    for display_name, request in REQUESTS.items():
-        spent_s = []
-        for _ in range(7):
-            time.sleep(0.5)
-            before_s = processor_s(agent)
-            client.ask(*request)
-            spent_s.append(processor_s(agent) - before_s)
-        print(f"{display_name}: {median(spent_s) * 1000:.0f} ms of processor time")
 
 
 @contextmanager

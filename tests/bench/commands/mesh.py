@@ -110,11 +110,12 @@ def _add_containers(mesh):
 
 
 def _write_policies(mesh):
-    """Write the mesh file, a version in which one policy differs, and files for `policy apply`."""
+    """Write the mesh file, two versions with one more policy, and files for `policy apply`."""
     policies = busy_workload.policies(mesh.size.policies)["policies"]
     one = {"one": {"for": f"{busy_workload.NAME}=service-1", "in": [{"from": "any", "ports": "tcp/81"}]}}
     many = {f"local-{name}": policies[name] for name in islice(policies, len(policies) // 2)}
-    files = {"mesh": policies, "changed": policies | one, "one": one, "many": many}
+    deny = {"default-deny": {"for": "any", "in": "none", "out": "none"}}
+    files = {"mesh": policies, "changed": policies | one, "deny": policies | deny, "one": one, "many": many}
     for name, content in files.items():
         mesh.write(f"{name}.json", json.dumps({"policies": content}))
     mesh.write("many.names", " ".join(many))

@@ -100,6 +100,7 @@ LINES = (
     *pair("policy apply many.json", "policy delete $(cat many.names)", done="local-", undone="local-"),
     Line("apply --show", "service-1"),
     Line("apply --dry-run changed.json", "one", target_s=2),
+    Line("apply --dry-run deny.json", "default-deny", target_s=2),
     Line("apply --yes changed.json", "revision", after="weavemesh apply --yes mesh.json", target_s=2),
     Line("admin show", "wma1-"),
     Line("admin trust $(cat anchor)", "trust", before="weavemesh admin show >anchor"),

@@ -20,7 +20,7 @@ from weavemesh.cli.shared.policy_files import nothing_found, read_into
 from weavemesh.cli.shared.policy_review import review
 from weavemesh.cli.shared.polling import endpoint, updates
 from weavemesh.cli.shared.result import Output, Result, plain
-from weavemesh.operations.status.requests import BRIEF, STATUS
+from weavemesh.operations.status.requests import LOCAL, LOCAL_STATUS
 from weavemesh.policy import requests
 from weavemesh.policy.formats.files import PolicyFiles
 
@@ -93,7 +93,7 @@ def apply(cli: Invocation, *, files: Sequence[str], recursive: bool, filename: S
     written = _read([*files, *filename], is_recursive=recursive)
 
     def ask(agent: ApiClient) -> Result:
-        doubts = review(written, agent, report=agent.ask(STATUS, BRIEF))
+        doubts = review(written, agent, report=agent.ask(LOCAL_STATUS, LOCAL))
         applied = agent.ask(requests.APPLY, requests.ApplyRequest(documents=tuple(written.documents)))
         applied = replace(applied, problems=by_severity(dict.fromkeys((*applied.problems, *doubts))))
         lines = [f"policy/{name} {outcome}" for name, outcome in applied.policies.items()]

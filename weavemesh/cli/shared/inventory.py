@@ -11,11 +11,12 @@ from weavemesh.cli.shared.render import print_note
 from weavemesh.mesh.directory.model import CLUSTER_LABEL
 from weavemesh.mesh.directory.requests import NAMES, NameStatus
 from weavemesh.operations.status.report import StatusReport
+from weavemesh.operations.status.requests import LocalStatus
 from weavemesh.policy.preview.requests import INVENTORY, HostInventory, Inventory, Member
 from weavemesh.policy.twins import MeshNetworks
 
 
-def mesh_networks(report: StatusReport) -> MeshNetworks:
+def mesh_networks(report: StatusReport | LocalStatus) -> MeshNetworks:
     return tuple(ip_network(text) for text in (report.ipam.range, report.ipam.ipv6_range) if text)
 
 

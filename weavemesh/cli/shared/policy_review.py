@@ -19,6 +19,7 @@ from weavemesh.mesh.directory.names import host_names, relative
 from weavemesh.mesh.directory.requests import ALIASES, AliasesQuery, ask_names
 from weavemesh.operations.status.explain import domain_of
 from weavemesh.operations.status.report import StatusReport
+from weavemesh.operations.status.requests import BRIEF, STATUS, LocalStatus
 from weavemesh.policy import codes
 from weavemesh.policy.bare_words import KnownNames, Mistake
 from weavemesh.policy.family_gaps import family_gaps
@@ -36,7 +37,7 @@ def review(
     files: PolicyFiles,
     agent: ApiClient,
     *,
-    report: StatusReport,
+    report: StatusReport | LocalStatus,
     signed_names: Collection[str] = (),
     signed_before: Mapping[str, Mapping[str, Any]] | None = None,
 ) -> list[Problem]:
@@ -95,14 +96,15 @@ def _applied_conditions(
 
 
 def _known_names(
-    agent: ApiClient, policies: Sequence[Written], *, report: StatusReport, signed_names: Collection[str]
+    agent: ApiClient, policies: Sequence[Written], *, report: StatusReport | LocalStatus, signed_names: Collection[str]
 ) -> KnownNames:
     if not needs_names(policies):
         return KnownNames()
     domain = domain_of(report) or DEFAULT_DNS_DOMAIN
+    peers = (report if isinstance(report, StatusReport) else agent.ask(STATUS, BRIEF)).peers
     known = KnownNames(
         entries=ask_names(agent),
-        hosts={name for peer in report.peers for name in host_names(peer.name, peer.nickname)},
+        hosts={name for peer in peers for name in host_names(peer.name, peer.nickname)},
         signed=signed_names,
         domain=domain,
     )

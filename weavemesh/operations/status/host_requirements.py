@@ -182,7 +182,7 @@ def _overriding_rule(
 def _effect(netlink: RouteSocket, network: IPNetwork, interfaces: Collection[str]) -> str:
     """Describe where the kernel sends packets for a network, or return "" if it uses one of the expected interfaces."""
     index = netlink.index_towards(_sample(network), mark=claims.MESH_MARK.mask)
-    if index in map(index_of, interfaces):
+    if any(index == index_of(name) for name in interfaces):
         return ""
     # Only a wrong route is worth listing all interfaces.
     names = dict(socket.if_nameindex())

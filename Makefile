@@ -302,6 +302,7 @@ bench: setup
 	@$(BIN)/python tests/bench/throughput.py
 	@$(BIN)/python tests/bench/cni.py
 	@$(BIN)/python tests/bench/policy.py 1000
+	@$(BIN)/python -m tests.bench.packet_cost
 	@$(BIN)/python -m tests.bench.firewall_reload
 	@$(BIN)/python -m tests.bench.domains
 	@$(BIN)/python -m tests.bench.dns_queries

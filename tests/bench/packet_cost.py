@@ -26,7 +26,7 @@ from tests.bench.throughput import ratio
 from tests.toolkit.agent import kill_agent, share_secret, start_mesh
 from tests.toolkit.lab import Lab, Pod, wait_until
 
-ROUNDS, TRIES, PACKETS = 200, 3, 300
+ROUNDS, TRIES, PACKETS = 100, 3, 300
 """In each round, the fastest try of each flow counts."""
 PORT, TUNNEL_PORT = 9000, 6783
 PATHS = "on one host", "through the tunnel"

@@ -125,11 +125,13 @@ def _missing(wanted: Mapping[IPNetwork, str]) -> list[IPNetwork]:
 
 def _overriding_route(mesh: Collection[IPNetwork], wanted: Mapping[IPNetwork, str]) -> Problem | None:
     """Return a problem if a route from another process takes precedence over a mesh route, or else None."""
+    # The `ptp` plugin adds a route for each pod, and these are too many to compare with the routes to all peers.
+    lengths = {network.prefixlen for network in wanted}
     with suppress(OSError), RouteSocket() as netlink:
         for foreign in (route.destination for route in netlink.foreign_routes(inside(mesh))):
-            for network, name in wanted.items():
-                is_longer = foreign.prefixlen >= network.prefixlen and overlap(foreign, network)
-                if is_longer and (effect := _effect(netlink, foreign, {name})) and not _missing({network: name}):
+            for network in (foreign.supernet(new_prefix=length) for length in lengths if length <= foreign.prefixlen):
+                name = wanted.get(network)
+                if name and (effect := _effect(netlink, foreign, {name})) and not _missing({network: name}):
                     return codes.ROUTE_OVERRIDDEN(
                         f"another route on this host {effect}, so they do not reach the {WORKLOAD}s",
                         remedy="remove that route, or use addresses outside the mesh behind it",

@@ -12,6 +12,7 @@ from tests.toolkit.policy_product import entries_of, policies_of
 from weavemesh.mesh.directory.model import Description, Entry
 from weavemesh.policy.model import Pods, Policies, Policy
 from weavemesh.policy.selector import Selector
+from weavemesh.policy.selector_index import SelectorIndex
 
 
 @given(st.randoms(use_true_random=False))
@@ -33,3 +34,12 @@ def test_pod_is_tested_only_against_selectors_of_its_rarest_label(monkeypatch):
     monkeypatch.setattr(Pods, "matches", lambda *arguments: tested.append(arguments) or matches(*arguments))
     assert [policy.name for policy in policies.selecting(pod)] == ["7"]
     assert len(tested) == 1
+
+
+def test_index_that_grows_selector_by_selector_stays_selective_and_forgets_the_removed():
+    selectors = [Pods(Selector.parse(f"a=common,app=app-{number}"), "") for number in range(200)]
+    index = None
+    for count in range(1, len(selectors) + 1):
+        index = SelectorIndex(dict.fromkeys(selectors[:count]), earlier=index)
+    assert len(index.candidates({"a": "common", "app": "app-7"}, namespace="", namespace_labels={})) <= 2
+    assert not any(vars(SelectorIndex({}, earlier=index)).values())

@@ -14,7 +14,7 @@ If no tier decides, the connection is allowed. A host has only ingress rules, wh
 
 import hashlib
 from collections.abc import Iterable, Iterator, Mapping
-from functools import cached_property
+from functools import cached_property, lru_cache
 from ipaddress import ip_network
 from typing import Final, Literal, assert_never
 
@@ -407,8 +407,14 @@ class Policies(Struct, frozen=True, dict=True):
         return positions
 
     @cached_property
-    def _index(self) -> SelectorIndex[Pods, list[int]]:
-        return SelectorIndex(self._positions)
+    def _index(self) -> SelectorIndex[Pods, None]:
+        return _index_of(tuple(self._positions))
+
+
+@lru_cache(maxsize=2)
+def _index_of(subjects: tuple[Pods, ...]) -> SelectorIndex[Pods, None]:
+    """Most changes, such as those of rules, namespaces and nodes, leave the subjects as they are."""
+    return SelectorIndex(dict.fromkeys(subjects))
 
 
 def _members(pod: Entry) -> Iterator[Entry]:

@@ -1,9 +1,10 @@
 """Finds the few selectors that could match a pod, without testing all of them. This module does no I/O."""
 
 from collections import Counter
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from typing import Generic, Protocol, TypeVar
 
+from weavemesh.policy.memo import memoized
 from weavemesh.policy.selector import Selector
 
 
@@ -30,16 +31,25 @@ _Label = tuple[bool, str, str | None]
 class SelectorIndex(Generic[S, T]):
     """Indexes each selector by its namespace, and by the rarest label that it requires."""
 
-    def __init__(self, values: Mapping[S, T]) -> None:
+    def __init__(self, values: Mapping[S, T], *, earlier: "SelectorIndex[S, T] | None" = None) -> None:
+        """The selectors that an `earlier` index has stay under their labels, because choosing those takes longest."""
+        before: Mapping[S, tuple[_Label | None, ...]] = earlier._labels if earlier else {}
+        self._uses: Counter[_Label] = earlier._uses.copy() if earlier else Counter()
+        """The number of selectors that each label can satisfy."""
+        self._uses -= _uses_by(before.keys() - values.keys())
+        self._uses += _uses_by(values.keys() - before.keys())
+        self._labels = memoized(self._rarest, values, before=before)
         self._index: dict[str | None, dict[_Label | None, list[tuple[S, T]]]] = {}
         """The outer key is None for selectors of all namespaces, and the inner one for those that require no label."""
-        required = [(item, list(_required(item[0]))) for item in values.items()]
-        uses = Counter(label for _, choices in required for labels in choices for label in labels)
-        for item, choices in required:
+        for item, labels in zip(values.items(), self._labels.values(), strict=True):
             by_label = self._index.setdefault(item[0].namespace, {})
-            rarest = min(choices, key=lambda labels: sum(map(uses.__getitem__, labels)), default=[None])
-            for label in rarest:
+            for label in labels:
                 by_label.setdefault(label, []).append(item)
+
+    def _rarest(self, selector: S) -> tuple[_Label | None, ...]:
+        return tuple(
+            min(_required(selector), key=lambda labels: sum(map(self._uses.__getitem__, labels)), default=[None])
+        )
 
     def candidates(
         self, labels: Mapping[str, str], *, namespace: str, namespace_labels: Mapping[str, str]
@@ -54,6 +64,10 @@ class SelectorIndex(Generic[S, T]):
                         candidates += by_label.get((is_of_namespace, key, value), ())
                         candidates += by_label.get((is_of_namespace, key, None), ())
         return candidates
+
+
+def _uses_by(selectors: Iterable[PodSelector]) -> Counter[_Label]:
+    return Counter(label for selector in selectors for labels in _required(selector) for label in labels)
 
 
 def _required(selector: PodSelector) -> Iterator[set[_Label]]:

@@ -8,7 +8,6 @@ are matched, and only against selectors that could match. A new selector is matc
 
 from array import array
 from collections.abc import Collection, Iterable, Mapping, Sequence, Set
-from copy import copy
 from itertools import chain
 from math import inf
 from typing import Final, Literal
@@ -112,7 +111,9 @@ class _Matched(Struct):
 class _Selectors:
     """Finds the selectors and named ports that match a pod."""
 
-    def __init__(self, numbers: Mapping[Members, int], namespaces: Mapping[str, Labels]) -> None:
+    def __init__(
+        self, numbers: Mapping[Members, int], namespaces: Mapping[str, Labels], *, earlier: "_Selectors | None" = None
+    ) -> None:
         self.numbers = numbers
         self.namespaces = namespaces
         self._known = self.numbers.get(Known())
@@ -122,7 +123,8 @@ class _Selectors:
             if isinstance(member, PortMembers)
         }
         self._hosts = [(member, number) for member, number in self.numbers.items() if isinstance(member, Hosts)]
-        self._index = SelectorIndex({pods: number for pods, number in numbers.items() if isinstance(pods, Pods)})
+        of_pods = {pods: number for pods, number in numbers.items() if isinstance(pods, Pods)}
+        self._index: SelectorIndex[Pods, int] = SelectorIndex(of_pods, earlier=earlier._index if earlier else None)
 
     def match(self, pod: Entry, *, owner: PeerName, with_costly: bool) -> _Match:
         """Find the nftables sets that a pod belongs to, according to its labels and named ports.
@@ -270,16 +272,12 @@ class MemberSets:
             self._outdated_hosts = set()
             self._resized_hosts = set()
             return True
-        if added or len(members) < len(before.numbers):
-            numbers = {member: before.numbers[member] for member in members if member in before.numbers}
-            numbers.update((member, number) for number, member in enumerate(added, start=self._next_number))
-            self._next_number += len(added)
-            self._selectors = _Selectors(numbers, namespaces)
-        elif namespaces != before.namespaces:
-            self._selectors = copy(before)
-            self._selectors.namespaces = namespaces
-        else:
+        if not added and len(members) == len(before.numbers) and namespaces == before.namespaces:
             return False
+        numbers = {member: before.numbers[member] for member in members if member in before.numbers}
+        numbers.update((member, number) for number, member in enumerate(added, start=self._next_number))
+        self._next_number += len(added)
+        self._selectors = _Selectors(numbers, namespaces, earlier=before)
         transition = _Transition(before, self._selectors, self._profiles)
         concerned = transition.concerned(set(chain.from_iterable(host.namespaces for host in self._hosts.values())))
         room = GROWTH_MAX

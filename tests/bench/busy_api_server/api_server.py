@@ -2,6 +2,7 @@
 
 import json
 import ssl
+import time
 from collections import Counter
 from http.client import HTTPSConnection
 
@@ -10,6 +11,8 @@ from tests.kubernetes.plain import PlainControlPlane
 from tests.toolkit.lab import LabError
 
 PORT = 6443
+IDLE_S_MAX = 30
+"""The API server closes a connection that has been idle for 90 s."""
 INSTALLER = INSTALLERS["plain"]
 _AUDIT_POLICY = {
     "apiVersion": "audit.k8s.io/v1",
@@ -21,7 +24,7 @@ _AUDIT_POLICY = {
 
 class ApiServer:
     def __init__(self, machine, address, folder):
-        self.address = address
+        self.address, self._used_at = address, time.monotonic()
         self.control = PlainControlPlane(machine, address, folder, INSTALLER, report_s=300, public_address=None)
         self._keys = folder / "control" / "pki"
         self._audit_log = folder / "audit.log"
@@ -47,6 +50,10 @@ class ApiServer:
 
     def request(self, method, path, body=None):
         """Send a request as an administrator, and return the decoded response."""
+        if time.monotonic() > self._used_at + IDLE_S_MAX:
+            self._connection.close()
+            self._connection = self._connect()
+        self._used_at = time.monotonic()
         kind = "application/strategic-merge-patch+json" if method == "PATCH" else "application/json"
         self._connection.request(method, path, body and json.dumps(body), {"Content-Type": kind})
         response = self._connection.getresponse()

@@ -21,6 +21,11 @@ from weavemesh.mesh.directory.model import PublishedPort
 _CNI_VERSION: Final = "0.4.0"
 """The version of the translated call."""
 _PORT_MAX: Final = 65535
+_PUBLISHED_MAX: Final = 400_000
+"""Maximum number of ports that a container publishes, which allows all ports of all protocols in both families.
+
+Each port of a range becomes an element of an nftables map.
+"""
 
 
 class _Ports(Struct):
@@ -78,7 +83,10 @@ def decode(call: Call) -> Request:
             "Podman's network is internal, but its containers would reach the internet",
             "create it without --internal, and restrict the containers with a network policy",
         )
-    return replace(decoded, ports=tuple(port for ports in given.port_mappings or () for port in _published(ports)))
+    published = tuple(port for ports in given.port_mappings or () for port in _published(ports))
+    if sum(ports.count for ports in published) > _PUBLISHED_MAX:
+        raise _unpublishable(f"a container can publish at most {_PUBLISHED_MAX:,} ports, so narrow its ranges")
+    return replace(decoded, ports=published)
 
 
 def _published(ports: _Ports) -> Iterator[PublishedPort]:

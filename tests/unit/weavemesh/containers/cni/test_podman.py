@@ -63,6 +63,7 @@ async def test_a_second_mesh_network_is_refused_unless_the_first_has_ended():
         ({"port_mappings": [PORTS[0] | {"protocol": "dccp"}]}, "is not tcp, udp or sctp"),
         ({"port_mappings": [PORTS[0] | {"host_ip": "localhost"}]}, "is not an IP address"),
         ({"port_mappings": [PORTS[0] | {"host_port": 65535}]}, "between 1 and 65535"),
+        ({"port_mappings": [PORTS[0] | {"range": 60_000}] * 100}, "at most 400,000 ports"),
         ({"network": {"name": "inner", "internal": True}}, "without --internal"),
         ({"network": None}, "cannot be decoded"),
     ],

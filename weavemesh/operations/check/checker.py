@@ -36,6 +36,8 @@ CONCURRENT_PEERS_MAX: Final = 32
 """Maximum number of peers that are tested concurrently."""
 DEADLINE_S: Final = 30.0
 """Time limit for testing all peers. Only a large mesh with many failures reaches it; most checks take seconds."""
+FIRST_TRIES, FURTHER_TRIES = 4, 8
+"""How often a probe is sent from the test pod alone, and then from this host as well."""
 NEW_BLOCK_WAIT_S: Final = 3.0
 """Time to wait for this host's ring to show a block that a peer has just acquired for its test pod."""
 
@@ -150,21 +152,23 @@ class Checker:
 
 
 async def _probe_address(senders: _Senders, peer: PeerStatus, address: IPAddress, packet_bytes: int) -> ProbeResult:
-    """Send test packets of one size along three routes, and return which of them were answered.
+    """Send test packets of one size from the local test pod to the peer's test pod at `address`.
 
-    The packets go from the local test pod to the peer's test pod at `address`, from this host to that pod, and from
-    this host to the peer itself.
+    If the first ones get no answer, two more routes show where they stop: from this host to that pod, and from this
+    host to the peer itself. Trying them for every peer would triple the packets, and overflow the sockets.
     """
+    version = address.version
+    if await senders.pod[version].ask(address, packet_bytes, tries=FIRST_TRIES):
+        return ProbeResult(version=version, packet_bytes=packet_bytes, from_pod=True, from_host=True)
 
     async def passes_tunnel() -> bool:
         if peer.ourselves or not peer.addresses:
             return peer.ourselves
-        return await senders.host[4].ask(ip_address(peer.addresses[0]), packet_bytes)
+        return await senders.host[4].ask(ip_address(peer.addresses[0]), packet_bytes, tries=FURTHER_TRIES)
 
-    version = address.version
     from_pod, from_host, passes = await asyncio.gather(
-        senders.pod[version].ask(address, packet_bytes),
-        senders.host[version].ask(address, packet_bytes),
+        senders.pod[version].ask(address, packet_bytes, tries=FURTHER_TRIES),
+        senders.host[version].ask(address, packet_bytes, tries=FURTHER_TRIES),
         passes_tunnel(),
     )
     return ProbeResult(

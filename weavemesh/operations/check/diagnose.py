@@ -42,7 +42,10 @@ class ProbeResult(Struct, frozen=True, kw_only=True):
     from_pod: bool
     """True if probes sent from a local pod were answered."""
     from_host: bool
-    """True if the destination pod answered the test packets that this host sent itself, rather than from a pod."""
+    """False if the destination pod did not answer the test packets that this host sent itself, rather than from a pod.
+
+    Like `passes_tunnel`, it is tested only to explain why probes from a pod are lost.
+    """
     passes_tunnel: bool = True
     """True if the remote host itself answered probes of this size."""
 

@@ -17,7 +17,6 @@ from weavemesh.linux.netns import call_in
 from weavemesh.mesh.connectivity.probing.probe_service import answered_nonce, encode_padded_response, encode_probe
 from weavemesh.mesh.limits.flood_guard import FloodGuard
 
-TRIES = 12
 INTERVAL_S = 0.25
 """Time to wait for a reply before resending a probe."""
 
@@ -44,16 +43,14 @@ class ProbeSender(asyncio.DatagramProtocol):
         )
         return sender
 
-    async def ask(self, address: IPAddress, packet_bytes: int) -> bool:
-        """Send a UDP test packet of the given size to `address`, retrying a few times, and return whether it was
-        answered.
-        """
+    async def ask(self, address: IPAddress, packet_bytes: int, *, tries: int) -> bool:
+        """Send a UDP test packet of the given size to `address` until it is answered, and return whether it was."""
         longer_header_bytes = 20 if address.version == 6 else 0
         nonce, answered = secrets.randbits(64), asyncio.Event()
         request = encode_probe(nonce, packet_bytes=packet_bytes - longer_header_bytes)
         self._waiting[nonce] = answered
         try:
-            for _ in range(TRIES):
+            for _ in range(tries):
                 self._transport.sendto(request, (str(address), PROBE_PORT))
                 with suppress(TimeoutError):
                     async with asyncio.timeout(INTERVAL_S):

@@ -32,6 +32,7 @@ _GRID = {
         ("172.21.0.7", "2001:db8:2:f000::7"),
         ("172.20.0.7", "2001:db8:2::7"),
         ("192.168.1.7", "2001:db8:3::7"),
+        ("192.168.2.7", "2001:db8:4::7"),
         ("172.22.0.12", "fd22::12"),
     ),
     "protocol": ("tcp", "tcp", "tcp", "udp", "udp", "icmp"),
@@ -44,6 +45,8 @@ _DNS_GRID = {
     "protocol": ("tcp", "udp", "udp", "sctp"),
     "port": (53, 53, 653, 654),
 }
+_INPUT_GRID = _GRID | {"interface": ("-", "-", "wm0", "docker0"), "protocol": ("tcp", "udp")}
+_LOOKUPS_GRID = _DNS_GRID | {"interface": ("wmvweb", "eth0"), "address": (_WEB, _RESOLVER), "port": (53, 53, 80)}
 _REPORTS_GRID = _DNS_GRID | {"protocol": ("igmp", "icmp", "icmp", "udp"), "port": (130, 131, 132, 143)}
 _STATES = "new", "new", "established", "reply", "related", "invalid", "untracked"
 
@@ -54,7 +57,8 @@ def samples():
     pods, exposed = sample_tables.pod_filters()
     lookups = TableSpec(mesh=mesh, tunnel="wm0", resolvers=resolvers, held=frozenset(), queue=None)
     return {
-        "pods": (pods.table(), _GRID, 3000),
+        "pods": (pods.table(), _GRID, 2000),
+        "pods, to the host": (pods.table(), _INPUT_GRID, 1000),
         "exposed pods": (exposed.table(), _GRID, 1000),
         "guard": (sample_tables.destinations().table(), _GRID, 1500),
         "guard of a node": (sample_tables.destinations().table(with_nodes=True), _GRID, 300),
@@ -64,7 +68,7 @@ def samples():
             _DNS_GRID,
             1000,
         ),
-        "domains": (lookups.table(), _DNS_GRID, 1000),
+        "domains": (lookups.table(), _LOOKUPS_GRID, 500),
         "reports": (reports.table(), _REPORTS_GRID, 200),
     }
 

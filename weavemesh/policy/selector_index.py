@@ -33,12 +33,12 @@ class SelectorIndex(Generic[S, T]):
 
     def __init__(self, values: Mapping[S, T], *, earlier: "SelectorIndex[S, T] | None" = None) -> None:
         """The selectors that an `earlier` index has stay under their labels, because choosing those takes longest."""
-        before: Mapping[S, tuple[_Label | None, ...]] = earlier._labels if earlier else {}
+        before = earlier._labels if earlier else {}
         self._uses: Counter[_Label] = earlier._uses.copy() if earlier else Counter()
         """The number of selectors that each label can satisfy."""
         self._uses -= _uses_by(before.keys() - values.keys())
         self._uses += _uses_by(values.keys() - before.keys())
-        self._labels = memoized(self._rarest, values, before=before)
+        self._labels: Mapping[S, tuple[_Label | None, ...]] = memoized(self._rarest, values, before=before)
         self._index: dict[str | None, dict[_Label | None, list[tuple[S, T]]]] = {}
         """The outer key is None for selectors of all namespaces, and the inner one for those that require no label."""
         for item, labels in zip(values.items(), self._labels.values(), strict=True):
@@ -47,9 +47,8 @@ class SelectorIndex(Generic[S, T]):
                 by_label.setdefault(label, []).append(item)
 
     def _rarest(self, selector: S) -> tuple[_Label | None, ...]:
-        return tuple(
-            min(_required(selector), key=lambda labels: sum(map(self._uses.__getitem__, labels)), default=[None])
-        )
+        rarest = min(_required(selector), key=lambda labels: sum(map(self._uses.__getitem__, labels)), default=None)
+        return (None,) if rarest is None else tuple(rarest)
 
     def candidates(
         self, labels: Mapping[str, str], *, namespace: str, namespace_labels: Mapping[str, str]

@@ -6,11 +6,13 @@ to renew the session. The real `Prober` probes the tunnels.
 
 Cuts and losses affect only UDP. A stream can be dialled to a host without a NAT or firewall, and loses nothing.
 
+With `counts_bytes`, the real `TunnelUsage` reads the devices' counters, and finds the traffic that is unanswered.
+
 Devices and relays work without their agents. Everything else waits in the agent's queues, and costs it CPU time.
 """
 
 import random
-from collections import Counter
+from collections import Counter, defaultdict
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field, replace
 from functools import cache, partial
@@ -26,6 +28,7 @@ from weavemesh.mesh.connectivity.device.endpoint_update import SESSION_S
 from weavemesh.mesh.connectivity.finding.path_finder import PathFinder
 from weavemesh.mesh.connectivity.probing import tunnel_prober
 from weavemesh.mesh.connectivity.probing.path_mtu import MtuChanged, PathMtus, SendProbe
+from weavemesh.mesh.connectivity.probing.tunnel_usage import ByteCounts, ProbeBytes, TunnelUsage, counted_bytes
 from weavemesh.mesh.connectivity.relay_server import relay as relaying
 from weavemesh.mesh.connectivity.streams.stream import DEVICE_PORT, OWN_ADDRESS
 from weavemesh.mesh.connectivity.timing import RENEW_AFTER_S
@@ -41,6 +44,7 @@ REKEY_AFTER_S, REJECT_AFTER_S = 120.0, 180.0
 DEVICE_POLL_INTERVAL_S = 1.0
 DATAGRAM_COST_S, SIGNAL_COST_S, DIAL_COST_S = 0.0003, 0.001, 0.01
 """Rough CPU times of a real agent."""
+MESSAGE_SIZES = {"handshake": 148, "handshake response": 92, "keepalive": 32}
 
 
 @dataclass
@@ -112,6 +116,8 @@ class Tunnel:
     handshake_at: float = -inf
     staged: list["Packet"] = field(default_factory=list)
     """The packets that wait for a handshake."""
+    sent_bytes: int = 0
+    received_bytes: int = 0
 
     def has_session(self, now: float) -> bool:
         return now - self.session < REJECT_AFTER_S
@@ -122,12 +128,14 @@ class PathsAndProbes(CoreSet):
 
     def __init__(self, paths: PathFinder, prober: tunnel_prober.Prober, relay: relaying.Relay) -> None:
         self.paths, self.prober, self.relay = paths, prober, relay
+        self.usage = TunnelUsage()
+        self.probe_bytes = defaultdict[PeerName, ProbeBytes](ProbeBytes)
 
     def cores(self) -> tuple[Core, ...]:
         return (self.paths, self.prober, self.relay)
 
     def receive(self, event: object, now: float) -> None:
-        if isinstance(event, events.TunnelsInUse):
+        if isinstance(event, events.TunnelsInUse | events.TrafficUnanswered):
             self.paths.receive(event, now)
         if isinstance(event, tunnel_prober.ProbeInput):
             self.prober.receive(event, now)
@@ -149,6 +157,11 @@ class PathHost(Host[PathsAndProbes]):
     is_behind_firewall: bool = False
     """No UDP passes, and TCP only outwards."""
     has_open_relay_ports: bool = True
+    kernel_forwards: bool = True
+    """False if the packets that its kernel relays get lost."""
+    forgets_after_s: float | None = None
+    """How long its stateful firewall remembers a UDP flow, if it has one."""
+    flows: dict[Endpoint, float] = field(default_factory=dict)
     lans: dict[Lan, IPAddress] = field(default_factory=dict)
     advertised: tuple[IPAddress, ...] = ()
     is_powered: bool = True
@@ -166,6 +179,9 @@ class PathHost(Host[PathsAndProbes]):
     def stream_address(self) -> IPv4Address:
         """The address that stands for this host at the other end of a stream."""
         return IPv4Address(f"127.87.1.{self.index + 1}")
+
+    def working_forwardings(self) -> list[relaying.Forwarding]:
+        return [pair for pair in self.forwardings if self.kernel_forwards or not pair.is_for_kernel]
 
     def lan_towards(self, address: IPAddress) -> Lan | None:
         """Return the network into which this host routes an address, or None for its default route."""
@@ -195,6 +211,10 @@ class Packet:
     size: int = 100
     session: float = -inf
 
+    @property
+    def counted_bytes(self) -> int:
+        return MESSAGE_SIZES.get(self.kind) or counted_bytes(self.size)
+
 
 class PathSimulator(Simulator[PathHost]):
     """Hosts, their NATs, and the network between them."""
@@ -208,8 +228,10 @@ class PathSimulator(Simulator[PathHost]):
         loss: float = 0.0,
         forwards: Sequence[bool] | None = None,
         streams: bool = False,
+        counts_bytes: bool = False,
     ) -> None:
         super().__init__(seed=seed, hosts=[], delay_s=delay_s, loss=loss)
+        self.counts_bytes = counts_bytes
         self.missing_links: set[frozenset[int]] = set()
         """Pairs of hosts without a control link."""
         self.invented: dict[PeerName, tuple[PathPeer, IPv4Address]] = {}
@@ -340,6 +362,22 @@ class PathSimulator(Simulator[PathHost]):
         send(one, other)
         send(other, one)
 
+    def send_datagram(self, sender: PathHost, receiver: PathHost) -> None:
+        """Send one small packet through the tunnel, which gets no answer."""
+        self._send_inside(sender, receiver.name, "data", 0, size=29)
+
+    def connect_s(self, client: PathHost, server: PathHost) -> float:
+        """Open a TCP connection, and return how long that took. Linux before 6.5 repeats a SYN after 1, 3 and 7 s."""
+        before = self.counts["connections"]
+
+        def send() -> None:
+            if self.counts["connections"] == before:
+                self._send_inside(client, server.name, "syn", 0, size=60)
+
+        for after_s in (0, 1, 3, 7, 15, 31, 63):
+            self.at(self.now + after_s, send)
+        return self.run_until(lambda: self.counts["connections"] > before, at_most_s=127, step_s=0.05)
+
     def change_addresses(self, host: PathHost) -> None:
         """Tell a host, and soon all others, that its addresses have changed."""
         self.feed(host, host.addresses())
@@ -404,9 +442,16 @@ class PathSimulator(Simulator[PathHost]):
     def _poll_device(self, host: PathHost) -> None:
         endpoints = {name: tunnel.endpoint for name, tunnel in host.device.items() if tunnel.session > -inf}
         self.feed(host, events.DeviceEndpoints(endpoints))
-        self.at(
-            self.now + max(DEVICE_POLL_INTERVAL_S, len(self.hosts) / 10), partial(self._poll_device, host), host=host
-        )
+        # Large meshes are read less often than real ones, to save time.
+        interval_s = max(DEVICE_POLL_INTERVAL_S, len(self.hosts) / 10)
+        if self.counts_bytes:
+            interval_s = DEVICE_POLL_INTERVAL_S
+            counts = {
+                name: ByteCounts(tunnel.sent_bytes, tunnel.received_bytes) for name, tunnel in host.device.items()
+            }
+            for event in host.core.usage.update(counts, host.core.probe_bytes.__getitem__, self.now).unanswered:
+                self.feed(host, event)
+        self.at(self.now + interval_s, partial(self._poll_device, host), host=host)
 
     def _has_control_path(self, one: PathHost, other: PathHost) -> bool:
         """Whether control links connect the two hosts, perhaps through others that run."""
@@ -481,8 +526,8 @@ class PathSimulator(Simulator[PathHost]):
         peer, tunnel = output.peer, host.device[output.peer]
         self.counts["path changes"] += tunnel.endpoint not in (None, output.endpoint)
         tunnel.endpoint = output.endpoint
-        if output.renew_session:
-            self._renew_session(host, peer, always=True)
+        if output.renew_session or output.is_urgent:
+            self._renew_session(host, peer, always=output.renew_session)
         if host.name < peer and (output.send_keepalive or output.renew_session):
             self.at(self.now + RENEW_AFTER_S, partial(self._renew_session, host, peer), host=host)
         if output.send_keepalive:
@@ -495,10 +540,11 @@ class PathSimulator(Simulator[PathHost]):
         match output:
             case SendProbe(address=address, nonce=nonce):
                 peer = self.by_overlay_address[address].name
+                self.counts["probes"] += 1
                 self._send_inside(host, peer, "probe", nonce, size=output.packet_bytes + 60)
                 if output.has_echo:
                     self._send_inside(host, peer, "echo", nonce)
-            case events.TunnelAlive() | events.TunnelSilent() | events.TunnelTested():
+            case events.TunnelAlive() | events.TunnelStalled() | events.TunnelSilent() | events.TunnelTested():
                 self.counts["silences"] += isinstance(output, events.TunnelSilent)
                 self.at(self.now, partial(self.feed, host, output))
             case MtuChanged():
@@ -533,12 +579,18 @@ class PathSimulator(Simulator[PathHost]):
             tunnel.handshake_at = self.now
             self._send(host, tunnel.endpoint, Packet("handshake", host.name, peer, session=self.now))
         packet = Packet(kind, host.name, peer, (nonce,), size, tunnel.session)
+        if self.counts_bytes and host.is_up and kind in ("probe", "reply", "echo"):
+            host.core.probe_bytes[peer] += ProbeBytes(sent=packet.counted_bytes)
         if tunnel.has_session(self.now):
             self._send(host, tunnel.endpoint, packet)
         else:
             tunnel.staged = [*tunnel.staged[-127:], packet]
 
     def _send(self, host: PathHost, to: Endpoint, packet: Packet, *, port: int = PORT) -> None:
+        if self.counts_bytes and packet.kind not in ("check", "answer"):
+            host.device[packet.receiver].sent_bytes += packet.counted_bytes
+        if host.forgets_after_s is not None:
+            host.flows[to] = self.now
         self._travel(host, self._source(host, to, port), to, packet)
 
     def _source(self, host: PathHost, to: Endpoint, port: int) -> Endpoint:
@@ -559,6 +611,10 @@ class PathSimulator(Simulator[PathHost]):
         return target.has_open_relay_ports or to.port not in RELAY_PORTS
 
     def _accepts(self, host: PathHost, source: Endpoint, to: Endpoint) -> bool:
+        if host.forgets_after_s is not None and not is_stream_address(to.address):
+            if self.now > host.flows.get(source, -inf) + host.forgets_after_s:
+                return False
+            host.flows[source] = self.now
         passes_no_nat = is_stream_address(to.address) or to.address in host.lans.values()
         return host.is_powered and (passes_no_nat or host.nat.accepts(source, to.port, self.now))
 
@@ -595,7 +651,7 @@ class PathSimulator(Simulator[PathHost]):
             self._receive_in_tunnel(host, source, packet)
 
     def _forward(self, host: PathHost, source: Endpoint, to: Endpoint, packet: Packet) -> None:
-        for pair in host.forwardings:
+        for pair in host.working_forwardings():
             for end, other in ((pair.first, pair.second), (pair.second, pair.first)):
                 if end.source == source and end.local.port == to.port:
                     leaves_from = _relay_source(host, other)
@@ -634,6 +690,10 @@ class PathSimulator(Simulator[PathHost]):
         if packet.session not in tunnel.keys:
             return
         tunnel.endpoint = source
+        if self.counts_bytes:
+            tunnel.received_bytes += packet.counted_bytes
+            if host.is_up and packet.kind in ("probe", "reply", "echo reply"):
+                host.core.probe_bytes[packet.sender] += ProbeBytes(received=packet.counted_bytes)
         if packet.kind == "handshake":
             self._send(host, source, Packet("handshake response", host.name, packet.sender, session=packet.session))
             return
@@ -648,6 +708,10 @@ class PathSimulator(Simulator[PathHost]):
                 self._send_inside(host, packet.sender, "keepalive", 0)
             case "data":
                 self.counts["received"] += 1
+            case "syn":
+                self._send_inside(host, packet.sender, "syn-ack", 0, size=60)
+            case "syn-ack":
+                self.counts["connections"] += 1
             case "probe":
                 reply = partial(self._send_inside, host, packet.sender, "reply", *packet.content)
                 self.submit(host, DATAGRAM_COST_S, reply, droppable=True, socket="probes")
@@ -678,7 +742,7 @@ class PathSimulator(Simulator[PathHost]):
             return False
         if target is other:
             return to.port not in RELAY_PORTS
-        for pair in target.forwardings:
+        for pair in target.working_forwardings():
             for end, far in ((pair.first, pair.second), (pair.second, pair.first)):
                 if end.source == source and end.local.port == to.port:
                     return self._reaches(target, _relay_source(target, far), far.source, other)

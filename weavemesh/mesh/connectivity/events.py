@@ -146,6 +146,20 @@ class TunnelSilent(Struct, frozen=True):
     """True if a path has answered checks for long enough that a handshake should have succeeded."""
 
 
+class TunnelStalled(Struct, frozen=True):
+    """An idle tunnel does not answer, but a lost handshake may explain that. `TunnelSilent` follows much later."""
+
+    peer: PeerName
+
+
+class TrafficUnanswered(Struct, frozen=True):
+    """A tunnel that is not in use has sent something other than probes, and has received nothing in return."""
+
+    peer: PeerName
+    is_only_handshake: bool = False
+    """True if the packet is waiting for a session. It may then be a probe after all."""
+
+
 class TunnelTested(Struct, frozen=True):
     """The result of `TestTunnel`."""
 
@@ -198,8 +212,9 @@ class AddressesChanged(Struct, frozen=True):
         return tuple(address for address in self.addresses if address not in lan_addresses)
 
 
-TunnelVerdict = TunnelAlive | TunnelSilent | TunnelTested
-PeerEvent = CheckReceived | CheckAnswered | SignalReceived | TunnelVerdict | StreamChanged | StreamUsed
+TunnelVerdict = TunnelAlive | TunnelStalled | TunnelSilent | TunnelTested
+_TunnelEvent = TunnelVerdict | TrafficUnanswered
+PeerEvent = CheckReceived | CheckAnswered | SignalReceived | _TunnelEvent | StreamChanged | StreamUsed
 
 PathInput = PathPeers | PeerEvent | DeviceEndpoints | TunnelsInUse | AddressesChanged
 
@@ -232,6 +247,8 @@ class SetEndpoint(Struct, frozen=True):
     """
     renew_session: bool = False
     """True to discard the session, and start a handshake at once."""
+    is_urgent: bool = False
+    """True to force the handshake of a tunnel without a session at once. Its last one has gone the old way."""
 
 
 class ProbeTunnel(Struct, frozen=True):

@@ -43,7 +43,7 @@ from weavemesh.mesh.connectivity.finding.signaling import decode_signal, encode_
 from weavemesh.mesh.connectivity.probing.path_mtu import MtuChanged
 from weavemesh.mesh.connectivity.probing.probe_service import TunnelEvent, TunnelProbes
 from weavemesh.mesh.connectivity.probing.tunnel_prober import PathSet
-from weavemesh.mesh.connectivity.probing.tunnel_usage import TunnelUsage
+from weavemesh.mesh.connectivity.probing.tunnel_usage import ByteCounts, TunnelUsage
 from weavemesh.mesh.connectivity.relay_server import relay as relaying
 from weavemesh.mesh.connectivity.relay_server.relay import Relay
 from weavemesh.mesh.connectivity.relay_server.relay_forwarder import RelayForwarder
@@ -63,7 +63,13 @@ POLL_INTERVAL_S = 1.0
 TRAFFIC_INTERVAL_S = 1.0
 """Interval between reads of the device's total byte counters while no tunnel is in use."""
 POLL_INTERVAL_IDLE_S = 15.0
-"""Interval between reads of the WireGuard device while no tunnel is in use and the device carries no traffic."""
+"""Longest interval between reads of the WireGuard device while no tunnel is in use and it carries no traffic."""
+IDLE_POLLED_PEERS_PER_SECOND = 32
+"""Number of peers read from the device per second meanwhile.
+
+Only a peer's own counters show a first connection over a broken tunnel. The device's totals omit it while the kernel
+waits for a handshake.
+"""
 UNUSED_BYTES = 8192
 """Traffic threshold, in bytes per second, above which the WireGuard device is no longer considered idle.
 
@@ -273,7 +279,13 @@ class ConnectivityService(Service):
                 if send_keepalive and peer < self._name:
                     asyncio.get_running_loop().call_later(KEEPALIVE_DELAY_S, self._send_late_keepalive, peer, endpoint)
                     send_keepalive = False
-                self._endpoints.add(peer, endpoint, send_keepalive=send_keepalive, renew=output.renew_session)
+                self._endpoints.add(
+                    peer,
+                    endpoint,
+                    send_keepalive=send_keepalive,
+                    renew=output.renew_session,
+                    is_urgent=output.is_urgent,
+                )
                 self._peers.choose(peer, endpoint)
             case events.ProbeTunnel() | events.TestTunnel():
                 self.probes.feed(output)
@@ -448,12 +460,15 @@ class ConnectivityService(Service):
                 if peer.last_handshake and peer.public_key in names
             ]
             now = asyncio.get_running_loop().time()
-            packet_bytes = {name: peer.rx_bytes + peer.tx_bytes for name, peer in peers}
-            used = self._usage.update(
+            packet_bytes = {name: ByteCounts(peer.tx_bytes, peer.rx_bytes) for name, peer in peers}
+            usage = self._usage.update(
                 packet_bytes, self.probes.probe_traffic_bytes, now, has_recent_loss=self.probes.has_recent_loss
             )
-            self._runner.feed(events.TunnelsInUse(frozenset(used)))
-            self.probes.use(frozenset(used | self.paths.suspect_relays()))
+            self._runner.feed(events.TunnelsInUse(usage.used))
+            self.probes.use(usage.used | self.paths.suspect_relays())
+            for unanswered in usage.unanswered:
+                self._runner.feed(unanswered)
+                self.probes.feed(unanswered)
             self._runner.feed(
                 events.DeviceEndpoints({name: peer.endpoint for name, peer in peers if peer.endpoint is not None})
             )
@@ -467,19 +482,20 @@ class ConnectivityService(Service):
             await self._read_device()
             self._device_was_read.set()
             pause_s = len(self._planned) / POLLED_PEERS_PER_SECOND
-            if self._usage.is_any_used:
+            idle_s = min(len(self._planned) / IDLE_POLLED_PEERS_PER_SECOND, POLL_INTERVAL_IDLE_S)
+            if self._usage.is_any_used or idle_s <= POLL_INTERVAL_S:
                 await asyncio.sleep(max(POLL_INTERVAL_S, pause_s))
             else:
                 await asyncio.sleep(pause_s)
-                await self._wait_for_traffic()
+                await self._wait_for_traffic(idle_s)
 
-    async def _wait_for_traffic(self) -> None:
-        """Wait until the device carries traffic or `POLL_INTERVAL_IDLE_S` has passed.
+    async def _wait_for_traffic(self, timeout_s: float) -> None:
+        """Wait until the device carries traffic or the time has passed.
 
         This polls the device's total byte counters, which are cheaper to read than the per-peer counters.
         """
         before = self._traffic_bytes()
-        for _ in range(int(POLL_INTERVAL_IDLE_S / TRAFFIC_INTERVAL_S)):
+        for _ in range(int(timeout_s / TRAFFIC_INTERVAL_S)):
             await asyncio.sleep(TRAFFIC_INTERVAL_S)
             total = self._traffic_bytes()
             if total - before > UNUSED_BYTES:

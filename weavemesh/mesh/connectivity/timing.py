@@ -22,6 +22,8 @@ All hosts contact a host that joins or returns at once, so the interval grows wi
 """
 IDLE_DELAY_S_MAX = 2.0
 """The most that all peers together add to that interval."""
+AWAITED_FOR_S = 10.0
+"""How long after unanswered traffic a tunnel is spared that delay, because somebody is waiting for it."""
 FIRST_RESPONSE_S = 0.1
 """How long the checks to a new peer may go unanswered before this host says in a signal that it has no path."""
 CHECK_TIMEOUT_S = 5.0
@@ -62,8 +64,20 @@ REFRESH_INTERVAL_S = 15.0
 """Interval between keepalive checks behind a NAT. Many NATs drop a mapping after 30 s, despite RFC 4787 §4.3."""
 REFRESH_WITHOUT_NAT_S = 100.0
 """Interval between keepalive checks without a NAT. Linux's stateful firewall keeps a UDP flow for 120 s."""
+REFRESH_BEHIND_FIREWALL_S = 25.0
+"""That interval once a firewall has forgotten the path. Few forget a flow in less than 30 s."""
+REOPENED_WITHIN_S = 5.0
+"""If an idle path fails and works again within this time, a firewall had probably forgotten it."""
+FIREWALL_KEPT_S = 86400.0
+"""How long that conclusion holds. A short outage leads to it too, and must not add traffic forever."""
 VERIFY_TIMEOUT_S = 0.3
 """How long a path that is being verified has to answer its check, beyond its round-trip time."""
+VERIFY_DISPUTED_S = 0.4
+"""That time if the peer says that it has no path. It includes a probe's first retry, which the kernel answers."""
+VERIFY_STALLED_S = 0.8
+"""That time for an idle tunnel that has stalled. It allows for enough checks that a lossy path answers one."""
+VERIFY_INTERVAL_S = 0.12
+"""Interval between the checks of a path that is being verified."""
 RETURN_RTT_MARGIN_S = 0.002
 """How much slower than its replacement a recovered direct path may be, and still be used again."""
 

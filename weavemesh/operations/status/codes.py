@@ -105,8 +105,8 @@ UDP_BLOCKED = Code(
     cause="Usually a firewall. `weavemesh netcheck` shows whether UDP passes to any host, and `weavemesh why NAME` "
     "which addresses were tried.",
     remedy="Open the reported UDP ports; tunnels return to UDP within 30 s. If they were open, remove whatever filters "
-    "or throttles WireGuard, and allow ten minutes. To accept TCP, run `weavemesh set --expect-tcp` on either host, "
-    "and restart its agent.",
+    "or throttles WireGuard, or keeps a relay from forwarding it, and allow ten minutes. To accept TCP, run "
+    "`weavemesh set --expect-tcp` on either host, and restart its agent.",
     node_note=node.option("expect-tcp"),
     node_help="open the reported UDP ports; tunnels return to UDP within 30 s. If they were open, remove whatever "
     "filters or throttles WireGuard, and allow ten minutes. To accept TCP, use --expect-tcp; "

@@ -1,7 +1,7 @@
 """Batches endpoint changes for the WireGuard device, and forces a handshake if no session forms on a new path."""
 
 import asyncio
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from contextlib import suppress
 
 from msgspec import Struct
@@ -41,14 +41,21 @@ class EndpointQueue:
         """When to force a handshake with each peer, unless its tunnel has a session by then."""
         self._discarded: set[PeerName] = set()
         """The peers whose sessions are discarded with the next batch, even if they are recent."""
+        self._urgent: set[PeerName] = set()
+        """The peers with which a handshake is forced with the next batch, unless they have a session."""
         self._added = asyncio.Event()
         self._pace = Pace()
 
-    def add(self, peer: PeerName, endpoint: Endpoint, *, send_keepalive: bool, renew: bool = False) -> None:
+    def add(
+        self, peer: PeerName, endpoint: Endpoint, *, send_keepalive: bool, renew: bool = False, is_urgent: bool = False
+    ) -> None:
         """Queue a change of the peer's WireGuard endpoint, replacing any pending change for that peer.
 
-        A keepalive is sent if either change has `send_keepalive` set. `renew` discards the session.
+        A keepalive is sent if either change has `send_keepalive` set. `renew` discards the session. `is_urgent`
+        forces a handshake at once if there is none.
         """
+        if is_urgent:
+            self._urgent.add(peer)
         if renew:
             self._discarded.add(peer)
         if peer in self._waiting and self._waiting[peer].send_keepalive:
@@ -79,14 +86,17 @@ class EndpointQueue:
             if peer in self.peers
         }
         discarded = self._discarded & self.peers.keys()
+        urgent = self._urgent
         self._waiting = {}
         self._discarded = set()
+        self._urgent = set()
         if updates:
             await self._apply_batch(list(updates.values()))
         if discarded:
             moved = {updates[peer].public_key: updates[peer].endpoint for peer in discarded}
             with suppress(DeviceError):
                 await self._tunnel.discard_sessions(moved)
+        await self._renew(urgent)
         renew_at = asyncio.get_running_loop().time() + self._timeouts.extend(RENEW_AFTER_S)
         self._renew_at |= dict.fromkeys(discarded, renew_at)
         for peer, update in updates.items():
@@ -116,7 +126,10 @@ class EndpointQueue:
         due = [peer for peer, renew_at in self._renew_at.items() if renew_at <= now]
         for peer in due:
             del self._renew_at[peer]
-        if public_keys := {self.peers[peer].public_key for peer in due if peer in self.peers}:
+        await self._renew(due)
+
+    async def _renew(self, peers: Iterable[PeerName]) -> None:
+        if public_keys := {self.peers[peer].public_key for peer in peers if peer in self.peers}:
             # A failure is harmless, because WireGuard retries the handshake on its own.
             with suppress(DeviceError):
                 await self._tunnel.renew_sessions(public_keys)

@@ -18,7 +18,7 @@ from typing import assert_never
 
 from gossip import PeerName
 from weavemesh.base.types import Endpoint, IPAddress
-from weavemesh.mesh.connectivity import events
+from weavemesh.mesh.connectivity import events, timing
 from weavemesh.mesh.connectivity.candidate import Candidate, PathKind
 from weavemesh.mesh.connectivity.finding import choice, relay_selection, screening
 from weavemesh.mesh.connectivity.finding.choice import Decision
@@ -173,7 +173,7 @@ class PathFinder:
             case Decision.IGNORE:
                 pass
             case Decision.CONFIRM:
-                self._table.confirm(path)
+                self._table.confirm(path, now)
             case Decision.SWITCH:
                 self._table.use(path, offer.candidate, now)
             case Decision.ADOPT:
@@ -303,6 +303,10 @@ class PathFinder:
                 self._tunnel_answered(path, event, now)
             case events.TunnelSilent():
                 self._tunnel_fell_silent(path, event, now)
+            case events.TunnelStalled():
+                self._tunnel_stalled(path, now)
+            case events.TrafficUnanswered():
+                path.awaited_until = now + timing.AWAITED_FOR_S
             case events.TunnelTested():
                 self._trials.tunnel_tested(path, event, now)
             case events.CheckReceived(source=source):
@@ -326,8 +330,18 @@ class PathFinder:
         path.tunnel = TunnelReport(is_alive=True, heavy_loss=event.heavy_loss, lost_at=event.lost_at)
         if not path.works:
             self._offer_device_endpoint(path, now)
+        elif path.device_endpoint == path.endpoint:
+            self._table.confirm(path, now)
         path.rtt_s = event.rtt_s
+        path.answered_at = now
         path.postpone_refresh(path.endpoint, now)
+
+    def _tunnel_stalled(self, path: PeerPath, now: float) -> None:
+        """Let checks tell a cut from a lost handshake. A relayed path needs none, as its relay is asked anyway."""
+        if path.works_directly:
+            path.awaited_until = now + timing.AWAITED_FOR_S
+            path.note_silence_after_pause(now)
+            self._table.verify(path, now, within_s=timing.VERIFY_STALLED_S)
 
     def _tunnel_fell_silent(self, path: PeerPath, event: events.TunnelSilent, now: float) -> None:
         """Fail the path, unless it is direct and *blocked*: it passes checks, but none of the tunnel's packets.
@@ -338,6 +352,9 @@ class PathFinder:
         path.tunnel.note_silence()
         if not path.works:
             return
+        path.note_silence_after_pause(now)
+        if path.kind is PathKind.RELAYED and path.relay is not None:
+            path.relays.note_silence(path.relay, now, is_blocked=event.is_blocked)
         if event.is_blocked and not path.tunnel.is_blocked:
             path.tunnel = TunnelReport(heavy_loss=events.TOTAL_LOSS)
             # Even a path that has lost packets is better than this one.
@@ -346,9 +363,12 @@ class PathFinder:
         if event.is_blocked and path.works_directly:
             return
         self._table.mark_down(path, now)
+        if now < path.awaited_until:
+            # The peer may see no traffic, and would notice nothing until the second round's signal.
+            self._outbox.signal(path.name, wants_reply=True)
 
     def _signal_received(self, path: PeerPath, signal: events.SignalMessage, now: float) -> None:
-        """Handle the peer's view of the path. Its claim that there is none never fails a path that works here."""
+        """Handle the peer's view of the path. Its claim that there is none alone never fails a path that works here."""
         if not path.works and not path.has_signalled_since_failure:
             # The peer now counts as `indirect`.
             self._outbox.emit(events.PathsChanged())
@@ -373,6 +393,10 @@ class PathFinder:
             return
         if signal.has_no_path:
             self._outbox.emit(events.ProbeTunnel(path.name))
+            path.awaited_until = now + timing.AWAITED_FOR_S
+            if path.works_directly and path.trial is None:
+                # The peer has already waited for its probes, and its agent is responsive, so checks decide sooner.
+                self._table.verify(path, now, within_s=timing.VERIFY_DISPUTED_S)
             # A restarted peer follows only to a relay that has just heard from this host.
             self._relays.refresh_now(path, now)
         if self._table.is_controlling(path) and not path.works_directly and path.trial is None:
@@ -450,6 +474,7 @@ class PathFinder:
         if path.reapply_at and path.reapply_at[0] <= now:
             self._table.reapply_endpoint(path)
         self._trials.tick(path, now)
+        self._streams.dial_blocked_relay(path, now)
         self._streams.tick(path, now)
         self._relays.tick(path, now)
 

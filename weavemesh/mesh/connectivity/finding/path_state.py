@@ -30,8 +30,9 @@ Each transition is a method of `PathTable`. What leaves WORKING can also leave V
     begin_trial  WORKING → ON_TRIAL       a signal arrives while either end sees heavy loss, or a better candidate
                                           answers and has to prove itself. The other end joins when it is signalled.
     end_trial    ON_TRIAL → WORKING       the trial has failed, and the old path stays
-    verify       WORKING → VERIFYING      probes cannot judge a direct path: WireGuard has left it, or it is blocked
-    confirm      VERIFYING → WORKING      that path has answered a check
+    verify       WORKING → VERIFYING      probes cannot judge a direct path: WireGuard has left it, or it is blocked or
+                                          stalled. Or the peer says that it has no path.
+    confirm      VERIFYING → WORKING      that path has answered a check or a probe
     mark_down    VERIFYING → DOWN         that path has not answered in time
     mark_down    WORKING, ON_TRIAL → DOWN the tunnel is silent, its relay or stream is gone, or this host has moved
     forget       DOWN → NO_PATH           the path's port at its relay has gone to another peer
@@ -62,10 +63,10 @@ Six examples, in a small mesh:
   NAT, but has opened the near one, so the peer's next check gets in. Its response makes the path WORKING, and WireGuard
   uses the same mappings. A symmetric NAT has another port for each destination, so the checks may all fail. The
   signals of both ends then say that they have no path, and both ask a relay.
-- *A cut.* A tunnel in use is silent after about a second, and the path is DOWN. An idle tunnel takes until its next
-  probe, which is minutes away in a large mesh (`probe_schedule`). After 0.3 s more both ends ask a relay, and the path
-  is WORKING through it. The search goes on, so within about 20 s of the repair the direct path answers a check. It has
-  failed before, so the controlling end starts a trial, which takes the tunnel back within about 4 s.
+- *A cut.* A tunnel in use is silent after about a second, and the path is DOWN. An idle tunnel is first probed when
+  it sends a packet in vain (`tunnel_usage`), or else minutes later. After 0.3 s more both ends ask a relay, and the
+  path is WORKING through it. The search goes on, so within about 20 s of the repair the direct path answers a check. It
+  has failed before, so the controlling end starts a trial, which takes the tunnel back within about 4 s.
 - *Heavy loss.* A tunnel in use loses 30 % of its probes. The path stays WORKING, but the search starts again, and its
   signals state the loss and ask for replies. The next signal that reaches the controlling end starts a trial, so the
   loss starts none while the peer's agent is silent. A relay passes the screening and the test, and the path is WORKING
@@ -93,6 +94,6 @@ class PathState(Enum):
     WORKING = auto()
     """The current path has answered, and has not failed since. It may be indirect, lose packets, or even be blocked."""
     VERIFYING = auto()
-    """The current path counts as working, but goes down unless it answers a check before a deadline."""
+    """The current path counts as working, but goes down unless it answers before a deadline."""
     ON_TRIAL = auto()
     """The current path works, and both ends are trying to replace it with a better one (`trials`)."""

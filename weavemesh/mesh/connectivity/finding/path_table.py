@@ -64,10 +64,10 @@ class PathTable:
         """Return whether there has been no path for this long, plus the extra time that busy hosts need."""
         return path.down_since is not None and now >= path.down_since + self.timeouts.extend(seconds)
 
-    def first_round_interval_s(self, path: PeerPath) -> float:
+    def first_round_interval_s(self, path: PeerPath, now: float) -> float:
         """Return the shortest interval of a search. It grows with the load, and for idle tunnels with the mesh."""
         interval_s = timing.ROUND_INTERVAL_S_MIN
-        if path.name not in self.used:
+        if path.name not in self.used and now >= path.awaited_until:
             interval_s += min(len(self.paths) * timing.IDLE_DELAY_S_PER_PEER, timing.IDLE_DELAY_S_MAX)
         return self.timeouts.extend(interval_s)
 
@@ -96,6 +96,8 @@ class PathTable:
         if new != path.current:
             self._limit_next_move(path, new, now)
             _replace_current(path, new, now)
+        elif now < path.reopened_by:
+            path.history.firewall_until = now + timing.FIREWALL_KEPT_S
         path.down_since = None
         path.fallback_at = None
         path.verify_by = None
@@ -103,7 +105,9 @@ class PathTable:
         path.relays.keep_only(new.relay)
         self.outbox.emit(events.PathsChanged())
         if not is_on_device:
-            self.set_endpoint(path, send_keepalive=True)
+            # Only the controlling end can be the first to use a relay, so no handshake from the peer can cross its own.
+            is_urgent = new.relay is not None and self.is_controlling(path) and now < path.awaited_until
+            self.set_endpoint(path, send_keepalive=True, is_urgent=is_urgent)
 
         if new.relay is not None:
             path.relays.note_use(new.relay, new.endpoint, now)
@@ -170,7 +174,8 @@ class PathTable:
             path.verify_by = None
             path.tunnel.note_silence()
             # The first round of checks gets its time to find a direct path.
-            path.fallback_at = now + max(self.timeouts.extend(timing.RELAY_AFTER_S), self.first_round_interval_s(path))
+            first_round_s = self.first_round_interval_s(path, now)
+            path.fallback_at = now + max(self.timeouts.extend(timing.RELAY_AFTER_S), first_round_s)
             self.outbox.emit(events.PathsChanged())
             if path.relay is not None:
                 path.relays.note_failure(path.relay, now)
@@ -199,21 +204,29 @@ class PathTable:
 
     # -- verification ---------------------------------------------------------------------------------
 
-    def verify(self, path: PeerPath, now: float) -> None:
-        """Send a check over a direct path that probes cannot judge, and set a deadline for its response.
+    def verify(self, path: PeerPath, now: float, *, within_s: float = timing.VERIFY_TIMEOUT_S) -> None:
+        """Send checks over a direct path that probes cannot judge, and set a deadline for a response.
 
-        One lost check thus takes the path down. That costs little, because the next response brings it back.
+        A few lost checks thus take the path down. That costs little, because the next response brings it back.
         """
-        assert path.endpoint is not None
-        self.outbox.send_check(path.name, path.endpoint, now)
-        timeout_s = self.timeouts.extend(timing.VERIFY_TIMEOUT_S) + (path.rtt_s or 0.0)
+        self.send_verifying_check(path, now)
+        timeout_s = self.timeouts.extend(within_s) + (path.rtt_s or 0.0)
         path.verify_by = earliest(path.verify_by, now + timeout_s)
 
-    def confirm(self, path: PeerPath) -> None:
+    def send_verifying_check(self, path: PeerPath, now: float) -> None:
+        """Send a check of a verification, and schedule the next. Busy hosts wait longer, and so send fewer."""
+        assert path.endpoint is not None
+        self.outbox.send_check(path.name, path.endpoint, now)
+        path.refresh_at = now + self.timeouts.extend(timing.VERIFY_INTERVAL_S)
+
+    def confirm(self, path: PeerPath, now: float) -> None:
         """End any verification, and bring WireGuard back to the path if it has left it."""
-        if path.verify_by is not None and path.device_endpoint != path.endpoint:
+        if path.verify_by is None:
+            return
+        if path.device_endpoint != path.endpoint:
             self.set_endpoint(path)
         path.verify_by = None
+        path.schedule_refresh(now)
 
     # -- trials ---------------------------------------------------------------------------------------
 
@@ -248,11 +261,13 @@ class PathTable:
 
     # -- the device -----------------------------------------------------------------------------------
 
-    def set_endpoint(self, path: PeerPath, *, send_keepalive: bool = False, renew_session: bool = False) -> None:
+    def set_endpoint(
+        self, path: PeerPath, *, send_keepalive: bool = False, renew_session: bool = False, is_urgent: bool = False
+    ) -> None:
         """Point WireGuard at the path under test, or else at the current path."""
         assert path.carrier is not None
         path.device_endpoint = path.carrier.endpoint
-        self.outbox.emit(events.SetEndpoint(path.name, path.device_endpoint, send_keepalive, renew_session))
+        self.outbox.emit(events.SetEndpoint(path.name, path.device_endpoint, send_keepalive, renew_session, is_urgent))
 
     def reapply_endpoint(self, path: PeerPath) -> None:
         """Set the endpoint once more, in case a late packet over the old path has made WireGuard roam back."""

@@ -96,6 +96,8 @@ class Relays(Struct):
     allocations: dict[PeerName, RelayAllocation] = field(default_factory=dict)
     failed_at: dict[PeerName, float] = field(default_factory=dict)
     """The time of each relay's last failure, oldest first."""
+    blocked: dict[PeerName, "Avoidance"] = field(default_factory=dict)
+    """The relays that have answered but forwarded nothing over UDP, each with the latest period in which to use TCP."""
 
     def is_announced_over_stream(self, relay: PeerName) -> bool:
         return relay in self.announced and self.announced[relay].uses_stream
@@ -111,6 +113,19 @@ class Relays(Struct):
 
     def forget_failure(self, relay: PeerName) -> None:
         self.failed_at.pop(relay, None)
+
+    def note_silence(self, relay: PeerName, now: float, *, is_blocked: bool) -> None:
+        """Record that the tunnel is silent through a relay that both ends reach over UDP.
+
+        The relay's kernel may forward nothing although its agent answers. Over a stream, that agent forwards by itself.
+        A relay that was recently blocked gets no second wait for a handshake.
+        """
+        self.blocked = {name: period for name, period in self.blocked.items() if period.is_recent(now)}
+        if (is_blocked or relay in self.blocked) and not self.is_blocked(relay, now):
+            self.blocked[relay] = _next_avoidance(self.blocked.get(relay), now)
+
+    def is_blocked(self, relay: PeerName, now: float) -> bool:
+        return relay in self.blocked and now < self.blocked[relay].until
 
     def note_use(self, relay: PeerName, endpoint: Endpoint, now: float) -> None:
         """Record that the path now leads through a relay.
@@ -231,6 +246,8 @@ class PathHistory(Struct):
     """The direct endpoint that failed first, or None. It was once the fastest, so it may be worth returning to."""
     failed_test: Candidate | None = None
     """The candidate that has last failed its test in the tunnel, or None if none has."""
+    firewall_until: float = 0.0
+    """Until when the direct path is taken to cross a firewall that soon forgets it."""
     hold_down: Avoidance | None = None
     """The period after the last move to a better network, in which no other follows. None before the first move."""
 
@@ -310,6 +327,12 @@ class PeerPath(Struct):
     """Maps each endpoint at which the peer has answered a check to the source that it saw, newest first."""
     has_nat: bool = True
     """True if either end may be behind a NAT."""
+    answered_at: float | None = None
+    """When the tunnel has last answered a probe, or None if it never has."""
+    reopened_by: float = 0.0
+    """Until when a return of the failed path means that a firewall had forgotten it."""
+    awaited_until: float = 0.0
+    """Until when somebody is taken to be waiting for the tunnel, although it is not in use."""
 
     # These fields belong to the activities. A time is None while nothing is due.
     search: Search | None = None
@@ -317,7 +340,7 @@ class PeerPath(Struct):
     triggered_check_not_before: float | None = None
     """Earliest time at which an incoming check may trigger another check in return."""
     refresh_at: float | None = None
-    """When to send the next keepalive check over a direct path."""
+    """When to send the next check over a direct path, as a keepalive or to verify it."""
     recheck_at: float | None = None
     """When to check the peer's endpoints in better networks than that of the direct path."""
     fallback_at: float | None = None
@@ -478,16 +501,30 @@ class PeerPath(Struct):
     # -- timers ---------------------------------------------------------------------------------------
 
     def schedule_refresh(self, now: float) -> None:
-        interval_s = timing.REFRESH_INTERVAL_S if self.has_nat else timing.REFRESH_WITHOUT_NAT_S
+        if self.has_nat:
+            interval_s = timing.REFRESH_INTERVAL_S
+        elif now < self.history.firewall_until:
+            interval_s = timing.REFRESH_BEHIND_FIREWALL_S
+        else:
+            interval_s = timing.REFRESH_WITHOUT_NAT_S
         # The time is rounded down to a whole second, so that the checks to many peers share a wake-up.
         self.refresh_at = now // 1 + interval_s
+
+    def note_silence_after_pause(self, now: float) -> None:
+        """Note that a firewall may have forgotten the path, if its tunnel had paused before it stopped answering.
+
+        Such a firewall cannot be told from an open port in advance. It shows when the path comes back at once, because
+        a signal has made the peer send a packet.
+        """
+        if self.answered_at is not None and now > self.answered_at + timing.REFRESH_BEHIND_FIREWALL_S:
+            self.reopened_by = now + timing.REOPENED_WITHIN_S
 
     def postpone_refresh(self, endpoint: Endpoint | None, now: float) -> None:
         """Postpone the check that keeps firewalls open for the direct path, because traffic has just done so.
 
         Behind a NAT the check is never postponed, since it also reveals whether the NAT's mapping has changed.
         """
-        if not self.has_nat and self.works_directly and endpoint == self.endpoint:
+        if not self.has_nat and self.works_directly and self.verify_by is None and endpoint == self.endpoint:
             self.schedule_refresh(now)
 
     def deadline(self) -> float | None:

@@ -143,7 +143,7 @@ class RelayClient:
         for relay, allocation in list(path.relays.allocations.items()):
             if now < allocation.next_at:
                 continue
-            self._follow_transport(relay, allocation, now)
+            self._follow_transport(path, relay, allocation, now)
             expires_at = allocation.started_at + self._table.timeouts.extend(timing.ALLOCATION_TIMEOUT_S)
             if _is_in_use(path, relay) or now < expires_at:
                 self._request(path, relay, allocation, now)
@@ -166,17 +166,23 @@ class RelayClient:
         allocation.next_at = now + interval_s
         self._outbox.send_check(relay, allocation.endpoint, now, allocate_for=path.name, uses_relay=path.relay == relay)
 
-    def _follow_transport(self, relay: PeerName, allocation: RelayAllocation, now: float) -> None:
+    def _follow_transport(self, path: PeerPath, relay: PeerName, allocation: RelayAllocation, now: float) -> None:
         """Move an allocation between UDP and the stream to its relay, to match how this host now reaches the relay."""
         to_relay = self._paths.get(relay)
         if to_relay is None or (address := to_relay.relay_address) is None:
             return
+        is_udp_unusable = is_stream_address(address)
+        # This concerns only one path. Otherwise a peer could move all paths to TCP by dropping its own packets.
+        if to_relay.stream is not None and path.relays.is_blocked(relay, now):
+            address = to_relay.stream.endpoint.address
         if is_stream_address(address) != is_stream_address(allocation.endpoint.address):
             allocation.endpoint = Endpoint(address, allocation.endpoint.port)
             allocation.started_at = now
         if to_relay.stream is None or not is_stream_address(address):
             return
         to_relay.stream.note_use(now)
+        if not is_udp_unusable:
+            return
         # A direct path to the relay does not show that its relay ports are open. The stream stays until one answers.
         to_relay.is_relay_silent = True
         if to_relay.works_directly and to_relay.endpoint is not None:

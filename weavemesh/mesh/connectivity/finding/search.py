@@ -103,6 +103,9 @@ class Searches:
 
     def refresh(self, path: PeerPath, now: float) -> None:
         """Send the check that keeps NATs and firewalls open for a direct path. A missing response fails nothing."""
+        if path.verify_by is not None:
+            self._table.send_verifying_check(path, now)
+            return
         path.schedule_refresh(now)
         if path.works_directly and path.endpoint is not None:
             self._outbox.send_check(path.name, path.endpoint, now)
@@ -139,7 +142,7 @@ class Searches:
 
         if search.since is None:
             search.since = now
-        shortest_s = self._table.first_round_interval_s(path)
+        shortest_s = self._table.first_round_interval_s(path, now)
         # If this host has become busy since the first round, the responses are probably just waiting to be read.
         has_first_round_failed = now >= search.since + shortest_s
         if has_first_round_failed and not search.is_quiet and not self._table.awaits_first_response(path, now):

@@ -2,7 +2,7 @@
 
 A *stream* is a TLS connection that carries the datagrams for one peer's WireGuard port and relay ports (see `stream`).
 This host dials a stream to a peer only if no other path to it is sound. If this host cannot use any of the
-relays that the peer reaches, it also dials one of those relays.
+relays that the peer reaches, it also dials one of those relays. The same goes for a relay that forwards nothing.
 
 Peers to which this host has an outbound control link are dialled first. A second connection to such a peer is likely to
 succeed, and that peer can often relay packets to all the others.
@@ -46,6 +46,14 @@ class StreamDemand:
         for to_relay in dialled_first:
             if self.dial(to_relay, for_peer=path.name, is_last_resort=is_last_resort, now=now):
                 break
+
+    def dial_blocked_relay(self, path: PeerPath, now: float) -> None:
+        """Dial the relay of a silent tunnel that has returned there, although the relay forwarded nothing over UDP."""
+        relay = path.relay
+        if relay not in self._paths or not path.works or path.tunnel.is_alive:
+            return
+        if path.relays.is_blocked(relay, now):
+            self.dial(self._paths[relay], for_peer=path.name, is_last_resort=True, now=now)
 
     def _leaves_dialling_to_peer(self, path: PeerPath, now: float) -> bool:
         """Return whether it is too early for this host to dial the first stream to a new peer.

@@ -56,6 +56,11 @@ IDLE_BACKOFF_MAX_S = 20.0
 """Interval at which the back-off ends for an idle tunnel whose agent does not answer."""
 WATCHED_FOR_S = 15.0
 """How long idle tunnels are probed at a higher rate after a client has asked for that."""
+ON_DEMAND_INTERVAL_MIN_S = 2.0
+"""Shortest interval between the probes that unanswered traffic causes on one tunnel. One-way traffic is never answered.
+"""
+ON_DEMAND_PROBES_PER_SECOND = 12.0
+"""That interval grows with the mesh, so that a host sends at most this many such probes, and receives no more."""
 RETRY_INTERVAL_S = 0.15
 """Interval between the retries of a probe whose response is overdue."""
 AFTER_TEST_S = USED_INTERVAL_S
@@ -189,6 +194,13 @@ class ProbeSchedule:
         # After a slow response, the next probe may be due already.
         due = max(now, tunnel.history.probes[-1].sent_at + pause_s)
         return ceil(due / WAKE_UP_SLOT_S) * WAKE_UP_SLOT_S
+
+    def on_demand_at(self, tunnel: Tunnel, now: float) -> float:
+        """Return when to probe a tunnel because its traffic is unanswered."""
+        if tunnel.probed_on_demand_at is None:
+            return now
+        interval_s = max(ON_DEMAND_INTERVAL_MIN_S, len(self.answered) / ON_DEMAND_PROBES_PER_SECOND)
+        return max(now, tunnel.probed_on_demand_at + interval_s)
 
     def _retry_pause_s(self, tunnel: Tunnel) -> float:
         """Return how long to wait for the response to a probe while the tunnel is `AWAITING`.

@@ -10,7 +10,6 @@ and zero padding. A response is never longer than its probe, so it cannot be use
 import asyncio
 import socket
 import struct
-from collections import Counter
 from collections.abc import Callable, Mapping
 from contextlib import ExitStack, closing, suppress
 from functools import partial
@@ -31,7 +30,7 @@ from weavemesh.mesh.connectivity.probing.echo_socket import ECHO_BYTES, EchoSock
 from weavemesh.mesh.connectivity.probing.fragmentation import would_fragment
 from weavemesh.mesh.connectivity.probing.path_mtu import MtuChanged, SendProbe
 from weavemesh.mesh.connectivity.probing.tunnel_prober import Prober, TunnelHealth
-from weavemesh.mesh.connectivity.probing.tunnel_usage import counted_bytes
+from weavemesh.mesh.connectivity.probing.tunnel_usage import ProbeBytes, counted_bytes
 
 HEADERS_BYTES = 28
 """Combined size of the IPv4 and UDP headers."""
@@ -42,6 +41,7 @@ _DATAGRAM = struct.Struct(">4sBQ")
 _MAGIC = b"WMP1"
 _PROBE = 0
 _ANSWER = 1
+_NO_BYTES = ProbeBytes()
 
 
 def encode_probe(nonce: int, *, packet_bytes: int = 0) -> bytes:
@@ -80,7 +80,7 @@ class TunnelProbes:
         """Notified with the name of a peer whose probes the kernel is temporarily dropping because of a flood."""
         self.news: Notifier[TunnelEvent] = Notifier("a change of a tunnel")
         """Notified of every probe response, every verdict on a tunnel, and every change of a path MTU."""
-        self._packet_bytes: Counter[PeerName] = Counter()
+        self._packet_bytes: dict[PeerName, ProbeBytes] = {}
         self._addresses: Mapping[PeerName, IPv4Address] = {}
         self._names: dict[str, PeerName] = {}
         self._unsent: asyncio.Queue[SendProbe] = asyncio.Queue()
@@ -106,9 +106,9 @@ class TunnelProbes:
         rate = tunnel_prober.SPARING_PROBES_PER_SECOND if sparing else tunnel_prober.WATCHED_PROBES_PER_SECOND
         self.feed(tunnel_prober.Watched(rate))
 
-    def probe_traffic_bytes(self, peer: PeerName) -> int:
+    def probe_traffic_bytes(self, peer: PeerName) -> ProbeBytes:
         """Return how many of the bytes that WireGuard has counted for a peer may be due to probing by either end."""
-        return self._packet_bytes[peer]
+        return self._packet_bytes.get(peer, _NO_BYTES)
 
     def has_recent_loss(self, peer: PeerName) -> bool:
         health = self._prober.health(peer)
@@ -161,10 +161,10 @@ class TunnelProbes:
             content = encode_probe(probe.nonce, packet_bytes=probe.packet_bytes)
             address = str(probe.address)
             if not self._is_too_large(address, probe.packet_bytes):
-                self._count(address, HEADERS_BYTES + len(content))
+                self._count(address, ProbeBytes(sent=counted_bytes(HEADERS_BYTES + len(content))))
                 await endpoint.send(content, (address, PROBE_PORT))
             if probe.has_echo and echoes is not None:
-                self._count(address, ECHO_BYTES)
+                self._count(address, ProbeBytes(sent=counted_bytes(ECHO_BYTES)))
                 echoes.send(address, probe.nonce)
 
     def _is_too_large(self, address: str, packet_bytes: int) -> bool:
@@ -180,9 +180,9 @@ class TunnelProbes:
             if len(content) < _DATAGRAM.size or not content.startswith(_MAGIC):
                 continue
             _, kind, nonce = _DATAGRAM.unpack_from(content)
-            peer = self._count(address, HEADERS_BYTES + len(content))
+            peer = self._count(address, ProbeBytes(received=counted_bytes(HEADERS_BYTES + len(content))))
             if kind == _PROBE:
-                self._count(address, HEADERS_BYTES + _DATAGRAM.size)
+                self._count(address, ProbeBytes(sent=counted_bytes(HEADERS_BYTES + _DATAGRAM.size)))
                 if len(content) == _DATAGRAM.size:
                     self._count_unseen_echo(address)
                 await endpoint.send(_DATAGRAM.pack(_MAGIC, _ANSWER, nonce), (address, port))
@@ -191,7 +191,7 @@ class TunnelProbes:
                     self.feed(tunnel_prober.ProbeAnswered(peer, nonce))
 
     def _echo_replied(self, address: str, nonce: int) -> None:
-        if peer := self._count(address, ECHO_BYTES):
+        if peer := self._count(address, ProbeBytes(received=counted_bytes(ECHO_BYTES))):
             with supervision.contained("a probe"):
                 self.feed(tunnel_prober.ProbeAnswered(peer, nonce, is_echo=True))
 
@@ -200,11 +200,10 @@ class TunnelProbes:
 
         The kernel handles both without the agent. They would otherwise make a lossy tunnel appear to be in use.
         """
-        self._count(address, ECHO_BYTES)
-        self._count(address, ECHO_BYTES)
+        self._count(address, ProbeBytes(unseen=2 * counted_bytes(ECHO_BYTES)))
 
-    def _count(self, address: str, packet_bytes: int) -> PeerName | None:
+    def _count(self, address: str, packet: ProbeBytes) -> PeerName | None:
         """Count a packet to or from a probed peer, and return that peer. Other sources could exhaust the memory."""
         if peer := self._names.get(address):
-            self._packet_bytes[peer] += counted_bytes(packet_bytes)
+            self._packet_bytes[peer] = self.probe_traffic_bytes(peer) + packet
         return peer

@@ -82,7 +82,7 @@ class Watched(Struct, frozen=True):
     probes_per_s: float = WATCHED_PROBES_PER_SECOND
 
 
-_PeerInput = ProbeAnswered | PathSet | events.ProbeTunnel | events.TestTunnel
+_PeerInput = ProbeAnswered | PathSet | events.ProbeTunnel | events.TrafficUnanswered | events.TestTunnel
 ProbeInput = ProbeTargets | events.TunnelsInUse | Watched | _PeerInput
 ProbeOutput = MtuOutput | events.TunnelVerdict
 
@@ -245,6 +245,12 @@ class Prober:
                 # A new tunnel without a path is left alone, since its handshake would go astray.
                 if tunnel.has_answered or tunnel.endpoint is not None:
                     self._probe_within(tunnel, 0.0, now)
+            case events.TrafficUnanswered():
+                # The handshake for an outstanding probe is no sign that anybody is waiting.
+                if not (event.is_only_handshake and tunnel.unanswered > 0):
+                    tunnel.note_unanswered_traffic()
+                    due = self._schedule.on_demand_at(tunnel, now)
+                    self._probe_between(tunnel, due, due, now)
             case events.TestTunnel():
                 self._start_test(tunnel, event, now)
             case _:
@@ -266,7 +272,10 @@ class Prober:
         self._later_probes.remove(name)
 
     def _probe_within(self, tunnel: Tunnel, within_s: float, now: float) -> None:
-        """Bring the next probe forward to a random time within `within_s`, unless that would hasten a verdict.
+        self._probe_between(tunnel, now, now + within_s, now)
+
+    def _probe_between(self, tunnel: Tunnel, start: float, end: float, now: float) -> None:
+        """Bring the next probe forward to a random time from `start` to `end`, unless that would hasten a verdict.
 
         Verdicts count probes. If every request sent one, a burst of requests would make a working tunnel silent before
         the first response could arrive.
@@ -280,8 +289,8 @@ class Prober:
             # The probe is due already, and waits in a queue.
             return
         # A probe that is due soon enough stays. Otherwise a client that keeps asking would raise the rate of probes.
-        if due > now + within_s:
-            self._timers.set(tunnel.name, now + self._rng.uniform(0, within_s))
+        if due > end:
+            self._timers.set(tunnel.name, self._rng.uniform(start, end))
 
     def _timeout_s(self, tunnel: Tunnel) -> float:
         """Return the time after which a response is overdue. It is longer while this host or its peers are busy."""
@@ -298,6 +307,7 @@ class Prober:
             tunnel.mark_silent()
         if verdict is Verdict.POSTPONE_REPORT:
             tunnel.postpone_report(now)
+            self._outputs.append(events.TunnelStalled(tunnel.name))
         if verdict is Verdict.REPORT_SILENCE:
             tunnel.mark_silence_reported()
             is_blocked = tunnel.state(now) is TunnelState.BLOCKED

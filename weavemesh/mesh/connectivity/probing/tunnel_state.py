@@ -21,7 +21,8 @@ nor a response.
 
 In a large mesh, an idle tunnel's session expires between its probes. One lost handshake then silences it for 5 s on a
 sound path, and a host with a weak uplink would move one tunnel after another to a relay. So the report of such a
-silence is postponed, unless traffic or a request for a probe makes it urgent.
+silence is postponed, unless traffic or a request for a probe makes it urgent. But packets that wait for the handshake
+show in no counter. The path finder therefore hears that the tunnel has *stalled*, and finds a cut path with checks.
 """
 
 from enum import Enum, auto
@@ -114,6 +115,10 @@ class Tunnel(Struct):
     """When silence starts to mean that the tunnel is blocked. None unless it has got a path since the last response."""
     is_urgent: bool = False
     """True if the tunnel has been in use since the last response, or a probe has been requested."""
+    has_unanswered_traffic: bool = False
+    """True if the next probe is for traffic that has got no answer."""
+    probed_on_demand_at: float | None = None
+    """When the last such probe was sent, or None if there has been none."""
 
     # -- queries --------------------------------------------------------------------------------------
 
@@ -240,6 +245,9 @@ class Tunnel(Struct):
         """Record a probe that is not part of a test."""
         self.history.probes.append(probe)
         self.unanswered += 1
+        if self.has_unanswered_traffic:
+            self.has_unanswered_traffic = False
+            self.probed_on_demand_at = probe.sent_at
         if self.agent_awaited_since is None:
             self.agent_awaited_since = probe.sent_at
 
@@ -259,6 +267,7 @@ class Tunnel(Struct):
         self.no_report_before = None
         self.blocked_at = None
         self.is_urgent = False
+        self.has_unanswered_traffic = False
 
     def mark_silent(self) -> None:
         self.is_silent = True
@@ -271,6 +280,9 @@ class Tunnel(Struct):
         self.is_urgent = True
         if self.blocked_at is None:
             self.no_report_before = None
+
+    def note_unanswered_traffic(self) -> None:
+        self.has_unanswered_traffic = True
 
     def mark_silence_reported(self) -> None:
         self.is_silence_reported = True

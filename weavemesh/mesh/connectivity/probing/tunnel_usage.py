@@ -3,6 +3,9 @@
 A tunnel in use is probed once a second, and its path is replaced if it loses packets. The probes would cost far more
 than a *trickle* of traffic, such as a ping or a remote shell. But a trickle suffers from loss like any other traffic.
 So it counts as use only while the tunnel loses probes.
+
+A first connection over a broken tunnel is less than a trickle: a single packet, or only a handshake if the session has
+expired. What gives it away is that nothing comes back. Such traffic is *unanswered*, and earns the tunnel one probe.
 """
 
 from collections.abc import Callable, Mapping
@@ -11,10 +14,16 @@ from math import ceil
 from msgspec import Struct
 
 from gossip import PeerName
+from weavemesh.mesh.connectivity.events import TrafficUnanswered
 from weavemesh.mesh.connectivity.probing.path_mtu import PADDING_BYTES
 
 MESSAGE_BYTES = 32
-"""Number of bytes that WireGuard's traffic counters add for each packet, on top of the payload and its padding."""
+"""Number of bytes that WireGuard's traffic counters add for each packet, on top of the payload and its padding.
+
+That is also the size of a keepalive.
+"""
+INITIATION_BYTES = 148
+"""Size of the message that starts a handshake."""
 IDLE_BYTES_MAX = 420 + 1456
 """Maximum number of bytes that an idle tunnel carries in `IDLE_S`: a handshake, its retry and a keepalive (2 * 148 + 92
 + 32 bytes), plus a full-size probe that has arrived but has not been read yet. One ping per second stays below this
@@ -47,18 +56,54 @@ def counted_bytes(packet_bytes: int) -> int:
     return ceil(packet_bytes / PADDING_BYTES) * PADDING_BYTES + MESSAGE_BYTES
 
 
+class ByteCounts(Struct, frozen=True):
+    """WireGuard's counters for one tunnel."""
+
+    sent: int
+    received: int
+
+
+class ProbeBytes(Struct, frozen=True):
+    """The part of these counters that is due to probing by either end."""
+
+    sent: int = 0
+    received: int = 0
+    unseen: int = 0
+    """The most that the peer's echo requests and the kernel's replies may have added, in both directions together."""
+
+    def __add__(self, other: "ProbeBytes") -> "ProbeBytes":
+        return ProbeBytes(self.sent + other.sent, self.received + other.received, self.unseen + other.unseen)
+
+    @property
+    def total(self) -> int:
+        return self.sent + self.received + self.unseen
+
+
+class Usage(Struct, frozen=True):
+    """What one reading of the counters has shown."""
+
+    used: frozenset[PeerName]
+    unanswered: tuple[TrafficUnanswered, ...]
+
+
 class _Reading(Struct, frozen=True):
     """The counters of one tunnel at one time."""
 
-    packet_bytes: int
-    probe_bytes: int
+    packets: ByteCounts
+    probes: ProbeBytes
     at: float
+
+    def is_unanswered_since(self, earlier: "_Reading") -> bool:
+        """Return whether the tunnel has sent more than probes and a keepalive, but has received no more than that."""
+        sent = self.packets.sent - earlier.packets.sent - (self.probes.sent - earlier.probes.sent)
+        received = self.packets.received - earlier.packets.received - (self.probes.received - earlier.probes.received)
+        return sent > MESSAGE_BYTES >= received
 
     def traffic_bytes_since(self, earlier: "_Reading") -> int:
         """Return the bytes that the tunnel has carried since an earlier reading, apart from probes."""
+        packet_bytes = self.packets.sent + self.packets.received - earlier.packets.sent - earlier.packets.received
         # The counters restart from 0 when a tunnel is recreated.
-        packet_bytes = max(0, self.packet_bytes - earlier.packet_bytes)
-        return packet_bytes - (self.probe_bytes - earlier.probe_bytes)
+        return max(0, packet_bytes) - (self.probes.total - earlier.probes.total)
 
     def trickles_since(self, earlier: "_Reading") -> bool:
         return self.traffic_bytes_since(earlier) > TRICKLE_BYTES_PER_SECOND_MIN * (self.at - earlier.at)
@@ -100,27 +145,32 @@ class TunnelUsage:
 
     def update(
         self,
-        packet_bytes: Mapping[PeerName, int],
-        probe_bytes: Callable[[PeerName], int],
+        packet_bytes: Mapping[PeerName, ByteCounts],
+        probe_bytes: Callable[[PeerName], ProbeBytes],
         now: float,
         *,
         has_recent_loss: Callable[[PeerName], bool] = lambda _: False,
-    ) -> set[PeerName]:
-        """Record a new reading of the counters, and return the peers whose tunnels are in use.
+    ) -> Usage:
+        """Record a new reading of the counters, and return which tunnels are in use or have unanswered traffic.
 
-        `packet_bytes` holds each peer's WireGuard counters, summed over both directions. For a given peer,
-        `probe_bytes` returns how many of those bytes were due to probes.
+        `packet_bytes` holds each peer's WireGuard counters. For a given peer, `probe_bytes` returns how many of those
+        bytes were due to probes.
         """
         for name in [name for name in self._traffic if name not in packet_bytes]:
             del self._traffic[name]
         used = set()
-        for name, total in packet_bytes.items():
-            reading = _Reading(total, probe_bytes(name), now)
+        unanswered = []
+        for name, counts in packet_bytes.items():
+            reading = _Reading(counts, probe_bytes(name), now)
             if name not in self._traffic:
                 self._traffic[name] = _Traffic(last=reading, window_start=reading, previous_window_start=reading)
             traffic = self._traffic[name]
+            earlier = traffic.last
             traffic.add(reading)
             if now < traffic.used_until or (now < traffic.trickles_until and has_recent_loss(name)):
                 used.add(name)
+            elif reading.is_unanswered_since(earlier):
+                sent_bytes = counts.sent - earlier.packets.sent
+                unanswered.append(TrafficUnanswered(name, is_only_handshake=sent_bytes % INITIATION_BYTES == 0))
         self.is_any_used = bool(used)
-        return used
+        return Usage(frozenset(used), tuple(unanswered))

@@ -5,8 +5,8 @@ naming the other peer, to one of this host's relay ports. Once both hold an allo
 exactly the two endpoints that the checks came from. Allocations are soft state. They expire unless they are refreshed
 within `ALLOCATION_LIFETIME_S`, and a restarted relay rebuilds them from the next requests.
 
-`relay_nftables` forwards the packets in the kernel. `relay_userspace` takes over if the two ends use different address
-families or if either uses a stream. The client side of the protocol is in `relay_client`.
+`relay_nftables` forwards the packets in the kernel. `relay_userspace` takes over where it cannot, for example between
+address families. The client side of the protocol is in `relay_client`.
 
 An attacker could record requests and replay them from another address, so a request is accepted only if its nonce
 exceeds the peer's earlier nonces. The highest nonces are preserved across restarts (`last_nonces`).

@@ -1,4 +1,4 @@
-"""Relays encrypted packets in userspace when two peers use different address families or either uses a stream.
+"""Relays encrypted packets in userspace where the kernel cannot. `relay_forwarder` decides for which pairs of peers.
 
 The nftables rules of `relay_nftables` can rewrite addresses and ports, but cannot translate between IPv4 and IPv6 or
 write to a stream, so the agent copies these packets itself. The agent cannot decrypt them. All pairs share a fixed rate

@@ -46,7 +46,9 @@ class Device:
         self.renewals.append((pytest.approx(self._now()), peer.endpoint))
 
 
-def renewals(*endpoints, own_name="a", session_at=inf, send_keepalive=True, timeouts=None, answers=False):
+def renewals(
+    *endpoints, own_name="a", session_at=inf, send_keepalive=True, timeouts=None, answers=False, is_urgent=False
+):
     """Return the time and endpoint of each session renewal, while a new endpoint is queued every 0.5 s."""
 
     async def main():
@@ -59,7 +61,7 @@ def renewals(*endpoints, own_name="a", session_at=inf, send_keepalive=True, time
         async with asyncio.TaskGroup() as group:
             running = group.create_task(queue.run())
             for endpoint in endpoints:
-                queue.add(PEER, endpoint, send_keepalive=send_keepalive)
+                queue.add(PEER, endpoint, send_keepalive=send_keepalive, is_urgent=is_urgent)
                 await asyncio.sleep(0.5)
             if answers:
                 queue.tunnel_answered(PEER)
@@ -79,6 +81,11 @@ def test_the_controlling_end_renews_once_if_no_session_comes():
     assert renewals(FIRST) == [(RENEW_AFTER_S, FIRST)]
     assert renewals(FIRST, own_name="z") == []
     assert renewals(FIRST, send_keepalive=False) == []
+
+
+def test_an_urgent_path_is_renewed_at_once_unless_it_has_a_session():
+    assert renewals(FIRST, session_at=0.1, is_urgent=True) == [(0.0, FIRST)]
+    assert renewals(FIRST, session_at=0.0, is_urgent=True) == []
 
 
 def test_the_handshake_on_a_later_path_gets_its_full_time():

@@ -51,7 +51,7 @@ def test_the_transitions_lead_through_the_states():
     for transition, arguments, state in [
         (table.use, (LAN, 1.0), PathState.WORKING),
         (table.verify, (1.0,), PathState.VERIFYING),
-        (table.confirm, (), PathState.WORKING),
+        (table.confirm, (1.0,), PathState.WORKING),
         (table.begin_trial, (1.0,), PathState.ON_TRIAL),
         (table.end_trial, (1.0,), PathState.WORKING),
         (table.begin_trial, (1.0,), PathState.ON_TRIAL),

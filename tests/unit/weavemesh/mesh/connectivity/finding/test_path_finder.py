@@ -232,12 +232,21 @@ def test_endpoints_from_a_signal_are_checked():
     assert events.ConnectivityCheck(PEER, ELSEWHERE, 101) in run(paths, until=3.0)
 
 
-def test_a_signal_triggers_a_probe_and_nothing_else():
+@pytest.mark.parametrize("answer", ["check", "probe", None])
+def test_a_path_that_the_peer_disputes_stays_if_a_check_or_a_probe_is_answered(answer):
     paths = with_direct_path()
     paths.outputs()
     signal = events.SignalMessage((), (), (LATER,), has_no_path=True, wants_reply=False)
     paths.receive(events.SignalReceived(PEER, signal), 5.0)
-    assert paths.outputs() == [events.ProbeTunnel(PEER)]
+    probe, check = paths.outputs()
+    assert (probe, check) == (events.ProbeTunnel(PEER), events.ConnectivityCheck(PEER, FIRST, 102))
+    if answer is None:
+        run(paths, until=6.0)
+        assert not paths.working(PEER)
+        return
+    answers = {"check": events.CheckAnswered(PEER, check.nonce, FIRST), "probe": events.TunnelAlive(PEER, 0.01)}
+    paths.receive(answers[answer], 5.1)
+    paths.outputs()
     assert run(paths, until=10.0) == [] and paths.working(PEER)
 
 

@@ -104,7 +104,7 @@ async def test_the_path_mtu_is_measured():
             await enough.wait()
         assert mtu_events == [MtuChanged(PEER, 9000)]
         assert (local.mtus.mtu(PEER), local.mtus.proven(PEER)) == (9000, 9000)
-        assert local.probe_traffic_bytes(PEER) >= counted_bytes(9000) + counted_bytes(41)
+        assert local.probe_traffic_bytes(PEER).total >= counted_bytes(9000) + counted_bytes(41)
         local.feed(PathSet(PEER, Endpoint(OTHER, 6783)))
         assert local.mtus.proven(PEER) is None
 
@@ -147,10 +147,10 @@ async def test_only_traffic_of_known_peers_is_counted():
 
             await ask()
             other.watch({PEER: ONE})
-            assert other.probe_traffic_bytes(PEER) == 0
+            assert other.probe_traffic_bytes(PEER).total == 0
             await ask()
             # The probe, its response, and the echo request and reply that the agent cannot see.
-            assert other.probe_traffic_bytes(PEER) >= 2 * counted_bytes(41) + 2 * counted_bytes(36)
+            assert other.probe_traffic_bytes(PEER).total >= 2 * counted_bytes(41) + 2 * counted_bytes(36)
             other.watch({})
             other.watch({PEER: ONE})
-            assert other.probe_traffic_bytes(PEER) == 0, "the counter of a removed peer is deleted"
+            assert other.probe_traffic_bytes(PEER).total == 0, "the counter of a removed peer is deleted"

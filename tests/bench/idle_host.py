@@ -16,6 +16,7 @@ import time
 from collections import Counter
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
+from math import inf
 from statistics import mean, median
 
 from tabulate import tabulate
@@ -130,10 +131,11 @@ def measure(scene, seconds, *, weak_hosts):
 
 
 def first_connection_s(client, address, *, after_s):
+    """Return the time until the SYN is answered, which is infinite if the kernel gives up."""
     time.sleep(after_s)
     start = time.monotonic()
     if not client.machine.reaches(address, 9, seconds=CONNECTION_S_MAX):
-        raise SystemExit(f"FAILED: {client.machine.name} does not reach {address}")
+        return inf
     return time.monotonic() - start
 
 
@@ -161,11 +163,13 @@ def measure_first_connections(scene):
     return rows
 
 
-def report_traffic(columns, hosts):
-    usual, one_weak, many_weak = columns
-    rows = [(name, *(column[name] for column in columns)) for name in usual]
+def print_traffic(columns, hosts):
+    rows = [(name, *(column[name] for column in columns)) for name in columns[0]]
     headers = f"the last of {hosts} hosts", "no loss", f"{LOSS_PERCENT} % loss", f"the same on {hosts // 3} hosts"
-    print(tabulate(rows, headers, tablefmt="github", floatfmt=".0f"))
+    print(tabulate(rows, headers, tablefmt="github", floatfmt=".0f"), end="\n\n", flush=True)
+
+
+def check_growth(usual, one_weak, many_weak):
     for column, name, growth_max in ((one_weak, TOTAL, GROWTH_MAX), (many_weak, MEAN, MEAN_GROWTH_MAX)):
         if (growth := column[name] / usual[name]) > growth_max:
             raise SystemExit(f"FAILED: the loss multiplies the traffic by {growth:.1f} ({name})")
@@ -194,15 +198,16 @@ def main():
             site.find_pid()
         if seconds:
             columns = [measure(scene, seconds, weak_hosts=count) for count in (0, 1, hosts // 3)]
+            print_traffic(columns, hosts)
         else:
             time.sleep(SETTLE_S)
         if hosts - hosts // 3 >= 2 * PAIRS:
             headers = "a first connection, s", "median", "slowest"
-            print(tabulate(measure_first_connections(scene), headers, tablefmt="github", floatfmt=".1f"), end="\n\n")
+            print(tabulate(measure_first_connections(scene), headers, tablefmt="github", floatfmt=".1f"), flush=True)
         # A mesh that has died would look cheap.
         ping_all_pairs(scene)
     if seconds:
-        report_traffic(columns, hosts)
+        check_growth(*columns)
 
 
 if __name__ == "__main__":

@@ -69,6 +69,19 @@ def test_a_lossy_path_is_left_until_it_has_recovered(lab, old_source, old_index)
 
 
 @each_role
+def test_a_first_connection_gets_around_a_cut_of_an_idle_tunnel(lab, old_source, old_index):
+    relay, one, other = machines = lab.lan("relay", "one", "other")
+    share_secret(*machines)
+    start_mesh(*machines)
+    wait_for_path(one, other, via="direct")
+    old, new = downgrade_end(one, other, index=old_index, source=old_source)
+    wait_for_path(old, new, via="direct")
+    with dropping(one, f"ip saddr 192.0.2.3 {UDP}"):
+        assert new.reaches(addresses_of(old)[0], 9, seconds=60)
+        wait_for_path(old, new, via=relay.name)
+
+
+@each_role
 def test_a_private_network_that_comes_up_late_is_taken(lab, pair, old_source, old_index):
     one, two = pair
     lab.wire(one, "eth1=10.1.0.1/24", two, "eth1=10.1.0.2/24")

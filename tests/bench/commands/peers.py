@@ -53,12 +53,16 @@ class FollowingPeers(BusyPeers):
     def _send_on(self, _, frame):
         self._send(frame)
 
+    def _say_hello(self):
+        # While 0.7.0 is adjacent, WM_TEST_SOURCE may name an agent that fetches documents only if it gets this flag.
+        self._send(wire.Hello(1, 1, 1, next(self._versions), (wire.DOCUMENTS_FEATURE,)))
+
     async def _stay_linked(self, dial):
-        self._send(wire.Hello(1, 1, 1, next(self._versions)))
+        self._say_hello()
         while True:
             await self._link.read(self._hear)
             self._link = await _dial_until_answered(dial)
-            self._send(wire.Hello(1, 1, 1, next(self._versions)))
+            self._say_hello()
             self._send(wire.Digest(self._ranks(self._records.values())))
             for neighbour in self._neighbours.values():
                 neighbour.load([])

@@ -13,7 +13,7 @@ from weavemesh.policy.selector import EVERYTHING, Selector
 from weavemesh.policy.twins import MeshNetworks
 
 _QUOTED_MAX: Final = 20
-"""Maximum number of selectors of one kind that a remedy repeats."""
+"""Maximum number of selectors of one kind that a remedy repeats. A shortened list would admit too much."""
 _COMPARED_MAX: Final = 50
 """Maximum number of rules with negated selectors for the same ports whose pairs are compared."""
 
@@ -28,12 +28,14 @@ def false_exceptions(
     others = [
         peer for peer in peers if not (isinstance(peer, str) and peer in texts) and _admits_containers(peer, mesh)
     ]
-    negated = [*texts][:_QUOTED_MAX]
+    negated = [*texts]
     if not (others or negated[1:]):
         return
     exception = ",".join(negated)
-    selectors = [peer for peer in others if isinstance(peer, str) and selector_of(peer)][:_QUOTED_MAX]
-    if ANY in others or not others:
+    selectors = [peer for peer in others if isinstance(peer, str) and selector_of(peer)]
+    if max(len(negated), len(selectors)) > _QUOTED_MAX:
+        remedy = "join all exceptions with commas, and write them alone for `any`, or add them to each other selector"
+    elif ANY in others or not others:
         exception = ",".join(_corrected(text, known) for text in negated)
         remedy = f"write {json.dumps(exception)} as one item"
         if others:

@@ -2,6 +2,7 @@
 
 import re
 from collections.abc import Iterator
+from itertools import islice
 from typing import Final
 
 from weavemesh.policy.bare_words import KnownNames, Mistake, meant_labels, selection
@@ -12,7 +13,7 @@ _PLACEHOLDER: Final = re.compile(r"None|null|\*|[${<].*")
 _LIKE_PLACEHOLDER: Final = re.compile(r"|.*[*${<].*")
 _SYNTAX: Final = re.compile(r"""[|;]|[\w\s]#|^["'~]|["']$""")
 DOUBTS_MAX: Final = 20
-"""Maximum number of doubtful words of a selector, or values of a condition, to examine. Each message quotes all."""
+"""Maximum number of mistakes to report in the words of a selector or the values of a condition. Each quotes all."""
 NAME_KEYS: Final = ("name", "container", "container_name", "service", "hostname", "host", "node")
 _HOST_KEYS: Final = ("hostname", "host", "node")
 
@@ -44,8 +45,8 @@ def value_mistakes(policy: Policy, *, known: KnownNames) -> Iterator[Mistake]:
         for condition in pods.pods.requirements if pods.namespaces == EVERYTHING else ():
             if condition.key in NAME_KEYS and not known.has_own_key(condition.key):
                 is_subject = pods is policy.subject
-                names = condition.values[:DOUBTS_MAX]
-                yield from filter(None, (_name(condition, name, known=known, is_subject=is_subject) for name in names))
+                found = (_name(condition, value, known=known, is_subject=is_subject) for value in condition.values)
+                yield from islice(filter(None, found), DOUBTS_MAX)
 
 
 def _is_doubtful(value: str) -> bool:
@@ -86,17 +87,21 @@ def _words(value: str, *, at_spaces: bool) -> list[str]:
 
 def _name(condition: Requirement, value: str, *, known: KnownNames, is_subject: bool) -> Mistake | None:
     label = f"{condition.key}={value}"
-    sentence = f"`{condition}` is read as a label that no container has, not as"
+
+    def mistake(what: str, remedy: str) -> Mistake:
+        sentence = f"`{condition}` is read as a label that no container has, not as {what}"
+        return Mistake(sentence, remedy, guess=condition)
+
     if condition.key in _HOST_KEYS and value.lower() in known.hosts:
         remedy = f"give that host's containers the label {label}"
         if condition.operator == "In":
             remedy = f"write `{'for: ' * is_subject}host:{value}` in the mesh file for the host itself, or {remedy}"
-        return Mistake(f"{sentence} the host of that name", remedy, guess=condition)
+        return mistake("the host of that name", remedy)
     if meant := meant_labels(value, known=known, of_pods=False, by_value=False):
         what, labels = meant
         remedy = f"give it the label {label}"
         if labels and len(condition.values) == 1:
             selector, scope = selection(labels, is_negated=condition.operator == "NotIn", known=known)
             remedy = f"write `{selector}`{scope}, or {remedy}"
-        return Mistake(f"{sentence} {what}", remedy, guess=condition)
+        return mistake(what, remedy)
     return None

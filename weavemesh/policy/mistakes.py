@@ -6,7 +6,7 @@ The parser cannot refuse them, because stored and signed policies must keep thei
 import re
 from collections.abc import Iterable, Iterator, Sequence
 from ipaddress import ip_interface, ip_network
-from itertools import groupby
+from itertools import groupby, islice
 from typing import Any, Final
 
 from weavemesh.mesh.directory.model import CLUSTER_LABEL
@@ -39,8 +39,11 @@ def needs_names(policies: Iterable[Written]) -> bool:
 def words_of(written: Written) -> Iterator[tuple[Place, Requirement]]:
     """Yield the bare words of a policy in the short form. The formats of Kubernetes spell `Exists` out."""
     for place in _places(written):
-        selector = selector_of(place.text, in_rule=place.field in ("from", "to"))
-        yield from ((place, word) for word in bare_words(selector)[:DOUBTS_MAX])
+        yield from ((place, word) for word in _words_at(place))
+
+
+def _words_at(place: Place) -> list[Requirement]:
+    return bare_words(selector_of(place.text, in_rule=place.field in ("from", "to")))
 
 
 def mistakes(written: Written, *, known: KnownNames, mesh: MeshNetworks) -> Iterator[Mistake]:
@@ -56,7 +59,9 @@ def mistakes(written: Written, *, known: KnownNames, mesh: MeshNetworks) -> Iter
     # The remedy for a false exception replaces the whole list, so it comes before those for the list's words.
     for field, peers in _rules(written):
         yield from false_exceptions(field, peers, known=known, mesh=mesh)
-    yield from filter(None, (word_mistake(word, place, known=known) for place, word in words_of(written)))
+    for place in _places(written):
+        found = (word_mistake(word, place, known=known) for word in _words_at(place))
+        yield from islice(filter(None, found), DOUBTS_MAX)
     yield from value_mistakes(policy, known=known)
     yield from self_cancelling_rules(policy) if isinstance(policy, ShortFormPolicy) else ()
     yield from _subject_mistakes(policy.subject.pods)

@@ -24,6 +24,7 @@ RUNNING = {
     "proxy": {"app": "proxy"},
 }
 PRIVATE = '"!10.0.0.0/8", "!172.16.0.0/12", "!192.168.0.0/16"'
+HARMLESS = [f"a{number}" for number in range(30)]
 
 
 def short(subject="app=db", *, peers="app=web", direction="in"):
@@ -217,6 +218,26 @@ def test_a_remedy_says_that_the_label_selects_more_than_the_name(host, capsys):
     start(host, "replica", app="db")
     assert apply(host, short(peers="replica")) == 1
     assert "`from: app=db`, which selects all 2 containers" in " ".join(capsys.readouterr().err.split())
+
+
+@pytest.mark.parametrize(
+    ("peers", "words"),
+    [
+        (f'"name notin ({",".join(HARMLESS)},db)"', "not as a name"),
+        (f'"!{",!".join(HARMLESS)},!db.mesh.internal"', "not as the name of db"),
+    ],
+    ids=["values", "words"],
+)
+def test_a_mistake_after_many_harmless_words_is_refused(host, capsys, peers, words):
+    assert apply(host, short("app=wiki", peers=peers)) == 1
+    assert words in " ".join(capsys.readouterr().err.split())
+
+
+@pytest.mark.parametrize("other", ["any", "app=web"])
+def test_a_remedy_never_leaves_out_some_of_many_exceptions(host, capsys, other):
+    assert apply(host, short(peers=f"[{other}, {', '.join(f'env!={word}' for word in HARMLESS)}]")) == 1
+    printed = " ".join(capsys.readouterr().err.split())
+    assert "join all exceptions with commas" in printed and "env!=a1" not in printed
 
 
 def test_signed_mistakes_are_still_read_and_shown(host, capsys):

@@ -1,5 +1,6 @@
 """Input beyond a limit is refused before it costs time or memory, and input below it costs no more than its size."""
 
+import io
 import json
 import os
 import subprocess
@@ -14,6 +15,7 @@ from tests.unit.weavemesh import sample
 from tests.unit.weavemesh.cli.mesh_file_host import MeshFileHost
 from weavemesh.base.errors import UserError
 from weavemesh.cli.shared import policy_files
+from weavemesh.cli.shared.confirmation import confirm
 from weavemesh.config import options_file
 from weavemesh.containers.compose.files import refuse_huge
 from weavemesh.mesh.directory.requests import NameStatus
@@ -154,6 +156,13 @@ def test_an_endless_options_file_or_compose_file_is_refused(tmp_path):
     refuse_huge([tmp_path, tmp_path / "missing"])
 
 
+def test_a_long_answer_to_a_question_is_not_read_to_its_end(monkeypatch):
+    monkeypatch.setattr("sys.stdin", answer := io.StringIO("y" * 1_000_000))
+    with pytest.raises(UserError, match="answer yes"):
+        confirm(["this closes ssh"])
+    assert 0 < answer.tell() < 10_000
+
+
 def networks(count):
     blocks = [f"{address(4 * n)}/30" for n in range(count)]
     return with_rules([{"from": [*blocks, *(f"!{address(4 * n)}" for n in range(count))]}])
@@ -174,6 +183,14 @@ def negated_selectors(count):
 
 def doubtful_values(count):
     return with_rules("none", subject=f"app in ({','.join(f'a;{n}' for n in range(count))})")
+
+
+def many_names(count):
+    return with_rules("none", subject=f"name in ({','.join(f'{kind}{n}' for n in range(count) for kind in 'ac')})")
+
+
+def many_words(count):
+    return with_rules("none", subject=",".join(f"{kind}{n}" for n in range(count) for kind in "ac"))
 
 
 def names_for_labels(count):
@@ -197,7 +214,17 @@ def calls_of(act):
 
 @pytest.mark.parametrize(
     "shape",
-    [policies, networks, repeated_networks, rules_of_each_family, negated_selectors, doubtful_values, names_for_labels],
+    [
+        policies,
+        networks,
+        repeated_networks,
+        rules_of_each_family,
+        negated_selectors,
+        doubtful_values,
+        many_names,
+        many_words,
+        names_for_labels,
+    ],
 )
 def test_twice_the_input_takes_about_twice_the_calls(host, tmp_path, shape):
     def cost(count):

@@ -10,6 +10,7 @@ from weavemesh.containers.compose.causes import refuse_grave, warnings
 from weavemesh.containers.compose.disk import Content
 from weavemesh.containers.compose.notes import notes, unprotected
 from weavemesh.containers.compose.placement import Placement
+from weavemesh.containers.compose.project import Project
 
 FIXED = {"networks": {"fixed": {"ipv4_address": "192.168.77.5"}}}
 PUBLISHED = {"ports": [{"published": "5432"}]}
@@ -84,6 +85,19 @@ def test_what_assumes_one_host_is_named_only_across_hosts(web, db, words):
 )
 def test_what_works_across_hosts_gets_no_note(web, db):
     assert noted(web, db, "web") == []
+
+
+def test_of_a_range_of_ports_only_those_in_the_settings_are_searched_for(monkeypatch):
+    patterns, mentions = [], Project.mentions
+
+    def recording(self, service, pattern):
+        patterns.append(pattern)
+        return mentions(self, service, pattern)
+
+    monkeypatch.setattr(Project, "mentions", recording)
+    db = {"ports": [{"published": str(port)} for port in range(5000, 6000)]}
+    (note,) = noted({"environment": {"DB": "host.docker.internal:5432"}}, db, "web")
+    assert "publishes port 5432 of db" in note and len(patterns) < 100
 
 
 @pytest.mark.parametrize(

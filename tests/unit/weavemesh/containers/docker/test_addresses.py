@@ -315,3 +315,12 @@ async def test_a_container_routes_the_mesh_through_its_own_interface(ipv6):
         routes = (await host.ask("NetworkDriver.Join", EndpointID="e"))["StaticRoutes"]
         ranges = [str(network) for network in host.addresses.mesh()]
         assert [route["Destination"] for route in routes if "NextHop" in route] == (ranges if ipv6 else ranges[:1])
+
+
+@pytest.mark.usefixtures("dockerd")
+async def test_a_deeply_nested_request_is_refused_and_not_taken_for_a_bug():
+    body = b'{"Unknown": ' + b"[" * 100_000 + b"]" * 100_000 + b"}"
+    async with docker_host() as host:
+        answer = await host.plugin.answer(HttpRequest("POST", "/IpamDriver.RequestAddress", "", body))
+        assert answer.status == 400 and "recursion" in json.loads(answer.body)["Err"]
+        assert not host.allocated()

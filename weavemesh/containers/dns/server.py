@@ -27,7 +27,7 @@ from weavemesh.base.connection_limit import oldest_of_largest_user
 from weavemesh.base.types import IPAddress
 from weavemesh.base.unix_socket import accept_connection
 from weavemesh.containers.dns import cnames, cookies
-from weavemesh.containers.dns.client_queues import TASK_S, ClientQueues, socket_share
+from weavemesh.containers.dns.client_queues import TASK_S, TURN_S, ClientQueues, socket_share
 from weavemesh.containers.dns.forwarder import Forwarder
 from weavemesh.containers.dns.last_responses import LastResponses
 from weavemesh.containers.dns.other_hosts import OtherHosts
@@ -60,7 +60,9 @@ signature.
 _READ_BATCH_MAX: Final = 1024
 """Reading must outpace answering, so that a flood fills its own queue instead of the shared socket."""
 _UNQUEUED_MAX: Final = 32
-"""Number of queries at the start of a batch that get their stored responses at once, if no other query waits."""
+"""Number of queries at the start of a batch that get their stored responses at once, if no other query waits.
+This lasts at most TURN_S, because it takes time to allow the addresses in a large response.
+"""
 _SO_MEMINFO: Final = 55
 _DROPS: Final = 8
 """Index of the drop counter in the result of SO_MEMINFO (SK_MEMINFO_DROPS in linux/sock_diag.h)."""
@@ -150,12 +152,13 @@ class Server:
                         self._queues.cancel_pending()
 
     def _read_datagrams(self, datagrams: socket.socket, group: asyncio.TaskGroup) -> None:
-        queues = self._queues
+        queues, ends_at = self._queues, time.monotonic() + TURN_S
         try:
             for count in range(_READ_BATCH_MAX):
                 wire, source = datagrams.recvfrom(_QUERY_BYTES_MAX)
                 datagram = wire, source, datagrams, group
-                if count >= _UNQUEUED_MAX or queues.count or not self._repeat(datagram, time.monotonic()):
+                may_repeat = count < _UNQUEUED_MAX and not queues.count and (now := time.monotonic()) < ends_at
+                if not (may_repeat and self._repeat(datagram, now)):
                     queues.put(source[0], datagram)
             # The batch is full, so the socket may have overflowed.
             before, self._kernel_drops = self._kernel_drops, sum(map(_drops, self._sockets))

@@ -13,7 +13,9 @@ from tests.toolkit.waiting import until
 from weavemesh.linux.netlink.nflog import LoggedPacket
 from weavemesh.linux.netlink.nfqueue import QueuedPacket
 from weavemesh.policy.domains import reader, table
+from weavemesh.policy.domains.patterns import patterns_of
 from weavemesh.policy.domains.reader import Reader
+from weavemesh.policy.domains.sets import DomainSets
 
 POD, RESOLVER = (IPv4Address("10.32.0.2"), 40000), (IPv4Address("192.0.2.53"), 53)
 
@@ -126,3 +128,14 @@ async def test_a_response_of_the_agents_own_server_counts_for_a_later_policy():
         await until(lambda: learned)
         task.cancel()
     assert learned[0][:2] == (POD[0].packed, "1.example.com")
+
+
+def test_a_name_is_split_once_however_many_addresses_it_has(tmp_path):
+    dns_reader = Reader(DomainSets(tmp_path, table="wm"), on_dropped=None)
+    dns_reader.set_pods([POD[0]], held=[POD[0]])
+    records = [dns.record(b"\xc0\x0c", 1, dns.NETWORKS[4][number].packed) for number in range(1, 1000)]
+    response = dns.response(dns.question("a." * 110 + "example.org"), records)
+    patterns_of.cache_clear()
+    dns_reader.allow(str(POD[0]), response, asked_at=0, is_repeated=False)
+    assert dns_reader.name_asked(POD[0], dns.NETWORKS[4][1])
+    assert patterns_of.cache_info().misses == 1

@@ -16,6 +16,8 @@ from tests.toolkit.agent import logged_internal_errors
 from tests.toolkit.changing_dns import address, first_packet_passes, look_up
 from tests.toolkit.lab import Lab, wait_until
 from tests.toolkit.multicast import Member
+from weavemesh.linux import claims
+from weavemesh.linux.netlink import conntrack
 
 pytestmark = [pytest.mark.root, pytest.mark.timeout(600)]
 
@@ -138,3 +140,12 @@ def test_a_response_that_only_claims_to_be_the_agents_allows_nothing(site):
     assert received == {address(30_002), address(30_003)}
     assert pay.call(lambda: first_packet_passes(address(30_002)))
     assert not pay.call(lambda: first_packet_passes(address(30_003), seconds=0.2))
+
+
+def test_another_programs_packet_with_the_mark_of_a_resent_response_is_tracked(site):
+    """Calico and Cilium use the same bits, and NAT does not apply to an untracked packet."""
+    host, _ = site
+    with host.call(lambda: socket.socket(type=socket.SOCK_DGRAM)) as other:
+        other.setsockopt(socket.SOL_SOCKET, socket.SO_MARK, claims.RESENT)
+        other.sendto(b"x", (OUTSIDE, 4789))
+    assert host.call(lambda: conntrack.connections(lambda connection: connection.port == 4789))

@@ -65,7 +65,8 @@ _RATE_S: Final = 10
 """Idle time after which the kernel discards a pod's rate limiter."""
 _NO_RECORDS: Final = *nft.l4proto("udp"), *nft.carried(14, bytes(2))
 """Matches UDP responses without answer records, which is what most names on a search list get."""
-_RESENT: Final = nft.meta_mark(claims.RESENT, claims.RELAYED_MARK.mask), nft.NOTRACK
+_RESENT: Final = nft.meta_mark(claims.RESENT, claims.RELAYED_MARK.mask), nft.match("udp sport", DNS_PORT), nft.NOTRACK
+"""The port spares the packets of other programs that use the same bits of the mark."""
 
 
 class _Version(Struct, frozen=True):

@@ -350,9 +350,10 @@ def _stream_cause(peer: PeerStatus, *, port: int) -> tuple[str, str, str]:
     if (peer.via, peer.transport) == ("direct", "udp"):
         # The peer has a direct UDP path, so the stream is only used to reach its relay.
         ports = f"ports {RELAY_PORTS[0]} to {RELAY_PORTS[-1]} of the relay"
-    elif peer.firewall_drop is not None:
+        return cause, f"open UDP {ports} and let its firewall forward these packets", ports
+    if peer.firewall_drop is not None:
         return cause, peer.firewall_drop, ports
-    elif peer.direct_loss == 1:
+    if peer.direct_loss == 1:
         cause, action = "UDP passes, but WireGuard is blocked", "have the firewall allow WireGuard on"
     elif peer.direct_loss:
         cause, action = "UDP loses many packets", "look for a faulty link or a rate limit on"

@@ -19,7 +19,7 @@ from weavemesh.mesh.limits.codes import SENDS_TOO_MUCH
 from weavemesh.mesh.peers.codes import COPIED_HOST, DUPLICATE_IDENTITY, WRONG_CLOCK
 from weavemesh.operations.status import codes, explain, text
 from weavemesh.operations.status.diagnose import PROBLEMS_MAX
-from weavemesh.operations.status.report import IpamGone, IpamPending
+from weavemesh.operations.status.report import IpamGone, IpamPending, StreamStatus
 from weavemesh.policy.codes import POLICIES_OUTDATED
 
 OURS, SECOND, THIRD = sample.peers()
@@ -293,3 +293,11 @@ def test_only_some_shared_names_are_shown():
     assert "Note: n2 is the name of" in shown and "and 493 more" in shown
     crowd = replace(dns, shared_names={"ci": tuple(letter * 16 for letter in "uvwxyz")})
     assert "ci is the name of 6 hosts" in text.overview(replace(report_of(), dns=crowd))
+
+
+def test_the_remedy_for_a_stream_to_a_relay_covers_its_ports_and_its_forwarding():
+    stream = StreamStatus(
+        peer=SECOND.name, address="192.0.2.2:6783", outbound=True, since_s=60, is_needed=True, is_expected=False, port=1
+    )
+    (problem,) = report_of(router=replace(sample.router(), streams=(stream,))).problems
+    assert problem.remedy.startswith("open UDP ports 26783 to 26910 of the relay and let its firewall forward")

@@ -22,6 +22,7 @@ from weavemesh.base.errors import UserError
 from weavemesh.base.request import Changed, Nothing, Poll, Request
 from weavemesh.config.agent_config import TARGETS_MAX
 from weavemesh.mesh.control.requests import CONNECT, ConnectRequest
+from weavemesh.mesh.directory.document import UNPACKED_BYTES_MAX
 from weavemesh.mesh.directory.requests import NAMES, NamesQuery
 from weavemesh.operations.status.requests import BRIEF, REPORT, STATUS
 from weavemesh.policy.requests import APPLY, ApplyRequest
@@ -62,9 +63,15 @@ def test_queries_have_only_fields_that_arrive_unchanged():
             assert field.required or not field.default, request.path
 
 
-def test_a_thousand_large_policies_fit_into_a_request(tmp_path):
-    request = ApplyRequest(documents=({"spec": "x" * 8192},) * 1000)
-    assert len(asked(tmp_path, lambda agent: agent.ask(APPLY, request)).policies) == 1000
+def test_all_policies_that_a_host_can_have_fit_into_a_request_and_far_more_get_a_clear_error(tmp_path):
+    documents = ({"spec": "x" * (UNPACKED_BYTES_MAX // 1000)},) * 1000
+
+    def ask(agent):
+        with pytest.raises(UserError, match="the request is larger than"):
+            agent.ask(APPLY, ApplyRequest(documents=documents * 30))
+        return agent.ask(APPLY, ApplyRequest(documents=documents))
+
+    assert len(asked(tmp_path, ask).policies) == 1000
 
 
 def test_client_waits_for_a_starting_agent(tmp_path):

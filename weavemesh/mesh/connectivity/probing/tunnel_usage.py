@@ -99,6 +99,12 @@ class _Reading(Struct, frozen=True):
         received = self.packets.received - earlier.packets.received - (self.probes.received - earlier.probes.received)
         return sent > MESSAGE_BYTES >= received
 
+    def is_only_handshake_since(self, earlier: "_Reading") -> bool:
+        """Return whether the tunnel has sent only handshakes, and perhaps probes over a session that is still valid."""
+        sent = self.packets.sent - earlier.packets.sent
+        probes = self.probes.sent - earlier.probes.sent
+        return 0 in (sent % INITIATION_BYTES, (sent - probes) % INITIATION_BYTES)
+
     def traffic_bytes_since(self, earlier: "_Reading") -> int:
         """Return the bytes that the tunnel has carried since an earlier reading, apart from probes."""
         packet_bytes = self.packets.sent + self.packets.received - earlier.packets.sent - earlier.packets.received
@@ -170,7 +176,6 @@ class TunnelUsage:
             if now < traffic.used_until or (now < traffic.trickles_until and has_recent_loss(name)):
                 used.add(name)
             elif reading.is_unanswered_since(earlier):
-                sent_bytes = counts.sent - earlier.packets.sent
-                unanswered.append(TrafficUnanswered(name, is_only_handshake=sent_bytes % INITIATION_BYTES == 0))
+                unanswered.append(TrafficUnanswered(name, is_only_handshake=reading.is_only_handshake_since(earlier)))
         self.is_any_used = bool(used)
         return Usage(frozenset(used), tuple(unanswered))

@@ -81,6 +81,9 @@ def test_reset_counters_and_new_peers_do_not_count_as_use():
         pytest.param(ByteCounts(SYN + INITIATION, 0), ProbeBytes(), TrafficUnanswered(A), id="an old session"),
         pytest.param(ByteCounts(INITIATION, 0), ProbeBytes(), TrafficUnanswered(A, True), id="no session"),
         pytest.param(
+            ByteCounts(PROBE + INITIATION, 0), ProbeBytes(PROBE), TrafficUnanswered(A, True), id="a probe's handshake"
+        ),
+        pytest.param(
             ByteCounts(SYN + PROBE, PROBE),
             ProbeBytes(PROBE, PROBE, 2 * ECHO),
             TrafficUnanswered(A),

@@ -4,7 +4,7 @@ import pytest
 
 from tests.simulation.path_simulator import DIRECT, PathSimulator
 from tests.toolkit.simulator import each_seed
-from weavemesh.mesh.connectivity import timing
+from weavemesh.mesh.connectivity import events, timing
 from weavemesh.mesh.connectivity.probing import probe_schedule
 
 HOSTS = 4
@@ -95,6 +95,32 @@ def test_a_first_packet_makes_another_relay_or_tcp_take_over(fault, is_client_fi
     sim.part([client], [sim.by_name[sim.via(client, server)]] if fault == "its relay" else others)
     sim.run(1)
     sim.send_datagram(client, server)
+    sim.run(CONNECTED_S_MAX)
+    assert sim.packets_pass(client, server) and sim.packets_pass(server, client)
+
+
+@pytest.mark.parametrize("has_traffic", [True, False], ids=["a packet", "only a probe"])
+@each_client
+@each_seed(5, quick=1)
+def test_only_traffic_hastens_the_stream_between_hosts_without_a_control_link(has_traffic, is_client_first, seed):
+    """Otherwise all peers of a host that has lost UDP would dial it at once."""
+    sim, client, server = idle_mesh(seed, is_client_first=is_client_first)
+    pair = frozenset((client.index, server.index))
+    sim.missing_links = {pair}
+    # By chance, a relay over TCP could come first.
+    for host in sim.hosts:
+        host.forwards = False
+    sim.update_peers(client)
+    sim.update_peers(server)
+    sim.part([server], [host for host in sim.hosts if host is not server])
+    sim.run(1)
+    if has_traffic:
+        sim.send_datagram(client, server)
+    else:
+        sim.feed(client, events.TrafficUnanswered(server.name, is_only_handshake=True))
+    sim.run_until(lambda: sim.via(client, server) is None, at_most_s=3, step_s=0.05)
+    sim.run(timing.STREAM_AFTER_S + 0.5)
+    assert (pair in sim.streams) == has_traffic
     sim.run(CONNECTED_S_MAX)
     assert sim.packets_pass(client, server) and sim.packets_pass(server, client)
 

@@ -50,7 +50,7 @@ SIGNALS_PER_SECOND = 10.0
 RELAY_AFTER_S = 0.3
 """Time without a path after which relays are tried."""
 STREAM_AFTER_S = 1.5
-"""Time without a path after which streams are dialled alongside outbound control links."""
+"""Time without a path after which streams are dialled alongside outbound control links, or for a first packet."""
 ANY_STREAM_AFTER_S = 3.0
 """Time without a path after which streams are dialled to other hosts too."""
 LAST_ENDPOINT_HEAD_START_S = 0.3

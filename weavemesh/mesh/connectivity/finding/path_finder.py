@@ -306,7 +306,7 @@ class PathFinder:
             case events.TunnelStalled():
                 self._tunnel_stalled(path, now)
             case events.TrafficUnanswered():
-                path.awaited_until = now + timing.AWAITED_FOR_S
+                path.note_unanswered_traffic(now, is_only_handshake=event.is_only_handshake)
             case events.TunnelTested():
                 self._trials.tunnel_tested(path, event, now)
             case events.CheckReceived(source=source):

@@ -333,6 +333,8 @@ class PeerPath(Struct):
     """Until when a return of the failed path means that a firewall had forgotten it."""
     awaited_until: float = 0.0
     """Until when somebody is taken to be waiting for the tunnel, although it is not in use."""
+    traffic_waits_until: float = 0.0
+    """The same, but only if this host has seen the traffic itself. Neither probes nor the peer's signals set it."""
 
     # These fields belong to the activities. A time is None while nothing is due.
     search: Search | None = None
@@ -509,6 +511,11 @@ class PeerPath(Struct):
             interval_s = timing.REFRESH_WITHOUT_NAT_S
         # The time is rounded down to a whole second, so that the checks to many peers share a wake-up.
         self.refresh_at = now // 1 + interval_s
+
+    def note_unanswered_traffic(self, now: float, *, is_only_handshake: bool) -> None:
+        self.awaited_until = now + timing.AWAITED_FOR_S
+        if not is_only_handshake:
+            self.traffic_waits_until = self.awaited_until
 
     def note_silence_after_pause(self, now: float) -> None:
         """Note that a firewall may have forgotten the path, if its tunnel had paused before it stopped answering.

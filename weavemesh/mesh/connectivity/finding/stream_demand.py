@@ -36,7 +36,9 @@ class StreamDemand:
         is_due = path.peer_wants_fallback(now) and self._table.is_down_for(path, timing.STREAM_AFTER_S, now)
         if not path.enters_stream and (not is_due or self._leaves_dialling_to_peer(path, now)):
             return
-        is_last_resort = self._table.is_down_for(path, timing.ANY_STREAM_AFTER_S, now)
+        # A host that has lost UDP soon searches on all its tunnels. Waiting traffic gets its stream before that rush.
+        wait_s = timing.STREAM_AFTER_S if now < path.traffic_waits_until else timing.ANY_STREAM_AFTER_S
+        is_last_resort = self._table.is_down_for(path, wait_s, now)
         self.dial(path, for_peer=path.name, is_last_resort=is_last_resort, now=now)
 
         to_relays = [self._paths[relay] for relay in path.relays.announced if relay in self._paths]

@@ -35,6 +35,7 @@ from weavemesh.mesh.directory import document
 from weavemesh.mesh.directory.model import Labels, split_labels
 from weavemesh.mesh.directory.nodes import NodePeer, NodeTable
 from weavemesh.mesh.directory.service import Directory
+from weavemesh.mesh.directory.sizes import UNPACKED_BYTES_MAX
 from weavemesh.mesh.peers.config_summary import ConfigSummary
 from weavemesh.mesh.peers.summary import summary_of
 from weavemesh.mesh.peers.table import PeerTable
@@ -409,7 +410,7 @@ class PolicySources(Service):
         Raises UserError, and changes nothing, if a policy is invalid or the policies are too large to publish.
         """
         kept = self._local()
-        if len(msgspec.json.encode(documents)) > document.UNPACKED_BYTES_MAX:
+        if len(msgspec.json.encode(documents)) > UNPACKED_BYTES_MAX:
             raise too_many_policies()
         outcomes: dict[str, Outcome] = {}
         exceptions = 0
@@ -636,7 +637,7 @@ def _readable(content: bytes | None) -> Policies:
         objects = msgspec.json.decode(content or b"[]", type=tuple[msgspec.Raw, ...])
     except (msgspec.DecodeError, RecursionError):
         return Policies()
-    if len(objects) > document.UNPACKED_BYTES_MAX // OBJECT_BYTES_MIN:
+    if len(objects) > UNPACKED_BYTES_MAX // OBJECT_BYTES_MIN:
         return Policies()
     return Policies(Source(objects).read(LOCAL)[0])
 

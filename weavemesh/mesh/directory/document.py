@@ -23,6 +23,7 @@ from gossip import DOCUMENT_BYTES_MAX
 from weavemesh.mesh.directory import model
 from weavemesh.mesh.directory.model import FIRST_MAX, KINDS, Entry, Kind, Labels, Name, Namespace, Ports, split_labels
 from weavemesh.mesh.directory.names import EXPORT_SUFFIX
+from weavemesh.mesh.directory.sizes import ATTACHMENT_BYTES_MAX, POLICIES_BYTES_MAX, UNPACKED_BYTES_MAX
 
 ENTRIES_MAX: Final = 1024
 """Maximum number of entries that one host can publish. Kubernetes recommends at most 110 pods per node."""
@@ -32,15 +33,6 @@ DETAILS_MAX: Final = 128 * ENTRIES_MAX
 Labels and ports that several entries share are encoded once but counted once per entry, because receivers process every
 entry separately.
 """
-UNPACKED_BYTES_MAX: Final = 256 * 1024
-"""Maximum decompressed size of each part of a document. A typical document needs about 100 bytes per pod."""
-POLICIES_BYTES_MAX: Final = 24 * 1024
-"""Maximum compressed size of the network policies in a document.
-
-This is enough for a few hundred policies, and leaves room in the document for the names and labels of the host's pods.
-"""
-ATTACHMENT_BYTES_MAX: Final = 20 * 1024
-"""Maximum compressed size of one attachment."""
 
 STOPPED: Final = "stopped"
 """The `kind` under which a document lists containers that are stopped or whose labels are not known yet."""

@@ -17,7 +17,7 @@ from weavemesh.base import node_remedies
 from weavemesh.base.errors import UserError
 from weavemesh.base.formatting import abridged, printable
 from weavemesh.base.own_pod import with_node_note
-from weavemesh.mesh.directory.document import UNPACKED_BYTES_MAX
+from weavemesh.mesh.directory.sizes import UNPACKED_BYTES_MAX
 from weavemesh.policy.formats import file_syntax
 from weavemesh.policy.formats.fields import SENTENCE_CHARACTERS_MAX, PolicyInvalid
 from weavemesh.policy.formats.read import Written, count_exceptions, display_name, read, split, too_many_policies

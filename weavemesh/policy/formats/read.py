@@ -7,8 +7,8 @@ from typing import Any, Final, NamedTuple, assert_never
 from msgspec.structs import replace
 
 from weavemesh.base.errors import UserError
-from weavemesh.mesh.directory.document import POLICIES_BYTES_MAX, UNPACKED_BYTES_MAX
 from weavemesh.mesh.directory.model import CLUSTER_LABEL
+from weavemesh.mesh.directory.sizes import POLICIES_BYTES_MAX, UNPACKED_BYTES_MAX
 from weavemesh.policy import model
 from weavemesh.policy.cluster_scope import in_cluster, names_nodes, with_plain_hosts
 from weavemesh.policy.formats.fields import PolicyInvalid

@@ -22,8 +22,8 @@ from weavemesh.base.errors import UserError
 from weavemesh.base.request import Changed, Nothing, Poll, Request
 from weavemesh.config.agent_config import TARGETS_MAX
 from weavemesh.mesh.control.requests import CONNECT, ConnectRequest
-from weavemesh.mesh.directory.document import UNPACKED_BYTES_MAX
 from weavemesh.mesh.directory.requests import NAMES, NamesQuery
+from weavemesh.mesh.directory.sizes import UNPACKED_BYTES_MAX
 from weavemesh.operations.status.requests import BRIEF, REPORT, STATUS
 from weavemesh.policy.requests import APPLY, ApplyRequest
 

@@ -7,8 +7,9 @@ import msgspec
 import pytest
 from msgspec.structs import replace
 
-from weavemesh.mesh.directory.document import ENTRIES_MAX, UNPACKED_BYTES_MAX, DocumentInvalid, decode, encode, weight
+from weavemesh.mesh.directory.document import ENTRIES_MAX, DocumentInvalid, decode, encode, weight
 from weavemesh.mesh.directory.model import FIRST_MAX, Entry, NamedPort, container_entry, usable_labels
+from weavemesh.mesh.directory.sizes import UNPACKED_BYTES_MAX
 
 FIRST = IPv4Address("10.32.0.1")
 LABELS = {"app.kubernetes.io/name": "web", "tier": "frontend"}

@@ -30,7 +30,7 @@ install_pinned_packages() {
 }
 
 stamp=.venv/.made-from
-want=$(cat constraints.txt pyproject.toml | sha256sum | cut -d' ' -f1)
+want=$({ python3 -V; cat constraints.txt pyproject.toml; } | sha256sum | cut -d' ' -f1)
 if [ "$(cat "$stamp" 2>/dev/null)" != "$want" ]; then
     say "creating .venv"
     rm -rf .venv

@@ -563,7 +563,8 @@ def _cluster_name(text: str) -> str:
 
 
 def _datapath(text: str) -> Datapath:
-    return _one_of("datapath", text, get_args(Datapath))
+    choices: tuple[Datapath, ...] = get_args(Datapath)
+    return _one_of("datapath", text, choices)
 
 
 def _dns_domain(text: str) -> str:
@@ -574,7 +575,8 @@ def _dns_domain(text: str) -> str:
 
 
 def _log_level(text: str) -> LogLevel:
-    return _one_of("log_level", text, get_args(LogLevel))
+    choices: tuple[LogLevel, ...] = get_args(LogLevel)
+    return _one_of("log_level", text, choices)
 
 
 _ChoiceT = TypeVar("_ChoiceT", bound=str)

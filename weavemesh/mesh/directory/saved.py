@@ -44,8 +44,9 @@ def _split(entry: Entry) -> object:
     if more_labels or len(entry.ports) > FIRST_MAX:
         fields |= {"more_labels": more_labels, "more_ports": entry.ports[FIRST_MAX:]}
     # While 0.7.0 is adjacent, a description is stored where that release looks for it. It ignores the new fields.
-    if description := fields.pop("description"):
-        description = replace(description, neighbors=None)
+    del fields["description"]
+    if entry.description:
+        description = replace(entry.description, neighbors=None)
         if description.program == "docker":
             fields["docker"] = description
         else:

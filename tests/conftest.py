@@ -60,9 +60,11 @@ def pytest_itemcollected(item):
         item.add_marker("quick")
 
 
-def pytest_collection_finish():
+def pytest_collection_finish(session):
     """Modules and test items live until the end, so the garbage collector need not visit them again."""
     gc.freeze()
+    # Hypothesis asks the collector what refers to its own generator, and the collector overlooks frozen objects.
+    session.config.addinivalue_line("filterwarnings", "ignore:It looks like `register_random` was passed an object")
 
 
 def pytest_addoption(parser):

@@ -319,7 +319,8 @@ async def test_a_container_routes_the_mesh_through_its_own_interface(ipv6):
 
 @pytest.mark.usefixtures("dockerd")
 async def test_a_deeply_nested_request_is_refused_and_not_taken_for_a_bug():
-    body = b'{"Unknown": ' + b"[" * 100_000 + b"]" * 100_000 + b"}"
+    # Since Python 3.14, only the size of the stack limits the decoder's depth.
+    body = b'{"Unknown": ' + b"[" * 1_000_000 + b"]" * 1_000_000 + b"}"
     async with docker_host() as host:
         answer = await host.plugin.answer(HttpRequest("POST", "/IpamDriver.RequestAddress", "", body))
         assert answer.status == 400 and "recursion" in json.loads(answer.body)["Err"]

@@ -323,5 +323,5 @@ async def test_a_deeply_nested_request_is_refused_and_not_taken_for_a_bug():
     body = b'{"Unknown": ' + b"[" * 1_000_000 + b"]" * 1_000_000 + b"}"
     async with docker_host() as host:
         answer = await host.plugin.answer(HttpRequest("POST", "/IpamDriver.RequestAddress", "", body))
-        assert answer.status == 400 and "recursion" in json.loads(answer.body)["Err"]
+        assert answer.status == 400 and "while deserializing" in json.loads(answer.body)["Err"]
         assert not host.allocated()

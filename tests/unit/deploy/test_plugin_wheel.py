@@ -33,7 +33,7 @@ for module, names in {
 }.items():
     for name in names.split():
         vars(module).pop(name, None)
-del sys.modules["selectors"]  # socket has imported it, and it has chosen epoll
+sys.modules.pop("selectors", None)  # if socket has imported it, it has chosen epoll
 sys.platform = "darwin"
 sys.modules["_scproxy"] = types.SimpleNamespace(_get_proxy_settings=dict, _get_proxies=dict)  # urllib needs it there
 

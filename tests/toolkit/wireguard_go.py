@@ -23,7 +23,8 @@ SUITES = {"old": "bookworm", "current": "trixie"}
 SELECTED = os.environ.get("WM_TEST_WIREGUARD_GO")
 _PROGRAM = "usr/bin/wireguard-go"
 _SO_RCVBUFFORCE = 33
-_SYS_PIDFD_GETFD = 438
+_SYS_PIDFD_OPEN, _SYS_PIDFD_GETFD = 434, 438
+"""Many builds of Python lack `os.pidfd_open`."""
 
 
 def environment_for(version):
@@ -58,12 +59,13 @@ def enlarge_queues(machine):
 
 
 def _enlarge_socket_buffers(pid):
-    with open(os.pidfd_open(pid)) as process:
+    syscall = ctypes.CDLL(None).syscall
+    with open(syscall(_SYS_PIDFD_OPEN, pid, 0)) as process:
         for path in Path(f"/proc/{pid}/fd").iterdir():
             if not path.is_socket():
                 continue
             # This fails for a connection to the control socket that has just ended.
-            if (copy := ctypes.CDLL(None).syscall(_SYS_PIDFD_GETFD, process.fileno(), int(path.name), 0)) >= 0:
+            if (copy := syscall(_SYS_PIDFD_GETFD, process.fileno(), int(path.name), 0)) >= 0:
                 with socket.socket(fileno=copy) as shared:
                     shared.setsockopt(socket.SOL_SOCKET, _SO_RCVBUFFORCE, 1 << 25)
 

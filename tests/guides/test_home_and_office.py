@@ -252,9 +252,8 @@ def test_only_a_device_with_internet_reaches_public_addresses(home, options):
         for address in (PUBLIC, PUBLIC6, *closed):
             is_open = bool(options) and address not in closed
             assert phone.answers(address, seconds=10 if is_open else 0.3) == is_open, address
-            assert ("egress is allowed" in host1.weavemesh("why", "phone", address, "tcp/80").stdout) == is_open, (
-                address
-            )
+            why = host1.weavemesh("why", "phone", address, "tcp/80").stdout
+            assert ("egress is allowed" in why and "ingress is denied" not in why) == is_open, why
         if options:
             apply(
                 host1,

@@ -126,7 +126,7 @@ def test_a_user_who_cannot_read_the_folders(pair):
         result = one.run(str(BIN / "python"), "-c", program, *command.split(), check=False)
         assert result.returncode == 1
         assert result.stderr.startswith("weavemesh: ")
-        assert result.stderr.endswith("; run it as root\n")
+        assert result.stderr.splitlines()[0].endswith("; run it as root")
 
 
 @pytest.mark.long

@@ -183,6 +183,20 @@ def test_neither_a_restart_nor_a_new_address_takes_a_tunnel_off_its_private_netw
 
 
 @pytest.mark.long
+@each_seed(10)
+def test_a_tunnel_returns_to_an_equal_network_whichever_end_has_seen_it_fail(seed):
+    pair = Pair(seed)
+    first, second = pair.add_lan(slowness=0.5), pair.add_lan("10.2.0.0/24", is_up=False)
+    pair.start()
+    pair.send_data()
+    pair.assert_moves_to(first)
+    first.is_up, second.is_up = False, True
+    pair.assert_moves_to(second)
+    first.is_up = True
+    pair.assert_moves_to(first, within_s=200)
+
+
+@pytest.mark.long
 @each_seed(5)
 def test_a_lossy_private_network_is_left_until_it_has_recovered(seed):
     pair = Pair(seed)

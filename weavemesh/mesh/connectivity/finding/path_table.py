@@ -95,7 +95,7 @@ class PathTable:
         is_direct_again = new.kind is PathKind.DIRECT and path.current is not None and not path.works_directly
         if new != path.current:
             self._limit_next_move(path, new, now)
-            _replace_current(path, new, now)
+            _replace_current(path, new, now, is_down=not path.works or self._has_peer_left(path, new, now))
         elif now < path.reopened_by:
             path.history.firewall_until = now + timing.FIREWALL_KEPT_S
         path.down_since = None
@@ -136,6 +136,16 @@ class PathTable:
             path.open_until = now + self.timeouts.extend(timing.FIRST_PATH_OPEN_S)
         elif path.works and self.improves_network(path, new) and not path.is_first_path_open(now):
             path.history.note_better_network(now)
+
+    def _has_peer_left(self, path: PeerPath, new: Candidate, now: float) -> bool:
+        """Return whether the peer has seen the direct path fail first, and has taken the tunnel to another address.
+
+        Only the controlling end asks, because it alone can bring the tunnel back.
+        """
+        if path.endpoint is None or not (path.works_directly and path.trial is None and self.is_controlling(path)):
+            return False
+        has_moved = new.endpoint == path.device_endpoint and new.endpoint.address != path.endpoint.address
+        return has_moved and not (path.is_first_path_open(now) or self.improves_network(path, new))
 
     def _begin_direct_path(self, path: PeerPath, endpoint: Endpoint, now: float) -> None:
         history = path.history
@@ -276,14 +286,14 @@ class PathTable:
             self.set_endpoint(path)
 
 
-def _replace_current(path: PeerPath, new: Candidate, now: float) -> None:
+def _replace_current(path: PeerPath, new: Candidate, now: float, *, is_down: bool) -> None:
     """Replace the current path, and remember what its end says about the paths to this peer."""
     history = path.history
     if path.current is not None:
         _schedule_reapplying(path, now)
-        if not path.works:
+        if is_down:
             history.require_trials()
-    has_failed = not path.works or path.trial is not None
+    has_failed = is_down or path.trial is not None
     if path.kind is PathKind.DIRECT and has_failed and not path.has_former_endpoint:
         history.former = path.endpoint
     # The port does not matter, because a NAT may have changed it.

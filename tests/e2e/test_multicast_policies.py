@@ -114,4 +114,4 @@ def test_observed_policies_show_what_they_would_deny(pair):
     assert why("192.0.2.77", GROUP).startswith("192.0.2.77 is not a pod or container of the mesh")
     assert why("red", "239.9.9.9").startswith("no other pod or container has joined 239.9.9.9")
     assert f"`weavemesh why red {GROUP} udp/5000`" in why(GROUP, "red")
-    assert f"`weavemesh why red {GROUP_6} udp/53`" in why("red", f"[{GROUP_6}]:53")
+    assert why("red", f"[{GROUP_6}]:53").endswith("ask about udp/53\n")

@@ -29,6 +29,7 @@ _ROLES = {"client": 0, "near": 0, "far": 1}
 """The containers of a network, and the index of each one's host."""
 _SERVER = ("/programs/probe", "serve")
 _PORTMAP = "/usr/lib/cni/portmap"
+_OPEN_PORT = "iptables -I DOCKER-USER -p tcp --dport 80 -m conntrack --ctstate DNAT -j ACCEPT"
 _IGNORE_ICMP = "table ip wm_no_icmp { chain in { type filter hook input priority 0; meta l4proto icmp drop; }; }"
 _ADDRESS = re.compile(r"\b\d+(?:\.\d+){3}\b|\bf[de][0-9a-f]{2}:[0-9a-f:]+(?:%\w+)?")
 
@@ -192,6 +193,10 @@ class Site:
             import_image(podman)
             # The agent sets up Podman's network when it starts.
             podman.machine.restart_agent()
+            # These hosts also run Docker, whose chain FORWARD drops what is meant for Podman's published ports.
+            assert _OPEN_PORT in (SOURCE / "docs/reference/podman.md").read_text()
+            for protocol in ("tcp", "udp"):
+                podman.machine.run(*_OPEN_PORT.replace("tcp", protocol).split())
         # The restart must not disturb the next rows of the other networks.
         for scene in self._scenes.values():
             scene.wait_until_ready()

@@ -11,6 +11,7 @@ from tests.kubernetes.administrator import CREATE_SECRET, Administrator
 from tests.kubernetes.cluster import Cluster, cluster_name
 from tests.kubernetes.image import name_of, project_image
 from tests.kubernetes.installer import INSTALLERS
+from tests.kubernetes.plain import proxy_command
 from tests.kubernetes.pod import CLIENT_PAGE, get_from, start_pods, web
 from tests.kubernetes.product import Mesh
 from tests.kubernetes.release import released_image, released_manifest
@@ -125,6 +126,10 @@ def test_host_ports_pass_ufw_and_outlast_a_flush_and_a_restart(mesh):
     node = mesh.cluster.nodes["n1"].machine
     node.nft("flush ruleset")
     wait_for_port(mesh, EARLY, "early")
+    # In its mode nftables, kube-proxy does not notice the flush, and the next agent could not reach the API server.
+    services = mesh.cluster.nodes["n1"].services
+    services.stop("kube-proxy")
+    services.start("kube-proxy", *proxy_command("n1", mesh.cluster.installer))
     node.run("sed", "-i", "s/^ENABLED=.*/ENABLED=yes/", "/etc/ufw/ufw.conf")
     node.run("ufw", "default", "allow", "incoming")
     node.run("ufw", "--force", "enable")

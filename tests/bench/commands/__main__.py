@@ -97,6 +97,8 @@ def parse_options():
 
 def main():
     options = parse_options()
+    # A script's background job ignores SIGINT. Commands would inherit that, and `ui` would never end.
+    signal.signal(signal.SIGINT, signal.default_int_handler)
     lines = [line for line in LINES if re.match("|".join(options.patterns), line.title)]
     given = {name: value for name in Size._fields if (value := getattr(options, name)) is not None}
     is_one = given or options.keep or options.double is not None

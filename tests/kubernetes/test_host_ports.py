@@ -126,7 +126,7 @@ def test_host_ports_pass_ufw_and_outlast_a_flush_and_a_restart(mesh):
     node = mesh.cluster.nodes["n1"].machine
     node.nft("flush ruleset")
     wait_for_port(mesh, EARLY, "early")
-    # In its mode nftables, kube-proxy does not notice the flush, and the next agent could not reach the API server.
+    # In nftables mode, kube-proxy does not notice the flush, and the next agent could not reach the API server.
     services = mesh.cluster.nodes["n1"].services
     services.stop("kube-proxy")
     services.start("kube-proxy", *proxy_command("n1", mesh.cluster.installer))

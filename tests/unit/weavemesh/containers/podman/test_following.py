@@ -132,7 +132,9 @@ async def test_a_container_of_a_project_waits_for_the_projects_stopped_container
 async def test_a_pod_gets_a_new_containers_labels_from_the_event_alone(tmp_path, podman):
     podman.put(name="infra", Pod=POD, IsInfra=True)
     async with started(tmp_path) as agent:
-        await until(lambda: agent.entry().is_described)
+        containers = agent.services["PodmanPublisher"]._containers
+        # A list can describe the pod before the plugin reports it, and the report asks for another list.
+        await until(lambda: agent.entry().is_described and not containers.incomplete)
         assert (agent.entry().name, agent.entry().labels) == ("web", {"pod": "shop"})
         podman.may_list.clear()
         podman.announce("create", OTHER, PodID=POD, Attributes={"app": "cart"})

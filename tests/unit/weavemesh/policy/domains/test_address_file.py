@@ -3,7 +3,9 @@
 import asyncio
 import errno
 import os
+import threading
 
+from tests.toolkit.waiting import DEADLINE_S, until
 from weavemesh.base.state_directory import seal
 from weavemesh.policy.domains.address_file import AddressFile
 from weavemesh.policy.domains.learned import Record
@@ -44,14 +46,22 @@ def test_the_file_of_an_earlier_boot_is_replaced(tmp_path):
     assert read(tmp_path) == [TWO]
 
 
-async def test_what_is_added_while_it_is_rewritten_is_always_in_the_file(tmp_path):
+async def test_what_is_added_while_it_is_rewritten_is_always_in_the_file(tmp_path, monkeypatch):
+    is_syncing, may_finish = threading.Event(), threading.Event()
+
+    def slow_fsync(_):
+        is_syncing.set()
+        may_finish.wait(DEADLINE_S)
+
+    monkeypatch.setattr(os, "fsync", slow_fsync)
     file = AddressFile(tmp_path)
     file.add(records(ONE, TWO), now=10)
     async with asyncio.TaskGroup() as group:
         group.create_task(file.rewrite(records(TWO), now=10))
-        await asyncio.sleep(0)
+        await until(is_syncing.is_set)
         file.add(records(SIX), now=10)
         assert read(tmp_path) == [ONE, TWO, SIX]
+        may_finish.set()
     assert read(tmp_path) == [TWO, SIX]
     assert [path.name for path in tmp_path.iterdir()] == ["domains"]
 

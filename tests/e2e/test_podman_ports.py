@@ -13,6 +13,7 @@ from tests.toolkit.lab import wait_until
 from tests.toolkit.podman import IMAGE, podman_on
 from tests.toolkit.port_servers import REFUSED, SILENT, Servers, ask, exchange, socket_in
 from tests.toolkit.skips import require
+from weavemesh.operations.status.why import explain
 
 pytestmark = [pytest.mark.root, pytest.mark.long, pytest.mark.timeout(600)]
 
@@ -159,6 +160,14 @@ def test_ingress_rules_see_the_real_client(site):
     flows = host.weavemesh("flows").stdout
     assert OUTSIDE in flows and "127.0.0.1" in flows
     assert "ingress is denied" in host.weavemesh("why", OUTSIDE, "web", "tcp/90", check=False).stdout
+
+    # No policy protects the host, but `why` must not call the port open.
+    far, _ = site.other.add_container("far")
+    assert ask(far, addresses_of(host)[0], 8001).server == "web:91"
+    assert ask(far, addresses_of(host)[0], 8000, seconds=0.5).server in (SILENT, REFUSED)
+    left_to_web = "web publishes this port, so its own policies apply instead"
+    assert left_to_web in host.weavemesh("why", "stranger", "host", "tcp/8000", check=False).stdout
+    assert left_to_web in " ".join(explain(site.other.agent, "far", "host", ("tcp", 8000), other=host.agent))
 
     # Without the policies' table, the gate closes the container, although its ports are still translated.
     host.weavemesh("stop")

@@ -51,10 +51,10 @@ class HostAccess:
         return self._at_possible_host(client, server)
 
     def may_be_published(self, client: Endpoint, server: Endpoint, ingress: Decision) -> bool:
-        """Return whether a denial may not hold, because only the server's host knows its published ports."""
-        is_other_host = server.is_host and server.owner != self._own_name
-        is_exempt = self._port[1] is not None and client.is_mesh and not client.is_device
-        return is_other_host and ingress.allowed is False and is_exempt
+        """Return whether a verdict may not hold, because only the server's host knows its published ports."""
+        if not (server.is_host and server.owner != self._own_name and client.is_mesh and self._port[1] is not None):
+            return False
+        return ingress.allowed is True or (ingress.allowed is False and not client.is_device)
 
     def _at_own_address(self, client: Endpoint, host: Endpoint) -> Decision:
         """Decide for an address of this host other than its mesh address."""
@@ -108,6 +108,9 @@ class HostAccess:
         first = self._by_policies_of(client.owner, client, host) if client.is_device and client.owner else None
         if first is not None and (first.allowed is False or host.is_node):
             return first
+        pod, port = self._publisher(host)
+        if pod is not None and _is_forwarded_by_agent(pod) and self._policies.selecting(pod):
+            return self._left_to(pod, client, port)
         config = self._sources.config_of(host.owner)
         if host.owner == self._own_name or (config is not None and config.hosts_fingerprint):
             last = self._by_policies_of(host.owner, client, host)
@@ -178,22 +181,29 @@ class HostAccess:
         # Another host's device needs a rule for the port, because its own host cannot know that it is published.
         if host.owner != self._own_name or (client.is_device and client.owner != self._own_name and host.is_mesh):
             return None
-        reason = "a container publishes this port"
-        for pod in self._directory.pods().values():
-            if pod.description and (port := self._target_port(pod.description.published, host.address)):
-                reason = f"{pod.display_name} publishes this port"
-                if not pod.description.engine_forwards_ports:
-                    question = f"`weavemesh why {client.address} {pod.address} {self._port[0]}/{port}`"
-                    return Decision(None, (), f"{reason}, so its own policies apply instead", f"see {question}")
-                break
-        else:
-            if not self._target_port(self._enforcer.proxied, host.address):
-                return None
+        pod, port = self._publisher(host)
+        if pod is None and not self._target_port(self._enforcer.proxied, host.address):
+            return None
+        if pod is not None and _is_forwarded_by_agent(pod):
+            return self._left_to(pod, client, port)
+        reason = f"{pod.display_name if pod else 'a container'} publishes this port"
         if not (client.is_device and host.is_mesh):
             return self._exempt(host, reason)
         # Over IPv6, Docker's proxy is a process of the host, so a rule can admit the device.
         sentence = f"{reason}, and a device cannot connect to its own host's published ports over IPv4"
         return Decision(False, (), sentence, "connect to the container itself") if host.address.version == 4 else None
+
+    def _publisher(self, host: Endpoint) -> tuple[Entry | None, int]:
+        """Return the local container that publishes the port at this address, if any, and its own port."""
+        for pod in self._directory.pods().values() if host.owner == self._own_name else ():
+            if pod.description and (port := self._target_port(pod.description.published, host.address)):
+                return pod, port
+        return None, 0
+
+    def _left_to(self, pod: Entry, client: Endpoint, port: int) -> Decision:
+        sentence = f"{pod.display_name} publishes this port, so its own policies apply instead"
+        question = f"`weavemesh why {client.address} {pod.address} {self._port[0]}/{port}`"
+        return Decision(None, (), sentence, f"see {question}")
 
     def _target_port(self, ports: Iterable[PublishedPort], address: IPAddress) -> int | None:
         """Return the container's port to which one of these published ports leads the connection, if any."""
@@ -214,6 +224,11 @@ class HostAccess:
         name = self._directory.display_name(peer)
         everywhere = ", or with `--on all`" * (not self._sources.is_node)
         return Decision(None, (), f"{name} {reason}", f"run the same command on {name}{everywhere}")
+
+
+def _is_forwarded_by_agent(pod: Entry) -> bool:
+    """Return whether a container's published ports lead to its mesh address, where its ingress rules apply."""
+    return pod.description is not None and not pod.description.engine_forwards_ports
 
 
 def _names(policies: Sequence[HostPolicy]) -> str:

@@ -166,7 +166,7 @@ class Evaluation(Struct, frozen=True, kw_only=True):
     address: str | None = None
     """If the server is a domain, the address to which the verdicts apply."""
     may_be_published: bool = False
-    """True if another host's policies deny the port, which does not hold if a container there publishes it."""
+    """True if the server is another host, whose verdict does not hold if a container there publishes the port."""
 
 
 class PolicyStatus(Struct, frozen=True, kw_only=True):

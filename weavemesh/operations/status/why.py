@@ -225,7 +225,11 @@ def _evaluate(client: ApiClient, query: ConnectionRequest, *, other: ApiClient |
     if evaluation.may_be_published:
         with suppress(UserError):
             if other is not None and not (answer := other.ask(EVALUATE, query)).may_be_published:
-                return replace(evaluation, ingress=answer.ingress)
+                # If both hosts allow it, this one has the better reason, for example that the other's release is older.
+                is_confirmed = evaluation.ingress.allowed and answer.ingress.allowed
+                return evaluation if is_confirmed else replace(evaluation, ingress=answer.ingress)
+        if evaluation.ingress.allowed:
+            return evaluation
         note = "a port that a container publishes on that host stays open, which only `why` there can show"
         return replace(evaluation, notes=(*evaluation.notes, note))
     if evaluation.ingress.allowed is not None or other is None:

@@ -41,9 +41,14 @@ class Agent:
             directory.put(HOST_IDENT if entry.kind == "host" else entry.name, entry)
         phone = Entry(FAR + 1, "phone", "container", labels={DEVICE_LABEL: "true", "role": "guest"})
         host.say(OTHER, Entry(FAR - 1, "vps", "host"), Entry(FAR, "far", "container", labels={"app": "far"}), phone)
-        parts.sources.set_signed([SERVERS])
-        policies = parts.sources.without_twins
-        self.config = ConfigSummary(fingerprint=policies.fingerprint, hosts_fingerprint=policies.hosts_fingerprint)
+        self.directory = directory
+        self.apply(SERVERS["policies"])
+
+    def apply(self, policies):
+        """Give both hosts a mesh file with these policies."""
+        self.parts.sources.set_signed([{"policies": policies}])
+        applied = self.parts.sources.without_twins
+        self.config = ConfigSummary(fingerprint=applied.fingerprint, hosts_fingerprint=applied.hosts_fingerprint)
 
     def route(self, role, gateway=None):
         network = ip_network("172.20.0.0/24")
@@ -97,9 +102,7 @@ def test_each_client_gets_the_verdict_of_its_way_to_the_host(run):
 def test_a_rule_leads_another_hosts_device_to_a_published_port(run):
     async def check(agent):
         assert "add an ingress rule for role=guest and tcp/8080 to servers" in await agent.ingress("phone", OWN, 8080)
-        agent.parts.sources.set_signed([{"policies": {"servers": {"for": "host:*", "in": "any"}}}])
-        policies = agent.parts.sources.without_twins
-        agent.config = ConfigSummary(fingerprint=policies.fingerprint, hosts_fingerprint=policies.hosts_fingerprint)
+        agent.apply({"servers": {"for": "host:*", "in": "any"}})
         assert "allowed: servers allows it" in await agent.ingress("phone", OWN, 8080)
         assert "its own host's published ports" in await agent.ingress("laptop", OWN, 8080)
 
@@ -141,5 +144,24 @@ def test_a_denial_on_a_bridge_names_the_container_the_host_and_the_policy(run, d
         agent.parts.enforcer.denials.add(LoggedPacket("in", bytes(packet)))
         (denial,) = (await agent.parts.service.denials(Poll())).denials
         assert (denial.client.name, denial.server.name, denial.policies) == ("web", "host1", ("servers",))
+
+    run(check)
+
+
+@pytest.mark.parametrize("for_hosts", [{}, {"servers": {"for": "host:*", "in": "any"}}])
+def test_a_port_that_the_agent_forwards_is_left_to_its_containers_policies(run, for_hosts):
+    async def check(agent):
+        description = Description("pid", published=(PublishedPort("tcp", "0.0.0.0", 9090, 90),))
+        shop = Entry(IPv4Address("10.32.0.11"), "shop", "container", labels={"app": "shop"}, description=description)
+        agent.directory.put("shop", shop)
+        agent.apply(for_hosts | {"shop": {"for": "app=shop", "in": "none"}})
+        for client in ("far", "web", "phone") if for_hosts else ("far", "web"):
+            line = await agent.ingress(client, OWN, 9090)
+            assert "unknown: shop publishes this port" in line and "10.32.0.11 tcp/90`" in line, client
+        # Its own host does not let the device's packets leave.
+        agent.apply({"shop": {"for": "app=shop", "in": "none"}})
+        assert "is denied" in await agent.ingress("phone", OWN, 9090)
+        agent.apply({})
+        assert "is allowed" in await agent.ingress("far", OWN, 9090)
 
     run(check)

@@ -63,8 +63,7 @@ def test_three_hosts_and_two_containers_take_few_commands_and_survive_a_reboot(r
                 clipboard.copy(printed)
             assert_containers_talk(hosts)
             for host in hosts:
-                assert "wmi1-" not in host(
-                    "cat /etc/weavemesh/options /var/lib/weavemesh/last-options.json; journalctl"
-                )
+                assert not host("grep -rl wmi1- /etc/weavemesh /var/lib/weavemesh", status=1)
+                assert "wmi1-" not in host("journalctl")
         with power_on(root, folders) as hosts:
             assert_containers_talk(hosts)

@@ -230,7 +230,10 @@ def test_mirror(laptop, pods):
     assert [node for node, mirrors in laptop.answers("mirror --json").items() if mirrors] == [N3]
     assert "no longer" in laptop.run(f"mirror {server.name} --stop")
     elsewhere = laptop.run(f"mirror {server.name} --to {client.name} --on n1", status=1)
-    assert f"`kubectl weavemesh mirror {server.name} --to {client.name}`" in elsewhere
+    command = f"--on {N3} mirror {server.name} --to {client.name}"
+    assert f"`kubectl weavemesh {command}`" in elsewhere
+    assert "are copied" in laptop.run(command)
+    assert "no longer" in laptop.run(f"mirror {server.name} --stop")
 
 
 def test_report_version_and_help(laptop, mesh):

@@ -239,9 +239,8 @@ def test_flows_blames_no_policy_for_a_service_without_endpoints(shop):
     assert "has no ready endpoint" in shop.mesh.run_on_node("n2", *question.split()).stdout
 
 
+@pytest.mark.parametrize("shop", ["clouds"], indirect=True)
 def test_a_route_leaves_the_nodes_of_another_cloud_to_their_own_tunnels(shop):
-    if shop.setup != "clouds":
-        pytest.skip("the other setup has node networks")
     run = partial(shop.mesh.run_on_node, "n2")
     # The node now depends on the API server at its private address, which only the tunnel leads to.
     with shop.clients["pod-n2"].network.call(partial(socket.create_connection, (shop.address("kubernetes"), 443), 20)):

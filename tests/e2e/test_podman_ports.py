@@ -168,6 +168,13 @@ def test_ingress_rules_see_the_real_client(site):
     left_to_web = "web publishes this port, so its own policies apply instead"
     assert left_to_web in host.weavemesh("why", "stranger", "host", "tcp/8000", check=False).stdout
     assert left_to_web in " ".join(explain(site.other.agent, "far", "host", ("tcp", 8000), other=host.agent))
+    if_published = "may be closed, which only `why` there can show"
+    assert if_published in site.other.weavemesh("why", "far", "host", "tcp/8000", check=False).stdout
+    ipv6 = addresses_of(host)[1]
+    site.start("six", "--label=app=web", "--publish=[::]:8100:90")
+    assert ask(far, ipv6, 8100, seconds=0.5).server in (SILENT, REFUSED)
+    explanation = explain(site.other.agent, "far", ipv6, ("tcp", 8100), other=host.agent)
+    assert "six publishes this port" in " ".join(explanation)
 
     # Without the policies' table, the gate closes the container, although its ports are still translated.
     host.weavemesh("stop")

@@ -12,7 +12,7 @@ from weavemesh.base.formatting import abridged
 from weavemesh.base.types import IPAddress
 from weavemesh.linux.firewalls.iptables import DNS_SERVER
 from weavemesh.linux.netlink.rtnetlink import LOOPBACK_INDEX, RouteSocket
-from weavemesh.mesh.directory.model import Entry, PublishedPort
+from weavemesh.mesh.directory.model import DEVICE_LABEL, Entry, PublishedPort
 from weavemesh.mesh.directory.service import Directory
 from weavemesh.policy.endpoints import Endpoint, Endpoints
 from weavemesh.policy.enforce.enforcer import Enforcer
@@ -54,7 +54,18 @@ class HostAccess:
         """Return whether a verdict may not hold, because only the server's host knows its published ports."""
         if not (server.is_host and server.owner != self._own_name and client.is_mesh and self._port[1] is not None):
             return False
-        return ingress.allowed is True or (ingress.allowed is False and not client.is_device)
+        if ingress.allowed:
+            return server.owner is not None and self._may_restrict_container(server.owner)
+        return ingress.allowed is False and not client.is_device
+
+    def _may_restrict_container(self, peer: PeerName) -> bool:
+        """Return whether ingress rules may apply to a container of another host."""
+        users = self._directory.users(peer)
+        containers = [entry for entry in users if entry.kind == "container" and DEVICE_LABEL not in entry.labels]
+        policies = self._sources.enforced_on(peer)
+        if isinstance(policies, str):
+            return bool(containers)
+        return any(policy.ingress is not None for entry in containers for policy in policies.selecting(entry))
 
     def _at_own_address(self, client: Endpoint, host: Endpoint) -> Decision:
         """Decide for an address of this host other than its mesh address."""

@@ -32,6 +32,8 @@ BACKENDS_MAX: Final = 10
 """Maximum number of a Service's pods to explain, because each explanation takes several lines."""
 _DROPPING: Final = (codes.FORWARDING_OFF.name, codes.ROUTE_MISSING.name, codes.ROUTE_OVERRIDDEN.name)
 """Codes of the host problems that can cause any of the host's packets to be dropped."""
+_MAY_BE_OPEN: Final = "a port that a container publishes on that host may be open, which only `why` there can show"
+_MAY_BE_CLOSED: Final = "a port that a container publishes on that host may be closed, which only `why` there can show"
 
 
 def explain(
@@ -228,9 +230,7 @@ def _evaluate(client: ApiClient, query: ConnectionRequest, *, other: ApiClient |
                 # If both hosts allow it, this one has the better reason, for example that the other's release is older.
                 is_confirmed = evaluation.ingress.allowed and answer.ingress.allowed
                 return evaluation if is_confirmed else replace(evaluation, ingress=answer.ingress)
-        if evaluation.ingress.allowed:
-            return evaluation
-        note = "a port that a container publishes on that host stays open, which only `why` there can show"
+        note = _MAY_BE_CLOSED if evaluation.ingress.allowed else _MAY_BE_OPEN
         return replace(evaluation, notes=(*evaluation.notes, note))
     if evaluation.ingress.allowed is not None or other is None:
         return evaluation

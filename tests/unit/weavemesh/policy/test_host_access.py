@@ -165,3 +165,21 @@ def test_a_port_that_the_agent_forwards_is_left_to_its_containers_policies(run, 
         assert "is allowed" in await agent.ingress("far", OWN, 9090)
 
     run(check)
+
+
+def test_another_hosts_port_is_in_doubt_only_if_a_container_there_may_have_ingress_rules(run):
+    async def check(agent):
+        request = ConnectionRequest(client="web", server="vps", protocol="tcp", port=9090)
+        for policy, is_in_doubt in [
+            ({"for": "app=far", "in": "none"}, True),
+            ({"for": "app=far", "out": "none"}, False),
+            ({"for": "app=web", "in": "none"}, False),
+            ({"for": "role=guest", "in": "none"}, False),
+        ]:
+            agent.apply({"only": policy})
+            evaluation = await agent.parts.service.evaluate(request)
+            assert (evaluation.ingress.allowed, evaluation.may_be_published) == (True, is_in_doubt), policy
+        agent.config = ConfigSummary(fingerprint="0" * 16, hosts_fingerprint="", has_local_policies=True)
+        assert (await agent.parts.service.evaluate(request)).may_be_published
+
+    run(check)

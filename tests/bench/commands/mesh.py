@@ -11,6 +11,7 @@ from typing import NamedTuple
 from tests.bench.agent_logs import lab_keeping_logs
 from tests.toolkit import busy_workload
 from tests.toolkit.agent import SECRET_FILE, file_of
+from tests.toolkit.compose import compose_program
 from tests.toolkit.inventor import inventor
 from tests.toolkit.lab import BIN, CNI_CONFIG, CNI_PLUGIN, PROJECT, Pod, wait_until
 from tests.toolkit.light_peers import UNDERLAY
@@ -85,6 +86,7 @@ def mesh_of(size):
         crowd.write_file(SECRET_FILE, file_of(host, SECRET_FILE).read_text())
         containers = _add_containers(mesh)
         _write_policies(mesh)
+        _write_project(mesh)
         mesh.run("weavemesh apply --yes mesh.json")
         with inventor(crowd, "192.0.2.1", program="tests.bench.commands.peers") as mesh.peers:
             for command in (f"hosts {size.hosts}", "tunnels", "neighbours 1 0.1", f"pods {size.pods // size.hosts}"):
@@ -97,7 +99,7 @@ def _add_containers(mesh):
     """One script makes all CNI calls, which saves entering the host for each."""
     containers = [Pod(mesh.host, f"container-{number}") for number in range(mesh.size.containers)]
     mesh.write("namespaces", "".join(f"netns add {name}\n" for name in ("spare", *(pod.name for pod in containers))))
-    script = ["set -e", "ip -batch namespaces"]
+    script = ["set -e"]
     for number, pod in enumerate(containers):
         labels = [{"key": key, "value": value} for key, value in busy_workload.labels_of(number).items()]
         config = json.dumps(CNI_CONFIG | {"args": {"cni": {"labels": labels}}})
@@ -105,7 +107,7 @@ def _add_containers(mesh):
         assignments = " ".join(f"{name}='{value}'" for name, value in variables.items())
         script.append(f"echo '{config}' | {assignments} {CNI_PLUGIN}")
     mesh.write("containers.sh", "\n".join(script))
-    mesh.run("sh containers.sh")
+    mesh.run("ip -batch namespaces && sh containers.sh")
     return containers
 
 
@@ -119,6 +121,14 @@ def _write_policies(mesh):
     for name, content in files.items():
         mesh.write(f"{name}.json", json.dumps({"policies": content}))
     mesh.write("many.names", " ".join(many))
+
+
+def _write_project(mesh):
+    """Write a Compose project with one service for every ten containers, and install Compose."""
+    services = {f"service-{number}": {"image": "app"} for number in range(1 + mesh.size.containers // 10)}
+    mesh.write("compose.yaml", json.dumps({"services": services}))
+    mesh.host.environment["DOCKER_CONFIG"] = f"{DIRECTORY}/docker"
+    mesh.run(f"mkdir -p docker/cli-plugins && ln -s {compose_program()} docker/cli-plugins/")
 
 
 def _connect(mesh, containers, servers):

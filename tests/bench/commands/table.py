@@ -25,6 +25,8 @@ class Line(NamedTuple):
     """A URL that is fetched. `expected` describes the response. With a command, it is relative to the printed URL."""
     times_dns: bool = False
     """Whether it runs once more while a container sends DNS queries, to find how long they wait."""
+    needs_docker: bool = False
+    """Whether dockerd runs meanwhile. Its CPU time does not count."""
     is_last: bool = False
     """Whether it destroys the mesh, and so runs only once."""
 
@@ -121,13 +123,14 @@ LINES = (
     Line("up", "ready", before="weavemesh stop", target_s=None),
     Line("down", "removed the tunnel", after=UP),
     Line("rmpeer lost", "is removed", peers="lose lost"),
+    # Docker leaves its firewall behind, so it starts late.
+    Line("compose service-0", "service-0", needs_docker=True),
+    Line("uninstall", "removed the interface of container-1", after=f"{UP} && sh containers.sh"),
     Line("reset", "removed the interface of container-1", is_last=True),
 )
 
 UNTIMED = {
-    "compose": "most of its time is Compose's",
     "expel": "it logs in to every host, and the emulated ones have no ssh",
-    "uninstall": "it does what `reset` and `cni uninstall` do",
     "kubernetes agent": "`busy_api_server` times its start",
     "kubernetes boot-guard": "only a node's pod runs it, and it asks no agent",
     "kubernetes wireguard": "only a node's pod runs it, and it asks no agent",

@@ -5,13 +5,14 @@ import re
 import subprocess
 import tempfile
 import time
-from contextlib import closing, suppress
+from contextlib import closing, nullcontext, suppress
 from http.client import HTTPConnection
 from pathlib import Path
 from typing import NamedTuple
 from urllib.parse import urljoin, urlsplit
 
 from tests.bench.commands.dns_wait import longest_wait_s
+from tests.toolkit.docker import dockerd
 from tests.toolkit.lab import LabError, interrupt
 
 DEADLINE_S = 180
@@ -73,10 +74,15 @@ class AgentClock:
 
 def measure(mesh, line):
     """Return the cost of a line. Raises Failed."""
+    with dockerd(mesh.host) if line.needs_docker else nullcontext():
+        return _measure(mesh, line)
+
+
+def _measure(mesh, line):
     pid = mesh.agent_pid()
     if line.peers:
         mesh.peers.say(line.peers)
-    if line.before or line.peers:
+    if line.before or line.peers or line.needs_docker:
         mesh.run(line.before or ":")
         AgentClock(mesh).wait_until_quiet()
     try:

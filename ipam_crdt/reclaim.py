@@ -141,7 +141,9 @@ class Reclaim:
             return
         self.own_lease.update()
         self.is_listening |= self.own_lease.is_expired
-        if not self._state.successors:
+        # We may vanish before the next review, and our blocks should then return to the peer that gave them to us.
+        named, donors = self._state.successors, self._statements.donors
+        if not named or (donors and named[0] not in donors):
             self._renew()
 
     def follow_clock(self) -> bool:

@@ -193,13 +193,14 @@ def test_a_leaving_host_gives_its_blocks_to_a_permanent_one():
     assert second.core.usable() == (fleet.universe,)
 
 
-@pytest.mark.parametrize("count", [4, pytest.param(200, marks=[pytest.mark.slow, pytest.mark.long])])
-def test_hosts_that_come_and_vanish_change_nothing(count):
+@pytest.mark.parametrize("life_s", [1, NOTICE_S])
+@pytest.mark.parametrize("count", [8, pytest.param(200, marks=[pytest.mark.slow, pytest.mark.long])])
+def test_hosts_that_come_and_vanish_change_nothing(count, life_s):
     fleet = Fleet(permanent=2, ephemeral=count, universe="10.32.0.0/16")
     before = [host.core.usable() for host in fleet.permanent]
     for host in fleet.ephemeral:
         fleet.add(host, fleet.rng.choice(fleet.permanent))
-        fleet.run(NOTICE_S)
+        fleet.run(life_s)
         fleet.vanish(host)
     fleet.run(3 * LEASE_S)
     assert [host.core.usable() for host in fleet.permanent] == before

@@ -132,6 +132,8 @@ def test_a_firewall_that_has_forgotten_a_tunnel_is_reopened_and_then_kept_open(i
     sim.run_until(lambda: sim.now > client.core.prober.health(server.name).last_answer + 60, at_most_s=200)
     server.forgets_after_s = 60
     assert sim.connect_s(client, server) < CONNECTED_S_MAX
+    # The server's check opens its firewall, so the connection can succeed just before the client's check is answered.
+    sim.run(0.2)
     assert sim.via(client, server) == DIRECT
     for _ in range(60):
         sim.run(5)

@@ -28,8 +28,11 @@ NAME_COUNT, ADDRESS_COUNT = 7, 30
 STATE = "/var/lib/weavemesh"
 RECORD_BYTES_MAX = 1500
 """What each vanished host may add to the file `mesh`."""
-MEMORY_MIB_MAX = 16
-"""Python keeps the memory that it needed while dozens of silent hosts still had tunnels."""
+MEMORY_MIB_MAX = 26
+"""Python keeps the memory that it needed while over a hundred silent hosts still had tunnels, which is up to 21 MiB.
+
+The number of its live objects grows by less than a tenth, mostly for the hosts' records.
+"""
 SLACK_BYTES = 200
 """What a file or statement may gain, however many hosts there were: digits, and the names of its last donors."""
 SCRAPE = "import urllib.request; print(urllib.request.urlopen('http://127.0.0.1:6782/metrics').read().decode())"

@@ -70,3 +70,16 @@ def history_in(lab, *, seed, settle_s=SETTLE_S):
         except Exception as error:
             error.add_note(f"to repeat it: make test-histories SEED={seed} STEPS='{'; '.join(history.steps)}'")
             raise
+
+
+def check_fixed(lab, steps, *, has_problems=True):
+    """Run steps that semicolons or line breaks separate, and assert that the laws were not empty.
+
+    `has_problems` says whether a step breaks something that `status` must report.
+    """
+    with history_in(lab, seed=1) as history:
+        for text in steps.replace("\n", ";").split(";"):
+            history.perform(text.strip())
+    counts = history.laws.counts
+    assert counts["blocked"] and counts["forbidden"] and counts["explained"] > counts["unknown"], counts
+    assert counts["reports"] or not has_problems, counts

@@ -74,7 +74,8 @@ def test_a_firewall_that_has_forgotten_a_tunnel_is_reopened_and_then_gets_more_k
         return int(three.nft(f"list chain inet wm-firewall {chain}").partition("packets ")[2].split()[0])
 
     def has_forgotten():
-        return not three.run("sh", "-c", "grep 'udp.*192.0.2.2.*6783' /proc/net/nf_conntrack", check=False).stdout
+        flows = three.run("conntrack", "-L", "-p", "udp", "--dport", "6783").stdout
+        return "=192.0.2.2 " not in flows
 
     for name in ("nf_conntrack_udp_timeout", "nf_conntrack_udp_timeout_stream"):
         three.run("sh", "-c", f"echo 40 >/proc/sys/net/netfilter/{name}")

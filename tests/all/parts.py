@@ -65,6 +65,7 @@ def _part(arguments, *paths):
 
 
 def _shards(name, count, arguments, *paths):
+    """One failed test repeats its whole part, so a shard should take only about ten minutes."""
     return {f"{name}-{number}": _part(f"{arguments} SHARD={number}/{count}", *paths) for number in range(1, count + 1)}
 
 
@@ -93,7 +94,7 @@ PARTS = {
     "released": _part("test-system-and-long IN=tests/released", _RELEASES, "docs CHANGELOG.md"),
     "containers": _part("test-system-and-long IN=tests/containers", "tests/containers docs"),
     **_shards(
-        "system", 3, "test-system-and-long IN='tests/e2e tests/histories tests/kernel'", _AGENTS, "tests/histories"
+        "system", 9, "test-system-and-long IN='tests/e2e tests/histories tests/kernel'", _AGENTS, "tests/histories"
     ),
     "fleet": _part("test-fleet", "tests/e2e"),
     "docker": _part(
@@ -105,7 +106,7 @@ PARTS = {
     "hosts": _part("test-hosts", "tests/hosts", _RELEASES),
     "boot": _part("test-boot", "tests/boot tests/platforms"),
     "nat": _part("test-nat", "tests/e2e tests/kernel"),
-    "wireguard-go": _part("test-wireguard-go", _REPEATED),
+    **_shards("wireguard-go", 3, "test-wireguard-go", _REPEATED),
     "histories": _part("test-histories", "tests/histories"),
     "fuzz": _part("fuzz", "tests/fuzz", _SAMPLES),
     "image": _part("test-image", "tests/image deploy/image/README.md"),
@@ -119,10 +120,10 @@ PARTS = {
     ),
     "platforms-release": _part("test-platforms ONLY=release", EVERYTHING),
     "kernel-guests": _part("test-guests test-kernel-smoke", _AGENTS, "tests/vm"),
-    **_shards("kernel", 3, "test-kernel", _REPEATED, "tests/vm"),
+    **_shards("kernel", 9, "test-kernel", _REPEATED, "tests/vm"),
     "kernel-histories": _part("test-histories KERNEL=1", "tests/histories tests/vm"),
     "kubernetes-helm": _part("test-helm", EVERYTHING),
-    **_shards("kubernetes-clusters", 2, "test-kubernetes-clusters", _CLUSTERS),
+    **_shards("kubernetes-clusters", 4, "test-kubernetes-clusters", _CLUSTERS),
     "kubernetes-recipe": _part("test-kubernetes-recipe", _KUBERNETES),
     "kubernetes-upgrade": _part("test-kubernetes-upgrade", _KUBERNETES),
     "kubernetes-suite": _part("test-kubernetes-suite", _KUBERNETES),

@@ -230,17 +230,22 @@ def test_a_pod_with_too_many_groups_takes_none_from_others(mesh):
 def test_a_pod_that_floods_reports_keeps_no_other_from_joining(mesh):
     noisy = mesh.two.add_pod("noisy")
     flood = """
-import socket, time
+import errno, socket, time
 sender = socket.socket(socket.AF_INET, socket.SOCK_RAW, socket.IPPROTO_IGMP)
 for count in range(10**9):
     record = bytes([3 + count % 2, 0, 0, 0, 239, 11, 0, 1])
-    sender.sendto(bytes([0x22, 0, 0, 0, 0, 0, 3, 232]) + 1000 * record, ("224.0.0.22", 0))
+    try:
+        sender.sendto(bytes([0x22, 0, 0, 0, 0, 0, 3, 232]) + 1000 * record, ("224.0.0.22", 0))
+    except OSError as error:
+        # A raw socket does not wait while its buffer is full.
+        if error.errno != errno.ENOBUFS:
+            raise
     if count >= 1000:
         print(flush=True)
         time.sleep(0.002)
 """
     with running(noisy.start(sys.executable, "-c", flood, stdout=subprocess.PIPE)) as flooding, flooding.stdout:
-        assert flooding.stdout.readline() == "\n"
+        assert flooding.stdout.readline() == "\n", flooding.stdout.read()
         with Member(mesh.far, "239.11.0.2") as member:
             wait_until_served(mesh.sender, member, mesh.witness)
         wait_until_forgotten(mesh, "239.11.0.2")

@@ -2,6 +2,7 @@
 
 import json
 import socket
+from contextlib import suppress
 
 import pytest
 
@@ -12,6 +13,7 @@ from tests.toolkit.peer_address import seen_source
 pytestmark = [pytest.mark.root, pytest.mark.timeout(600)]
 
 OUTSIDE, PORT = "198.51.100.9", 7000
+OTHER_NAT = "table inet wm_other { chain nat { type nat hook postrouting priority 100; oifname lo masquerade; }; }"
 
 
 @pytest.fixture
@@ -61,6 +63,7 @@ def test_an_exposed_host_forwards_between_pods_and_the_outside(pair, outside):
     assert seen_source(outside, far, far.ipv4, PORT, timeout_s=1) is None, "hosts accept nothing from outside the mesh"
     addresses = one.weavemesh("expose").stdout.split()
     assert one.weavemesh("expose").stdout.split() == addresses, "a second call returns the same addresses"
+    assert "run `weavemesh hide`" in one.weavemesh("ipam", "release", "weavemesh:exposed", check=False).stderr
     assert seen_source(far, one, addresses[0], PORT) == str(far.ipv4)
     assert far.answers(addresses[1])
     assert seen_source(outside, far, str(far.ipv4), PORT) == addresses[0]
@@ -84,6 +87,39 @@ def test_an_exposed_host_forwards_between_pods_and_the_outside(pair, outside):
     assert named[0] == "10.32.0.77" and far.answers("10.32.0.77")
     one.weavemesh("down")
     assert "10.32.0.77" not in one.ip("route", "show", "table", "all")
+
+
+@pytest.mark.parametrize("version", [4, 6])
+def test_a_flush_after_hide_revives_no_flow_from_outside(pair, outside, version):
+    one, other = pair
+    one.ip("address", "add", "2001:db8:9::1/64", "dev", "eth1", "nodad")
+    outside.ip("address", "add", "2001:db8:9::9/64", "dev", "eth0", "nodad")
+    outside.ip("route", "add", "default", "via", "2001:db8:9::1")
+    start_mesh(one, other)
+    far = other.add_pod("far")
+    family, address = (socket.AF_INET, far.ipv4) if version == 4 else (socket.AF_INET6, far.ipv6)
+    one.weavemesh("expose")
+    with (
+        far.call(lambda: socket.socket(family, socket.SOCK_DGRAM)) as server,
+        outside.call(lambda: socket.socket(family, socket.SOCK_DGRAM)) as client,
+    ):
+        server.bind(("", PORT))
+        server.settimeout(1)
+
+        def arrives(text):
+            client.sendto(text, (str(address), PORT))
+            with suppress(TimeoutError):
+                while server.recv(100) != text:
+                    pass
+                return True
+            return False
+
+        wait_until(lambda: arrives(b"exposed"), what="the outsider's flow")
+        one.weavemesh("hide")
+        one.weavemesh("stop")
+        # Any NAT rule, such as Docker's, makes the kernel translate the flows that it remembers.
+        one.nft(f"flush ruleset; {OTHER_NAT}")
+        assert not arrives(b"hidden")
 
 
 def test_a_network_namespace_can_be_attached_by_a_command(pair):

@@ -195,6 +195,8 @@ class IpamService(Service):
         """Release the address of an ident."""
         if request.ident == HOST_IDENT:
             raise UserError("this is the host's own address", remedy="the host keeps it until it leaves the mesh")
+        if request.ident == EXPOSED_IDENT:
+            raise UserError("this address exposes the mesh through this host", remedy="run `weavemesh hide`")
         if request.ident.startswith(DEVICE_IDENT):
             device = shlex.quote(request.ident.removeprefix(DEVICE_IDENT))
             raise UserError("a device uses this address", remedy=f"run `weavemesh device remove {device}`")

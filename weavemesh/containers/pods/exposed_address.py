@@ -6,6 +6,7 @@ All functions block, and operate on the network namespace of the calling thread.
 
 import errno
 from collections.abc import Sequence
+from contextlib import suppress
 from typing import Final
 
 from weavemesh.containers.pods.model import PodAddress, WiringFailed
@@ -24,6 +25,17 @@ def expose(kernel: HostKernel, address: PodAddress) -> None:
 def hide(kernel: HostKernel, address: PodAddress) -> None:
     """Remove the local routes for `address`, if they exist. Raises WiringFailed if the kernel refuses."""
     _perform(kernel, [rtnetlink.remove_route(rtnetlink.local_route(ip)) for ip in address.all()])
+
+
+def end_flows(kernel: HostKernel, address: PodAddress) -> None:
+    """Delete the conntrack entries whose source NAT uses `address`. Call this once no rule creates them any more.
+
+    They outlast the rules, so after a flush they would carry outsiders into the mesh again. Errors are ignored, because
+    some kernels cannot delete entries.
+    """
+    packed = {ip.packed for ip in address.all()}
+    with suppress(OSError):
+        kernel.delete_connections(lambda flow: flow.source in packed and flow.has_source_nat)
 
 
 def _perform(kernel: HostKernel, requests: Sequence[Request]) -> None:

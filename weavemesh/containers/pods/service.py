@@ -355,11 +355,15 @@ class PodService(Service):
             # If writing the ring to disk failed with an error, only warn. If there is no such error, the disk is
             # hanging or the agent is stopping, so fail the request.
             if not (unstored := self.addresses.unstored()):
-                await self.update_filter()
+                await self._close_to_outsiders(address)
                 raise error.user_error() from error
-        await self.update_filter()
+        await self._close_to_outsiders(address)
         done = f"this host no longer has {' and '.join(map(str, address.all()))}"
         return Changed(sentences=(done, *warnings(unstored)))
+
+    async def _close_to_outsiders(self, released: PodAddress) -> None:
+        await self.update_filter()
+        await asyncio.to_thread(exposed_address.end_flows, self._kernel, released)
 
     async def _declare(self) -> bool:
         """Rebuild the pods' nftables table and queue it for the kernel. Return whether the table could be built."""

@@ -65,7 +65,7 @@ def _part(arguments, *paths):
 
 
 def _shards(name, count, arguments, *paths):
-    """One failed test repeats its whole part, so a shard should take only about ten minutes."""
+    """One failed test repeats its whole part, so a shard should take well under half an hour."""
     return {f"{name}-{number}": _part(f"{arguments} SHARD={number}/{count}", *paths) for number in range(1, count + 1)}
 
 

@@ -31,7 +31,7 @@ RECORD_BYTES_MAX = 1500
 MEMORY_MIB_MAX = 26
 """Python keeps the memory that it needed while over a hundred silent hosts still had tunnels, which is up to 21 MiB.
 
-The number of its live objects grows by less than a tenth, mostly for the hosts' records.
+The number of its live objects grows by less than a tenth.
 """
 SLACK_BYTES = 200
 """What a file or statement may gain, however many hosts there were: digits, and the names of its last donors."""

@@ -22,7 +22,9 @@ def join_behind_nats(nats, target):
 def wait_for_relay(nats, one, other, transport):
     wait_until(lambda: path_of(one, other) == path_of(other, one) == ("hub", "live"), what="the relayed path")
     wait_for_transport(transport, one, other)
-    assert one.answers(nats.overlay_address(other))
+    # The two ends move to TCP one after the other, and each move can lose packets.
+    address = nats.overlay_address(other)
+    wait_until(lambda: one.answers(address, seconds=1), what="a ping through the relay")
 
 
 @pytest.mark.long

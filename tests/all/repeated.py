@@ -84,8 +84,8 @@ SAME_WITH_ANY_WIREGUARD_GO = {
         domain_gaps flows flows_of_visitors forged_sources guard host_changes host_routing internal_errors kubelets
         like_docker local_firewall_rules multicast_firewalls multicast_policies multicast_restarts
         multicast_runtimes network_managers networks_behind_hosts node_networks other_firewalls overlaps pods
-        policy_enforcement policy_limits policy_recipes policy_watch private_networks restored_settings rotation
-        routes saved_ruleset service_sources slow_agent transit""",
+        podman_changes policy_enforcement policy_limits policy_recipes policy_watch private_networks restored_settings
+        rotation routes saved_ruleset service_sources slow_agent transit""",
     ),
     **_whole_files(
         "kernel",

@@ -1,12 +1,15 @@
-"""While a flush has removed our tables, the containers that policies select are closed, and all others connected."""
+"""While a flush has removed our tables, devices and the containers that policies select are closed, but no others."""
 
+import json
+import re
 from functools import partial
 from itertools import product
 
 import pytest
 
-from tests.toolkit.agent import kill_agent, share_secret, start_mesh, wait_until_well
+from tests.toolkit.agent import addresses_of, kill_agent, share_secret, start_mesh, wait_until_well
 from tests.toolkit.current_firewalld import START, install_firewalld
+from tests.toolkit.device import bring_up_device
 from tests.toolkit.docker import dockerd
 from tests.toolkit.lab import wait_until
 from tests.toolkit.leaks import arrives
@@ -62,6 +65,42 @@ def test_a_flush_closes_selected_containers_although_no_agent_runs(pair):
     assert not entries(one)
 
 
+@pytest.mark.kernel_smoke
+def test_a_flush_closes_devices_and_neither_table_opens_the_gate_of_the_other(lab):
+    one, other, laptop = lab.lan("one", "other", "laptop")
+    share_secret(one, other)
+    start_mesh(one, other)
+    added = one.weavemesh("device", "add", "laptop", "--label=role=guest", "--no-dns", "--json")
+    bring_up_device(laptop, json.loads(added.stdout)["config"])
+    (db, db_addresses), (free, free_addresses) = map(one.add_container, ("db", "free"))
+    hosts = [(host, address) for host in (one, other) for address in addresses_of(host)]
+
+    def break_tables(command):
+        for address in free_addresses:
+            wait_for_arrival(laptop, free, address)
+        kill_agent(one)
+        one.nft(command)
+
+    break_tables("flush ruleset")
+    assert not any(arrives(laptop, host, address) for host, address in hosts)
+    assert not any(arrives(laptop, free, address) for address in free_addresses)
+    wait_for_arrival(other, free, free_addresses[0])
+
+    one.weavemesh("up")
+    one.apply_policy("policies: {laptop: {for: role=guest, out: [{to: app=free}]}}")
+    break_tables("delete table inet weavemesh-devices")
+    assert not any(arrives(laptop, free, address) for address in free_addresses)
+
+    one.weavemesh("up")
+    break_tables(f"delete table inet {re.search(r'weavemesh-policy-.', one.nft('list tables'))[0]}")
+    assert not any(arrives(laptop, db, address) for address in db_addresses)
+
+    one.weavemesh("up")
+    one.weavemesh("device", "remove", "laptop")
+    one.weavemesh("policy", "delete", "laptop")
+    assert not entries(one)
+
+
 @pytest.mark.long
 def test_a_policy_comes_and_goes_without_losing_an_allowed_packet(pair):
     host, _ = pair
@@ -86,7 +125,7 @@ def test_other_xfrm_policies_stay_and_ours_return_after_their_flush(pair):
     PolicyStream(host)
     host.ip("xfrm", "policy", "flush")
     host.ip("xfrm", "policy", "add", *theirs, "priority", "6783", "action", "block")
-    wait_until(lambda: "mark 0/0xffffffff" in entries(host), what="our entries", seconds=120)
+    wait_until(lambda: "mark 0/0xfffdffff" in entries(host), what="our entries", seconds=120)
     host.weavemesh("down")
     assert host.ip("xfrm", "policy").count("dir ") == 1 and host.ip("xfrm", "policy", "get", *theirs)
 

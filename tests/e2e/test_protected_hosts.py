@@ -156,7 +156,8 @@ def test_a_policy_for_one_host_leaves_the_other_open_to_the_mesh_and_closed_to_d
         wait_open(site.laptop, of_two, 22)
         wait_until(partial(is_closed, site.laptop, of_one, 22), what="the end of the laptop's access")
         assert is_closed(site.tool, of_two, 22)
-    assert not site.one.ip("xfrm", "policy") and "weavemesh-policy" not in site.one.nft("list tables")
+    assert " proto " not in site.one.ip("xfrm", "policy"), "the gate has only the entries of the laptop"
+    assert "weavemesh-policy" not in site.one.nft("list tables")
     shown = site.one.weavemesh("apply", "--show").stdout
     assert "# host:two is " in shown and "policy/servers unchanged" in apply(site.one, shown).stdout
 

@@ -117,8 +117,9 @@ async def gateway_host():
         host.add_tunnel_routes(devices._plan())
         # The table's sets follow the directory with a delay.
         expiries = {devices.saved.devices["phone"].address: Expiry(not_before=1_700_000_000, at=4_000_000_000)}
-        await devices._firewall.apply(
-            is_enabled=True, with_internet=devices._firewall._with_internet, expiries=expiries
+        firewall = devices._firewall
+        await firewall.apply(
+            is_enabled=True, with_internet=firewall._with_internet, expiries=expiries, gated=firewall._gated
         )
         host.add_transit(4, 6)
         traffic = Traffic(interface="wm0", mesh=agent.host.pool.networks(), has_dns=True, host_ports=(22,))

@@ -229,19 +229,17 @@ class Model:
     def _needs_tables(self, client, server):
         """Whether only a table could stop these packets, and a flush has removed it. These are known limits.
 
-        They never include a container or device of the flushed host that has rules for this direction.
+        They never include a device, or a container of the flushed host that has rules for this direction.
         """
         name = server.host if server.kind == "vpn" else entrance_of(client)
-        if client.kind == "removed" or not self.hosts[name].is_flushed:
+        if client.in_mesh or client.kind == "removed" or not self.hosts[name].is_flushed:
             return False
         sides = [(client, "egress")]
         # The policies for hosts never govern outsiders.
-        if client.in_mesh or server.kind not in ("host", "gateway"):
+        if server.kind not in ("host", "gateway"):
             sides.append((server.container or server, "ingress"))
         if any(end.host == name and self._rules(end, direction) for end, direction in sides):
             return False
-        if client.in_mesh:
-            return client.kind == "device" and (server.kind == "host" or not server.in_mesh)
         # Docker's rules give its containers the host's address. Other hosts accept no other outsider's packets.
         return client.kind == "unattached" or (client.kind != "bridged" and (server.host == name or not server.in_mesh))
 
@@ -273,7 +271,8 @@ class Model:
         for end, other in ((client, (address,)), (server, client.addresses)):
             if end.host is None:
                 continue
-            if self.hosts[end.host].is_flushed and (self._rules(end, "ingress") or self._rules(end, "egress")):
+            is_gated = end.kind == "device" or self._rules(end, "ingress") or self._rules(end, "egress")
+            if self.hosts[end.host].is_flushed and is_gated:
                 return True
             # Only a running agent overrides a route into the mesh's range.
             pushed = () if self.hosts[end.host].is_running else self.hosts[end.host].pushed.get("mesh", ())

@@ -347,7 +347,7 @@ def test_the_rules_read_like_the_policies(machine):
                 ip6 daddr vmap @gated-6
             }
             chain through-gate {
-                meta mark 0 meta mark set meta mark | 0x00400000
+                meta mark & 0xfffdffff == 0 meta mark set meta mark | 0x00400000
             }
             chain lab/in {
                 ct state invalid,untracked goto denied-in

@@ -70,7 +70,7 @@ from weavemesh.operations.status.service import StatusService
 from weavemesh.policy.domains.service import DomainService
 from weavemesh.policy.endpoints import Endpoints
 from weavemesh.policy.enforce.enforcer import Enforcer
-from weavemesh.policy.enforce.gate import PolicyGate
+from weavemesh.policy.enforce.gate import Gate
 from weavemesh.policy.preview.service import InventoryService
 from weavemesh.policy.service import PolicyService
 from weavemesh.policy.sources import PolicySources
@@ -163,7 +163,10 @@ def build_services(
     # While 0.7.0 is adjacent, an agent in a container has no gate, because a rollback would leave it closed. Then
     # enable the gate everywhere.
     is_in_container = config.node is not None or systemd_service.is_container(os.environ)
-    policy_gate = PolicyGate(host.kernel, veth_of=host_ifname, is_enabled=not is_in_container)
+    policy_gate, device_gate = (
+        Gate(host.kernel, mark, veth_of=host_ifname, is_enabled=not is_in_container)
+        for mark in (claims.GATE_MARK, claims.DEVICE_GATE_MARK)
+    )
     enforcer = Enforcer(
         sources,
         endpoints,
@@ -299,7 +302,7 @@ def build_services(
         routes,
         admin,
         InvitationService(host, guests=mesh.guests, routes=routes, policies=sources, admin=admin),
-        DeviceService(host, interface=mesh.device_interface, pods=pods, enforcer=enforcer),
+        DeviceService(host, interface=mesh.device_interface, pods=pods, enforcer=enforcer, gate=device_gate),
         ObstacleService(host, firewalls=pods.other_filters, transit=mesh.transit),
         Leftovers(pods=pods, enforcer=enforcer),
         StartObstacles(host),

@@ -54,7 +54,7 @@ async def remove_everything(interface: str = "wm0", *, keep_pods: bool = False) 
         removed += await rtnetlink.in_thread(_remove_routes)
         removed += await other_firewalls.remove(interface)
         if await asyncio.to_thread(xfrm.remove_all):
-            removed.append("removed the gate of the network policies")
+            removed.append("removed the gate of policies and devices")
         # The transit table must stay until `restore_settings` has turned forwarding off.
         tables = await ruleset.remove_all(keep=lambda _, name: name == claims.TRANSIT.name)
         return removed + [f"removed the nftables table {name}" for name in tables]

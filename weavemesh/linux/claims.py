@@ -36,9 +36,11 @@ _ANYONE: Final = "operators, kube-proxy and most CNI plugins"
 _UPPER_HALF: Final = "Calico and Cilium"
 _THIRD_BYTE: Final = "Calico and Cilium; within Tailscale's mask"
 
+DEVICE_GATE_MARK: Final = Mark("packet", 0x20000, "Lets a packet through the gate of the devices.", _THIRD_BYTE)
 NODE_MARK: Final = Mark("packet", 0x100000, "Sends a packet for another cloud's node into the tunnel.", _THIRD_BYTE)
 MESH_MARK: Final = Mark("packet", 0x200000, "Keeps a packet of the host in the mesh.", _THIRD_BYTE)
 GATE_MARK: Final = Mark("packet", 0x400000, "Lets a packet through the gate of the policies.", _THIRD_BYTE)
+GATE_BITS: Final = GATE_MARK.mask | DEVICE_GATE_MARK.mask
 NODE_REPLY_MARK: Final = Mark("packet", 0x800000, "Lets a pod's reply to a far node leave as it came.", _THIRD_BYTE)
 RELAYED_MARK: Final = Mark(
     "packet",
@@ -104,7 +106,9 @@ DOMAINS_LOG: Final = Number("NFLOG group", 6785, "Reports DNS lookups, for polic
 AGENT_LOCK: Final = Number("NFLOG group", 6786, "Logs nothing. Whoever binds it keeps an agent from starting.")
 DOMAINS_QUEUE: Final = Number("NFQUEUE queue", 6783, "Holds a DNS response until its addresses are allowed.")
 GATE_PRIORITY: Final = Number(
-    "xfrm policy priority", 6783, "Identifies the gate, which blocks the unmarked packets that policies govern."
+    "xfrm policy priority",
+    6783,
+    "Identifies the gate, which blocks the unmarked packets that policies govern, and those of devices.",
 )
 LOCALHOST_TABLE: Final = Number("routing table", 87, "Makes `localhost` IPv4 first.", is_in_containers=True)
 LOCALHOST_RULES: Final = Number("rule priority", 0, "Put table 87 before `local`.", count=2, is_in_containers=True)
@@ -211,6 +215,7 @@ UNROUTED: Final = Stage(
     "prerouting", 100, PODS, "unrouted", "Resets a connection without a route, or whose pod is gone."
 )
 GATE: Final = Stage("prerouting", 2000, POLICY, "gate", "Marks the packets of selected containers for the gate.")
+DEVICE_GATE: Final = Stage("prerouting", 2010, DEVICES, "gate", "Marks the packets of devices for the gate.")
 
 FROM_MESH: Final = Stage("input", -150, GUARD, "from_mesh", "Tags a connection whose replies belong in the mesh.")
 DEVICE_INPUT: Final = Stage("input", -20, DEVICES, "input", "Keeps devices from this host's ports.")

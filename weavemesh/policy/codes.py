@@ -152,8 +152,8 @@ KUBE_PROXY_IPVS = Code(
 POLICY_GATE_FAILED = Code(
     name="policy-gate-failed",
     severity="open",
-    meaning="The agent cannot update the gate that closes selected containers while a flush has removed their rules. "
-    "Policies are still enforced, but a container that they no longer select can stay closed.",
+    meaning="The agent cannot update the gate that closes devices and selected containers while a flush has removed "
+    "their rules. These rules still apply, but a container that they no longer concern can stay closed.",
     cause="`ip xfrm policy list priority 6783` lists the gate's entries. A security module may deny access to them.",
     remedy="See the kernel's log with `dmesg`. The agent retries every 2 s.",
 )

@@ -14,7 +14,7 @@ from weavemesh.mesh.directory.nodes import NodeTable
 from weavemesh.policy.domains.service import DomainService
 from weavemesh.policy.endpoints import Endpoints
 from weavemesh.policy.enforce.enforcer import Enforcer
-from weavemesh.policy.enforce.gate import PolicyGate
+from weavemesh.policy.enforce.gate import Gate
 from weavemesh.policy.requests import RecentDenials
 from weavemesh.policy.service import PolicyService
 from weavemesh.policy.sources import PolicySources
@@ -102,7 +102,7 @@ class PolicyParts:
         )
         endpoints = Endpoints(directory, peers, pool, self.domains, nodes=self.nodes)
         parts = {"sources": self.sources, "endpoints": endpoints, "domains": self.domains, "directory": directory}
-        self.gate = PolicyGate(kernel, veth_of=host_ifname, is_enabled=config.node is None)
+        self.gate = Gate(kernel, claims.GATE_MARK, veth_of=host_ifname, is_enabled=config.node is None)
         self.enforcer = Enforcer(
             **parts, kernel=kernel, gate=self.gate, peers=peers, mesh=mesh, is_enforced=config.policy == "enforce"
         )

@@ -27,6 +27,7 @@ from weavemesh.mesh.directory.model import Entry, UsersChange
 from weavemesh.mesh.host import Host
 from weavemesh.policy.enforce.compiler import Family
 from weavemesh.policy.enforce.enforcer import Enforcer
+from weavemesh.policy.enforce.gate import Gate, GatedDevice, gate_chains, gate_maps
 
 INTERVAL_S: Final = 0.05
 _CONTAINERS, _HOSTS = 0, 1
@@ -36,11 +37,14 @@ _CONTAINERS, _HOSTS = 0, 1
 class DeviceFirewall:
     """Maintains the firewall rules for devices, the laptops and phones that connect through this host with WireGuard.
 
-    The rules follow the containers of all hosts, and exist only while this host has devices.
+    The rules follow the containers of all hosts, and exist only while this host has devices. Whenever they are missing,
+    as after a flush, the gate drops all that the devices send.
     """
 
-    def __init__(self, host: Host, *, enforcer: Enforcer) -> None:
+    def __init__(self, host: Host, *, enforcer: Enforcer, gate: Gate) -> None:
         self._host, self._is_enabled = host, False
+        self._gate = gate
+        self._gated: Mapping[str, GatedDevice] = {}
         self._enforcer, self._to_hosts = enforcer, ToHosts(host.directory)
         self._addresses: dict[PeerName, Group] = {}
         """Maps each peer to the addresses of its containers and the addresses of the host itself. This is a cache of
@@ -59,12 +63,18 @@ class DeviceFirewall:
 
     @property
     def problems(self) -> tuple[Problem, ...]:
-        """The problems that prevent the nftables table from being installed."""
+        """The problems that prevent the nftables table or the gate from being installed."""
+        return *self._table_problems(), *self._gate.problems
+
+    def _table_problems(self) -> tuple[Problem, ...]:
         return self._reconciler.problems or self._guard.problems
 
     async def run(self) -> None:
         """Maintain the nftables table until cancelled. The table remains in the kernel afterwards."""
-        await supervision.supervise(self._reconciler.run, self._guard.run, self._watch_links)
+        await supervision.supervise(self._reconciler.run, self._guard.run, self._gate.run, self._watch_links)
+
+    async def close(self) -> None:
+        await self._gate.close()
 
     async def _watch_links(self) -> None:
         """Update the firewall for laptops and phones whenever the host's routing table changes, provided that one of
@@ -81,15 +91,23 @@ class DeviceFirewall:
             self._wake()
 
     async def apply(
-        self, *, is_enabled: bool, with_internet: Collection[IPv4Address] = (), expiries: Mapping[IPv4Address, Expiry]
+        self,
+        *,
+        is_enabled: bool,
+        with_internet: Collection[IPv4Address] = (),
+        expiries: Mapping[IPv4Address, Expiry],
+        gated: Mapping[str, GatedDevice],
     ) -> tuple[Problem, ...]:
-        """Install or remove the nftables table. Return the problems if that fails."""
-        self._is_enabled, self._with_internet = is_enabled, with_internet
+        """Install or remove the nftables table and the gate. Return the problems if the table fails."""
+        await self._gate.release(gated)
+        self._is_enabled, self._with_internet, self._gated = is_enabled, with_internet, gated
         self._expiries = expiries if kernel_features.tells_time() else {}
         self._internet_changed.notify()
         self._reconciler.wake()
-        is_applied = not await self._reconciler.wait_attempted() and await self._guard.wait_attempted()
-        return () if is_applied else self.problems
+        if await self._reconciler.wait_attempted() or not await self._guard.wait_attempted():
+            return self._table_problems()
+        await self._gate.hold(gated)
+        return ()
 
     def _on_users_changed(self, peer: PeerName, change: UsersChange | None) -> None:
         before = self._addresses.pop(peer, None)
@@ -137,7 +155,9 @@ class DeviceFirewall:
             to_hosts=to_hosts if to_hosts.rules else None,
             logs_denials=self._enforcer.has_log and bool(self._enforcer.policies.for_hosts),
         ).chains()
-        table = nft.Table(claims.DEVICES.name, chains, protected, sets=sets, groups=groups)
+        chains += tuple(gate_chains(claims.DEVICE_GATE, claims.DEVICE_GATE_MARK))
+        marked = gate_maps([address for device in self._gated.values() for address in device.addresses])
+        table = nft.Table(claims.DEVICES.name, chains, (*protected, *marked), sets=sets, groups=groups)
         self._guard.declare(with_expiries(table, self._expiries, mesh=self._host.pool.networks()))
         return problems
 

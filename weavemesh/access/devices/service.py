@@ -38,6 +38,7 @@ from weavemesh.mesh.control.initial_peers import resolve, resolve_all
 from weavemesh.mesh.directory.model import DEVICE_LABEL, usable_labels
 from weavemesh.mesh.host import Host
 from weavemesh.policy.enforce.enforcer import Enforcer
+from weavemesh.policy.enforce.gate import Gate
 
 CLOCK_CHECK_S: Final = 10.0
 """Maximum time until the agent notices a step of the clock or a suspend. The kernel's rules notice them at once."""
@@ -57,11 +58,13 @@ class DeviceService(Service):
     Each request handler raises UserError if the request is invalid or cannot be applied.
     """
 
-    def __init__(self, host: Host, *, interface: DeviceInterface, pods: PodService, enforcer: Enforcer) -> None:
+    def __init__(
+        self, host: Host, *, interface: DeviceInterface, pods: PodService, enforcer: Enforcer, gate: Gate
+    ) -> None:
         self._enforcer = enforcer
         self._host, self._addresses = host, pods.addresses
         self._tunnel = DeviceTunnel(
-            host, interface=interface, saved=saved.read(host.folder), pods=pods, enforcer=enforcer
+            host, interface=interface, saved=saved.read(host.folder), pods=pods, enforcer=enforcer, gate=gate
         )
         self._host_key = X25519PrivateKey.from_private_bytes(bytes(self._tunnel.saved.host_key))
         self._changing = asyncio.Lock()

@@ -36,6 +36,7 @@ from weavemesh.mesh.directory.model import Entry
 from weavemesh.mesh.host import Host
 from weavemesh.mesh.tunnel.state import DesiredState, Route, WireGuardPeer
 from weavemesh.policy.enforce.enforcer import Enforcer
+from weavemesh.policy.enforce.gate import Gate, GatedDevice
 
 RESYNC_S: Final = 120.0
 """Interval between full resyncs of the interface, because the kernel does not report changes to WireGuard peers."""
@@ -48,11 +49,11 @@ class DeviceTunnel:
     """
 
     def __init__(
-        self, host: Host, *, interface: DeviceInterface, saved: Saved, pods: PodService, enforcer: Enforcer
+        self, host: Host, *, interface: DeviceInterface, saved: Saved, pods: PodService, enforcer: Enforcer, gate: Gate
     ) -> None:
         self._host, self._pods, self._addresses, self._enforcer = host, pods, pods.addresses, enforcer
         self.saved = saved
-        self._firewall = DeviceFirewall(host, enforcer=enforcer)
+        self._firewall = DeviceFirewall(host, enforcer=enforcer, gate=gate)
         self._interface = interface
         self._admitted: dict[str, Device] = {}
         self._blocked: dict[str, Problem] = {}
@@ -93,6 +94,7 @@ class DeviceTunnel:
 
     async def close(self) -> None:
         """Close the netlink sockets."""
+        await self._firewall.close()
         await self._interface.close()
 
     def wake(self) -> None:
@@ -155,7 +157,7 @@ class DeviceTunnel:
         try:
             if not devices:
                 await self._interface.remove()
-                return await self._firewall.apply(is_enabled=False, expiries={})
+                return await self._firewall.apply(is_enabled=False, expiries={}, gated={})
             with_internet = [device.address for device in self.saved.devices.values() if device.has_internet]
             if with_internet and not self._host.config.masquerade:
                 sentence = "devices with --internet cannot reach it, because this host no longer masquerades"
@@ -165,12 +167,19 @@ class DeviceTunnel:
                     on_a_node="remove WEAVEMESH_NO_MASQUERADE from the DaemonSet, or add them again without --internet",
                 )
                 with_internet, self._blocked["--internet"] = [], codes.DEVICE_BLOCKED(sentence, remedy=remedy)
-            expiries = {
-                device.address: device.expiry
+            held = {
+                full_name: device
                 for full_name, device in devices.items()
-                if device.expiry and self._host.pool.address_of(DEVICE_IDENT + full_name) == device.address
+                if self._host.pool.address_of(DEVICE_IDENT + full_name) == device.address
             }
-            if problems := await self._firewall.apply(is_enabled=True, with_internet=with_internet, expiries=expiries):
+            expiries = {device.address: device.expiry for device in held.values() if device.expiry}
+            gated = {
+                full_name: GatedDevice(tuple(self._addresses.with_ipv6(device.address).all()))
+                for full_name, device in held.items()
+            }
+            if problems := await self._firewall.apply(
+                is_enabled=True, with_internet=with_internet, expiries=expiries, gated=gated
+            ):
                 await self._interface.remove()
                 return problems
             await self._pods.update_filter()

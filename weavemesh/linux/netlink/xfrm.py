@@ -1,7 +1,9 @@
 """Keeps `block` entries in the kernel's IPsec policy database (xfrm). All calls block.
 
-Our entries have the priority `claims.GATE_PRIORITY`, and match only packets whose mark is 0. They encrypt nothing, and
+Our entries have the priority `claims.GATE_PRIORITY`, and match only packets without a mark. They encrypt nothing, and
 the entries of IPsec daemons are left alone. pyroute2 has no messages for xfrm.
+
+Each entry belongs to one of two gates, and disregards the bit that opens the other.
 """
 
 import errno
@@ -28,7 +30,6 @@ _POLICY: Final = struct.Struct("=56s32s64xI4xBB6x")
 _POLICY_ID: Final = struct.Struct("=56s4xB3x")
 """struct xfrm_userpolicy_id: selector and direction."""
 _UNLIMITED: Final = b"\xff" * 32
-_UNMARKED: Final = pack_attribute(_XFRMA_MARK, struct.pack("=II", 0, 0xFFFFFFFF))
 _FAMILIES: Final = {4: socket.AF_INET, 6: socket.AF_INET6}
 
 
@@ -37,11 +38,23 @@ class Block(NamedTuple):
 
     selector: bytes
     direction: int
+    opened_by: claims.Mark = claims.GATE_MARK
 
 
-def from_address(address: IPAddress, *, direction: int) -> Block:
+def examined_bits(opened_by: claims.Mark) -> int:
+    """Return the bits of the packet mark of which any lets a packet through a gate."""
+    return 0xFFFFFFFF & ~claims.GATE_BITS | opened_by.mask
+
+
+_UNMARKED: Final = {
+    mark: pack_attribute(_XFRMA_MARK, struct.pack("=II", 0, examined_bits(mark)))
+    for mark in (claims.GATE_MARK, claims.DEVICE_GATE_MARK)
+}
+
+
+def from_address(address: IPAddress, *, direction: int, opened_by: claims.Mark = claims.GATE_MARK) -> Block:
     selector = _SELECTOR.pack(b"", address.packed, _FAMILIES[address.version], 0, address.max_prefixlen, 0, 0)
-    return Block(selector, direction)
+    return Block(selector, direction, opened_by)
 
 
 def to_address(address: IPAddress) -> Block:
@@ -75,10 +88,15 @@ def blocks() -> set[Block]:
         return set()
     with NetlinkSocket(_NETLINK_XFRM) as kernel:
         messages = kernel.dump_raw(Request("list the xfrm policies", (_GET, 0, b"")))
-    policies = (_POLICY.unpack_from(message.content) for message in messages if _UNMARKED in bytes(message.content))
+    policies = (
+        (mark, _POLICY.unpack_from(message.content))
+        for message in messages
+        for mark, attribute in _UNMARKED.items()
+        if attribute in bytes(message.content)
+    )
     return {
-        Block(selector, direction)
-        for selector, _, priority, direction, action in policies
+        Block(selector, direction, mark)
+        for mark, (selector, _, priority, direction, action) in policies
         if (priority, action) == (claims.GATE_PRIORITY.value, _BLOCK)
     }
 
@@ -86,10 +104,13 @@ def blocks() -> set[Block]:
 def change(*, add: Collection[Block] = (), remove: Collection[Block] = ()) -> None:
     """Add entries, and then remove others. Raises OSError if the kernel refuses."""
     priority = claims.GATE_PRIORITY.value
-    added = (_POLICY.pack(selector, _UNLIMITED, priority, direction, _BLOCK) for selector, direction in add)
-    removed = (_POLICY_ID.pack(selector, direction) for selector, direction in remove)
-    requests = [Request("add an xfrm policy", (_UPDATE, 0, policy + _UNMARKED)) for policy in added]
-    requests += (Request("delete an xfrm policy", (_DELETE, 0, policy + _UNMARKED)) for policy in removed)
+    added = (
+        _POLICY.pack(selector, _UNLIMITED, priority, direction, _BLOCK) + _UNMARKED[mark]
+        for selector, direction, mark in add
+    )
+    removed = (_POLICY_ID.pack(selector, direction) + _UNMARKED[mark] for selector, direction, mark in remove)
+    requests = [Request("add an xfrm policy", (_UPDATE, 0, policy)) for policy in added]
+    requests += (Request("delete an xfrm policy", (_DELETE, 0, policy)) for policy in removed)
     if requests:
         with NetlinkSocket(_NETLINK_XFRM) as kernel:
             kernel.perform(*requests, allowed=(errno.ENOENT,))

@@ -46,7 +46,7 @@ from weavemesh.policy.enforce.compiled import CompiledPolicies
 from weavemesh.policy.enforce.compiler import DENIED_IN
 from weavemesh.policy.enforce.denials import Denials
 from weavemesh.policy.enforce.first_queries import FirstQueries
-from weavemesh.policy.enforce.gate import Gated, GatedHost, GatedPod, PolicyGate
+from weavemesh.policy.enforce.gate import Gate, Gated, GatedHost, GatedPod
 from weavemesh.policy.enforce.own_host import OwnHost
 from weavemesh.policy.enforce.peer_labels import PeerLabels
 from weavemesh.policy.enforce.rules import PolicyRules
@@ -101,7 +101,7 @@ class Enforcer(Service):
         domains: DomainService,
         *,
         kernel: HostKernel,
-        gate: PolicyGate,
+        gate: Gate,
         directory: Directory,
         peers: PeerTable,
         mesh: Mesh,

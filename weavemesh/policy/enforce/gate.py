@@ -2,13 +2,15 @@
 
 No nftables table survives a flush, and a repair comes too late, or never while the agent is stopped. So the gate is in
 the kernel's IPsec database, which no firewall touches. Its entries block the unmarked packets of each selected pod, and
-only the policies' table marks them. See docs/internals/decisions/0042-a-gate-outlasts-a-flush.md.
+only the policies' table marks them. Devices have a second gate, with a mark that only their own table sets. See
+docs/internals/decisions/0042-a-gate-outlasts-a-flush.md.
 """
 
 import asyncio
 import socket
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from contextlib import suppress
+from itertools import product
 from typing import Final
 
 from msgspec import Struct
@@ -54,27 +56,37 @@ class GatedHost(Struct, frozen=True):
         return (xfrm.to_host(*pair, protocol=protocol) for pair in self.pairs for protocol in _WITH_PORTS)
 
 
-Gated = Mapping[str, GatedPod | GatedHost]
-"""What the gate closes, by ident."""
+class GatedDevice(Struct, frozen=True):
+    """A device of this host. All that it sends needs the devices' table."""
+
+    addresses: tuple[IPAddress, ...]
+
+    def blocks(self) -> Iterator[xfrm.Block]:
+        for address, direction in product(self.addresses, (xfrm.INPUT, xfrm.FORWARD)):
+            yield xfrm.from_address(address, direction=direction, opened_by=claims.DEVICE_GATE_MARK)
 
 
-def chains() -> Iterator[nft.Chain]:
-    """Yield the chains that let packets through the gate.
+Gated = Mapping[str, GatedPod | GatedHost | GatedDevice]
+"""What a gate closes, by ident."""
+
+
+def gate_chains(stage: claims.Stage, mark: claims.Mark) -> Iterator[nft.Chain]:
+    """Yield the chains that let packets through the gate that `mark` opens.
 
     A packet that has a mark keeps it, because other programs compare the whole mark, as in `ip rule add fwmark 2`.
     """
     lookups = ((nft.vmap(field[version], name),) for version, name in _MAPS.items() for field in (nft.SADDR, nft.DADDR))
-    yield nft.base_chain(claims.GATE, lookups)
-    yield nft.Chain(_OPENING, ((nft.META_MARK_0, nft.set_mark(claims.GATE_MARK.mask, claims.GATE_MARK.mask)),))
+    yield nft.base_chain(stage, lookups)
+    yield nft.Chain(_OPENING, ((nft.meta_mark(0, xfrm.examined_bits(mark)), nft.set_mark(mark.mask, mark.mask)),))
 
 
-def maps(pods: Iterable[GatedPod]) -> Iterator[nft.Map]:
-    """Yield the verdict maps that `chains` use.
+def gate_maps(addresses: Collection[IPAddress]) -> Iterator[nft.Map]:
+    """Yield the verdict maps that `gate_chains` use.
 
     Plain sets would not do. During a flush, the kernel empties the verdict maps that lead to the pods' rules, but runs
     the base chains with their plain sets for some more milliseconds.
     """
-    addresses, verdict = [address for pod in pods for address in (*pod.addresses, *pod.bridged)], nft.goto(_OPENING)
+    verdict = nft.goto(_OPENING)
     for version, name in _MAPS.items():
         keys = ((address.packed,) for address in addresses if address.version == version)
         yield nft.Map(name, (nft.ADDRESS_TYPES[version],), nft.VERDICT, dict.fromkeys(keys, verdict))
@@ -94,16 +106,18 @@ def blocks(pod: GatedPod, *, veth_index: int | None) -> Iterator[xfrm.Block]:
             yield xfrm.from_address(address, direction=xfrm.INPUT)
 
 
-class PolicyGate:
-    """Keeps the gate's entries in the kernel. They stay when the agent stops.
+class Gate:
+    """Keeps one gate's entries in the kernel. They stay when the agent stops.
 
     An entry without its rule in the table would drop allowed packets. So call `release` before a change of the table,
     and `hold` after it. Both take the pods by their idents.
     """
 
-    def __init__(self, kernel: HostKernel, *, veth_of: Callable[[str], str], is_enabled: bool) -> None:
+    def __init__(
+        self, kernel: HostKernel, opened_by: claims.Mark, *, veth_of: Callable[[str], str], is_enabled: bool
+    ) -> None:
         """`veth_of` names the host interface for an ident. A gate that is not enabled only removes entries."""
-        self._kernel, self._veth_of = kernel, veth_of
+        self._kernel, self._opened_by, self._veth_of = kernel, opened_by, veth_of
         self.is_enabled = is_enabled and not kernel.lacks_xfrm()
         self._pods: Gated | None = None
         """The pods whose entries may stay. None until the first call, while those of an earlier agent stay."""
@@ -117,7 +131,7 @@ class PolicyGate:
     async def is_present(self) -> bool:
         """Return whether an earlier agent has left entries in the kernel."""
         with suppress(OSError):
-            return bool(await asyncio.to_thread(self._kernel.xfrm_blocks))
+            return bool(await asyncio.to_thread(self._present))
         return False
 
     async def run(self) -> None:
@@ -156,7 +170,7 @@ class PolicyGate:
         try:
             await asyncio.to_thread(self._apply, self._pods or {}, may_add=self._may_add)
         except OSError as error:
-            return (problem_of(codes.POLICY_GATE_FAILED, "updating the gate of network policies", error),)
+            return (problem_of(codes.POLICY_GATE_FAILED, "updating the gate", error),)
         return ()
 
     def _apply(self, pods: Gated, *, may_add: bool) -> None:
@@ -166,19 +180,22 @@ class PolicyGate:
         indexes = {name: index for index, name in self._kernel.interface_names()} if pods else {}
         wanted = set[xfrm.Block]()
         for ident, pod in pods.items():
-            if isinstance(pod, GatedHost):
-                wanted.update(pod.blocks())
-            else:
+            if isinstance(pod, GatedPod):
                 wanted.update(blocks(pod, veth_index=indexes.get(self._veth_of(ident))))
-        present = self._kernel.xfrm_blocks()
+            else:
+                wanted.update(pod.blocks())
+        present = self._present()
         self._kernel.change_xfrm_blocks(add=wanted - present if may_add else (), remove=present - wanted)
+
+    def _present(self) -> set[xfrm.Block]:
+        return {block for block in self._kernel.xfrm_blocks() if block.opened_by == self._opened_by}
 
 
 def _is_downgraded() -> bool:
     """Return whether the files of a release without the gate have replaced ours.
 
     While 0.7.0 is adjacent, a downgrade must remove the entries, because that release marks no packets and would leave
-    all selected pods cut off. Then delete this function, `_FIRST_RELEASE`, `PolicyGate.close` and
+    all selected pods cut off. Then delete this function, `_FIRST_RELEASE`, `Gate.close` and
     tests/released/test_gate_downgrade.py.
     """
     installed = weavemesh.installed_version()

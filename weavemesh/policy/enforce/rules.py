@@ -203,7 +203,9 @@ class PolicyRules:
         groups, shrunk = self._members.update()
         if not self._host.chains:
             return None
-        self._maps = self._maps or (*self._host.maps, *gate.maps(self.gated.values()), *self._update_address_sets())
+        if not self._maps:
+            marked = [address for pod in self.gated.values() for address in (*pod.addresses, *pod.bridged)]
+            self._maps = (*self._host.maps, *gate.gate_maps(marked), *self._update_address_sets())
         sets = tuple(set_ for both in self._sets.values() for set_ in both)
         if self._is_stricter or (shrunk and any(set_.number in shrunk for set_ in sets)):
             self._generation += 1
@@ -215,7 +217,7 @@ class PolicyRules:
             *self._compiler.common(mark, self._noisy),
             *self._compiler.bridged(mark, self._host.bridges),
             *(own_host.stages(self._compiler, self._own_host, mark) if self._own_host and self._host_chains else ()),
-            *gate.chains(),
+            *gate.gate_chains(claims.GATE, claims.GATE_MARK),
             *self._host.chains,
         )
         return Table(

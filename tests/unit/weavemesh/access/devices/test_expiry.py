@@ -141,7 +141,7 @@ async def test_labels_that_were_taken_away_do_not_return_with_an_older_file_of_n
         await agent.ask(SET_DEVICE, name="laptop", labels={"role": None})
         host, pods, enforcer = agent.host, agent.services["PodService"], agent.services["Enforcer"]
         host.directory.put(LAPTOP, msgspec.structs.replace(host.directory.own(LAPTOP), labels={"role": "admin"}))
-        service.DeviceService(host, interface=agent.device_interface, pods=pods, enforcer=enforcer)
+        service.DeviceService(host, interface=agent.device_interface, pods=pods, enforcer=enforcer, gate=None)
         assert host.directory.own(LAPTOP).labels == {DEVICE_LABEL: "true"}
 
 

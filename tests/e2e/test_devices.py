@@ -134,6 +134,7 @@ def test_it_reaches_nothing_else_whatever_its_file_says(site):
 
 
 def test_a_late_reply_does_not_keep_a_flow_open_that_began_during_a_firewall_reload(site):
+    """Only a host without the gate, such as a node, lets such a flow begin."""
     wait_for_answer(site.laptop, site.far[0])
     widen_tunnel(site.laptop)
     site.one.ip("address", "add", "172.21.0.1/24", "dev", "eth0")
@@ -142,6 +143,7 @@ def test_a_late_reply_does_not_keep_a_flow_open_that_began_during_a_firewall_rel
     with ExitStack() as sockets:
         flows = []
         with paused(agent_pid(site.one)):
+            site.one.ip("xfrm", "policy", "flush")
             site.one.reload_firewall()
             for host, address in (*targets, (site.one, "172.21.0.1")):
                 new = partial(socket.socket, socket.AF_INET6 if ":" in address else socket.AF_INET, socket.SOCK_DGRAM)

@@ -46,6 +46,7 @@ from weavemesh.operations.mirror.devices import Exit
 from weavemesh.policy import model
 from weavemesh.policy.domains import table as domains
 from weavemesh.policy.enforce.compiled import CompiledPolicies
+from weavemesh.policy.enforce.gate import gate_chains, gate_maps
 from weavemesh.policy.enforce.own_host import OwnHost
 from weavemesh.policy.enforce.rules import PolicyRules
 from weavemesh.policy.selector import Requirement, Selector
@@ -185,7 +186,9 @@ def _devices():
         for version, kind in nft.ADDRESS_TYPES.items()
     )
     expiries = {DB.ipv4: Expiry(not_before=1_700_000_000, at=4_000_000_000)}
-    return with_expiries(nft.Table(claims.DEVICES.name, chains, sets=sets), expiries, mesh=MESH)
+    chains += tuple(gate_chains(claims.DEVICE_GATE, claims.DEVICE_GATE_MARK))
+    table = nft.Table(claims.DEVICES.name, chains, tuple(gate_maps(DB.all())), sets=sets)
+    return with_expiries(table, expiries, mesh=MESH)
 
 
 def _mirror():

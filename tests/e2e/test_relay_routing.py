@@ -19,12 +19,9 @@ def join_behind_nats(nats, target):
     return machines
 
 
-def wait_for_relay(nats, one, other, transport):
+def wait_for_relay(one, other, transport):
     wait_until(lambda: path_of(one, other) == path_of(other, one) == ("hub", "live"), what="the relayed path")
     wait_for_transport(transport, one, other)
-    # The two ends move to TCP one after the other, and each move can lose packets.
-    address = nats.overlay_address(other)
-    wait_until(lambda: one.answers(address, seconds=1), what="a ping through the relay")
 
 
 @pytest.mark.long
@@ -39,7 +36,8 @@ def test_a_relay_forwards_at_a_second_interface_that_is_routed_by_source(lab):
     rules = f"iifname {leg} ip saddr != {first} drop; oifname {leg} drop;"
     core.nft(f"table ip wm_provider {{ chain forward {{ type filter hook forward priority 0; {rules} }}; }}")
     one, other = join_behind_nats(nats, SECOND)
-    wait_for_relay(nats, one, other, "udp")
+    wait_for_relay(one, other, "udp")
+    assert one.answers(nats.overlay_address(other))
 
 
 @pytest.mark.long
@@ -49,4 +47,7 @@ def test_tcp_takes_over_from_a_relay_that_forwards_nothing(lab):
         "table ip wm_firewall { chain forward { type filter hook forward priority 0; meta l4proto udp drop; }; }"
     )
     one, other = join_behind_nats(nats, nats.internet.address(nats.hub))
-    wait_for_relay(nats, one, other, "tcp")
+    wait_for_relay(one, other, "tcp")
+    # The two ends move to TCP one after the other, and each move can lose packets.
+    address = nats.overlay_address(other)
+    wait_until(lambda: one.answers(address, seconds=1), what="a ping through the relay")

@@ -114,6 +114,8 @@ class PodService(Service):
         self.other_filters = OtherFilters(self._interface, kernel=kernel)
         self._bridges: tuple[str, ...] = ()
         self._expose_problems: tuple[Problem, ...] = ()
+        self._is_hiding = False
+        """True while `hide` closes the host, which still holds the exposed address."""
         self._repairs = Repairs()
         self._spared = SparedAddresses(directory, on_change=self._reconciler.wake)
         self._own_blocks: tuple[IPv4Network, ...] = ()
@@ -346,8 +348,12 @@ class PodService(Service):
         address = self.addresses.address_of(EXPOSED_IDENT)
         if address is None:
             return Changed()
+        self._is_hiding = True
         try:
+            await self.update_filter()
+            await asyncio.to_thread(exposed_address.end_flows, self._kernel, address)
             await asyncio.to_thread(exposed_address.hide, self._kernel, address)
+            # This comes last, so that `hide` can be repeated after a crash.
             await self.addresses.release(EXPOSED_IDENT)
         except WiringFailed as error:
             raise UserError(f"the address cannot be released now: {error}", remedy="try again") from error
@@ -355,15 +361,12 @@ class PodService(Service):
             # If writing the ring to disk failed with an error, only warn. If there is no such error, the disk is
             # hanging or the agent is stopping, so fail the request.
             if not (unstored := self.addresses.unstored()):
-                await self._close_to_outsiders(address)
                 raise error.user_error() from error
-        await self._close_to_outsiders(address)
+        finally:
+            self._is_hiding = False
+            self._reconciler.wake()
         done = f"this host no longer has {' and '.join(map(str, address.all()))}"
         return Changed(sentences=(done, *warnings(unstored)))
-
-    async def _close_to_outsiders(self, released: PodAddress) -> None:
-        await self.update_filter()
-        await asyncio.to_thread(exposed_address.end_flows, self._kernel, released)
 
     async def _declare(self) -> bool:
         """Rebuild the pods' nftables table and queue it for the kernel. Return whether the table could be built."""
@@ -395,8 +398,8 @@ class PodService(Service):
             return (NFTABLES_FAILED(sentence, remedy="the agent tries again", subject=claims.PODS.name),)
         await self._hide_if_unusable()
         await self._spared.update()
-        exposed, mesh = self._usable_address(EXPOSED_IDENT), self.addresses.mesh()
-        ula = self._pool.ula
+        exposed = None if self._is_hiding else self._usable_address(EXPOSED_IDENT)
+        mesh, ula = self.addresses.mesh(), self._pool.ula
         wanted = packet_filter.PodFilter(
             mesh=mesh,
             interface=self._interface,

@@ -11,6 +11,7 @@ from tests.toolkit.waiting import until
 from tests.unit.weavemesh.sample_agent import ADDRESSES, forever, returning, running_agent
 from weavemesh.base import state_files
 from weavemesh.base.errors import UserError
+from weavemesh.base.types import EXPOSED_IDENT
 from weavemesh.containers.ipam.requests import RELEASE
 from weavemesh.containers.pods.model import host_ifname
 from weavemesh.containers.pods.requests import EXPOSE, HIDE
@@ -100,6 +101,23 @@ async def test_outsiders_reach_pods_and_dns_only_while_the_host_is_exposed(tmp_p
             await agent.ask(request)
             agent.assert_verdicts(f"{verdict} eth0 lan > wmv1 pod \n drop wmdevices laptop > wmv1 pod")
             assert serves(ADDRESSES["far"][0]) and serves(ip_address("192.168.1.7")) == (request is EXPOSE)
+
+
+async def test_hide_releases_the_address_only_when_nothing_is_left_to_close(tmp_path):
+    """After a crash, the host is then still exposed, and the command can be repeated."""
+    async with running_agent(tmp_path) as agent:
+        source = ip_address((await agent.ask(EXPOSE)).addresses[0]).packed
+        agent.kernel.connections = [SimpleNamespace(source=source, has_source_nat=True)]
+        addresses = agent.services["PodService"].addresses
+        release = addresses.release
+
+        async def checked_release(ident):
+            agent.assert_verdicts("reject eth0 lan > wmv1 pod")
+            assert not agent.kernel.connections
+            await release(ident)
+
+        agent.patch.setattr(addresses, "release", checked_release)
+        assert (await agent.ask(HIDE)).sentences and addresses.address_of(EXPOSED_IDENT) is None
 
 
 async def test_a_docker_container_is_closed_on_all_networks_until_its_labels_are_known(tmp_path, monkeypatch):

@@ -114,6 +114,8 @@ def test_access_is_taken_away_at_once_and_for_good(lab):
     assert_stored(one, "device set phone --label role=guest --expires 1h")
     assert_refused(one, "device", "set", "phone", "--expires", "never")
     assert_stored(one, "device remove phone")
+    # The phone's new label did not fit into the file of names, which the agent tries again once a second.
+    wait_until(lambda: not unstored(one), what="the names without the phone")
     assert "wmdevices" not in one.ip("link") and not one.status()["routes"]
     assert_stored(one, "detach web")
     assert "mesh0" not in web.run("ip", "link").stdout

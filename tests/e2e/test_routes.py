@@ -13,7 +13,7 @@ from tests.toolkit import office
 from tests.toolkit.agent import codes_of, leftovers, path_of, share_secret, wait_for_code, wait_until_well
 from tests.toolkit.docker import dockerd
 from tests.toolkit.lab import BIN, wait_until
-from tests.toolkit.leaks import COUNTING, no_leak
+from tests.toolkit.leaks import COUNTING, leaves, no_leak
 from tests.toolkit.office import NETWORK, NETWORK6, PRINTER, PRINTER6, route_of, wait_for_answer, wait_for_route
 from tests.toolkit.pings import every_ping_answered
 from tests.toolkit.remedies import run_remedy
@@ -154,6 +154,18 @@ def test_gateways_withdraw_without_their_link_or_route_and_then_packets_are_drop
     standby.ip("route", "add", NETWORK, "dev", "lan0")
     site.lan.ip("link", "set", f"to-{active.name}", "up")
     gateways(site)
+
+
+def test_a_flush_lets_nothing_out_for_a_network_without_a_gateway(pair):
+    one, _ = pair
+    networks = {"198.51.100.0/24": "198.51.100.9", "2001:db8:9::/64": "2001:db8:9::9"}
+    one.ip("address", "add", "2001:db8:1::1/64", "dev", "eth0", "nodad")
+    for router in ("192.0.2.2", "2001:db8:1::2"):
+        one.ip("route", "add", "default", "via", router)
+    one.weavemesh("up", *(f"--route={network}=absent" for network in networks))
+    one.weavemesh("stop")
+    one.nft(f"flush ruleset; {COUNTING}")
+    assert [address for address in networks.values() if leaves(one, address)] == []
 
 
 def test_a_gateway_serves_only_its_own_routes_and_opens_no_connections(site):

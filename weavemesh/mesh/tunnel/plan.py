@@ -125,6 +125,8 @@ def plan(inputs: PlanInput, tunnels: Tunnels | None = None) -> DesiredState:
         peers.append(cached[1])
         routes += cached[2]
     routes += unreachable_routes(inputs.universe, ula_prefix=inputs.ula_prefix, routed=inputs.routed)
+    if address6:
+        routes += _dead_ends((routed for routed in inputs.routed if routed.gateway not in tunnels), source=address6)
     without_tunnel = (ip_network(address) for address, name in inputs.nodes.items() if name not in tunnels)
     routes += (Route(network, "unreachable", None, table=_NODE_TABLE) for network in without_tunnel)
     return DesiredState(
@@ -145,6 +147,16 @@ def unreachable_routes(
     prefixes = (prefix for network in routed for prefix in network.prefixes)
     of_routed = (Route(prefix, "unreachable", None, table=table) for prefix in prefixes for table in _ROUTED_TABLES)
     return *_unreachable_ranges(universe, ula_prefix), *of_routed
+
+
+def _dead_ends(without_gateway: Iterable[RoutedNetwork], *, source: IPv6Address) -> Iterable[Route]:
+    """Return routes that lead IPv6 packets into the tunnel device, which drops them because no peer has the prefix.
+
+    After an `unreachable` route, IPv6 picks one of the host's addresses as the source and tries again. With an address
+    outside the mesh, the packet would follow the host's own routes, and only the guard's table would stop it.
+    """
+    parts = (part for routed in without_gateway for part in routed.prefixes if part.version == 6)
+    return (Route(part, "device", source, None, part.num_addresses > 1, claims.ROUTED_TABLE.value) for part in parts)
 
 
 def _tunnel(

@@ -155,5 +155,8 @@ class Mesh:
         return "\n".join([run("get", "nodes,pods", "-A", "-o", "wide"), *logs])
 
     def _has_live(self, node: str, count: int) -> bool:
-        peers = self.status(node)["peers"]
+        # An agent requests little CPU time, so it may not answer while other clusters start.
+        if not (printed := self.run_on_node(node, "status", "--json").stdout):
+            return False
+        peers = json.loads(printed)["peers"]
         return [peer["tunnel"] for peer in peers if not peer["ourselves"]] == ["live"] * count

@@ -76,6 +76,12 @@ def up(history, host):
         history.world.find_containers()
 
 
+def _rules_for_access(machine):
+    """The guard's and the pods' tables are left out, because they name an address to which a route was pushed."""
+    tables = re.split(r"^table ", machine.nft("list ruleset"), flags=re.MULTILINE)
+    return "".join(table for table in tables if not table.startswith(("inet weavemesh-guard", "inet weavemesh-pods")))
+
+
 @step(lambda model: permutations(model.hosts, 2) if all_have_room(model) else (), weight=2)
 def kill_alone(history, host, other):
     """Kill the agent as soon as it has taken a removed container's access away, and start it while no peer answers.
@@ -87,7 +93,7 @@ def kill_alone(history, host, other):
     world.remove_end(PODS[other])
     world.machines[other].weavemesh("detach", PODS[other])
     # A stopped agent cannot learn that an address was reused.
-    wait_until(lambda: address not in re.findall(r"[\d.]+", machine.nft("list ruleset")), what="rules without it")
+    wait_until(lambda: address not in re.findall(r"[\d.]+", _rules_for_access(machine)), what="rules without it")
     machine.run("kill", "-9", pid)
     world.machines[other].ip("netns", "delete", PODS[other])
     stranger = world.machines[other].add_netns("stranger")

@@ -61,7 +61,8 @@ def test_capped_agents_become_ready_and_connect_pods_at_port_443(mesh):
 def test_only_a_hung_agent_is_killed(mesh):
     mesh.cluster.nodes["n2"].machine.run("kill", "-STOP", str(mesh.agent_pid("n2")))
     wait_until(lambda: restarts(mesh)["n2"], seconds=ROLLOUT_S, interval_s=5, what="the kubelet to kill the agent")
-    assert "Liveness probe failed" in mesh.cluster.kubectl("-n", NAMESPACE, "get", "events")
+    # A slow start uses up the 25 warnings that the kubelet sends for a pod, so the probe's own warning may be missing.
+    assert "failed liveness probe, will be restarted" in mesh.cluster.kubectl("-n", NAMESPACE, "get", "events")
     mesh.wait_for_rollout()
     assert restarts(mesh) == {"n1": 0, "n2": 1}
 

@@ -212,14 +212,12 @@ plans:
     - (interfaces=[dead0 eth0] subnets=[192.0.2.0/24 192.168.7.0/24] routers=[192.0.2.0/24])
   overlap:
     bypass: (addresses=[10.46.0.1 192.0.2.10 203.0.113.101 203.0.113.102 203.0.113.103 203.0.113.104
-      203.0.113.105 172.17.0.1 192.168.7.1 10.8.0.2 2001:db8::10] servers=[(address=10.32.0.0/12
-      protocol=udp port=67 source_port=68)] ssh_ports=[22] client_networks=[10.46.0.0/24])
+      203.0.113.105 172.17.0.1 2001:db8::10] servers=[(address=10.32.0.0/12 protocol=udp port=67
+      source_port=68)] ssh_ports=[22] client_networks=[10.46.0.0/24])
     rules:
     - '32761: from 10.46.0.1 lookup 6785 proto 87'
-    - '32761: from 10.8.0.2 lookup 6785 proto 87'
     - '32761: from 172.17.0.1 lookup 6785 proto 87'
     - '32761: from 192.0.2.10 lookup 6785 proto 87'
-    - '32761: from 192.168.7.1 lookup 6785 proto 87'
     - '32761: from 203.0.113.101 lookup 6785 proto 87'
     - '32761: from 203.0.113.102 lookup 6785 proto 87'
     - '32761: from 203.0.113.103 lookup 6785 proto 87'
@@ -228,10 +226,8 @@ plans:
     - '32762: from 0.0.0.0 to 10.32.0.0/12 fwmark 0/0x200000 ipproto udp sport 68 dport 67 goto
       678300001 proto 87'
     - '32762: from 10.46.0.1 to 10.32.0.0/12 fwmark 0/0x200000 goto 678300001 proto 87'
-    - '32762: from 10.8.0.2 to 10.32.0.0/12 fwmark 0/0x200000 goto 678300001 proto 87'
     - '32762: from 172.17.0.1 to 10.32.0.0/12 fwmark 0/0x200000 goto 678300001 proto 87'
     - '32762: from 192.0.2.10 to 10.32.0.0/12 fwmark 0/0x200000 goto 678300001 proto 87'
-    - '32762: from 192.168.7.1 to 10.32.0.0/12 fwmark 0/0x200000 goto 678300001 proto 87'
     - '32762: from 203.0.113.101 to 10.32.0.0/12 fwmark 0/0x200000 goto 678300001 proto 87'
     - '32762: from 203.0.113.102 to 10.32.0.0/12 fwmark 0/0x200000 goto 678300001 proto 87'
     - '32762: from 203.0.113.103 to 10.32.0.0/12 fwmark 0/0x200000 goto 678300001 proto 87'

@@ -82,7 +82,9 @@ def plan(needs: Needs, host: Surroundings) -> Plan:
         **{own: f"this host's address on {name}" for own, name in host.addresses.items() if own in ipv4_range},
     }
     own_networks = [network for network in shadowed if network.version == 4][:ITEMS_MAX]
-    routed = [route.network for route in needs.routed if route.role == "client"]
+    used = [route for route in needs.routed if route.role == "client"]
+    routed = [route.network for route in used]
+    local_networks = dict.fromkeys(part.prefix for route in used for part in route.exceptions if part.interface)
     client_networks = *own_networks, *routed
     dhcp = Server(str(ipv4_range), "udp", _DHCP_SERVER_PORT, source_port=_DHCP_CLIENT_PORT)
     bypass = Bypass(
@@ -90,6 +92,7 @@ def plan(needs: Needs, host: Surroundings) -> Plan:
         servers=(*(Server(str(router)) for router in routers), *_dns_servers(needs.resolvers), dhcp, *needs.servers),
         ssh_ports=needs.ssh_ports if needs.can_track else (),
         client_networks=tuple(map(str, client_networks)) if needs.can_track else (),
+        local_networks=tuple(map(str, local_networks)),
         exits=_exits(host, ipv4_range) if routers or needs.resolvers or needs.servers else None,
     )
     has_overlap = bool(overlapping or colliding)
@@ -108,9 +111,13 @@ def plan(needs: Needs, host: Surroundings) -> Plan:
 
 
 def _addresses(host: Surroundings, ipv4_range: IPNetwork) -> Iterator[IPAddress]:
-    """Yield the host's addresses at which other machines reach it, and all that lie in the range."""
+    """Yield the host's addresses at which other machines reach it, and all that lie in the range.
+
+    The address of a lost link is none of them. Its connections to a routed network would follow the default route.
+    """
     yield from (own for own in host.addresses if own in ipv4_range)
-    others = [own for own, name in host.addresses.items() if own not in ipv4_range and role_of(name) != "containers"]
+    reached = (own for own, name in host.addresses.items() if name not in host.down and role_of(name) != "containers")
+    others = [own for own in reached if own not in ipv4_range]
     for version in (4, 6):
         yield from [own for own in others if own.version == version][:ITEMS_MAX]
 

@@ -16,6 +16,8 @@ class Surroundings(Struct, frozen=True, kw_only=True):
 
     addresses: Mapping[IPAddress, str] = {}
     """The host's addresses with their interfaces. Those of interfaces with a default route come first."""
+    down: frozenset[str] = frozenset()
+    """The interfaces among those that are down or have no carrier."""
     routes: tuple[KernelRoute, ...] = ()
     """The unicast routes of all tables, except for default routes."""
     defaults: tuple[KernelRoute, ...] = ()
@@ -48,6 +50,7 @@ def surroundings_in(view: HostView, *, ranges: Sequence[IPNetwork], gateways: Co
     in_range = {index: own for index, own in addresses if index not in uplinks and any(own in mesh for mesh in ranges)}
     return Surroundings(
         addresses={own: names[index] for index, own in addresses if not own.is_link_local},
+        down=frozenset(names[index] for index, _ in addresses if not view.links[index].has_carrier),
         routes=tuple(route for route in routes if route.destination.prefixlen >= SPECIFIC_PREFIX_LENGTH_MIN),
         defaults=tuple(defaults),
         rules=tuple(view.rules),

@@ -67,6 +67,11 @@ class Bypass(Struct, frozen=True, kw_only=True):
     """The TCP ports that answer all clients outside. Anyone may forge a mesh address here, which ssh does not trust."""
     client_networks: tuple[str, ...] = ()
     """The networks whose machines may connect to all TCP ports."""
+    local_networks: tuple[str, ...] = ()
+    """The parts of those that are on a link of the host. Replies go there through that link, or not at all.
+
+    The guard's exceptions have them too, but may drop one before `addresses` has dropped the address of a lost link.
+    """
     exits: Exits | None = None
     """How the host reaches the servers. At boot, this stands in for `addresses`. None allows any exit."""
 
@@ -134,6 +139,8 @@ class Bypass(Struct, frozen=True, kw_only=True):
         # Conntrack may have picked up a session in reverse, if it is older than our tables.
         for port in self.ssh_ports:
             yield nft.match("tcp sport", port), nft.TCP_FLAGS_ACK, nft.ACCEPT
+        for network in map(ip_network, self.local_networks):
+            yield nft.daddr(network), nft.RETURN
         for network in map(ip_network, self.client_networks):
             yield nft.daddr(network), nft.l4proto("tcp"), nft.CT_DIRECTION_REPLY, nft.ACCEPT
         # An ICMP error could quote a packet from the mesh.

@@ -103,6 +103,12 @@ def test_clients_in_a_routed_network_get_replies_outside_the_tunnel_only_if_the_
     assert planned.bypass.client_networks == (("172.20.0.0/16",) if role == "client" else ())
 
 
+def test_the_address_of_a_lost_link_answers_nobody_outside_the_tunnel():
+    host = replace(APART, addresses={**APART.addresses, ip_address("10.9.0.2"): "lan0"}, down=frozenset(["lan0"]))
+    planned = plan(replace(NEEDS, routed=(RoutedNetwork(ip_network("172.20.0.0/16"), "client"),)), host)
+    assert planned.bypass.addresses == ("192.168.1.7",)
+
+
 def test_a_kernel_that_cannot_tell_where_a_connection_came_from_answers_nobody_outside_the_tunnel():
     bypass = plan(replace(NEEDS, can_track=False), INSIDE).bypass
     assert (bypass.ssh_ports, bypass.client_networks) == ((), ())

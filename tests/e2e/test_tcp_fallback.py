@@ -133,3 +133,27 @@ def test_hosts_behind_nats_use_the_relay_over_tcp_if_its_ports_are_closed(lab):
     nats.hub.nft("delete table ip wm_cloud")
     wait_for_transport("udp", one, other)
     wait_until_well(nats.hub, one, other)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("blocked", ["", "meta l4proto udp"], ids=["all", "udp"])
+def test_hosts_use_a_relay_at_another_address_if_its_ports_answer_only_there(lab, blocked):
+    """That happens behind a full-tunnel VPN, whose host has been reached outside the VPN while it was down."""
+    hub, one, other = lab.lan("hub", "one", "other")
+    hub.ip("address", "add", "192.0.2.101/24", "dev", "eth0")
+    share_secret(hub, one, other)
+    agent.start_mesh(hub, one, other)
+    wait_until_well(hub, one, other)
+    closed = (
+        f"ip saddr 192.0.2.{number} ip daddr {agent.endpoint_of(machine, hub).partition(':')[0]} udp dport != 6783 drop"
+        for number, machine in enumerate((one, other), start=2)
+    )
+    chain = "chain in { type filter hook prerouting priority -400;"
+    hub.nft(f"table ip wm_cloud {{ {chain} {'; '.join(closed)}; }}; }}")
+    one.nft(f"table ip wm_cut {{ {chain} ip saddr 192.0.2.3 {blocked} drop; }}; }}")
+    with Pings(one, agent.addresses_of(other)[0], interval_s=0.1):
+        wait_until(
+            lambda: path_of(one, other) == ("hub", "live") and transport_of(one, other) == "udp",
+            what="the relay over UDP",
+            seconds=300,
+        )

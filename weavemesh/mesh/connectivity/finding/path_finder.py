@@ -415,7 +415,7 @@ class PathFinder:
             self._observe(path, check, event.observed_endpoint, now)
         if is_from_relay:
             if is_udp:
-                path.is_relay_silent = False
+                path.note_relay_response(check.endpoint.address)
             self._relay_answered(check, event, now)
             return
         self._trials.check_answered(path, event.nonce, check.rtt_s)

@@ -303,6 +303,7 @@ def _replace_current(path: PeerPath, new: Candidate, now: float, *, is_down: boo
     path.current = new
     path.since = now
     path.rtt_s = None
+    path.other_relay_address = None
 
 
 def _schedule_reapplying(path: PeerPath, now: float) -> None:

@@ -350,6 +350,8 @@ class PeerPath(Struct):
     relays: Relays = field(default_factory=Relays)
     is_relay_silent: bool = False
     """True if a firewall may be blocking the UDP ports on which this peer relays traffic for others."""
+    other_relay_address: IPAddress | None = None
+    """Where those ports have answered since, unless that is the address of the direct path."""
     stream: OpenedStream | None = None
     dials: Dials = field(default_factory=Dials)
     history: PathHistory = field(default_factory=PathHistory)
@@ -425,8 +427,16 @@ class PeerPath(Struct):
         if self.stream is not None and not is_udp_usable:
             return self.stream.endpoint.address
         if self.current is not None and self.current.kind is PathKind.DIRECT:
-            return self.current.endpoint.address
+            return self.other_relay_address or self.current.endpoint.address
         return None
+
+    def note_relay_response(self, address: IPAddress) -> None:
+        """Record that this peer's relay ports have answered over UDP."""
+        if self.endpoint is not None and address == self.endpoint.address:
+            self.other_relay_address = None
+        elif self.is_relay_silent:
+            self.other_relay_address = address
+        self.is_relay_silent = False
 
     def is_first_path_open(self, now: float) -> bool:
         """Return whether the responses to a new tunnel's first checks are still coming in, and nothing has failed."""

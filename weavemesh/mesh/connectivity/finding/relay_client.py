@@ -149,7 +149,7 @@ class RelayClient:
                 self._request(path, relay, allocation, now)
                 continue
             if allocation.answered_at is None and not is_stream_address(allocation.endpoint.address):
-                self._relay_was_silent(relay, path, now)
+                self._relay_was_silent(relay, path, allocation.endpoint.port, now)
             self._abandon(path, relay, now)
 
     def _request(self, path: PeerPath, relay: PeerName, allocation: RelayAllocation, now: float) -> None:
@@ -185,10 +185,17 @@ class RelayClient:
             return
         # A direct path to the relay does not show that its relay ports are open. The stream stays until one answers.
         to_relay.is_relay_silent = True
+        self._test_port(to_relay, allocation.endpoint.port, now)
+
+    def _test_port(self, to_relay: PeerPath, port: int, now: float) -> None:
+        """Find out whether a relay's port answers over UDP, at any address at which the relay has answered.
+
+        Behind a full-tunnel VPN, the direct path can lead to an address from which only WireGuard can respond.
+        """
         if to_relay.works_directly and to_relay.endpoint is not None:
-            # The relay refuses a request that names this host as both ends, but its response shows that UDP works.
-            over_udp = Endpoint(to_relay.endpoint.address, allocation.endpoint.port)
-            self._outbox.send_check(relay, over_udp, now, allocate_for=self._table.name)
+            for address in dict.fromkeys(endpoint.address for endpoint in (to_relay.endpoint, *to_relay.checked)):
+                # The relay refuses a request that names this host as both ends, but its response shows that UDP works.
+                self._outbox.send_check(to_relay.name, Endpoint(address, port), now, allocate_for=self._table.name)
 
     # -- failures -------------------------------------------------------------------------------------
 
@@ -203,7 +210,7 @@ class RelayClient:
         if not path.works and not path.relays.allocations and path.peer_wants_fallback(now):
             path.fallback_at = earliest(path.fallback_at, now + timing.NEXT_RELAY_AFTER_S)
 
-    def _relay_was_silent(self, relay: PeerName, path: PeerPath, now: float) -> None:
+    def _relay_was_silent(self, relay: PeerName, path: PeerPath, port: int, now: float) -> None:
         """Handle a relay that has answered no request over UDP.
 
         If `path` has also just failed, UDP may be blocked entirely, so all direct tunnels are probed. Otherwise idle
@@ -211,6 +218,7 @@ class RelayClient:
         """
         if relay in self._paths:
             self._paths[relay].is_relay_silent = True
+            self._test_port(self._paths[relay], port, now)
         if path.current is None or path.down_since is None or now - path.down_since >= timing.COMMON_CAUSE_WITHIN_S:
             return
         if self._all_probed_at is not None and now - self._all_probed_at <= timing.PROBE_ALL_INTERVAL_S:

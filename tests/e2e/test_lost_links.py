@@ -1,4 +1,4 @@
-"""When a host loses its link to a routed network, its connections there do not follow the default route."""
+"""When a host loses its link or its route to a routed network, its connections there do not follow the default route."""
 
 import socket
 from contextlib import ExitStack, contextmanager
@@ -13,6 +13,7 @@ from tests.toolkit.office import NETWORK, NETWORK6, wait_for_route
 pytestmark = pytest.mark.root
 
 WIDE = "172.20.0.0/16", "fd20::/48"
+LOSSES = {"link": "ip link set lan0 down", "routes": f"ip route delete {NETWORK}; ip route delete {NETWORK6}"}
 COUNTING = (
     "table inet wm_leaks { chain out { type filter hook postrouting priority 500; "
     f'oifname "eth0" tcp sport {PORT} counter; }}; }}'
@@ -50,12 +51,12 @@ def leaks(host, sockets):
     return leaked(host)
 
 
-@pytest.mark.parametrize("gateway", ["one", "absent"])
-def test_a_host_inside_the_network_becomes_a_client_without_a_leak(site, gateway):
+@pytest.mark.parametrize(("gateway", "lost"), [("one", "link"), ("one", "routes"), ("absent", "link")])
+def test_a_host_inside_the_network_becomes_a_client_without_a_leak(site, gateway, lost):
     host, lan = site
     host.weavemesh("up", *(f"--route={network}={gateway}" for network in (NETWORK, NETWORK6)))
     with connections(host, lan) as sockets:
-        host.ip("link", "set", "lan0", "down")
+        host.run("sh", "-ec", LOSSES[lost])
         for network, family in ((NETWORK, "-4"), (NETWORK6, "-6")):
             wait_for_route(host, network, state="no-gateway")
             wait_until(lambda: f"to {network}" in host.ip(family, "rule"), what="the rule for replies")  # noqa: B023

@@ -84,7 +84,8 @@ def plan(needs: Needs, host: Surroundings) -> Plan:
     own_networks = [network for network in shadowed if network.version == 4][:ITEMS_MAX]
     used = [route for route in needs.routed if route.role == "client"]
     routed = [route.network for route in used]
-    local_networks = dict.fromkeys(part.prefix for route in used for part in route.exceptions if part.interface)
+    local_networks = [part.prefix for route in used for part in route.exceptions if part.interface]
+    local_networks += (route.network for route in used if route.has_lost_way)
     client_networks = *own_networks, *routed
     dhcp = Server(str(ipv4_range), "udp", _DHCP_SERVER_PORT, source_port=_DHCP_CLIENT_PORT)
     bypass = Bypass(
@@ -92,7 +93,7 @@ def plan(needs: Needs, host: Surroundings) -> Plan:
         servers=(*(Server(str(router)) for router in routers), *_dns_servers(needs.resolvers), dhcp, *needs.servers),
         ssh_ports=needs.ssh_ports if needs.can_track else (),
         client_networks=tuple(map(str, client_networks)) if needs.can_track else (),
-        local_networks=tuple(map(str, local_networks)),
+        local_networks=tuple(map(str, dict.fromkeys(local_networks))),
         exits=_exits(host, ipv4_range) if routers or needs.resolvers or needs.servers else None,
     )
     has_overlap = bool(overlapping or colliding)

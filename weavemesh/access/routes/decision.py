@@ -206,7 +206,9 @@ def decide(facts: Facts, host: HostNetworks) -> Decision:
     outage = _outage(facts, host) if facts.is_gateway else None
     if facts.is_gateway and outage is None:
         return Decision(_direct(RoutedNetwork(network, "gateway"), host))
-    return replace(_without_serving(facts, host), outage=outage)
+    decision = _without_serving(facts, host)
+    routed = replace(decision.routed, has_lost_way=facts.is_gateway and facts.had_own_route)
+    return replace(decision, routed=routed, outage=outage)
 
 
 def choose_gateway(

@@ -5,6 +5,7 @@ from tests.toolkit.compose import compose_program
 from tests.toolkit.conda import conda_program
 from tests.toolkit.current_docker import current_programs
 from tests.toolkit.current_nft import nft_of
+from tests.toolkit.debian_packages import unpacked
 from tests.toolkit.traefik import traefik_program
 
 if __name__ == "__main__":
@@ -14,6 +15,7 @@ if __name__ == "__main__":
     resolved.unpack()
     nft_of("trixie")
     nft_of("sid")
+    unpacked("firewalld", "trixie")
     current_programs()
     podman.installed()
     for version in wireguard_go.SUITES:

@@ -1,4 +1,4 @@
-"""When a host loses its way into a routed network, its connections there do not follow the default route."""
+"""When a host loses a routed network's link or route, its connections there do not follow the default route."""
 
 import socket
 from contextlib import ExitStack, contextmanager

@@ -85,7 +85,7 @@ def plan(needs: Needs, host: Surroundings) -> Plan:
     used = [route for route in needs.routed if route.role == "client"]
     routed = [route.network for route in used]
     local_networks = [part.prefix for route in used for part in route.exceptions if part.interface]
-    local_networks += (route.network for route in used if route.has_lost_way)
+    local_networks += (route.network for route in used if route.has_lost_route)
     client_networks = *own_networks, *routed
     dhcp = Server(str(ipv4_range), "udp", _DHCP_SERVER_PORT, source_port=_DHCP_CLIENT_PORT)
     bypass = Bypass(
@@ -114,7 +114,7 @@ def plan(needs: Needs, host: Surroundings) -> Plan:
 def _addresses(host: Surroundings, ipv4_range: IPNetwork) -> Iterator[IPAddress]:
     """Yield the host's addresses at which other machines reach it, and all that lie in the range.
 
-    The address of a lost link is none of them. Its connections to a routed network would follow the default route.
+    Links that are down are left out, or their connections to a routed network would follow the default route.
     """
     yield from (own for own in host.addresses if own in ipv4_range)
     reached = (own for own, name in host.addresses.items() if name not in host.down and role_of(name) != "containers")

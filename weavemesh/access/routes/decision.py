@@ -207,7 +207,7 @@ def decide(facts: Facts, host: HostNetworks) -> Decision:
     if facts.is_gateway and outage is None:
         return Decision(_direct(RoutedNetwork(network, "gateway"), host))
     decision = _without_serving(facts, host)
-    routed = replace(decision.routed, has_lost_way=facts.is_gateway and facts.had_own_route)
+    routed = replace(decision.routed, has_lost_route=facts.is_gateway and facts.had_own_route)
     return replace(decision, routed=routed, outage=outage)
 
 

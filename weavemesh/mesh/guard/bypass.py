@@ -68,9 +68,9 @@ class Bypass(Struct, frozen=True, kw_only=True):
     client_networks: tuple[str, ...] = ()
     """The networks whose machines may connect to all TCP ports."""
     local_networks: tuple[str, ...] = ()
-    """The parts of those to which the host has or had a way of its own. Replies go that way, or not at all.
+    """The parts of those to which the host has or had a route of its own. Replies must not take another route.
 
-    The guard's exceptions have the current ones too, but may drop one before `addresses` has dropped its address.
+    The guard's exceptions cannot stand in for this list, because they are not updated together with `addresses`.
     """
     exits: Exits | None = None
     """How the host reaches the servers. At boot, this stands in for `addresses`. None allows any exit."""

@@ -47,7 +47,7 @@ class RoutedNetwork(Struct, frozen=True):
     """
     exceptions: tuple[LocalPrefix, ...] = ()
     """Prefixes within the network that are excluded because they belong to this host's own networks or containers."""
-    has_lost_way: bool = False
+    has_lost_route: bool = False
     """True if this host is a gateway that has lost its own route into the network, or the link of that route."""
 
     @property

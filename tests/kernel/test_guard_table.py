@@ -1,6 +1,7 @@
 """What the guard's table lets pass, above all at a boot in an unknown network."""
 
 import socket
+from ipaddress import ip_interface
 
 import pytest
 from msgspec.structs import replace
@@ -106,3 +107,35 @@ def test_a_host_answers_tcp_from_the_range_at_boot_but_opens_no_connection(lab, 
     router.ip("address", "add", "10.40.1.2", "dev", "lo")
     router.ip("route", "add", "192.0.2.1", "dev", "eth0", "src", "10.40.1.2")
     assert router.reaches("192.0.2.1", 2222) and not machine.reaches("10.40.1.2", 22, seconds=0.5)
+
+
+@pytest.mark.parametrize(("port", "is_answered"), [(PORT, False), (22, True)], ids=["plain", "ssh"])
+@pytest.mark.parametrize(
+    ("own", "client", "uplink", "router"),
+    [
+        ("172.20.0.2/24", "172.20.0.9/24", "192.0.2.1/24", "192.0.2.2"),
+        ("fd20::2/64", "fd20::9/64", "2001:db8::1/64", "2001:db8::2"),
+    ],
+    ids=["IPv4", "IPv6"],
+)
+def test_at_boot_only_ssh_replies_leave_through_another_interface_than_the_clients(
+    lab, machine, own, client, uplink, router, port, is_answered
+):
+    office, address = lab.machine("office"), ip_interface(own)
+    network = str(address.network)
+    inside = Protected(network, ((network, "lan0"),), is_local=True)
+    table = replace(GUARDED, routed=(inside,), bypass=Bypass(ssh_ports=(22,))).table(at_boot=True)
+    machine.call_async(lambda: ruleset.apply(table))
+    machine.nft(COUNTING.replace(f"udp dport {PORT}", f"tcp sport {port}"))
+    lab.wire(machine, f"lan0={own}", office, f"eth0={client}")
+    lab.wire(machine, f"eth0={uplink}", lab.machine("router"), "eth0")
+    machine.ip("route", "add", "default", "via", router)
+    with (
+        machine.call(lambda: socket.create_server(("", port), family=socket.AF_INET6, dualstack_ipv6=True)) as server,
+        office.call(lambda: socket.create_connection((str(address.ip), port), 30)),
+        server.accept()[0] as connection,
+    ):
+        machine.ip("route", "delete", network)
+        connection.send(b"secret")
+        assert bool(leaked(machine)) == is_answered
+        machine.run("nft", "--check", "--file", "-", stdin=machine.nft("list ruleset"))

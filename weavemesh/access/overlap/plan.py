@@ -94,6 +94,7 @@ def plan(needs: Needs, host: Surroundings) -> Plan:
         ssh_ports=needs.ssh_ports if needs.can_track else (),
         client_networks=tuple(map(str, client_networks)) if needs.can_track else (),
         local_networks=tuple(map(str, dict.fromkeys(local_networks))),
+        links={str(network): names for network in routed if (names := _interfaces_in(network, host))},
         exits=_exits(host, ipv4_range) if routers or needs.resolvers or needs.servers else None,
     )
     has_overlap = bool(overlapping or colliding)
@@ -121,6 +122,11 @@ def _addresses(host: Surroundings, ipv4_range: IPNetwork) -> Iterator[IPAddress]
     others = [own for own in reached if own not in ipv4_range]
     for version in (4, 6):
         yield from [own for own in others if own.version == version][:ITEMS_MAX]
+
+
+def _interfaces_in(network: IPNetwork, host: Surroundings) -> tuple[str, ...]:
+    """Return the interfaces with an address in `network`. The loopback interface leads nowhere, so it is left out."""
+    return tuple(sorted({name for own, name in host.addresses.items() if own in network and name != "lo"}))
 
 
 def _exits(host: Surroundings, ipv4_range: IPNetwork) -> Exits | None:

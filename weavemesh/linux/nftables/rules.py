@@ -545,8 +545,22 @@ def on_bridge(part: Part) -> Part:
 
 def iifname_and_in(field: Field, name: str) -> Part:
     """Match packets whose input interface and header field are in a set: `iifname . ip saddr @NAME`."""
-    both = expr.load("meta", Meta.NFT_META_IIFNAME), _read(field, expr.REGISTER + IFNAME.size // 4)
-    return *_LOCATIONS[field].protocol, *both, expr.lookup(name, is_map=False)
+    return *_interface_and(Meta.NFT_META_IIFNAME, field), expr.lookup(name, is_map=False)
+
+
+def oifname_and_in(field: Field, name: str) -> Part:
+    """Match packets whose output interface and header field are in a set: `oifname . ip daddr @NAME`."""
+    return *_interface_and(Meta.NFT_META_OIFNAME, field), expr.lookup(name, is_map=False)
+
+
+def note_iifname_and(field: Field, name: str) -> Part:
+    """Add the input interface and a header field to a dynamic set: `update @NAME { iifname . ip saddr }`."""
+    update = Expression("dynset", {"SET_NAME": name, "OP": 1, "SREG_KEY": expr.REGISTER})
+    return *_interface_and(Meta.NFT_META_IIFNAME, field), update
+
+
+def _interface_and(key: int, field: Field) -> Part:
+    return *_LOCATIONS[field].protocol, expr.load("meta", key), _read(field, expr.REGISTER + IFNAME.size // 4)
 
 
 def packed_ifname(name: str) -> bytes:

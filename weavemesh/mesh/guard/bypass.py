@@ -72,6 +72,11 @@ class Bypass(Struct, frozen=True, kw_only=True):
 
     The guard's exceptions cannot stand in for this list, because they are not updated together with `addresses`.
     """
+    links: dict[str, tuple[str, ...]] = {}
+    """The routed networks in which the host has addresses, each with the interfaces of those addresses.
+
+    A reply within such a network that leaves through another interface has fallen back to the default route.
+    """
     exits: Exits | None = None
     """How the host reaches the servers. At boot, this stands in for `addresses`. None allows any exit."""
 
@@ -115,11 +120,14 @@ class Bypass(Struct, frozen=True, kw_only=True):
         is_reply = nft.NOT_FORWARDED, nft.TCP_FLAGS_ACK
         for version in nft.ADDRESS_TYPES:
             # After a flush, the routing rules also lead connections of the mesh here, so ACK alone proves nothing.
-            yield *is_reply, nft.is_in(nft.DADDR[version], f"clients{version}"), nft.ACCEPT
-            # The client of an ssh session that is older than this table may be waiting in silence.
+            yield *is_reply, nft.oifname_and_in(nft.DADDR[version], f"arrivals{version}"), nft.ACCEPT
             elsewhere = [nft.no(nft.saddr(network)) for network in served if network.version == version]
             for port in self.ssh_ports:
-                yield nft.nfproto(version), *elsewhere, *is_reply, nft.match("tcp sport", port), nft.ACCEPT
+                from_ssh = *is_reply, nft.match("tcp sport", port)
+                # Only ssh may answer through another interface, because that can also mean that a route was lost.
+                yield *from_ssh, nft.is_in(nft.DADDR[version], f"clients{version}"), nft.ACCEPT
+                # The client of an ssh session that is older than this table may be waiting in silence.
+                yield nft.nfproto(version), *elsewhere, *from_ssh, nft.ACCEPT
         for server in self.servers:
             match = nft.NOT_FORWARDED, *server.to_server()
             yield from exception_rules(
@@ -141,6 +149,10 @@ class Bypass(Struct, frozen=True, kw_only=True):
             yield nft.match("tcp sport", port), nft.TCP_FLAGS_ACK, nft.ACCEPT
         for network in map(ip_network, self.local_networks):
             yield nft.daddr(network), nft.RETURN
+        for prefix, interfaces in self.links.items():
+            network = ip_network(prefix)
+            elsewhere = (nft.no(nft.oifname(name)) for name in interfaces)
+            yield nft.saddr(network), nft.daddr(network), *elsewhere, nft.RETURN
         for network in map(ip_network, self.client_networks):
             yield nft.daddr(network), nft.l4proto("tcp"), nft.CT_DIRECTION_REPLY, nft.ACCEPT
         # An ICMP error could quote a packet from the mesh.
@@ -171,15 +183,17 @@ def clients_chain(
     # The host opens connections of its own to the local parts, so only a SYN from there shows a client.
     rules += ((nft.saddr(network), nft.TCP_FLAGS_ACK, nft.ACCEPT) for network in local)
     for network in protected:
-        note = nft.note(nft.SADDR[network.version], f"clients{network.version}")
-        rules.append((nft.saddr(network), nft.l4proto("tcp"), note))
+        version, source = network.version, nft.SADDR[network.version]
+        notes = nft.note(source, f"clients{version}"), nft.note_iifname_and(source, f"arrivals{version}")
+        rules.append((nft.saddr(network), nft.l4proto("tcp"), *notes))
     return nft.base_chain(claims.BOOT_CLIENTS, rules)
 
 
 def client_sets() -> Iterator[nft.Map]:
-    """Yield the sets that `clients_chain` fills."""
+    """Yield the sets that `clients_chain` fills: the clients, and the clients with the interfaces of their packets."""
     for version, kind in nft.ADDRESS_TYPES.items():
         yield nft.Map(f"clients{version}", (kind,), None, timeout_s=_CLIENT_TIMEOUT_S)
+        yield nft.Map(f"arrivals{version}", (nft.IFNAME, kind), None, timeout_s=_CLIENT_TIMEOUT_S)
 
 
 def from_own(version: int) -> nft.Part:

@@ -109,6 +109,13 @@ def test_the_address_of_a_lost_link_answers_nobody_outside_the_tunnel():
     assert planned.bypass.addresses == ("192.168.1.7",)
 
 
+@pytest.mark.parametrize(("interface", "links"), [("lan0", {"172.20.0.0/16": ("lan0",)}), ("lo", {})])
+def test_an_address_in_a_routed_network_ties_its_replies_to_its_link_if_it_has_one(interface, links):
+    host = replace(APART, addresses={**APART.addresses, ip_address("172.20.0.2"): interface})
+    planned = plan(replace(NEEDS, routed=(RoutedNetwork(ip_network("172.20.0.0/16"), "client"),)), host)
+    assert planned.bypass.links == links
+
+
 def test_a_kernel_that_cannot_tell_where_a_connection_came_from_answers_nobody_outside_the_tunnel():
     bypass = plan(replace(NEEDS, can_track=False), INSIDE).bypass
     assert (bypass.ssh_ports, bypass.client_networks) == ((), ())

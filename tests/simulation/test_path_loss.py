@@ -12,9 +12,9 @@ CHECKS = ("check", "answer")
 ENDS = ("controlling end", "other end")
 
 
-def mesh(seed, *, kinds=("none",) * 3, fault=None, second_network=False):
+def mesh(seed, *, kinds=("none",) * 3, fault=None, second_network=False, **network):
     """Return a settled mesh and its first two hosts, which exchange data. `fault` is there from the start."""
-    sim = PathSimulator(seed=seed, kinds=kinds, streams=True)
+    sim = PathSimulator(seed=seed, kinds=kinds, streams=True, **network)
     one, other = sim.hosts[:2]
     if second_network:
         lan = Lan("192.0.2.0/24")
@@ -110,6 +110,41 @@ def test_without_a_relay_tcp_takes_over(fault, seed):
     damage(sim, other, one, FAULTS[fault])
     sim.run_until(lambda: kinds(one, other) == {PathKind.STREAM}, at_most_s=40)
     assert lost_share(sim, 200) < 0.01
+
+
+def distant_pair(seed, *, rtt_s, fault, sender):
+    """Return two hosts without a relay, whose path has just got a fault."""
+    sim, one, other = mesh(seed, kinds=["none"] * 2, delay_s=(rtt_s / 2, rtt_s / 2))
+    ends = (one, other) if sender == "controlling end" else (other, one)
+    damage(sim, *ends, FAULTS[fault])
+    return sim, one, other
+
+
+@pytest.mark.parametrize(
+    ("rtt_s", "fault", "sender"),
+    cases([0.2, 0.3], ["30 %", "throttled"], ENDS, quick=[(0.3, "throttled", "other end")]),
+)
+@each_seed(3)
+def test_a_long_lossy_path_is_left_and_both_ends_know_why(rtt_s, fault, sender, seed):
+    sim, one, other = distant_pair(seed, rtt_s=rtt_s, fault=fault, sender=sender)
+    sim.run_until(lambda: kinds(one, other) == {PathKind.STREAM}, at_most_s=180)
+    assert one.core.paths.view(other.name).direct_loss and other.core.paths.view(one.name).direct_loss
+
+
+def leaves_a_path_whose_loss_has_ceased(seed, *, sender):
+    sim, one, other = distant_pair(seed, rtt_s=0.1, fault="30 %", sender=sender)
+    ends = (one, other), (other, one)
+    sim.run_until(lambda: any(near.core.prober.health(far.name).is_lossy for near, far in ends), at_most_s=60)
+    sim.drops = lambda *_: False
+    sim.run(30)
+    return sim.counts["path changes"] > 0
+
+
+@pytest.mark.parametrize("sender", variants(ENDS, quick="other end"))
+@each_seed(1)
+def test_a_path_whose_loss_has_ceased_is_kept(sender, seed):
+    # In about one run of 300, too few probes have passed when the screening ends.
+    assert sum(leaves_a_path_whose_loss_has_ceased(seed, sender=sender) for seed in range(seed, seed + 3)) <= 1
 
 
 @pytest.mark.parametrize("fault", variants(FAULTS, quick="80 %"))

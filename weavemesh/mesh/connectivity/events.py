@@ -134,8 +134,8 @@ class TunnelAlive(Struct, frozen=True):
     """True if this is the peer's first response, or its first since the tunnel went silent."""
     heavy_loss: Loss | None = None
     """None unless the tunnel is in use and its loss is heavy."""
-    lost_at: float | None = None
-    """When the last lost probe was sent, or None if no probe was lost."""
+    passed_in_a_row: int = 0
+    """Number of probes that have passed since the last lost one, or 0 if there is no loss."""
 
 
 class TunnelSilent(Struct, frozen=True):

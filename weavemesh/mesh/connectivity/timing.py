@@ -177,8 +177,11 @@ STREAM_IDLE_S = 12.0
 SCREENING_ROUNDS = 40
 """Number of checks that screen each candidate."""
 SCREENING_INTERVAL_S = 0.05
-LOSS_CEASED_AFTER_S = SCREENING_ROUNDS * SCREENING_INTERVAL_S
-"""Time without a lost probe after which a trial takes the current path's loss to be over. It spans the screening."""
+LOSS_CEASED_AFTER_PROBES = 8
+"""Number of probes that must pass in a row before a trial takes the current path's loss to be over.
+
+A time without loss would prove nothing on a long path, which gets few probes during a screening.
+"""
 SCREENING_ROUNDS_PER_PROBE = 4
 """A lossy tunnel is probed once in this many rounds, to learn whether its loss lasts."""
 SCREENING_PAUSE_S_MAX = 600.0

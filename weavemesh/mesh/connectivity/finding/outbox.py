@@ -130,11 +130,9 @@ class Outbox:
                 continue
             # A signal costs more while hosts are busy, so that they send fewer.
             if self._signals.take(self._lineage_of(peer), now, count=self._timeouts.load_factor()):
-                self._outputs.append(SendSignal(peer, self._describe(paths, peer, now, wants_reply=wants_reply)))
+                self._outputs.append(SendSignal(peer, self._describe(paths, peer, wants_reply=wants_reply)))
 
-    def _describe(
-        self, paths: Mapping[PeerName, PeerPath], peer: PeerName, now: float, *, wants_reply: bool
-    ) -> SignalMessage:
+    def _describe(self, paths: Mapping[PeerName, PeerPath], peer: PeerName, *, wants_reply: bool) -> SignalMessage:
         """Return the whole state of the path to a peer as a signal, since any earlier signal may have been lost."""
         path = paths[peer]
         path_label = None
@@ -146,7 +144,7 @@ class Outbox:
             allocations=path.allocated_relays()[: timing.CONCURRENT_RELAYS_MAX],
             has_no_path=not path.works,
             wants_reply=wants_reply,
-            heavy_loss=path.own_loss(now),
+            heavy_loss=path.own_loss,
             needs_trials=path.history.needs_trials,
             path_label=path_label,
             step=None if path.trial is None else path.trial.step,

@@ -327,7 +327,7 @@ class PathFinder:
         if event.heavy_loss is not None and path.tunnel.heavy_loss is None:
             # The search finds candidates, and its signals tell the peer about the loss. A signal then starts a trial.
             self._table.restart_search(path, now)
-        path.tunnel = TunnelReport(is_alive=True, heavy_loss=event.heavy_loss, lost_at=event.lost_at)
+        path.tunnel = TunnelReport(is_alive=True, heavy_loss=event.heavy_loss, passed_in_a_row=event.passed_in_a_row)
         if not path.works:
             self._offer_device_endpoint(path, now)
         elif path.device_endpoint == path.endpoint:

@@ -40,8 +40,8 @@ class TunnelReport(Struct):
     """True if the tunnel answers, which it may do over another path than the current one."""
     heavy_loss: Loss | None = None
     """None unless the tunnel is blocked, or is in use and its loss is heavy."""
-    lost_at: float | None = None
-    """When the last lost probe was sent. None if none was lost, or if the tunnel is blocked and loses all."""
+    passed_in_a_row: int = 0
+    """Number of probes that have passed since the last lost one, or 0 if there is no loss."""
 
     @property
     def is_blocked(self) -> bool:
@@ -185,6 +185,11 @@ class Trial(Struct):
     """The nonces of the checks that were sent to each candidate."""
     rtts: dict[int, float] = field(default_factory=dict)
     """The round-trip time of each answered check, by nonce."""
+    has_loss_ceased: bool = False
+    """True if the current path had stopped losing probes when the screening ended.
+
+    This is decided once, because the other end acts on what this end has signalled.
+    """
     tested: Candidate | None = None
     """The candidate that carries the tunnel for now, or None before the test."""
     loss_before: Loss | None = None
@@ -463,20 +468,20 @@ class PeerPath(Struct):
 
     # -- loss -----------------------------------------------------------------------------------------
 
-    def own_loss(self, now: float) -> Loss | None:
+    @property
+    def own_loss(self) -> Loss | None:
         """Return the heavy loss that this end sees, if any.
 
         The prober's figure covers half a minute, so it stays high long after a burst of loss. It would make a trial
-        leave a path that has recovered. So once a whole screening has passed without a lost probe, the loss is over.
+        leave a path that has recovered. So the screening also finds out whether the loss is over.
         """
-        is_screened = self.trial is not None and self.trial.step is TrialStep.SCREENED
-        has_ceased = self.tunnel.lost_at is not None and now > self.tunnel.lost_at + timing.LOSS_CEASED_AFTER_S
-        return None if is_screened and has_ceased else self.tunnel.heavy_loss
+        is_over = self.trial is not None and self.trial.step is TrialStep.SCREENED and self.trial.has_loss_ceased
+        return None if is_over else self.tunnel.heavy_loss
 
     def worst_loss(self, now: float) -> Loss | None:
         """Return the heavy loss that either end sees. Only the sender notices if just large packets are lost."""
         peer_loss = self.signal.heavy_loss if self.has_recent_signal(now) else None
-        return max((loss for loss in (self.own_loss(now), peer_loss) if loss is not None), default=None)
+        return max((loss for loss in (self.own_loss, peer_loss) if loss is not None), default=None)
 
     def is_trial_postponed(self, now: float) -> bool:
         """Return whether failed screenings hold back the next trial. A blocked tunnel cannot afford to wait."""

@@ -104,6 +104,7 @@ class Trials:
         elif trial.rounds < timing.SCREENING_ROUNDS:
             self._send_round(path, trial, now)
         else:
+            trial.has_loss_ceased = path.tunnel.passed_in_a_row >= timing.LOSS_CEASED_AFTER_PROBES
             self._drop_lossy_relays(path, trial, now)
             self._finish_step(path, trial, TrialStep.SCREENED, now)
 

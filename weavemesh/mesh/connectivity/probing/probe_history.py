@@ -74,8 +74,8 @@ class ProbeHistory:
         """Share of the samples that were lost, from 0 to 1."""
         self.recent_losses = 0
         """Number of losses among the last `RECENT_SAMPLES` samples."""
-        self.lost_at: float | None = None
-        """When the last lost probe was sent, or None if no probe was lost."""
+        self.passed_in_a_row = 0
+        """Number of samples since the last lost one, or 0 if none is lost."""
         self.heavy_since: float | None = None
         """When the loss became heavy, or None while it is not heavy."""
 
@@ -139,15 +139,13 @@ class ProbeHistory:
             if is_old and not any(samples[-RECENT_SAMPLES:]):
                 break
             is_lost = probe.is_lost(overdue_before)
-            if is_lost is None:
-                continue
-            samples.append(is_lost)
-            if is_lost and (self.lost_at is None or probe.sent_at > self.lost_at):
-                self.lost_at = probe.sent_at
+            if is_lost is not None:
+                samples.append(is_lost)
 
         losses = samples.count(True)
         self.loss = losses / len(samples) if samples else 0.0
         self.recent_losses = samples[:RECENT_SAMPLES].count(True)
+        self.passed_in_a_row = samples.index(True) if losses else 0
         if self.loss < HEAVY_LOSS_END:
             self.heavy_since = None
         elif self.heavy_since is None and self.loss >= HEAVY_LOSS and losses >= HEAVY_LOSS_PROBES:

@@ -430,5 +430,7 @@ class Prober:
         is_harmful = history.is_loss_heavy and tunnel.name in self._schedule.used
         heavy_loss = events.Loss(history.loss) if is_harmful else None
         self._outputs.append(
-            events.TunnelAlive(tunnel.name, rtt_s, is_first=is_first, heavy_loss=heavy_loss, lost_at=history.lost_at)
+            events.TunnelAlive(
+                tunnel.name, rtt_s, is_first=is_first, heavy_loss=heavy_loss, passed_in_a_row=history.passed_in_a_row
+            )
         )

@@ -287,7 +287,7 @@ def test_heavy_loss_starts_a_trial_once_the_peer_has_signalled():
         return {output.signal.step for output in run(paths, until=until) if isinstance(output, events.SendSignal)}
 
     paths = with_direct_path()
-    paths.receive(events.TunnelAlive(PEER, 0.01, heavy_loss=events.Loss(0.5), lost_at=5.0), 5.0)
+    paths.receive(events.TunnelAlive(PEER, 0.01, heavy_loss=events.Loss(0.5)), 5.0)
     assert steps(until=6.0) == {None}
     paths.receive(events.SignalReceived(PEER, events.SignalMessage((), (), (), False, False)), 6.0)
     assert steps(until=7.0) == {events.TrialStep.SCREENING}
